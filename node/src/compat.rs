@@ -24,7 +24,7 @@ pub mod command {
 pub mod engine {
 
     pub mod emptied {
-        pub use flotilla_engine::empty_ranges::Emptied;
+        pub use flotilla_engine::empty_ranges::EmptyRanges as Emptied;
     }
 
     pub mod keys {
@@ -51,7 +51,7 @@ pub mod engine {
     }
 
     pub mod row_cache {
-        pub use flotilla_engine::row_cache::{Note, RowCache};
+        pub use flotilla_engine::row_cache::{FillToken as Note, RowCache};
         pub use flotilla_engine::tablet::Change;
     }
 
@@ -82,7 +82,7 @@ pub mod engine {
     }
 
     pub mod waited {
-        pub use flotilla_model::view::waited::Waited;
+        pub use flotilla_model::view::waited::AwaitedKeys as Waited;
     }
 
     pub mod watch {
@@ -94,11 +94,12 @@ pub mod engine {
 
 pub mod eval {
     pub use flotilla_eval::{
-        Awaited, COMMAND_BYTES_MAX, CONFLICT_WINDOW_MS, CONFLICTS_MAX, CleanFrom, CleanRules,
-        Cleaned, Comparison, Condition, ConflictOptions, CoverFrom, Coverage, DueOutcome,
-        EvalContext, KeyDigest, Loser, LoserKind, LoserRow, Losers, STEP_BYTES_MAX, ScanCursor,
-        ScanMarks, ScanOptions, ScanPage, SlotDigest, Txn, VALUE_BYTES_MAX, WRITE_BYTES_MAX, clean,
-        command, cover, digest, end_of_key, expire_due, garbage_waits, is_met, key_digests,
+        Awaited, COMMAND_BYTES_MAX, CONFLICT_WINDOW_MS, CONFLICTS_MAX, Comparison, Condition,
+        ConflictOptions, DueOutcome, EvalContext, GcCursor as CleanFrom, GcRules as CleanRules,
+        GcStep as Cleaned, KeyDigest, Loser, LoserKind, LoserRow, Losers,
+        RejoinCursor as CoverFrom, STEP_BYTES_MAX, ScanCache as ScanMarks, ScanCursor, ScanOptions,
+        ScanPage, SlotDigest, SurvivorRange as Coverage, Txn, VALUE_BYTES_MAX, WRITE_BYTES_MAX,
+        clean, command, cover, digest, end_of_key, expire_due, garbage_waits, is_met, key_digests,
         newest_conflicts, remote, remote_state, scan, type_of_key, visible_keys,
     };
 }
@@ -136,19 +137,22 @@ pub mod group {
 
     pub mod compare {
         pub use flotilla_group::sync::full::compare::{
-            Different, KeyState, States, Step, StretchKeys, StretchState, Wanted, differing,
-            key_hash, key_states, row_digests, states, wanted_of,
+            Different, KeyState, RangeDigest as StretchState, RangeKeys as StretchKeys, States,
+            Step, Wanted, differing, key_hash, key_states, row_digests, states, wanted_of,
         };
     }
 
     pub mod cursor {
         pub use flotilla_group::sync::cursor::{
-            Cursor, Cursors, SourceGroup, closed_vector, read_all, read_row, read_view, sources_of,
+            Cursor, Cursors, SourceGroup, read_all, read_row, read_view, sources_of,
+            version_vector as closed_vector,
         };
     }
 
     pub mod digest {
-        pub use flotilla_group::inspect::digest::look::{Look, LookRequest};
+        pub use flotilla_group::inspect::digest::look::{
+            DigestSample as Look, SampleRequest as LookRequest,
+        };
         pub use flotilla_group::inspect::digest::{
             DigestAnswer, DigestCall, DigestRequest, KeyPage, KeysRequest, PAGE_KEYS_MAX,
             ReplicaState,
@@ -156,14 +160,16 @@ pub mod group {
 
         pub mod look {
             pub use flotilla_group::inspect::digest::look::{
-                BUCKETS_MAX, CELLS_MAX, Cell, Cells, Look, LookRequest,
+                BUCKETS_MAX, CELLS_MAX, Cell, Cells, DigestSample as Look,
+                SampleRequest as LookRequest,
             };
         }
     }
 
     pub mod entry {
         pub use flotilla_model::entry::{
-            ENTRY_BYTES_MAX, ENTRY_VERSION, Entry, Evaluation, Fence, Header, RowOp,
+            ENTRY_BYTES_MAX, ENTRY_VERSION, Entry, Evaluation, Header, RowOp,
+            SequenceGuard as Fence,
         };
     }
 
@@ -190,36 +196,39 @@ pub mod group {
     }
 
     pub mod life {
-        pub use flotilla_group::sync::incarnation::Life;
+        pub use flotilla_group::sync::incarnation::IncarnationState as Life;
     }
 
     pub mod live {
-        pub use flotilla_group::sync::live_set::{LiveSet, is_level, refusal, stability};
+        pub use flotilla_group::sync::live_set::{
+            LiveSet, is_reconciled as is_level, refusal, stability,
+        };
     }
 
     pub mod losers {
-        pub use flotilla_group::sync::conflict_log::LOSERS_KEPT;
+        pub use flotilla_group::sync::conflict_log::CONFLICTS_KEPT as LOSERS_KEPT;
     }
 
     pub mod remote {
         pub use flotilla_group::messages::sync::{
-            Answer, CURSORS_MAX, CursorsAnswer, CursorsRequest, EFFECT_BYTES_MAX, EFFECTS_MAX,
-            FloorAnswer, LeaderIs, LinkFloor, Outcome, REMOTE_VERSION, RemoteAnswer, RemoteBatch,
-            RemoteEffect, Seed, SeedAnswer, SeedRequest, TEXT_BYTES_MAX, VECTOR_MAX, Vector,
-            Verdict, clip, put_vector, take_vector,
+            AckAnswer as FloorAnswer, AckedPosition as LinkFloor, Answer, BatchResult as Verdict,
+            CURSORS_MAX, CursorsAnswer, CursorsRequest, EFFECT_BYTES_MAX, EFFECTS_MAX, LeaderIs,
+            REMOTE_VERSION, RemoteAnswer, RemoteBatch, RemoteEffect, Seed, SeedAnswer, SeedRequest,
+            TEXT_BYTES_MAX, VECTOR_MAX, Vector, WireValue as Outcome, clip, put_vector,
+            take_vector,
         };
     }
 
     pub mod rows {
         pub use flotilla_model::full_state::{
-            Resume, Stretch, StretchRows, Unit, Units, encode_effect,
+            RangeRows as StretchRows, Resume, RowRange as Stretch, Unit, Units, encode_effect,
         };
     }
 
     pub mod run {
         pub use flotilla_group::proposer::{
-            ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_SOFT_MAX, ENTRY_COMMANDS_MAX, Job, JobId, Proposal,
-            Run, Unproposed, Verdict,
+            ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_SOFT_MAX, ENTRY_COMMANDS_MAX,
+            EntryOutcome as Verdict, Job, JobId, Proposal, Proposer as Run, Unproposed,
         };
     }
 
@@ -229,40 +238,43 @@ pub mod group {
 
     pub mod source {
         pub use flotilla_group::replica::export::{
-            CUT_IDLE, Cuts, LATER, ROWS_BYTES_MAX, SourceRefusal, compare, cut_of, refusal,
+            LATER, ROWS_BYTES_MAX, SNAPSHOT_IDLE_MAX as CUT_IDLE, SourceRefusal,
+            SyncSnapshots as Cuts, compare, refusal, snapshot_meta as cut_of,
         };
         pub use flotilla_group::sync::full::export_request::{
-            KEYS_MAX, PARTS_MAX, ROWS_MAX, STRETCHES_MAX, SourceAnswer, SourceRequest,
-            put_different, put_keys, put_rows, put_states, put_wanted, take_different, take_keys,
-            take_rows, take_states, take_wanted,
+            KEYS_MAX, PARTS_MAX, RANGES_MAX as STRETCHES_MAX, ROWS_MAX, SourceAnswer,
+            SourceRequest, put_different, put_keys, put_rows, put_states, put_wanted,
+            take_different, take_keys, take_rows, take_states, take_wanted,
         };
         pub use flotilla_group::sync::full::merge_id::{is_former, merge_id};
     }
 
     pub mod state {
         pub use flotilla_group::sync::full::import_request::{
-            Heard, OpenMerge, StateCut, StateRequest, StateStep, StateVerdict,
+            ImportResult as StateVerdict, OpenFullSync as OpenMerge, SourceWatermark as Heard,
+            StateRequest, StateStep, SyncSnapshotMeta as StateCut,
         };
     }
 
     pub mod transaction {
         pub use flotilla_group::messages::transaction::{
-            Ask, AskRequest, CONDITIONS_MAX, Since, TRANSACTION_BYTES_MAX,
-            TRANSACTION_COMMANDS_MAX, Transaction, WATCHES_MAX, Watch, refusal, told, too_large,
-            watched,
+            Ask, AskRequest, CONDITIONS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX,
+            Transaction, WATCHES_MAX, Watch, WatchStart as Since, refusal, too_large,
+            watch_reply as told, watched,
         };
     }
 
     pub mod upkeep {
         pub use flotilla_group::leader::maintenance::{
-            CLEAN_INTERVAL, CLEAN_ROWS, TICK_INTERVAL, TICK_INTERVAL_IDLE, Upkeep,
+            GC_INTERVAL as CLEAN_INTERVAL, GC_STEP_ROWS as CLEAN_ROWS, Maintenance as Upkeep,
+            TICK_INTERVAL, TICK_INTERVAL_IDLE,
         };
     }
 
     pub mod wait {
         pub use flotilla_group::leader::blocking::{
-            NEXT_AFTER, ROOM_BYTES_MAX, Told, WAIT_KEYS_MAX, WAIT_MAX, WAITERS_MAX, Wait,
-            WaitRequest,
+            NEXT_AFTER, WAIT_KEYS_MAX, WAIT_MAX, WAIT_QUEUE_BYTES_MAX as ROOM_BYTES_MAX,
+            WAITERS_MAX, Wait, WaitRequest, WaitResult as Told,
         };
     }
 }
@@ -281,9 +293,10 @@ pub mod log {
 pub mod model {
     pub use flotilla_base::integer::{format_integer, parse_integer};
     pub use flotilla_model::{
-        Claim, Closed, Count, Effect, Element, Expiry, Floor, Head, Parts, Register, Reset,
-        Stability, Sum, Synced, Type, decode_element, decode_element_since, decode_head,
-        decode_head_since, effect_of, encode_element, encode_head,
+        Count, Effect, Element, Expiry, Floor, Head, Parts, Register, Reset, Stability, Sum,
+        Synced, Type, TypeRegister as Claim, VersionVector as Closed, decode_element,
+        decode_element_since, decode_head, decode_head_since, effect_of, encode_element,
+        encode_head,
     };
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_group::inspect::census;
 use flotilla_group::inspect::digest::{DigestAnswer, DigestCall, KeyPage};
 use flotilla_group::leader::Work;
-use flotilla_group::leader::blocking::{Told, WaitRequest};
+use flotilla_group::leader::blocking::{WaitRequest, WaitResult};
 use flotilla_group::messages::exec::{
     ExecRequest, Outcome, decode_barrier_request, decode_barriers_request, decode_leases_request,
     encode_barrier, encode_barriers, encode_outcomes,
@@ -17,11 +17,11 @@ use flotilla_group::messages::exec::{
 use flotilla_group::messages::feed::Poll;
 use flotilla_group::messages::script::CacheRequest;
 use flotilla_group::messages::sync::{
-    Answer, CursorsAnswer, CursorsRequest, FloorAnswer, LinkFloor, RemoteBatch, Seed, SeedAnswer,
+    AckAnswer, AckedPosition, Answer, CursorsAnswer, CursorsRequest, RemoteBatch, Seed, SeedAnswer,
     SeedRequest,
 };
 use flotilla_group::messages::transaction::AskRequest;
-use flotilla_group::replica::export::{self, Cuts};
+use flotilla_group::replica::export::{self, SyncSnapshots};
 use flotilla_group::replica::transfer::encode_applied;
 use flotilla_group::replica::{Group, ReadError};
 use flotilla_group::sync::full::export_request::{SourceAnswer, SourceRequest};
@@ -49,7 +49,7 @@ pub struct NodeService {
     places: Arc<Places>,
     raft: RaftGroups,
     /// The snapshots that syncers read during full syncs.
-    snapshots: Arc<Cuts>,
+    snapshots: Arc<SyncSnapshots>,
     windows: replies::Windows,
     /// Runs all requests except Raft messages, commands and those answered inline, so that they
     /// never delay a heartbeat.
@@ -140,7 +140,7 @@ impl NodeService {
         }
         Ok(Box::pin(async move {
             let result =
-                result.await.unwrap_or_else(|_| Told::NotLeader { leader: group.leader() });
+                result.await.unwrap_or_else(|_| WaitResult::NotLeader { leader: group.leader() });
             Ok(result.encode())
         }))
     }
@@ -233,10 +233,10 @@ impl NodeService {
     }
 
     fn floor(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
-        let floor = LinkFloor::decode(payload).map_err(|e| bad_payload(&e))?;
+        let floor = AckedPosition::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(floor.group)?;
         Ok(Box::pin(async move {
-            let answer: FloorAnswer = group.write_floor(floor).await;
+            let answer: AckAnswer = group.write_floor(floor).await;
             Ok(answer.encode())
         }))
     }

@@ -14,6 +14,7 @@ pub mod driver {
 
 pub mod ports {
     pub use crate::process::ports::{
-        Doors, RpcDoor, StartError, bind_link, bind_rpc, check_identity, with_port,
+        AppendThrottles as Doors, RaftService as RpcDoor, StartError, bind_link, bind_rpc,
+        check_identity, with_port,
     };
 }

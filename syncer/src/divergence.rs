@@ -197,7 +197,7 @@ pub async fn serve(asked: AskedHistories, leaders: Leaders, map: MapWatch) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_group::sync::full::import_request::Heard;
+    use flotilla_group::sync::full::import_request::SourceWatermark;
     use flotilla_group::sync::history::Gap;
     use flotilla_topology::ids::Origin;
     use flotilla_topology::slot::SlotRange;
@@ -215,7 +215,7 @@ mod tests {
             applied: LogId::default(),
             latest: Hlc(900),
             gaps: vec![Gap { after: Hlc(kept), before: Hlc(500) }],
-            heard: vec![Heard { origin: origin(3 - cluster), group, slots, closed }],
+            heard: vec![SourceWatermark { origin: origin(3 - cluster), group, slots, closed }],
             barred: Incarnation(0),
         }
     }

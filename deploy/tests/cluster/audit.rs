@@ -2,9 +2,9 @@
 
 use crate::harness::{Demo, Redis, busy, eventually, metric, said};
 use flotilla_group::messages::sync::{
-    Answer, CursorsAnswer, CursorsRequest, RemoteAnswer, RemoteBatch, Verdict,
+    Answer, BatchResult, CursorsAnswer, CursorsRequest, RemoteAnswer, RemoteBatch,
 };
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_net::tls::{Tls, TlsFiles};
 use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::api::{ClusterMap, ClusterStatus, GroupInfo, LinkAudit};
@@ -138,7 +138,7 @@ async fn skip_what_waits(demo: &Demo, slot: Slot) {
             from,
             to: end,
             closed: Stamp::ZERO,
-            fence: Fence::default(),
+            fence: SequenceGuard::default(),
             vector: vec![],
             effects: vec![],
         };
@@ -147,7 +147,7 @@ async fn skip_what_waits(demo: &Demo, slot: Slot) {
             .await
             .unwrap();
         let taken = RemoteAnswer::decode(&answer).unwrap();
-        assert_eq!(taken, Answer::Done(Verdict::Accepted { cursor: end }));
+        assert_eq!(taken, Answer::Done(BatchResult::Accepted { cursor: end }));
         return;
     }
     panic!("nobody leads group {} of west", target.id);

@@ -4,7 +4,7 @@
 use crate::harness::{Demo, Redis, eventually, light, metric, said};
 use flotilla_base::clock;
 use flotilla_group::inspect::digest::{DigestCall, KeyPage, KeysRequest, ReplicaState};
-use flotilla_group::messages::sync::{Answer, Outcome};
+use flotilla_group::messages::sync::{Answer, WireValue};
 use flotilla_net::tls::{Tls, TlsFiles};
 use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::ids::{ClusterId, GroupId, Role};
@@ -38,7 +38,7 @@ fn node(demo: &Demo, cluster: &str, name: &Json) -> Json {
 }
 
 /// Asks a node of east for digests, as the command line does.
-pub fn digests<T: Outcome>(demo: &Demo, node: &Json, call: &DigestCall) -> Result<T, String> {
+pub fn digests<T: WireValue>(demo: &Demo, node: &Json, call: &DigestCall) -> Result<T, String> {
     let east = demo.cluster("east");
     let path = |key: &str| east["client"][key].as_str().expect("a file").into();
     let files = TlsFiles { ca: path("ca"), cert: path("cert"), key: path("key") };

@@ -151,7 +151,7 @@ impl State {
 
 /// The ranges of applied rows that are known to be empty.
 #[derive(Debug, Default)]
-pub struct Emptied {
+pub struct EmptyRanges {
     state: Mutex<State>,
     /// The watermark: all writes numbered below it have finished.
     ended: AtomicU64,
@@ -159,19 +159,19 @@ pub struct Emptied {
     any: AtomicBool,
 }
 
-impl Emptied {
+impl EmptyRanges {
     /// The current watermark. Read it before taking a snapshot.
     pub fn note(&self) -> u64 {
         self.ended.load(Ordering::SeqCst)
     }
 
-    /// Registers a write before it starts. Returns its number, for [`Emptied::end`].
+    /// Registers a write before it starts. Returns its number, for [`EmptyRanges::end`].
     pub fn begin(&self, changes: &[Change]) -> u64 {
         let puts = changes.iter().filter(|(_, value)| value.is_some());
         self.begin_puts(puts.map(|(row, _)| &row[..]))
     }
 
-    /// As [`Emptied::begin`], given the full keys of the write's puts. Deletes never affect gaps.
+    /// As [`EmptyRanges::begin`], given the full keys of the write's puts. Deletes never affect gaps.
     pub(crate) fn begin_puts<'k>(&self, rows: impl Iterator<Item = &'k [u8]>) -> u64 {
         let state = &mut *self.state.lock();
         let number = state.begin();
@@ -185,7 +185,7 @@ impl Emptied {
         number
     }
 
-    /// As [`Emptied::begin`], for a write whose rows are unknown. Clears the cache.
+    /// As [`EmptyRanges::begin`], for a write whose rows are unknown. Clears the cache.
     pub fn begin_ranges(&self) -> u64 {
         let mut state = self.state.lock();
         state.ranges = Default::default();
@@ -236,7 +236,7 @@ impl Emptied {
         self.add_gap(note, Skip::Absent, &all, empty, 0);
     }
 
-    /// As [`Emptied::learn`], for a gap that cost a scan `steps` iterator steps.
+    /// As [`EmptyRanges::learn`], for a gap that cost a scan `steps` iterator steps.
     pub(crate) fn add_gap(
         &self,
         note: u64,
@@ -286,7 +286,7 @@ mod tests {
                 5 => [&row(key)[..], &[0; ROW_BYTES_MAX]].concat().into(),
                 _ => row(key),
             };
-            let emptied = Emptied::default();
+            let emptied = EmptyRanges::default();
             let all = Bytes::from_static(&[7])..Bytes::from_static(&[8]);
             let mut store = BTreeSet::new();
             let (mut writes, mut snapshots) = (Vec::<Write>::new(), Vec::new());
@@ -351,7 +351,7 @@ mod tests {
 
     #[test]
     fn polling_a_queue_crosses_few_tombstones() {
-        let emptied = Emptied::default();
+        let emptied = EmptyRanges::default();
         let all = Bytes::from_static(&[7])..Bytes::from_static(&[8]);
         let write = |key, put: bool| {
             emptied.end(emptied.begin(&[(row(key).to_vec(), put.then(Bytes::new))]));
@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn long_keys_are_truncated_and_gaps_are_still_recorded() {
-        let emptied = Emptied::default();
+        let emptied = EmptyRanges::default();
         let all = Bytes::from_static(&[7])..Bytes::from_static(&[8]);
         let learn = |note| emptied.learn(note, all.clone(), all.start.clone()..row(15));
         let note = emptied.note();
@@ -389,7 +389,7 @@ mod tests {
 
     #[test]
     fn a_scan_that_too_many_puts_have_overtaken_reports_no_gap() {
-        let emptied = Emptied::default();
+        let emptied = EmptyRanges::default();
         let all = Bytes::from_static(&[7])..Bytes::from_static(&[8]);
         emptied.learn(emptied.note(), all.clone(), row(250)..row(251));
         let note = emptied.note();
@@ -402,7 +402,7 @@ mod tests {
 
     #[test]
     fn memory_is_limited() {
-        let emptied = Emptied::default();
+        let emptied = EmptyRanges::default();
         for range in 0..200 {
             let all = Bytes::from(vec![range])..Bytes::from(vec![range + 1]);
             emptied.learn(emptied.note(), all.clone(), all);
@@ -417,7 +417,7 @@ mod tests {
 
     #[test]
     fn polled_queue_is_never_evicted() {
-        let emptied = Emptied::default();
+        let emptied = EmptyRanges::default();
         let range = |number: u16| {
             let [start, end] =
                 [number, number + 1].map(|at| Bytes::from(at.to_be_bytes().to_vec()));

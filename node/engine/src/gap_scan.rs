@@ -1,10 +1,10 @@
 //! A scan of one collection or index that skips its known gaps and records new ones.
 //!
-//! The scan reads only the pieces between the gaps in [`Emptied`]: a single row by a point read,
+//! The scan reads only the pieces between the gaps in [`EmptyRanges`]: a single row by a point read,
 //! anything else with an iterator. Its cost therefore follows the rows that exist, and not the rows
 //! that were deleted since the last compaction.
 
-use crate::empty_ranges::{Emptied, Piece, Skip};
+use crate::empty_ranges::{EmptyRanges, Piece, Skip};
 use crate::tablet::TabletId;
 use bytes::Bytes;
 use flotilla_model::Floor;
@@ -39,7 +39,7 @@ fn steps(perf: &PerfContext) -> u64 {
 pub(crate) struct Source<'a> {
     pub(crate) rows: &'a dyn Rows,
     pub(crate) tablet: TabletId,
-    pub(crate) emptied: &'a Emptied,
+    pub(crate) emptied: &'a EmptyRanges,
     /// `rows` contains all writes numbered below this.
     pub(crate) note: u64,
 }

@@ -3,7 +3,7 @@
 
 use crate::tablet::TabletId;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::synced;
 use flotilla_raft::{Body, Committed, Member, Membership, Outcome};
 use flotilla_topology::ids::{LogId, Origin, ReplicaId, Role};
@@ -30,7 +30,7 @@ pub struct GroupMeta {
     /// Last applied membership.
     pub membership: Membership,
     /// The sequence guard, which the next entry must match to take effect.
-    pub fence: Fence,
+    pub fence: SequenceGuard,
     /// The group's clock: the highest timestamp that its log has issued or seen.
     pub clock: Hlc,
     /// The highest timestamp of this cluster's own applied writes; clock ticks do not count.
@@ -54,7 +54,7 @@ impl GroupMeta {
             replica,
             applied: LogId::default(),
             membership: Membership::default(),
-            fence: Fence::default(),
+            fence: SequenceGuard::default(),
             clock: Hlc::ZERO,
             own: Stamp::ZERO,
         }
@@ -78,7 +78,7 @@ impl GroupMeta {
             replica: input.replica()?,
             applied: input.log_id()?,
             membership: take_membership(input)?,
-            fence: Fence::decode(input)?,
+            fence: SequenceGuard::decode(input)?,
             clock: input.hlc()?,
             own: input.stamp()?,
         })
@@ -172,7 +172,7 @@ mod tests {
         let mut meta = GroupMeta::new(TabletId(3), ReplicaId(4));
         meta.membership = Membership { log_id: at, configs, members };
         meta.applied = at;
-        meta.fence = Fence { term: 2, next_seq: 5 };
+        meta.fence = SequenceGuard { term: 2, next_seq: 5 };
         meta.clock = Hlc(99);
         let mut out = Encoder::new();
         meta.encode(&mut out);

@@ -8,7 +8,7 @@
 //!
 //! Each row has a single writer at a time: the task of the group that owns its tablet.
 
-use crate::empty_ranges::Emptied;
+use crate::empty_ranges::EmptyRanges;
 use crate::tablet::Change;
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
@@ -90,12 +90,12 @@ struct Stripe {
 }
 
 /// A stripe's write count before a read from the store; `None` if a write was in flight.
-pub struct Note(Option<u64>);
+pub struct FillToken(Option<u64>);
 
 /// A cache of hot rows in front of the store.
 pub struct RowCache {
     /// The cache of empty ranges. It lives here because every write passes through the row cache.
-    pub emptied: Emptied,
+    pub emptied: EmptyRanges,
     /// Rows by the hash of their key. Of two colliding rows, only one is cached.
     rows: Cache<u64, Row, Weight>,
     stripes: Box<[Mutex<Stripe>]>,
@@ -107,7 +107,7 @@ impl RowCache {
     pub fn new(bytes: usize) -> RowCache {
         let rows = Cache::with_weighter(bytes / ROW_BYTES, bytes as u64, Weight);
         let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
-        let (emptied, hasher) = (Emptied::default(), DefaultHashBuilder::default());
+        let (emptied, hasher) = (EmptyRanges::default(), DefaultHashBuilder::default());
         RowCache { emptied, rows, stripes, hasher }
     }
 
@@ -117,13 +117,13 @@ impl RowCache {
     }
 
     /// Returns the token for [`RowCache::fill`]. Call it before reading the row from the store.
-    pub fn note(&self, key: &[u8]) -> Note {
+    pub fn note(&self, key: &[u8]) -> FillToken {
         let stripe = self.stripe(self.hash(key)).lock();
-        Note((stripe.in_flight == 0).then_some(stripe.begun))
+        FillToken((stripe.in_flight == 0).then_some(stripe.begun))
     }
 
     /// Caches a row that was read from the store, unless it may have changed since `note`.
-    pub fn fill(&self, key: &[u8], value: Option<&Bytes>, note: Note) {
+    pub fn fill(&self, key: &[u8], value: Option<&Bytes>, note: FillToken) {
         if value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
             return;
         }

@@ -120,7 +120,7 @@ impl Rows for OptimisticRows {
 pub struct FrozenRows {
     snapshot: OwnedSnapshot,
     live: TabletRows,
-    /// The snapshot's watermark; see [`Emptied`](crate::empty_ranges::Emptied).
+    /// The snapshot's watermark; see [`EmptyRanges`](crate::empty_ranges::Emptied).
     note: u64,
 }
 

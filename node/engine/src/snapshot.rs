@@ -17,7 +17,7 @@ use crate::rocks::Engine;
 use crate::tablet::TabletId;
 use bytes::{Bytes, BytesMut};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_model::entry::{ENTRY_BYTES_MAX, Fence};
+use flotilla_model::entry::{ENTRY_BYTES_MAX, SequenceGuard};
 use flotilla_raft::{Applied, CHUNK_BYTES_MAX, SnapshotSink, SnapshotSource};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -118,7 +118,7 @@ pub struct TabletSink {
     group: GroupId,
     replica: ReplicaId,
     tablet: Option<TabletId>,
-    header: Option<(Fence, Hlc, Stamp)>,
+    header: Option<(SequenceGuard, Hlc, Stamp)>,
     buffer: BytesMut,
 }
 
@@ -148,7 +148,7 @@ impl TabletSink {
         if self.header.is_none() {
             let mut read = || {
                 input.version(STREAM_VERSION)?;
-                let fence = Fence::decode(&mut input)?;
+                let fence = SequenceGuard::decode(&mut input)?;
                 Ok::<_, DecodeError>((fence, input.hlc()?, input.stamp()?))
             };
             match read() {

@@ -225,7 +225,7 @@ impl WriteBehind {
         if tablet.layers.read().newest_first().all(|layer| layer.kinds.0 & kinds.0 == 0) {
             return Ok(());
         }
-        let _writer = flotilla_base::threads::lock_patiently(&tablet.writer);
+        let _writer = flotilla_base::threads::lock_blocking(&tablet.writer);
         let write_closed = || {
             let Some(layer) = tablet.layers.read().closed.clone() else { return Ok(()) };
             write(&layer)?;

@@ -34,7 +34,7 @@ impl GroupContext {
 }
 
 /// The context in which a command is evaluated. For a write, the caller must also set the GC
-/// horizon (`Run::forgotten_ms`). A write's timestamp is unique, so it also seeds its random
+/// horizon (`Proposer::forgotten_ms`). A write's timestamp is unique, so it also seeds its random
 /// choices.
 pub(crate) fn eval_context(
     context: &GroupContext,

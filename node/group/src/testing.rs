@@ -1,15 +1,15 @@
 //! A group of one replica in memory, with the real leader, for tests.
 
 use crate::context::GroupContext;
-use crate::leader::blocking::{Told, Wait};
+use crate::leader::blocking::{Wait, WaitResult};
 use crate::leader::{Leader, LeaderClock, Work};
 use crate::messages::exec::Outcome;
 use crate::messages::sync::{RemoteBatch, RemoteEffect};
 use crate::messages::transaction::{Ask, Transaction, Watch, watched};
-use crate::proposer::{Run, Verdict};
+use crate::proposer::{EntryOutcome, Proposer};
 use bytes::Bytes;
 use bytes::BytesMut;
-use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::full_state::encode_effect;
 use flotilla_model::{Effect, Parts, effect_of};
 use flotilla_protocol::command::Command;
@@ -50,7 +50,7 @@ impl Solo {
             origin: HOME,
             max_skew_ms: 500,
         });
-        let proposer = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let proposer = Proposer::start(1, SequenceGuard { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
         Solo {
             leader: Leader::new(context.clone(), proposer),
             rows: BTreeMap::new(),
@@ -98,16 +98,16 @@ impl Solo {
             self.applied = self.applied.max(entry.header.clock);
             self.log.push(entry);
             let at = LogId { term: self.term, index: self.log.len() as u64 };
-            self.leader.run.complete(seq, Verdict::Applied(at));
+            self.leader.run.complete(seq, EntryOutcome::Applied(at));
         }
         if self.leader.run.has_unproposed() {
             let unproposed = self.leader.run.take_unproposed();
-            self.leader.run.settle_unproposed(unproposed, Verdict::Applied(LogId::default()));
+            self.leader.run.settle_unproposed(unproposed, EntryOutcome::Applied(LogId::default()));
         }
     }
 
     /// Starts the poll of a blocked client.
-    pub fn wait(&mut self, wait: Wait) -> oneshot::Receiver<Told> {
+    pub fn wait(&mut self, wait: Wait) -> oneshot::Receiver<WaitResult> {
         let (answer, result) = oneshot::channel();
         self.submit(Work::Wait { wait, answer });
         result
@@ -123,8 +123,8 @@ impl Solo {
     pub fn restart(&mut self) {
         self.leader.run.stop();
         self.proposed.clear();
-        let fence = Fence { term: self.term, next_seq: self.log.len() as u64 + 1 };
-        let proposer = Run::start(self.term, fence, self.applied, HOME);
+        let fence = SequenceGuard { term: self.term, next_seq: self.log.len() as u64 + 1 };
+        let proposer = Proposer::start(self.term, fence, self.applied, HOME);
         self.leader = Leader::new(self.context.clone(), proposer);
     }
 
@@ -206,7 +206,7 @@ pub(crate) fn remote_batch(from: u64, effects: &[Effect]) -> RemoteBatch {
         from: LogId { term: u64::from(from > 0), index: from },
         to: LogId { term: 1, index: from + 1 },
         closed: last,
-        fence: Fence { term: 1, next_seq: from + 2 },
+        fence: SequenceGuard { term: 1, next_seq: from + 2 },
         vector: vec![],
         effects: effects.collect(),
     }

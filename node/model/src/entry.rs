@@ -41,17 +41,17 @@ pub struct Evaluation {
 /// The sequence guard: the (term, seq) that the next entry must carry to take effect. Part of
 /// applied state and of snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Fence {
+pub struct SequenceGuard {
     /// Term of the last blank entry.
     pub term: u64,
     /// The seq that takes effect next.
     pub next_seq: u64,
 }
 
-impl Fence {
+impl SequenceGuard {
     /// Restarts the sequence at the blank entry of a new term.
     pub fn blank(&mut self, term: u64) {
-        *self = Fence { term, next_seq: 1 };
+        *self = SequenceGuard { term, next_seq: 1 };
     }
 
     /// Whether an entry with this evaluation, appended in `log_term`, takes effect. If so, the
@@ -70,8 +70,8 @@ impl Fence {
         out.put_varint(self.next_seq);
     }
 
-    pub fn decode(input: &mut Decoder<'_>) -> Result<Fence, DecodeError> {
-        Ok(Fence { term: input.varint()?, next_seq: input.varint()? })
+    pub fn decode(input: &mut Decoder<'_>) -> Result<SequenceGuard, DecodeError> {
+        Ok(SequenceGuard { term: input.varint()?, next_seq: input.varint()? })
     }
 }
 
@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn sequence_guard_admits_only_consecutive_entries_of_its_term() {
-        let mut fence = Fence::default();
+        let mut fence = SequenceGuard::default();
         fence.blank(4);
         assert!(fence.admit(4, Evaluation { term: 4, seq: 1 }));
         assert!(!fence.admit(4, Evaluation { term: 4, seq: 3 }), "2 was refused");

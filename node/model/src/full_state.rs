@@ -66,7 +66,7 @@ impl Resume {
 
 /// A range of rows within one slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stretch {
+pub struct RowRange {
     pub slot: Slot,
     /// The inclusive start; `None` for the start of the slot.
     pub from: Option<Resume>,
@@ -74,10 +74,10 @@ pub struct Stretch {
     pub to: Option<Resume>,
 }
 
-impl Stretch {
+impl RowRange {
     /// All rows of a slot.
-    pub fn of_slot(slot: Slot) -> Stretch {
-        Stretch { slot, from: None, to: None }
+    pub fn of_slot(slot: Slot) -> RowRange {
+        RowRange { slot, from: None, to: None }
     }
 
     fn slots(&self) -> SlotRange {
@@ -123,8 +123,8 @@ impl Stretch {
         out.put_option(self.to.as_ref(), |out, to| to.put(out));
     }
 
-    pub fn take(from: &mut Decoder<'_>) -> Result<Stretch, DecodeError> {
-        Ok(Stretch {
+    pub fn take(from: &mut Decoder<'_>) -> Result<RowRange, DecodeError> {
+        Ok(RowRange {
             slot: from.slot()?,
             from: from.option(Resume::take)?,
             to: from.option(Resume::take)?,
@@ -134,9 +134,9 @@ impl Stretch {
 
 /// The rows of a range as effects: all of them, or those of the requested keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StretchRows {
+pub struct RangeRows {
     /// The row range.
-    pub stretch: Stretch,
+    pub stretch: RowRange,
     /// Encoded effects, with each key's metadata before its elements.
     pub effects: Vec<Bytes>,
 }
@@ -164,7 +164,7 @@ impl<'a> Units<'a> {
     }
 
     /// The rows of a range. `now_ms` is the group's clock.
-    pub fn of(rows: &'a dyn Rows, stretch: &Stretch, now_ms: u64) -> Units<'a> {
+    pub fn of(rows: &'a dyn Rows, stretch: &RowRange, now_ms: u64) -> Units<'a> {
         Units::between(rows, &stretch.begin(), stretch.end(), now_ms)
     }
 

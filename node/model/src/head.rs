@@ -9,7 +9,7 @@ use flotilla_topology::stamp::Stamp;
 
 /// A last-writer-wins register for a key's type. Every value write updates it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Claim {
+pub struct TypeRegister {
     /// The timestamp of the latest value write.
     pub stamp: Stamp,
     /// The type that this write gave the key.
@@ -66,7 +66,7 @@ impl ExpiringFields {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Head {
     /// The type register.
-    pub claim: Option<Claim>,
+    pub claim: Option<TypeRegister>,
     /// The stored key tombstone.
     pub floor: Floor,
     /// The expiry register.
@@ -217,7 +217,7 @@ impl Head {
     /// Joins a type register: the later one decides the type. The key tombstone is raised to hide
     /// all writes of the losing type, whose rows could otherwise be neither collected nor kept
     /// hidden permanently.
-    pub fn join_claim(&mut self, claim: Claim) {
+    pub fn join_claim(&mut self, claim: TypeRegister) {
         let Some(mine) = self.claim else {
             self.claim = Some(claim);
             return;

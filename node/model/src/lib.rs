@@ -44,13 +44,13 @@ pub mod view;
 pub use effect::{Effect, effect_of};
 pub use element::{Element, Register, Reset, Sum};
 pub use floor::Floor;
-pub use head::{Claim, Count, ExpiringFields, Expiry, Head};
+pub use head::{Count, ExpiringFields, Expiry, Head, TypeRegister};
 pub use message::{Audience, Message, MessageKind, ShippedMessage};
 pub use row::{
     decode_element, decode_element_since, decode_head, decode_head_since, encode_element,
     encode_head,
 };
-pub use stability::{Closed, Stability};
+pub use stability::{Stability, VersionVector};
 pub use synced::Synced;
 
 use flotilla_topology::stamp::Stamp;

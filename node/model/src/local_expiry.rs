@@ -101,13 +101,13 @@ impl Horizon {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Claim, Expiry, Head, Type, decode_head, encode_head, keys};
+    use crate::{Expiry, Head, Type, TypeRegister, decode_head, encode_head, keys};
     use flotilla_topology::stamp::{Hlc, Stamp};
     use proptest::prelude::*;
 
     fn head(ty: Type, stamp: Stamp, at: u64) -> Head {
         let expiry = (at != 0).then_some(Expiry { stamp, ty, at, low: 0 });
-        let mut head = Head { claim: Some(Claim { stamp, ty }), expiry, ..Head::default() };
+        let mut head = Head { claim: Some(TypeRegister { stamp, ty }), expiry, ..Head::default() };
         if ty == Type::String {
             head.string.write(stamp, Some(Bytes::from_static(b"value")));
         }

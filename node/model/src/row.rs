@@ -30,7 +30,7 @@
 use crate::Type;
 use crate::element::{Element, Register, Reset, Sum};
 use crate::floor::Floor;
-use crate::head::{Claim, Count, ExpiringFields, Expiry, Head};
+use crate::head::{Count, ExpiringFields, Expiry, Head, TypeRegister};
 use crate::version;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -195,7 +195,7 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
         false if unstamped => since,
         false => Stamp::ZERO,
     };
-    let mut head = Head { claim: ty.map(|ty| Claim { stamp: base, ty }), ..Head::default() };
+    let mut head = Head { claim: ty.map(|ty| TypeRegister { stamp: base, ty }), ..Head::default() };
     if unstamped && ty == Some(Type::String) {
         head.floor = Floor::below(since);
     }

@@ -13,7 +13,7 @@ use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::BTreeMap;
 
 /// A version vector: the watermark of each cluster. Nothing was received from a missing cluster.
-pub type Closed = BTreeMap<ClusterId, Stamp>;
+pub type VersionVector = BTreeMap<ClusterId, Stamp>;
 
 /// What one group knows of all live clusters, for its own slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,12 +21,12 @@ pub struct Stability {
     /// This cluster.
     pub own: ClusterId,
     /// This group's version vector: it has all writes of each cluster up to that watermark.
-    pub heard: Closed,
+    pub heard: VersionVector,
     /// The version vector that each other live cluster has reported.
-    pub told: BTreeMap<ClusterId, Closed>,
+    pub told: BTreeMap<ClusterId, VersionVector>,
 }
 
-fn watermark(vector: &Closed, cluster: ClusterId) -> Stamp {
+fn watermark(vector: &VersionVector, cluster: ClusterId) -> Stamp {
     vector.get(&cluster).copied().unwrap_or(Stamp::ZERO)
 }
 
@@ -77,7 +77,7 @@ mod tests {
         Stamp { hlc: Hlc(hlc), cluster: ClusterId(cluster) }
     }
 
-    fn vector(each: &[(u64, u8)]) -> Closed {
+    fn vector(each: &[(u64, u8)]) -> VersionVector {
         each.iter().map(|(hlc, cluster)| (ClusterId(*cluster), stamp(*hlc, *cluster))).collect()
     }
 
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn own_writes_are_stable_without_peers() {
-        let alone = Stability { own: OWN, heard: Closed::new(), told: BTreeMap::new() };
+        let alone = Stability { own: OWN, heard: VersionVector::new(), told: BTreeMap::new() };
         assert!(alone.stable(stamp(9, 1)) && alone.passed(9));
         assert_eq!(alone.horizon(Hlc(7)), Hlc(7));
     }

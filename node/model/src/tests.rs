@@ -3,7 +3,7 @@
 use crate::effect::{Effect, effect_of};
 use crate::element::{Element, Register, Reset, Sum};
 use crate::floor::Floor;
-use crate::head::{Claim, Count, ExpiringFields, Expiry, Head};
+use crate::head::{Count, ExpiringFields, Expiry, Head, TypeRegister};
 use crate::row::{decode_element, decode_head, encode_element, encode_head};
 use crate::{Parts, Type, keys};
 use bytes::Bytes;
@@ -82,7 +82,7 @@ fn floors() -> impl Strategy<Value = Floor> {
 }
 
 pub(crate) fn heads() -> impl Strategy<Value = Head> {
-    let claim = (stamps(), types()).prop_map(|(stamp, ty)| Claim { stamp, ty });
+    let claim = (stamps(), types()).prop_map(|(stamp, ty)| TypeRegister { stamp, ty });
     let expiry = (stamps(), types(), 0u64..8, 0u64..3).prop_map(|(stamp, ty, at, low)| Expiry {
         stamp,
         ty,
@@ -249,7 +249,7 @@ fn through_wire(effect: &Effect) -> Effect {
 
 #[test]
 fn an_unsynced_string_costs_four_bytes() {
-    let claim = Some(Claim { stamp: Stamp::ZERO, ty: Type::String });
+    let claim = Some(TypeRegister { stamp: Stamp::ZERO, ty: Type::String });
     let string = Element::of(Stamp::ZERO, Bytes::from_static(b"v"));
     let head = Head { claim, string, ..Head::default() };
     assert_eq!(&encode_head(&head)[..], b"\x01\x01\x00\x05v");
@@ -257,7 +257,7 @@ fn an_unsynced_string_costs_four_bytes() {
 
 #[test]
 fn golden_rows_with_field_expiry() {
-    let claim = Some(Claim { stamp: Stamp::ZERO, ty: Type::Hash });
+    let claim = Some(TypeRegister { stamp: Stamp::ZERO, ty: Type::Hash });
     let expiring = ExpiringFields { count: 2, earliest_ms: 300 };
     let head = Head { claim, expiring, ..Head::default() };
     assert_eq!(&encode_head(&head)[..], b"\x01\x42\x00\x02\xAC\x02\x00");
@@ -276,14 +276,14 @@ fn golden_rows_with_field_expiry() {
 #[test]
 fn golden_rows() {
     let s = stamp(0x0102, 3);
-    let claim = Some(Claim { stamp: s, ty: Type::String });
+    let claim = Some(TypeRegister { stamp: s, ty: Type::String });
     let string = Element::of(s, Bytes::from_static(b"v"));
     let head = Head { claim, floor: Floor::below(s), string, ..Head::default() };
     assert_eq!(&encode_head(&head)[..], b"\x01\x01\x0B\0\0\0\0\x01\x02\0\0\x03\x05v");
 
     let expiry = Some(Expiry { stamp: stamp(1, 1), ty: Type::String, at: 300, low: 2 });
     let count = Some(Count { live: 5, under: Floor::NONE });
-    let claim = Some(Claim { stamp: s, ty: Type::Hash });
+    let claim = Some(TypeRegister { stamp: s, ty: Type::Hash });
     let head = Head { claim, expiry, count, ..Head::default() };
     let want =
         b"\x01\x02\xD1\0\0\0\0\x01\x02\0\0\x03\0\0\0\0\0\x01\0\0\x01\x01\xAC\x02\x02\x05\0\0";

@@ -458,7 +458,7 @@ impl Config {
     /// latency, so by default it is on only for nodes with one or two threads whose voters are less
     /// than a millisecond apart.
     pub fn wave_wait_ms(&self) -> u64 {
-        let pays = self.command_threads() <= flotilla_base::threads::TURNS_THREADS_MAX
+        let pays = self.command_threads() <= flotilla_base::threads::COOPERATIVE_THREADS_MAX
             && self.raft.is_near();
         self.wave_wait_ms.unwrap_or(if pays { WAVE_WAIT_MS } else { 0 })
     }

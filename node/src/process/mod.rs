@@ -31,7 +31,7 @@ use crate::process::groups::GroupKeeper;
 use crate::process::integrity::Integrity;
 use crate::router::{FORWARD_DEADLINE, Places, Router};
 use crate::rpc::{self, NodeService};
-use crate::server::{Door, Server, ServerConfig, ServerConfigError};
+use crate::server::{ClientPort, Server, ServerConfig, ServerConfigError};
 use flotilla_base::config::ConfigError;
 use flotilla_base::threads::NodeThreads;
 use flotilla_engine::rocks::EngineError;
@@ -210,8 +210,8 @@ impl Node {
         let api_port = ApiPort::bind(&config, client_tls.clone()).await?;
         let server = server.with_tls(client_tls).on(threads.workers());
         let listen = &config.listen;
-        let resp = listen_on(&server, Door::Plain, &listen.resp).await?;
-        let cluster_resp = listen_on(&server, Door::Cluster, &listen.cluster_resp).await?;
+        let resp = listen_on(&server, ClientPort::Plain, &listen.resp).await?;
+        let cluster_resp = listen_on(&server, ClientPort::Cluster, &listen.cluster_resp).await?;
         listen_as_replica(&server, &config, &places).await?;
         let (rpc, rpc_address) = match &tls {
             Some(tls) => {
@@ -374,15 +374,19 @@ fn server_config(config: &Config) -> ServerConfig {
     }
 }
 
-async fn listen_on(server: &Server, door: Door, address: &str) -> Result<String, StartError> {
-    let what = match door {
-        Door::Plain => "resp",
-        Door::Cluster => "cluster_resp",
+async fn listen_on(
+    server: &Server,
+    client_port: ClientPort,
+    address: &str,
+) -> Result<String, StartError> {
+    let what = match client_port {
+        ClientPort::Plain => "resp",
+        ClientPort::Cluster => "cluster_resp",
     };
     if address.is_empty() {
         return Ok(CLOSED.to_owned());
     }
-    match server.listen(door, address).await {
+    match server.listen(client_port, address).await {
         Ok(local) => Ok(local.to_string()),
         Err(source) => Err(StartError::Listen { address: address.to_owned(), what, source }),
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use flotilla_base::threads::Workers;
-use flotilla_group::messages::transaction::Since;
+use flotilla_group::messages::transaction::WatchStart;
 use flotilla_protocol::resp::Protocol;
 use flotilla_raft::Pace;
 use flotilla_topology::api::GroupInfo;
@@ -66,7 +66,7 @@ fn only_writes_have_unknown_outcomes() {
 
 #[tokio::test]
 async fn a_watch_in_another_namespace_fails_the_transaction() {
-    let since = Since { term: 1, run: 1, change: 0, end_ms: 0 };
+    let since = WatchStart { term: 1, run: 1, change: 0, end_ms: 0 };
     let watch = Watch { group: GroupId(2), key: Bytes::from_static(b"k"), since };
     let then = vec![command("SET k v")];
     let transaction = Transaction { watches: vec![watch], then, ..Transaction::default() };

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_eval::{Awaited, StreamWait};
 use flotilla_group::leader::blocking::{
-    ROOM_BYTES_MAX, Told, WAIT_KEYS_MAX, WAIT_MAX, WAITERS_MAX, Wait, WaitRequest,
+    WAIT_KEYS_MAX, WAIT_MAX, WAIT_QUEUE_BYTES_MAX, WAITERS_MAX, Wait, WaitRequest, WaitResult,
 };
 use flotilla_model::Type;
 use flotilla_net::transport::{Class, IN_FLIGHT_CALLS_MAX, kinds};
@@ -181,12 +181,12 @@ impl Router {
             },
         };
         match result {
-            Told::Ready(key) => PollResult::Ready(key),
-            Told::Nothing => PollResult::Nothing,
-            Told::NotLeader { leader } => PollResult::NoLeader(leader),
-            Told::Full => PollResult::Full(Reply::error(format!(
+            WaitResult::Ready(key) => PollResult::Ready(key),
+            WaitResult::Nothing => PollResult::Nothing,
+            WaitResult::NotLeader { leader } => PollResult::NoLeader(leader),
+            WaitResult::Full => PollResult::Full(Reply::error(format!(
                 "ERR this group is at its limit of {WAITERS_MAX} blocked clients or \
-                 {ROOM_BYTES_MAX} bytes of awaited keys: try again later, or use a non-blocking \
+                 {WAIT_QUEUE_BYTES_MAX} bytes of awaited keys: try again later, or use a non-blocking \
                  command"
             ))),
         }
@@ -197,7 +197,7 @@ impl Router {
         group: GroupId,
         node: &str,
         wait: Wait,
-    ) -> Result<Told, PollResult> {
+    ) -> Result<WaitResult, PollResult> {
         let elsewhere = || PollResult::NoLeader(None);
         let client = self.places.client(Role::Node, node).ok_or_else(elsewhere)?;
         let _permit = PollPermit::take(&self.polls_forwarded).ok_or_else(|| {
@@ -210,7 +210,7 @@ impl Router {
         let payload = WaitRequest { group, wait }.encode();
         let called = client.call(Class::Wait, kinds::WAIT, payload, deadline).await;
         let answer = called.map_err(|_| elsewhere())?;
-        Told::decode(&answer).map_err(|_| elsewhere())
+        WaitResult::decode(&answer).map_err(|_| elsewhere())
     }
 
     /// Retries a command on the key that became ready. `None` if it must keep waiting.

@@ -1,11 +1,11 @@
-//! Serves the leader's side of `WAITDC` and tokens: a group's `Mark` (a position that covers its
+//! Serves the leader's side of `WAITDC` and tokens: a group's `WriteMark` (a position that covers its
 //! acknowledged writes), and whether the writes of a mark have arrived.
 
 use super::{NodeService, Pending, bad_payload, unreadable};
 use bytes::Bytes;
 use flotilla_group::messages::marks::{Arrival, ArrivalRequest, MarkRequest};
 use flotilla_group::messages::sync::Answer;
-use flotilla_group::messages::token::Mark;
+use flotilla_group::messages::token::WriteMark;
 use flotilla_net::transport::RpcRefused;
 use flotilla_topology::ids::Role;
 
@@ -18,7 +18,7 @@ impl NodeService {
             // sends nothing yet.
             if caller == Role::Syncer && group.is_rejoining().map_err(|e| unreadable(&e))? {
                 let reason = "the group is rejoining".to_owned();
-                return Ok(Answer::<Mark>::Refused { reason }.encode());
+                return Ok(Answer::<WriteMark>::Refused { reason }.encode());
             }
             Ok(group.mark().await.map_err(|e| unreadable(&e))?.encode())
         }))

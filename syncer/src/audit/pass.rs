@@ -9,7 +9,7 @@ use super::rule::{CellVerdict, Sides, Suspect};
 use super::stripe::{SLOTS_MAX, Width};
 use crate::wire::audit::Part;
 use flotilla_base::backoff::Backoff;
-use flotilla_group::inspect::digest::Look;
+use flotilla_group::inspect::digest::DigestSample;
 use flotilla_group::inspect::digest::look::{BUCKETS_MAX, Cell, Cells};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -259,7 +259,9 @@ fn sample(
     sides: &Sides<'_>,
     now: Instant,
 ) -> Option<SlotVerdict> {
-    let of = |sample: &Look, bucket| sample.cells.get(&(slot, bucket)).copied().unwrap_or_default();
+    let of = |sample: &DigestSample, bucket| {
+        sample.cells.get(&(slot, bucket)).copied().unwrap_or_default()
+    };
     let held = |bucket| -> [Cell; 2] { [of(sides.ours.1, bucket), of(sides.theirs.1, bucket)] };
     let level = &LEVELS[open.level];
     let mut changed = open.fresh;
@@ -269,7 +271,7 @@ fn sample(
     }
     if std::mem::replace(&mut open.fresh, false) {
         let all = (slot, 0)..=(slot, u16::MAX);
-        let buckets = |sample: &Look| {
+        let buckets = |sample: &DigestSample| {
             sample.cells.range(all.clone()).map(|((_, bucket), _)| *bucket).collect::<BTreeSet<_>>()
         };
         for bucket in buckets(sides.ours.1).union(&buckets(sides.theirs.1)) {

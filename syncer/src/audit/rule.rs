@@ -1,7 +1,7 @@
 //! The rule that decides whether a difference in one cell is real. The proof is in the `audit`
 //! module's documentation.
 
-use flotilla_group::inspect::digest::Look;
+use flotilla_group::inspect::digest::DigestSample;
 use flotilla_group::inspect::digest::look::Cell;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::Hlc;
@@ -12,9 +12,9 @@ pub struct Sides<'a> {
     /// The group time of both samples.
     pub at_ms: u64,
     /// This cluster and its sample.
-    pub ours: (ClusterId, &'a Look),
+    pub ours: (ClusterId, &'a DigestSample),
     /// The peer and its sample.
-    pub theirs: (ClusterId, &'a Look),
+    pub theirs: (ClusterId, &'a DigestSample),
 }
 
 impl Sides<'_> {
@@ -38,7 +38,7 @@ impl Sides<'_> {
     /// Whether both sides have every cluster's writes with timestamps up to `clock`.
     fn covers(&self, clock: Hlc) -> bool {
         let all = clusters(self.ours);
-        let has = |(me, sample): (ClusterId, &Look)| {
+        let has = |(me, sample): (ClusterId, &DigestSample)| {
             all.iter().filter(|cluster| **cluster != me).all(|cluster| {
                 let known = sample.vector.iter().find(|(known, _)| known == cluster);
                 known.is_some_and(|(_, closed)| closed.hlc >= clock)
@@ -49,7 +49,7 @@ impl Sides<'_> {
 }
 
 /// All clusters that a side tracks, including itself.
-fn clusters((me, sample): (ClusterId, &Look)) -> BTreeSet<ClusterId> {
+fn clusters((me, sample): (ClusterId, &DigestSample)) -> BTreeSet<ClusterId> {
     sample.live.iter().copied().chain([me]).collect()
 }
 
@@ -118,14 +118,14 @@ mod tests {
     const IDS: [ClusterId; 3] = [ClusterId(1), ClusterId(2), ClusterId(3)];
 
     /// A sample from one of three clusters, with the watermarks `has_ms` of the others.
-    fn sample(me: usize, clock_ms: u64, has_ms: [u64; 3]) -> Look {
+    fn sample(me: usize, clock_ms: u64, has_ms: [u64; 3]) -> DigestSample {
         let others = || (0..3).filter(move |other| *other != me);
         let closed = |of: usize| Stamp { hlc: Hlc::from_ms(has_ms[of]), cluster: IDS[of] };
-        Look {
+        DigestSample {
             clock: Hlc::from_ms(clock_ms),
             live: others().map(|other| IDS[other]).collect(),
             vector: others().map(|other| (IDS[other], closed(other))).collect(),
-            ..Look::default()
+            ..DigestSample::default()
         }
     }
 

@@ -11,7 +11,7 @@ use crate::route::{Peer, Route};
 use crate::wire::Message;
 use crate::wire::audit::{AuditMessage, Part};
 use flotilla_base::clock;
-use flotilla_group::inspect::digest::LookRequest;
+use flotilla_group::inspect::digest::SampleRequest;
 use flotilla_topology::api::{LinkState, LinkStatus, Standing};
 use flotilla_topology::slot::{Slot, SlotRange};
 use parking_lot::Mutex;
@@ -214,7 +214,7 @@ impl Passes {
         let Some(wire) = &mut self.wire else { return Err("no audit stream is open".to_owned()) };
         wire.send(Message::Audit(AuditMessage::AskSample { number, at_ms, cells }));
         let (group, slots) = (self.audit.route.group, self.audit.route.slots);
-        let ours = serve::sample(&self.audit.leaders, LookRequest { group, at_ms, cells });
+        let ours = serve::sample(&self.audit.leaders, SampleRequest { group, at_ms, cells });
         let both = futures::future::try_join(ours, receive_sample(wire, number));
         let silent = |_| format!("no answer within {ANSWER_DEADLINE:?}");
         let (sample, theirs) = timeout(ANSWER_DEADLINE, both).await.map_err(silent)??;

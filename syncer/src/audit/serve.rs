@@ -10,7 +10,7 @@ use crate::wire::Message;
 use crate::wire::audit::{AuditMessage, Part};
 use flotilla_base::backoff::Backoff;
 use flotilla_group::inspect::digest::look::Cells;
-use flotilla_group::inspect::digest::{DigestCall, Look, LookRequest};
+use flotilla_group::inspect::digest::{DigestCall, DigestSample, SampleRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::SlotRange;
@@ -53,20 +53,25 @@ async fn parts(
 ) -> Result<Vec<Part>, String> {
     let mut parts = Vec::with_capacity(groups.len());
     for (group, slots) in groups {
-        let sample = sample(leaders, LookRequest { group, at_ms, cells }).await?;
+        let sample = sample(leaders, SampleRequest { group, at_ms, cells }).await?;
         parts.push(Part { slots, sample });
     }
     Ok(parts)
 }
 
 /// Requests a digest sample from a group's leader. The error is a one-line reason.
-pub async fn sample(leaders: &Leaders, request: LookRequest) -> Result<Look, String> {
+pub async fn sample(leaders: &Leaders, request: SampleRequest) -> Result<DigestSample, String> {
     let (group, payload) = (request.group, DigestCall::Look(request).encode());
     let (began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_LAST));
     loop {
         let payload = payload.clone();
-        let asked =
-            leaders.ask::<Look>(group, Class::Bulk, kinds::DIGEST, payload, SAMPLE_DEADLINE);
+        let asked = leaders.ask::<DigestSample>(
+            group,
+            Class::Bulk,
+            kinds::DIGEST,
+            payload,
+            SAMPLE_DEADLINE,
+        );
         match asked.await {
             Ok(sample) => return Ok(sample),
             Err(Failure::Refused(reason)) => return Err(reason),

@@ -7,19 +7,19 @@
 //! is stored as the watermark of the group's own cluster, an entry that version vectors do not
 //! otherwise use. The next position that the peer acknowledges omits it.
 
-use flotilla_group::messages::sync::LinkFloor;
-use flotilla_group::sync::full::import_request::StateCut;
+use flotilla_group::messages::sync::AckedPosition;
+use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::{Hlc, Stamp};
 
 /// The position that pins the log at `snapshot`, for a peer that had our writes up to `had_ms` when
 /// the full sync started.
-pub fn position(snapshot: &StateCut, peer: ClusterId, had_ms: u64) -> LinkFloor {
+pub fn position(snapshot: &SyncSnapshotMeta, peer: ClusterId, had_ms: u64) -> AckedPosition {
     let own = snapshot.origin.cluster;
     let mut vector = snapshot.vector.clone();
     vector.retain(|(cluster, _)| *cluster != own);
     vector.push((own, Stamp { hlc: Hlc::from_ms(had_ms), cluster: own }));
-    LinkFloor {
+    AckedPosition {
         group: snapshot.group,
         peer,
         position: snapshot.position,
@@ -32,7 +32,7 @@ pub fn position(snapshot: &StateCut, peer: ClusterId, had_ms: u64) -> LinkFloor 
 
 /// If an unfinished full sync pinned this position, the time up to which the peer really has our
 /// writes, in milliseconds.
-pub fn had_ms(acked: &LinkFloor, own: ClusterId) -> Option<u64> {
+pub fn had_ms(acked: &AckedPosition, own: ClusterId) -> Option<u64> {
     let marker = acked.vector.iter().find(|(cluster, _)| *cluster == own);
     marker.map(|(_, stamp)| stamp.hlc.ms())
 }
@@ -40,19 +40,19 @@ pub fn had_ms(acked: &LinkFloor, own: ClusterId) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_model::entry::Fence;
+    use flotilla_model::entry::SequenceGuard;
     use flotilla_topology::ids::{GroupId, Incarnation, LogId, Origin};
     use flotilla_topology::slot::SlotRange;
 
     #[test]
     fn a_pinned_position_records_what_the_peer_had_before_its_full_sync() {
         let stamp = |ms, cluster| Stamp { hlc: Hlc::from_ms(ms), cluster: ClusterId(cluster) };
-        let snapshot = StateCut {
+        let snapshot = SyncSnapshotMeta {
             origin: Origin { cluster: ClusterId(1), incarnation: Incarnation(1) },
             group: GroupId(4),
             slots: SlotRange::ALL,
             position: LogId { term: 2, index: 900 },
-            fence: Fence { term: 2, next_seq: 3 },
+            fence: SequenceGuard { term: 2, next_seq: 3 },
             closed: stamp(90_000, 1),
             vector: vec![(ClusterId(2), stamp(80_000, 2))],
             forgotten_ms: 0,
@@ -61,9 +61,9 @@ mod tests {
             home: None,
         };
         let acked = position(&snapshot, ClusterId(2), 7000);
-        let read = LinkFloor::decode(&acked.encode()).unwrap();
+        let read = AckedPosition::decode(&acked.encode()).unwrap();
         assert_eq!((had_ms(&read, ClusterId(1)), read.position), (Some(7000), snapshot.position));
-        let acknowledged = LinkFloor { vector: snapshot.vector, ..acked };
+        let acknowledged = AckedPosition { vector: snapshot.vector, ..acked };
         assert_eq!(had_ms(&acknowledged, ClusterId(1)), None);
     }
 }

@@ -11,10 +11,12 @@ use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use crate::wire::Message;
 use crate::wire::full_sync::FullSyncMessage;
 use flotilla_base::backoff::Backoff;
-use flotilla_group::sync::full::compare::{Different, StretchKeys, StretchState, Wanted};
+use flotilla_group::sync::full::compare::{Different, RangeDigest, RangeKeys, Wanted};
 use flotilla_group::sync::full::export_request::{SourceAnswer, SourceRequest};
-use flotilla_group::sync::full::import_request::{StateCut, StateRequest, StateStep, StateVerdict};
-use flotilla_model::full_state::{Stretch, StretchRows};
+use flotilla_group::sync::full::import_request::{
+    ImportResult, StateRequest, StateStep, SyncSnapshotMeta,
+};
+use flotilla_model::full_state::{RangeRows, RowRange};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::ids::{GroupId, Origin};
 use flotilla_topology::slot::SlotRange;
@@ -87,16 +89,16 @@ impl Receiving {
         self.wire.send(Message::FullSync(message));
     }
 
-    async fn serve(&mut self, cut: StateCut) -> Result<(), ReceiveError> {
+    async fn serve(&mut self, cut: SyncSnapshotMeta) -> Result<(), ReceiveError> {
         for (target, _) in self.targets.clone() {
             match self.step(target, StateStep::Open(cut.clone())).await? {
-                StateVerdict::Older { cursor } => {
+                ImportResult::Older { cursor } => {
                     self.send(FullSyncMessage::Older { cursor });
                     return Err(ReceiveError::Refused(format!(
                         "a receiving group is already at {cursor}"
                     )));
                 }
-                verdict => self.rejoining |= verdict == StateVerdict::Covers,
+                verdict => self.rejoining |= verdict == ImportResult::Covers,
             }
         }
         self.send(FullSyncMessage::Opened { rejoining: self.rejoining });
@@ -134,7 +136,7 @@ impl Receiving {
     fn by_owner<T>(
         &self,
         all: Vec<T>,
-        stretch: impl Fn(&T) -> &Stretch,
+        stretch: impl Fn(&T) -> &RowRange,
     ) -> Result<BTreeMap<GroupId, Vec<T>>, ReceiveError> {
         let mut parted: BTreeMap<GroupId, Vec<T>> = BTreeMap::new();
         for one in all {
@@ -152,7 +154,7 @@ impl Receiving {
 
     /// Commits the rows in one entry per group. A rejoin, which also drops deleted rows, may need
     /// several.
-    async fn rows(&mut self, rows: Vec<StretchRows>) -> Result<(), ReceiveError> {
+    async fn rows(&mut self, rows: Vec<RangeRows>) -> Result<(), ReceiveError> {
         for (target, rows) in self.by_owner(rows, |one| &one.stretch)? {
             let count = rows.iter().map(|one| one.effects.len() as u64).sum();
             metrics::counter!("flotilla_merge_received_rows_total").increment(count);
@@ -170,13 +172,13 @@ impl Receiving {
     async fn rejoin_rows(
         &mut self,
         target: GroupId,
-        mut rows: Vec<StretchRows>,
+        mut rows: Vec<RangeRows>,
     ) -> Result<(), ReceiveError> {
         let (origin, group) = (self.origin, self.group);
         loop {
             let step = StateStep::Cover { origin, group, rows: rows.clone() };
             match self.step(target, step).await? {
-                StateVerdict::More { done, from } if done < rows.len() => {
+                ImportResult::More { done, from } if done < rows.len() => {
                     rows.drain(..done);
                     rows[0].stretch.from = Some(from);
                 }
@@ -191,12 +193,12 @@ impl Receiving {
         &mut self,
         target: GroupId,
         step: StateStep,
-    ) -> Result<StateVerdict, ReceiveError> {
+    ) -> Result<ImportResult, ReceiveError> {
         let payload = StateRequest { target, id: self.id, step }.encode();
         let slow = Duration::from_secs((payload.len() / COMMIT_BYTES_PER_SECOND) as u64);
         let (mut began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_LAST));
         loop {
-            let asked = self.leaders.ask::<StateVerdict>(
+            let asked = self.leaders.ask::<ImportResult>(
                 target,
                 Class::Forward,
                 kinds::MERGE_STEP,
@@ -204,12 +206,12 @@ impl Receiving {
                 STEP_DEADLINE + slow,
             );
             let wait = match asked.await {
-                Ok(StateVerdict::NotOpen) => {
+                Ok(ImportResult::NotOpen) => {
                     return Err(ReceiveError::Refused(
                         "another full sync of this group has started".into(),
                     ));
                 }
-                Ok(StateVerdict::Parked { ahead_ms }) => {
+                Ok(ImportResult::Parked { ahead_ms }) => {
                     began = Instant::now();
                     self.send(FullSyncMessage::Parked { ahead_ms });
                     Duration::from_millis(ahead_ms.clamp(PARKED_WAIT_MS.0, PARKED_WAIT_MS.1))
@@ -243,7 +245,7 @@ impl Receiving {
         }
     }
 
-    async fn different(&self, states: Vec<StretchState>) -> Result<Vec<Different>, ReceiveError> {
+    async fn different(&self, states: Vec<RangeDigest>) -> Result<Vec<Different>, ReceiveError> {
         let mut different = Vec::new();
         let numbered = states.into_iter().enumerate().collect();
         for (group, numbered) in self.by_owner(numbered, |(_, state)| &state.stretch)? {
@@ -260,7 +262,7 @@ impl Receiving {
         Ok(different)
     }
 
-    async fn wanted(&self, keys: Vec<StretchKeys>) -> Result<Vec<Wanted>, ReceiveError> {
+    async fn wanted(&self, keys: Vec<RangeKeys>) -> Result<Vec<Wanted>, ReceiveError> {
         let mut wanted = Vec::new();
         for (group, keys) in self.by_owner(keys, |one| &one.stretch)? {
             match self.compare(group, SourceRequest::CompareKeys { group, keys }).await? {

@@ -12,15 +12,15 @@ use crate::local::leaders::Leaders;
 use crate::route::Route;
 use crate::wire::Message;
 use crate::wire::full_sync::FullSyncMessage;
-use flotilla_group::messages::sync::LinkFloor;
-use flotilla_group::replica::export::CUT_IDLE;
-use flotilla_group::sync::full::compare::{Different, States, StretchKeys, StretchState, Wanted};
+use flotilla_group::messages::sync::AckedPosition;
+use flotilla_group::replica::export::SNAPSHOT_IDLE_MAX;
+use flotilla_group::sync::full::compare::{Different, RangeDigest, RangeKeys, States, Wanted};
 use flotilla_group::sync::full::export_request::{
     PARTS_MAX, ROWS_MAX, SourceAnswer, SourceRequest,
 };
-use flotilla_group::sync::full::import_request::StateCut;
+use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_group::sync::full::merge_id::merge_id;
-use flotilla_model::full_state::{Resume, Stretch, StretchRows};
+use flotilla_model::full_state::{RangeRows, Resume, RowRange};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::ids::{ClusterId, LogId};
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -40,7 +40,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(7);
 /// How often progress is checked while an answer is awaited.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the sync snapshot is touched meanwhile: a replica drops one that is not read.
-const TOUCH_INTERVAL: Duration = Duration::from_secs(CUT_IDLE.as_secs() / 4);
+const TOUCH_INTERVAL: Duration = Duration::from_secs(SNAPSHOT_IDLE_MAX.as_secs() / 4);
 /// A refusal after this much silence means that the peer's syncer found no leader for its groups.
 const LEADERLESS: Duration = Duration::from_secs(25);
 /// The most chunks in flight. Each has at most 512 KiB.
@@ -91,7 +91,7 @@ pub async fn run(
             Sending { route, link, kept, wire, progress, in_flight, taken, rejoining, touched };
         match sending.run(state, &acked).await {
             Ok(()) => {
-                let done = LinkFloor { merged: Some(order.request), ..acked };
+                let done = AckedPosition { merged: Some(order.request), ..acked };
                 return write(&leaders, &done).await.map_err(FullSyncError::local);
             }
             Err(SendError::Older(cursor)) => after = cursor,
@@ -127,7 +127,7 @@ impl Drop for SnapshotGuard {
 
 /// Records a position in the group. The wait is bounded, because other groups need this full sync's
 /// permit.
-async fn write(leaders: &Leaders, acked: &LinkFloor) -> Result<(), String> {
+async fn write(leaders: &Leaders, acked: &AckedPosition) -> Result<(), String> {
     let (group, payload) = (acked.group, acked.encode());
     let written = leaders.ask_until_answered::<()>(group, kinds::LINK_FLOOR, payload, ASK_DEADLINE);
     let nobody = |_| format!("no leader of group {group} here for {ANSWER_DEADLINE:?}");
@@ -142,7 +142,7 @@ pub async fn take_snapshot(
     route: &Route,
     after: LogId,
     keep: bool,
-) -> Result<(String, u64, StateCut), String> {
+) -> Result<(String, u64, SyncSnapshotMeta), String> {
     let mut last = "its group is not in the map".to_owned();
     for left in (0..if keep { 1 } else { SNAPSHOT_TRIES }).rev() {
         for node in leaders.replicas(route.group) {
@@ -304,7 +304,11 @@ impl Sending<'_> {
     }
 
     /// `acked` pins the log after the snapshot until the peer has passed it.
-    async fn run(mut self, state: StateCut, acked: &LinkFloor) -> Result<(), SendError> {
+    async fn run(
+        mut self,
+        state: SyncSnapshotMeta,
+        acked: &AckedPosition,
+    ) -> Result<(), SendError> {
         let slots = state.slots;
         let id = merge_id(self.route.assignment_epoch, ATTEMPTS.fetch_add(1, Ordering::Relaxed));
         let namespace = self.route.namespace.clone();
@@ -322,7 +326,7 @@ impl Sending<'_> {
         write(&self.kept.leaders, acked).await.map_err(SendError::Local)?;
         let mut done = 0;
         for part in self.parts(slots) {
-            let mut next = Some(Stretch::of_slot(part.first));
+            let mut next = Some(RowRange::of_slot(part.first));
             while let Some(at) = next {
                 let here = at.slot.0.saturating_sub(part.first.0);
                 let share = f64::from(done + here) / f64::from(slots.last.0 - slots.first.0 + 1);
@@ -355,7 +359,7 @@ impl Sending<'_> {
         &mut self,
         slots: SlotRange,
         from: Option<Resume>,
-    ) -> Result<Option<Stretch>, SendError> {
+    ) -> Result<Option<RowRange>, SendError> {
         let (cut, all) = (self.kept.cut, self.rejoining);
         let States { states, next } =
             match self.source(SourceRequest::States { cut, slots, from, all }).await? {
@@ -365,7 +369,7 @@ impl Sending<'_> {
         if states.is_empty() {
             return Ok(next);
         }
-        let ranges: Vec<Stretch> = states.iter().map(|state| state.stretch.clone()).collect();
+        let ranges: Vec<RowRange> = states.iter().map(|state| state.stretch.clone()).collect();
         let wanted = self.wanted(states, &ranges).await?;
         self.rows(wanted).await?;
         Ok(next)
@@ -375,8 +379,8 @@ impl Sending<'_> {
     /// empty or the peer is rejoining, and otherwise those of the keys that differ.
     async fn wanted(
         &mut self,
-        states: Vec<StretchState>,
-        ranges: &[Stretch],
+        states: Vec<RangeDigest>,
+        ranges: &[RowRange],
     ) -> Result<Vec<Wanted>, SendError> {
         let different = match self.ask(FullSyncMessage::States(states)).await? {
             FullSyncMessage::Different(different) => different,
@@ -404,7 +408,7 @@ impl Sending<'_> {
     }
 
     /// The key digests of a non-empty prefix of `ranges`.
-    async fn keys(&self, ranges: &[Stretch]) -> Result<Vec<StretchKeys>, SendError> {
+    async fn keys(&self, ranges: &[RowRange]) -> Result<Vec<RangeKeys>, SendError> {
         let request = SourceRequest::Keys { cut: self.kept.cut, stretches: ranges.to_vec() };
         match self.source(request).await? {
             SourceAnswer::Keys(keys) if (1..=ranges.len()).contains(&keys.len()) => Ok(keys),
@@ -434,7 +438,7 @@ impl Sending<'_> {
     }
 
     /// Sends rows once the window has space. Each chunk costs the peer a log entry and an fsync.
-    async fn chunk(&mut self, rows: Vec<StretchRows>) -> Result<(), SendError> {
+    async fn chunk(&mut self, rows: Vec<RangeRows>) -> Result<(), SendError> {
         let effects = rows.iter().flat_map(|one| &one.effects);
         let (count, bytes) =
             effects.fold((0, 0), |(count, bytes), effect| (count + 1, bytes + effect.len() as u64));
@@ -503,7 +507,7 @@ mod tests {
 
     #[test]
     fn a_request_for_rows_is_bounded() {
-        let stretch = || Stretch::of_slot(Slot(1));
+        let stretch = || RowRange::of_slot(Slot(1));
         let of = |keys: usize| Wanted { stretch: stretch(), keys: Some(vec![7; keys]) };
         assert_eq!(next_wanted(&[of(1), of(1), of(5000)]).len(), 1, "a large one alone");
         assert_eq!(

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use flotilla_base::fuzz::{self, Target};
 use flotilla_group::fuzz::sample::{self, AT, FENCE, GROUP, ORIGIN, SLOT};
 use flotilla_group::messages::sync::RemoteEffect;
-use flotilla_group::sync::full::compare::{Different, KeyState, StretchKeys, StretchState, Wanted};
-use flotilla_model::full_state::{Stretch, StretchRows, encode_effect};
+use flotilla_group::sync::full::compare::{Different, KeyState, RangeDigest, RangeKeys, Wanted};
+use flotilla_model::full_state::{RangeRows, RowRange, encode_effect};
 use flotilla_topology::api::View;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
@@ -138,8 +138,8 @@ fn sample_batches() -> Vec<Batch> {
 fn full_syncs() -> Target {
     let few = || effects().into_iter().take(3).collect::<Vec<Bytes>>();
     let [whole, part] = sample::stretches();
-    let state = |stretch: &Stretch| StretchState { stretch: stretch.clone(), sum: 1, rows: 300 };
-    let rows = |stretch: &Stretch, effects| StretchRows { stretch: stretch.clone(), effects };
+    let state = |stretch: &RowRange| RangeDigest { stretch: stretch.clone(), sum: 1, rows: 300 };
+    let rows = |stretch: &RowRange, effects| RangeRows { stretch: stretch.clone(), effects };
     let keys = vec![KeyState { key: 1, sum: 2 }; 2];
     let all = vec![
         FullSyncMessage::Open {
@@ -152,7 +152,7 @@ fn full_syncs() -> Target {
         FullSyncMessage::Older { cursor: AT },
         FullSyncMessage::States(vec![state(&whole), state(&part)]),
         FullSyncMessage::Different(vec![Different { at: 1, empty: false }; 2]),
-        FullSyncMessage::Keys(vec![StretchKeys { stretch: part.clone(), keys }; 2]),
+        FullSyncMessage::Keys(vec![RangeKeys { stretch: part.clone(), keys }; 2]),
         FullSyncMessage::Wanted(vec![
             Wanted::all(whole.clone()),
             Wanted { stretch: part.clone(), keys: Some(vec![1, 2]) },

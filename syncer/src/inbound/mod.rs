@@ -12,7 +12,7 @@ use crate::local::leaders::{Leaders, MapWatch};
 use crate::local::mesh::Mesh;
 use crate::wire::{Batch, Message, Shape};
 use flotilla_base::clock;
-use flotilla_group::messages::sync::{CursorsRequest, RemoteBatch, Verdict};
+use flotilla_group::messages::sync::{BatchResult, CursorsRequest, RemoteBatch};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, LogId, Origin};
@@ -336,7 +336,7 @@ impl Inbound {
     fn forward(&self, round: u64, batch: &Arc<RemoteBatch>) {
         let target = batch.target;
         // Queued before the task is spawned, because lanes depend on the order.
-        let asked = self.leaders.ask::<Verdict>(
+        let asked = self.leaders.ask::<BatchResult>(
             target,
             Class::Forward,
             kinds::REMOTE_BATCH,

@@ -14,7 +14,7 @@ use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use crate::wire::Batch;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_group::messages::sync::{RemoteBatch, RemoteEffect, Verdict};
+use flotilla_group::messages::sync::{BatchResult, RemoteBatch, RemoteEffect};
 use flotilla_topology::ids::{GroupId, LogId};
 use flotilla_topology::slot::SlotRange;
 use std::collections::VecDeque;
@@ -38,7 +38,7 @@ pub enum Event {
         target: GroupId,
         /// From [`Action::Forward`].
         round: u64,
-        result: Result<Verdict, Failure>,
+        result: Result<BatchResult, Failure>,
     },
     /// Time has passed.
     Tick,
@@ -244,12 +244,12 @@ impl Receiver {
         now: Instant,
         target: GroupId,
         round: u64,
-        result: Result<Verdict, Failure>,
+        result: Result<BatchResult, Failure>,
         actions: &mut Vec<Action>,
     ) {
         match result {
-            Ok(Verdict::Accepted { cursor }) => self.reached(now, target, cursor, actions),
-            Ok(Verdict::Gap { cursor }) => {
+            Ok(BatchResult::Accepted { cursor }) => self.reached(now, target, cursor, actions),
+            Ok(BatchResult::Gap { cursor }) => {
                 // The cursor is valid in any round, but the rejection matters only in the current
                 // one.
                 self.reached(now, target, cursor, actions);
@@ -267,11 +267,11 @@ impl Receiver {
                     self.request_resend(actions);
                 }
             }
-            Ok(Verdict::Parked { .. }) if flaws::has(Flaw::ParkedSkipped) => {
+            Ok(BatchResult::Parked { .. }) if flaws::has(Flaw::ParkedSkipped) => {
                 let front = self.lane(target).queue.front().map(|batch| batch.to);
                 front.into_iter().for_each(|to| self.reached(now, target, to, actions));
             }
-            Ok(Verdict::Parked { ahead_ms }) => {
+            Ok(BatchResult::Parked { ahead_ms }) => {
                 let lane = self.lane(target);
                 if lane.round == round {
                     lane.back_off(now);

@@ -1,7 +1,7 @@
 //! What the learner passes to the shippers: committed log positions and the effects between them.
 
 use flotilla_group::messages::sync::{RemoteEffect, Vector};
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::ids::LogId;
 use flotilla_topology::stamp::Stamp;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ pub struct Position {
     /// The last entry before it.
     pub id: LogId,
     /// The sequence guard at this position.
-    pub fence: Fence,
+    pub fence: SequenceGuard,
     /// The watermark: the highest timestamp of the group's own entries up to here.
     pub closed: Stamp,
     /// The group's version vector here: its watermark of every other cluster.

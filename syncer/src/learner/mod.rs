@@ -21,11 +21,11 @@ use crate::learner::learned::{Learned, Position};
 use bytes::Bytes;
 use flotilla_base::codec::Encoder;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_group::messages::sync::{LinkFloor, RemoteEffect, Vector};
+use flotilla_group::messages::sync::{AckedPosition, RemoteEffect, Vector};
 use flotilla_group::sync::cursor::{self, Cursors};
 use flotilla_group::sync::history;
 use flotilla_group::sync::home::HomeRow;
-use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::{Effect, Parts, ShippedMessage, effect_of, keys};
 use flotilla_raft::{
     Applied, Body, Committed, Membership, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink,
@@ -95,7 +95,7 @@ pub struct ChangeCapture {
 }
 
 /// Where a learner starts, from what a peer has acknowledged; `None` is the log's start.
-pub fn seed_position(acked: Option<&LinkFloor>) -> Position {
+pub fn seed_position(acked: Option<&AckedPosition>) -> Position {
     acked.map_or_else(Position::default, |acked| Position {
         id: acked.position,
         fence: acked.fence,
@@ -218,7 +218,7 @@ impl ChangeCapture {
     /// The group's version vector, which never falls below the seed's.
     fn vector(&self) -> Vector {
         let mut vector = self.seeded.clone();
-        for (cluster, stamp) in cursor::closed_vector(&self.cursors, self.slots) {
+        for (cluster, stamp) in cursor::version_vector(&self.cursors, self.slots) {
             let known = vector.entry(cluster).or_insert(stamp);
             *known = (*known).max(stamp);
         }
@@ -288,7 +288,8 @@ impl StateMachine for ChangeCapture {
         let (group, from, to) = (self.group, self.at.id, applied.log_id);
         tracing::error!(%group, %from, %to, "the required log entries were purged: needs-merge");
         self.jumped = true;
-        self.at = Position { id: applied.log_id, fence: Fence::default(), ..self.at.clone() };
+        self.at =
+            Position { id: applied.log_id, fence: SequenceGuard::default(), ..self.at.clone() };
         self.membership = applied.membership;
         self.queues.send(&LearnerEvent::Jumped(applied.log_id));
         Ok(())

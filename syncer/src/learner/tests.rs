@@ -1,7 +1,7 @@
 use super::*;
 use flotilla_group::sync::cursor::Cursor;
 use flotilla_model::entry::{Evaluation, Header};
-use flotilla_model::{Claim, Head, Type, encode_head, keys};
+use flotilla_model::{Head, Type, TypeRegister, encode_head, keys};
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Hlc;
@@ -14,7 +14,7 @@ fn stamp(origin: Origin, ms: u64) -> Stamp {
 }
 
 fn put(slot: u16, ms: u64) -> RowOp {
-    let claim = Some(Claim { ty: Type::String, stamp: stamp(OWN, ms) });
+    let claim = Some(TypeRegister { ty: Type::String, stamp: stamp(OWN, ms) });
     let head = Head { claim, ..Head::default() };
     let key = keys::head(Slot(slot), b"key");
     RowOp::Put { key, value: encode_head(&head), parts: Parts::CLAIM.0 }
@@ -106,7 +106,7 @@ fn local_effects_are_shipped_and_other_entries_only_advance_the_position() {
     assert_eq!(received[3].at.closed, stamp(OWN, 13), "only local entries move the watermark");
     assert_eq!(*received[1].at.vector, vec![]);
     assert_eq!(*received[2].at.vector, vec![(ClusterId(2), stamp(OTHER, 11))]);
-    assert_eq!(received[3].at.fence, Fence { term: 3, next_seq: 5 });
+    assert_eq!(received[3].at.fence, SequenceGuard { term: 3, next_seq: 5 });
     assert_eq!(counter.bytes(), received[1].bytes + received[3].bytes);
 }
 
@@ -129,11 +129,11 @@ fn an_entry_rejected_by_the_sequence_guard_ships_nothing() {
 
 #[test]
 fn a_learner_resumes_with_the_sequence_guard_and_version_vector_of_its_seed() {
-    let acked = LinkFloor {
+    let acked = AckedPosition {
         group: GroupId(7),
         peer: ClusterId(2),
         position: LogId { term: 3, index: 40 },
-        fence: Fence { term: 3, next_seq: 6 },
+        fence: SequenceGuard { term: 3, next_seq: 6 },
         closed: stamp(OWN, 9),
         // The second entry marks an unfinished full sync, and must not be shipped.
         vector: vec![(ClusterId(2), stamp(OTHER, 50)), (OWN.cluster, stamp(OWN, 4))],

@@ -10,7 +10,7 @@ use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::FullSyncMessage;
 use crate::wire::{HISTORY_VERSION, Hello, LEVEL_VERSION, Message, Shape};
 use flotilla_base::clock;
-use flotilla_group::sync::full::import_request::StateCut;
+use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_topology::api::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Identity, Origin};
 use flotilla_topology::policy::FormatLevel;
@@ -256,7 +256,7 @@ pub struct OpenedFullSync {
     /// Identifies this attempt.
     pub id: u64,
     /// The metadata of the sync snapshot.
-    pub cut: StateCut,
+    pub cut: SyncSnapshotMeta,
     /// The shape of the namespace in the sending cluster.
     pub shape: Shape,
     pub wire: Wire,

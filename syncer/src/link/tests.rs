@@ -15,9 +15,9 @@ use crate::route::Route;
 use crate::wire::{Batch, Hello, LINK_VERSION, Message};
 use bytes::Bytes;
 use flotilla_group::messages::sync::{
-    Answer, CursorsAnswer, LeaderIs, RemoteAnswer, RemoteBatch, RemoteEffect, Verdict,
+    Answer, BatchResult, CursorsAnswer, LeaderIs, RemoteAnswer, RemoteBatch, RemoteEffect,
 };
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_net::tls::Tls;
 use flotilla_net::tls::issue::Authority;
 use flotilla_net::transport::{ReplyTo, Server, Service, kinds};
@@ -305,7 +305,7 @@ fn batch(group: GroupId, index: u64, body: Bytes) -> Batch {
         from: LogId { term: 1, index: index - 1 },
         to: LogId { term: 1, index },
         closed: Stamp::ZERO,
-        fence: Fence::default(),
+        fence: SequenceGuard::default(),
         vector: vec![],
         sent_ms: 0,
         evaluated_ms: 1,

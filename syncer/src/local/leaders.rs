@@ -9,7 +9,7 @@ use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_client::leader::{self, LeaderSearch, NodeClients};
-use flotilla_group::messages::sync::{Answer, Outcome};
+use flotilla_group::messages::sync::{Answer, WireValue};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, RpcError, RpcRefused};
 use flotilla_raft::{Member, Network, Peer};
@@ -53,7 +53,7 @@ impl Leaders {
 
     /// Asks the leader of `group` once. The request is queued when this returns, before the future
     /// is polled.
-    pub fn ask<T: Outcome>(
+    pub fn ask<T: WireValue>(
         &self,
         group: GroupId,
         class: Class,
@@ -100,7 +100,7 @@ impl Leaders {
     }
 
     /// Asks one node once, whether or not it is the leader.
-    pub async fn ask_node<T: Outcome>(
+    pub async fn ask_node<T: WireValue>(
         &self,
         node: &str,
         class: Class,
@@ -135,7 +135,7 @@ impl Leaders {
     }
 
     /// Repeats [`Leaders::ask`] with backoff until the leader answers or refuses.
-    pub async fn ask_until_answered<T: Outcome>(
+    pub async fn ask_until_answered<T: WireValue>(
         &self,
         group: GroupId,
         kind: u16,

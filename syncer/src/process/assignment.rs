@@ -20,10 +20,10 @@ use crate::outbound::{
 };
 use crate::process::peers::Peers;
 use crate::process::poll;
-use crate::process::ports::Doors;
+use crate::process::ports::AppendThrottles;
 use crate::route::{Peer, Route};
 use crate::wire::Shape;
-use flotilla_group::messages::sync::{LinkFloor, Seed, SeedRequest};
+use flotilla_group::messages::sync::{AckedPosition, Seed, SeedRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::MemoryLog;
 use flotilla_raft::{RaftGroup, RaftGroups, RaftRole, Settings, Start};
@@ -65,7 +65,7 @@ pub struct Context {
     /// The learners of this process.
     pub groups: RaftGroups,
     /// The learners' backpressure handles.
-    pub throttles: Doors,
+    pub throttles: AppendThrottles,
     /// Where Raft runs.
     pub runtime: Handle,
     /// The settings and limits of audits.
@@ -406,7 +406,7 @@ async fn record_acks(context: &Context, group: GroupId, link_views: &LinkViews) 
             // In an acknowledged position, the group's own entry would mark a full sync (`pin`).
             let mut vector = position.vector.to_vec();
             vector.retain(|(cluster, _)| *cluster != context.own.cluster);
-            let acked = LinkFloor {
+            let acked = AckedPosition {
                 group,
                 peer,
                 position: position.id,
@@ -434,18 +434,18 @@ async fn record_acks(context: &Context, group: GroupId, link_views: &LinkViews) 
 mod tests {
     use super::*;
     use crate::route::permits;
-    use flotilla_model::entry::Fence;
+    use flotilla_model::entry::SequenceGuard;
     use flotilla_topology::api::PeerCluster;
     use flotilla_topology::ids::LogId;
     use flotilla_topology::stamp::{Hlc, Stamp};
     use tokio::sync::watch;
 
-    fn acked(peer: u8, index: u64) -> LinkFloor {
-        LinkFloor {
+    fn acked(peer: u8, index: u64) -> AckedPosition {
+        AckedPosition {
             group: GroupId(1),
             peer: ClusterId(peer),
             position: LogId { term: 1, index },
-            fence: Fence { term: 1, next_seq: index },
+            fence: SequenceGuard { term: 1, next_seq: index },
             closed: Stamp::ZERO,
             vector: vec![],
             merged: None,
@@ -483,7 +483,7 @@ mod tests {
 
         // Starting past the snapshot that the peer has merged would cause full syncs without end.
         let merged = Seed {
-            floors: vec![acked(2, 70), LinkFloor { merged: Some(0), ..acked(3, 50) }],
+            floors: vec![acked(2, 70), AckedPosition { merged: Some(0), ..acked(3, 50) }],
             ..seed(0)
         };
         assert_eq!(lowest(&merged, &[peer(2), returning(3)]).unwrap().id.index, 50);
@@ -499,7 +499,7 @@ mod tests {
         };
         let had = |id: u8, seconds: u64, entries: u64| {
             let closed = Stamp { hlc: Hlc::from_ms(seconds * 1000), cluster: ClusterId(1) };
-            LinkFloor { closed, ..acked(id, seconds * entries) }
+            AckedPosition { closed, ..acked(id, seconds * entries) }
         };
         let seed = |floors| Seed { floors, start: LogId::default() };
         let peers = [peer(2), peer(3)];

@@ -3,7 +3,7 @@
 //! group), and serves those of its own cluster.
 
 use super::Shared;
-use super::ports::RpcDoor;
+use super::ports::RaftService;
 use crate::inbound::owners;
 use crate::link::accept::AskedMarks;
 use crate::link::dial::{Link, LinkStatus as Connection};
@@ -15,7 +15,7 @@ use flotilla_group::messages::marks::{
     DeliveryRequest, MarkRequest, POLL_MAX, Peers, Probe, ProbeRequest,
 };
 use flotilla_group::messages::sync::{Answer, LeaderIs};
-use flotilla_group::messages::token::Mark;
+use flotilla_group::messages::token::WriteMark;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
 use flotilla_topology::ids::{ClusterId, Identity, Origin};
 use flotilla_topology::refusal::RefusalKind;
@@ -35,7 +35,7 @@ const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The syncer's internal port: requests about marks, and everything else for Raft.
 pub(super) struct RpcService {
-    pub raft: RpcDoor,
+    pub raft: RaftService,
     /// Set once the process has started.
     pub shared: Arc<OnceLock<Weak<Shared>>>,
     /// Where requests about marks are served, so that they never delay Raft.
@@ -122,7 +122,7 @@ async fn peers_with_writes(mut links: Vec<Delivered>, request: &DeliveryRequest)
     Some(confirmed.map(|(peer, _)| *peer).collect())
 }
 
-async fn ask_for_marks(link: &Link, namespace: String) -> Result<Vec<Mark>, String> {
+async fn ask_for_marks(link: &Link, namespace: String) -> Result<Vec<WriteMark>, String> {
     if link.version < MARKS_VERSION {
         return Err("it runs an earlier release".into());
     }
@@ -146,7 +146,7 @@ pub(super) async fn serve(asked: AskedMarks, leaders: Leaders, map: MapWatch) {
     let groups = owners(&map, &namespace, SlotRange::ALL).unwrap_or_default();
     let marks = try_join_all(groups.iter().map(|(group, _)| {
         let request = MarkRequest { group: *group }.encode();
-        leaders.ask_until_answered::<Mark>(*group, kinds::MARK, request, ASK_DEADLINE)
+        leaders.ask_until_answered::<WriteMark>(*group, kinds::MARK, request, ASK_DEADLINE)
     }));
     let answer = tokio::select! {
         marks = marks => match marks {

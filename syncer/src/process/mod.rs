@@ -23,7 +23,7 @@ use crate::process::assignment::{Context, LinkViews, Task};
 use crate::process::config::Config;
 use crate::process::peers::{PeerSet, Peers};
 use crate::process::ports::{
-    Doors, RpcDoor, StartError, bind_link, bind_rpc, check_identity, with_port,
+    AppendThrottles, RaftService, StartError, bind_link, bind_rpc, check_identity, with_port,
 };
 use crate::route::Peer;
 use crate::wire::Shape;
@@ -78,7 +78,7 @@ struct Shared {
     map: MapWatch,
     leaders: Leaders,
     groups: RaftGroups,
-    throttles: Doors,
+    throttles: AppendThrottles,
     /// Memory of the receiving side.
     budget: Budget,
     audits: Audits,
@@ -123,8 +123,8 @@ impl Syncer {
         let raft = threads.handle();
         let here = config.datacenter.clone();
         let leaders = Leaders::new(tls.clone(), here, map.clone(), raft.clone());
-        let (groups, throttles) = (RaftGroups::default(), Doors::default());
-        let service = RpcDoor { groups: groups.clone(), doors: Arc::clone(&throttles) };
+        let (groups, throttles) = (RaftGroups::default(), AppendThrottles::default());
+        let service = RaftService { groups: groups.clone(), doors: Arc::clone(&throttles) };
         let (started, runtime) =
             (Arc::new(std::sync::OnceLock::new()), tokio::runtime::Handle::current());
         let service = marks::RpcService { raft: service, shared: Arc::clone(&started), runtime };

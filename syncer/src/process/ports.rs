@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The append throttles of all learners of a process.
-pub type Doors = Arc<Mutex<BTreeMap<GroupId, Arc<AppendThrottle>>>>;
+pub type AppendThrottles = Arc<Mutex<BTreeMap<GroupId, Arc<AppendThrottle>>>>;
 
 /// Why a syncer cannot start. Each message is one line that says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -91,14 +91,14 @@ pub fn with_port(advertised: &str, bound: SocketAddr) -> String {
 }
 
 /// Dispatches the Raft messages of this cluster's leaders to the learners.
-pub struct RpcDoor {
+pub struct RaftService {
     /// The learners.
     pub groups: RaftGroups,
     /// The learners' backpressure handles.
-    pub doors: Doors,
+    pub doors: AppendThrottles,
 }
 
-impl Service for RpcDoor {
+impl Service for RaftService {
     fn call(&self, _peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
         if !(kinds::RAFT_APPEND..=kinds::TRANSFER_LEADER).contains(&kind) {
             let code = RpcRefused::UNKNOWN_KIND;

@@ -8,7 +8,7 @@ use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::tablet::TabletId;
 use flotilla_group::context::GroupContext;
 use flotilla_group::leader::{Leader, LeaderClock, Work};
-use flotilla_group::proposer::{Proposal, Run, Verdict};
+use flotilla_group::proposer::{EntryOutcome, Proposal, Proposer};
 use flotilla_model::Parts;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::{Batch, RowWrite};
@@ -84,7 +84,7 @@ impl SimGroup {
         let mut state = Replica::new();
         let blank = Committed { log_id: LogId { term: 1, index: 1 }, body: Body::Blank };
         state.apply(&context, blank.clone());
-        let run = Run::start(1, state.meta.fence, state.meta.clock, context.origin);
+        let run = Proposer::start(1, state.meta.fence, state.meta.clock, context.origin);
         SimGroup {
             leader: Leader::new(context.clone(), run),
             context,
@@ -141,7 +141,7 @@ impl SimGroup {
         if !self.leader.run.is_stopped() && self.leader.run.has_unproposed() {
             let unproposed = self.leader.run.take_unproposed();
             let at = self.state.meta.applied;
-            self.leader.run.settle_unproposed(unproposed, Verdict::Applied(at));
+            self.leader.run.settle_unproposed(unproposed, EntryOutcome::Applied(at));
         }
     }
 
@@ -151,7 +151,7 @@ impl SimGroup {
         for _ in 0..most {
             let Some(proposal) = self.flying.pop_front() else { break };
             if refusals && rng.chance(4) {
-                self.leader.run.complete(proposal.seq, Verdict::NotApplied);
+                self.leader.run.complete(proposal.seq, EntryOutcome::NotApplied);
             } else {
                 let verdict = self.append(&proposal);
                 self.leader.run.complete(proposal.seq, verdict);
@@ -168,19 +168,19 @@ impl SimGroup {
         assert!(self.flying.is_empty(), "everything was committed");
     }
 
-    fn append(&mut self, proposal: &Proposal) -> Verdict {
+    fn append(&mut self, proposal: &Proposal) -> EntryOutcome {
         let at = LogId { term: self.term, index: self.log.len() as u64 + 1 };
         let entry = Committed { log_id: at, body: Body::Normal(proposal.bytes.clone()) };
         self.log.push(entry.clone());
         match self.state.apply(&self.context, entry) {
-            Outcome::TookEffect => Verdict::Applied(at),
-            Outcome::Fenced => Verdict::NotApplied,
+            Outcome::TookEffect => EntryOutcome::Applied(at),
+            Outcome::Fenced => EntryOutcome::NotApplied,
         }
     }
 
     fn start_proposer(&mut self) {
         let (fence, clock) = (self.state.meta.fence, self.state.meta.clock);
-        let run = Run::start(self.term, fence, clock, self.context.origin);
+        let run = Proposer::start(self.term, fence, clock, self.context.origin);
         let policy = self.leader.policy;
         self.leader = Leader::new(self.context.clone(), run);
         self.leader.set_policy(policy);

@@ -7,7 +7,7 @@ use crate::learner::{ChangeCapture, LearnerEvent, PeerQueues, seed_position};
 use crate::outbound::shipper::{self, OutgoingBatch, Shipper};
 use crate::wire::Batch;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_group::messages::sync::{LinkFloor, RemoteAnswer, RemoteBatch};
+use flotilla_group::messages::sync::{AckedPosition, RemoteAnswer, RemoteBatch};
 use flotilla_raft::StateMachine;
 use flotilla_topology::ids::{GroupId, Origin};
 use flotilla_topology::slot::SlotRange;
@@ -65,12 +65,12 @@ impl Assignment {
     /// Starts at the lowest acknowledged position that the group has recorded.
     pub fn begin(
         group: &SimGroup,
-        floors: &[LinkFloor],
+        floors: &[AckedPosition],
         peers: &[(usize, u8)],
         now: Instant,
     ) -> Assignment {
         let of = |peer: u8| floors.iter().find(|acked| acked.peer.0 == peer);
-        let all: Option<Vec<&LinkFloor>> = peers.iter().map(|(_, id)| of(*id)).collect();
+        let all: Option<Vec<&AckedPosition>> = peers.iter().map(|(_, id)| of(*id)).collect();
         let lowest = all.and_then(|all| all.into_iter().min_by_key(|acked| acked.position.index));
         let base = seed_position(lowest);
         let queues = PeerQueues::default();
@@ -158,7 +158,7 @@ pub fn batch_of(
     if flaws::has(Flaw::VectorNow) || flaws::has(Flaw::Overtaking) {
         let cursors = flotilla_group::sync::cursor::read_all(&group.state.rows);
         let cursors = cursors.expect("rows in memory can be read");
-        batch.vector = flotilla_group::sync::cursor::closed_vector(&cursors, slots);
+        batch.vector = flotilla_group::sync::cursor::version_vector(&cursors, slots);
     }
     if flaws::has(Flaw::Overtaking) {
         batch.closed = batch.closed.max(group.state.meta.own);

@@ -7,9 +7,11 @@ use super::rng::SimRng;
 use flotilla_group::leader::{LeaderClock, Work};
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::replica::export;
-use flotilla_group::sync::full::compare::{self, Step, StretchKeys, Wanted};
-use flotilla_group::sync::full::import_request::{StateCut, StateRequest, StateStep, StateVerdict};
-use flotilla_model::full_state::{self, Resume, Stretch, StretchRows, Units};
+use flotilla_group::sync::full::compare::{self, RangeKeys, Step, Wanted};
+use flotilla_group::sync::full::import_request::{
+    ImportResult, StateRequest, StateStep, SyncSnapshotMeta,
+};
+use flotilla_model::full_state::{self, RangeRows, Resume, RowRange, Units};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::BTreeSet;
@@ -28,7 +30,7 @@ enum Phase {
 pub struct FullSync {
     /// The indexes of the receiving cluster and group.
     pub to: (usize, usize),
-    snapshot: StateCut,
+    snapshot: SyncSnapshotMeta,
     state: Replica,
     id: u64,
     phase: Phase,
@@ -65,8 +67,8 @@ struct Awaited {
     /// The remaining work after the step.
     left: Remaining,
     /// The row ranges of the step.
-    rows: Vec<Stretch>,
-    answer: oneshot::Receiver<Answer<StateVerdict>>,
+    rows: Vec<RowRange>,
+    answer: oneshot::Receiver<Answer<ImportResult>>,
 }
 
 impl FullSync {
@@ -83,7 +85,7 @@ impl FullSync {
             return None;
         }
         let context = &source.context;
-        let snapshot = export::cut_of(context, &state.meta, &state.rows);
+        let snapshot = export::snapshot_meta(context, &state.meta, &state.rows);
         let snapshot = snapshot.expect("rows in memory can be read");
         let slots = slots.common(&context.slots)?;
         Some(FullSync {
@@ -121,15 +123,15 @@ impl FullSync {
     fn take_answer(&mut self) -> bool {
         let Some(mut awaited) = self.answer.take() else { return true };
         match awaited.answer.try_recv() {
-            Ok(Answer::Done(verdict @ (StateVerdict::Done | StateVerdict::Covers))) => {
+            Ok(Answer::Done(verdict @ (ImportResult::Done | ImportResult::Covers))) => {
                 self.closed = self.phase == Phase::Close;
-                self.rejoining |= verdict == StateVerdict::Covers;
+                self.rejoining |= verdict == ImportResult::Covers;
                 (self.phase, self.left) = (awaited.phase, awaited.left);
             }
-            Ok(Answer::Done(StateVerdict::More { done, from })) => {
+            Ok(Answer::Done(ImportResult::More { done, from })) => {
                 self.requeue_rest(&awaited, done, from)
             }
-            Ok(Answer::Done(StateVerdict::Parked { .. }) | Answer::NotLeader(_)) => {}
+            Ok(Answer::Done(ImportResult::Parked { .. }) | Answer::NotLeader(_)) => {}
             Ok(_) => self.phase = Phase::Done, // stale snapshot, superseded or refused
             Err(oneshot::error::TryRecvError::Empty) => {
                 self.answer = Some(awaited);
@@ -177,7 +179,7 @@ impl FullSync {
         self.answer = Some(Awaited { phase, left, rows: ranges, answer });
     }
 
-    fn carry(&self, rows: Vec<StretchRows>) -> StateStep {
+    fn carry(&self, rows: Vec<RangeRows>) -> StateStep {
         let (origin, group) = (self.snapshot.origin, self.snapshot.group);
         if self.rejoining {
             return StateStep::Cover { origin, group, rows };
@@ -187,7 +189,7 @@ impl FullSync {
     }
 
     /// Takes the rows for one step from the remaining work.
-    fn rows(&self, left: &mut Remaining, target: &SimGroup, rng: &mut SimRng) -> Vec<StretchRows> {
+    fn rows(&self, left: &mut Remaining, target: &SimGroup, rng: &mut SimRng) -> Vec<RangeRows> {
         if left.wanted.is_empty() {
             // Compare only a few slots at a time, as a real request does, so that the target may
             // have changed before later slots are compared.
@@ -214,7 +216,7 @@ impl FullSync {
                     break;
                 }
             }
-            rows.push(StretchRows { stretch, effects });
+            rows.push(RangeRows { stretch, effects });
         }
         rows
     }
@@ -230,7 +232,7 @@ impl FullSync {
         let mut wanted = Vec::new();
         for slot in slots.into_iter().rev() {
             if !self.compares {
-                wanted.push(Wanted::all(Stretch::of_slot(slot)));
+                wanted.push(Wanted::all(RowRange::of_slot(slot)));
                 continue;
             }
             let (mut from, mut states) = (None, Vec::new());
@@ -249,7 +251,7 @@ impl FullSync {
                 }
                 let mut all = u64::MAX;
                 let keys = compare::key_states(theirs, &stretch, &mut all).expect(readable);
-                let keys = StretchKeys { stretch, keys: keys.unwrap_or_default() };
+                let keys = RangeKeys { stretch, keys: keys.unwrap_or_default() };
                 wanted.extend(compare::wanted_of(ours, &[keys]).expect(readable));
             }
         }
@@ -276,7 +278,7 @@ fn submit(
     target: &mut SimGroup,
     clock: LeaderClock,
     request: StateRequest,
-) -> oneshot::Receiver<Answer<StateVerdict>> {
+) -> oneshot::Receiver<Answer<ImportResult>> {
     let (answer, outcome) = oneshot::channel();
     target.submit(clock, Work::State { request, answer });
     outcome

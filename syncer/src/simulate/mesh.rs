@@ -16,7 +16,7 @@ use super::world::{Broken, Step, World, origin};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::leader::Work;
 use flotilla_group::sync::cursor;
-use flotilla_group::sync::incarnation::Life;
+use flotilla_group::sync::incarnation::IncarnationState;
 use flotilla_group::sync::live_set::{self, LiveSet};
 use flotilla_model::view::{Overlay, View};
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
@@ -207,7 +207,7 @@ impl World {
     fn check_reconciled(&self) -> Step {
         for (cluster, group) in self.groups() {
             let group = &self.clusters[cluster][group];
-            let reconciled = live_set::is_level(&group.state.rows, group.context.slots);
+            let reconciled = live_set::is_reconciled(&group.state.rows, group.context.slots);
             if !reconciled.expect("rows in memory can be read")
                 && self.mesh.live().contains(&cluster)
             {
@@ -421,7 +421,7 @@ impl World {
         let mut overlay = Overlay::new();
         let view = View::new(&group.state.rows, &mut overlay);
         let set = LiveSet::read(&view).expect("rows in memory can be read");
-        let life = Life::read(&view).expect("rows in memory can be read");
+        let life = IncarnationState::read(&view).expect("rows in memory can be read");
         set.is_some_and(|set| set.version >= self.mesh.version)
             && life.is_some_and(|life| life.life == group.context.origin.incarnation)
     }

@@ -8,7 +8,7 @@ use super::world::{Broken, Step, World};
 use flotilla_eval::{EvalContext, SlotDigest, Txn};
 use flotilla_group::inspect::census;
 use flotilla_group::sync::cursor;
-use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_model::{
     Effect, Floor, Head, Parts, Register, Synced, Type, decode_element, decode_head, effect_of,
@@ -27,7 +27,7 @@ pub struct Oracle {
     overlay: Overlay,
     seq: u64,
     /// For each log: the number of entries read, and the sequence guard after them.
-    read: BTreeMap<(usize, usize), (usize, Fence)>,
+    read: BTreeMap<(usize, usize), (usize, SequenceGuard)>,
     pub(super) added: Added,
     pub(super) streams: Committed,
     expiries: BTreeMap<Slot, ExpiryHistory>,

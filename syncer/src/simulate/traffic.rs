@@ -8,7 +8,7 @@ use crate::learner::learned::Position;
 use crate::local::Failure;
 use crate::outbound::shipper;
 use flotilla_group::leader::Work;
-use flotilla_group::messages::sync::{Answer, LinkFloor, Verdict};
+use flotilla_group::messages::sync::{AckedPosition, Answer, BatchResult};
 use flotilla_group::sync::cursor;
 use flotilla_model::keys;
 use flotilla_model::view::Rows;
@@ -18,11 +18,11 @@ use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
 impl World {
-    pub(super) fn floors(&self, at: (usize, usize)) -> Vec<LinkFloor> {
+    pub(super) fn floors(&self, at: (usize, usize)) -> Vec<AckedPosition> {
         let rows = &self.clusters[at.0][at.1].state.rows;
         let rows = Rows::scan(rows, keys::of_kind(keys::LINK_FLOOR), false);
         let acked = |row: std::io::Result<(bytes::Bytes, bytes::Bytes)>| {
-            LinkFloor::decode(&row.expect("rows in memory").1).expect("a valid position")
+            AckedPosition::decode(&row.expect("rows in memory").1).expect("a valid position")
         };
         rows.map(acked).collect()
     }
@@ -306,7 +306,7 @@ impl World {
         stream: u64,
         target: GroupId,
         round: u64,
-        result: Result<Verdict, Failure>,
+        result: Result<BatchResult, Failure>,
     ) {
         if self.stream_of(route).is_some_and(|known| known.id == stream) {
             self.receive(route, receiver::Event::Answer { target, round, result });
@@ -345,7 +345,7 @@ impl World {
                 .filter_map(|(to, ship)| Some((*to, ship.acked.take()?)))
                 .collect();
             for (to, position) in floors {
-                let acked = LinkFloor {
+                let acked = AckedPosition {
                     group: group_id(at.0, at.1),
                     peer: origin(to).cluster,
                     position: position.id,

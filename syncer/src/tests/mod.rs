@@ -9,8 +9,8 @@ use crate::local::Failure;
 use crate::outbound::shipper::{self, OutgoingBatch, Shipper};
 use crate::wire::Batch;
 use bytes::Bytes;
-use flotilla_group::messages::sync::{RemoteBatch, RemoteEffect, Verdict};
-use flotilla_model::entry::Fence;
+use flotilla_group::messages::sync::{BatchResult, RemoteBatch, RemoteEffect};
+use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
 use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
@@ -35,9 +35,9 @@ struct Target {
 
 impl Target {
     /// Acts as a leader does: rejects a gap, skips duplicates, and applies the rest in order.
-    fn merge(&mut self, batch: &RemoteBatch) -> Verdict {
+    fn merge(&mut self, batch: &RemoteBatch) -> BatchResult {
         if batch.from.index > self.cursor.index {
-            return Verdict::Gap { cursor: self.cursor };
+            return BatchResult::Gap { cursor: self.cursor };
         }
         for effect in batch.effects.iter().filter(|e| e.index > self.cursor.index) {
             assert!(effect.slot.is_none_or(|slot| self.slots.contains(slot)), "a foreign slot");
@@ -47,7 +47,7 @@ impl Target {
         if batch.to.index > self.cursor.index {
             self.cursor = batch.to;
         }
-        Verdict::Accepted { cursor: self.cursor }
+        BatchResult::Accepted { cursor: self.cursor }
     }
 }
 
@@ -81,7 +81,7 @@ fn id(index: u64) -> LogId {
 fn position(index: u64) -> Position {
     Position {
         id: id(index),
-        fence: Fence { term: id(index).term, next_seq: index },
+        fence: SequenceGuard { term: id(index).term, next_seq: index },
         closed: Stamp::ZERO,
         vector: Arc::default(),
     }

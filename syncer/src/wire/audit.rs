@@ -1,9 +1,9 @@
 //! The messages of an audit stream: one request at a time, each with its reply.
 
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_group::inspect::digest::Look;
+use flotilla_group::inspect::digest::DigestSample;
 use flotilla_group::inspect::digest::look::Cells;
-use flotilla_group::messages::sync::{Outcome, TEXT_BYTES_MAX, clip};
+use flotilla_group::messages::sync::{TEXT_BYTES_MAX, WireValue, clip};
 use flotilla_topology::slot::SlotRange;
 
 type Decoded<T> = Result<T, DecodeError>;
@@ -92,7 +92,7 @@ impl AuditMessage {
                 let number = from.varint()?;
                 let count = from.count(PARTS_MAX, PART_BYTES_MIN)?;
                 let part = |from: &mut Decoder<'_>| -> Decoded<_> {
-                    Ok(Part { slots: from.slots()?, sample: Look::take(from)? })
+                    Ok(Part { slots: from.slots()?, sample: DigestSample::take(from)? })
                 };
                 let parts = (0..count).map(|_| part(from)).collect::<Decoded<_>>()?;
                 AuditMessage::Sample { number, parts }
@@ -112,7 +112,7 @@ pub struct Part {
     /// The group's slots.
     pub slots: SlotRange,
     /// The group's digest sample.
-    pub sample: Look,
+    pub sample: DigestSample,
 }
 
 #[cfg(test)]

@@ -4,13 +4,13 @@
 use crate::wire::{Shape, put_body, take_body};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_group::messages::sync::TEXT_BYTES_MAX;
-use flotilla_group::sync::full::compare::{Different, StretchKeys, StretchState, Wanted};
+use flotilla_group::sync::full::compare::{Different, RangeDigest, RangeKeys, Wanted};
 use flotilla_group::sync::full::export_request::{
     put_different, put_keys, put_rows, put_states, put_wanted, take_different, take_keys,
     take_rows, take_states, take_wanted,
 };
-use flotilla_group::sync::full::import_request::StateCut;
-use flotilla_model::full_state::StretchRows;
+use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
+use flotilla_model::full_state::RangeRows;
 use flotilla_topology::ids::LogId;
 
 type Decoded<T> = Result<T, DecodeError>;
@@ -25,7 +25,7 @@ pub enum FullSyncMessage {
         /// Identifies this attempt.
         id: u64,
         /// The metadata of the sync snapshot.
-        cut: StateCut,
+        cut: SyncSnapshotMeta,
         /// The shape of the namespace in the sending cluster.
         shape: Shape,
     },
@@ -41,15 +41,15 @@ pub enum FullSyncMessage {
         cursor: LogId,
     },
     /// Digests of row ranges, in order. Answered by `Different`.
-    States(Vec<StretchState>),
+    States(Vec<RangeDigest>),
     /// The ranges whose digests differ at the receiver.
     Different(Vec<Different>),
     /// Digests of the keys in some ranges. Answered by `Wanted`.
-    Keys(Vec<StretchKeys>),
+    Keys(Vec<RangeKeys>),
     /// The keys whose rows the receiver needs.
     Wanted(Vec<Wanted>),
     /// Rows by range; whole ranges if the receiver is rejoining. Answered by `Merged`.
-    Rows(Vec<StretchRows>),
+    Rows(Vec<RangeRows>),
     /// One `Rows` message has been committed.
     Merged,
     /// The rows' timestamps are ahead of the target's clock. The receiver waits and retries.
@@ -119,7 +119,7 @@ impl FullSyncMessage {
             kind @ (1 | 13) => FullSyncMessage::Open {
                 namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
                 id: from.u64()?,
-                cut: StateCut::take(from)?,
+                cut: SyncSnapshotMeta::take(from)?,
                 shape: if kind == 1 { Shape::default() } else { Shape::take(from)? },
             },
             2 => FullSyncMessage::Opened { rejoining: from.bool()? },
@@ -150,20 +150,20 @@ mod tests {
     use crate::wire::Message;
     use bytes::Bytes;
     use flotilla_group::sync::full::compare::KeyState;
-    use flotilla_model::entry::Fence;
-    use flotilla_model::full_state::Stretch;
+    use flotilla_model::entry::SequenceGuard;
+    use flotilla_model::full_state::RowRange;
     use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
     use flotilla_topology::slot::{Slot, SlotRange};
     use flotilla_topology::stamp::{Hlc, Stamp};
 
     fn all() -> Vec<FullSyncMessage> {
         let stamp = Stamp { hlc: Hlc(5), cluster: ClusterId(2) };
-        let cut = StateCut {
+        let cut = SyncSnapshotMeta {
             origin: Origin { cluster: ClusterId(2), incarnation: Incarnation(1) },
             group: GroupId(4),
             slots: SlotRange::ALL,
             position: LogId { term: 2, index: 9 },
-            fence: Fence { term: 2, next_seq: 3 },
+            fence: SequenceGuard { term: 2, next_seq: 3 },
             closed: stamp,
             forgotten_ms: 77,
             heard: Vec::new(),
@@ -171,7 +171,7 @@ mod tests {
             home: None,
             vector: vec![(ClusterId(1), stamp)],
         };
-        let stretch = || Stretch::of_slot(Slot(7));
+        let stretch = || RowRange::of_slot(Slot(7));
         let effects = vec![Bytes::from(vec![7; 3000]), Bytes::new()];
         let open = |shape| FullSyncMessage::Open {
             namespace: "default".into(),
@@ -185,11 +185,11 @@ mod tests {
             open(Shape::COLOCATED),
             FullSyncMessage::Opened { rejoining: true },
             FullSyncMessage::Older { cursor: LogId { term: 1, index: 2 } },
-            FullSyncMessage::States(vec![StretchState { stretch: stretch(), sum: 1, rows: 2 }]),
+            FullSyncMessage::States(vec![RangeDigest { stretch: stretch(), sum: 1, rows: 2 }]),
             FullSyncMessage::Different(vec![Different { at: 0, empty: false }]),
-            FullSyncMessage::Keys(vec![StretchKeys { stretch: stretch(), keys: vec![key] }]),
+            FullSyncMessage::Keys(vec![RangeKeys { stretch: stretch(), keys: vec![key] }]),
             FullSyncMessage::Wanted(vec![Wanted { stretch: stretch(), keys: Some(vec![1]) }]),
-            FullSyncMessage::Rows(vec![StretchRows { stretch: stretch(), effects }]),
+            FullSyncMessage::Rows(vec![RangeRows { stretch: stretch(), effects }]),
             FullSyncMessage::Merged,
             FullSyncMessage::Parked { ahead_ms: 700 },
             FullSyncMessage::Close,

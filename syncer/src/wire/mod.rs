@@ -16,12 +16,12 @@ use crate::wire::full_sync::FullSyncMessage;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
 use flotilla_group::messages::sync::{
-    CURSORS_MAX, EFFECTS_MAX, Outcome, RemoteEffect, TEXT_BYTES_MAX, VECTOR_MAX, Vector, clip,
+    CURSORS_MAX, EFFECTS_MAX, RemoteEffect, TEXT_BYTES_MAX, VECTOR_MAX, Vector, WireValue, clip,
     put_vector, take_vector,
 };
-use flotilla_group::messages::token::Mark;
+use flotilla_group::messages::token::WriteMark;
 use flotilla_group::sync::history::History;
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_topology::api::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
@@ -74,7 +74,7 @@ pub struct Batch {
     /// The watermark: the highest timestamp of the group's own entries up to `to`.
     pub closed: Stamp,
     /// The group's sequence guard after `to`.
-    pub fence: Fence,
+    pub fence: SequenceGuard,
     /// The group's version vector at `to`: its watermark of every other cluster.
     pub vector: Vector,
     /// The sender's wall clock when it sent.
@@ -238,7 +238,7 @@ pub enum Message {
         namespace: String,
     },
     /// Answer to `AskMarks`; empty if the cluster has nothing to send.
-    Marks(Vec<Mark>),
+    Marks(Vec<WriteMark>),
     /// A frame is arriving slowly on this stream. Sent by the accepting side, on any stream.
     Receiving,
     /// The receiver refuses the request and closes the stream.
@@ -438,7 +438,7 @@ impl Message {
             KIND_ASK_MARKS => {
                 Message::AskMarks { namespace: from.text(TEXT_BYTES_MAX)?.to_owned() }
             }
-            KIND_MARKS => Message::Marks(Vec::<Mark>::take(&mut from)?),
+            KIND_MARKS => Message::Marks(Vec::<WriteMark>::take(&mut from)?),
             KIND_RECEIVING => Message::Receiving,
             KIND_MESH_APPLIED => Message::MeshApplied { mesh: from.varint()? },
             _ => return Err(error),
@@ -541,7 +541,7 @@ impl Batch {
             from: from.log_id()?,
             to: from.log_id()?,
             closed: from.stamp()?,
-            fence: Fence::decode(from)?,
+            fence: SequenceGuard::decode(from)?,
             vector: take_vector(from)?,
             sent_ms: from.varint()?,
             evaluated_ms: from.varint()?,

@@ -11,7 +11,7 @@ fn batch(effects: Vec<RemoteEffect>) -> Batch {
         from: LogId { term: 1, index: 4 },
         to: LogId { term: 2, index: 6 },
         closed: Stamp { hlc: Hlc::from_ms(5), cluster: ClusterId(2) },
-        fence: Fence { term: 2, next_seq: 2 },
+        fence: SequenceGuard { term: 2, next_seq: 2 },
         vector: vec![(ClusterId(1), Stamp { hlc: Hlc::from_ms(4), cluster: ClusterId(1) })],
         sent_ms: 9,
         evaluated_ms: 5,

@@ -6,7 +6,7 @@ use crate::file;
 use crate::manifest::{MANIFEST, Manifest};
 use crate::store::Store;
 use flotilla_group::messages::backup::Position;
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{ClusterId, GroupId, LogId};
 use serde::{Deserialize, Serialize};
@@ -108,7 +108,7 @@ pub struct Gap {
 
 impl Chain {
     pub(crate) fn end(&self) -> Position {
-        let guard = Fence { term: self.guard.0, next_seq: self.guard.1 };
+        let guard = SequenceGuard { term: self.guard.0, next_seq: self.guard.1 };
         Position { log_id: self.last, guard, time_ms: self.complete_ms }
     }
 

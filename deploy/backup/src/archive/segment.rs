@@ -103,12 +103,12 @@ impl Segment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_model::entry::Fence;
+    use flotilla_model::entry::SequenceGuard;
     use flotilla_topology::ids::LogId;
 
     #[test]
     fn version_1_has_these_bytes() {
-        let (log_id, guard) = (LogId { term: 5, index: 6 }, Fence { term: 5, next_seq: 7 });
+        let (log_id, guard) = (LogId { term: 5, index: 6 }, SequenceGuard { term: 5, next_seq: 7 });
         let part = Part { chain: 4, end: Position { log_id, guard, time_ms: 8 }, entries: vec![] };
         let segment = Segment { archive: 1, number: 2, complete_ms: 3, parts: vec![part] };
         let body = b"\0\0\0\0\0\0\0\x01\x02\x03\x01\x04\x05\x06\x05\x07\x08\0";

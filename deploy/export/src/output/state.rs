@@ -1,7 +1,7 @@
 //! How far an export has come. It is stored atomically with the copy of the rows.
 
 use flotilla_group::messages::backup::Position;
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::ids::{GroupId, LogId};
 use flotilla_topology::slot::SlotRange;
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ impl Cursor {
     }
 
     pub(crate) fn position(&self) -> Position {
-        let guard = Fence { term: self.guard.0, next_seq: self.guard.1 };
+        let guard = SequenceGuard { term: self.guard.0, next_seq: self.guard.1 };
         Position { log_id: self.last, guard, time_ms: self.complete_ms }
     }
 }

@@ -15,8 +15,8 @@ use flotilla_base::time::format_time;
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::sync::full::compare::Wanted;
 use flotilla_group::sync::full::export_request::{PARTS_MAX, SourceAnswer, SourceRequest};
-use flotilla_group::sync::full::import_request::StateCut;
-use flotilla_model::full_state::Stretch;
+use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
+use flotilla_model::full_state::RowRange;
 use flotilla_model::{Effect, Element, Type};
 use flotilla_net::tls::{Tls, TlsFiles};
 use flotilla_net::transport::{Class, Client, Expect, kinds};
@@ -129,7 +129,7 @@ impl<'a> Nodes<'a> {
         group: &GroupInfo,
         keep: bool,
         closed_by: Option<Home>,
-    ) -> anyhow::Result<(Client, u64, StateCut)> {
+    ) -> anyhow::Result<(Client, u64, SyncSnapshotMeta)> {
         let (after, peer) = (LogId::default(), ClusterId(0));
         let request = SourceRequest::Cut { group: group.id, after, keep, peer, mesh: 0 };
         let leader = group.leader.iter().map(|hint| &hint.node);
@@ -162,9 +162,10 @@ impl<'a> Nodes<'a> {
         mut take: impl FnMut(Effect) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let (client, cut, _) = self.cut(group, true, Some(closed_by)).await?;
-        let mut next = Stretch::of_slot(group.slots.first);
+        let mut next = RowRange::of_slot(group.slots.first);
         while next.slot <= group.slots.last {
-            let later = (next.slot.0 + 1..=group.slots.last.0).map(|it| Stretch::of_slot(Slot(it)));
+            let later =
+                (next.slot.0 + 1..=group.slots.last.0).map(|it| RowRange::of_slot(Slot(it)));
             let stretches = std::iter::once(next).chain(later).take(PARTS_MAX);
             let request = SourceRequest::Rows { cut, wanted: stretches.map(Wanted::all).collect() };
             let SourceAnswer::Rows(parts) = ask(&client, &request).await? else {
@@ -175,8 +176,8 @@ impl<'a> Nodes<'a> {
             }
             let last = &parts.last().context("a node returned no rows")?.stretch;
             next = match last.to.clone() {
-                None => Stretch::of_slot(Slot(last.slot.0 + 1)),
-                from => Stretch { slot: last.slot, from, to: None },
+                None => RowRange::of_slot(Slot(last.slot.0 + 1)),
+                from => RowRange { slot: last.slot, from, to: None },
             };
         }
         ask(&client, &SourceRequest::Drop { cut }).await.map(drop)

@@ -7,7 +7,7 @@ use flotilla_client::leader::{LeaderSearch, NodeClients, candidates};
 use flotilla_group::inspect::digest::{
     DigestAnswer, DigestCall, DigestRequest, KeyPage, KeysRequest, ReplicaState,
 };
-use flotilla_group::messages::sync::{Answer, Outcome};
+use flotilla_group::messages::sync::{Answer, WireValue};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
@@ -123,7 +123,7 @@ impl Asker {
     }
 
     /// Queries the group's leader. Makes one pass over the replicas, and follows their redirects.
-    async fn leader<T: Outcome>(
+    async fn leader<T: WireValue>(
         &self,
         map: &ClusterMap,
         group: &GroupInfo,

@@ -373,7 +373,7 @@ mod tests {
         let (threads, disk) = (NodeThreads::start(1).unwrap(), Arc::new(Mutex::new(())));
         let _stalled = disk.lock();
         for disk in vec![disk.clone(); 5 * HELPERS_MAX] {
-            threads.workers().spawn(async move { drop(crate::threads::lock_patiently(&disk)) });
+            threads.workers().spawn(async move { drop(crate::threads::lock_blocking(&disk)) });
         }
         long_command(&threads).1.recv_timeout(TIMEOUT).expect("a thread for it");
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
 /// With up to this many command threads, commands and Raft share the cooperative executor.
-pub const TURNS_THREADS_MAX: usize = 2;
+pub const COOPERATIVE_THREADS_MAX: usize = 2;
 /// Limit on dedicated Raft threads otherwise. Surplus threads only wake each other in vain.
 const RAFT_THREADS_MAX: usize = 2;
 /// How long a stop waits for the threads, which may be in the middle of a command.
@@ -31,7 +31,7 @@ impl NodeThreads {
     /// Starts the threads of a node that has `threads` command threads.
     pub fn start(threads: usize) -> io::Result<NodeThreads> {
         Ok(NodeThreads(match threads {
-            ..=TURNS_THREADS_MAX => Layout::Executor(Executor::start(threads.max(1))?),
+            ..=COOPERATIVE_THREADS_MAX => Layout::Executor(Executor::start(threads.max(1))?),
             _ => Layout::Apart(
                 RaftThreads::start((threads / 2).min(RAFT_THREADS_MAX))?,
                 Handle::current(),
@@ -159,7 +159,7 @@ pub fn may_block<T>(what: impl FnOnce() -> T) -> T {
 }
 
 /// Takes a lock that is usually held for microseconds, but sometimes across a wait for the disk.
-pub fn lock_patiently<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock_blocking<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
     const USUALLY: Duration = Duration::from_micros(200);
     lock.try_lock_for(USUALLY).unwrap_or_else(|| may_block(|| lock.lock()))
 }

@@ -1,6 +1,6 @@
 //! Publishes the [`Events`] of a command's table row, with the names, classes and order of Redis.
 
-use crate::commands::shared::args::{Outcome, is};
+use crate::commands::shared::args::{CommandResult, is};
 use crate::commands::streams::rows;
 use crate::notify::{Class, KeyState, expired};
 use crate::txn::Txn;
@@ -15,8 +15,8 @@ use std::io;
 pub(crate) fn notifying(
     txn: &mut Txn<'_>,
     command: &Command,
-    execute: fn(&mut Txn<'_>, &Command) -> Outcome,
-) -> Outcome {
+    execute: fn(&mut Txn<'_>, &Command) -> CommandResult,
+) -> CommandResult {
     let (before, probed) = (states(txn, command)?, probe(txn, command)?);
     let reply = execute(txn, command)?;
     if reply.is_error() {

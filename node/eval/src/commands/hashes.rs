@@ -3,7 +3,7 @@
 mod expiry;
 mod expiry_args;
 
-use super::shared::args::{Outcome, Stop, integer};
+use super::shared::args::{CommandResult, Stop, integer};
 use super::shared::collection::{self, Budget};
 use crate::commands::keys::element_scan;
 use crate::commands::shared::randfield;
@@ -16,7 +16,7 @@ use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 
 /// Executes a hash command.
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let (args, name) = (&command.args[..], command.spec.name);
     match command.spec.id {
         Id::Hset => hset(txn, args, name),
@@ -48,7 +48,7 @@ pub(crate) fn load_to_write(txn: &mut Txn<'_>, name: &Bytes) -> Result<Key, Stop
 }
 
 /// HSET and HMSET, which differ only in their reply.
-pub(crate) fn hset(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> Outcome {
+pub(crate) fn hset(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> CommandResult {
     if !args.len().is_multiple_of(2) {
         return Err(Stop::arity(name));
     }
@@ -62,7 +62,7 @@ pub(crate) fn hset(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> Outcome {
     Ok(if name == "hmset" { Reply::Ok } else { Reply::Int(created) })
 }
 
-pub(crate) fn hsetnx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn hsetnx(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut key = load_to_write(txn, &args[1])?;
     if txn.field(&key, &args[2])?.is_some() {
         return Ok(Reply::Int(0));
@@ -73,17 +73,17 @@ pub(crate) fn hsetnx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(1))
 }
 
-pub(crate) fn hget(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn hget(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = load(txn, &args[1])?;
     Ok(Reply::bulk_or_null(txn.field(&key, &args[2])?))
 }
 
-pub(crate) fn hmget(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn hmget(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = load(txn, &args[1])?;
     collection::array(args[2..].iter().map(|name| txn.field(&key, name).map(Reply::bulk_or_null)))
 }
 
-pub(crate) fn hgetall(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn hgetall(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = load(txn, &args[1])?;
     let (mut pairs, mut budget) = (Vec::new(), Budget::reply());
     for field in txn.fields(&key) {
@@ -95,17 +95,17 @@ pub(crate) fn hgetall(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Map(pairs))
 }
 
-pub(crate) fn hkeys(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn hkeys(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = load(txn, &args[1])?;
     collection::array(txn.fields(&key).map(|field| Ok(Reply::Bulk(field?.0))))
 }
 
-pub(crate) fn hvals(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn hvals(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = load(txn, &args[1])?;
     collection::array(txn.fields(&key).map(|field| Ok(Reply::Bulk(field?.1))))
 }
 
-pub(crate) fn hincrby(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn hincrby(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let amount = integer(&args[3])?;
     let mut key = load_to_write(txn, &args[1])?;
     let old = match txn.field(&key, &args[2])? {
@@ -119,7 +119,7 @@ pub(crate) fn hincrby(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(new))
 }
 
-pub(crate) fn hstrlen(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn hstrlen(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = load(txn, &args[1])?;
     Ok(Reply::Int(txn.field(&key, &args[2])?.map_or(0, |value| value.len() as i64)))
 }

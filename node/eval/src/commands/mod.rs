@@ -21,7 +21,7 @@ use crate::txn::Txn;
 use flotilla_model::keys::escaped_len;
 use flotilla_protocol::command::{Command, Family, Id};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
-use shared::args::{Outcome, Stop, no_handler, write_too_large};
+use shared::args::{CommandResult, Stop, no_handler, write_too_large};
 use std::io;
 
 /// Evaluates one command whose keys all belong to this group. Errors of the client are replies;
@@ -48,7 +48,7 @@ pub fn too_large(command: &Command) -> Option<Reply> {
 
 /// Refuses an outcome that broke a memory limit. Every command passes here, so a handler that does
 /// not count its reply is still bounded.
-fn within_limits(outcome: Outcome) -> Outcome {
+fn within_limits(outcome: CommandResult) -> CommandResult {
     match outcome {
         Ok(reply) if reply.size() > COMMAND_REPLY_BYTES_MAX => Err(Stop::reply_too_large()),
         Err(Stop::Io(error)) if HoldsTooMuch::caused(&error) => {
@@ -59,7 +59,7 @@ fn within_limits(outcome: Outcome) -> Outcome {
 }
 
 /// Executes a read, and counts the keys that it found and missed.
-fn read(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+fn read(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     txn.lookups.take();
     let outcome = within_limits(dispatch(txn, command));
     // A replica's read, which has no timestamp, is repeated after the tick and counted then.
@@ -73,7 +73,7 @@ fn read(txn: &mut Txn<'_>, command: &Command) -> Outcome {
 
 /// Executes a write, and rolls it back if it is refused or would not fit a log entry. Most writes
 /// are refused before they write; the rollback is for limits that only the result shows.
-fn write(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+fn write(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     txn.view.begin_command();
     let execute = |txn: &mut Txn<'_>, command: &Command| match txn.view.watches().is_empty() {
         true => dispatch(txn, command),
@@ -104,7 +104,7 @@ fn write(txn: &mut Txn<'_>, command: &Command) -> Outcome {
 
 /// Updates the secondary indexes after a write that has succeeded.
 #[cold]
-fn with_indexes(txn: &mut Txn<'_>, outcome: Outcome) -> Outcome {
+fn with_indexes(txn: &mut Txn<'_>, outcome: CommandResult) -> CommandResult {
     let reply = outcome?;
     within_limits(txn.update_indexes().map(|()| reply).map_err(Stop::Io))
 }
@@ -128,7 +128,7 @@ fn check_size(command: &Command) -> Result<(), Stop> {
     Ok(())
 }
 
-fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     match command.spec.family {
         Family::String => strings::dispatch(txn, command),
         Family::Keyspace => keys::dispatch(txn, command),

@@ -1,6 +1,6 @@
 //! PUBLISH and SPUBLISH: they add a message to the entry and store nothing.
 
-use super::shared::args::{Outcome, Stop, no_handler};
+use super::shared::args::{CommandResult, Stop, no_handler};
 use crate::limits::CHANNEL_BYTES_MAX;
 use crate::txn::Txn;
 use flotilla_model::MessageKind;
@@ -8,7 +8,7 @@ use flotilla_model::view::Rows;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 
-pub(super) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(super) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let (kind, channel, payload) = match (command.spec.id, &command.args[..]) {
         (Id::Publish, [_, channel, payload]) => (MessageKind::Plain, channel, payload),
         (Id::Spublish, [_, channel, payload]) => (MessageKind::Shard, channel, payload),

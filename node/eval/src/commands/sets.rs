@@ -2,7 +2,7 @@
 //!
 //! Unions, intersections and differences are streaming merges of sorted members; see `set_algebra`.
 
-use super::shared::args::{Outcome, Stop, integer, is};
+use super::shared::args::{CommandResult, Stop, integer, is};
 use super::shared::collection::{self, Budget, load, load_to_write, positive};
 use super::shared::sample::Sample;
 use super::shared::set_algebra::{Algebra, Streams};
@@ -19,7 +19,7 @@ use flotilla_protocol::resp::Reply;
 const INTSET_MEMBERS_MAX: usize = 512;
 
 /// Executes a set command.
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let args = &command.args[..];
     match command.spec.id {
         Id::Sadd => sadd(txn, args),
@@ -42,7 +42,7 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
     }
 }
 
-pub(crate) fn sadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn sadd(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut key = load_to_write(txn, &args[1], Type::Set)?;
     txn.claim(&mut key, Type::Set);
     let mut added = 0;
@@ -53,13 +53,13 @@ pub(crate) fn sadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(added))
 }
 
-pub(crate) fn smismember(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn smismember(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = load(txn, &args[1], Type::Set)?;
     let is_member = |member: &Bytes| Ok(Reply::Int(i64::from(txn.field(&key, member)?.is_some())));
     collection::array(args[2..].iter().map(is_member))
 }
 
-pub(crate) fn smove(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn smove(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (from, to, member) = (&args[1], &args[2], &args[3]);
     let mut source = txn.load(from)?;
     if source.ty.is_none() {
@@ -81,7 +81,7 @@ pub(crate) fn smove(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(1))
 }
 
-pub(crate) fn spop(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn spop(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     if args.len() > 3 {
         return Err(Stop::syntax());
     }
@@ -100,7 +100,7 @@ pub(crate) fn spop(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     })
 }
 
-pub(crate) fn srandmember(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn srandmember(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     if args.len() > 3 {
         return Err(Stop::syntax());
     }
@@ -132,7 +132,7 @@ fn load_all(txn: &mut Txn<'_>, names: &[Bytes]) -> Result<Vec<Key>, Stop> {
 }
 
 /// SMEMBERS, SINTER, SUNION and SDIFF.
-pub(crate) fn algebra(txn: &mut Txn<'_>, names: &[Bytes], algebra: Algebra) -> Outcome {
+pub(crate) fn algebra(txn: &mut Txn<'_>, names: &[Bytes], algebra: Algebra) -> CommandResult {
     let keys = load_all(txn, names)?;
     let (mut members, mut budget) = (Vec::new(), Budget::reply());
     for member in Streams::new(txn, &keys, algebra)? {
@@ -153,7 +153,7 @@ pub(crate) fn sort_if_integers(members: &mut [Bytes]) {
 }
 
 /// SINTERSTORE, SUNIONSTORE and SDIFFSTORE: the target first, then the sources.
-pub(crate) fn store(txn: &mut Txn<'_>, args: &[Bytes], algebra: Algebra) -> Outcome {
+pub(crate) fn store(txn: &mut Txn<'_>, args: &[Bytes], algebra: Algebra) -> CommandResult {
     let keys = load_all(txn, &args[2..])?;
     let target = txn.load(&args[1])?;
     let (mut members, mut budget) = (Vec::new(), Budget::write(&target));
@@ -165,7 +165,7 @@ pub(crate) fn store(txn: &mut Txn<'_>, args: &[Bytes], algebra: Algebra) -> Outc
     collection::store(txn, target, Type::Set, members)
 }
 
-pub(crate) fn sintercard(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn sintercard(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let error = |line: &str| Err(Stop::error(line.to_owned()));
     let Ok(count @ 1..) = integer(&args[1]) else {
         return error("ERR numkeys should be greater than 0");

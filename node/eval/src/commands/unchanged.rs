@@ -5,7 +5,7 @@
 //! the watches muted, and what it can change is compared before and after. Consumer groups are not
 //! part of a stream's value for WATCH, as in Redis.
 
-use super::shared::args::Outcome;
+use super::shared::args::CommandResult;
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -56,8 +56,8 @@ fn probe(txn: &Txn<'_>, command: &Command, reach: Reach, name: &Bytes) -> io::Re
 pub(super) fn watched(
     txn: &mut Txn<'_>,
     command: &Command,
-    execute: fn(&mut Txn<'_>, &Command) -> Outcome,
-) -> Outcome {
+    execute: fn(&mut Txn<'_>, &Command) -> CommandResult,
+) -> CommandResult {
     let Some(reach) = reach(command.spec.id) else { return execute(txn, command) };
     let mut before = Vec::new();
     for name in command.keys() {

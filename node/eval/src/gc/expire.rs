@@ -29,7 +29,7 @@ pub fn expire_due(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome> {
         let RowKey::Expiry { at, slot, key } = keys::decode(&row).map_err(corrupt)? else {
             continue;
         };
-        let key = txn.load_unseen(slot, &key)?;
+        let key = txn.load_metadata(slot, &key)?;
         if key.head.expiry.is_some_and(|expiry| expiry.at == at) {
             crate::notify::expired::report(txn, &key.name);
             txn.delete(key);

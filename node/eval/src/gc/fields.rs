@@ -28,7 +28,7 @@ pub fn expire_fields(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome> 
             break;
         }
         let (ms, slot, name) = fields::decode_due(&row).map_err(corrupt)?;
-        let key = txn.load_unseen(slot, &name)?;
+        let key = txn.load_metadata(slot, &name)?;
         match key.head.expiring.earliest_ms == ms {
             true => work.hash(txn, key)?,
             // A row that no key refers to must not block the index.

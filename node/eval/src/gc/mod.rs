@@ -36,7 +36,7 @@ use std::ops::Range;
 
 /// Where the next GC step resumes. A leader change loses it, which costs one pass over the indexes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct CleanFrom {
+pub struct GcCursor {
     garbage: Option<Bytes>,
     expiries: Option<Bytes>,
     /// The index row of a key whose element scan is unfinished.
@@ -44,7 +44,7 @@ pub struct CleanFrom {
 }
 
 /// The inputs of a GC step.
-pub struct CleanRules<'a> {
+pub struct GcRules<'a> {
     /// The writes that all live clusters are known to have.
     pub stability: &'a Stability,
     /// The number of full syncs merged into this group so far.
@@ -55,7 +55,7 @@ pub struct CleanRules<'a> {
 
 /// The result of a GC step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Cleaned {
+pub struct GcStep {
     /// The number of elements, key tombstones, expiries and metadata rows removed.
     pub collected: u64,
     /// The number of visited index rows whose garbage cannot be collected yet.
@@ -106,18 +106,14 @@ impl ElementScan {
 ///
 /// # Panics
 /// In an unsynced namespace, which has no garbage.
-pub fn clean(
-    txn: &mut Txn<'_>,
-    from: &mut CleanFrom,
-    rules: &CleanRules<'_>,
-) -> io::Result<Cleaned> {
+pub fn clean(txn: &mut Txn<'_>, from: &mut GcCursor, rules: &GcRules<'_>) -> io::Result<GcStep> {
     assert!(txn.is_synced(), "only synced namespaces keep garbage");
     debug_assert!(
         flaws::has(Flaw::GcWhileMerging) || !full_sync_is_open(txn),
         "garbage is never collected during a full sync"
     );
     let shipped_before = cfg!(debug_assertions).then(|| txn.view.shipped_rows());
-    let (left, done) = (rules.budget / 2, Cleaned::default());
+    let (left, done) = (rules.budget / 2, GcStep::default());
     let mut collector =
         Collector { txn, rules, left, bytes_max: STEP_BYTES_MAX, done, scanning: None };
     if let Some(row) = from.scanning.take() {
@@ -180,12 +176,12 @@ fn keeps_value(key: &Key, ty: Type, before: &Element, after: &Element) -> bool {
 
 struct Collector<'c, 't> {
     txn: &'c mut Txn<'t>,
-    rules: &'c CleanRules<'c>,
+    rules: &'c GcRules<'c>,
     left: usize,
     /// The entry size at which the current round stops.
     bytes_max: usize,
-    done: Cleaned,
-    /// See [`CleanFrom`].
+    done: GcStep,
+    /// See [`GcCursor`].
     scanning: Option<Bytes>,
 }
 
@@ -241,7 +237,7 @@ impl Collector<'_, '_> {
         ty: Type,
         field: &Bytes,
     ) -> io::Result<bool> {
-        let mut key = self.txn.load_unseen(slot, name)?;
+        let mut key = self.txn.load_metadata(slot, name)?;
         let row = keys::element(slot, name, ty, field);
         let Some(value) = self.txn.view.get(&row)? else { return Ok(false) };
         let before = self.txn.read_element(&value)?;
@@ -314,7 +310,7 @@ impl Collector<'_, '_> {
         row: &Bytes,
         value: &Bytes,
     ) -> io::Result<bool> {
-        let mut key = self.txn.load_unseen(slot, name)?;
+        let mut key = self.txn.load_metadata(slot, name)?;
         let loaded = key.head.clone();
         let expired = self.collectable_expiry(&key);
         if at.is_none() && expired.is_none() {

@@ -27,7 +27,7 @@ pub(crate) mod rejoin;
 use crate::txn::strings::Chunk;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
-use flotilla_model::{Closed, Effect, Element, Floor, Head, Sum, Type, expiry_stamp, keys};
+use flotilla_model::{Effect, Element, Floor, Head, Sum, Type, VersionVector, expiry_stamp, keys};
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::io;
@@ -46,7 +46,7 @@ const EXPIRED_ROWS_MAX: usize = 1024;
 const VALUE_REPORTED_BYTES: usize = 32;
 
 /// The reported prefix of a key or element name, which keeps the conflict log small.
-pub(crate) const NAME_TOLD_BYTES: usize = 1024;
+pub(crate) const NAME_REPORTED_BYTES: usize = 1024;
 
 /// Why a write lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -125,10 +125,10 @@ impl Losers {
 
 /// The first bytes, copied: a slice would keep the whole message alive.
 fn first_bytes(bytes: &[u8], max: usize) -> Bytes {
-    Bytes::copy_from_slice(told_bytes(bytes, max))
+    Bytes::copy_from_slice(truncated(bytes, max))
 }
 
-pub(crate) fn told_bytes(bytes: &[u8], max: usize) -> &[u8] {
+pub(crate) fn truncated(bytes: &[u8], max: usize) -> &[u8] {
     &bytes[..bytes.len().min(max)]
 }
 
@@ -141,7 +141,7 @@ pub fn remote<'e>(
     txn: &mut Txn<'_>,
     effects: impl IntoIterator<Item = &'e Effect>,
 ) -> io::Result<Losers> {
-    remote_state(txn, effects, &Closed::new())
+    remote_state(txn, effects, &VersionVector::new())
 }
 
 /// As [`remote`], for effects that the group may already have. A losing write at or below the
@@ -149,7 +149,7 @@ pub fn remote<'e>(
 pub fn remote_state<'e>(
     txn: &mut Txn<'_>,
     effects: impl IntoIterator<Item = &'e Effect>,
-    seen: &Closed,
+    seen: &VersionVector,
 ) -> io::Result<Losers> {
     assert!(txn.is_synced(), "only synced namespaces take effects of other clusters");
     let effects: Vec<&Effect> = effects.into_iter().collect();
@@ -163,7 +163,7 @@ pub fn remote_state<'e>(
 }
 
 /// Joins all effects, or none if a patch lacks its base.
-fn join_all(txn: &mut Txn<'_>, effects: &[&Effect], seen: &Closed) -> io::Result<Losers> {
+fn join_all(txn: &mut Txn<'_>, effects: &[&Effect], seen: &VersionVector) -> io::Result<Losers> {
     let chunks = large::chunks_by_head(effects);
     if chunks.is_empty() {
         return join_each(txn, effects, chunks, seen);
@@ -181,14 +181,14 @@ fn join_each(
     txn: &mut Txn<'_>,
     effects: &[&Effect],
     mut chunks: BTreeMap<usize, Vec<Chunk>>,
-    seen: &Closed,
+    seen: &VersionVector,
 ) -> io::Result<Losers> {
     let shipped_before = cfg!(debug_assertions).then(|| txn.view.shipped_rows());
     let mut detector = ConflictDetector { seen, losers: Losers::default() };
     for (at, effect) in effects.iter().enumerate() {
         match effect {
             Effect::Head { slot, key, head } => {
-                let key = txn.load_unseen(*slot, key)?;
+                let key = txn.load_metadata(*slot, key)?;
                 join_head(txn, key, head, chunks.remove(&at).unwrap_or_default(), &mut detector)?;
             }
             Effect::Element { .. } if effect.chunk().is_some() => {}
@@ -200,7 +200,7 @@ fn join_each(
                 ));
             }
             Effect::Element { slot, key, ty, name, element } => {
-                let key = txn.load_unseen(*slot, key)?;
+                let key = txn.load_metadata(*slot, key)?;
                 join_element(txn, key, (*ty, name), element, &mut detector)?;
             }
         }
@@ -274,7 +274,7 @@ type Stamps = (Stamp, Stamp);
 
 /// Records conflicts, and distinguishes them from ordinary overwrites and repeated deliveries.
 struct ConflictDetector<'s> {
-    seen: &'s Closed,
+    seen: &'s VersionVector,
     losers: Losers,
 }
 
@@ -294,7 +294,7 @@ impl ConflictDetector<'_> {
     ) {
         self.losers.counts[usize::from(kind.number())] += 1;
         if self.losers.told.len() < CONFLICTS_REPORTED_MAX {
-            let name = |bytes| first_bytes(bytes, NAME_TOLD_BYTES);
+            let name = |bytes| first_bytes(bytes, NAME_REPORTED_BYTES);
             let (key, element) = (name(&key.name), name(element));
             let value =
                 value.map_or(Bytes::new(), |value| first_bytes(value, VALUE_REPORTED_BYTES));

@@ -21,7 +21,7 @@ use std::io;
 use std::ops::Range;
 
 /// A row range of a surviving cluster's sync snapshot, and the writes that it had received.
-pub struct Coverage<'c> {
+pub struct SurvivorRange<'c> {
     /// The range of key metadata rows.
     pub heads: Range<Bytes>,
     /// The range of element rows.
@@ -33,7 +33,7 @@ pub struct Coverage<'c> {
 }
 
 /// The metadata row and the element row at which the next step resumes.
-pub type CoverFrom = (Bytes, Bytes);
+pub type RejoinCursor = (Bytes, Bytes);
 
 /// Drops the local writes that the survivor has deleted. Each row read is subtracted from `budget`.
 /// Returns where to resume if the range was not finished.
@@ -42,15 +42,15 @@ pub type CoverFrom = (Bytes, Bytes);
 /// In a namespace that is not synced.
 pub fn cover(
     txn: &mut Txn<'_>,
-    coverage: &Coverage<'_>,
+    coverage: &SurvivorRange<'_>,
     budget: &mut usize,
-) -> io::Result<Option<CoverFrom>> {
+) -> io::Result<Option<RejoinCursor>> {
     assert!(txn.is_synced(), "only synced namespaces rejoin after a fence");
     let theirs: BTreeMap<Bytes, &Element> = coverage.effects.iter().map(row_and_element).collect();
     let (heads, left) = rows(txn, &coverage.heads, budget)?;
     for (row, _) in heads {
         let RowKey::Head { slot, key } = keys::decode(&row).map_err(corrupt)? else { continue };
-        let mut key = txn.load_unseen(slot, &key)?;
+        let mut key = txn.load_metadata(slot, &key)?;
         let had = |stamp| (coverage.had)(slot, stamp);
         let mut after = key.head.string.next_to(of(&theirs, &row), had);
         if after != key.head.string {
@@ -81,7 +81,7 @@ pub fn cover(
         let mut after = before.next_to(of(&theirs, &row), |stamp| (coverage.had)(slot, stamp));
         let mut key = match last.take().filter(|last| last.slot == slot && last.name == key) {
             Some(last) => last,
-            None => txn.load_unseen(slot, &key)?,
+            None => txn.load_metadata(slot, &key)?,
         };
         if after != before {
             after.trim(key.head.floor);
@@ -104,7 +104,7 @@ pub fn cover(
 
 /// Whether the rejoin rule would drop the key's expiry if it applied to expiries. Only an injected
 /// bug uses this.
-fn drops_expiry(coverage: &Coverage<'_>, key: &Key, had: impl Fn(Stamp) -> bool) -> bool {
+fn drops_expiry(coverage: &SurvivorRange<'_>, key: &Key, had: impl Fn(Stamp) -> bool) -> bool {
     let has_expiry = |effect: &Effect| match effect {
         Effect::Head { key: name, head, .. } => *name == key.name && head.expiry.is_some(),
         Effect::Element { .. } => false,

@@ -83,7 +83,7 @@ pub fn report_expired(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome>
         let RowKey::Expiry { at, slot, key } = keys::decode(row).map_err(corrupt)? else {
             continue;
         };
-        let key = txn.load_unseen(slot, &key)?;
+        let key = txn.load_metadata(slot, &key)?;
         if expired_at(txn, &key)? == Some(at) {
             report(txn, &key.name);
             outcome.deleted += 1;

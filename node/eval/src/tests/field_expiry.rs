@@ -1,10 +1,10 @@
 //! Hash field expiry: what commands see, active expiry, and merging between clusters.
 
 use super::world::World;
-use crate::gc::{CleanFrom, CleanRules};
+use crate::gc::{GcCursor, GcRules};
 use crate::{end_of_key, expire_due, expire_fields};
 use bytes::Bytes;
-use flotilla_model::{Closed, Effect, Stability, keys};
+use flotilla_model::{Effect, Stability, VersionVector, keys};
 use flotilla_topology::ids::ClusterId;
 
 /// An unsynced and a synced group at 100 ms, after these commands.
@@ -31,11 +31,12 @@ fn maintain(world: &mut World) {
         return;
     }
     while world.entry(|txn| expire_fields(txn, 100).unwrap()).0.more {}
-    let stability = Stability { own: world.origin.cluster, heard: Closed::new(), told: [].into() };
-    let rules = CleanRules { stability: &stability, merges: 0, budget: 10_000 };
+    let stability =
+        Stability { own: world.origin.cluster, heard: VersionVector::new(), told: [].into() };
+    let rules = GcRules { stability: &stability, merges: 0, budget: 10_000 };
     for _ in 0..3 {
         world.at(world.clock.ms() + 1);
-        world.entry(|txn| crate::clean(txn, &mut CleanFrom::default(), &rules).unwrap());
+        world.entry(|txn| crate::clean(txn, &mut GcCursor::default(), &rules).unwrap());
     }
 }
 

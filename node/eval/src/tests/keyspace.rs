@@ -1,7 +1,7 @@
 //! Flushing, counting and scanning a whole group.
 
 use super::world::{World, elements};
-use crate::{FLUSH_STEP_KEYS, FlushStep, KeyTally, ScanMarks, count_keys};
+use crate::{FLUSH_STEP_KEYS, FlushStep, KeyTally, ScanCache, count_keys};
 use bytes::Bytes;
 use flotilla_model::{Effect, keys};
 use flotilla_protocol::resp::Reply;
@@ -106,7 +106,7 @@ fn scan(world: &mut World, mut between: impl FnMut(&mut World, &[String])) -> Ve
 #[test]
 fn a_step_in_a_large_slot_costs_about_its_count() {
     let mut world = World::new(1, false);
-    world.marks = Some(ScanMarks::default());
+    world.marks = Some(ScanCache::default());
     fill(&mut world, "{t}", 3000);
     fill(&mut world, "k", 100);
     let all = scan(&mut world, |world, _| assert!(world.rows_read < 50, "{}", world.rows_read));

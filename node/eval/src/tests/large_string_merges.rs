@@ -5,10 +5,10 @@
 use super::large_strings::{chunk_rows, filled, position, seeds, set_level, words};
 use super::redis::Rng;
 use super::world::World;
-use crate::{CleanFrom, CleanRules, Coverage, MissingBase};
+use crate::{GcCursor, GcRules, MissingBase, SurvivorRange};
 use bytes::Bytes;
 use flotilla_model::chunks::{CHUNK_BYTES, Role};
-use flotilla_model::{Closed, Effect, Stability, decode_head, keys};
+use flotilla_model::{Effect, Stability, VersionVector, decode_head, keys};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::ClusterId;
@@ -29,7 +29,7 @@ fn id(cluster: usize) -> ClusterId {
 #[derive(Clone)]
 struct Entry {
     effects: [Vec<Effect>; 2],
-    vector: Closed,
+    vector: VersionVector,
 }
 
 struct Cluster {
@@ -37,8 +37,8 @@ struct Cluster {
     worlds: [World; 2],
     log: Vec<Entry>,
     cursors: [usize; 3],
-    heard: Closed,
-    told: BTreeMap<ClusterId, Closed>,
+    heard: VersionVector,
+    told: BTreeMap<ClusterId, VersionVector>,
 }
 
 struct Mesh {
@@ -79,8 +79,8 @@ impl Mesh {
             worlds[0].flight_max = rng.roll(3);
             set_level(&mut worlds[1], FormatLevel::ONE);
             let others = (0..3).filter(|other| *other != own);
-            let told = others.map(|other| (id(other), Closed::new())).collect();
-            Cluster { worlds, log: Vec::new(), cursors: [0; 3], heard: Closed::new(), told }
+            let told = others.map(|other| (id(other), VersionVector::new())).collect();
+            Cluster { worlds, log: Vec::new(), cursors: [0; 3], heard: VersionVector::new(), told }
         };
         let clusters = (0..3).map(cluster).collect();
         Mesh {
@@ -192,10 +192,10 @@ impl Mesh {
         let cluster = &mut self.clusters[at];
         let (heard, told) = (cluster.heard.clone(), cluster.told.clone());
         let stability = Stability { own: id(at), heard, told };
-        let rules = CleanRules { stability: &stability, merges: 0, budget: 10_000 };
+        let rules = GcRules { stability: &stability, merges: 0, budget: 10_000 };
         for world in &mut cluster.worlds {
             let clean =
-                |txn: &mut crate::Txn<'_>| crate::clean(txn, &mut CleanFrom::default(), &rules);
+                |txn: &mut crate::Txn<'_>| crate::clean(txn, &mut GcCursor::default(), &rules);
             let (cleaned, shipped) = world.at(self.now).entry(clean);
             assert!(shipped.is_empty());
             world.forgotten_ms = world.forgotten_ms.max(cleaned.unwrap().forgotten_ms);
@@ -224,7 +224,7 @@ impl Mesh {
             for (world, effects) in self.clusters[FENCED].worlds.iter_mut().zip(&state) {
                 let [heads, elements] =
                     [keys::HEAD, keys::ELEMENT].map(|kind| keys::of_slots(kind, SlotRange::ALL));
-                let coverage = Coverage { heads, elements, effects, had: &had };
+                let coverage = SurvivorRange { heads, elements, effects, had: &had };
                 world.entry(|txn| crate::cover(txn, &coverage, &mut 10_000).unwrap());
             }
         }

@@ -2,9 +2,9 @@
 //! rule.
 
 use super::world::World;
-use crate::gc::{CleanFrom, CleanRules};
+use crate::gc::{GcCursor, GcRules};
 use crate::merge::{CONFLICT_WINDOW_MS, LoserKind, Losers};
-use flotilla_model::{Closed, Effect, Stability, keys};
+use flotilla_model::{Effect, Stability, VersionVector, keys};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
@@ -253,10 +253,10 @@ fn a_write_repeated_by_a_full_sync_is_no_conflict() {
     clusters.run(1, 2_000, "SET k b");
     let again = clusters.shipped[0][0].clone();
     let stamp = again[0].max_stamp();
-    let seen = Closed::from([(stamp.cluster, stamp)]);
+    let seen = VersionVector::from([(stamp.cluster, stamp)]);
     let (losers, _) = clusters.worlds[1].entry(|txn| crate::remote_state(txn, &again, &seen));
     assert_eq!(losers.unwrap().total(), 0);
-    let unseen = Closed::new();
+    let unseen = VersionVector::new();
     let (losers, _) = clusters.worlds[1].entry(|txn| crate::remote_state(txn, &again, &unseen));
     assert_eq!(losers.unwrap().total(), 1);
 }
@@ -470,8 +470,8 @@ fn uncollectable_garbage_does_not_block_later_garbage() {
         here.cmd(&format!("DEL deleted{key}"));
     }
     let stability = known(&here, 200);
-    let rules = CleanRules { stability: &stability, merges: 0, budget: 16 };
-    let mut from = CleanFrom::default();
+    let rules = GcRules { stability: &stability, merges: 0, budget: 16 };
+    let mut from = GcCursor::default();
     for _ in 0..50 {
         here.at(300).entry(|txn| crate::clean(txn, &mut from, &rules).unwrap());
     }
@@ -482,7 +482,7 @@ fn uncollectable_garbage_does_not_block_later_garbage() {
 
 /// The watermarks of one of three clusters, once all have every write up to `known_ms`.
 pub(super) fn known(world: &World, known_ms: u64) -> Stability {
-    let known = || -> Closed {
+    let known = || -> VersionVector {
         let at = Stamp::floor_at_ms(known_ms).hlc;
         (1..=3).map(ClusterId).map(|cluster| (cluster, Stamp { hlc: at, cluster })).collect()
     };
@@ -495,9 +495,9 @@ pub(super) fn known(world: &World, known_ms: u64) -> Stability {
 /// Collects garbage to completion, given that all three clusters have every write up to `known_ms`.
 fn clean(world: &mut World, now_ms: u64, known_ms: u64) {
     let stability = known(world, known_ms);
-    let rules = CleanRules { stability: &stability, merges: 0, budget: 512 };
+    let rules = GcRules { stability: &stability, merges: 0, budget: 512 };
     for _ in 0..3 {
-        let mut from = CleanFrom::default();
+        let mut from = GcCursor::default();
         world.at(now_ms).entry(|txn| crate::clean(txn, &mut from, &rules).unwrap());
     }
 }

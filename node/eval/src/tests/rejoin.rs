@@ -1,7 +1,7 @@
 //! Rejoin of a fenced cluster with a surviving one.
 
 use super::world::World;
-use crate::merge::rejoin::{Coverage, cover};
+use crate::merge::rejoin::{SurvivorRange, cover};
 use flotilla_model::{Effect, keys};
 use flotilla_topology::slot::SlotRange;
 
@@ -14,7 +14,7 @@ fn covered(world: &mut World, effects: &[Effect], had_ms: u64, budget: usize) ->
         let had = |_, stamp: flotilla_topology::stamp::Stamp| stamp.hlc.ms() <= had_ms;
         let (left, _) = world.entry(|txn| {
             let (heads, elements) = (heads.clone(), elements.clone());
-            let coverage = Coverage { heads, elements, effects, had: &had };
+            let coverage = SurvivorRange { heads, elements, effects, had: &had };
             cover(txn, &coverage, &mut budget.clone()).unwrap()
         });
         let Some(next) = left else { return step };

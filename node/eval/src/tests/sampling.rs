@@ -1,14 +1,14 @@
 //! Random draws from large sets and hashes, and the order of small sets of integers.
 
 use super::world::World;
-use crate::ScanMarks;
+use crate::ScanCache;
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 fn caching() -> World {
     let mut world = World::new(1, false);
-    world.marks = Some(ScanMarks::default());
+    world.marks = Some(ScanCache::default());
     world
 }
 

@@ -2,7 +2,7 @@
 
 use super::world::{World, elements, show};
 use crate::commands::keys::scan::{ScanCursor, ScanOptions, scan};
-use crate::txn::scan_cursors::ScanMarks;
+use crate::txn::scan_cursors::ScanCache;
 use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -177,7 +177,7 @@ fn lasting(found: &[String]) -> (usize, usize) {
 
 #[test]
 fn a_large_hash_comes_in_steps() {
-    for marks in [None, Some(ScanMarks::default())] {
+    for marks in [None, Some(ScanCache::default())] {
         let mut world = World::new(1, false);
         world.marks = marks;
         fill(&mut world);
@@ -200,7 +200,7 @@ fn a_scan_resumes_after_a_removed_element() {
     let last = |names: &[String]| names.last().unwrap().clone();
     for synced in [false, true] {
         let mut world = World::new(1, synced);
-        world.marks = Some(ScanMarks::default());
+        world.marks = Some(ScanCache::default());
         fill(&mut world);
         let (found, _) = scan_hash(&mut world, |world, names| {
             world.cmd(&format!("HDEL h {}", last(names)));
@@ -224,7 +224,7 @@ fn a_scan_resumes_after_a_removed_element() {
 #[test]
 fn a_step_over_hidden_rows_is_bounded() {
     let mut world = World::new(1, true);
-    world.marks = Some(ScanMarks::default());
+    world.marks = Some(ScanCache::default());
     let fields: Vec<String> = (0..40_000).map(|field| format!("f{field:05}")).collect();
     for some in fields.chunks(1000) {
         let pairs: Vec<String> = some.iter().map(|field| format!("{field} v")).collect();

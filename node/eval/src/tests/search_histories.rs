@@ -3,9 +3,9 @@
 
 use super::redis::Rng;
 use super::world::World;
-use crate::{CleanFrom, CleanRules, Coverage, FlushStep};
+use crate::{FlushStep, GcCursor, GcRules, SurvivorRange};
 use bytes::Bytes;
-use flotilla_model::{Closed, Effect, Parts, Stability, keys};
+use flotilla_model::{Effect, Parts, Stability, VersionVector, keys};
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;
 
@@ -203,7 +203,8 @@ impl History {
 fn rejoin(world: &mut World, effects: &[Effect]) {
     world.take(effects);
     let (heads, elements) = (keys::of_kind(keys::HEAD), keys::of_kind(keys::ELEMENT));
-    let coverage = Coverage { heads, elements, effects, had: &|_, stamp| stamp.hlc.ms() % 2 == 0 };
+    let coverage =
+        SurvivorRange { heads, elements, effects, had: &|_, stamp| stamp.hlc.ms() % 2 == 0 };
     world.entry(|txn| crate::cover(txn, &coverage, &mut 1000).unwrap());
 }
 
@@ -216,15 +217,15 @@ fn maintain(world: &mut World) {
         return;
     }
     world.entry(|txn| crate::expire_fields(txn, 100).unwrap());
-    let heard: Closed = [1, 2]
+    let heard: VersionVector = [1, 2]
         .map(|cluster| {
             let cluster = flotilla_topology::ids::ClusterId(cluster);
             (cluster, flotilla_topology::stamp::Stamp { hlc: world.clock, cluster })
         })
         .into();
     let stability = Stability { own: world.origin.cluster, heard, told: [].into() };
-    let rules = CleanRules { stability: &stability, merges: 0, budget: 10_000 };
-    world.entry(|txn| crate::clean(txn, &mut CleanFrom::default(), &rules).unwrap());
+    let rules = GcRules { stability: &stability, merges: 0, budget: 10_000 };
+    world.entry(|txn| crate::clean(txn, &mut GcCursor::default(), &rules).unwrap());
 }
 
 #[test]

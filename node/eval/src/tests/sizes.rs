@@ -4,8 +4,8 @@
 use super::merge_cases::known;
 use super::world::World;
 use crate::STEP_BYTES_MAX;
-use crate::gc::{CleanFrom, CleanRules};
-use crate::merge::rejoin::Coverage;
+use crate::gc::{GcCursor, GcRules};
+use crate::merge::rejoin::SurvivorRange;
 use flotilla_model::keys;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
@@ -50,8 +50,8 @@ fn large_members_that_were_removed_are_collected_one_after_the_other() {
         long(&mut world, &["SET", &format!("h{number}")], &vec![b'v'; MEMBER]);
     }
     world.at(300);
-    let (stability, mut from) = (known(&world, 200), CleanFrom::default());
-    let rules = CleanRules { stability: &stability, merges: 0, budget: 512 };
+    let (stability, mut from) = (known(&world, 200), GcCursor::default());
+    let rules = GcRules { stability: &stability, merges: 0, budget: 512 };
     let steps =
         in_steps(&mut world, MEMBER, |txn| crate::clean(txn, &mut from, &rules).unwrap().more);
     assert!(steps > 5, "{steps}");
@@ -70,7 +70,7 @@ fn long_names_that_are_gone_elsewhere_are_dropped_in_steps() {
     let steps = in_steps(&mut world, 8 << 10, |txn| {
         let [heads, elements] = from.clone();
         let had = |_, _: Stamp| true;
-        let coverage = Coverage { heads, elements, effects: &[], had: &had };
+        let coverage = SurvivorRange { heads, elements, effects: &[], had: &had };
         let left = crate::cover(txn, &coverage, &mut 4096).unwrap();
         let more = left.is_some();
         if let Some(next) = left {

@@ -2,7 +2,7 @@
 
 use super::merge_cases::known;
 use super::world::World;
-use crate::{CleanFrom, CleanRules};
+use crate::{GcCursor, GcRules};
 use flotilla_model::Effect;
 use flotilla_protocol::resp::Reply;
 
@@ -56,9 +56,9 @@ fn merged(shared: &[&str], earlier: &[&str], later: &[&str]) -> String {
 
 fn collect(world: &mut World) {
     let stability = known(world, 1000);
-    let rules = CleanRules { stability: &stability, merges: 0, budget: 512 };
+    let rules = GcRules { stability: &stability, merges: 0, budget: 512 };
     for _ in 0..3 {
-        world.at(1000).entry(|txn| crate::clean(txn, &mut CleanFrom::default(), &rules).unwrap());
+        world.at(1000).entry(|txn| crate::clean(txn, &mut GcCursor::default(), &rules).unwrap());
     }
 }
 

@@ -1,8 +1,8 @@
 //! How rows written before sync was enabled behave afterwards.
 
 use super::world::World;
-use crate::gc::{CleanFrom, CleanRules};
-use flotilla_model::{Closed, Effect, Stability, Type, keys};
+use crate::gc::{GcCursor, GcRules};
+use flotilla_model::{Effect, Stability, Type, VersionVector, keys};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::Stamp;
 
@@ -230,11 +230,11 @@ fn deleted_rows_from_before_sync_are_garbage_collected() {
     }
     let stability = Stability {
         own: ClusterId(1),
-        heard: Closed::new(),
+        heard: VersionVector::new(),
         told: std::collections::BTreeMap::new(),
     };
-    let rules = CleanRules { stability: &stability, merges: 0, budget: 512 };
-    let mut from = CleanFrom::default();
+    let rules = GcRules { stability: &stability, merges: 0, budget: 512 };
+    let mut from = GcCursor::default();
     for ms in 600..610 {
         world.at(ms).entry(|txn| crate::clean(txn, &mut from, &rules).unwrap());
     }

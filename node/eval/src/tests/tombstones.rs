@@ -3,7 +3,7 @@
 
 use super::merge_cases::known;
 use super::world::World;
-use crate::gc::{CleanFrom, CleanRules};
+use crate::gc::{GcCursor, GcRules};
 
 const ROUNDS: u64 = 400;
 /// The most tombstones that a typical round may skip, however many exist. A round that starts a
@@ -55,7 +55,7 @@ fn collecting_a_queues_garbage_skips_no_tombstones_at_either_end() {
     for (push, pop) in [("LPUSH", "RPOP"), ("RPUSH", "LPOP"), ("LPUSH", "LPOP")] {
         for waiting in [0, 5] {
             let mut world = World::new(1, true);
-            let (mut from, mut all) = (CleanFrom::default(), 0);
+            let (mut from, mut all) = (GcCursor::default(), 0);
             (0..waiting).for_each(|_| drop(world.at(10).cmd(&format!("{push} q v"))));
             for round in 0..ROUNDS {
                 world.at(100 + 10 * round);
@@ -64,7 +64,7 @@ fn collecting_a_queues_garbage_skips_no_tombstones_at_either_end() {
                     continue;
                 }
                 let stability = known(&world, 100 + 10 * round);
-                let rules = CleanRules { stability: &stability, merges: 0, budget: 512 };
+                let rules = GcRules { stability: &stability, merges: 0, budget: 512 };
                 let clean =
                     |txn: &mut crate::Txn<'_>| crate::clean(txn, &mut from, &rules).unwrap();
                 assert!(world.at(105 + 10 * round).entry(clean).0.collected > 10);

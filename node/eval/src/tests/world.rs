@@ -3,7 +3,7 @@
 
 use crate::merge::Losers;
 use crate::merge::digest::SlotDigest;
-use crate::txn::scan_cursors::ScanMarks;
+use crate::txn::scan_cursors::ScanCache;
 use crate::txn::{EvalContext, Txn};
 use bytes::Bytes;
 use flotilla_model::full_state::{Resume, Units};
@@ -77,7 +77,7 @@ pub(super) struct World {
     /// The GC horizon: expiries up to this time may have been collected.
     pub(super) forgotten_ms: u64,
     /// The cache of scan cursors, if enabled.
-    pub(super) marks: Option<ScanMarks>,
+    pub(super) marks: Option<ScanCache>,
     pub(super) policy: Policy,
     seq: u64,
     applied_ms: u64,

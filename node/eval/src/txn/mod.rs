@@ -24,7 +24,7 @@ pub(crate) mod strings;
 
 use crate::limits::STEP_BYTES_MAX;
 use crate::txn::order::order_of;
-use crate::txn::scan_cursors::ScanMarks;
+use crate::txn::scan_cursors::ScanCache;
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;
 use flotilla_base::flaws::{self, Flaw};
@@ -33,7 +33,7 @@ use flotilla_model::keys::order::Span;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::View;
 use flotilla_model::{
-    Claim, Count, Element, Expiry, Floor, Head, Message, MessageKind, Parts, Synced, Type,
+    Count, Element, Expiry, Floor, Head, Message, MessageKind, Parts, Synced, Type, TypeRegister,
     decode_element_since, decode_head_since, encode_head,
 };
 use flotilla_topology::ids::Origin;
@@ -76,7 +76,7 @@ pub struct Txn<'a> {
     pub(crate) view: View<'a>,
     pub(crate) context: EvalContext,
     /// This replica's cache of scan positions, if it has one.
-    pub(crate) marks: Option<&'a ScanMarks>,
+    pub(crate) marks: Option<&'a ScanCache>,
     pub(crate) policy: &'a Policy,
     needs_tick: Cell<bool>,
     wrote: bool,
@@ -158,7 +158,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Uses a cache of scan positions. Without one, each scan step must search for its position.
-    pub fn with_marks(self, marks: &'a ScanMarks) -> Txn<'a> {
+    pub fn with_marks(self, marks: &'a ScanCache) -> Txn<'a> {
         Txn { marks: Some(marks), ..self }
     }
 
@@ -235,7 +235,7 @@ impl<'a> Txn<'a> {
 
     /// As [`Txn::load`], for a key whose metadata has already been read.
     pub(crate) fn open(&self, name: Bytes, slot: Slot, head: Option<Head>) -> io::Result<Key> {
-        let mut key = self.open_unseen(name, slot, head);
+        let mut key = self.from_metadata(name, slot, head);
         if self.has_elements(&key)? {
             key.ty = key.head.ty();
         }
@@ -243,13 +243,13 @@ impl<'a> Txn<'a> {
     }
 
     /// Reads a key without checking whether it is visible, which merges do not need to know.
-    pub(crate) fn load_unseen(&self, slot: Slot, name: &Bytes) -> io::Result<Key> {
+    pub(crate) fn load_metadata(&self, slot: Slot, name: &Bytes) -> io::Result<Key> {
         let row = self.view.get(&keys::head(slot, name))?;
         let head = row.as_ref().map(|row| self.read_head(row)).transpose()?;
-        Ok(self.open_unseen(name.clone(), slot, head))
+        Ok(self.from_metadata(name.clone(), slot, head))
     }
 
-    fn open_unseen(&self, name: Bytes, slot: Slot, head: Option<Head>) -> Key {
+    fn from_metadata(&self, name: Bytes, slot: Slot, head: Option<Head>) -> Key {
         let now = self.context.now_ms;
         let stored = head.is_some();
         let forgotten = if self.is_synced() { self.context.forgotten_ms } else { 0 };
@@ -293,7 +293,7 @@ impl<'a> Txn<'a> {
 
     /// Whether a key would be visible with its present rows at the earlier time `ms`.
     pub(crate) fn existed_at(&self, key: &Key, ms: u64) -> io::Result<bool> {
-        let mut then = self.open_unseen(key.name.clone(), key.slot, Some(key.head.clone()));
+        let mut then = self.from_metadata(key.name.clone(), key.slot, Some(key.head.clone()));
         then.floor = key.head.floor_at(ms);
         match (key.head.ty(), key.head.known_count(ms)) {
             (None, _) => Ok(false),
@@ -506,7 +506,7 @@ impl<'a> Txn<'a> {
             && self.has_due_fields(key)
             && key.head.known_count(self.context.now_ms) != Some(0);
         let floor = key.head.floor;
-        key.head.join_claim(Claim { stamp: self.stamp(), ty });
+        key.head.join_claim(TypeRegister { stamp: self.stamp(), ty });
         key.parts |= Parts::CLAIM;
         if key.head.floor != floor {
             // The losing type may have been written in this same entry. Other clusters then never

@@ -2,7 +2,7 @@
 //!
 //! Elements are sorted by name, so a step resumes after that name, and its cost depends on the page
 //! size, not on the size of the key. The name is recovered from its hash:
-//! * immediately, if this replica issued the cursor recently ([`ScanMarks`]);
+//! * immediately, if this replica issued the cursor recently ([`ScanCache`]);
 //! * otherwise by reading names from the start, which happens when the scan continues on another
 //!   node or many other scans are running;
 //! * not at all if the name was removed in the meantime and is not cached. The scan then restarts.
@@ -35,7 +35,7 @@ pub(crate) fn cursor_at(key: &[u8], name: &[u8]) -> u64 {
 /// Positions in keys that a replica caches: the names for its latest cursors, and the indexes for
 /// random draws.
 #[derive(Debug, Default)]
-pub struct ScanMarks(Mutex<Generations>, pub(crate) Mutex<SampleIndexes>);
+pub struct ScanCache(Mutex<Generations>, pub(crate) Mutex<SampleIndexes>);
 
 #[derive(Debug, Default)]
 struct Generations {
@@ -43,7 +43,7 @@ struct Generations {
     old: HashMap<u64, Bytes>,
 }
 
-impl ScanMarks {
+impl ScanCache {
     /// The name that a scan of `key` has reached at this cursor, if it is cached.
     pub(crate) fn name(&self, key: &[u8], cursor: u64) -> Option<Bytes> {
         let marks = self.0.lock();
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn the_latest_cursors_are_remembered_for_their_key() {
-        let marks = ScanMarks::default();
+        let marks = ScanCache::default();
         let name = |number: usize| format!("name{number}").into_bytes();
         for number in 0..3 * NAMES_MAX {
             marks.put(cursor_at(b"k", &name(number)), &name(number));

@@ -1,7 +1,7 @@
 //! Fuzz targets for the home row and the shipped statement.
 
 use crate::fuzz::sample;
-use crate::sync::full::import_request::{OpenMerge, StateCut};
+use crate::sync::full::import_request::{OpenFullSync, SyncSnapshotMeta};
 use crate::sync::home::{HomeRow, Statement};
 use flotilla_base::fuzz::Target;
 use flotilla_topology::api::Home;
@@ -14,16 +14,18 @@ pub(super) fn targets() -> Vec<Target> {
     (row.open_in, row.discarded_by) = (Some(Incarnation(2)), sample::stamp(8, 2));
     row.cut_off.insert(ClusterId(4), 900);
     row.judged.insert(ClusterId(4));
-    let merge =
-        OpenMerge { id: 99, cut: StateCut { home: Some(Box::new(row.clone())), ..sample::cut() } };
+    let merge = OpenFullSync {
+        id: 99,
+        cut: SyncSnapshotMeta { home: Some(Box::new(row.clone())), ..sample::cut() },
+    };
     vec![
         Target::new("home statement", vec![statement], |b| Statement::decode(b), Statement::encode),
         Target::new("home row", vec![row], |b| HomeRow::decode(b), HomeRow::encode).sealed(),
         Target::new(
             "open merge with home",
             vec![merge],
-            |b| OpenMerge::decode(b),
-            OpenMerge::encode,
+            |b| OpenFullSync::decode(b),
+            OpenFullSync::encode,
         )
         .sealed(),
     ]

@@ -4,8 +4,8 @@ use crate::fuzz::sample::{GROUP, ORIGIN};
 use crate::messages::marks::{
     Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, Peers, Probe, ProbeRequest,
 };
-use crate::messages::sync::{Answer, Outcome};
-use crate::messages::token::{Mark, Token};
+use crate::messages::sync::{Answer, WireValue};
+use crate::messages::token::{Token, WriteMark};
 use crate::sync::receipts::{EndedHistory, Receipts};
 use flotilla_base::fuzz::Target;
 use flotilla_topology::ids::ClusterId;
@@ -13,11 +13,16 @@ use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
 
 /// A mark that uses every field.
-pub fn sample_mark() -> Mark {
-    Mark { group: GROUP, slots: SlotRange::partition(1, 3), history: Hlc(300), written: Hlc(900) }
+pub fn sample_mark() -> WriteMark {
+    WriteMark {
+        group: GROUP,
+        slots: SlotRange::partition(1, 3),
+        history: Hlc(300),
+        written: Hlc(900),
+    }
 }
 
-fn answers<T: Outcome + PartialEq + 'static>(name: &'static str, all: Vec<T>) -> Target {
+fn answers<T: WireValue + PartialEq + 'static>(name: &'static str, all: Vec<T>) -> Target {
     let all = all.into_iter().map(Answer::Done).collect();
     Target::new(name, all, |b| Answer::<T>::decode(b), Answer::encode)
 }

@@ -4,28 +4,28 @@ use crate::fuzz::sample::{self, AT, FENCE, GROUP, ORIGIN, SLOT};
 use crate::fuzz::{sample_commands, sample_replies};
 use crate::inspect::census::{self, Census};
 use crate::inspect::digest::{
-    DigestAnswer, DigestCall, DigestRequest, KeyPage, KeysRequest, LookRequest, ReplicaState,
+    DigestAnswer, DigestCall, DigestRequest, KeyPage, KeysRequest, ReplicaState, SampleRequest,
 };
-use crate::leader::blocking::{Told, WAIT_MAX, Wait, WaitRequest};
+use crate::leader::blocking::{WAIT_MAX, Wait, WaitRequest, WaitResult};
 use crate::messages::exec::{self, Barrier, ExecRequest};
 use crate::messages::sync::{
-    Answer, CursorsRequest, LeaderIs, LinkFloor, Outcome, RemoteBatch, RemoteEffect, Seed,
-    SeedRequest, Verdict,
+    AckedPosition, Answer, BatchResult, CursorsRequest, LeaderIs, RemoteBatch, RemoteEffect, Seed,
+    SeedRequest, WireValue,
 };
-use crate::messages::transaction::{Ask, AskRequest, Since, Transaction, Watch};
+use crate::messages::transaction::{Ask, AskRequest, Transaction, Watch, WatchStart};
 use crate::replica::transfer::{decode_applied, encode_applied};
 use crate::sync::cursor::Cursor;
-use crate::sync::full::compare::{Different, KeyState, States, StretchKeys, StretchState, Wanted};
+use crate::sync::full::compare::{Different, KeyState, RangeDigest, RangeKeys, States, Wanted};
 use crate::sync::full::export_request::{SourceAnswer, SourceRequest};
-use crate::sync::full::import_request::{OpenMerge, StateRequest, StateStep, StateVerdict};
-use crate::sync::incarnation::Life;
+use crate::sync::full::import_request::{ImportResult, OpenFullSync, StateRequest, StateStep};
+use crate::sync::incarnation::IncarnationState;
 use crate::sync::live_set::LiveSet;
 use crate::sync::reconcile::{FencedWatermarks, Reconciliation};
 use bytes::Bytes;
 use flotilla_base::fuzz::Target;
 use flotilla_eval::{Comparison, Condition, KeyDigest, SlotDigest};
 use flotilla_model::entry::{Entry, Evaluation, Header, RowOp};
-use flotilla_model::full_state::{StretchRows, encode_effect};
+use flotilla_model::full_state::{RangeRows, encode_effect};
 use flotilla_model::{Type, synced};
 use flotilla_protocol::command::Place;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation};
@@ -59,19 +59,23 @@ fn kept() -> Vec<Target> {
         vector: sample::vector(),
     };
     let slots = vec![SlotRange::partition(0, 3), SlotRange::partition(2, 3)];
-    let life = Life { life: Incarnation(2), owed: BTreeMap::from([(ClusterId(3), slots.clone())]) };
+    let life = IncarnationState {
+        life: Incarnation(2),
+        owed: BTreeMap::from([(ClusterId(3), slots.clone())]),
+    };
     let result = (SlotRange::partition(0, 3), sample::stamp(7, 4));
     let levelled = FencedWatermarks(BTreeMap::from([((ORIGIN, GROUP), result)]));
     let pair = (ClusterId(4), ClusterId(3));
     let levels = Reconciliation(BTreeMap::from([(pair, (Incarnation(2), slots))]));
-    let merge = OpenMerge { id: 99, cut: sample::cut() };
+    let merge = OpenFullSync { id: 99, cut: sample::cut() };
     vec![
         Target::new("entry", entries(), Entry::decode, Entry::encode).sealed(),
         Target::new("live set", vec![live], |b| LiveSet::decode(b), LiveSet::encode).sealed(),
         Target::new("cursor", vec![cursor], |b| Cursor::decode(b), Cursor::encode).sealed(),
         Target::new("synced", vec![sample::stamp(8, 2)], |b| synced::decode(b), synced::encode)
             .sealed(),
-        Target::new("life", vec![life], |b| Life::decode(b), Life::encode).sealed(),
+        Target::new("life", vec![life], |b| IncarnationState::decode(b), IncarnationState::encode)
+            .sealed(),
         Target::new(
             "levelled",
             vec![levelled],
@@ -81,7 +85,7 @@ fn kept() -> Vec<Target> {
         .sealed(),
         Target::new("levels", vec![levels], |b| Reconciliation::decode(b), Reconciliation::encode)
             .sealed(),
-        Target::new("open merge", vec![merge], |b| OpenMerge::decode(b), OpenMerge::encode)
+        Target::new("open merge", vec![merge], |b| OpenFullSync::decode(b), OpenFullSync::encode)
             .sealed(),
     ]
 }
@@ -108,7 +112,7 @@ fn entries() -> Vec<Entry> {
 }
 
 /// All answers of one kind.
-fn answers<T: Outcome + PartialEq + 'static>(name: &'static str, done: Vec<T>) -> Target {
+fn answers<T: WireValue + PartialEq + 'static>(name: &'static str, done: Vec<T>) -> Target {
     let leader = |node: Option<&str>| LeaderIs { node: node.map(str::to_owned), term: 300 };
     let mut all: Vec<Answer<T>> = done.into_iter().map(Answer::Done).collect();
     all.push(Answer::NotLeader(leader(Some("east-n1"))));
@@ -145,7 +149,7 @@ fn remote() -> Vec<Target> {
         origin: ORIGIN,
         source_groups: vec![GroupId(1), GROUP, GroupId(u32::MAX)],
     };
-    let floor = LinkFloor {
+    let floor = AckedPosition {
         group: GROUP,
         peer: ClusterId(3),
         position: AT,
@@ -156,9 +160,9 @@ fn remote() -> Vec<Target> {
     };
     let seeds = vec![Seed { floors: vec![floor.clone(), floor.clone()], start: AT }];
     let verdicts = vec![
-        Verdict::Accepted { cursor: AT },
-        Verdict::Gap { cursor: AT },
-        Verdict::Parked { ahead_ms: 700 },
+        BatchResult::Accepted { cursor: AT },
+        BatchResult::Gap { cursor: AT },
+        BatchResult::Parked { ahead_ms: 700 },
     ];
     let seed = SeedRequest { group: GROUP };
     vec![
@@ -169,7 +173,7 @@ fn remote() -> Vec<Target> {
             |b| CursorsRequest::decode(b),
             |r| r.encode(),
         ),
-        Target::new("link floor", vec![floor], |b| LinkFloor::decode(b), LinkFloor::encode),
+        Target::new("link floor", vec![floor], |b| AckedPosition::decode(b), AckedPosition::encode),
         Target::new("seed request", vec![seed], |b| SeedRequest::decode(b), SeedRequest::encode),
         answers("remote answer", verdicts),
         answers("cursors answer", vec![vec![AT, AT], Vec::new()]),
@@ -188,12 +192,12 @@ fn state() -> Vec<Target> {
     ];
     let step = |step| StateRequest { target: GroupId(7), id: 99, step };
     let verdicts = vec![
-        StateVerdict::Done,
-        StateVerdict::Covers,
-        StateVerdict::More { done: 300, from: sample::resume() },
-        StateVerdict::Older { cursor: AT },
-        StateVerdict::NotOpen,
-        StateVerdict::Parked { ahead_ms: 700 },
+        ImportResult::Done,
+        ImportResult::Covers,
+        ImportResult::More { done: 300, from: sample::resume() },
+        ImportResult::Older { cursor: AT },
+        ImportResult::NotOpen,
+        ImportResult::Parked { ahead_ms: 700 },
     ];
     let steps = steps.map(step).to_vec();
     vec![
@@ -209,13 +213,13 @@ fn state() -> Vec<Target> {
     ]
 }
 
-fn states() -> Vec<StretchState> {
-    sample::stretches().map(|stretch| StretchState { stretch, sum: u64::MAX, rows: 300 }).into()
+fn states() -> Vec<RangeDigest> {
+    sample::stretches().map(|stretch| RangeDigest { stretch, sum: u64::MAX, rows: 300 }).into()
 }
 
-fn keys() -> Vec<StretchKeys> {
+fn keys() -> Vec<RangeKeys> {
     let keys = vec![KeyState { key: 1, sum: 2 }, KeyState { key: 3, sum: 4 }];
-    sample::stretches().map(|stretch| StretchKeys { stretch, keys: keys.clone() }).into()
+    sample::stretches().map(|stretch| RangeKeys { stretch, keys: keys.clone() }).into()
 }
 
 fn wanted() -> Vec<Wanted> {
@@ -223,8 +227,8 @@ fn wanted() -> Vec<Wanted> {
     vec![Wanted::all(whole), Wanted { stretch: part, keys: Some(vec![1, 2]) }]
 }
 
-fn rows() -> Vec<StretchRows> {
-    sample::stretches().map(|stretch| StretchRows { stretch, effects: effects() }).into()
+fn rows() -> Vec<RangeRows> {
+    sample::stretches().map(|stretch| RangeRows { stretch, effects: effects() }).into()
 }
 
 fn source_requests() -> Vec<SourceRequest> {
@@ -261,7 +265,7 @@ fn digests() -> Vec<Target> {
         DigestCall::Keys(keys(None)),
         DigestCall::Keys(keys(Some(Bytes::from_static(b"k")))),
         DigestCall::Replica(GROUP),
-        DigestCall::Look(LookRequest { group: GROUP, at_ms: 99, cells: sample::cells() }),
+        DigestCall::Look(SampleRequest { group: GROUP, at_ms: 99, cells: sample::cells() }),
     ];
     let digest = DigestAnswer {
         at: AT,
@@ -294,7 +298,7 @@ fn digests() -> Vec<Target> {
 fn commands() -> Vec<Target> {
     let exec = ExecRequest { group: GROUP, commands: sample_commands() };
     let key = || Bytes::from_static(b"k");
-    let since = Since { term: 3, run: 300, change: 4, end_ms: 1 << 40 };
+    let since = WatchStart { term: 3, run: 300, change: 4, end_ms: 1 << 40 };
     let mut then = sample_commands();
     then.retain(|command| command.spec.place == Place::Group);
     let comparison = Comparison::Le;
@@ -362,14 +366,14 @@ fn waits() -> Vec<Target> {
     ];
     let requests = waits.map(|wait| WaitRequest { group: GROUP, wait }).to_vec();
     let result = vec![
-        Told::Ready(key()),
-        Told::Nothing,
-        Told::NotLeader { leader: Some("east-n1".into()) },
-        Told::NotLeader { leader: None },
-        Told::Full,
+        WaitResult::Ready(key()),
+        WaitResult::Nothing,
+        WaitResult::NotLeader { leader: Some("east-n1".into()) },
+        WaitResult::NotLeader { leader: None },
+        WaitResult::Full,
     ];
     vec![
         Target::new("wait request", requests, WaitRequest::decode, WaitRequest::encode),
-        Target::new("wait answer", result, Told::decode, Told::encode),
+        Target::new("wait answer", result, WaitResult::decode, WaitResult::encode),
     ]
 }

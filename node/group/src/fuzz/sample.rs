@@ -1,14 +1,14 @@
 //! Sample values for the fuzz corpora.
 
-use crate::inspect::digest::look::{Cell, Cells, Look};
+use crate::inspect::digest::look::{Cell, Cells, DigestSample};
 use crate::messages::sync::Vector;
-use crate::sync::full::import_request::{Heard, StateCut};
+use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use bytes::Bytes;
 use flotilla_model::chunks::{self, Role, Version};
-use flotilla_model::entry::Fence;
-use flotilla_model::full_state::{Resume, Stretch};
+use flotilla_model::entry::SequenceGuard;
+use flotilla_model::full_state::{Resume, RowRange};
 use flotilla_model::{
-    Claim, Count, Effect, Element, Expiry, Floor, Head, Register, Reset, Sum, Type,
+    Count, Effect, Element, Expiry, Floor, Head, Register, Reset, Sum, Type, TypeRegister,
 };
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -19,7 +19,7 @@ pub use flotilla_base::fuzz::sample::{AT, GROUP};
 /// A cluster in its second incarnation.
 pub const ORIGIN: Origin = Origin { cluster: ClusterId(2), incarnation: Incarnation(2) };
 /// A sample sequence guard.
-pub const FENCE: Fence = Fence { term: 3, next_seq: 400 };
+pub const FENCE: SequenceGuard = SequenceGuard { term: 3, next_seq: 400 };
 /// A sample slot.
 pub const SLOT: Slot = Slot(7_000);
 
@@ -34,8 +34,8 @@ pub fn vector() -> Vector {
 }
 
 /// The metadata of a sync snapshot without a home.
-pub fn cut() -> StateCut {
-    StateCut {
+pub fn cut() -> SyncSnapshotMeta {
+    SyncSnapshotMeta {
         origin: ORIGIN,
         group: GROUP,
         slots: SlotRange::partition(1, 3),
@@ -44,7 +44,7 @@ pub fn cut() -> StateCut {
         closed: stamp(8, 2),
         vector: vector(),
         forgotten_ms: 77,
-        heard: vec![Heard {
+        heard: vec![SourceWatermark {
             origin: Origin { cluster: ClusterId(3), incarnation: Incarnation(1) },
             group: GroupId(9),
             slots: SlotRange::ALL,
@@ -61,9 +61,9 @@ pub fn cells() -> Cells {
 }
 
 /// A digest sample that uses every field.
-pub fn look() -> Look {
+pub fn look() -> DigestSample {
     let cell = Cell { sum: u128::MAX - 1, keys: 300, state: u64::MAX, rows: 400 };
-    Look {
+    DigestSample {
         clock: Hlc(8 << 16),
         live: [ClusterId(1), ClusterId(3)].into(),
         vector: vector(),
@@ -78,9 +78,9 @@ pub fn resume() -> Resume {
 }
 
 /// Two row ranges: a whole slot, and a part of one.
-pub fn stretches() -> [Stretch; 2] {
-    let part = Stretch { slot: SLOT, from: Some(resume()), to: Some(resume()) };
-    [Stretch::of_slot(SLOT), part]
+pub fn stretches() -> [RowRange; 2] {
+    let part = RowRange { slot: SLOT, from: Some(resume()), to: Some(resume()) };
+    [RowRange::of_slot(SLOT), part]
 }
 
 fn sum(cluster: u8, amount: i128) -> Sum {
@@ -110,7 +110,7 @@ pub fn elements() -> Vec<Element> {
 
 /// Key metadata of strings and hashes, which together use every field.
 pub fn heads() -> Vec<Head> {
-    let claim = |ty| Some(Claim { stamp: stamp(5, 1), ty });
+    let claim = |ty| Some(TypeRegister { stamp: stamp(5, 1), ty });
     let expiry = |stamp, ty| Some(Expiry { stamp, ty, at: 1_700_000_000_000, low: 9 });
     let through = Floor::through(stamp(5, 1));
     let below = Floor::below(stamp(3, 2));

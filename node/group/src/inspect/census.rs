@@ -1,7 +1,7 @@
 //! Row statistics of a replica, from a full scan: live data, and rows awaiting garbage collection.
 //! Payload of RPC kind 37, which any replica can serve.
 
-use crate::messages::sync::Outcome;
+use crate::messages::sync::WireValue;
 use crate::replica::Group;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -62,7 +62,7 @@ impl AddAssign for Census {
     }
 }
 
-impl Outcome for Census {
+impl WireValue for Census {
     fn put(&self, out: &mut Encoder) {
         let mut all = *self;
         all.fields().into_iter().for_each(|count| out.put_varint(*count));

@@ -14,13 +14,13 @@
 pub mod look;
 mod replica;
 
-pub use look::{Look, LookRequest};
+pub use look::{DigestSample, SampleRequest};
 pub use replica::ReplicaState;
 
 use crate::context::eval_context;
-use crate::messages::sync::{Answer, Outcome, Vector, put_vector, take_vector};
+use crate::messages::sync::{Answer, Vector, WireValue, put_vector, take_vector};
 use crate::replica::Group;
-use crate::sync::cursor::{self, closed_vector};
+use crate::sync::cursor::{self, version_vector};
 use bytes::Bytes;
 use flotilla_base::clock;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -108,8 +108,8 @@ pub enum DigestCall {
     Keys(KeysRequest),
     /// Asks any replica for its [`ReplicaState`].
     Replica(GroupId),
-    /// Asks the leader for a [`Look`].
-    Look(LookRequest),
+    /// Asks the leader for a [`DigestSample`].
+    Look(SampleRequest),
 }
 
 impl DigestCall {
@@ -163,7 +163,7 @@ impl DigestCall {
                     max: usize::try_from(input.varint()?).unwrap_or(usize::MAX),
                 }),
                 ASK_REPLICA => DigestCall::Replica(input.group()?),
-                ASK_SAMPLE => DigestCall::Look(LookRequest::take(&mut input)?),
+                ASK_SAMPLE => DigestCall::Look(SampleRequest::take(&mut input)?),
                 _ => return Err(unknown),
             },
             _ => return Err(unknown),
@@ -195,7 +195,7 @@ fn take_sum(from: &mut Decoder<'_>) -> Decoded<u128> {
     Ok(u128::from(from.u64()?) << 64 | u128::from(from.u64()?))
 }
 
-impl Outcome for DigestAnswer {
+impl WireValue for DigestAnswer {
     fn put(&self, out: &mut Encoder) {
         out.put_log_id(self.at);
         out.put_stamp(self.own);
@@ -229,7 +229,7 @@ pub struct KeyPage {
     pub more: bool,
 }
 
-impl Outcome for KeyPage {
+impl WireValue for KeyPage {
     fn put(&self, out: &mut Encoder) {
         out.put_varint(self.keys.len() as u64);
         for digest in &self.keys {
@@ -306,7 +306,7 @@ impl Group {
         Ok(DigestAnswer {
             at: meta.applied,
             own: meta.own,
-            vector: closed_vector(&cursors, mine),
+            vector: version_vector(&cursors, mine),
             slots: digests,
         })
     }
@@ -361,7 +361,7 @@ mod tests {
             DigestCall::Keys(keys(None)),
             DigestCall::Keys(keys(Some(Bytes::from_static(b"k")))),
             DigestCall::Replica(group),
-            DigestCall::Look(LookRequest {
+            DigestCall::Look(SampleRequest {
                 group,
                 at_ms: 99,
                 cells: look::Cells::slots(SlotRange::ALL),
@@ -384,7 +384,7 @@ mod tests {
         survives(&Answer::Done(KeyPage { keys: vec![key], more: true }));
     }
 
-    fn survives<T: Outcome + PartialEq + std::fmt::Debug>(answer: &Answer<T>) {
+    fn survives<T: WireValue + PartialEq + std::fmt::Debug>(answer: &Answer<T>) {
         let bytes = answer.encode();
         assert_eq!(&Answer::<T>::decode(&bytes).unwrap(), answer);
         for end in 0..bytes.len() {

@@ -18,11 +18,11 @@ mod tests;
 mod wait_queue;
 
 pub(crate) use wait_queue::WaitQueue;
-pub use wait_queue::{NEXT_AFTER, ROOM_BYTES_MAX, WAITERS_MAX};
+pub use wait_queue::{NEXT_AFTER, WAIT_QUEUE_BYTES_MAX, WAITERS_MAX};
 
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::exec::decode_name;
-use crate::proposer::{Job, Verdict};
+use crate::proposer::{EntryOutcome, Job};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_eval::{StreamTail, StreamWait, Txn};
@@ -79,7 +79,7 @@ pub struct WaitRequest {
 
 /// The result of a poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
+pub enum WaitResult {
     /// This key exists, so the client should retry its command now.
     Ready(Bytes),
     /// The poll timed out.
@@ -139,35 +139,35 @@ const NOTHING: u8 = 1;
 const NOT_LEADER: u8 = 2;
 const FULL: u8 = 3;
 
-impl Told {
+impl WaitResult {
     /// The payload of the answer.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
         out.put_u8(VERSION);
         match self {
-            Told::Ready(key) => {
+            WaitResult::Ready(key) => {
                 out.put_u8(READY);
                 out.put_bytes(key);
             }
-            Told::Nothing => out.put_u8(NOTHING),
-            Told::NotLeader { leader } => {
+            WaitResult::Nothing => out.put_u8(NOTHING),
+            WaitResult::NotLeader { leader } => {
                 out.put_u8(NOT_LEADER);
                 out.put_option(leader.as_deref(), |out, name| out.put_text(name));
             }
-            Told::Full => out.put_u8(FULL),
+            WaitResult::Full => out.put_u8(FULL),
         }
         out.into_bytes()
     }
 
-    pub fn decode(payload: &Bytes) -> Result<Told, DecodeError> {
+    pub fn decode(payload: &Bytes) -> Result<WaitResult, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;
         let unknown = input.error("ready (0), nothing (1), not the leader (2) or full (3)");
         let result = match input.u8()? {
-            READY => Told::Ready(input.bytes(usize::MAX)?),
-            NOTHING => Told::Nothing,
-            NOT_LEADER => Told::NotLeader { leader: decode_name(&mut input)? },
-            FULL => Told::Full,
+            READY => WaitResult::Ready(input.bytes(usize::MAX)?),
+            NOTHING => WaitResult::Nothing,
+            NOT_LEADER => WaitResult::NotLeader { leader: decode_name(&mut input)? },
+            FULL => WaitResult::Full,
             _ => return Err(unknown),
         };
         input.finish()?;
@@ -179,18 +179,18 @@ impl Told {
 /// state, so an earlier wake-up would find nothing and poll again at once.
 struct WakeJob {
     key: Bytes,
-    readers: Vec<oneshot::Sender<Told>>,
+    readers: Vec<oneshot::Sender<WaitResult>>,
 }
 
 impl Job for WakeJob {
     fn record(&mut self, _: usize, _: Reply) {}
 
     // If the write was not applied, the readers find nothing and poll again.
-    fn settle(&mut self, _: usize, _: usize, _: Verdict) {}
+    fn settle(&mut self, _: usize, _: usize, _: EntryOutcome) {}
 
     fn finish(self: Box<Self>) {
         for reader in self.readers {
-            let _ = reader.send(Told::Ready(self.key.clone())); // it may have disconnected
+            let _ = reader.send(WaitResult::Ready(self.key.clone())); // it may have disconnected
         }
     }
 }
@@ -202,7 +202,7 @@ impl Leader {
         rows: &dyn Rows,
         clock: LeaderClock,
         wait: Wait,
-        answer: oneshot::Sender<Told>,
+        answer: oneshot::Sender<WaitResult>,
     ) -> io::Result<()> {
         if let Some(result) = self.refuse_wait(&wait) {
             let _ = answer.send(result); // the client may have disconnected

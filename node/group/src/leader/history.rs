@@ -2,7 +2,7 @@
 //! commands store counter totals.
 
 use super::{Leader, LeaderClock};
-use crate::proposer::Verdict;
+use crate::proposer::EntryOutcome;
 use crate::sync::history::Gap;
 use crate::sync::history::record::{Record, passed};
 use flotilla_model::Synced;
@@ -80,7 +80,7 @@ impl Leader {
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
-        answer: oneshot::Sender<Verdict>,
+        answer: oneshot::Sender<EntryOutcome>,
     ) -> io::Result<()> {
         self.entry(clock, answer, |proposer, _| {
             let mut view = View::new(rows, &mut proposer.overlay);

@@ -5,7 +5,7 @@
 //! not applied, so that the router retries it. Reads, messages, indexes and function libraries are
 //! allowed everywhere, and so is a script up to its first write.
 
-use super::blocking::{Told, WAIT_MAX, Wait};
+use super::blocking::{WAIT_MAX, Wait, WaitResult};
 use super::{Leader, LeaderClock};
 use crate::messages::transaction::Ask;
 use crate::proposer::JobId;
@@ -154,7 +154,7 @@ impl Leader {
 
     /// Turns away a client that waits in order to write, if the group is closed. Outside the home
     /// it is woken, and so gets the error. In a home that is not open yet it polls again later.
-    pub(super) fn refuse_wait(&self, wait: &Wait) -> Option<Told> {
+    pub(super) fn refuse_wait(&self, wait: &Wait) -> Option<WaitResult> {
         if !self.gate.closed {
             return None;
         }
@@ -163,8 +163,8 @@ impl Leader {
             wait.ty != Type::Stream || matches!(first_condition()?, StreamWait::Undelivered(_));
         let key = wait.keys.first().filter(|_| writes)?;
         Some(match self.gate.refusal {
-            Some(_) => Told::Ready(key.clone()),
-            None => Told::NotLeader { leader: None },
+            Some(_) => WaitResult::Ready(key.clone()),
+            None => WaitResult::NotLeader { leader: None },
         })
     }
 }

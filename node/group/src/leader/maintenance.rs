@@ -12,13 +12,13 @@
 
 use crate::context::{GroupContext, eval_context};
 use crate::leader::LeaderClock;
-use crate::proposer::Run;
+use crate::proposer::Proposer;
 use crate::proposer::jobs::EntryJob;
 use crate::sync::full::import;
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::{cursor, incarnation, reconcile};
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_eval::{CleanFrom, CleanRules, EvalContext, Txn, notify};
+use flotilla_eval::{EvalContext, GcCursor, GcRules, Txn, notify};
 use flotilla_model::Synced;
 use flotilla_model::view::{Rows, View};
 use flotilla_topology::policy::Expiration;
@@ -29,9 +29,9 @@ use tokio::sync::oneshot;
 /// Maximum number of expired keys that one step deletes, so that clients are not delayed for long.
 const EXPIRE_BATCH: usize = 256;
 /// Approximate number of rows that one GC step scans, which takes a few milliseconds.
-pub const CLEAN_ROWS: usize = 512;
+pub const GC_STEP_ROWS: usize = 512;
 /// The interval between GC steps after the collector has run out of work.
-pub const CLEAN_INTERVAL: Duration = Duration::from_secs(1);
+pub const GC_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between ticks while garbage awaits collection or the group is being written.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between ticks otherwise.
@@ -39,7 +39,7 @@ pub const TICK_INTERVAL_IDLE: Duration = Duration::from_secs(30);
 
 /// The state of a leader's background maintenance. Each new leader starts from the default.
 #[derive(Debug, Default)]
-pub struct Upkeep {
+pub struct Maintenance {
     /// An entry with effects was written since the last tick.
     pub moved: bool,
     has_garbage: bool,
@@ -58,15 +58,15 @@ pub struct Upkeep {
     pub(crate) indexing: bool,
     /// The time until the next key expires, if `expired` events are published.
     pub(crate) next_expiry: Option<Duration>,
-    from: CleanFrom,
+    from: GcCursor,
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Evaluates the maintenance that is due into the open entry, which must be empty.
     pub fn step(
         &mut self,
         context: &GroupContext,
-        proposer: &mut Run,
+        proposer: &mut Proposer,
         rows: &dyn Rows,
         clock: LeaderClock,
     ) -> io::Result<()> {
@@ -98,7 +98,7 @@ impl Upkeep {
         // The collector removes the index rows by which expired keys are found.
         if report_expired(context, proposer, rows, clock)? {
             (self.pressing, self.gc_unfinished) = (true, true);
-        } else if self.gc_unfinished || due(self.collected_at, CLEAN_INTERVAL) {
+        } else if self.gc_unfinished || due(self.collected_at, GC_INTERVAL) {
             self.collected_at = Some(clock.now);
             self.collect_garbage(context, proposer, rows, clock)?;
         }
@@ -109,7 +109,7 @@ impl Upkeep {
     fn advance_horizon(
         &mut self,
         context: &GroupContext,
-        proposer: &mut Run,
+        proposer: &mut Proposer,
         rows: &dyn Rows,
         clock: LeaderClock,
     ) -> io::Result<()> {
@@ -132,7 +132,7 @@ impl Upkeep {
     fn collect_garbage(
         &mut self,
         context: &GroupContext,
-        proposer: &mut Run,
+        proposer: &mut Proposer,
         rows: &dyn Rows,
         clock: LeaderClock,
     ) -> io::Result<()> {
@@ -142,7 +142,7 @@ impl Upkeep {
         // Expired fields become tombstones even while collection is paused.
         let mut txn =
             Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
-        let more_fields = flotilla_eval::expire_fields(&mut txn, CLEAN_ROWS)?.more;
+        let more_fields = flotilla_eval::expire_fields(&mut txn, GC_STEP_ROWS)?.more;
         if txn.wrote() {
             proposer.observe(stamp);
         }
@@ -160,7 +160,7 @@ impl Upkeep {
         let stability =
             live_set::stability(context.origin.cluster, context.slots, &cursors, &counting);
         let merges = import::merges(view)?;
-        let rules = CleanRules { stability: &stability, merges, budget: CLEAN_ROWS };
+        let rules = GcRules { stability: &stability, merges, budget: GC_STEP_ROWS };
         let done = flotilla_eval::clean(&mut txn, &mut self.from, &rules)?;
         let wrote = txn.wrote();
         proposer.forget(rows, done.forgotten_ms)?;
@@ -177,7 +177,7 @@ impl Upkeep {
     }
 }
 
-fn tick(proposer: &mut Run, clock: LeaderClock) {
+fn tick(proposer: &mut Proposer, clock: LeaderClock) {
     let (answer, _nobody_waits) = oneshot::channel();
     let job = proposer.begin_job(Box::new(EntryJob::new(answer)), clock.now);
     let stamp = proposer.next_stamp(clock.wall_ms);
@@ -188,7 +188,7 @@ fn tick(proposer: &mut Run, clock: LeaderClock) {
 /// Deletes expired keys in an unsynced namespace. Returns whether there may be more.
 fn expire_due(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     clock: LeaderClock,
 ) -> io::Result<bool> {
@@ -207,7 +207,7 @@ fn expire_due(
 /// Publishes `expired` events in a synced namespace. Returns whether there may be more.
 fn report_expired(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     clock: LeaderClock,
 ) -> io::Result<bool> {
@@ -227,7 +227,7 @@ fn report_expired(
 
 fn next_expiry(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     clock: LeaderClock,
 ) -> io::Result<Option<Duration>> {
@@ -243,7 +243,7 @@ fn next_expiry(
 /// The context for maintenance at the group's clock.
 fn now(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     clock: LeaderClock,
 ) -> io::Result<EvalContext> {

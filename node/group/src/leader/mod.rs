@@ -26,21 +26,21 @@ pub(crate) mod transaction;
 mod write_and_watch;
 
 use crate::context::{GroupContext, eval_context};
-use crate::leader::blocking::{Told, Wait, WaitQueue};
+use crate::leader::blocking::{Wait, WaitQueue, WaitResult};
 use crate::leader::home::{Admission, WriteGate};
-use crate::leader::maintenance::Upkeep;
+use crate::leader::maintenance::Maintenance;
 use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
-use crate::messages::sync::{self, Answer, LeaderIs, LinkFloor, RemoteAnswer, RemoteBatch};
+use crate::messages::sync::{self, AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
 use crate::messages::transaction::Ask;
 use crate::proposer::jobs::{AnswerJob, EntryJob, ExecJob};
-use crate::proposer::{ENTRY_BYTES_SOFT_MAX, Job, JobId, Proposal, Run, Verdict};
+use crate::proposer::{ENTRY_BYTES_SOFT_MAX, EntryOutcome, Job, JobId, Proposal, Proposer};
 use crate::sync::batch::{self, Merge};
 use crate::sync::full::import::{self, StepResult};
-use crate::sync::full::import_request::{StateRequest, StateVerdict};
+use crate::sync::full::import_request::{ImportResult, StateRequest};
 use crate::sync::home::{Statement, settle};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{cursor, enable, incarnation, reconcile};
-use flotilla_eval::{EvalContext, MeteredRows, ScanMarks, Txn};
+use flotilla_eval::{EvalContext, MeteredRows, ScanCache, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
@@ -85,7 +85,7 @@ pub enum Work {
         /// The keys and the timeout.
         wait: Wait,
         /// Receives the result. It is dropped if this replica loses leadership.
-        answer: oneshot::Sender<Told>,
+        answer: oneshot::Sender<WaitResult>,
     },
     /// Merge a batch of another cluster.
     Remote {
@@ -99,21 +99,21 @@ pub enum Work {
         /// The full-sync step.
         request: StateRequest,
         /// Receives the result.
-        answer: oneshot::Sender<Answer<StateVerdict>>,
+        answer: oneshot::Sender<Answer<ImportResult>>,
     },
     /// Store the log position that a peer has acknowledged.
     LinkFloor {
         /// The acknowledged position to store.
-        floor: LinkFloor,
+        floor: AckedPosition,
         /// Receives the outcome of the entry.
-        answer: oneshot::Sender<Verdict>,
+        answer: oneshot::Sender<EntryOutcome>,
     },
     /// Adopt this set of live clusters, unless the group has a newer one.
     Live {
         /// The new set of live clusters.
         set: LiveSet,
         /// Receives the outcome of the entry.
-        answer: oneshot::Sender<Verdict>,
+        answer: oneshot::Sender<EntryOutcome>,
     },
     /// Follow the map's home of the namespace, unless a later one is known.
     Home {
@@ -123,12 +123,12 @@ pub enum Work {
     /// Enable sync for the group, including its existing data.
     SwitchOn {
         /// Receives the outcome of the entry.
-        answer: oneshot::Sender<Verdict>,
+        answer: oneshot::Sender<EntryOutcome>,
     },
     /// Commit an entry that syncers ship at once, and that carries the id of the group's history.
     Announce {
         /// Receives the outcome of the entry.
-        answer: oneshot::Sender<Verdict>,
+        answer: oneshot::Sender<EntryOutcome>,
     },
     /// Commit a timestamp at or above this time, so that the keys due by then have expired on every
     /// replica.
@@ -136,7 +136,7 @@ pub enum Work {
         /// Milliseconds since 1970.
         at_ms: u64,
         /// Receives the outcome of the entry.
-        answer: oneshot::Sender<Verdict>,
+        answer: oneshot::Sender<EntryOutcome>,
     },
 }
 
@@ -152,7 +152,7 @@ impl Work {
             Work::Ask { answer, .. } => {
                 let _ = answer.send(vec![Outcome::NotApplied { leader }]);
             }
-            Work::Wait { answer, .. } => drop(answer.send(Told::NotLeader { leader })),
+            Work::Wait { answer, .. } => drop(answer.send(WaitResult::NotLeader { leader })),
             Work::Remote { answer, .. } => drop(answer.send(Answer::NotLeader(elsewhere))),
             Work::State { answer, .. } => drop(answer.send(Answer::NotLeader(elsewhere))),
             Work::Home { .. } => {}
@@ -160,7 +160,7 @@ impl Work {
             | Work::Live { answer, .. }
             | Work::SwitchOn { answer }
             | Work::Announce { answer }
-            | Work::Tick { answer, .. } => drop(answer.send(Verdict::NotApplied)),
+            | Work::Tick { answer, .. } => drop(answer.send(EntryOutcome::NotApplied)),
         }
     }
 }
@@ -180,11 +180,11 @@ pub struct LeaderClock {
 pub struct Leader {
     context: Arc<GroupContext>,
     /// The current proposer.
-    pub run: Run,
+    pub run: Proposer,
     /// What commands may do.
     pub policy: Policy,
     proposals: Vec<Proposal>,
-    pub(crate) maintenance: Upkeep,
+    pub(crate) maintenance: Maintenance,
     /// Clients blocked on keys.
     pub(crate) wait_queue: WaitQueue,
     history: history::Tracking,
@@ -192,15 +192,15 @@ pub struct Leader {
     /// The Lua state, once a script has needed it, and when it was last used.
     sandbox: Option<(Box<Sandbox>, Instant)>,
     /// Makes SPOP uniform, and lets scans in scripts and transactions resume without a search.
-    marks: ScanMarks,
+    marks: ScanCache,
     /// A restore is loading, so client commands are refused.
     loading: bool,
 }
 
 impl Leader {
     /// A leader that evaluates through this proposer.
-    pub fn new(context: Arc<GroupContext>, proposer: Run) -> Leader {
-        let (maintenance, wait_queue) = (Upkeep::default(), WaitQueue::default());
+    pub fn new(context: Arc<GroupContext>, proposer: Proposer) -> Leader {
+        let (maintenance, wait_queue) = (Maintenance::default(), WaitQueue::default());
         Leader {
             context,
             run: proposer,
@@ -211,7 +211,7 @@ impl Leader {
             history: Default::default(),
             gate: WriteGate::default(),
             sandbox: None,
-            marks: ScanMarks::default(),
+            marks: ScanCache::default(),
             loading: false,
         }
     }
@@ -407,8 +407,8 @@ impl Leader {
     fn entry(
         &mut self,
         clock: LeaderClock,
-        answer: oneshot::Sender<Verdict>,
-        write: impl FnOnce(&mut Run, &mut Stamp) -> io::Result<()>,
+        answer: oneshot::Sender<EntryOutcome>,
+        write: impl FnOnce(&mut Proposer, &mut Stamp) -> io::Result<()>,
     ) -> io::Result<()> {
         let proposer = &mut self.run;
         let job = proposer.begin_job(Box::new(EntryJob::new(answer)), clock.now);
@@ -435,7 +435,7 @@ impl Leader {
             Merge::Entry { cursor, first, last } => {
                 self.maintenance.moved |= !batch.effects.is_empty();
                 self.run.set_origin(batch.origin, first, last);
-                let result = Answer::Done(sync::Verdict::Accepted { cursor });
+                let result = Answer::Done(sync::BatchResult::Accepted { cursor });
                 self.job(clock, AnswerJob::new(result, answer), true);
             }
         }
@@ -447,7 +447,7 @@ impl Leader {
         rows: &dyn Rows,
         clock: LeaderClock,
         request: &StateRequest,
-        answer: oneshot::Sender<Answer<StateVerdict>>,
+        answer: oneshot::Sender<Answer<ImportResult>>,
     ) -> io::Result<()> {
         let end = import::evaluate(&self.context, &mut self.run, rows, clock.wall_ms, request)?;
         match end {
@@ -499,7 +499,7 @@ impl Leader {
             if bytes > PROPOSAL_BYTES_MAX {
                 let group = self.context.group;
                 tracing::error!(%group, bytes, "entry not applied: too large for a message");
-                return self.run.complete(proposal.seq, Verdict::NotApplied);
+                return self.run.complete(proposal.seq, EntryOutcome::NotApplied);
             }
             self.proposals.push(proposal);
         }

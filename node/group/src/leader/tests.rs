@@ -1,6 +1,6 @@
 use super::*;
 use bytes::Bytes;
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
 use flotilla_topology::slot::SlotRange;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ pub(crate) fn new_leader(born_synced: bool) -> Leader {
     let origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
     let (group, slots) = (GroupId(1), SlotRange::ALL);
     let context = GroupContext { group, slots, born_synced, origin, max_skew_ms: 500 };
-    let proposer = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, origin);
+    let proposer = Proposer::start(1, SequenceGuard { term: 1, next_seq: 1 }, Hlc::ZERO, origin);
     Leader::new(Arc::new(context), proposer)
 }
 
@@ -19,7 +19,7 @@ fn an_entry_too_large_to_replicate_is_not_proposed() {
     let mut leader = new_leader(false);
     let rows: BTreeMap<Bytes, Bytes> = BTreeMap::new();
     let clock = LeaderClock { wall_ms: 1, applied: Hlc::ZERO, now: Instant::now() };
-    let applied = Verdict::Applied(LogId::default());
+    let applied = EntryOutcome::Applied(LogId::default());
     let mut entry_of = |mebibytes: u8| {
         let (answer, mut verdict) = oneshot::channel();
         let value = Bytes::from(vec![0; 1 << 20]);
@@ -36,5 +36,5 @@ fn an_entry_too_large_to_replicate_is_not_proposed() {
     };
     assert_eq!(entry_of(60), (1, Some(applied), false));
     // The requester learns that the entry was not applied, and the proposer stops.
-    assert_eq!(entry_of(64), (0, Some(Verdict::NotApplied), true));
+    assert_eq!(entry_of(64), (0, Some(EntryOutcome::NotApplied), true));
 }

@@ -14,9 +14,9 @@ use crate::leader::home::Admission;
 use crate::leader::script::Ended;
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::exec::Outcome;
-use crate::messages::transaction::{Ask, Since, Transaction, Watch, told};
+use crate::messages::transaction::{Ask, Transaction, Watch, WatchStart, watch_reply};
 use crate::proposer::jobs::ExecJob;
-use crate::proposer::{JobId, Run};
+use crate::proposer::{JobId, Proposer};
 use bytes::Bytes;
 use flotilla_eval::{EvalContext, MeteredRows, Txn, WRITE_BYTES_MAX};
 use flotilla_model::view::{Overlay, Rows, View};
@@ -117,10 +117,10 @@ fn too_much() -> Reply {
     ))
 }
 
-impl Run {
+impl Proposer {
     /// Whether a watched key is known to have neither changed nor expired.
     fn is_unchanged(&self, watch: &Watch, now_ms: u64) -> bool {
-        let Since { term, run: proposer, change, end_ms } = watch.since;
+        let WatchStart { term, run: proposer, change, end_ms } = watch.since;
         let expired = end_ms != 0 && end_ms <= now_ms;
         let ours = term == self.term && proposer == self.number;
         let watches = &self.overlay.watches;
@@ -188,8 +188,8 @@ impl Leader {
             expiries.push(flotilla_eval::end_of_key(&txn, key)?);
             change = proposer.overlay.watches.watch(self.policy.slot(key), key, clock.now);
         }
-        let since = Since { term: proposer.term, run: proposer.number, change, end_ms: 0 };
-        proposer.record(job, 0, told(since, expiries));
+        let since = WatchStart { term: proposer.term, run: proposer.number, change, end_ms: 0 };
+        proposer.record(job, 0, watch_reply(since, expiries));
         proposer.add(job, 0, None, false);
         Ok(())
     }

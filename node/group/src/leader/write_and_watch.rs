@@ -2,7 +2,7 @@
 //! exactly that write. MOVE needs this for the copy in its target database.
 
 use crate::leader::{Leader, LeaderClock};
-use crate::messages::transaction::{Since, told};
+use crate::messages::transaction::{WatchStart, watch_reply};
 use crate::proposer::JobId;
 use flotilla_model::view::Rows;
 use flotilla_protocol::command::Command;
@@ -25,8 +25,8 @@ impl Leader {
         let proposer = &mut self.run;
         if !proposer.overlay.watches.is_unchanged(slot, &key, before) {
             let change = proposer.overlay.watches.watch(slot, &key, clock.now);
-            let since = Since { term: proposer.term, run: proposer.number, change, end_ms: 0 };
-            proposer.record(job, 0, told(since, [0]));
+            let since = WatchStart { term: proposer.term, run: proposer.number, change, end_ms: 0 };
+            proposer.record(job, 0, watch_reply(since, [0]));
         }
         Ok(())
     }

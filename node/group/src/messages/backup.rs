@@ -12,7 +12,7 @@ pub use step::{Definitions, Step};
 use super::exec::decode_name;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_model::keys;
 use flotilla_model::view::Row;
 use flotilla_raft::log::{Record, RecordKind};
@@ -35,7 +35,7 @@ pub struct Position {
     /// The last entry before it.
     pub log_id: LogId,
     /// The sequence guard after that entry.
-    pub guard: Fence,
+    pub guard: SequenceGuard,
     /// Every write that was acknowledged before this time is before the position.
     pub time_ms: u64,
 }
@@ -48,7 +48,7 @@ impl Position {
     }
 
     pub fn take(input: &mut Decoder<'_>) -> Result<Position, DecodeError> {
-        let (log_id, guard) = (input.log_id()?, Fence::decode(input)?);
+        let (log_id, guard) = (input.log_id()?, SequenceGuard::decode(input)?);
         Ok(Position { log_id, guard, time_ms: input.varint()? })
     }
 }

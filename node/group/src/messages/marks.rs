@@ -2,13 +2,13 @@
 //!
 //! | request | sent to | answer |
 //! |---|---|---|
-//! | [`MarkRequest`] | a group's leader | its [`Mark`] |
+//! | [`MarkRequest`] | a group's leader | its [`WriteMark`] |
 //! | [`ArrivalRequest`] | a group's leader | whether it has the writes of a mark: [`Arrival`] |
 //! | [`DeliveryRequest`] | a group's syncer | the peers that have committed them |
 //! | [`ProbeRequest`] | any syncer | the present marks of a peer: [`Probe`] |
 
-use crate::messages::sync::{Outcome, TEXT_BYTES_MAX, VECTOR_MAX, clip};
-use crate::messages::token::{Mark, NAME_BYTES_MAX};
+use crate::messages::sync::{TEXT_BYTES_MAX, VECTOR_MAX, WireValue, clip};
+use crate::messages::token::{NAME_BYTES_MAX, WriteMark};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
@@ -68,7 +68,7 @@ pub struct ArrivalRequest {
     /// The cluster of the mark, which may be the group's own.
     pub origin: Origin,
     /// The mark.
-    pub mark: Mark,
+    pub mark: WriteMark,
     /// Compare timestamps only. That measures lag, but does not notice a lost history.
     pub any_history: bool,
     /// Hold a pending answer back for up to [`POLL_MAX`].
@@ -90,7 +90,7 @@ impl ArrivalRequest {
     /// Reads what [`ArrivalRequest::encode`] wrote.
     pub fn decode(bytes: &[u8]) -> Decoded<ArrivalRequest> {
         decode(bytes, |from| {
-            let (group, origin, mark) = (from.group()?, from.origin()?, Mark::take(from)?);
+            let (group, origin, mark) = (from.group()?, from.origin()?, WriteMark::take(from)?);
             Ok(ArrivalRequest {
                 group,
                 origin,
@@ -113,7 +113,7 @@ pub enum Arrival {
     Lost,
 }
 
-impl Outcome for Arrival {
+impl WireValue for Arrival {
     fn put(&self, out: &mut Encoder) {
         out.put_u8(*self as u8);
     }
@@ -157,13 +157,13 @@ impl DeliveryRequest {
             Ok(DeliveryRequest {
                 group,
                 written,
-                wait_beyond: from.option(<Peers as Outcome>::take)?,
+                wait_beyond: from.option(<Peers as WireValue>::take)?,
             })
         })
     }
 }
 
-impl Outcome for Peers {
+impl WireValue for Peers {
     fn put(&self, out: &mut Encoder) {
         out.put_varint(self.len() as u64);
         self.iter().for_each(|peer| out.put_cluster(*peer));
@@ -206,14 +206,14 @@ impl ProbeRequest {
 pub enum Probe {
     /// Its marks. There are none if it has nothing to send: it does not sync the namespace, or is
     /// still rejoining.
-    Marks(Origin, Vec<Mark>),
+    Marks(Origin, Vec<WriteMark>),
     /// It gave no answer, for this reason.
     Unreachable(String),
     /// It has fenced this cluster.
     Fenced,
 }
 
-impl Outcome for Probe {
+impl WireValue for Probe {
     fn put(&self, out: &mut Encoder) {
         match self {
             Probe::Marks(origin, marks) => {
@@ -232,7 +232,7 @@ impl Outcome for Probe {
     fn take(from: &mut Decoder<'_>) -> Decoded<Probe> {
         let error = from.error("marks (0), unreachable (1) or fenced (2)");
         match from.u8()? {
-            0 => Ok(Probe::Marks(from.origin()?, Vec::<Mark>::take(from)?)),
+            0 => Ok(Probe::Marks(from.origin()?, Vec::<WriteMark>::take(from)?)),
             1 => Ok(Probe::Unreachable(from.text(TEXT_BYTES_MAX)?.to_owned())),
             2 => Ok(Probe::Fenced),
             _ => Err(error),
@@ -252,7 +252,7 @@ mod tests {
         let hex = |bytes: Bytes| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
         let (group, peer) = (GroupId(7), ClusterId(2));
         let origin = Origin { cluster: peer, incarnation: Incarnation(3) };
-        let mark = Mark { group, slots: SlotRange::ALL, history: Hlc(5), written: Hlc(9) };
+        let mark = WriteMark { group, slots: SlotRange::ALL, history: Hlc(5), written: Hlc(9) };
         let mark_hex = "0700003fff00000000000000050000000000000009";
         assert_eq!(hex(MarkRequest { group }.encode()), "0107");
         let arrival = ArrivalRequest { group, origin, mark, any_history: false, wait: true };

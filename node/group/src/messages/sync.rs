@@ -1,6 +1,6 @@
 //! Requests from a syncer to a group leader in its own cluster: merge a batch from another cluster
 //! ([`RemoteBatch`]), report the group's cursors ([`CursorsRequest`]), store the position that
-//! other clusters have acknowledged ([`LinkFloor`]), and report where a learner may start
+//! other clusters have acknowledged ([`AckedPosition`]), and report where a learner may start
 //! ([`SeedRequest`]).
 //!
 //! This module holds only the payloads of RPC kinds 30 to 33; the syncer sends them and the leader
@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::ids::{ClusterId, GroupId, LogId, Origin};
 use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
@@ -106,7 +106,7 @@ pub struct RemoteBatch {
     /// The watermark: the highest timestamp of the source group's own entries up to `to`.
     pub closed: Stamp,
     /// The source group's sequence guard after `to`.
-    pub fence: Fence,
+    pub fence: SequenceGuard,
     /// The source group's version vector at `to`.
     pub vector: Vector,
     /// The effects, in order.
@@ -147,7 +147,7 @@ impl RemoteBatch {
             from: from.log_id()?,
             to: from.log_id()?,
             closed: from.stamp()?,
-            fence: Fence::decode(&mut from)?,
+            fence: SequenceGuard::decode(&mut from)?,
             vector: take_vector(&mut from)?,
             effects: Vec::new(),
         };
@@ -196,12 +196,12 @@ pub enum Answer<T> {
 }
 
 /// The answer to a [`RemoteBatch`].
-pub type RemoteAnswer = Answer<Verdict>;
+pub type RemoteAnswer = Answer<BatchResult>;
 /// The answer to a [`CursorsRequest`]: one cursor for each requested group, in order, or
 /// `LogId::default()` if nothing has arrived from that group.
 pub type CursorsAnswer = Answer<Vec<LogId>>;
-/// The answer to a [`LinkFloor`] request: that position or a later one is committed.
-pub type FloorAnswer = Answer<()>;
+/// The answer to a [`AckedPosition`] request: that position or a later one is committed.
+pub type AckAnswer = Answer<()>;
 /// The answer to a [`SeedRequest`].
 pub type SeedAnswer = Answer<Seed>;
 
@@ -209,7 +209,7 @@ pub type SeedAnswer = Answer<Seed>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seed {
     /// The last acknowledged position of each peer. A missing peer has acknowledged nothing yet.
-    pub floors: Vec<LinkFloor>,
+    pub floors: Vec<AckedPosition>,
     /// The retained log starts after this position. A peer that has not reached it needs a full
     /// sync.
     pub start: LogId,
@@ -217,7 +217,7 @@ pub struct Seed {
 
 /// The result of merging a [`RemoteBatch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum BatchResult {
     /// Committed; everything up to `cursor` is here.
     Accepted {
         /// At least the batch's `to`.
@@ -236,12 +236,12 @@ pub enum Verdict {
 }
 
 /// A value with a wire encoding, which an [`Answer`] can carry.
-pub trait Outcome: Sized {
+pub trait WireValue: Sized {
     fn put(&self, out: &mut Encoder);
     fn take(from: &mut Decoder<'_>) -> Decoded<Self>;
 }
 
-impl Outcome for () {
+impl WireValue for () {
     fn put(&self, _out: &mut Encoder) {}
 
     fn take(_from: &mut Decoder<'_>) -> Decoded<()> {
@@ -249,36 +249,36 @@ impl Outcome for () {
     }
 }
 
-impl Outcome for Verdict {
+impl WireValue for BatchResult {
     fn put(&self, out: &mut Encoder) {
         match self {
-            Verdict::Accepted { cursor } => {
+            BatchResult::Accepted { cursor } => {
                 out.put_u8(0);
                 out.put_log_id(*cursor);
             }
-            Verdict::Gap { cursor } => {
+            BatchResult::Gap { cursor } => {
                 out.put_u8(1);
                 out.put_log_id(*cursor);
             }
-            Verdict::Parked { ahead_ms } => {
+            BatchResult::Parked { ahead_ms } => {
                 out.put_u8(2);
                 out.put_varint(*ahead_ms);
             }
         }
     }
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<Verdict> {
+    fn take(from: &mut Decoder<'_>) -> Decoded<BatchResult> {
         let error = from.error("the result of a remote batch");
         Ok(match from.u8()? {
-            0 => Verdict::Accepted { cursor: from.log_id()? },
-            1 => Verdict::Gap { cursor: from.log_id()? },
-            2 => Verdict::Parked { ahead_ms: from.varint()? },
+            0 => BatchResult::Accepted { cursor: from.log_id()? },
+            1 => BatchResult::Gap { cursor: from.log_id()? },
+            2 => BatchResult::Parked { ahead_ms: from.varint()? },
             _ => return Err(error),
         })
     }
 }
 
-impl Outcome for Vec<LogId> {
+impl WireValue for Vec<LogId> {
     fn put(&self, out: &mut Encoder) {
         out.put_varint(self.len() as u64);
         self.iter().for_each(|cursor| out.put_log_id(*cursor));
@@ -290,7 +290,7 @@ impl Outcome for Vec<LogId> {
     }
 }
 
-impl Outcome for Seed {
+impl WireValue for Seed {
     fn put(&self, out: &mut Encoder) {
         out.put_varint(self.floors.len() as u64);
         self.floors.iter().for_each(|floor| floor.put(out));
@@ -298,13 +298,13 @@ impl Outcome for Seed {
     }
 
     fn take(from: &mut Decoder<'_>) -> Decoded<Seed> {
-        let count = from.count(VECTOR_MAX, LinkFloor::BYTES_MIN)?;
-        let floors = (0..count).map(|_| LinkFloor::take(from)).collect::<Decoded<_>>()?;
+        let count = from.count(VECTOR_MAX, AckedPosition::BYTES_MIN)?;
+        let floors = (0..count).map(|_| AckedPosition::take(from)).collect::<Decoded<_>>()?;
         Ok(Seed { floors, start: from.log_id()? })
     }
 }
 
-impl<T: Outcome> Answer<T> {
+impl<T: WireValue> Answer<T> {
     /// The bytes of the RPC's answer.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
@@ -384,7 +384,7 @@ impl CursorsRequest {
 /// that log. The log may be purged below the lowest such position, and the next learner starts
 /// there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LinkFloor {
+pub struct AckedPosition {
     /// The group whose log it is.
     pub group: GroupId,
     /// The cluster that has acknowledged it.
@@ -392,7 +392,7 @@ pub struct LinkFloor {
     /// The peer has committed everything up to this position.
     pub position: LogId,
     /// The sequence guard after `position`.
-    pub fence: Fence,
+    pub fence: SequenceGuard,
     /// The watermark: the highest timestamp of the group's own entries up to `position`.
     pub closed: Stamp,
     /// The group's version vector at `position`.
@@ -402,7 +402,7 @@ pub struct LinkFloor {
     pub merged: Option<u64>,
 }
 
-impl LinkFloor {
+impl AckedPosition {
     /// The minimum encoded size, for [`Decoder::count`].
     pub const BYTES_MIN: usize = 18;
 
@@ -418,13 +418,13 @@ impl LinkFloor {
         out.put_option(self.merged, Encoder::put_varint);
     }
 
-    pub fn take(from: &mut Decoder<'_>) -> Decoded<LinkFloor> {
+    pub fn take(from: &mut Decoder<'_>) -> Decoded<AckedPosition> {
         from.version(REMOTE_VERSION)?;
-        Ok(LinkFloor {
+        Ok(AckedPosition {
             group: from.group()?,
             peer: from.cluster()?,
             position: from.log_id()?,
-            fence: Fence::decode(from)?,
+            fence: SequenceGuard::decode(from)?,
             closed: from.stamp()?,
             vector: take_vector(from)?,
             merged: from.option(Decoder::varint)?,
@@ -438,10 +438,10 @@ impl LinkFloor {
         out.into_bytes()
     }
 
-    /// Reads what [`LinkFloor::encode`] wrote.
-    pub fn decode(bytes: &[u8]) -> Decoded<LinkFloor> {
+    /// Reads what [`AckedPosition::encode`] wrote.
+    pub fn decode(bytes: &[u8]) -> Decoded<AckedPosition> {
         let mut from = Decoder::new(bytes);
-        let floor = LinkFloor::take(&mut from)?;
+        let floor = AckedPosition::take(&mut from)?;
         from.finish()?;
         Ok(floor)
     }

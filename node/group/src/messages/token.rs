@@ -1,10 +1,10 @@
 //! Marks and tokens: names for "every write that was acknowledged so far".
 //!
-//! A [`Mark`] names the writes of one group, and a [`Token`] those of whole namespaces.
+//! A [`WriteMark`] names the writes of one group, and a [`Token`] those of whole namespaces.
 //! Clients get a token as URL-safe text with a checksum. It is not a secret and grants nothing: a
 //! forged one can only make its sender wait for the wrong writes.
 
-use crate::messages::sync::{CURSORS_MAX, Outcome};
+use crate::messages::sync::{CURSORS_MAX, WireValue};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_topology::ids::{GroupId, Origin};
@@ -26,7 +26,7 @@ type Decoded<T> = Result<T, DecodeError>;
 
 /// The writes that one group had acknowledged at some moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark {
+pub struct WriteMark {
     /// The group.
     pub group: GroupId,
     /// Its slots.
@@ -38,7 +38,7 @@ pub struct Mark {
     pub written: Hlc,
 }
 
-impl Outcome for Mark {
+impl WireValue for WriteMark {
     fn put(&self, out: &mut Encoder) {
         out.put_group(self.group);
         out.put_slots(self.slots);
@@ -46,22 +46,22 @@ impl Outcome for Mark {
         out.put_hlc(self.written);
     }
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<Mark> {
+    fn take(from: &mut Decoder<'_>) -> Decoded<WriteMark> {
         let (group, slots) = (from.group()?, from.slots()?);
-        Ok(Mark { group, slots, history: from.hlc()?, written: from.hlc()? })
+        Ok(WriteMark { group, slots, history: from.hlc()?, written: from.hlc()? })
     }
 }
 
 /// The marks of all groups of one namespace.
-impl Outcome for Vec<Mark> {
+impl WireValue for Vec<WriteMark> {
     fn put(&self, out: &mut Encoder) {
         out.put_varint(self.len() as u64);
         self.iter().for_each(|mark| mark.put(out));
     }
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<Vec<Mark>> {
+    fn take(from: &mut Decoder<'_>) -> Decoded<Vec<WriteMark>> {
         let count = from.count(CURSORS_MAX, MARK_BYTES_MIN)?;
-        (0..count).map(|_| Mark::take(from)).collect()
+        (0..count).map(|_| WriteMark::take(from)).collect()
     }
 }
 
@@ -71,7 +71,7 @@ pub struct Token {
     /// The cluster, and its incarnation.
     pub origin: Origin,
     /// The name of each namespace with its marks. Neither list is empty.
-    pub namespaces: Vec<(String, Vec<Mark>)>,
+    pub namespaces: Vec<(String, Vec<WriteMark>)>,
 }
 
 impl Token {
@@ -97,7 +97,7 @@ impl Token {
         let (mut namespaces, mut total) = (Vec::new(), 0);
         for _ in 0..from.count(TOKEN_MARKS_MAX, MARK_BYTES_MIN)? {
             let name = from.text(NAME_BYTES_MAX)?.to_owned();
-            let marks = Vec::<Mark>::take(&mut from)?;
+            let marks = Vec::<WriteMark>::take(&mut from)?;
             total += marks.len();
             if marks.is_empty() || total > TOKEN_MARKS_MAX {
                 return Err(from.error("1 to 4096 marks"));
@@ -152,7 +152,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn token(name: &str, marks: &[(u64, u64)]) -> Token {
-        let mark = |(index, (history, written)): (u32, &(u64, u64))| Mark {
+        let mark = |(index, (history, written)): (u32, &(u64, u64))| WriteMark {
             group: GroupId(index + 1),
             slots: SlotRange::partition(index, marks.len() as u32),
             history: Hlc(*history),

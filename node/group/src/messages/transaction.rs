@@ -29,7 +29,7 @@ const WORD_BYTES_MAX: usize = TRANSACTION_BYTES_MAX;
 /// The point at which a watch began. Only the proposer that issued it can interpret it, and any
 /// other proposer treats the key as changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Since {
+pub struct WatchStart {
     /// The term that the leader evaluated in.
     pub term: u64,
     /// The leader's proposer number.
@@ -48,7 +48,7 @@ pub struct Watch {
     /// The key's name.
     pub key: Bytes,
     /// When the watch began.
-    pub since: Since,
+    pub since: WatchStart,
 }
 
 /// Commands that execute atomically, and their preconditions.
@@ -68,11 +68,11 @@ pub struct Transaction {
 /// A request to a group's leader other than plain commands. It has a single outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ask {
-    /// Watch these keys: answered by [`told`].
+    /// Watch these keys: answered by [`watch_reply`].
     Watch(Vec<Bytes>),
     /// Executes a transaction.
     Transact(Transaction),
-    /// Executes a write and watches its key. Answered by [`told`] if it wrote, and else by
+    /// Executes a write and watches its key. Answered by [`watch_reply`] if it wrote, and else by
     /// its own reply. Needs format level 2.
     WriteAndWatch(Command),
     /// Changes the group's `notify-keyspace-events`, if a value is given. Answered by its flags.
@@ -226,19 +226,19 @@ fn number(word: &[u8]) -> Option<usize> {
 }
 
 /// Encodes the reply to [`Ask::Watch`]: the start of the watch, and the expiry of each key.
-pub fn told(since: Since, ends_ms: impl IntoIterator<Item = u64>) -> Reply {
+pub fn watch_reply(since: WatchStart, ends_ms: impl IntoIterator<Item = u64>) -> Reply {
     let head = [since.term, since.run, since.change].into_iter();
     Reply::Array(head.chain(ends_ms).map(|number| Reply::Int(number as i64)).collect())
 }
 
-/// Decodes a reply from [`told`] into watches of `keys`. Returns `None` for any other reply.
+/// Decodes a reply from [`watch_reply`] into watches of `keys`. Returns `None` for any other reply.
 pub fn watched(group: GroupId, keys: Vec<Bytes>, reply: &Reply) -> Option<Vec<Watch>> {
     let Reply::Array(numbers) = reply else { return None };
     let number = |reply: &Reply| if let Reply::Int(n) = reply { Some(*n as u64) } else { None };
     let numbers: Vec<u64> = numbers.iter().map(number).collect::<Option<_>>()?;
     let [term, run, change, ends @ ..] = &numbers[..] else { return None };
     let (term, run, change) = (*term, *run, *change);
-    let since = |end_ms: &u64| Since { term, run, change, end_ms: *end_ms };
+    let since = |end_ms: &u64| WatchStart { term, run, change, end_ms: *end_ms };
     let watch = |(key, end_ms)| Watch { group, key, since: since(end_ms) };
     (ends.len() == keys.len()).then(|| keys.into_iter().zip(ends).map(watch).collect())
 }
@@ -337,7 +337,7 @@ fn take_transaction(input: &mut Decoder<'_>, group: GroupId) -> Result<Transacti
     for _ in 0..input.count(WATCHES_MAX, 5)? {
         let key = input.bytes(WORD_BYTES_MAX)?;
         let (term, run) = (input.varint()?, input.varint()?);
-        let since = Since { term, run, change: input.varint()?, end_ms: input.varint()? };
+        let since = WatchStart { term, run, change: input.varint()?, end_ms: input.varint()? };
         transaction.watches.push(Watch { group, key, since });
     }
     for _ in 0..input.count(CONDITIONS_MAX, 3)? {
@@ -435,13 +435,13 @@ mod tests {
 
     #[test]
     fn a_watch_reply_round_trips() {
-        let since = Since { term: 3, run: u64::MAX, change: 7, end_ms: 0 };
+        let since = WatchStart { term: 3, run: u64::MAX, change: 7, end_ms: 0 };
         let keys = vec![Bytes::from_static(b"a"), Bytes::from_static(b"b")];
-        let reply = told(since, [0, 90]);
+        let reply = watch_reply(since, [0, 90]);
         let watches = watched(GroupId(4), keys.clone(), &reply).unwrap();
         assert_eq!(watches[0], Watch { group: GroupId(4), key: keys[0].clone(), since });
-        assert_eq!(watches[1].since, Since { end_ms: 90, ..since });
-        assert_eq!(watched(GroupId(4), keys.clone(), &told(since, [0])), None);
+        assert_eq!(watches[1].since, WatchStart { end_ms: 90, ..since });
+        assert_eq!(watched(GroupId(4), keys.clone(), &watch_reply(since, [0])), None);
         assert_eq!(watched(GroupId(4), keys, &Reply::Ok), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::messages::exec::Outcome;
 use crate::messages::sync::Answer;
-use crate::proposer::{Job, Verdict};
+use crate::proposer::{EntryOutcome, Job};
 use flotilla_protocol::resp::Reply;
 use tokio::sync::oneshot;
 
@@ -26,11 +26,13 @@ impl Job for ExecJob {
         self.replies[index] = Some(reply);
     }
 
-    fn settle(&mut self, from: usize, to: usize, verdict: Verdict) {
+    fn settle(&mut self, from: usize, to: usize, verdict: EntryOutcome) {
         for index in from..to {
             match (verdict, self.replies[index].take()) {
-                (Verdict::Applied(_), Some(reply)) => self.outcomes[index] = Outcome::Done(reply),
-                (Verdict::Unknown, _) => self.outcomes[index] = Outcome::Unknown,
+                (EntryOutcome::Applied(_), Some(reply)) => {
+                    self.outcomes[index] = Outcome::Done(reply)
+                }
+                (EntryOutcome::Unknown, _) => self.outcomes[index] = Outcome::Unknown,
                 _ => {} // stays not applied
             }
         }
@@ -43,21 +45,21 @@ impl Job for ExecJob {
 
 /// A job without replies, which reports the outcome of its last entry.
 pub struct EntryJob {
-    verdict: Verdict,
-    answer: oneshot::Sender<Verdict>,
+    verdict: EntryOutcome,
+    answer: oneshot::Sender<EntryOutcome>,
 }
 
 impl EntryJob {
     /// A job that reports "not applied" unless one of its entries completes.
-    pub fn new(answer: oneshot::Sender<Verdict>) -> EntryJob {
-        EntryJob { verdict: Verdict::NotApplied, answer }
+    pub fn new(answer: oneshot::Sender<EntryOutcome>) -> EntryJob {
+        EntryJob { verdict: EntryOutcome::NotApplied, answer }
     }
 }
 
 impl Job for EntryJob {
     fn record(&mut self, _index: usize, _reply: Reply) {}
 
-    fn settle(&mut self, _from: usize, _to: usize, verdict: Verdict) {
+    fn settle(&mut self, _from: usize, _to: usize, verdict: EntryOutcome) {
         self.verdict = verdict;
     }
 
@@ -69,21 +71,21 @@ impl Job for EntryJob {
 /// Holds an answer back until the pending entries from which it was computed have taken effect.
 pub struct AnswerJob<T> {
     result: Answer<T>,
-    verdict: Verdict,
+    verdict: EntryOutcome,
     answer: oneshot::Sender<Answer<T>>,
 }
 
 impl<T> AnswerJob<T> {
     /// A job that replies with `result`.
     pub fn new(result: Answer<T>, answer: oneshot::Sender<Answer<T>>) -> AnswerJob<T> {
-        AnswerJob { result, verdict: Verdict::NotApplied, answer }
+        AnswerJob { result, verdict: EntryOutcome::NotApplied, answer }
     }
 }
 
 impl<T: Send> Job for AnswerJob<T> {
     fn record(&mut self, _index: usize, _reply: Reply) {}
 
-    fn settle(&mut self, _from: usize, _to: usize, verdict: Verdict) {
+    fn settle(&mut self, _from: usize, _to: usize, verdict: EntryOutcome) {
         self.verdict = verdict;
     }
 
@@ -91,8 +93,10 @@ impl<T: Send> Job for AnswerJob<T> {
         // The sender may retry an unknown outcome: cursors detect duplicates, and the merge is
         // idempotent.
         let _ = self.answer.send(match self.verdict {
-            Verdict::Applied(_) => self.result,
-            Verdict::NotApplied | Verdict::Unknown => Answer::NotLeader(Default::default()),
+            EntryOutcome::Applied(_) => self.result,
+            EntryOutcome::NotApplied | EntryOutcome::Unknown => {
+                Answer::NotLeader(Default::default())
+            }
         });
     }
 }
@@ -100,8 +104,8 @@ impl<T: Send> Job for AnswerJob<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proposer::{ENTRIES_IN_FLIGHT_MAX, PENDING_REPLY_BYTES_MAX, Run};
-    use flotilla_model::entry::Fence;
+    use crate::proposer::{ENTRIES_IN_FLIGHT_MAX, PENDING_REPLY_BYTES_MAX, Proposer};
+    use flotilla_model::entry::SequenceGuard;
     use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};
     use flotilla_topology::stamp::Hlc;
     use std::time::{Duration, Instant};
@@ -110,7 +114,8 @@ mod tests {
 
     #[test]
     fn new_work_is_refused_once_a_full_pipeline_has_timed_out() {
-        let mut proposer = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let mut proposer =
+            Proposer::start(1, SequenceGuard { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
         let start = Instant::now();
         let mut waiting = Vec::new();
         for seq in 1..=ENTRIES_IN_FLIGHT_MAX as u64 {
@@ -125,14 +130,15 @@ mod tests {
         assert!(!proposer.can_take() && !proposer.is_stuck(), "no entry has timed out yet");
         proposer.give_up(start + Duration::from_secs(1));
         assert!(proposer.is_stuck());
-        assert!(waiting.iter_mut().all(|verdict| verdict.try_recv() == Ok(Verdict::Unknown)));
-        proposer.complete(1, Verdict::Applied(LogId::default()));
+        assert!(waiting.iter_mut().all(|verdict| verdict.try_recv() == Ok(EntryOutcome::Unknown)));
+        proposer.complete(1, EntryOutcome::Applied(LogId::default()));
         assert!(!proposer.is_stuck() && proposer.can_take());
     }
 
     #[test]
     fn large_replies_that_wait_for_their_entry_hold_back_further_jobs() {
-        let mut proposer = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let mut proposer =
+            Proposer::start(1, SequenceGuard { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
         for gives_up in [false, true] {
             let job = ExecJob::new(1, oneshot::channel().0);
             let job = proposer.begin_job(Box::new(job), Instant::now());
@@ -143,7 +149,7 @@ mod tests {
             assert!(!proposer.can_take());
             match gives_up {
                 true => proposer.give_up(Instant::now() + Duration::from_secs(1)),
-                false => proposer.complete(seq, Verdict::Applied(LogId::default())),
+                false => proposer.complete(seq, EntryOutcome::Applied(LogId::default())),
             }
             assert!(proposer.can_take());
         }
@@ -151,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_proposer_is_not_drained_while_a_leadership_check_is_pending() {
-        let mut proposer = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let mut proposer =
+            Proposer::start(1, SequenceGuard { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
         let (answer, mut outcomes) = oneshot::channel();
         let job = proposer.begin_job(Box::new(ExecJob::new(1, answer)), Instant::now());
         proposer.record(job, 0, Reply::Int(0));
@@ -164,7 +171,7 @@ mod tests {
         // the wrong job.
         assert!(!proposer.is_drained());
         assert!(outcomes.try_recv().is_err());
-        proposer.settle_unproposed(unproposed, Verdict::Applied(LogId::default()));
+        proposer.settle_unproposed(unproposed, EntryOutcome::Applied(LogId::default()));
         assert!(proposer.is_drained());
         assert_eq!(outcomes.try_recv().unwrap(), [Outcome::Done(Reply::Int(0))]);
     }

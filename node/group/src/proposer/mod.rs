@@ -19,7 +19,7 @@ mod tests;
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::Synced;
-use flotilla_model::entry::{Entry, Evaluation, Fence, Header, RowOp};
+use flotilla_model::entry::{Entry, Evaluation, Header, RowOp, SequenceGuard};
 use flotilla_model::keys::HOME;
 use flotilla_model::view::{Batch, Overlay, Rows, View};
 use flotilla_protocol::resp::Reply;
@@ -49,7 +49,7 @@ static NEXT_PROPOSER: AtomicU64 = AtomicU64::new(1);
 
 /// The outcome of a proposed entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum EntryOutcome {
     /// The entry took effect at this log position.
     Applied(LogId),
     /// The entry has not taken effect, and never will.
@@ -64,7 +64,7 @@ pub trait Job: Send {
     /// effect.
     fn record(&mut self, index: usize, reply: Reply);
     /// Records the outcome of the entry that carried commands `from..to` of this job.
-    fn settle(&mut self, from: usize, to: usize, verdict: Verdict);
+    fn settle(&mut self, from: usize, to: usize, verdict: EntryOutcome);
     /// Sends the answer, after all entries of the job have completed or the job has timed out.
     fn finish(self: Box<Self>);
 }
@@ -131,7 +131,7 @@ pub struct Proposal {
 }
 
 /// The proposer: an unbroken sequence of entries in one term.
-pub struct Run {
+pub struct Proposer {
     /// The term it evaluates in.
     pub term: u64,
     /// Distinguishes this proposer from the others of the same term.
@@ -149,7 +149,7 @@ pub struct Run {
     next_job: JobId,
     /// Bytes of the replies that `jobs` hold.
     reply_bytes: usize,
-    /// The number of pending leadership confirmations, see [`Run::take_unproposed`].
+    /// The number of pending leadership confirmations, see [`Proposer::take_unproposed`].
     unconfirmed: usize,
     /// An entry in flight has timed out, and no entry has completed since.
     timed_out: bool,
@@ -157,7 +157,7 @@ pub struct Run {
     /// The lowest sequence number of an entry that was rejected.
     first_rejected: Option<u64>,
     forgotten_ms: Option<u64>,
-    /// The cached result of [`Run::synced`].
+    /// The cached result of [`Proposer::synced`].
     pub(crate) synced: Option<Synced>,
     /// Source groups with a cursor that are known not to be superseded, with their slots. Finding
     /// that out scans the cursor rows, which flushes the write-behind buffer and is too slow for
@@ -167,24 +167,24 @@ pub struct Run {
     pub(crate) policy: Policy,
 }
 
-impl Run {
-    /// Like [`Run::start_with_timer`], with the system's monotonic clock.
-    pub fn start(term: u64, fence: Fence, clock: Hlc, home: Origin) -> Run {
-        Run::start_with_timer(term, fence, clock, home, Instant::now)
+impl Proposer {
+    /// Like [`Proposer::start_with_timer`], with the system's monotonic clock.
+    pub fn start(term: u64, fence: SequenceGuard, clock: Hlc, home: Origin) -> Proposer {
+        Proposer::start_with_timer(term, fence, clock, home, Instant::now)
     }
 
     /// Starts from applied state. No entry of an earlier proposer may still be in flight.
     pub fn start_with_timer(
         term: u64,
-        fence: Fence,
+        fence: SequenceGuard,
         clock: Hlc,
         home: Origin,
         timer: Timer,
-    ) -> Run {
+    ) -> Proposer {
         assert_eq!(fence.term, term, "a proposer starts after its term's blank entry");
         let mut overlay = Overlay::new();
         overlay.begin(fence.next_seq);
-        Run {
+        Proposer {
             term,
             number: NEXT_PROPOSER.fetch_add(1, Ordering::Relaxed),
             overlay,
@@ -249,7 +249,7 @@ impl Run {
         self.open.commands == 0 && self.overlay.entry_is_empty()
     }
 
-    /// Whether a failed proposal or [`Run::stop`] has stopped the proposer.
+    /// Whether a failed proposal or [`Proposer::stop`] has stopped the proposer.
     pub fn is_stopped(&self) -> bool {
         self.stopped
     }
@@ -364,7 +364,7 @@ impl Run {
     }
 
     /// Closes the open entry. Returns `None` if there is nothing to propose. Its commands then wait
-    /// for the last entry in flight or, if there is none, for [`Run::take_unproposed`].
+    /// for the last entry in flight or, if there is none, for [`Proposer::take_unproposed`].
     pub fn close(&mut self) -> Option<Proposal> {
         if !self.must_propose() {
             if let Some(last) = self.flights.back_mut() {
@@ -398,13 +398,13 @@ impl Run {
         Some(Proposal { seq, bytes })
     }
 
-    /// Whether [`Run::take_unproposed`] has commands to return.
+    /// Whether [`Proposer::take_unproposed`] has commands to return.
     pub fn has_unproposed(&self) -> bool {
         !self.open.tickets.is_empty() && self.flights.is_empty() && !self.must_propose()
     }
 
     /// Takes the commands that wrote nothing and have no entry in flight to wait for. The caller
-    /// must confirm its leadership, and pass the result to [`Run::settle_unproposed`] even on
+    /// must confirm its leadership, and pass the result to [`Proposer::settle_unproposed`] even on
     /// failure.
     pub fn take_unproposed(&mut self) -> Unproposed {
         assert!(
@@ -415,20 +415,20 @@ impl Run {
         Unproposed { tickets: std::mem::take(&mut self.open).tickets }
     }
 
-    /// Completes the commands from [`Run::take_unproposed`] with the result of the leadership
+    /// Completes the commands from [`Proposer::take_unproposed`] with the result of the leadership
     /// check.
-    pub fn settle_unproposed(&mut self, unproposed: Unproposed, verdict: Verdict) {
+    pub fn settle_unproposed(&mut self, unproposed: Unproposed, verdict: EntryOutcome) {
         assert!(self.unconfirmed > 0, "a leadership check completes in the proposer that began it");
         self.unconfirmed -= 1;
         self.settle(unproposed.tickets, verdict);
     }
 
     /// Records the outcome of entry `seq`. Any outcome other than applied stops the proposer.
-    pub fn complete(&mut self, seq: u64, verdict: Verdict) {
+    pub fn complete(&mut self, seq: u64, verdict: EntryOutcome) {
         self.timed_out = false;
         match verdict {
-            Verdict::Applied(_) => self.overlay.retire(seq),
-            Verdict::NotApplied | Verdict::Unknown => self.stopped = true,
+            EntryOutcome::Applied(_) => self.overlay.retire(seq),
+            EntryOutcome::NotApplied | EntryOutcome::Unknown => self.stopped = true,
         }
         let Ok(index) = self.flights.binary_search_by_key(&seq, |flight| flight.seq) else {
             return;
@@ -436,12 +436,12 @@ impl Run {
         let is_after_rejection = self.first_rejected.is_some_and(|rejected| rejected < seq);
         match verdict {
             // Not checked in release builds, because it relies on what OpenRaft reports.
-            Verdict::Applied(_) => debug_assert!(
+            EntryOutcome::Applied(_) => debug_assert!(
                 !is_after_rejection || flaws::has(Flaw::FenceByTerm),
                 "no entry takes effect after an earlier one was rejected"
             ),
-            Verdict::NotApplied if !is_after_rejection => self.first_rejected = Some(seq),
-            Verdict::NotApplied | Verdict::Unknown => {}
+            EntryOutcome::NotApplied if !is_after_rejection => self.first_rejected = Some(seq),
+            EntryOutcome::NotApplied | EntryOutcome::Unknown => {}
         }
         if let Some(flight) = self.flights.remove(index) {
             self.settle(flight.tickets, verdict);
@@ -452,7 +452,7 @@ impl Run {
     pub fn stop(&mut self) {
         self.stopped = true;
         let open = std::mem::take(&mut self.open);
-        self.settle(open.tickets, Verdict::NotApplied);
+        self.settle(open.tickets, EntryOutcome::NotApplied);
     }
 
     /// Times out the jobs that began before `deadline`, with an unknown outcome. Their entries stay
@@ -463,7 +463,7 @@ impl Run {
         for mut waiting in self.jobs.drain(..late) {
             for flight in self.flights.iter_mut() {
                 for ticket in flight.tickets.iter().filter(|t| t.job == waiting.id) {
-                    waiting.job.settle(ticket.from, ticket.to, Verdict::Unknown);
+                    waiting.job.settle(ticket.from, ticket.to, EntryOutcome::Unknown);
                 }
                 flight.tickets.retain(|ticket| ticket.job != waiting.id);
             }
@@ -472,7 +472,7 @@ impl Run {
         }
     }
 
-    fn settle(&mut self, tickets: Vec<Ticket>, verdict: Verdict) {
+    fn settle(&mut self, tickets: Vec<Ticket>, verdict: EntryOutcome) {
         for ticket in tickets {
             let index = self.jobs.partition_point(|waiting| waiting.id < ticket.job);
             if let Some(waiting) = self.jobs.get_mut(index).filter(|w| w.id == ticket.job) {

@@ -1,7 +1,7 @@
 //! Applies committed entries: one chunk of entries per step, without reads.
 //!
 //! Invariants:
-//! * An entry takes effect only if the sequence guard (`Fence`) admits it; replicas and syncers use
+//! * An entry takes effect only if the sequence guard (`SequenceGuard`) admits it; replicas and syncers use
 //!   the same rule.
 //! * The applied position, the sequence guard and the clock are written in the same batch as the
 //!   rows.
@@ -18,7 +18,7 @@ use flotilla_engine::rows::TabletRows;
 use flotilla_engine::snapshot::{RowStream, TabletSink};
 use flotilla_engine::tablet::TabletId;
 use flotilla_engine::throttle::Writes;
-use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::{keys, synced};
 use flotilla_raft::{
     Applied, Body, Committed, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine,
@@ -40,7 +40,7 @@ pub struct AppliedState {
     /// Last applied position; index 0 before the first.
     pub log_id: LogId,
     /// The sequence guard: the term and sequence number that the next entry must have.
-    pub fence: Fence,
+    pub fence: SequenceGuard,
     /// The group's clock.
     pub clock: Hlc,
     /// The highest timestamp of this cluster's own effects.

@@ -2,7 +2,7 @@
 
 use crate::leader::Work;
 use crate::messages::exec::{Barrier, BarrierAnswer};
-use crate::proposer::Verdict;
+use crate::proposer::EntryOutcome;
 use crate::replica::{AppliedState, Group, ReadError};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -106,7 +106,7 @@ impl Group {
             return Err(None);
         }
         match verdict.await {
-            Ok(Verdict::Applied(log_id)) => {
+            Ok(EntryOutcome::Applied(log_id)) => {
                 let clock_ms = self.applied().clock.ms().max(at_ms);
                 Ok(Barrier { log_id, clock_ms, leased: false })
             }

@@ -8,7 +8,7 @@ use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::{FrozenRows, TabletRows};
 use flotilla_engine::tuning::EngineConfig;
-use flotilla_eval::{CleanFrom, CleanRules, Txn};
+use flotilla_eval::{GcCursor, GcRules, Txn};
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::{Batch, Overlay, RowIter, Rows, View};
 use flotilla_model::{Stability, Synced};
@@ -137,9 +137,9 @@ impl Store {
         let stamp = Stamp { hlc: now, cluster: HOME.cluster };
         let heard = [(HOME.cluster, stamp)].into_iter().collect();
         let stability = Stability { own: HOME.cluster, heard, told: BTreeMap::new() };
-        let rules = CleanRules { stability: &stability, merges: 0, budget: 512 };
+        let rules = GcRules { stability: &stability, merges: 0, budget: 512 };
         self.entry(true, |txn| {
-            format!("{:?}", flotilla_eval::clean(txn, &mut CleanFrom::default(), &rules).unwrap())
+            format!("{:?}", flotilla_eval::clean(txn, &mut GcCursor::default(), &rules).unwrap())
         });
     }
 

@@ -9,7 +9,7 @@
 
 use crate::context::GroupContext;
 use crate::leader::{Leader, LeaderClock, Work};
-use crate::proposer::{Run, Unproposed, Verdict};
+use crate::proposer::{EntryOutcome, Proposer, Unproposed};
 use crate::replica::apply::AppliedState;
 use crate::replica::feed::Messaging;
 use crate::replica::history::Opened;
@@ -46,7 +46,7 @@ const CONFIRMATIONS_MAX: usize = 64;
 const SUCCESSOR_WAIT: Duration = Duration::from_millis(500);
 
 /// The proposer's number, its commands that awaited a leadership check, and the result.
-type Confirmation = (u64, Unproposed, Verdict);
+type Confirmation = (u64, Unproposed, EntryOutcome);
 
 pub(crate) struct Evaluator {
     context: Arc<GroupContext>,
@@ -197,7 +197,7 @@ impl Evaluator {
             self.rows = TabletRows::new(&self.engine, state.tablet);
             let origin = self.context.origin;
             let proposer =
-                Run::start_with_timer(term, state.fence, state.clock, origin, Instant::now);
+                Proposer::start_with_timer(term, state.fence, state.clock, origin, Instant::now);
             let leader = self.leader.insert(Leader::new(self.context.clone(), proposer));
             let loaded =
                 leader.load_home(&self.rows).and_then(|()| leader.load_settings(&self.rows));
@@ -323,16 +323,16 @@ impl Evaluator {
         self.completed_at = self.busy;
         let verdict = match completion.verdict {
             flotilla_raft::Verdict::Applied(at, flotilla_raft::Outcome::TookEffect) => {
-                Verdict::Applied(at)
+                EntryOutcome::Applied(at)
             }
             flotilla_raft::Verdict::Applied(_, flotilla_raft::Outcome::Fenced) => {
-                Verdict::NotApplied
+                EntryOutcome::NotApplied
             }
-            flotilla_raft::Verdict::Refused { .. } => Verdict::NotApplied,
-            flotilla_raft::Verdict::Unknown => Verdict::Unknown,
+            flotilla_raft::Verdict::Refused { .. } => EntryOutcome::NotApplied,
+            flotilla_raft::Verdict::Unknown => EntryOutcome::Unknown,
         };
         if let Some(leader) = &mut self.leader {
-            if let Verdict::Applied(at) = verdict
+            if let EntryOutcome::Applied(at) = verdict
                 && let Some(since) = leader.run.shipped_since(completion.tag)
             {
                 self.raft.announce(at.index, self.completed_at.saturating_duration_since(since));
@@ -435,7 +435,7 @@ impl Evaluator {
             self.paused_until = self.paused_until.or(pause);
             if let Err(stopped) = self.raft.propose(proposal.bytes, term, proposal.seq).await {
                 tracing::error!(group = %self.context.group, error = %stopped, "cannot propose");
-                leader.run.complete(proposal.seq, Verdict::Unknown);
+                leader.run.complete(proposal.seq, EntryOutcome::Unknown);
             }
         }
     }
@@ -453,8 +453,8 @@ impl Evaluator {
                 let verdict = match raft.read_index().await {
                     // If the term has changed, another leader may have written since the
                     // evaluation.
-                    Ok(at) if at.term == term => Verdict::Applied(at),
-                    _ => Verdict::NotApplied,
+                    Ok(at) if at.term == term => EntryOutcome::Applied(at),
+                    _ => EntryOutcome::NotApplied,
                 };
                 let _ = confirm.send((number, unproposed, verdict)).await; // the group may be gone
             });

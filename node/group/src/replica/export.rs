@@ -2,12 +2,12 @@
 //! comparisons that a target is asked to make (RPC kinds 36 to 38).
 //!
 //! A sync snapshot is one RocksDB snapshot, so its rows, position, watermark and version vector are
-//! consistent. It is kept while in use, and dropped after [`CUT_IDLE`] without reads,
+//! consistent. It is kept while in use, and dropped after [`SNAPSHOT_IDLE_MAX`] without reads,
 //! because it pins deleted data on disk. Any replica that has applied far enough can provide one,
 //! and a follower has more time to spare than the leader.
 
 pub use crate::sync::full::export_request::{
-    KEYS_MAX, PARTS_MAX, ROWS_MAX, STRETCHES_MAX, SourceAnswer, SourceRequest, put_different,
+    KEYS_MAX, PARTS_MAX, RANGES_MAX, ROWS_MAX, SourceAnswer, SourceRequest, put_different,
     put_keys, put_rows, put_states, put_wanted, take_different, take_keys, take_rows, take_states,
     take_wanted,
 };
@@ -17,15 +17,15 @@ pub use crate::sync::full::merge_id::{is_former, merge_id};
 use crate::context::GroupContext;
 use crate::proposer::gc_horizon;
 use crate::replica::Group;
-use crate::sync::cursor::{self, closed_vector};
-use crate::sync::full::compare::{self, Step, StretchKeys, Wanted};
-use crate::sync::full::import_request::{Heard, StateCut};
+use crate::sync::cursor::{self, version_vector};
+use crate::sync::full::compare::{self, RangeKeys, Step, Wanted};
+use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::HomeRow;
-use crate::sync::incarnation::Life;
+use crate::sync::incarnation::IncarnationState;
 use crate::sync::live_set::LiveSet;
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rows::FrozenRows;
-use flotilla_model::full_state::{Stretch, StretchRows, Units, encode_effect};
+use flotilla_model::full_state::{RangeRows, RowRange, Units, encode_effect};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_topology::ids::{ClusterId, LogId};
 use parking_lot::Mutex;
@@ -38,7 +38,7 @@ use std::time::{Duration, Instant};
 /// Maximum number of sync snapshots that a node keeps.
 const SNAPSHOTS_MAX: usize = 16;
 /// A sync snapshot is dropped after this long without a read.
-pub const CUT_IDLE: Duration = Duration::from_secs(60);
+pub const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Approximate size of the effects in one answer, which the target evaluates in one step. A single
 /// effect may be larger.
 pub const ROWS_BYTES_MAX: usize = 512 << 10;
@@ -53,7 +53,7 @@ struct KeptSnapshot {
 
 /// The sync snapshots that a node keeps.
 #[derive(Default)]
-pub struct Cuts {
+pub struct SyncSnapshots {
     kept: Mutex<HashMap<u64, KeptSnapshot>>,
     next: AtomicU64,
 }
@@ -68,10 +68,10 @@ fn unreadable(error: &io::Error) -> SourceRefusal {
     format!("cannot read: {error}")
 }
 
-impl Cuts {
-    /// Drops the snapshots that have not been read for [`CUT_IDLE`].
+impl SyncSnapshots {
+    /// Drops the snapshots that have not been read for [`SNAPSHOT_IDLE_MAX`].
     pub fn drop_idle(&self) {
-        self.kept.lock().retain(|_, kept| kept.used.elapsed() < CUT_IDLE);
+        self.kept.lock().retain(|_, kept| kept.used.elapsed() < SNAPSHOT_IDLE_MAX);
     }
 
     /// Takes a sync snapshot of a group's applied state for `peer`. The replica must have applied
@@ -95,7 +95,8 @@ impl Cuts {
         if let Some(reason) = refused {
             return Err(reason);
         }
-        let state = cut_of(&group.context, &meta, &rows).map_err(|error| unreadable(&error))?;
+        let state =
+            snapshot_meta(&group.context, &meta, &rows).map_err(|error| unreadable(&error))?;
         if !keep {
             return Ok(SourceAnswer::Cut { cut: 0, state });
         }
@@ -174,21 +175,25 @@ pub fn refusal(
     if !set.live.contains(&peer) {
         return Ok(Some(format!("the group does not count cluster {peer} as live yet")));
     }
-    let life = Life::read(&view)?;
+    let life = IncarnationState::read(&view)?;
     Ok(life.and_then(|life| life.refuses_cut(context.origin.incarnation)))
 }
 
 /// The metadata of a sync snapshot that consists of `meta` and `rows`.
-pub fn cut_of(context: &GroupContext, meta: &GroupMeta, rows: &dyn Rows) -> io::Result<StateCut> {
+pub fn snapshot_meta(
+    context: &GroupContext,
+    meta: &GroupMeta,
+    rows: &dyn Rows,
+) -> io::Result<SyncSnapshotMeta> {
     let mut overlay = Overlay::new();
     let view = View::new(rows, &mut overlay);
     let set = LiveSet::read(&view)?.unwrap_or_default();
     let cursors = cursor::read_view(&view)?;
-    let mut vector = closed_vector(&cursors, context.slots);
+    let mut vector = version_vector(&cursors, context.slots);
     // The group's own entry is the id of its history, see `sync::receipts`.
     let history = Some(crate::sync::history::current_id(&view)?).filter(|id| id.0 > 0);
     vector.extend(history.map(|id| (context.origin.cluster, context.stamp(id))));
-    Ok(StateCut {
+    Ok(SyncSnapshotMeta {
         origin: context.origin,
         group: context.group,
         slots: context.slots,
@@ -197,7 +202,7 @@ pub fn cut_of(context: &GroupContext, meta: &GroupMeta, rows: &dyn Rows) -> io::
         closed: meta.own,
         vector,
         forgotten_ms: gc_horizon::read(&view)?,
-        heard: Heard::of(&cursors),
+        heard: SourceWatermark::of(&cursors),
         fenced: set.barred_now(),
         home: HomeRow::read(&view)?.map(Box::new),
     })
@@ -213,11 +218,11 @@ fn check(request: &SourceRequest) -> Result<(), SourceRefusal> {
 
 /// The key digests of as many leading row ranges as fit into an answer, and of at least one. The
 /// limit is applied to rows, which also bounds the keys.
-fn read_keys(rows: &FrozenRows, stretches: &[Stretch]) -> io::Result<Vec<StretchKeys>> {
+fn read_keys(rows: &FrozenRows, stretches: &[RowRange]) -> io::Result<Vec<RangeKeys>> {
     let (mut result, mut left) = (Vec::new(), KEYS_MAX as u64);
     for stretch in stretches {
         match compare::key_states(rows, stretch, &mut left)? {
-            Some(keys) => result.push(StretchKeys { stretch: stretch.clone(), keys }),
+            Some(keys) => result.push(RangeKeys { stretch: stretch.clone(), keys }),
             None if result.is_empty() => {
                 return Err(io::Error::other("a row range exceeds the row limit"));
             }
@@ -228,7 +233,7 @@ fn read_keys(rows: &FrozenRows, stretches: &[Stretch]) -> io::Result<Vec<Stretch
 }
 
 /// Reads the wanted rows in order, until the answer is full.
-fn read_rows(rows: &FrozenRows, wanted: &[Wanted], now_ms: u64) -> io::Result<Vec<StretchRows>> {
+fn read_rows(rows: &FrozenRows, wanted: &[Wanted], now_ms: u64) -> io::Result<Vec<RangeRows>> {
     let (mut result, mut scanned, mut count, mut bytes) = (Vec::new(), 0, 0, 0);
     for want in wanted.iter().take(PARTS_MAX) {
         let (mut stretch, mut effects) = (want.stretch.clone(), Vec::new());
@@ -242,11 +247,11 @@ fn read_rows(rows: &FrozenRows, wanted: &[Wanted], now_ms: u64) -> io::Result<Ve
             }
             if scanned >= SCAN_ROWS_MAX || count >= ROWS_MAX || bytes >= ROWS_BYTES_MAX {
                 stretch.to = Some(unit.next);
-                result.push(StretchRows { stretch, effects });
+                result.push(RangeRows { stretch, effects });
                 return Ok(result);
             }
         }
-        result.push(StretchRows { stretch, effects });
+        result.push(RangeRows { stretch, effects });
     }
     Ok(result)
 }

@@ -4,7 +4,7 @@
 use crate::messages::sync::Answer;
 use crate::replica::{AppliedState, Group};
 use crate::sync::cursor;
-use crate::sync::full::import_request::Heard;
+use crate::sync::full::import_request::SourceWatermark;
 use crate::sync::history::History;
 use crate::sync::history::record::Record;
 use crate::sync::live_set::LiveSet;
@@ -49,7 +49,7 @@ impl Group {
         let view = View::new(&rows, &mut overlay);
         let (mut heard, mut barred) = (Vec::new(), Incarnation(0));
         if let Some(peer) = peer {
-            heard = Heard::of(&cursor::read_view(&view)?);
+            heard = SourceWatermark::of(&cursor::read_view(&view)?);
             heard.retain(|heard| heard.origin.cluster == peer);
             let set = LiveSet::read(&view)?.unwrap_or_default();
             barred = set.barred.get(&peer).copied().unwrap_or(barred);

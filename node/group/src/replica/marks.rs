@@ -4,8 +4,8 @@
 use crate::leader::Work;
 use crate::messages::marks::{Arrival, ArrivalRequest, POLL_MAX};
 use crate::messages::sync::Answer;
-use crate::messages::token::Mark;
-use crate::proposer::Verdict;
+use crate::messages::token::WriteMark;
+use crate::proposer::EntryOutcome;
 use crate::replica::Group;
 use crate::sync::{history, incarnation, receipts};
 use flotilla_base::clock;
@@ -26,7 +26,7 @@ impl Group {
     }
 
     /// A mark that covers every write acknowledged so far, if this replica leads.
-    pub async fn mark(&self) -> io::Result<Answer<Mark>> {
+    pub async fn mark(&self) -> io::Result<Answer<WriteMark>> {
         if self.barrier().await.is_err() || !self.synced().is_on() {
             return Ok(self.not_leader());
         }
@@ -35,7 +35,7 @@ impl Group {
         if *self.announced.lock() < Some(written) {
             let (answer, verdict) = oneshot::channel();
             let sent = self.work.send(Work::Announce { answer }.into()).await;
-            if sent.is_err() || !matches!(verdict.await, Ok(Verdict::Applied(_))) {
+            if sent.is_err() || !matches!(verdict.await, Ok(EntryOutcome::Applied(_))) {
                 return Ok(self.not_leader());
             }
             let mut announced = self.announced.lock();
@@ -43,7 +43,7 @@ impl Group {
         }
         let history = self.with_view(history::current_id)?;
         let (group, slots) = (self.context.group, self.context.slots);
-        Ok(Answer::Done(Mark { group, slots, history, written }))
+        Ok(Answer::Done(WriteMark { group, slots, history, written }))
     }
 
     /// Whether the group still needs a peer's state before it sends anything in this incarnation.

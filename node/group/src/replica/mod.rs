@@ -46,22 +46,22 @@ pub use stall::WORKING_WAIT_MAX;
 
 use crate::context::GroupContext;
 use crate::leader::Work;
-use crate::leader::blocking::{Told, Wait};
+use crate::leader::blocking::{Wait, WaitResult};
 use crate::messages::exec::Outcome;
-use crate::messages::sync::{Answer, LeaderIs, LinkFloor, RemoteAnswer, RemoteBatch};
+use crate::messages::sync::{AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
 use crate::messages::transaction::Ask;
-use crate::proposer::Verdict;
+use crate::proposer::EntryOutcome;
 use crate::replica::driver::Evaluator;
 use crate::replica::queue::Queued;
 use crate::replica::skew::{Clocks, SkewLimit};
 use crate::replica::transfer::{ANSWER_MAX, LeaderTransfer};
-use crate::sync::full::import_request::{StateRequest, StateVerdict};
+use crate::sync::full::import_request::{ImportResult, StateRequest};
 use crate::sync::incarnation;
 use crate::sync::live_set::LiveSet;
 use flotilla_base::threads::Workers;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::TabletRows;
-use flotilla_eval::ScanMarks;
+use flotilla_eval::ScanCache;
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_model::{Synced, keys};
 use flotilla_raft::{
@@ -105,7 +105,7 @@ pub struct Group {
     transfers: mpsc::Sender<LeaderTransfer>,
     /// What the map says about the home; shared with the evaluator.
     home: Arc<Mutex<Option<NamespaceHome>>>,
-    scans: ScanMarks,
+    scans: ScanCache,
     /// Until this time reads do not wait for this replica to catch up, because one has timed out.
     lags_until: Mutex<Option<Instant>>,
     readers: Mutex<barrier::Readers>,
@@ -156,7 +156,7 @@ impl Group {
         let home = evaluator.home.clone();
         workers.spawn(evaluator.drive());
         let status = raft.watch();
-        let scans = ScanMarks::default();
+        let scans = ScanCache::default();
         Arc::new(Group {
             context,
             replica,
@@ -209,10 +209,10 @@ impl Group {
     }
 
     /// The position in this group's log that each peer has acknowledged.
-    pub fn link_floors(&self) -> io::Result<Vec<LinkFloor>> {
+    pub fn link_floors(&self) -> io::Result<Vec<AckedPosition>> {
         let rows = self.rows();
         rows.scan(keys::of_kind(keys::LINK_FLOOR), false)
-            .map(|row| LinkFloor::decode(&row?.1).map_err(io::Error::other))
+            .map(|row| AckedPosition::decode(&row?.1).map_err(io::Error::other))
             .collect()
     }
 
@@ -284,12 +284,12 @@ impl Group {
     }
 
     /// Waits until one of the keys exists or the poll times out, if this replica leads.
-    pub async fn wait(&self, wait: Wait) -> Told {
+    pub async fn wait(&self, wait: Wait) -> WaitResult {
         let (answer, result) = oneshot::channel();
         if self.work.send(Work::Wait { wait, answer }.into()).await.is_err() {
-            return Told::NotLeader { leader: None };
+            return WaitResult::NotLeader { leader: None };
         }
-        result.await.unwrap_or_else(|_| Told::NotLeader { leader: self.leader() })
+        result.await.unwrap_or_else(|_| WaitResult::NotLeader { leader: self.leader() })
     }
 
     /// Merges a batch of another cluster, if this replica leads.
@@ -302,7 +302,7 @@ impl Group {
     }
 
     /// Evaluates one step of a full sync, if this replica leads.
-    pub async fn merge_state(&self, request: StateRequest) -> Answer<StateVerdict> {
+    pub async fn merge_state(&self, request: StateRequest) -> Answer<ImportResult> {
         let (answer, outcome) = oneshot::channel();
         if self.work.send(Work::State { request, answer }.into()).await.is_err() {
             return self.not_leader();
@@ -314,7 +314,7 @@ impl Group {
     pub async fn set_live(&self, set: LiveSet) -> bool {
         let (answer, verdict) = oneshot::channel();
         let sent = self.work.send(Work::Live { set, answer }.into()).await;
-        sent.is_ok() && matches!(verdict.await, Ok(Verdict::Applied(_)))
+        sent.is_ok() && matches!(verdict.await, Ok(EntryOutcome::Applied(_)))
     }
 
     /// Whether applied state says that the group is synced.
@@ -327,7 +327,7 @@ impl Group {
     pub async fn switch_on(&self) -> bool {
         let (answer, verdict) = oneshot::channel();
         let sent = self.work.send(Work::SwitchOn { answer }.into()).await;
-        sent.is_ok() && matches!(verdict.await, Ok(Verdict::Applied(_)))
+        sent.is_ok() && matches!(verdict.await, Ok(EntryOutcome::Applied(_)))
     }
 
     /// The live set of applied state.
@@ -349,13 +349,13 @@ impl Group {
     }
 
     /// Stores the position that a peer has acknowledged, if this replica leads.
-    pub async fn write_floor(&self, floor: LinkFloor) -> Answer<()> {
+    pub async fn write_floor(&self, floor: AckedPosition) -> Answer<()> {
         let (answer, verdict) = oneshot::channel();
         if self.work.send(Work::LinkFloor { floor, answer }.into()).await.is_err() {
             return self.not_leader();
         }
         match verdict.await {
-            Ok(Verdict::Applied(_)) => Answer::Done(()),
+            Ok(EntryOutcome::Applied(_)) => Answer::Done(()),
             _ => self.not_leader(),
         }
     }

@@ -6,8 +6,8 @@
 //! harmless. Shipped messages join the same entry, so each is delivered at most once.
 
 use crate::context::{GroupContext, eval_context};
-use crate::messages::sync::{self, Answer, LinkFloor, RemoteAnswer, RemoteBatch, Vector};
-use crate::proposer::Run;
+use crate::messages::sync::{self, AckedPosition, Answer, RemoteAnswer, RemoteBatch, Vector};
+use crate::proposer::Proposer;
 use crate::sync::cursor::Cursor;
 use crate::sync::full::import;
 use crate::sync::home::{self, Statement};
@@ -17,7 +17,7 @@ use flotilla_base::codec::Decoder;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::{LoserKind, MissingBase, Txn};
 use flotilla_model::view::{Rows, View};
-use flotilla_model::{Closed, Effect, Message, Parts, ShippedMessage, Synced, keys};
+use flotilla_model::{Effect, Message, Parts, ShippedMessage, Synced, VersionVector, keys};
 use flotilla_topology::ids::{LogId, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
@@ -50,7 +50,7 @@ pub(crate) enum Merge {
 /// Evaluates a batch of another cluster into the open entry, which must be empty.
 pub(crate) fn evaluate_batch(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     wall_ms: u64,
     batch: &RemoteBatch,
@@ -76,12 +76,12 @@ pub(crate) fn evaluate_batch(
     }
     let position = cursor.as_ref().map_or(LogId::default(), |cursor| cursor.position);
     if batch.from.index > position.index && !flaws::has(Flaw::GapTaken) {
-        let gap = sync::Verdict::Gap { cursor: position };
+        let gap = sync::BatchResult::Gap { cursor: position };
         return Ok(Merge::Answer(Answer::Done(gap)));
     }
     let again = flaws::has(Flaw::JoinedAgain);
     if batch.to.index <= position.index && !again && !flaws::has(Flaw::CursorBack) {
-        let known = sync::Verdict::Accepted { cursor: position };
+        let known = sync::BatchResult::Accepted { cursor: position };
         return Ok(Merge::Answer(Answer::Done(known)));
     }
     let fresh = batch.effects.iter().filter(|effect| effect.index > position.index || again);
@@ -105,13 +105,13 @@ pub(crate) fn evaluate_batch(
     if ahead_ms > context.max_skew_ms {
         let mut view = View::new(rows, &mut proposer.overlay);
         receipts::clock_ran_ahead(&mut view, batch.origin, wall_ms + ahead_ms)?;
-        let parked = sync::Verdict::Parked { ahead_ms };
+        let parked = sync::BatchResult::Parked { ahead_ms };
         return Ok(Merge::Answer(Answer::Done(parked)));
     }
     if !flaws::has(Flaw::ClockBehind) {
         proposer.observe(highest.max(batch.closed));
     }
-    match join(context, proposer, rows, wall_ms, &effects, &Closed::new()) {
+    match join(context, proposer, rows, wall_ms, &effects, &VersionVector::new()) {
         Err(error) if MissingBase::caused(&error) => {
             return Ok(Merge::Answer(Answer::Refused { reason: error.to_string() }));
         }
@@ -149,7 +149,7 @@ pub(crate) fn evaluate_batch(
 /// The reason to refuse the source group of this batch, if there is one.
 fn source_refusal(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     batch: &RemoteBatch,
 ) -> io::Result<Option<String>> {
@@ -204,7 +204,7 @@ fn decode_messages<'b>(
 /// them.
 pub(crate) fn decode_effects<'b>(
     context: &GroupContext,
-    proposer: &Run,
+    proposer: &Proposer,
     bodies: impl Iterator<Item = &'b Bytes>,
 ) -> Result<Vec<Effect>, String> {
     let mut effects = Vec::new();
@@ -254,11 +254,11 @@ pub(crate) fn refusal(
 /// group has already received all writes up to the watermarks in `seen`.
 pub(crate) fn join(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     wall_ms: u64,
     effects: &[Effect],
-    seen: &Closed,
+    seen: &VersionVector,
 ) -> io::Result<()> {
     let now = proposer.clock_at(wall_ms);
     let synced = proposer.synced(context, rows)?;
@@ -299,21 +299,21 @@ pub(crate) fn advanced(cursor: Option<Cursor>, to: Cursor) -> Cursor {
 /// Stores a peer's acknowledged position, unless a later one is stored, and the epoch of its last
 /// completed full sync.
 pub(crate) fn store_acked_position(
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
-    acked: &LinkFloor,
+    acked: &AckedPosition,
 ) -> io::Result<()> {
     let key = keys::link_floor(acked.peer);
     let mut view = View::new(rows, &mut proposer.overlay);
-    let known = view.get(&key)?.map(|value| LinkFloor::decode(&value)).transpose();
+    let known = view.get(&key)?.map(|value| AckedPosition::decode(&value)).transpose();
     let known = known.map_err(io::Error::other)?;
     let merged = acked.merged.or(known.as_ref().and_then(|known| known.merged));
     let newer = match known {
         Some(known) if known.position.index >= acked.position.index => {
             let same = known.merged == merged;
-            (!same).then_some(LinkFloor { merged, ..known })
+            (!same).then_some(AckedPosition { merged, ..known })
         }
-        _ => Some(LinkFloor { merged, ..acked.clone() }),
+        _ => Some(AckedPosition { merged, ..acked.clone() }),
     };
     if let Some(newer) = newer {
         view.put(key, newer.encode(), Parts::NONE);

@@ -4,7 +4,7 @@
 //! The log is local to the group. Its rows are written in the same entry as the merge that they
 //! describe and are identical on all replicas. They are never shipped, and cross-cluster digests
 //! exclude them. Rows are numbered without gaps, so the row to evict is known without counting, and
-//! there are never more than [`LOSERS_KEPT`].
+//! there are never more than [`CONFLICTS_KEPT`].
 
 use flotilla_eval::{Loser, LoserRow};
 use flotilla_model::Parts;
@@ -14,7 +14,7 @@ use flotilla_topology::stamp::Hlc;
 use std::io;
 
 /// The number of losing writes that a group's conflict log keeps.
-pub const LOSERS_KEPT: u64 = 1_000;
+pub const CONFLICTS_KEPT: u64 = 1_000;
 
 /// Appends losing writes, and evicts the oldest ones beyond the limit.
 pub(crate) fn record(view: &mut View<'_>, at: Hlc, losers: &[Loser]) -> io::Result<()> {
@@ -25,7 +25,7 @@ pub(crate) fn record(view: &mut View<'_>, at: Hlc, losers: &[Loser]) -> io::Resu
     for (number, loser) in (first..).zip(losers) {
         let row = LoserRow { at, loser: loser.clone() };
         view.put(keys::loser(number), row.encode(), Parts::NONE);
-        if let Some(oldest) = number.checked_sub(LOSERS_KEPT) {
+        if let Some(oldest) = number.checked_sub(CONFLICTS_KEPT) {
             view.delete(keys::loser(oldest));
         }
     }
@@ -46,11 +46,11 @@ mod tests {
     use crate::context::{GroupContext, eval_context};
     use crate::leader::{Leader, LeaderClock, Work};
     use crate::messages::sync::{RemoteBatch, RemoteEffect};
-    use crate::proposer::Run;
+    use crate::proposer::Proposer;
     use bytes::Bytes;
     use flotilla_base::codec::Encoder;
     use flotilla_eval::{LoserKind, Txn};
-    use flotilla_model::entry::{Entry, Fence, RowOp};
+    use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
     use flotilla_model::view::Overlay;
     use flotilla_model::{Synced, effect_of};
     use flotilla_protocol::command::Command;
@@ -93,7 +93,12 @@ mod tests {
                 origin: Origin { cluster: ClusterId(cluster), incarnation: Incarnation(1) },
                 max_skew_ms: 500,
             });
-            let run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, context.origin);
+            let run = Proposer::start(
+                1,
+                SequenceGuard { term: 1, next_seq: 1 },
+                Hlc::ZERO,
+                context.origin,
+            );
             let leader = Leader::new(context.clone(), run);
             Side { context, leader, rows: BTreeMap::new() }
         }
@@ -136,7 +141,7 @@ mod tests {
                 from: LogId::default(),
                 to: LogId { term: 1, index: 1 },
                 closed: entries[0].header.last,
-                fence: Fence { term: 1, next_seq: 2 },
+                fence: SequenceGuard { term: 1, next_seq: 2 },
                 vector: vec![],
                 effects: effects.collect(),
             }
@@ -227,7 +232,7 @@ mod tests {
                 .scan(keys::of_kind(keys::LOSER), false)
                 .map(|row| LoserRow::decode(&row.unwrap().1).unwrap().loser.key)
                 .collect();
-            let wanted = recorded.saturating_sub(LOSERS_KEPT)..recorded;
+            let wanted = recorded.saturating_sub(CONFLICTS_KEPT)..recorded;
             prop_assert_eq!(kept, wanted.map(|n| Bytes::from(n.to_string())).collect::<Vec<_>>());
         }
     }

@@ -2,7 +2,7 @@
 //! row per source group, written in the same entry as the effects that it accounts for.
 //!
 //! The syncer reads these rows from committed entries to know the version vector at each index,
-//! which is why their format and [`closed_vector`] are public.
+//! which is why their format and [`version_vector`] are public.
 
 use crate::messages::sync::{Vector, put_vector, take_vector};
 use bytes::Bytes;
@@ -116,7 +116,7 @@ pub fn read_row(key: &[u8], value: &[u8]) -> Result<Option<(SourceGroup, Cursor)
 /// The version vector of a group that owns `slots`. The watermark of each other cluster is the
 /// lowest among its groups that overlap those slots. A cluster is omitted, which means zero, if any
 /// of the slots has no cursor for it.
-pub fn closed_vector(cursors: &Cursors, slots: SlotRange) -> Vector {
+pub fn version_vector(cursors: &Cursors, slots: SlotRange) -> Vector {
     let mut newest: BTreeMap<ClusterId, Origin> = BTreeMap::new();
     for (origin, _) in cursors.keys() {
         newest.insert(origin.cluster, *origin); // keys rise by incarnation: the last one stays
@@ -208,13 +208,13 @@ mod tests {
         let mut cursors = Cursors::new();
         cursors.insert((origin(2), GroupId(1)), cursor(0, 4, 50));
         assert_eq!(
-            closed_vector(&cursors, SlotRange::partition(0, 2)),
+            version_vector(&cursors, SlotRange::partition(0, 2)),
             vec![],
             "half has no cursor"
         );
         cursors.insert((origin(2), GroupId(2)), cursor(1, 4, 40));
         cursors.insert((origin(2), GroupId(3)), cursor(2, 4, 30));
-        let vector = closed_vector(&cursors, SlotRange::partition(0, 2));
+        let vector = version_vector(&cursors, SlotRange::partition(0, 2));
         assert_eq!(vector, vec![(ClusterId(2), stamp(40))], "the third shares no slot");
     }
 
@@ -223,7 +223,7 @@ mod tests {
         let mut cursors = Cursors::new();
         cursors.insert((origin(2), GroupId(1)), cursor(0, 2, 20));
         cursors.insert((origin(2), GroupId(2)), cursor(1, 2, 30));
-        let closed = |cursors: &Cursors| closed_vector(cursors, SlotRange::ALL);
+        let closed = |cursors: &Cursors| version_vector(cursors, SlotRange::ALL);
         cursors.insert((origin(2), GroupId(7)), cursor(0, 2, 50));
         assert_eq!(closed(&cursors), vec![(ClusterId(2), stamp(30))], "half of them is new");
         cursors.insert((origin(2), GroupId(8)), cursor(1, 2, 60));

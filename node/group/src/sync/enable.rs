@@ -14,8 +14,8 @@
 //!   past the entry needs a full sync.
 
 use crate::context::{GroupContext, eval_context};
-use crate::messages::sync::{LinkFloor, Seed};
-use crate::proposer::Run;
+use crate::messages::sync::{AckedPosition, Seed};
+use crate::proposer::Proposer;
 use flotilla_eval::Txn;
 use flotilla_model::synced::{encode, read};
 use flotilla_model::view::{Overlay, Rows, View};
@@ -52,7 +52,7 @@ impl GroupContext {
     }
 }
 
-impl Run {
+impl Proposer {
     /// Whether the next command is evaluated as synced. The entry that enables sync may still be in
     /// flight.
     pub fn synced(&mut self, context: &GroupContext, rows: &dyn Rows) -> io::Result<Synced> {
@@ -69,7 +69,7 @@ impl Run {
 /// many expired keys remain, this only deletes some of them.
 pub(crate) fn switch_on(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     stamp: Stamp,
 ) -> io::Result<()> {
@@ -92,7 +92,7 @@ pub(crate) fn switch_on(
 /// The start positions for learners of a group whose log is purged up to `purged`. An acknowledged
 /// position is omitted if its watermark predates the entry that enabled sync. A peer without a
 /// position counts as having nothing.
-pub fn seed(mut floors: Vec<LinkFloor>, purged: LogId, synced: Synced) -> Seed {
+pub fn seed(mut floors: Vec<AckedPosition>, purged: LogId, synced: Synced) -> Seed {
     let since = synced.unstamped();
     let mut start = purged;
     if !since.is_zero() {

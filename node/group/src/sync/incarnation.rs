@@ -7,7 +7,7 @@
 //! gives no sync snapshot to another cluster.
 
 use crate::context::GroupContext;
-use crate::sync::full::import_request::StateCut;
+use crate::sync::full::import_request::SyncSnapshotMeta;
 use crate::sync::live_set::LiveSet;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
@@ -25,14 +25,14 @@ const CLUSTERS_MAX: usize = 254;
 
 /// The incarnation that a group has applied, and the full syncs that it needs to finish rejoining.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Life {
+pub struct IncarnationState {
     /// The cluster incarnation.
     pub life: Incarnation,
     /// For each cluster, the slots that still need a full sync from it.
     pub owed: BTreeMap<ClusterId, Vec<SlotRange>>,
 }
 
-impl Life {
+impl IncarnationState {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
         out.put_u8(INCARNATION_VERSION);
@@ -46,7 +46,7 @@ impl Life {
         out.into_bytes()
     }
 
-    pub(crate) fn decode(value: &[u8]) -> Result<Life, DecodeError> {
+    pub(crate) fn decode(value: &[u8]) -> Result<IncarnationState, DecodeError> {
         let mut input = Decoder::new(unseal(value)?);
         input.version(INCARNATION_VERSION)?;
         let life = Incarnation(input.u32()?);
@@ -55,13 +55,13 @@ impl Life {
             owed.insert(input.cluster()?, take_ranges(&mut input)?);
         }
         input.finish()?;
-        Ok(Life { life, owed })
+        Ok(IncarnationState { life, owed })
     }
 
     /// Reads the group's row. There is none until the group has applied its first live set.
-    pub fn read(view: &View<'_>) -> io::Result<Option<Life>> {
+    pub fn read(view: &View<'_>) -> io::Result<Option<IncarnationState>> {
         let row = view.get(&keys::single(keys::LIFE))?;
-        row.map(|value| Life::decode(&value)).transpose().map_err(io::Error::other)
+        row.map(|value| IncarnationState::decode(&value)).transpose().map_err(io::Error::other)
     }
 
     fn write(&self, view: &mut View<'_>) {
@@ -106,7 +106,7 @@ pub(crate) fn take_ranges(from: &mut Decoder<'_>) -> Result<Vec<SlotRange>, Deco
 
 /// Whether the group has recorded its cluster's current incarnation.
 pub(crate) fn is_current(view: &View<'_>, context: &GroupContext) -> io::Result<bool> {
-    Ok(Life::read(view)?.is_some_and(|life| life.life >= context.origin.incarnation))
+    Ok(IncarnationState::read(view)?.is_some_and(|life| life.life >= context.origin.incarnation))
 }
 
 /// The reason to refuse full syncs while the group has not recorded its cluster's new incarnation.
@@ -117,7 +117,7 @@ pub(crate) fn full_sync_refusal(
     context: &GroupContext,
 ) -> io::Result<Option<String>> {
     let life = context.origin.incarnation;
-    let known = Life::read(view)?.filter(|known| known.life < life);
+    let known = IncarnationState::read(view)?.filter(|known| known.life < life);
     let refused = known.filter(|_| !flaws::has(Flaw::CoveredByJoin));
     Ok(refused.map(|known| {
         format!(
@@ -133,15 +133,15 @@ pub(crate) fn full_sync_refusal(
 pub(crate) fn follow(view: &mut View<'_>, context: &GroupContext, set: &LiveSet) -> io::Result<()> {
     let incarnation = context.origin.incarnation;
     let counts = |cluster: &ClusterId| set.live.contains(cluster) && !set.fenced.contains(cluster);
-    let known = Life::read(view)?;
+    let known = IncarnationState::read(view)?;
     let mut life = match known.clone() {
-        None => Life { life: incarnation, owed: BTreeMap::new() },
+        None => IncarnationState { life: incarnation, owed: BTreeMap::new() },
         Some(life) if life.life < incarnation && flaws::has(Flaw::NoCover) => {
-            Life { life: incarnation, ..life }
+            IncarnationState { life: incarnation, ..life }
         }
         Some(life) if life.life < incarnation => {
             let owed = set.live.iter().map(|cluster| (*cluster, vec![context.slots]));
-            Life { life: incarnation, owed: owed.collect() }
+            IncarnationState { life: incarnation, owed: owed.collect() }
         }
         Some(life) => life,
     };
@@ -154,17 +154,17 @@ pub(crate) fn follow(view: &mut View<'_>, context: &GroupContext, set: &LiveSet)
 
 /// Whether the group is rejoining and still needs a full sync from this cluster.
 pub(crate) fn needs_full_sync(view: &View<'_>, cluster: ClusterId) -> io::Result<bool> {
-    Ok(Life::read(view)?.is_some_and(|life| life.owed.contains_key(&cluster)))
+    Ok(IncarnationState::read(view)?.is_some_and(|life| life.owed.contains_key(&cluster)))
 }
 
 /// Whether the group needs no further full sync to rejoin.
 pub(crate) fn has_rejoined(view: &View<'_>) -> io::Result<bool> {
-    Ok(Life::read(view)?.is_none_or(|life| life.is_whole()))
+    Ok(IncarnationState::read(view)?.is_none_or(|life| life.is_whole()))
 }
 
 /// Records that the full sync of this snapshot's slots is no longer needed to rejoin.
-pub(crate) fn record_full_sync(view: &mut View<'_>, cut: &StateCut) -> io::Result<()> {
-    let Some(mut life) = Life::read(view)? else { return Ok(()) };
+pub(crate) fn record_full_sync(view: &mut View<'_>, cut: &SyncSnapshotMeta) -> io::Result<()> {
+    let Some(mut life) = IncarnationState::read(view)? else { return Ok(()) };
     let Some(owed) = life.owed.get_mut(&cut.origin.cluster) else { return Ok(()) };
     *owed = owed.iter().flat_map(|slots| slots.without(&cut.slots)).collect();
     if owed.is_empty() {
@@ -185,8 +185,8 @@ mod tests {
     fn the_incarnation_row_round_trips_and_slot_ranges_subtract() {
         let whole = SlotRange { first: Slot(10), last: Slot(20) };
         let owed = BTreeMap::from([(ClusterId(2), vec![whole]), (ClusterId(3), Vec::new())]);
-        let life = Life { life: Incarnation(7), owed };
-        assert_eq!(Life::decode(&life.encode()).unwrap(), life);
+        let life = IncarnationState { life: Incarnation(7), owed };
+        assert_eq!(IncarnationState::decode(&life.encode()).unwrap(), life);
         let part = |first, last| SlotRange { first: Slot(first), last: Slot(last) };
         let left = |other| whole.without(&other).collect::<Vec<_>>();
         assert_eq!(left(part(0, 5)), [whole]);
@@ -201,7 +201,10 @@ mod tests {
         let (group, slots) = (GroupId(7), SlotRange::ALL);
         let context = GroupContext { group, slots, born_synced: true, origin, max_skew_ms: 0 };
         let refuses = |known: Option<u32>| {
-            let life = known.map(|life| Life { life: Incarnation(life), ..Life::default() });
+            let life = known.map(|life| IncarnationState {
+                life: Incarnation(life),
+                ..IncarnationState::default()
+            });
             let row = life.map(|life| (keys::single(keys::LIFE), life.encode()));
             let rows: BTreeMap<Bytes, Bytes> = row.into_iter().collect();
             full_sync_refusal(&View::new(&rows, &mut Overlay::new()), &context).unwrap()

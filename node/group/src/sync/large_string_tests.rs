@@ -3,7 +3,7 @@
 use crate::leader::Work;
 use crate::messages::sync::{RemoteBatch, RemoteEffect};
 use crate::testing::{GROUP, HOME, Solo};
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_model::full_state::encode_effect;
 use flotilla_topology::ids::{ClusterId, LogId, Origin};
 use flotilla_topology::refusal::RefusalKind;
@@ -47,7 +47,7 @@ fn a_batch_with_a_patch_that_lacks_its_base_is_refused_and_writes_nothing() {
         from: LogId::default(),
         to: LogId { term: 1, index: 1 },
         closed: Stamp::ZERO,
-        fence: Fence { term: 1, next_seq: 2 },
+        fence: SequenceGuard { term: 1, next_seq: 2 },
         vector: vec![],
         effects: effects.iter().map(remote).collect(),
     };

@@ -11,7 +11,7 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Overlay, Rows, View};
-use flotilla_model::{Closed, Stability};
+use flotilla_model::{Stability, VersionVector};
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
@@ -113,7 +113,7 @@ impl LiveSet {
 
 /// Whether the group that owns `slots` is reconciled: it has every write of a fenced cluster that
 /// any live cluster had.
-pub fn is_level(rows: &dyn Rows, slots: SlotRange) -> io::Result<bool> {
+pub fn is_reconciled(rows: &dyn Rows, slots: SlotRange) -> io::Result<bool> {
     let mut overlay = Overlay::new();
     let view = View::new(rows, &mut overlay);
     let set = LiveSet::read(&view)?.unwrap_or_default();
@@ -128,20 +128,22 @@ pub fn stability(
     cursors: &Cursors,
     counting: &BTreeSet<ClusterId>,
 ) -> Stability {
-    let heard: Closed = cursor::closed_vector(cursors, slots).into_iter().collect();
+    let heard: VersionVector = cursor::version_vector(cursors, slots).into_iter().collect();
     let told = counting.iter().map(|live| (*live, reported_by(*live, slots, cursors)));
     Stability { own, heard, told: told.collect() }
 }
 
 /// The version vector that a cluster has reported over its own link: the minimum over its groups
 /// that overlap our slots.
-fn reported_by(cluster: ClusterId, slots: SlotRange, cursors: &Cursors) -> Closed {
+fn reported_by(cluster: ClusterId, slots: SlotRange, cursors: &Cursors) -> VersionVector {
     let newest = cursors.keys().map(|(origin, _)| *origin).filter(|o| o.cluster == cluster).max();
-    let Some(newest) = newest else { return Closed::new() };
-    let Some(sources) = cursor::sources_of(cursors, newest, slots) else { return Closed::new() };
-    let mut told: Option<Closed> = None;
+    let Some(newest) = newest else { return VersionVector::new() };
+    let Some(sources) = cursor::sources_of(cursors, newest, slots) else {
+        return VersionVector::new();
+    };
+    let mut told: Option<VersionVector> = None;
     for source in sources {
-        let this: Closed = source.vector.iter().copied().collect();
+        let this: VersionVector = source.vector.iter().copied().collect();
         told = Some(match told {
             None => this,
             Some(told) => combined(&told, &this),
@@ -150,7 +152,7 @@ fn reported_by(cluster: ClusterId, slots: SlotRange, cursors: &Cursors) -> Close
     told.unwrap_or_default()
 }
 
-fn combined(a: &Closed, b: &Closed) -> Closed {
+fn combined(a: &VersionVector, b: &VersionVector) -> VersionVector {
     if flaws::has(Flaw::VectorOne) {
         let mut any = a.clone();
         for (cluster, stamp) in b {

@@ -3,7 +3,7 @@
 //!
 //! A cursor's watermark alone proves neither:
 //! * A source group that lost entries goes on with later timestamps, so its watermark passes writes
-//!   that never arrived. The source therefore sends its history id (see `Mark::history`) as
+//!   that never arrived. The source therefore sends its history id (see `WriteMark::history`) as
 //!   its own entry of the version vector, which garbage collection never reads. When the id
 //!   changes, the group records how far it had come under the old one.
 //! * A watermark is a reading of the source's clock. The group records when it has seen that clock
@@ -14,7 +14,7 @@
 use crate::context::GroupContext;
 use crate::messages::marks::{Arrival, ArrivalRequest};
 use crate::messages::sync::VECTOR_MAX;
-use crate::messages::token::Mark;
+use crate::messages::token::WriteMark;
 use crate::sync::cursor::{self, Cursor, SourceGroup};
 use crate::sync::history::GAPS_MAX;
 use crate::sync::history::record::Record;
@@ -251,7 +251,7 @@ pub(crate) fn is_cut_off(view: &View<'_>, request: &ArrivalRequest) -> io::Resul
 }
 
 /// Whether the group still has the writes of a mark that it has issued itself.
-fn own_arrival(view: &View<'_>, own: Hlc, mark: Mark) -> io::Result<Arrival> {
+fn own_arrival(view: &View<'_>, own: Hlc, mark: WriteMark) -> io::Result<Arrival> {
     let gaps = Record::read(view)?.map(|record| record.gaps).unwrap_or_default();
     let current = gaps.last().map_or(Hlc::ZERO, |gap| gap.before);
     if mark.history >= current {

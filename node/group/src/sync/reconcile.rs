@@ -7,7 +7,7 @@
 //! has merged every survivor's snapshot, it treats the fenced cluster as live.
 
 use crate::sync::cursor::{Cursor, SourceGroup};
-use crate::sync::full::import_request::{Heard, OpenMerge, StateCut};
+use crate::sync::full::import_request::{OpenFullSync, SourceWatermark, SyncSnapshotMeta};
 use crate::sync::incarnation::{put_ranges, take_ranges};
 use crate::sync::live_set::LiveSet;
 use bytes::Bytes;
@@ -151,7 +151,7 @@ pub(crate) fn counting(
 /// Removes the fences that were already lifted here from the snapshot of a new full sync. If such a
 /// cluster is fenced again before the full sync ends, the source may have more of its writes than
 /// the snapshot.
-pub(crate) fn opened(view: &View<'_>, mut cut: StateCut) -> io::Result<StateCut> {
+pub(crate) fn opened(view: &View<'_>, mut cut: SyncSnapshotMeta) -> io::Result<SyncSnapshotMeta> {
     let set = LiveSet::read(view)?.unwrap_or_default();
     let is_over = |(fenced, life): &(ClusterId, Incarnation)| {
         set.live.contains(fenced) && set.barred.get(fenced).is_some_and(|last| life <= last)
@@ -172,7 +172,7 @@ pub(crate) fn follow(view: &mut View<'_>, set: &LiveSet) -> io::Result<()> {
     let merges: Vec<Row> =
         view.scan(keys::of_kind(keys::MERGE), false).collect::<Result<_, _>>()?;
     for (row, value) in merges {
-        let mut open = OpenMerge::decode(&value).map_err(io::Error::other)?;
+        let mut open = OpenFullSync::decode(&value).map_err(io::Error::other)?;
         let many = open.cut.fenced.len();
         open.cut.fenced.retain(|(fenced, _)| !set.live.contains(fenced));
         if open.cut.fenced.len() < many {
@@ -183,7 +183,11 @@ pub(crate) fn follow(view: &mut View<'_>, set: &LiveSet) -> io::Result<()> {
 }
 
 /// Records a finished full sync: this group now has the snapshot's writes of fenced clusters.
-pub(crate) fn merged(view: &mut View<'_>, own: SlotRange, cut: &StateCut) -> io::Result<()> {
+pub(crate) fn merged(
+    view: &mut View<'_>,
+    own: SlotRange,
+    cut: &SyncSnapshotMeta,
+) -> io::Result<()> {
     if !cut.fenced.is_empty() {
         let mut progress = Reconciliation::read(view)?;
         for (fenced, life) in &cut.fenced {
@@ -209,7 +213,7 @@ pub(crate) fn merged(view: &mut View<'_>, own: SlotRange, cut: &StateCut) -> io:
 fn take(
     view: &mut View<'_>,
     by: SourceGroup,
-    heard: &Heard,
+    heard: &SourceWatermark,
     wanted: SlotRange,
     reported: SlotRange,
 ) -> io::Result<()> {
@@ -242,7 +246,7 @@ fn take(
 mod tests {
     use super::*;
     use crate::sync::cursor::{self, Cursors};
-    use flotilla_model::entry::Fence;
+    use flotilla_model::entry::SequenceGuard;
     use flotilla_model::view::Overlay;
     use flotilla_topology::stamp::Hlc;
 
@@ -275,20 +279,20 @@ mod tests {
     }
 
     /// A snapshot of one half of cluster 2, with this incarnation and watermark of cluster 9.
-    fn cut(part: u32, life: u32, closed: u64) -> StateCut {
+    fn cut(part: u32, life: u32, closed: u64) -> SyncSnapshotMeta {
         let (cluster, life) = (ClusterId(9), Incarnation(life));
         let origin = Origin { cluster, incarnation: life };
         let (group, slots) = (GroupId(1), SlotRange::ALL);
-        StateCut {
+        SyncSnapshotMeta {
             origin: by(2, 0).0,
             group: GroupId(part),
             slots: SlotRange::partition(part, 2),
             position: LogId::default(),
-            fence: Fence::default(),
+            fence: SequenceGuard::default(),
             closed: Stamp::ZERO,
             vector: Vec::new(),
             forgotten_ms: 0,
-            heard: vec![Heard { origin, group, slots, closed: stamp(closed) }],
+            heard: vec![SourceWatermark { origin, group, slots, closed: stamp(closed) }],
             fenced: vec![(cluster, life)],
             home: None,
         }
@@ -296,7 +300,7 @@ mod tests {
 
     /// The state after merging these snapshots, with cluster 2 live and cluster 9 fenced in
     /// incarnation 2.
-    fn after(snapshots: &[StateCut], fenced: &[u8]) -> (BTreeSet<ClusterId>, Cursors) {
+    fn after(snapshots: &[SyncSnapshotMeta], fenced: &[u8]) -> (BTreeSet<ClusterId>, Cursors) {
         let set = LiveSet {
             version: 1,
             live: BTreeSet::from([ClusterId(2)]),
@@ -315,7 +319,7 @@ mod tests {
 
     #[test]
     fn a_survivor_that_missed_the_last_incarnation_still_reconciles() {
-        let counting = |snapshots: &[StateCut]| after(snapshots, &[9]).0.len();
+        let counting = |snapshots: &[SyncSnapshotMeta]| after(snapshots, &[9]).0.len();
         assert_eq!(counting(&[cut(0, 1, 5)]), 2, "half is missing");
         assert_eq!(counting(&[cut(0, 1, 5), cut(1, 1, 5)]), 1);
         assert_eq!(counting(&[cut(0, 1, 5), cut(1, 2, 5)]), 1, "it had reached half of its groups");
@@ -330,18 +334,18 @@ mod tests {
             set.barred.insert(ClusterId(9), Incarnation(1));
             set
         };
-        let cut = StateCut { slots: SlotRange::ALL, ..cut(0, 1, 5) };
+        let cut = SyncSnapshotMeta { slots: SlotRange::ALL, ..cut(0, 1, 5) };
         let row = keys::merge(cut.origin, cut.group);
         let is_reconciled = |opens: &str, meanwhile: &str| {
             let rows = BTreeMap::from([(keys::single(keys::LIVE), set(opens).encode())]);
             let mut overlay = Overlay::new();
             let mut view = View::new(&rows, &mut overlay);
             let cut = opened(&view, cut.clone()).unwrap();
-            view.put(row.clone(), OpenMerge { id: 1, cut }.encode(), Parts::NONE);
+            view.put(row.clone(), OpenFullSync { id: 1, cut }.encode(), Parts::NONE);
             for standing in [meanwhile, "fenced"] {
                 follow(&mut view, &set(standing)).unwrap();
             }
-            let open = OpenMerge::decode(&view.get(&row).unwrap().unwrap()).unwrap();
+            let open = OpenFullSync::decode(&view.get(&row).unwrap().unwrap()).unwrap();
             merged(&mut view, SlotRange::ALL, &open.cut).unwrap();
             counting(&view, SlotRange::ALL, &set("fenced")).unwrap().len() == 1
         };
@@ -354,7 +358,7 @@ mod tests {
     fn watermarks_of_a_removed_cluster_are_still_reconciled() {
         for fenced in [&[9][..], &[]] {
             let (_, cursors) = after(&[cut(0, 2, 5), cut(1, 2, 7)], fenced);
-            let closed = cursor::closed_vector(&cursors, SlotRange::ALL);
+            let closed = cursor::version_vector(&cursors, SlotRange::ALL);
             assert_eq!(closed, vec![(ClusterId(9), stamp(5))], "fenced: {fenced:?}");
         }
     }

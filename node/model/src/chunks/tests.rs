@@ -1,7 +1,9 @@
 use super::*;
 use crate::element::Element;
 use crate::version::LEN_MAX;
-use crate::{Claim, Effect, Parts, Type, decode_head, decode_head_since, effect_of, encode_head};
+use crate::{
+    Effect, Parts, Type, TypeRegister, decode_head, decode_head_since, effect_of, encode_head,
+};
 use flotilla_base::codec::Encoder;
 use flotilla_topology::ids::{Incarnation, Origin};
 use flotilla_topology::policy::FormatLevel;
@@ -22,7 +24,7 @@ fn head_at(at: Stamp) -> Head {
     let role = Role::Written;
     let version = Version { origin: ClusterId(1), stamp: at, len: 0x9000, checksum: 7, role };
     Head {
-        claim: Some(Claim { stamp: at, ty: Type::String }),
+        claim: Some(TypeRegister { stamp: at, ty: Type::String }),
         string: Element::of(at, version.summary(b"ab")),
         versions: vec![version],
         ..Head::default()

@@ -23,7 +23,7 @@ use crate::Parts;
 use crate::index::Catalog;
 use crate::message::{Audience, Message, MessageKind};
 use crate::view::hidden::HiddenRows;
-use crate::view::waited::Waited;
+use crate::view::waited::AwaitedKeys;
 use crate::view::watch::Watches;
 use bytes::Bytes;
 use deleted::RangeDeletes;
@@ -199,7 +199,7 @@ pub struct Overlay {
     /// The keys under WATCH. They are tracked here because every write passes through the overlay.
     pub watches: Watches,
     /// The keys that blocked clients wait for.
-    pub waited: Waited,
+    pub waited: AwaitedKeys,
     /// Counts subscribers for the replies to PUBLISH.
     pub audience: Option<Arc<dyn Audience>>,
 }

@@ -12,16 +12,16 @@ use std::collections::HashMap;
 
 /// The keys that blocked clients wait for. The overlay's owner limits their number.
 #[derive(Debug, Default)]
-pub struct Waited {
-    /// Whether each key was written since the last [`Waited::take_touched`].
+pub struct AwaitedKeys {
+    /// Whether each key was written since the last [`AwaitedKeys::take_touched`].
     keys: HashMap<Bytes, bool>,
     /// The written keys, in the order of their first writes.
     touched: Vec<Bytes>,
     routing: Routing,
 }
 
-impl Waited {
-    /// As [`Waited::name_of`] under key routing.
+impl AwaitedKeys {
+    /// As [`AwaitedKeys::name_of`] under key routing.
     pub fn name(key: &[u8]) -> Bytes {
         name_of(Slot::of(key), key)
     }
@@ -114,11 +114,11 @@ mod tests {
 
     #[test]
     fn only_awaited_keys_are_reported_once_each_in_order() {
-        let mut waited = Waited::default();
+        let mut waited = AwaitedKeys::default();
         let head = |key: &[u8]| keys::head(Slot::of(key), key);
         waited.touch(&head(b"a"));
         assert!(!waited.is_touched(), "nobody waits");
-        let names = [&b"a"[..], b"b", b"a\0b"].map(Waited::name);
+        let names = [&b"a"[..], b"b", b"a\0b"].map(AwaitedKeys::name);
         names.iter().for_each(|name| waited.add(name.clone()));
         for other in [&b"c"[..], b"", b"a\0", b"a\0bc"] {
             waited.touch(&head(other));

@@ -10,9 +10,9 @@
 
 use crate::process::groups::GroupKeeper;
 use flotilla_base::clock;
-use flotilla_group::messages::sync::LinkFloor;
+use flotilla_group::messages::sync::AckedPosition;
 use flotilla_group::replica::Group;
-use flotilla_model::entry::{Entry, Fence, Header, RowOp};
+use flotilla_model::entry::{Entry, Header, RowOp, SequenceGuard};
 use flotilla_model::{Parts, effect_of};
 use flotilla_raft::log::{Log, Record, RecordKind};
 use flotilla_topology::api::{ClusterMap, LogLag};
@@ -68,13 +68,13 @@ struct Search {
     /// There is no client write after `acknowledged` up to this index.
     searched: u64,
     /// The sequence guard after `searched`.
-    guard: Fence,
+    guard: SequenceGuard,
     oldest: Option<Oldest>,
 }
 
 impl Search {
     /// Takes the peer's acknowledged index, and the sequence guard after it.
-    fn acknowledge(&mut self, index: u64, guard: Fence) {
+    fn acknowledge(&mut self, index: u64, guard: SequenceGuard) {
         if index < self.acknowledged || index > self.searched {
             *self = Search { acknowledged: index, searched: index, guard, oldest: None };
         }
@@ -106,7 +106,11 @@ impl Search {
 
 /// The timestamp of an entry's first write, if the entry took effect and has anything that a syncer
 /// would ship. Moves the sequence guard past the entry.
-fn client_write(record: &Record, own: ClusterId, guard: &mut Fence) -> io::Result<Option<Stamp>> {
+fn client_write(
+    record: &Record,
+    own: ClusterId,
+    guard: &mut SequenceGuard,
+) -> io::Result<Option<Stamp>> {
     match record.kind {
         RecordKind::Normal => {}
         RecordKind::Membership => return Ok(None),
@@ -164,7 +168,7 @@ pub(super) async fn run(keeper: Arc<GroupKeeper>) {
 async fn measure(
     keeper: &GroupKeeper,
     group: &Group,
-    (peer, floor): (ClusterId, Option<&LinkFloor>),
+    (peer, floor): (ClusterId, Option<&AckedPosition>),
     search: &mut Search,
 ) -> Option<LogLag> {
     let (id, own) = (group.context.group, group.context.origin.cluster);

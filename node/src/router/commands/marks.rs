@@ -1,6 +1,6 @@
 //! Waits for writes across clusters: `WAITDC`, `FLOTILLA TOKEN` and `FLOTILLA AFTER`.
 //!
-//! All three start from each group's `Mark`, a position that covers its acknowledged writes.
+//! All three start from each group's `WriteMark`, a position that covers its acknowledged writes.
 //! `WAITDC` then polls each group's syncer, and `AFTER` the leaders of the groups that own a mark's
 //! slots. A poll is answered as soon as there is progress, and after a second at the latest.
 //! Nothing here times out: the caller drops the future, which cancels everything but the polls in
@@ -13,8 +13,8 @@ use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::marks::{
     Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, POLL_MAX, Peers,
 };
-use flotilla_group::messages::sync::{Answer, Outcome};
-use flotilla_group::messages::token::{Mark, TOKEN_MARKS_MAX, Token};
+use flotilla_group::messages::sync::{Answer, WireValue};
+use flotilla_group::messages::token::{TOKEN_MARKS_MAX, Token, WriteMark};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
@@ -84,7 +84,7 @@ pub(crate) fn arrival_requests(
     map: &ClusterMap,
     namespace: NamespaceId,
     origin: Origin,
-    marks: &[Mark],
+    marks: &[WriteMark],
 ) -> Vec<ArrivalRequest> {
     let mut requests = Vec::new();
     for group in map.groups.iter().filter(|group| group.namespace == namespace) {
@@ -102,7 +102,7 @@ pub(crate) fn arrival_requests(
 
 impl Places {
     /// Calls another process of this cluster; `None` if it gives no readable answer.
-    async fn call<T: Outcome>(
+    async fn call<T: WireValue>(
         &self,
         (role, name): (Role, &str),
         class: Class,
@@ -135,7 +135,7 @@ impl Places {
         }
     }
 
-    async fn mark(&self, group: GroupId) -> Result<Mark, Reply> {
+    async fn mark(&self, group: GroupId) -> Result<WriteMark, Reply> {
         let ask = |leader| async move {
             match leader {
                 Target::Local(leader) => leader.mark().await.ok(),
@@ -306,7 +306,7 @@ struct Delivery {
     places: Arc<Places>,
     origin: Origin,
     group: GroupId,
-    mark: Option<Mark>,
+    mark: Option<WriteMark>,
     /// The peers that have the mark's writes; `None` before the first poll, which does not wait.
     peers: Option<Peers>,
     /// Which of the group's learners to ask.
@@ -341,7 +341,7 @@ impl Delivery {
         Some(self.peers.insert(peers).clone())
     }
 
-    async fn ask_syncer(&self, mark: Mark) -> Option<Peers> {
+    async fn ask_syncer(&self, mark: WriteMark) -> Option<Peers> {
         let map = self.places.map()?;
         let learners = &map.groups.iter().find(|info| info.id == self.group)?.learners;
         let syncer = &learners.get(self.turn % learners.len().max(1))?.syncer;

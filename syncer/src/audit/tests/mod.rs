@@ -5,7 +5,7 @@ mod world;
 
 use super::pass::{Next, Pass, Request, SamplePair, SlotVerdict};
 use crate::wire::audit::Part;
-use flotilla_group::inspect::digest::Look;
+use flotilla_group::inspect::digest::DigestSample;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use rand::rngs::StdRng;
@@ -189,7 +189,7 @@ fn sparse_stripes_grow_and_samples_are_paced() {
     let now = Instant::now();
     let mut pass = Pass::new((ClusterId(1), ClusterId(2)), [SlotRange::ALL], 1, now);
     let empty = |other| {
-        let sample = Look { live: [ClusterId(other)].into(), ..Look::default() };
+        let sample = DigestSample { live: [ClusterId(other)].into(), ..DigestSample::default() };
         vec![Part { slots: SlotRange::ALL, sample }]
     };
     let pair = SamplePair { at_ms: 1, ours: empty(2), theirs: empty(1) };

@@ -4,7 +4,7 @@
 
 use crate::wire::audit::Part;
 use bytes::Bytes;
-use flotilla_group::inspect::digest::Look;
+use flotilla_group::inspect::digest::DigestSample;
 use flotilla_group::inspect::digest::look::{Cell, Cells};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -273,7 +273,7 @@ impl World {
         ranges.into_iter().map(of).collect()
     }
 
-    fn shown(&self, at: usize, at_ms: u64, slots: &SlotRange, cells: &Cells) -> Look {
+    fn shown(&self, at: usize, at_ms: u64, slots: &SlotRange, cells: &Cells) -> DigestSample {
         let cluster = &self.clusters[at];
         let mut shown: BTreeMap<(Slot, u16), Cell> = BTreeMap::new();
         for (key, row) in &cluster.rows {
@@ -296,7 +296,7 @@ impl World {
             ModelBug::VectorsAhead => Stamp { hlc: Hlc(u64::MAX), cluster: self.id(of) },
             _ => cluster.closed.get(&of).copied().unwrap_or(Stamp::ZERO),
         };
-        Look {
+        DigestSample {
             clock: cluster.clock,
             live: self.others(at).map(|other| self.id(other)).collect(),
             vector: self.others(at).map(|other| (self.id(other), closed(other))).collect(),

@@ -40,7 +40,7 @@ impl Service for Node {
                 CursorsAnswer::Done(vec![cursor]).encode()
             }
             kinds::REMOTE_BATCH if self.parks.load(Ordering::SeqCst) => {
-                Answer::Done(Verdict::Parked { ahead_ms: 29_500 }).encode()
+                Answer::Done(BatchResult::Parked { ahead_ms: 29_500 }).encode()
             }
             kinds::REMOTE_BATCH if refuse => {
                 RemoteAnswer::NotLeader(LeaderIs { node: Some("n1".into()), term: 1 }).encode()
@@ -56,8 +56,11 @@ impl Service for Node {
                     *cursor = batch.to;
                 }
                 let cursor = *cursor;
-                let verdict =
-                    if gap { Verdict::Gap { cursor } } else { Verdict::Accepted { cursor } };
+                let verdict = if gap {
+                    BatchResult::Gap { cursor }
+                } else {
+                    BatchResult::Accepted { cursor }
+                };
                 Answer::Done(verdict).encode()
             }
             other => panic!("kind {other}"),

@@ -44,7 +44,7 @@ use bytes::Bytes;
 use flotilla_group::leader::Work;
 use flotilla_group::messages::exec::Outcome;
 use flotilla_group::sync::full::import_request::StateStep;
-use flotilla_model::entry::{Entry, Fence};
+use flotilla_model::entry::{Entry, SequenceGuard};
 use flotilla_raft::Body;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;
@@ -131,7 +131,7 @@ pub struct Checker {
     history: History,
     places: BTreeMap<GroupId, At>,
     /// For each log: the number of entries read, and the sequence guard after them.
-    read: BTreeMap<At, (usize, Fence)>,
+    read: BTreeMap<At, (usize, SequenceGuard)>,
     /// The in-flight work of each group, in order.
     in_flight: BTreeMap<At, Vec<EvaluatedWork>>,
     awaited: Vec<Awaited>,

@@ -6,7 +6,7 @@ mod search;
 
 pub(crate) use search::{Form, search};
 
-use super::shared::args::{Outcome, Stop};
+use super::shared::args::{CommandResult, Stop};
 use super::shared::collection;
 use super::zsets;
 use crate::commands::shared::args::no_handler;
@@ -18,7 +18,7 @@ use flotilla_protocol::resp::Reply;
 use hash::Point;
 
 /// Executes a geo command.
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let args = &command.args[..];
     match command.spec.id {
         Id::GeoAdd => geoadd(txn, args),
@@ -63,7 +63,7 @@ fn distance_text(meters: f64, unit: f64) -> Reply {
     Reply::bulk(format!("{}.{:04}", digits / 10_000, digits % 10_000))
 }
 
-pub(crate) fn geoadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn geoadd(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     zsets::add_scored(txn, args, 3, |triple| Ok(point(&triple[0], &triple[1])?.score()))
 }
 
@@ -73,7 +73,7 @@ fn each(
     args: &[Bytes],
     absent: &Reply,
     render: impl Fn(Point) -> Reply,
-) -> Outcome {
+) -> CommandResult {
     let key = collection::load(txn, &args[1], Type::SortedSet)?;
     collection::array(args[2..].iter().map(|member| {
         let score = txn.score(&key, member)?;
@@ -81,7 +81,7 @@ fn each(
     }))
 }
 
-pub(crate) fn geopos(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn geopos(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     each(txn, args, &Reply::NullArray, coordinates)
 }
 
@@ -89,11 +89,11 @@ fn coordinates(point: Point) -> Reply {
     Reply::Array(vec![Reply::Double(point.longitude), Reply::Double(point.latitude)])
 }
 
-pub(crate) fn geohash(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn geohash(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     each(txn, args, &Reply::Null, |point| Reply::bulk(point.text()))
 }
 
-pub(crate) fn geodist(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn geodist(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let unit = match args.len() {
         4 => 1.0,
         5 => unit(&args[4])?,

@@ -6,7 +6,7 @@
 use super::cells::Shape;
 use super::hash::Point;
 use super::{coordinates, distance_text, point, unit};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::commands::zsets;
 use crate::txn::order::Entry;
@@ -323,7 +323,7 @@ impl Found {
 }
 
 /// All forms of search.
-pub(crate) fn search(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
+pub(crate) fn search(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> CommandResult {
     let source = if form == Form::SEARCH_STORE { &args[2] } else { &args[1] };
     let source = collection::load(txn, source, Type::SortedSet)?;
     let query = Query::parse(txn, &source, args, form)?;

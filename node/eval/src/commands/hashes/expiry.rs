@@ -5,7 +5,7 @@
 
 use super::expiry_args::{Access, Form, access_options, expire_options, only_fields};
 use super::{load, load_to_write};
-use crate::commands::shared::args::{Outcome, Stop, no_handler};
+use crate::commands::shared::args::{CommandResult, Stop, no_handler};
 use crate::commands::shared::collection::{self, Budget};
 use crate::txn::field_expiry::{FieldExpiry, TimedField};
 use crate::txn::{Key, Txn};
@@ -21,7 +21,7 @@ const CONDITION_FAILED: i64 = 0;
 const CHANGED: i64 = 1;
 const REMOVED: i64 = 2;
 
-pub(super) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(super) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let (args, name) = (&command.args[..], command.spec.name);
     match command.spec.id {
         Id::Hexpire => expire(txn, args, Form::SECONDS, name),
@@ -87,8 +87,8 @@ impl Edit {
         txn: &mut Txn<'_>,
         names: &[Bytes],
         missing: &Reply,
-        mut change: impl FnMut(&mut Edit, &mut Txn<'_>, TimedField) -> Outcome,
-    ) -> Outcome {
+        mut change: impl FnMut(&mut Edit, &mut Txn<'_>, TimedField) -> CommandResult,
+    ) -> CommandResult {
         let (mut replies, mut budget) = (Vec::with_capacity(names.len()), Budget::reply());
         for name in names {
             let reply = match txn.timed_field(&self.key, name)? {
@@ -108,7 +108,7 @@ impl Edit {
 }
 
 /// HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT.
-fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, command: &str) -> Outcome {
+fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, command: &str) -> CommandResult {
     let edit = Edit::begin(txn, &args[1])?;
     let ms = form.parse(&args[2], txn.context.now_ms, command)?;
     let (condition, names) = expire_options(&args[3..])?;
@@ -121,7 +121,7 @@ fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, command: &str) -> Outco
 }
 
 /// HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME.
-fn ttl(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
+fn ttl(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> CommandResult {
     let key = load(txn, &args[1])?;
     let now_ms = txn.context.now_ms;
     collection::array(only_fields(&args[2..])?.iter().map(|name| {
@@ -132,14 +132,14 @@ fn ttl(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
     }))
 }
 
-fn persist(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+fn persist(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let edit = Edit::begin(txn, &args[1])?;
     edit.each(txn, only_fields(&args[2..])?, &Reply::Int(NO_FIELD), |edit, txn, field| {
         edit.set_expiry(txn, field, FieldExpiry::Never).map(Reply::Int)
     })
 }
 
-fn hgetdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+fn hgetdel(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let edit = Edit::begin(txn, &args[1])?;
     edit.each(txn, only_fields(&args[2..])?, &Reply::Null, |edit, txn, field| {
         edit.remove(txn, &field.name)?;
@@ -147,7 +147,7 @@ fn hgetdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     })
 }
 
-fn hgetex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+fn hgetex(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let edit = Edit::begin(txn, &args[1])?;
     let options = access_options(Access::Get, &args[2..], txn.context.now_ms)?;
     edit.each(txn, options.fields, &Reply::Null, |edit, txn, field| {
@@ -159,7 +159,7 @@ fn hgetex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     })
 }
 
-fn hsetex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+fn hsetex(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let options = access_options(Access::Set, &args[2..], txn.context.now_ms)?;
     let mut key = load_to_write(txn, &args[1])?;
     let names = || options.fields.iter().step_by(2);

@@ -4,8 +4,8 @@
 //! file defines their format. Row value: version, clock at the merge, kind, losing timestamp,
 //! winning timestamp, key, element, first bytes of the losing value, checksum.
 
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
-use crate::merge::{Loser, LoserKind, NAME_TOLD_BYTES, told_bytes};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
+use crate::merge::{Loser, LoserKind, NAME_REPORTED_BYTES, truncated};
 use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
@@ -53,9 +53,9 @@ impl LoserRow {
         let unknown = input.error("a conflict kind that this release knows");
         let kind = *LoserKind::ALL.get(usize::from(input.u8()?)).ok_or(unknown)?;
         let (lost, won) = (input.stamp()?, input.stamp()?);
-        let key = input.bytes(NAME_TOLD_BYTES)?;
-        let element = input.bytes(NAME_TOLD_BYTES)?;
-        let value = input.bytes(NAME_TOLD_BYTES)?;
+        let key = input.bytes(NAME_REPORTED_BYTES)?;
+        let element = input.bytes(NAME_REPORTED_BYTES)?;
+        let value = input.bytes(NAME_REPORTED_BYTES)?;
         input.finish()?;
         Ok(LoserRow { at, loser: Loser { kind, key, element, lost, won, value } })
     }
@@ -116,12 +116,12 @@ impl ConflictOptions {
     }
 
     fn wants(&self, loser: &Loser) -> bool {
-        self.key.as_ref().is_none_or(|key| loser.key == told_bytes(key, NAME_TOLD_BYTES))
+        self.key.as_ref().is_none_or(|key| loser.key == truncated(key, NAME_REPORTED_BYTES))
     }
 }
 
 /// This group's conflicts, newest first.
-pub(crate) fn conflicts(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn conflicts(txn: &Txn<'_>, args: &[Bytes]) -> CommandResult {
     let options = ConflictOptions::read(args)?;
     let mut found = Vec::new();
     for row in txn.view.scan(keys::of_kind(keys::LOSER), true) {

@@ -2,7 +2,7 @@
 //! the previous one; see `scan_cursors`.
 
 use super::scan::cursor_of;
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection;
 use crate::txn::order::score_of;
 use crate::txn::scan_cursors::cursor_at;
@@ -52,7 +52,7 @@ fn options(args: &[Bytes], ty: Type) -> Result<(Option<&Bytes>, usize, bool), St
 }
 
 /// Returns one page of the elements of a key of type `ty`.
-pub(crate) fn element_scan(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
+pub(crate) fn element_scan(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> CommandResult {
     let cursor = cursor_of(&args[2])?;
     let key = collection::load(txn, &args[1], ty)?;
     if key.ty.is_none() {

@@ -1,6 +1,6 @@
 //! The EXPIRE and TTL families, and PERSIST.
 
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
@@ -78,7 +78,7 @@ fn expiry_of(arg: &[u8], form: Form, now_ms: u64, name: &str) -> Result<i64, Sto
     end.ok_or_else(|| Stop::invalid_expire(name))
 }
 
-pub(crate) fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, name: &str) -> Outcome {
+pub(crate) fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, name: &str) -> CommandResult {
     let conditions = conditions(&args[3..])?;
     let now = txn.context.now_ms;
     let end = expiry_of(&args[2], form, now, name)?;
@@ -97,7 +97,7 @@ pub(crate) fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, name: &str) 
 }
 
 /// TTL, PTTL, EXPIRETIME and PEXPIRETIME: -2 without the key, -1 without an expiry.
-pub(crate) fn ttl(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
+pub(crate) fn ttl(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> CommandResult {
     let key = txn.load(&args[1])?;
     if key.ty.is_none() {
         return Ok(Reply::Int(-2));
@@ -109,7 +109,7 @@ pub(crate) fn ttl(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
     Ok(Reply::Int(i64::try_from(shown).unwrap_or(i64::MAX)))
 }
 
-pub(crate) fn persist(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn persist(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut key = txn.load(&args[1])?;
     if key.ty.is_none() || key.head.deadline(txn.context.now_ms).is_none() {
         return Ok(Reply::Int(0));

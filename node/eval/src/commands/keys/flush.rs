@@ -7,7 +7,7 @@
 //! DEL does. Each step has its own timestamp: peers count an earlier one as received, and could
 //! collect a tombstone with it before the tombstone was shipped.
 
-use crate::commands::shared::args::{Outcome, Stop, is};
+use crate::commands::shared::args::{CommandResult, Stop, is};
 use crate::limits::step;
 use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
@@ -48,7 +48,7 @@ impl FlushStep {
 }
 
 /// Executes one step.
-pub(crate) fn flush_step(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn flush_step(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let from = match args {
         [_, word, from] if is(word, FROM) => from.clone(),
         [_, word, ..] if is(word, "CLEAN") => {

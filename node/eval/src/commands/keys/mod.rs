@@ -19,7 +19,7 @@ pub(crate) mod scan;
 pub(crate) mod sort;
 pub(crate) mod usage;
 
-use super::shared::args::{Outcome, Stop};
+use super::shared::args::{CommandResult, Stop};
 use super::shared::random::Draws;
 use crate::commands::shared::args::no_handler;
 use crate::txn::{Key, Txn};
@@ -48,7 +48,7 @@ const NO_FREQ: &str = "ERR An LFU maxmemory policy is not selected, access frequ
                        will take some time to adjust.";
 
 /// Executes a keyspace command.
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let (args, name) = (&command.args[..], command.spec.name);
     match command.spec.id {
         Id::Del | Id::Unlink => del(txn, args),
@@ -81,7 +81,7 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
 }
 
 /// DEL and UNLINK.
-pub(crate) fn del(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn del(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut deleted = 0;
     for name in &args[1..] {
         let key = txn.load(name)?;
@@ -94,7 +94,7 @@ pub(crate) fn del(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 }
 
 /// EXISTS and TOUCH: a key that is named twice counts twice.
-pub(crate) fn exists(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn exists(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut found = 0;
     for name in &args[1..] {
         found += i64::from(txn.load(name)?.ty.is_some());
@@ -102,7 +102,7 @@ pub(crate) fn exists(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(found))
 }
 
-pub(crate) fn type_of(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn type_of(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = txn.load(&args[1])?;
     Ok(Reply::status(key.ty.map_or("none", |ty| ty.name())))
 }
@@ -113,7 +113,7 @@ pub fn too_many_keys() -> Reply {
 }
 
 /// KEYS in this group.
-pub(crate) fn keys(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn keys(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut found = Vec::new();
     let mut bytes = 0;
     let rows = match key_range::rows_of_pattern(txn.policy.options.routing, &args[1]) {
@@ -137,7 +137,7 @@ pub(crate) fn keys(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 /// RANDOMKEY in this group: one of the first keys from a random slot on. The choice is not uniform:
 /// it favours keys after a gap, and keys in sparse slots.
-pub(crate) fn random_key(txn: &mut Txn<'_>) -> Outcome {
+pub(crate) fn random_key(txn: &mut Txn<'_>) -> CommandResult {
     let SlotRange { first, last } = txn.context.slots;
     let draws = Draws::new(txn, b"");
     let slots = u64::from(last.0 - first.0) + 1;
@@ -167,7 +167,7 @@ pub(crate) fn random_key(txn: &mut Txn<'_>) -> Outcome {
 
 /// The supported subcommands of OBJECT. ENCODING reports what Redis would choose for the value, not
 /// how Flotilla stores it.
-pub(crate) fn object(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn object(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let sub = subcommand(Id::Object, args).map_err(|error| Stop::Reply(error.reply()))?;
     let Some(name) = args.get(2) else {
         return Err(Stop::error(format!("ERR '{}' cannot be executed by a group", sub.full_name)));

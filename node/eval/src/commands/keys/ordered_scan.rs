@@ -1,7 +1,7 @@
 //! SCAN in row order, so that a step costs about its COUNT even inside a slot with many keys.
 //!
 //! A step that ends inside a slot returns a cursor with a hash of the next key's name. The name is
-//! recovered from the replica's [`ScanMarks`](crate::ScanMarks), or else by reading the slot's
+//! recovered from the replica's [`ScanCache`](crate::ScanMarks), or else by reading the slot's
 //! names from its start. If that key is gone too, the slot is scanned again: SCAN may return a key
 //! twice, but must not miss one. The cursor names the next key rather than the last one, because a
 //! client often deletes the keys that it has just received.

@@ -7,7 +7,7 @@
 //! rename. Counters are copied as their current local value.
 
 use super::contents;
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
@@ -26,7 +26,7 @@ fn database(number: &[u8]) -> Stop {
     integer(number).err().unwrap_or_else(|| Stop::error(line.to_owned()))
 }
 
-pub(crate) fn copy(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn copy(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut replace = false;
     let mut options = &args[3..];
     while let [option, rest @ ..] = options {
@@ -72,11 +72,11 @@ fn renamed(
     Ok(true)
 }
 
-pub(crate) fn rename(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn rename(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     renamed(txn, args, false, "rename")?;
     Ok(Reply::Ok)
 }
 
-pub(crate) fn renamenx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn renamenx(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     Ok(Reply::Int(i64::from(renamed(txn, args, true, "renamenx")?)))
 }

@@ -12,7 +12,7 @@
 use super::key_range::{key_of_row, slot_of_pattern};
 use super::ordered_scan;
 use super::page::{Page, position_of};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_model::keys;
@@ -140,7 +140,7 @@ pub(crate) fn cursor_of(arg: &[u8]) -> Result<u64, Stop> {
 }
 
 /// One step of SCAN in this group. The returned cursor may point into the next group.
-pub(crate) fn scan_command(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn scan_command(txn: &Txn<'_>, args: &[Bytes]) -> CommandResult {
     let options = ScanOptions::read(args)?;
     let (next, keys) = if options.cursor.position == 0 && txn.policy.level >= FormatLevel::TWO {
         ordered_scan::step(txn, &options, cursor_of(&args[1])?)?

@@ -5,7 +5,7 @@
 //! `*` must therefore fix the key's slot, by a hash tag or a routing prefix.
 
 use crate::commands::lists;
-use crate::commands::shared::args::{Outcome, ReadBudget, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, ReadBudget, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::commands::shared::doubles;
 use crate::txn::{Key, Txn};
@@ -248,7 +248,7 @@ struct Item {
 }
 
 /// SORT, or SORT_RO if it may not store.
-pub(crate) fn sort(txn: &mut Txn<'_>, args: &[Bytes], may_store: bool) -> Outcome {
+pub(crate) fn sort(txn: &mut Txn<'_>, args: &[Bytes], may_store: bool) -> CommandResult {
     let routing = txn.policy.options.routing;
     let only_slot = (txn.context.slots != SlotRange::ALL).then(|| (routing, txn.slot(&args[1])));
     let mut query = Query::parse(only_slot, &args[2..], may_store)?;

@@ -1,7 +1,7 @@
 //! MEMORY USAGE: the bytes of a key's metadata and element rows, before compression. A large
 //! string counts with its full length, although chunks of zeros are not stored.
 
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::Txn;
 use crate::txn::stream::ENTRY;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use flotilla_protocol::resp::Reply;
 /// Elements that are measured without SAMPLES, as in Redis.
 const DEFAULT_SAMPLES: u64 = 5;
 
-pub(crate) fn memory_usage(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn memory_usage(txn: &Txn<'_>, args: &[Bytes]) -> CommandResult {
     let sub = subcommand(Id::Memory, args).map_err(|error| Stop::Reply(error.reply()))?;
     let Some(name) = args.get(2) else {
         return Err(Stop::error(format!("ERR '{}' cannot be executed by a group", sub.full_name)));

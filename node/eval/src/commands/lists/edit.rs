@@ -1,7 +1,7 @@
 //! List commands that write at arbitrary positions.
 
 use super::{elements, from_index, load_to_write, position, position_at};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::commands::zsets::places;
 use crate::txn::{Key, Txn};
@@ -10,7 +10,7 @@ use flotilla_model::keys::order::Span;
 use flotilla_model::{Type, keys};
 use flotilla_protocol::resp::Reply;
 
-pub(crate) fn lset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn lset(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut key = load_to_write(txn, &args[1])?;
     if key.ty.is_none() {
         return Err(Stop::error("ERR no such key".to_owned()));
@@ -24,7 +24,7 @@ pub(crate) fn lset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Ok)
 }
 
-pub(crate) fn linsert(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn linsert(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let before = match () {
         () if is(&args[2], "BEFORE") => true,
         () if is(&args[2], "AFTER") => false,
@@ -64,7 +64,7 @@ fn find(txn: &Txn<'_>, key: &Key, value: &Bytes) -> Result<Option<Bytes>, Stop> 
     Ok(None)
 }
 
-pub(crate) fn lrem(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn lrem(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let count = integer(&args[2])?;
     let key = load_to_write(txn, &args[1])?;
     if key.ty.is_none() {
@@ -85,7 +85,7 @@ pub(crate) fn lrem(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(collection::remove(txn, key, &positions)?))
 }
 
-pub(crate) fn ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (start, stop) = (integer(&args[2])?, integer(&args[3])?);
     let key = load_to_write(txn, &args[1])?;
     if key.ty.is_none() {
@@ -113,7 +113,7 @@ pub(crate) fn ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 /// In a synced namespace a key tombstone would also hide the pushes of other clusters that have not
 /// arrived yet. It is used there only for a list that is too long to remove element by element.
-fn trim_to_nothing(txn: &mut Txn<'_>, key: Key, count: u64) -> Outcome {
+fn trim_to_nothing(txn: &mut Txn<'_>, key: Key, count: u64) -> CommandResult {
     let (mut positions, mut budget) = (Vec::new(), Budget::write(&key));
     if txn.is_synced() && budget.check_count(count).is_ok() {
         for element in elements(txn, &key, Span::ALL, false) {

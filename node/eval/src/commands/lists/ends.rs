@@ -1,7 +1,7 @@
 //! List pushes, pops and moves.
 
 use super::{Side, edge, load, load_to_write, position};
-use crate::commands::shared::args::{Outcome, Stop};
+use crate::commands::shared::args::{CommandResult, Stop};
 use crate::commands::shared::blocking::{keys_before_timeout, timeout};
 use crate::commands::shared::collection::{Budget, first_existing, mpop, positive};
 use crate::txn::{Key, Txn};
@@ -29,7 +29,12 @@ fn put(txn: &mut Txn<'_>, key: &mut Key, side: Side, values: &[Bytes]) -> Result
 }
 
 /// LPUSH and RPUSH, or LPUSHX and RPUSHX if the key must exist.
-pub(crate) fn push(txn: &mut Txn<'_>, args: &[Bytes], side: Side, must_exist: bool) -> Outcome {
+pub(crate) fn push(
+    txn: &mut Txn<'_>,
+    args: &[Bytes],
+    side: Side,
+    must_exist: bool,
+) -> CommandResult {
     let mut key = load_to_write(txn, &args[1])?;
     if must_exist && key.ty.is_none() {
         return Ok(Reply::Int(0));
@@ -61,7 +66,7 @@ fn take(txn: &mut Txn<'_>, key: &mut Key, side: Side, count: u64) -> Result<Vec<
 }
 
 /// LPOP and RPOP.
-pub(crate) fn pop(txn: &mut Txn<'_>, args: &[Bytes], side: Side, name: &str) -> Outcome {
+pub(crate) fn pop(txn: &mut Txn<'_>, args: &[Bytes], side: Side, name: &str) -> CommandResult {
     if args.len() > 3 {
         return Err(Stop::arity(name));
     }
@@ -94,7 +99,7 @@ fn take_of_first<'n>(
 }
 
 /// LMPOP, or BLMPOP if `max_wait` is given. `args` starts at the number of keys.
-pub(crate) fn lmpop(txn: &mut Txn<'_>, args: &[Bytes], max_wait: Option<&Bytes>) -> Outcome {
+pub(crate) fn lmpop(txn: &mut Txn<'_>, args: &[Bytes], max_wait: Option<&Bytes>) -> CommandResult {
     let (names, side, count) = mpop(args, max_wait, Side::parse)?;
     Ok(match take_of_first(txn, names, side, count)? {
         Some((name, values)) => Reply::Array(vec![Reply::Bulk(name.clone()), Reply::bulks(values)]),
@@ -103,7 +108,7 @@ pub(crate) fn lmpop(txn: &mut Txn<'_>, args: &[Bytes], max_wait: Option<&Bytes>)
 }
 
 /// BLPOP and BRPOP.
-pub(crate) fn blpop(txn: &mut Txn<'_>, args: &[Bytes], side: Side) -> Outcome {
+pub(crate) fn blpop(txn: &mut Txn<'_>, args: &[Bytes], side: Side) -> CommandResult {
     let names = keys_before_timeout(&args[1..])?;
     Ok(match take_of_first(txn, names, side, 1)? {
         Some((name, values)) => Reply::bulks(std::iter::once(name.clone()).chain(values)),
@@ -112,7 +117,7 @@ pub(crate) fn blpop(txn: &mut Txn<'_>, args: &[Bytes], side: Side) -> Outcome {
 }
 
 /// LMOVE, and BLMOVE if it has a timeout.
-pub(crate) fn lmove(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn lmove(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (from, to) = (Side::parse(&args[3])?, Side::parse(&args[4])?);
     if let Some(max_wait) = args.get(5) {
         timeout(max_wait)?;
@@ -121,14 +126,14 @@ pub(crate) fn lmove(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 }
 
 /// RPOPLPUSH, and BRPOPLPUSH if it has a timeout.
-pub(crate) fn rpoplpush(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn rpoplpush(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     if let Some(max_wait) = args.get(3) {
         timeout(max_wait)?;
     }
     move_one(txn, &args[1], &args[2], Side::Right, Side::Left)
 }
 
-fn move_one(txn: &mut Txn<'_>, from: &Bytes, to: &Bytes, out: Side, into: Side) -> Outcome {
+fn move_one(txn: &mut Txn<'_>, from: &Bytes, to: &Bytes, out: Side, into: Side) -> CommandResult {
     let mut source = load_to_write(txn, from)?;
     if source.ty.is_none() {
         return Ok(Reply::Null);

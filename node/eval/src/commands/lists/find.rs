@@ -1,7 +1,7 @@
 //! Read-only list commands.
 
 use super::{elements, from_index, load, position_at};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::commands::zsets::places;
 use crate::txn::Txn;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_model::keys::order::Span;
 use flotilla_protocol::resp::Reply;
 
-pub(crate) fn lindex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn lindex(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = load(txn, &args[1])?;
     if key.ty.is_none() {
         return Ok(Reply::Null);
@@ -19,7 +19,7 @@ pub(crate) fn lindex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::bulk_or_null(value.flatten()))
 }
 
-pub(crate) fn lrange(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn lrange(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (start, stop) = (integer(&args[2])?, integer(&args[3])?);
     let key = load(txn, &args[1])?;
     let places = places(start, stop, collection::size(txn, &key)?);
@@ -76,7 +76,7 @@ fn rank(value: &[u8]) -> Result<i64, Stop> {
     }
 }
 
-pub(crate) fn lpos(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn lpos(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let wanted = Wanted::parse(&args[3..])?;
     let key = load(txn, &args[1])?;
     let (mut found, mut budget) = (Vec::new(), Budget::reply());

@@ -11,7 +11,7 @@ pub(crate) use ends::{blpop, lmove, lmpop, pop, push, rpoplpush};
 pub(crate) use find::{lindex, lpos, lrange};
 pub(crate) use position::nth as position_of_index;
 
-use super::shared::args::{Outcome, Stop, is};
+use super::shared::args::{CommandResult, Stop, is};
 use super::shared::collection;
 use crate::commands::shared::args::no_handler;
 use crate::txn::{Key, Txn};
@@ -45,7 +45,7 @@ impl Side {
 }
 
 /// Executes a list command.
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let (args, name) = (&command.args[..], command.spec.name);
     match command.spec.id {
         Id::Lpush => push(txn, args, Side::Left, false),

@@ -8,7 +8,7 @@ use super::execute;
 use super::hits::Hit;
 use super::options::Search;
 use super::words::error;
-use crate::commands::shared::args::{Outcome, Stop, no_handler};
+use crate::commands::shared::args::{CommandResult, Stop, no_handler};
 use crate::limits::step;
 use crate::txn::secondary::replace_indexes;
 use crate::txn::{Txn, corrupt};
@@ -72,7 +72,7 @@ impl Call<'_> {
 }
 
 /// Executes a [`Call`].
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let catalog = txn.view.catalog()?;
     match (command.spec.id, &command.args[1..]) {
         (Id::FtCreate, [call, definition]) if call == "create" => {
@@ -122,7 +122,7 @@ fn revised(txn: &Txn<'_>, catalog: &Catalog) -> Catalog {
     Catalog { revision, indexes: catalog.indexes.clone() }
 }
 
-fn create(txn: &mut Txn<'_>, catalog: &Catalog, definition: Definition) -> Outcome {
+fn create(txn: &mut Txn<'_>, catalog: &Catalog, definition: Definition) -> CommandResult {
     if catalog.find(&definition.name).is_some() {
         // Client libraries match on this text of Redis.
         return Ok(Reply::error("Index already exists"));
@@ -136,7 +136,7 @@ fn create(txn: &mut Txn<'_>, catalog: &Catalog, definition: Definition) -> Outco
 }
 
 /// Replaces the catalog, and starts to build the newest index: a small one is complete at once.
-fn adopt(txn: &mut Txn<'_>, new: &Catalog) -> Outcome {
+fn adopt(txn: &mut Txn<'_>, new: &Catalog) -> CommandResult {
     replace_indexes(txn, new)?;
     if let Some(index) = new.indexes.last()
         && let Some(from) = txn.index_state(index.id)?.building
@@ -146,7 +146,7 @@ fn adopt(txn: &mut Txn<'_>, new: &Catalog) -> Outcome {
     Ok(Reply::Ok)
 }
 
-fn delete_hashes(txn: &mut Txn<'_>, definition: &Definition, from: Bytes) -> Outcome {
+fn delete_hashes(txn: &mut Txn<'_>, definition: &Definition, from: Bytes) -> CommandResult {
     let heads = keys::of_slots(keys::HEAD, txn.context.slots);
     let rest = txn.view.scan(from.max(heads.start)..heads.end, false);
     let (rows, next) = step(rest, DELETE_STEP_KEYS)?;
@@ -166,7 +166,7 @@ fn delete_hashes(txn: &mut Txn<'_>, definition: &Definition, from: Bytes) -> Out
     Ok(next.map_or(Reply::Ok, Reply::Bulk))
 }
 
-fn info(txn: &Txn<'_>, index: &Index) -> Outcome {
+fn info(txn: &Txn<'_>, index: &Index) -> CommandResult {
     let state = txn.index_state(index.id)?;
     let built = state.building.as_ref().map_or(1.0, |row| share_before(row, txn.context.slots));
     Ok(Reply::Array(vec![
@@ -184,7 +184,7 @@ fn share_before(row: &[u8], slots: SlotRange) -> f64 {
     f64::from(slot.0.saturating_sub(slots.first.0)) / f64::from(slots.last.0 - slots.first.0 + 1)
 }
 
-fn search(txn: &Txn<'_>, index: &Index, command: &Command, rights: &Bytes) -> Outcome {
+fn search(txn: &Txn<'_>, index: &Index, command: &Command, rights: &Bytes) -> CommandResult {
     let search = Search::parse(&command.args[1..]).map_err(Stop::Reply)?;
     let state = txn.index_state(index.id)?;
     let mut answer = vec![Reply::Bulk(index.definition.to_wire())];

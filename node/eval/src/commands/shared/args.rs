@@ -10,7 +10,7 @@ use std::io;
 const READ_BYTES_MAX: usize = 256 << 20;
 
 /// A command's reply, or why it stopped early.
-pub(crate) type Outcome = Result<Reply, Stop>;
+pub(crate) type CommandResult = Result<Reply, Stop>;
 
 /// Why a command stopped early. It leaves no writes.
 #[derive(Debug)]

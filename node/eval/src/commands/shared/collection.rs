@@ -1,6 +1,6 @@
 //! Code shared by the commands of all collection types.
 
-use super::args::{Outcome, Stop, integer, is, write_too_large};
+use super::args::{CommandResult, Stop, integer, is, write_too_large};
 use super::blocking::timeout;
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::{Key, Txn};
@@ -63,19 +63,19 @@ pub(crate) fn remove<'n>(
 }
 
 /// HLEN, LLEN, SCARD and ZCARD.
-pub(crate) fn reply_size(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
+pub(crate) fn reply_size(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> CommandResult {
     let key = load(txn, &args[1], ty)?;
     Ok(Reply::Int(size(txn, &key)? as i64))
 }
 
 /// HEXISTS and SISMEMBER.
-pub(crate) fn reply_contains(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
+pub(crate) fn reply_contains(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> CommandResult {
     let key = load(txn, &args[1], ty)?;
     Ok(Reply::Int(i64::from(txn.field(&key, &args[2])?.is_some())))
 }
 
 /// HDEL, SREM and ZREM.
-pub(crate) fn remove_named(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
+pub(crate) fn remove_named(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> CommandResult {
     let key = load_to_write(txn, &args[1], ty)?;
     Ok(Reply::Int(if key.ty.is_some() { remove(txn, key, &args[2..])? } else { 0 }))
 }
@@ -86,7 +86,7 @@ pub(crate) fn store(
     mut target: Key,
     ty: Type,
     elements: Vec<(Bytes, Bytes)>,
-) -> Outcome {
+) -> CommandResult {
     let many = elements.len() as i64;
     if elements.is_empty() {
         if target.ty.is_some() {
@@ -142,7 +142,7 @@ impl Budget {
 }
 
 /// Collects an array reply, and stops at the first item that exceeds the reply limit.
-pub(crate) fn array(items: impl Iterator<Item = io::Result<Reply>>) -> Outcome {
+pub(crate) fn array(items: impl Iterator<Item = io::Result<Reply>>) -> CommandResult {
     let (mut all, mut bytes) = (Vec::with_capacity(items.size_hint().0), 0);
     for item in items {
         let item = item?;

@@ -1,6 +1,6 @@
 //! HRANDFIELD and ZRANDMEMBER: random elements.
 
-use super::args::{Outcome, Stop, integer, is};
+use super::args::{CommandResult, Stop, integer, is};
 use super::collection::{self, Budget};
 use super::sample::Sample;
 use crate::txn::Txn;
@@ -10,7 +10,7 @@ use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
 
 /// Returns random elements of a key of type `ty`.
-pub(crate) fn rand_elements(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
+pub(crate) fn rand_elements(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> CommandResult {
     let Some(count) = args.get(2) else {
         let key = collection::load(txn, &args[1], ty)?;
         let picked = match key.ty {

@@ -5,14 +5,14 @@ use super::id::{NewId, StreamId};
 use super::rows::{self, CounterShare, Fields};
 use super::stream::{CounterShares, Stream};
 use super::trim::TrimOptions;
-use crate::commands::shared::args::{Outcome, Stop, integer, is, write_too_large};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is, write_too_large};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_protocol::resp::Reply;
 
-pub(super) fn xadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(super) fn xadd(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (mut options, mut creates, mut rest) = (TrimOptions::default(), true, &args[2..]);
     let new_id = loop {
         if options.take(&mut rest)? {
@@ -108,7 +108,7 @@ impl SetId {
     }
 }
 
-pub(super) fn xsetid(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(super) fn xsetid(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let set = SetId::parse(args)?;
     let mut stream = Stream::load(txn, &args[1])?.ok_or_else(|| error("ERR no such key"))?;
     if stream.edge(txn, true)?.is_some_and(|top| set.last_id < top) {

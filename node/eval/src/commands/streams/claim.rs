@@ -4,7 +4,7 @@ use super::group::{OpenGroup, require_one_writer};
 use super::id::StreamId;
 use super::rows::Pending;
 use super::{ReplySize, entry_reply, error, error_with};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
@@ -77,7 +77,7 @@ impl<'a> Claim<'a> {
     }
 }
 
-pub(super) fn xclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(super) fn xclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     require_one_writer(txn)?;
     let mut group = OpenGroup::require(txn, &args[1], &args[2])?;
     let mut claim = Claim::parse(txn, args, "XCLAIM")?;
@@ -124,7 +124,7 @@ pub(super) fn xclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Array(claimed))
 }
 
-pub(super) fn xautoclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(super) fn xautoclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     require_one_writer(txn)?;
     let mut claim = Claim::parse(txn, args, "XAUTOCLAIM")?;
     let start = StreamId::parse_start(&args[5])?;

@@ -7,7 +7,7 @@ use super::rows::{self, Consumer, Group, Pending};
 use super::stream::{ALL, Stream};
 use super::trim::BLOCK_ENTRIES_MAX;
 use super::{ReplySize, entry_reply, error, int, subcommand_syntax, unlimited_if_zero};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection;
 use crate::txn::Txn;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ fn int_or_null(number: Option<i64>) -> Reply {
     number.map_or(Reply::Null, Reply::Int)
 }
 
-pub(super) fn xinfo(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(super) fn xinfo(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let topic = subcommand(Id::Xinfo, args).map_err(|error| Stop::Reply(error.reply()))?.name();
     let key = args.get(2).ok_or_else(|| subcommand_syntax("XINFO", args))?;
     let mut stream = Stream::load(txn, key)?.ok_or_else(|| error("ERR no such key"))?;
@@ -50,7 +50,7 @@ pub(super) fn xinfo(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     }
 }
 
-fn consumers(txn: &Txn<'_>, group: &OpenGroup) -> Outcome {
+fn consumers(txn: &Txn<'_>, group: &OpenGroup) -> CommandResult {
     let describe = |(name, consumer): (Bytes, Consumer)| {
         let since = |ms| int(txn.context.now_ms.saturating_sub(ms));
         map([
@@ -64,7 +64,7 @@ fn consumers(txn: &Txn<'_>, group: &OpenGroup) -> Outcome {
     collection::array(all.map(|consumer| consumer.map(describe)))
 }
 
-fn groups(txn: &Txn<'_>, stream: &Stream, counters: &Counters) -> Outcome {
+fn groups(txn: &Txn<'_>, stream: &Stream, counters: &Counters) -> CommandResult {
     let describe = |(name, group): (Bytes, Group)| {
         map([
             ("name", Reply::Bulk(name)),
@@ -93,10 +93,10 @@ fn header(counters: &Counters) -> Vec<(&'static str, Reply)> {
     ]
 }
 
-fn summary(txn: &Txn<'_>, stream: &Stream, counters: &Counters) -> Outcome {
+fn summary(txn: &Txn<'_>, stream: &Stream, counters: &Counters) -> CommandResult {
     let mut groups = stream.named::<Group>(txn, rows::GROUPS);
     let groups = groups.try_fold(0, |count, group| group.map(|_| count + 1))?;
-    let edge = |last| -> Outcome {
+    let edge = |last| -> CommandResult {
         Ok(stream.entries(txn, ALL, last).next().transpose()?.map_or(Reply::Null, entry_reply))
     };
     let rest =
@@ -104,7 +104,7 @@ fn summary(txn: &Txn<'_>, stream: &Stream, counters: &Counters) -> Outcome {
     Ok(map(header(counters).into_iter().chain(rest)))
 }
 
-fn full(txn: &Txn<'_>, stream: &Stream, counters: &Counters, count: usize) -> Outcome {
+fn full(txn: &Txn<'_>, stream: &Stream, counters: &Counters, count: usize) -> CommandResult {
     let mut size = ReplySize::default();
     let entries = stream.entries(txn, ALL, false).take(count);
     let entries = size.array(entries.map(|entry| entry.map(entry_reply)))?;
@@ -133,7 +133,7 @@ fn full_consumers(
     stream: &Stream,
     (group, count): (&[u8], usize),
     size: &mut ReplySize,
-) -> Outcome {
+) -> CommandResult {
     let mut consumers = Vec::new();
     for consumer in stream.named::<Consumer>(txn, &rows::consumers_of(group)) {
         let (name, consumer) = consumer?;

@@ -5,7 +5,7 @@ use super::id::StreamId;
 use super::rows::{self, CounterShare, Group};
 use super::stream::{ALL, Stream, span_under};
 use super::{error, int, subcommand_syntax};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::Budget;
 use crate::txn::Txn;
 use bytes::Bytes;
@@ -49,7 +49,7 @@ impl Options {
     }
 }
 
-pub(super) fn xgroup(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(super) fn xgroup(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let action = subcommand(Id::Xgroup, args).map_err(|error| Stop::Reply(error.reply()))?.name();
     let [_, _, key, name, ..] = args else { return Err(subcommand_syntax("XGROUP", args)) };
     // DESTROY remains, so that groups from before sync was enabled can be removed.
@@ -85,7 +85,12 @@ pub(super) fn xgroup(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(reply)
 }
 
-fn create(txn: &mut Txn<'_>, stream: Option<Stream>, args: &[Bytes], options: &Options) -> Outcome {
+fn create(
+    txn: &mut Txn<'_>,
+    stream: Option<Stream>,
+    args: &[Bytes],
+    options: &Options,
+) -> CommandResult {
     if args.len() > 8 {
         return Err(subcommand_syntax("XGROUP", args));
     }
@@ -113,7 +118,12 @@ fn create(txn: &mut Txn<'_>, stream: Option<Stream>, args: &[Bytes], options: &O
     Ok(Reply::Ok)
 }
 
-fn set_id(txn: &Txn<'_>, group: &mut OpenGroup, args: &[Bytes], options: &Options) -> Outcome {
+fn set_id(
+    txn: &Txn<'_>,
+    group: &mut OpenGroup,
+    args: &[Bytes],
+    options: &Options,
+) -> CommandResult {
     if args.len() > 7 {
         return Err(subcommand_syntax("XGROUP", args));
     }
@@ -125,7 +135,7 @@ fn set_id(txn: &Txn<'_>, group: &mut OpenGroup, args: &[Bytes], options: &Option
     Ok(Reply::Ok)
 }
 
-fn create_consumer(txn: &Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> Outcome {
+fn create_consumer(txn: &Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> CommandResult {
     let is_new = group.stored_consumer(txn, name)?.is_none();
     if is_new {
         group.see(txn, name)?;
@@ -133,7 +143,7 @@ fn create_consumer(txn: &Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> Outcom
     Ok(Reply::Int(i64::from(is_new)))
 }
 
-fn delete_consumer(txn: &mut Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> Outcome {
+fn delete_consumer(txn: &mut Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> CommandResult {
     let Some(consumer) = group.stored_consumer(txn, name)? else { return Ok(Reply::Int(0)) };
     // Each pending entry has two rows. Checked first, so that the list below is bounded.
     let too_many = |_| {
@@ -152,7 +162,7 @@ fn delete_consumer(txn: &mut Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> Ou
     Ok(int(consumer.pending))
 }
 
-fn destroy(txn: &mut Txn<'_>, group: OpenGroup) -> Outcome {
+fn destroy(txn: &mut Txn<'_>, group: OpenGroup) -> CommandResult {
     let OpenGroup { mut stream, name, state, .. } = group;
     let is_large = state.consumers.saturating_add(state.pending) > DESTROYED_ROWS_MAX;
     let mut budget = Budget::write(&stream.key);

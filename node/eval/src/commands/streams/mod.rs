@@ -22,7 +22,7 @@ mod stream;
 mod trim;
 pub(crate) mod wait;
 
-use crate::commands::shared::args::{Outcome, Stop, no_handler};
+use crate::commands::shared::args::{CommandResult, Stop, no_handler};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_protocol::command::{Command, Id};
@@ -35,7 +35,7 @@ use std::io;
 const QUOTED_BYTES_MAX: usize = 1024;
 
 /// Executes a stream command.
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let args = &command.args[..];
     match command.spec.id {
         Id::Xadd => add::xadd(txn, args),
@@ -106,12 +106,12 @@ struct ReplySize(usize);
 
 impl ReplySize {
     /// Counts one part, and fails at the reply limit.
-    fn add(&mut self, part: Reply) -> Outcome {
+    fn add(&mut self, part: Reply) -> CommandResult {
         self.0 += part.size();
         if self.0 > COMMAND_REPLY_BYTES_MAX { Err(Stop::reply_too_large()) } else { Ok(part) }
     }
 
-    fn array(&mut self, parts: impl Iterator<Item = io::Result<Reply>>) -> Outcome {
+    fn array(&mut self, parts: impl Iterator<Item = io::Result<Reply>>) -> CommandResult {
         parts.map(|part| self.add(part?)).collect::<Result<_, _>>().map(Reply::Array)
     }
 }

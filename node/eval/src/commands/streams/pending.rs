@@ -5,13 +5,13 @@ use super::id::StreamId;
 use super::int;
 use super::rows::{self, Consumer, Pending};
 use super::stream::ALL;
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection;
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
 
-pub(super) fn xack(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(super) fn xack(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     require_one_writer(txn)?;
     let Some(mut group) = OpenGroup::load(txn, &args[1], &args[2])? else {
         return Ok(Reply::Int(0));
@@ -27,7 +27,7 @@ pub(super) fn xack(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(acknowledged))
 }
 
-pub(super) fn xpending(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(super) fn xpending(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (min_idle, rest) = match &args[3..] {
         [] => {
             let group = OpenGroup::require(txn, &args[1], &args[2])?;
@@ -51,12 +51,12 @@ pub(super) fn xpending(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     collection::array(all.filter_map(|pending| pending.map(line).transpose()).take(count))
 }
 
-fn summary(txn: &Txn<'_>, group: &OpenGroup) -> Outcome {
+fn summary(txn: &Txn<'_>, group: &OpenGroup) -> CommandResult {
     if group.state.pending == 0 {
         return Ok(Reply::Array(vec![Reply::Int(0), Reply::Null, Reply::Null, Reply::NullArray]));
     }
     let prefix = rows::pending_of(&group.name);
-    let edge = |last| -> Outcome {
+    let edge = |last| -> CommandResult {
         let found = group.stream.by_id::<Pending>(txn, &prefix, ALL, last).next().transpose()?;
         Ok(found.map_or(Reply::Null, |(id, _)| id.reply()))
     };

@@ -7,7 +7,7 @@ use super::progress::Counters;
 use super::rows::Pending;
 use super::stream::Stream;
 use super::{ReplySize, entry_reply, error, error_with, unlimited_if_zero};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_protocol::command::{Command, Id};
@@ -126,7 +126,7 @@ fn after(id: StreamId) -> RangeInclusive<StreamId> {
     id.next().map_or(StreamId::MAX..=StreamId::ZERO, |next| next..=StreamId::MAX)
 }
 
-pub(super) fn xread(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(super) fn xread(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let read = Read::parse(command)?;
     if read.group.is_some() {
         require_one_writer(txn)?;

@@ -10,7 +10,7 @@ use super::id::StreamId;
 use super::rows::{self, CounterShare};
 use super::stream::{ALL, Stream};
 use super::{error, int};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::Txn;
 use bytes::Bytes;
@@ -158,7 +158,7 @@ fn block_entries(txn: &Txn<'_>, stream: &Stream) -> Result<usize, Stop> {
     Ok((BLOCK_BYTES / bytes.max(1)).clamp(1, BLOCK_ENTRIES_MAX))
 }
 
-pub(super) fn xtrim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(super) fn xtrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (mut options, mut rest) = (TrimOptions::default(), &args[2..]);
     while !rest.is_empty() {
         if !options.take(&mut rest)? {
@@ -176,7 +176,7 @@ pub(super) fn xtrim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(int(removed as u64))
 }
 
-pub(super) fn xdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(super) fn xdel(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let Some(mut stream) = Stream::load(txn, &args[1])? else { return Ok(Reply::Int(0)) };
     let (mut removed, mut highest) = (0, StreamId::ZERO);
     for id in StreamId::parse_all(&args[2..])? {

@@ -2,7 +2,7 @@
 
 use super::bits::{bit_offset, len_for};
 use super::len_of;
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
@@ -167,7 +167,7 @@ fn place(kind: &[u8], offset: &[u8]) -> Result<(Kind, u64), Stop> {
 }
 
 /// BITFIELD and, if `read_only`, BITFIELD_RO.
-pub(crate) fn bitfield(txn: &mut Txn<'_>, args: &[Bytes], read_only: bool) -> Outcome {
+pub(crate) fn bitfield(txn: &mut Txn<'_>, args: &[Bytes], read_only: bool) -> CommandResult {
     let operations = operations(&args[2..])?;
     let writes = operations.iter().filter(|operation| operation.what != What::Get);
     let last_bit = writes.map(Operation::last_bit).max();

@@ -4,7 +4,7 @@
 
 use super::ranges::range;
 use super::{check_type, len_of, replace, value_of};
-use crate::commands::shared::args::{Outcome, ReadBudget, Stop, integer, is, no_handler};
+use crate::commands::shared::args::{CommandResult, ReadBudget, Stop, integer, is, no_handler};
 use crate::commands::strings::bitfield;
 use crate::limits::{BIT_OFFSET_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::txn::{Key, Txn};
@@ -16,7 +16,7 @@ use flotilla_protocol::resp::Reply;
 use std::io;
 
 /// Executes a bitmap command.
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let args = &command.args[..];
     match command.spec.id {
         Id::SetBit => setbit(txn, args),
@@ -56,7 +56,7 @@ fn byte_of(txn: &Txn<'_>, key: &Key, bit: u64) -> Result<(u8, u8), Stop> {
     Ok((txn.string_range(key, at..at + 1)?.first().copied().unwrap_or(0), 0x80 >> (bit & 7)))
 }
 
-pub(crate) fn setbit(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn setbit(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let offset = bit_offset(&args[2], None)?;
     let wrong = || Stop::error("ERR bit is not an integer or out of range".to_owned());
     let on = match parse_integer(&args[3]) {
@@ -70,7 +70,7 @@ pub(crate) fn setbit(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(i64::from(old & mask != 0)))
 }
 
-pub(crate) fn getbit(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn getbit(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let offset = bit_offset(&args[2], None)?;
     let key = txn.load(&args[1])?;
     let (byte, mask) = byte_of(txn, &key, offset)?;
@@ -102,7 +102,7 @@ fn bits_between(
     Ok(bytes)
 }
 
-pub(crate) fn bitcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn bitcount(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = txn.load(&args[1])?;
     let Some(bytes) = len_of(&key)? else { return Ok(Reply::Int(0)) };
     let count = |bytes: &[u8]| bytes.iter().map(|byte| i64::from(byte.count_ones())).sum::<i64>();
@@ -152,7 +152,7 @@ fn find_bit(
     Ok(None)
 }
 
-pub(crate) fn bitpos(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn bitpos(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let set = match integer(&args[2])? {
         bit @ (0 | 1) => bit == 1,
         _ => return Err(Stop::error("ERR The bit argument must be 1 or 0.".to_owned())),
@@ -190,7 +190,7 @@ enum Op {
     Not,
 }
 
-pub(crate) fn bitop(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn bitop(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let names = [("AND", Op::And), ("OR", Op::Or), ("XOR", Op::Xor), ("NOT", Op::Not)];
     let named = names.into_iter().find(|(name, _)| is(&args[1], name));
     let op = named.map(|(_, op)| op).ok_or_else(Stop::syntax)?;

@@ -6,7 +6,7 @@
 
 use super::set::{Deadline, deadline, expiry_of, set_with_expiry};
 use super::value_of;
-use crate::commands::shared::args::{Outcome, Stop, is};
+use crate::commands::shared::args::{CommandResult, Stop, is};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -111,7 +111,7 @@ pub fn type_of_key(txn: &Txn<'_>, key: &Bytes) -> io::Result<Option<Type>> {
 }
 
 /// `CAS key old new`, with an expiry as SET has it: 1 done, 0 it holds another value, -1 no key.
-pub(crate) fn cas(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn cas(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut rest = args[4..].iter();
     let given = match rest.next() {
         Some(option) => match deadline(option, &mut rest, true) {
@@ -131,7 +131,7 @@ pub(crate) fn cas(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 }
 
 /// `CAD key value`: 1 deleted, 0 it holds another value, -1 no key.
-pub(crate) fn cad(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn cad(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     Ok(match delete_if(txn, &args[1], |value| *value == args[2])? {
         Some(deleted) => Reply::Int(i64::from(deleted)),
         None => Reply::Int(NO_KEY),
@@ -139,14 +139,14 @@ pub(crate) fn cad(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 }
 
 /// `DELIFEQ key value`: 1 deleted, else 0.
-pub(crate) fn delifeq(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn delifeq(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let deleted = delete_if(txn, &args[1], |value| *value == args[2])?;
     Ok(Reply::Int(i64::from(deleted == Some(true))))
 }
 
 /// `DELEX key [IFEQ value | IFNE value]`: 1 deleted, else 0. Without a condition, it deletes a key
 /// of any type.
-pub(crate) fn delex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn delex(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let deleted = match &args[2..] {
         [] => return crate::commands::keys::del(txn, args),
         [option, wanted] if is(option, "IFEQ") => delete_if(txn, &args[1], |v| v == wanted)?,

@@ -3,7 +3,7 @@
 
 use super::value_of;
 use crate::commands::hashes;
-use crate::commands::shared::args::{Outcome, Stop};
+use crate::commands::shared::args::{CommandResult, Stop};
 use crate::commands::shared::long_double::LongDouble;
 use crate::txn::Txn;
 use crate::txn::field_expiry::FieldExpiry;
@@ -21,7 +21,7 @@ fn float(text: &[u8]) -> Result<LongDouble, Stop> {
     LongDouble::parse(text).ok_or_else(line)
 }
 
-pub(crate) fn incrbyfloat(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn incrbyfloat(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut key = txn.load(&args[1])?;
     let old = value_of(txn, &key)?.map_or(Ok(LongDouble::ZERO), |value| float(&value))?;
     let new = sum(old, float(&args[2])?)?;
@@ -31,7 +31,7 @@ pub(crate) fn incrbyfloat(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Bulk(new))
 }
 
-pub(crate) fn hincrbyfloat(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn hincrbyfloat(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let amount = float(&args[3])?;
     if !amount.is_finite() {
         return Err(Stop::error("ERR value is NaN or Infinity".to_owned()));

@@ -9,7 +9,7 @@
 //! last-writer-wins. A PFADD that changes no register writes nothing.
 
 use super::value_of;
-use crate::commands::shared::args::{Outcome, ReadBudget, Stop, no_handler};
+use crate::commands::shared::args::{CommandResult, ReadBudget, Stop, no_handler};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -36,7 +36,7 @@ const SEED: u64 = 0xADC8_3B19;
 struct Sketch(Vec<u8>);
 
 /// Executes a HyperLogLog command.
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let args = &command.args[..];
     match command.spec.id {
         Id::PfAdd => pfadd(txn, args),
@@ -238,7 +238,7 @@ fn write(txn: &mut Txn<'_>, mut key: Key, sketch: Sketch) {
     txn.save(key);
 }
 
-pub(crate) fn pfadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn pfadd(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = txn.load(&args[1])?;
     let (mut sketch, mut changed) = match stored(txn, &key)? {
         Some(value) => (Sketch::read(&value)?, false),
@@ -266,7 +266,7 @@ fn union(txn: &Txn<'_>, names: &[Bytes], command: &'static str) -> Result<Sketch
     Ok(union)
 }
 
-pub(crate) fn pfcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn pfcount(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let [_, name] = args else {
         return Ok(Reply::Int(union(txn, &args[1..], "pfcount")?.estimate()));
     };
@@ -278,7 +278,7 @@ pub(crate) fn pfcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 }
 
 /// The target's own sketch is merged too.
-pub(crate) fn pfmerge(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn pfmerge(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let union = union(txn, &args[1..], "pfmerge")?;
     let target = txn.load(&args[1])?;
     write(txn, target, union);

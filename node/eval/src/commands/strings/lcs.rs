@@ -3,7 +3,7 @@
 //! The dynamic programming table and the backtracking order match Redis, so ties give the same
 //! result. The table has one cell for each pair of positions.
 
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -44,7 +44,7 @@ fn options(args: &[Bytes]) -> Result<Options, Stop> {
     Ok(found)
 }
 
-pub(crate) fn lcs(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn lcs(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (a, b) = (txn.load(&args[1])?, txn.load(&args[2])?);
     if [&a, &b].iter().any(|key| key.ty.is_some_and(|ty| ty != Type::String)) {
         let line = "ERR The specified keys must contain string values";

@@ -9,7 +9,7 @@ pub(crate) mod lcs;
 pub(crate) mod ranges;
 pub(crate) mod set;
 
-use super::shared::args::{Outcome, Stop, integer};
+use super::shared::args::{CommandResult, Stop, integer};
 use super::shared::collection;
 use crate::commands::shared::args::no_handler;
 use crate::limits::VALUE_BYTES_MAX;
@@ -21,7 +21,7 @@ use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 
 /// Executes a string command.
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let (args, name) = (&command.args[..], command.spec.name);
     match command.spec.id {
         Id::Get => get(txn, args),
@@ -79,17 +79,17 @@ pub(crate) fn replace(txn: &mut Txn<'_>, key: &mut Key, value: &Bytes) {
     txn.write_string(key, value.clone());
 }
 
-pub(crate) fn get(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn get(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = txn.load(&args[1])?;
     Ok(Reply::bulk_or_null(value_of(txn, &key)?))
 }
 
-pub(crate) fn mget(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn mget(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let value = |name| Ok(Reply::bulk_or_null(txn.string(&txn.load(name)?)?));
     collection::array(args[1..].iter().map(value))
 }
 
-pub(crate) fn mset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn mset(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(Stop::arity("mset"));
     }
@@ -101,7 +101,7 @@ pub(crate) fn mset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Ok)
 }
 
-pub(crate) fn getset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn getset(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut key = txn.load(&args[1])?;
     let old = value_of(txn, &key)?;
     replace(txn, &mut key, &args[2]);
@@ -109,7 +109,7 @@ pub(crate) fn getset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::bulk_or_null(old))
 }
 
-pub(crate) fn getdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn getdel(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = txn.load(&args[1])?;
     let old = value_of(txn, &key)?;
     if old.is_some() {
@@ -118,7 +118,7 @@ pub(crate) fn getdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::bulk_or_null(old))
 }
 
-pub(crate) fn setnx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn setnx(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut key = txn.load(&args[1])?;
     if key.ty.is_some() {
         return Ok(Reply::Int(0));
@@ -128,7 +128,7 @@ pub(crate) fn setnx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(1))
 }
 
-pub(crate) fn append(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn append(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = txn.load(&args[1])?;
     let old = len_of(&key)?.unwrap_or(0);
     let len = old + args[2].len();
@@ -139,12 +139,12 @@ pub(crate) fn append(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(len as i64))
 }
 
-pub(crate) fn strlen(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn strlen(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = txn.load(&args[1])?;
     Ok(Reply::Int(len_of(&key)?.unwrap_or(0) as i64))
 }
 
-pub(crate) fn incr(txn: &mut Txn<'_>, args: &[Bytes], amount: i64) -> Outcome {
+pub(crate) fn incr(txn: &mut Txn<'_>, args: &[Bytes], amount: i64) -> CommandResult {
     let mut key = txn.load(&args[1])?;
     check_type(&key)?;
     let old = match key.string_or_summary() {
@@ -158,18 +158,18 @@ pub(crate) fn incr(txn: &mut Txn<'_>, args: &[Bytes], amount: i64) -> Outcome {
     Ok(Reply::Int(new))
 }
 
-pub(crate) fn incrby(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn incrby(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let amount = integer(&args[2])?;
     incr(txn, args, amount)
 }
 
-pub(crate) fn decrby(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn decrby(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let amount = integer(&args[2])?.checked_neg().ok_or_else(Stop::decrement_overflow)?;
     incr(txn, args, amount)
 }
 
 /// Sets all keys, or none if any of them exists.
-pub(crate) fn msetnx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn msetnx(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(Stop::arity("msetnx"));
     }

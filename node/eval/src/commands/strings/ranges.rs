@@ -1,14 +1,14 @@
 //! Substring commands: GETRANGE (SUBSTR), SETRANGE.
 
 use super::len_of;
-use crate::commands::shared::args::{Outcome, Stop, integer};
+use crate::commands::shared::args::{CommandResult, Stop, integer};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
 
 /// GETRANGE and SUBSTR, its old name.
-pub(crate) fn getrange(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn getrange(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
     let key = txn.load(&args[1])?;
     let len = len_of(&key)?.unwrap_or(0);
@@ -31,7 +31,7 @@ pub(crate) fn range(start: i64, end: i64, len: usize) -> Option<(usize, usize)> 
     (start <= end).then_some((start as usize, end as usize))
 }
 
-pub(crate) fn setrange(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn setrange(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let offset = usize::try_from(integer(&args[2])?)
         .map_err(|_| Stop::error("ERR offset is out of range".to_owned()))?;
     let (key, part) = (txn.load(&args[1])?, &args[3]);

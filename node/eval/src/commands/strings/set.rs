@@ -1,7 +1,7 @@
 //! SET and GETEX with their options, SETEX and PSETEX.
 
 use super::{replace, value_of};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -122,7 +122,7 @@ pub(crate) fn expiry_of(
     }
 }
 
-pub(crate) fn set(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn set(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let options = options(&args[3..], Which::Set)?;
     let end = expiry_of(options.deadline, txn.context.now_ms, "set")?;
     let mut key = txn.load(&args[1])?;
@@ -181,14 +181,14 @@ fn replace_keeping_expiry(txn: &mut Txn<'_>, key: &mut Key, value: &Bytes) {
     }
 }
 
-pub(crate) fn setex(txn: &mut Txn<'_>, args: &[Bytes], unit: Unit, name: &str) -> Outcome {
+pub(crate) fn setex(txn: &mut Txn<'_>, args: &[Bytes], unit: Unit, name: &str) -> CommandResult {
     let end = expiry_of(Deadline::After(&args[2], unit), txn.context.now_ms, name)?;
     let key = txn.load(&args[1])?;
     set_with_expiry(txn, key, &args[3], end);
     Ok(Reply::Ok)
 }
 
-pub(crate) fn getex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn getex(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let options = options(&args[2..], Which::GetEx)?;
     let mut key = txn.load(&args[1])?;
     let Some(value) = value_of(txn, &key)? else { return Ok(Reply::Null) };

@@ -2,7 +2,7 @@
 
 use super::bounds::score;
 use super::load_to_write;
-use crate::commands::shared::args::{Outcome, Stop, is};
+use crate::commands::shared::args::{CommandResult, Stop, is};
 use crate::txn::order::value_of;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
@@ -100,7 +100,7 @@ fn put(
     Ok(done)
 }
 
-pub(crate) fn zadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn zadd(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (options, pairs) = Options::parse(&args[2..], true);
     if pairs.is_empty() || !pairs.len().is_multiple_of(2) {
         return Err(Stop::syntax());
@@ -117,7 +117,7 @@ pub(crate) fn add_scored(
     args: &[Bytes],
     each: usize,
     score: impl Fn(&[Bytes]) -> Result<f64, Stop>,
-) -> Outcome {
+) -> CommandResult {
     let (options, words) = Options::parse(&args[2..], false);
     let both = options.only_new && options.only_old;
     if words.is_empty() || !words.len().is_multiple_of(each) || both {
@@ -128,7 +128,12 @@ pub(crate) fn add_scored(
     write(txn, &args[1], options, &pairs)
 }
 
-fn write(txn: &mut Txn<'_>, name: &Bytes, options: Options, pairs: &[(f64, &Bytes)]) -> Outcome {
+fn write(
+    txn: &mut Txn<'_>,
+    name: &Bytes,
+    options: Options,
+    pairs: &[(f64, &Bytes)],
+) -> CommandResult {
     let mut key = load_to_write(txn, name)?;
     let done = put(txn, &mut key, options, pairs)?;
     if done.wrote {
@@ -141,7 +146,7 @@ fn write(txn: &mut Txn<'_>, name: &Bytes, options: Options, pairs: &[(f64, &Byte
     })
 }
 
-pub(crate) fn zincrby(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn zincrby(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let amount = score(&args[2])?;
     let mut key = load_to_write(txn, &args[1])?;
     let options = Options { increment: true, ..Options::default() };

@@ -2,7 +2,7 @@
 
 use super::answer;
 use super::range::store;
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::Budget;
 use crate::commands::shared::doubles;
 use crate::commands::shared::set_algebra::{Algebra, Streams};
@@ -144,7 +144,12 @@ fn load_any(txn: &mut Txn<'_>, name: &Bytes) -> Result<Key, Stop> {
 }
 
 /// ZUNION, ZINTER and ZDIFF.
-pub(crate) fn combine(txn: &mut Txn<'_>, args: &[Bytes], algebra: Algebra, name: &str) -> Outcome {
+pub(crate) fn combine(
+    txn: &mut Txn<'_>,
+    args: &[Bytes],
+    algebra: Algebra,
+    name: &str,
+) -> CommandResult {
     let query = Query::parse(txn, &args[1..], algebra, Takes::Scores, name)?;
     let members = query.members(txn, algebra, Budget::reply())?;
     let entry = |(name, score): (Bytes, f64)| Entry { place: place_of(score, &name), score };
@@ -159,14 +164,14 @@ pub(crate) fn combine_store(
     args: &[Bytes],
     algebra: Algebra,
     name: &str,
-) -> Outcome {
+) -> CommandResult {
     let query = Query::parse(txn, &args[2..], algebra, Takes::Nothing, name)?;
     let target = txn.load(&args[1])?;
     let members = query.members(txn, algebra, Budget::write(&target))?;
     store(txn, target, members)
 }
 
-pub(crate) fn zintercard(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> Outcome {
+pub(crate) fn zintercard(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> CommandResult {
     let query = Query::parse(txn, &args[1..], Algebra::Inter, Takes::Limit, name)?;
     let mut streams = Streams::new(txn, &query.keys, Algebra::Inter)?;
     let mut found = 0;

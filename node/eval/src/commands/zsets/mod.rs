@@ -15,7 +15,7 @@ pub(crate) use pop::{bzpop, zmpop, zpop};
 pub(crate) use range::store;
 pub(crate) use range::{By, Source, range, rem_range, zcount, zlexcount, zrange_store};
 
-use super::shared::args::{Outcome, Stop, is};
+use super::shared::args::{CommandResult, Stop, is};
 use super::shared::collection;
 use super::shared::set_algebra::Algebra;
 use crate::commands::keys::element_scan;
@@ -47,7 +47,7 @@ impl End {
 }
 
 /// Executes a sorted set command.
-pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let (args, name) = (&command.args[..], command.spec.name);
     match command.spec.id {
         Id::Zadd => zadd(txn, args),
@@ -110,19 +110,19 @@ fn pair(entry: &Entry) -> (Reply, Reply) {
     (Reply::Bulk(entry.member()), Reply::Double(entry.score))
 }
 
-pub(crate) fn zscore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn zscore(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = load(txn, &args[1])?;
     Ok(txn.score(&key, &args[2])?.map_or(Reply::Null, Reply::Double))
 }
 
-pub(crate) fn zmscore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn zmscore(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = load(txn, &args[1])?;
     let score = |member: &Bytes| Ok(txn.score(&key, member)?.map_or(Reply::Null, Reply::Double));
     collection::array(args[2..].iter().map(score))
 }
 
 /// ZRANK, or ZREVRANK from the `Max` end.
-pub(crate) fn zrank(txn: &mut Txn<'_>, args: &[Bytes], from: End, name: &str) -> Outcome {
+pub(crate) fn zrank(txn: &mut Txn<'_>, args: &[Bytes], from: End, name: &str) -> CommandResult {
     let with_score = match &args[3..] {
         [] => false,
         [option] if is(option, "WITHSCORE") => true,

@@ -1,7 +1,7 @@
 //! Commands that pop members from either end of a sorted set.
 
 use super::{End, load_to_write, pair};
-use crate::commands::shared::args::{Outcome, Stop};
+use crate::commands::shared::args::{CommandResult, Stop};
 use crate::commands::shared::blocking::keys_before_timeout;
 use crate::commands::shared::collection::{self, Budget, first_existing, mpop, positive};
 use crate::txn::order::Entry;
@@ -26,7 +26,7 @@ fn pop(txn: &mut Txn<'_>, key: Key, end: End, count: u64) -> Result<Vec<Entry>, 
 }
 
 /// ZPOPMIN and ZPOPMAX.
-pub(crate) fn zpop(txn: &mut Txn<'_>, args: &[Bytes], end: End) -> Outcome {
+pub(crate) fn zpop(txn: &mut Txn<'_>, args: &[Bytes], end: End) -> CommandResult {
     if args.len() > 3 {
         return Err(Stop::syntax());
     }
@@ -55,7 +55,7 @@ fn pop_of_first<'n>(
 }
 
 /// ZMPOP, or BZMPOP if `max_wait` is given. `args` starts at the number of keys.
-pub(crate) fn zmpop(txn: &mut Txn<'_>, args: &[Bytes], max_wait: Option<&Bytes>) -> Outcome {
+pub(crate) fn zmpop(txn: &mut Txn<'_>, args: &[Bytes], max_wait: Option<&Bytes>) -> CommandResult {
     let (names, end, count) = mpop(args, max_wait, End::parse)?;
     let Some((name, popped)) = pop_of_first(txn, names, end, count)? else {
         return Ok(Reply::NullArray);
@@ -65,7 +65,7 @@ pub(crate) fn zmpop(txn: &mut Txn<'_>, args: &[Bytes], max_wait: Option<&Bytes>)
 }
 
 /// BZPOPMIN and BZPOPMAX.
-pub(crate) fn bzpop(txn: &mut Txn<'_>, args: &[Bytes], end: End) -> Outcome {
+pub(crate) fn bzpop(txn: &mut Txn<'_>, args: &[Bytes], end: End) -> CommandResult {
     let names = keys_before_timeout(&args[1..])?;
     let Some((name, popped)) = pop_of_first(txn, names, end, 1)? else {
         return Ok(Reply::NullArray);

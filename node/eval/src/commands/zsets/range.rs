@@ -2,7 +2,7 @@
 
 use super::bounds::{Names, Scores, Section, places, ranks};
 use super::{answer, load, load_to_write};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::txn::order::{Entry, value_of};
 use crate::txn::{Key, Txn};
@@ -149,14 +149,14 @@ impl Range {
 }
 
 /// ZRANGE and its older forms.
-pub(crate) fn range(txn: &mut Txn<'_>, args: &[Bytes], source: Source) -> Outcome {
+pub(crate) fn range(txn: &mut Txn<'_>, args: &[Bytes], source: Source) -> CommandResult {
     let range = Range::parse(&args[2..], source, false)?;
     let key = load(txn, &args[1])?;
     Ok(answer(range.members(txn, &key, Budget::reply())?, range.with_scores))
 }
 
 /// ZRANGESTORE: the target first, then the source.
-pub(crate) fn zrange_store(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn zrange_store(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let range = Range::parse(&args[3..], Source::Any, true)?;
     let source = load(txn, &args[2])?;
     let target = txn.load(&args[1])?;
@@ -165,25 +165,25 @@ pub(crate) fn zrange_store(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 }
 
 /// Overwrites a key with these members. Replies with their number.
-pub(crate) fn store(txn: &mut Txn<'_>, target: Key, members: Vec<(Bytes, f64)>) -> Outcome {
+pub(crate) fn store(txn: &mut Txn<'_>, target: Key, members: Vec<(Bytes, f64)>) -> CommandResult {
     let elements = members.into_iter().map(|(member, score)| (member, value_of(score)));
     collection::store(txn, target, Type::SortedSet, elements.collect())
 }
 
-pub(crate) fn zcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn zcount(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let section = Section::of_scores(Scores::parse(&args[2], &args[3])?);
     let key = load(txn, &args[1])?;
     Ok(Reply::Int(section.count(txn, &key)? as i64))
 }
 
-pub(crate) fn zlexcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn zlexcount(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let names = Names::parse(&args[2], &args[3])?;
     let key = load(txn, &args[1])?;
     Ok(Reply::Int(Section::of_names(txn, &key, names)?.count(txn, &key)? as i64))
 }
 
 /// ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
-pub(crate) fn rem_range(txn: &mut Txn<'_>, args: &[Bytes], by: By) -> Outcome {
+pub(crate) fn rem_range(txn: &mut Txn<'_>, args: &[Bytes], by: By) -> CommandResult {
     let ends = Ends::parse(by, &args[2], &args[3])?;
     let range = Range { ends, reverse: false, limit: (0, -1), with_scores: false };
     let key = load_to_write(txn, &args[1])?;

@@ -9,10 +9,10 @@
 use super::{Decoded, put_sum, take_sum, to_answer};
 use crate::context::{GroupContext, eval_context};
 use crate::messages::sync::{
-    Answer, Outcome, TEXT_BYTES_MAX, VECTOR_MAX, Vector, put_vector, take_vector,
+    Answer, TEXT_BYTES_MAX, VECTOR_MAX, Vector, WireValue, put_vector, take_vector,
 };
 use crate::replica::Group;
-use crate::sync::cursor::{self, closed_vector};
+use crate::sync::cursor::{self, version_vector};
 use crate::sync::full::compare::row_digests;
 use crate::sync::live_set::LiveSet;
 use crate::sync::{incarnation, reconcile};
@@ -83,7 +83,7 @@ impl Cells {
 
 /// Asks a group's leader for a digest sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LookRequest {
+pub struct SampleRequest {
     /// The group.
     pub group: GroupId,
     /// As for [`super::DigestRequest`].
@@ -92,16 +92,16 @@ pub struct LookRequest {
     pub cells: Cells,
 }
 
-impl LookRequest {
+impl SampleRequest {
     pub(super) fn put(&self, out: &mut Encoder) {
         out.put_group(self.group);
         out.put_varint(self.at_ms);
         self.cells.put(out);
     }
 
-    pub(super) fn take(from: &mut Decoder<'_>) -> Decoded<LookRequest> {
+    pub(super) fn take(from: &mut Decoder<'_>) -> Decoded<SampleRequest> {
         let (group, at_ms) = (from.group()?, from.varint()?);
-        Ok(LookRequest { group, at_ms, cells: Cells::take(from)? })
+        Ok(SampleRequest { group, at_ms, cells: Cells::take(from)? })
     }
 }
 
@@ -120,7 +120,7 @@ pub struct Cell {
 
 /// A digest sample of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Look {
+pub struct DigestSample {
     /// The group's clock. No timestamp in the sample is above it, and all later local ones are.
     pub clock: Hlc,
     /// The clusters in the group's live set.
@@ -133,7 +133,7 @@ pub struct Look {
     pub cells: BTreeMap<(Slot, u16), Cell>,
 }
 
-impl Outcome for Look {
+impl WireValue for DigestSample {
     fn put(&self, out: &mut Encoder) {
         out.put_hlc(self.clock);
         out.put_varint(self.live.len() as u64);
@@ -151,7 +151,7 @@ impl Outcome for Look {
         }
     }
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<Look> {
+    fn take(from: &mut Decoder<'_>) -> Decoded<DigestSample> {
         let clock = from.hlc()?;
         let count = from.count(VECTOR_MAX, 1)?;
         let live = (0..count).map(|_| from.cluster()).collect::<Decoded<_>>()?;
@@ -166,13 +166,13 @@ impl Outcome for Look {
             let (keys, state) = (from.varint()?, from.u64()?);
             cells.insert((slot, bucket), Cell { sum, keys, state, rows: from.varint()? });
         }
-        Ok(Look { clock, live, vector, unsettled, cells })
+        Ok(DigestSample { clock, live, vector, unsettled, cells })
     }
 }
 
 impl Group {
     /// Samples applied state at a group time, if this replica leads.
-    pub async fn look(self: Arc<Group>, request: LookRequest) -> Answer<Look> {
+    pub async fn look(self: Arc<Group>, request: SampleRequest) -> Answer<DigestSample> {
         if let Err(answer) = self.reach(request.at_ms).await {
             return answer;
         }
@@ -188,8 +188,8 @@ fn look(
     context: &GroupContext,
     rows: &dyn Rows,
     meta: &GroupMeta,
-    request: &LookRequest,
-) -> io::Result<Look> {
+    request: &SampleRequest,
+) -> io::Result<DigestSample> {
     let mut overlay = Overlay::new();
     let view = View::new(rows, &mut overlay);
     let set = LiveSet::read(&view)?.unwrap_or_default();
@@ -208,10 +208,10 @@ fn look(
         Some(slots) => cells(context, rows, request.at_ms, &Cells { slots, ..request.cells })?,
         None => BTreeMap::new(),
     };
-    Ok(Look {
+    Ok(DigestSample {
         clock: meta.clock,
         live: set.live,
-        vector: closed_vector(&cursors, context.slots),
+        vector: version_vector(&cursors, context.slots),
         unsettled: unsettled.map(str::to_owned),
         cells,
     })
@@ -294,7 +294,7 @@ mod tests {
     fn seen(rows: &BTreeMap<Bytes, Bytes>, buckets: u16) -> BTreeMap<(Slot, u16), Cell> {
         let slots = SlotRange { first: Slot::of(b"{t}"), last: Slot::of(b"{t}") };
         let cells = Cells { slots, buckets, seed: 7 };
-        let request = LookRequest { group: GroupId(1), at_ms: 500, cells };
+        let request = SampleRequest { group: GroupId(1), at_ms: 500, cells };
         let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
         look(&context(), rows, &meta, &request).unwrap().cells
     }
@@ -335,7 +335,7 @@ mod tests {
     #[test]
     fn a_digest_sample_round_trips_and_is_bounded() {
         let cell = Cell { sum: u128::MAX - 1, keys: 3, state: 9, rows: 300 };
-        let look = Look {
+        let look = DigestSample {
             clock: Hlc(99),
             live: BTreeSet::from([ClusterId(2), ClusterId(3)]),
             vector: vec![(ClusterId(2), Stamp { hlc: Hlc(5), cluster: ClusterId(2) })],
@@ -344,9 +344,9 @@ mod tests {
         };
         let answer = Answer::Done(look);
         let bytes = answer.encode();
-        assert_eq!(Answer::<Look>::decode(&bytes).unwrap(), answer);
+        assert_eq!(Answer::<DigestSample>::decode(&bytes).unwrap(), answer);
         for end in 0..bytes.len() {
-            assert!(Answer::<Look>::decode(&bytes[..end]).is_err());
+            assert!(Answer::<DigestSample>::decode(&bytes[..end]).is_err());
         }
         let reads = |slots, buckets| {
             let mut out = Encoder::new();

@@ -2,7 +2,7 @@
 //! It leaves out the expired strings that replicas drop at different times (`local_expiry`).
 
 use super::{put_sum, take_sum};
-use crate::messages::sync::Outcome;
+use crate::messages::sync::WireValue;
 use crate::replica::Group;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -31,7 +31,7 @@ pub struct ReplicaState {
     pub rows: u64,
 }
 
-impl Outcome for ReplicaState {
+impl WireValue for ReplicaState {
     fn put(&self, out: &mut Encoder) {
         out.put_log_id(self.at);
         put_sum(out, self.sum);

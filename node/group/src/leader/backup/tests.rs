@@ -1,5 +1,5 @@
 use super::*;
-use crate::proposer::Verdict;
+use crate::proposer::EntryOutcome;
 use crate::testing::Solo;
 use flotilla_eval::load::Item;
 use flotilla_model::Type;
@@ -50,7 +50,7 @@ fn batches_are_written_once_and_clients_wait_for_the_commit() {
     assert!(solo.transact(Vec::new(), &["LLEN k"]).contains("LOADING"));
     let (answer, mut verdict) = oneshot::channel();
     solo.submit(Work::SwitchOn { answer });
-    assert_eq!(verdict.try_recv(), Ok(Verdict::NotApplied));
+    assert_eq!(verdict.try_recv(), Ok(EntryOutcome::NotApplied));
     step(&mut solo, load(2, last()));
     assert!(is_refused(step(&mut solo, commit(3)), "another number"));
     step(&mut solo, commit(2));

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::testing::Solo;
-use flotilla_model::view::waited::Waited;
+use flotilla_model::view::waited::AwaitedKeys;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;
@@ -20,34 +20,38 @@ fn poll(keys: &str, ty: Type, waited_ms: u32) -> Wait {
     Wait { keys, ty, waited: MS * waited_ms, max: WAIT_MAX }
 }
 
-fn ready(name: &str) -> Result<Told, oneshot::error::TryRecvError> {
-    Ok(Told::Ready(key(name)))
+fn ready(name: &str) -> Result<WaitResult, oneshot::error::TryRecvError> {
+    Ok(WaitResult::Ready(key(name)))
 }
 
 /// A wait queue with a manual clock.
 struct Rig {
     wait_queue: WaitQueue,
-    waited: Waited,
+    waited: AwaitedKeys,
     now: Instant,
 }
 
 impl Rig {
     fn new() -> Rig {
-        Rig { wait_queue: WaitQueue::default(), waited: Waited::default(), now: Instant::now() }
+        Rig {
+            wait_queue: WaitQueue::default(),
+            waited: AwaitedKeys::default(),
+            now: Instant::now(),
+        }
     }
 
-    fn enter(&mut self, wait: Wait) -> oneshot::Receiver<Told> {
+    fn enter(&mut self, wait: Wait) -> oneshot::Receiver<WaitResult> {
         let (answer, result) = oneshot::channel();
         self.wait_queue.enter(wait, answer, self.now, &mut self.waited);
         result
     }
 
-    fn lists(&mut self, keys: &str, waited_ms: u32) -> oneshot::Receiver<Told> {
+    fn lists(&mut self, keys: &str, waited_ms: u32) -> oneshot::Receiver<WaitResult> {
         self.enter(poll(keys, Type::List, waited_ms))
     }
 
     fn update_key(&mut self, name: &str, there: Option<Type>, popped: bool) {
-        let name = Waited::name(name.as_bytes());
+        let name = AwaitedKeys::name(name.as_bytes());
         self.wait_queue.update_key(&name, there, popped, self.now, &mut self.waited);
     }
 
@@ -58,8 +62,8 @@ impl Rig {
     }
 }
 
-fn count_ready(result: &mut [oneshot::Receiver<Told>]) -> Vec<bool> {
-    result.iter_mut().map(|result| matches!(result.try_recv(), Ok(Told::Ready(_)))).collect()
+fn count_ready(result: &mut [oneshot::Receiver<WaitResult>]) -> Vec<bool> {
+    result.iter_mut().map(|result| matches!(result.try_recv(), Ok(WaitResult::Ready(_)))).collect()
 }
 
 #[test]
@@ -93,10 +97,10 @@ fn the_next_client_is_woken_after_a_pop_or_a_timeout() {
     assert_eq!(rig.wait_queue.due(), Some(rig.now + NEXT_AFTER));
     assert!(rig.pass(NEXT_AFTER - MS).is_empty());
     let again = rig.pass(MS);
-    assert_eq!(again, [Waited::name(b"k")]);
+    assert_eq!(again, [AwaitedKeys::name(b"k")]);
     rig.update_key("k", LIST, false);
     assert_eq!(count_ready(&mut result), [false, false, true]);
-    assert_eq!(rig.pass(NEXT_AFTER), [Waited::name(b"k")]);
+    assert_eq!(rig.pass(NEXT_AFTER), [AwaitedKeys::name(b"k")]);
     assert_eq!(rig.wait_queue.sizes(), [0; 5]);
     assert_eq!(rig.wait_queue.due(), None);
 }
@@ -146,7 +150,7 @@ fn polls_time_out_and_disconnected_clients_are_skipped() {
     let mut there = rig.lists("k j", 7);
     assert_eq!(rig.wait_queue.due(), Some(rig.now + 5 * MS));
     assert!(rig.pass(5 * MS).is_empty());
-    assert_eq!(short.try_recv(), Ok(Told::Nothing));
+    assert_eq!(short.try_recv(), Ok(WaitResult::Nothing));
     drop(gone);
     rig.update_key("k", LIST, false);
     assert_eq!(there.try_recv(), ready("k"), "a disconnected client causes no delay");
@@ -154,7 +158,7 @@ fn polls_time_out_and_disconnected_clients_are_skipped() {
     rig.pass(WAIT_MAX - MS);
     assert!(last.try_recv().is_err());
     rig.pass(MS);
-    assert_eq!(last.try_recv(), Ok(Told::Nothing));
+    assert_eq!(last.try_recv(), Ok(WaitResult::Nothing));
     assert_eq!(rig.wait_queue.sizes(), [0; 5]);
 }
 
@@ -162,7 +166,7 @@ fn polls_time_out_and_disconnected_clients_are_skipped() {
 fn the_wait_queue_is_bounded_by_clients_and_by_bytes() {
     let mut rig = Rig::new();
     let mut result: Vec<_> = (0..WAITERS_MAX).map(|_| rig.lists("k", 0)).collect();
-    assert_eq!(rig.lists("k", 9).try_recv(), Ok(Told::Full));
+    assert_eq!(rig.lists("k", 9).try_recv(), Ok(WaitResult::Full));
     result.truncate(WAITERS_MAX / 2);
     assert!(rig.lists("k", 9).try_recv().is_err(), "disconnected clients were removed");
     assert_eq!(rig.wait_queue.sizes()[0], WAITERS_MAX / 2 + 1);
@@ -174,15 +178,15 @@ fn the_wait_queue_is_bounded_by_clients_and_by_bytes() {
     for number in 0.. {
         let keys: Vec<Bytes> = (0..4).map(|part| key(&name(4 * number + part))).collect();
         let mut one = rig.enter(Wait { keys, ..poll("k", Type::List, 0) });
-        if one.try_recv() == Ok(Told::Full) {
+        if one.try_recv() == Ok(WaitResult::Full) {
             break;
         }
         result.push(one);
     }
     let held: usize = result.len() * 4 * 60_000;
-    assert!((ROOM_BYTES_MAX / 4..=ROOM_BYTES_MAX).contains(&held), "{held}");
+    assert!((WAIT_QUEUE_BYTES_MAX / 4..=WAIT_QUEUE_BYTES_MAX).contains(&held), "{held}");
     rig.pass(WAIT_MAX);
-    assert!(result.iter_mut().all(|result| result.try_recv() == Ok(Told::Nothing)));
+    assert!(result.iter_mut().all(|result| result.try_recv() == Ok(WaitResult::Nothing)));
     assert_eq!(rig.wait_queue.sizes(), [0; 5]);
 }
 
@@ -200,7 +204,7 @@ fn no_client_is_answered_twice_and_nothing_leaks() {
     let names = ["a", "b", "c", "d"];
     for _ in 0..200 {
         let mut rig = Rig::new();
-        let mut result: BTreeMap<usize, (Wait, oneshot::Receiver<Told>)> = BTreeMap::new();
+        let mut result: BTreeMap<usize, (Wait, oneshot::Receiver<WaitResult>)> = BTreeMap::new();
         for step in 0..100 {
             match roll(6) {
                 0 | 1 => {
@@ -222,12 +226,12 @@ fn no_client_is_answered_twice_and_nothing_leaks() {
                 }
             }
             result.retain(|_, (wait, result)| match result.try_recv() {
-                Ok(Told::Ready(key)) => {
+                Ok(WaitResult::Ready(key)) => {
                     assert!(wait.keys.contains(&key));
                     false
                 }
                 Ok(result) => {
-                    assert_eq!(result, Told::Nothing);
+                    assert_eq!(result, WaitResult::Nothing);
                     false
                 }
                 Err(oneshot::error::TryRecvError::Empty) => true,
@@ -239,7 +243,7 @@ fn no_client_is_answered_twice_and_nothing_leaks() {
         }
         rig.pass(WAIT_MAX);
         for (_, (_, mut result)) in result {
-            assert_eq!(result.try_recv(), Ok(Told::Nothing));
+            assert_eq!(result.try_recv(), Ok(WaitResult::Nothing));
         }
         assert_eq!(rig.wait_queue.sizes(), [0; 5]);
         assert!(rig.waited.is_empty());
@@ -256,7 +260,7 @@ impl Solo {
         show(&self.exec(vec![Command::parse(words.collect()).unwrap()]))
     }
 
-    fn lists(&mut self, keys: &str, waited_ms: u32) -> oneshot::Receiver<Told> {
+    fn lists(&mut self, keys: &str, waited_ms: u32) -> oneshot::Receiver<WaitResult> {
         self.wait(poll(keys, Type::List, waited_ms))
     }
 }
@@ -344,7 +348,7 @@ fn each_element_wakes_one_and_each_pop_the_next() {
     assert!(solo.run("BLPOP l 0").contains("b\"c\""));
     let mut last = solo.lists("l", 0);
     solo.pass(WAIT_MAX);
-    assert_eq!(last.try_recv(), Ok(Told::Nothing));
+    assert_eq!(last.try_recv(), Ok(WaitResult::Nothing));
 }
 
 #[test]
@@ -369,7 +373,7 @@ fn a_deposed_leader_drops_all_polls() {
     let (answer, mut result) = oneshot::channel();
     let wait = poll("l", Type::List, 0);
     crate::leader::Work::Wait { wait, answer }.refuse(Some("n2".into()), 3);
-    assert_eq!(result.try_recv(), Ok(Told::NotLeader { leader: Some("n2".into()) }));
+    assert_eq!(result.try_recv(), Ok(WaitResult::NotLeader { leader: Some("n2".into()) }));
 }
 
 #[test]
@@ -401,7 +405,7 @@ fn keys_serve_their_clients_in_the_order_in_which_they_became_ready() {
         assert!(two.try_recv().is_err() && three.try_recv().is_err(), "a may have more");
         solo.run("BLPOP a 0");
         assert_eq!(two.try_recv(), ready(second));
-        assert_eq!(three.try_recv().ok(), third.map(|name| Told::Ready(key(name))));
+        assert_eq!(three.try_recv().ok(), third.map(|name| WaitResult::Ready(key(name))));
     }
 }
 

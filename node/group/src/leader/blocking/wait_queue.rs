@@ -12,11 +12,11 @@
 //! Limitation: a new request can take an element ahead of the blocked clients.
 
 use super::readers::Readers;
-use super::{Told, Wait};
+use super::{Wait, WaitResult};
 use bytes::Bytes;
 use flotilla_eval::StreamWait;
 use flotilla_model::Type;
-use flotilla_model::view::waited::Waited;
+use flotilla_model::view::waited::AwaitedKeys;
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 /// Maximum number of blocked clients in a group.
 pub const WAITERS_MAX: usize = 8192;
 /// Approximate memory limit for all blocked clients of a group.
-pub const ROOM_BYTES_MAX: usize = 64 << 20;
+pub const WAIT_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// How long a woken client has to pop before the next client is woken.
 pub const NEXT_AFTER: Duration = Duration::from_millis(20);
 
@@ -47,7 +47,7 @@ struct Waiter {
     began: Began,
     until: Instant,
     bytes: usize,
-    answer: oneshot::Sender<Told>,
+    answer: oneshot::Sender<WaitResult>,
 }
 
 /// The clients that are blocked on one key.
@@ -81,7 +81,7 @@ pub struct WaitQueue {
     next: WaiterId,
     bytes: usize,
     waiters: HashMap<WaiterId, Waiter>,
-    /// Indexed by the key's name. The overlay's `Waited` holds the same names.
+    /// Indexed by the key's name. The overlay's `AwaitedKeys` holds the same names.
     queues: HashMap<Bytes, KeyQueue>,
     /// When each poll times out.
     poll_deadlines: BTreeSet<(Instant, WaiterId)>,
@@ -98,25 +98,26 @@ impl WaitQueue {
     pub fn enter(
         &mut self,
         wait: Wait,
-        answer: oneshot::Sender<Told>,
+        answer: oneshot::Sender<WaitResult>,
         now: Instant,
-        waited: &mut Waited,
+        waited: &mut AwaitedKeys,
     ) -> Option<(WaiterId, Vec<Bytes>)> {
         let key_bytes = |key: &Bytes| 3 * key.len() + KEY_BYTES;
         let bytes = WAITER_BYTES + wait.keys.iter().map(key_bytes).sum::<usize>();
         let fits = |wait_queue: &WaitQueue| {
-            wait_queue.waiters.len() < WAITERS_MAX && wait_queue.bytes + bytes <= ROOM_BYTES_MAX
+            wait_queue.waiters.len() < WAITERS_MAX
+                && wait_queue.bytes + bytes <= WAIT_QUEUE_BYTES_MAX
         };
         if !fits(self) {
             self.remove_disconnected(waited);
             self.serve_released(now, waited);
         }
         if !fits(self) {
-            let _ = answer.send(Told::Full); // the client may have disconnected
+            let _ = answer.send(WaitResult::Full); // the client may have disconnected
             return None;
         }
         let Some((keys, conditions)) = wait.split() else {
-            let _ = answer.send(Told::Nothing);
+            let _ = answer.send(WaitResult::Nothing);
             return None;
         };
         let opened = *self.opened.get_or_insert(now);
@@ -161,7 +162,7 @@ impl WaitQueue {
         key_type: Option<Type>,
         popped: bool,
         now: Instant,
-        waited: &mut Waited,
+        waited: &mut AwaitedKeys,
     ) {
         self.update_key_with_groups(name, (key_type, &[]), popped, now, waited);
     }
@@ -178,8 +179,8 @@ impl WaitQueue {
         &mut self,
         name: &Bytes,
         last_entry: [u8; 16],
-        waited: &mut Waited,
-    ) -> Vec<oneshot::Sender<Told>> {
+        waited: &mut AwaitedKeys,
+    ) -> Vec<oneshot::Sender<WaitResult>> {
         let ids = self.queues.get(name).map(|queue| queue.readers.behind(last_entry));
         let left = ids.into_iter().flatten().filter_map(|id| self.leave(id, waited));
         left.map(|waiter| waiter.answer).collect()
@@ -192,7 +193,7 @@ impl WaitQueue {
         (key_type, groups): (Option<Type>, &[Bytes]),
         popped: bool,
         now: Instant,
-        waited: &mut Waited,
+        waited: &mut AwaitedKeys,
     ) {
         let drained = key_type == Some(Type::Stream) && groups.is_empty();
         if popped || key_type.is_none() || drained {
@@ -216,7 +217,7 @@ impl WaitQueue {
     }
 
     /// Wakes the next client of a key, unless a woken client has yet to pop or the key is held.
-    fn serve(&mut self, name: &Bytes, now: Instant, waited: &mut Waited) {
+    fn serve(&mut self, name: &Bytes, now: Instant, waited: &mut AwaitedKeys) {
         while let Some(queue) = self.queues.get_mut(name) {
             self.released.append(&mut queue.holds);
             let Some(ready) = queue.ready.filter(|_| queue.woken_until.is_none()) else { break };
@@ -247,7 +248,7 @@ impl WaitQueue {
     }
 
     /// Serves the released keys. The loop terminates because a key holds only keys of later turns.
-    fn serve_released(&mut self, now: Instant, waited: &mut Waited) {
+    fn serve_released(&mut self, now: Instant, waited: &mut AwaitedKeys) {
         while let Some((turn, name)) = self.released.pop_first() {
             let ready = self.queues.get(&name).and_then(|queue| queue.ready);
             if ready.is_some_and(|ready| ready.turn == turn) {
@@ -265,11 +266,11 @@ impl WaitQueue {
 
     /// Answers the polls that have timed out. Returns the names of the keys that must be checked
     /// again, because their woken client has not popped in time.
-    pub fn time_out(&mut self, now: Instant, waited: &mut Waited) -> Vec<Bytes> {
+    pub fn time_out(&mut self, now: Instant, waited: &mut AwaitedKeys) -> Vec<Bytes> {
         while let Some((_, id)) = self.poll_deadlines.first().filter(|(at, _)| *at <= now).copied()
         {
             if let Some(waiter) = self.leave(id, waited) {
-                let _ = waiter.answer.send(Told::Nothing); // the client may have disconnected
+                let _ = waiter.answer.send(WaitResult::Nothing); // the client may have disconnected
             }
         }
         let mut again = Vec::new();
@@ -285,14 +286,14 @@ impl WaitQueue {
     }
 
     /// Wakes a client and gives it [`NEXT_AFTER`] to pop. Returns false if it has disconnected.
-    fn wake(&mut self, id: WaiterId, name: &Bytes, now: Instant, waited: &mut Waited) -> bool {
+    fn wake(&mut self, id: WaiterId, name: &Bytes, now: Instant, waited: &mut AwaitedKeys) -> bool {
         let Some(key) = self.key(name) else { return false };
         // This key's queue is kept even if it is empty now, because the caller still uses it.
         let Some(waiter) = self.take(id) else { return false };
         for other in waiter.names.iter().filter(|other| *other != name) {
             self.close(other, waited);
         }
-        let is_woken = waiter.answer.send(Told::Ready(key)).is_ok();
+        let is_woken = waiter.answer.send(WaitResult::Ready(key)).is_ok();
         if is_woken && let Some(queue) = self.queues.get_mut(name) {
             let until = *queue.woken_until.get_or_insert(now + NEXT_AFTER);
             self.wake_deadlines.insert((until, name.clone()));
@@ -300,7 +301,7 @@ impl WaitQueue {
         is_woken
     }
 
-    fn leave(&mut self, id: WaiterId, waited: &mut Waited) -> Option<Waiter> {
+    fn leave(&mut self, id: WaiterId, waited: &mut AwaitedKeys) -> Option<Waiter> {
         let waiter = self.take(id)?;
         waiter.names.iter().for_each(|name| self.close(name, waited));
         Some(waiter)
@@ -331,7 +332,7 @@ impl WaitQueue {
     }
 
     /// Drops a key's queue if it has neither a blocked nor a woken client.
-    fn close(&mut self, name: &Bytes, waited: &mut Waited) {
+    fn close(&mut self, name: &Bytes, waited: &mut AwaitedKeys) {
         let empty = |queue: &KeyQueue| {
             queue.waiting.is_empty() && queue.readers.is_empty() && queue.woken_until.is_none()
         };
@@ -344,7 +345,7 @@ impl WaitQueue {
     }
 
     /// Removes the clients that have disconnected.
-    fn remove_disconnected(&mut self, waited: &mut Waited) {
+    fn remove_disconnected(&mut self, waited: &mut AwaitedKeys) {
         let gone = |(id, waiter): (&WaiterId, &Waiter)| waiter.answer.is_closed().then_some(*id);
         let gone: Vec<WaiterId> = self.waiters.iter().filter_map(gone).collect();
         for id in gone {

@@ -1,9 +1,9 @@
 use super::*;
 use crate::leader::Work;
-use crate::messages::sync::LinkFloor;
+use crate::messages::sync::AckedPosition;
 use crate::sync::live_set::LiveSet;
 use crate::testing::{GROUP, Solo};
-use flotilla_model::entry::{Fence, RowOp};
+use flotilla_model::entry::{RowOp, SequenceGuard};
 use flotilla_model::view::Overlay;
 use flotilla_model::{Effect, Element, Floor, Parts, effect_of};
 use flotilla_topology::ids::{ClusterId, LogId};
@@ -49,9 +49,9 @@ fn count(solo: &mut Solo, line: &str, peer: &mut Element) -> String {
 
 fn acknowledge(solo: &mut Solo) {
     let position = LogId { term: 1, index: solo.log.len() as u64 };
-    let (closed, fence) = (solo.log.last().unwrap().header.last, Fence::default());
+    let (closed, fence) = (solo.log.last().unwrap().header.last, SequenceGuard::default());
     let (vector, merged) = (Vec::new(), None);
-    let floor = LinkFloor { group: GROUP, peer: PEER, position, fence, closed, vector, merged };
+    let floor = AckedPosition { group: GROUP, peer: PEER, position, fence, closed, vector, merged };
     solo.submit(Work::LinkFloor { floor, answer: oneshot::channel().0 });
     solo.land();
     let clock = solo.clock();

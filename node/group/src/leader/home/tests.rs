@@ -2,10 +2,10 @@ use super::*;
 use crate::leader::Work;
 use crate::messages::exec::Outcome;
 use crate::messages::sync::{RemoteBatch, RemoteEffect};
-use crate::sync::full::import_request::StateCut;
+use crate::sync::full::import_request::SyncSnapshotMeta;
 use crate::sync::live_set::LiveSet;
 use crate::testing::{GROUP, HOME, Solo, command, words};
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::ids::{ClusterId, LogId, NamespaceId, Origin};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
@@ -50,7 +50,7 @@ impl Solo {
             from: LogId::default(),
             to: LogId { term: 1, index },
             closed: Stamp::ZERO,
-            fence: Fence::default(),
+            fence: SequenceGuard::default(),
             vector: Vec::new(),
             effects: vec![RemoteEffect { index, slot: None, body: statement.encode() }],
         };
@@ -123,15 +123,18 @@ fn blocked_writers_are_woken_when_the_home_moves_and_readers_keep_waiting() {
     let wait = |keys, ty| Wait { keys, ty, waited: Default::default(), max: WAIT_MAX };
     let mut popping = solo.wait(wait(words("q"), Type::List));
     solo.assign(1, 2);
-    assert_eq!(popping.try_recv(), Ok(Told::Nothing));
-    assert_eq!(solo.wait(wait(words("q"), Type::List)).try_recv(), Ok(Told::Ready("q".into())));
+    assert_eq!(popping.try_recv(), Ok(WaitResult::Nothing));
+    assert_eq!(
+        solo.wait(wait(words("q"), Type::List)).try_recv(),
+        Ok(WaitResult::Ready("q".into()))
+    );
     let stream = |condition: StreamWait| wait(vec!["s".into(), condition.encode()], Type::Stream);
     let mut in_group = solo.wait(stream(StreamWait::Undelivered("g".into())));
-    assert_eq!(in_group.try_recv(), Ok(Told::Ready("s".into())));
+    assert_eq!(in_group.try_recv(), Ok(WaitResult::Ready("s".into())));
     assert!(solo.wait(stream(StreamWait::After([0; 16]))).try_recv().is_err());
     solo.assign(2, 1);
     let opening = solo.wait(wait(words("q"), Type::List)).try_recv();
-    assert_eq!(opening, Ok(Told::NotLeader { leader: None }));
+    assert_eq!(opening, Ok(WaitResult::NotLeader { leader: None }));
 }
 
 #[test]
@@ -172,7 +175,8 @@ fn a_cut_off_mark_from_a_full_sync_outlives_the_cluster_that_sent_it() {
     assert!(solo.cut_off().is_empty());
     let refusal = |solo: &mut Solo, cluster: u8, row: HomeRow| {
         let origin = Origin { cluster: ClusterId(cluster), ..HOME };
-        let cut = StateCut { origin, home: Some(Box::new(row)), ..crate::fuzz::sample::cut() };
+        let cut =
+            SyncSnapshotMeta { origin, home: Some(Box::new(row)), ..crate::fuzz::sample::cut() };
         let mut view = View::new(&solo.rows, &mut solo.leader.run.overlay);
         crate::sync::home::open_full_sync(&mut view, &solo.leader.context, 100, &cut).unwrap()
     };

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::leader::Work;
-use crate::proposer::Verdict;
+use crate::proposer::EntryOutcome;
 use crate::testing::{Solo, command, done, multi, show};
 use flotilla_model::{Effect, keys};
 use std::time::Duration;
@@ -43,14 +43,14 @@ fn an_entry_that_was_refused_leaves_nothing_of_a_transaction() {
         solo.propose();
         assert_eq!(solo.proposed.len(), 1);
         let seq = solo.proposed[0].0;
-        solo.leader.run.complete(seq, Verdict::NotApplied);
+        solo.leader.run.complete(seq, EntryOutcome::NotApplied);
         assert_eq!(outcomes.try_recv().unwrap(), [Outcome::NotApplied { leader: None }]);
         solo.restart();
         assert_eq!(solo.line("MGET a b"), "*2 $1 0 $-1");
         let mut outcomes = solo.begin(Ask::Transact(multi(vec![], &["SET a 2"])));
         solo.propose();
         let seq = solo.proposed[0].0;
-        solo.leader.run.complete(seq, Verdict::Unknown);
+        solo.leader.run.complete(seq, EntryOutcome::Unknown);
         assert_eq!(outcomes.try_recv().unwrap(), [Outcome::Unknown]);
     }
 }

@@ -20,7 +20,7 @@ fn batch() -> RemoteBatch {
         from: id(4, 10),
         to: id(5, 12),
         closed: stamp(9, 2),
-        fence: Fence { term: 5, next_seq: 2 },
+        fence: SequenceGuard { term: 5, next_seq: 2 },
         vector: vec![(ClusterId(1), stamp(8, 1))],
         effects: vec![
             RemoteEffect { index: 11, slot: Some(Slot(258)), body: Bytes::from_static(b"ab") },
@@ -29,12 +29,12 @@ fn batch() -> RemoteBatch {
     }
 }
 
-fn floor() -> LinkFloor {
-    LinkFloor {
+fn floor() -> AckedPosition {
+    AckedPosition {
         group: GroupId(1),
         peer: ClusterId(9),
         position: id(2, 3),
-        fence: Fence { term: 2, next_seq: 4 },
+        fence: SequenceGuard { term: 2, next_seq: 4 },
         closed: stamp(5, 1),
         vector: vec![(ClusterId(9), stamp(6, 9))],
         merged: Some(3),
@@ -58,17 +58,17 @@ fn bytes_of_version_1_stay_as_they_are() {
         hex(&floor().encode()),
         "0101090203020400000000000500000101090000000000060000090103"
     );
-    let gap = RemoteAnswer::Done(Verdict::Gap { cursor: id(1, 2) });
+    let gap = RemoteAnswer::Done(BatchResult::Gap { cursor: id(1, 2) });
     assert_eq!(hex(&gap.encode()), "0100010102");
     let elsewhere = LeaderIs { node: Some("n1".into()), term: 6 };
-    assert_eq!(hex(&FloorAnswer::NotLeader(elsewhere).encode()), "010101026e3106");
+    assert_eq!(hex(&AckAnswer::NotLeader(elsewhere).encode()), "010101026e3106");
     assert_eq!(hex(&SeedRequest { group: GroupId(5) }.encode()), "0105");
 }
 
 #[test]
 fn requests_and_answers_round_trip() {
     assert_eq!(RemoteBatch::decode(&batch().encode()), Ok(batch()));
-    assert_eq!(LinkFloor::decode(&floor().encode()), Ok(floor()));
+    assert_eq!(AckedPosition::decode(&floor().encode()), Ok(floor()));
     let seed = SeedAnswer::Done(Seed {
         floors: vec![floor(), floor()],
         start: LogId { term: 1, index: 4 },
@@ -119,7 +119,7 @@ proptest! {
         let _ = RemoteAnswer::decode(&shared);
         let _ = CursorsRequest::decode(&shared);
         let _ = CursorsAnswer::decode(&shared);
-        let _ = LinkFloor::decode(&shared);
+        let _ = AckedPosition::decode(&shared);
         let _ = SeedAnswer::decode(&shared);
     }
 

@@ -3,7 +3,7 @@ use crate::leader::Work;
 use crate::messages::sync::{RemoteBatch, RemoteEffect};
 use crate::testing::{GROUP, HOME, Solo};
 use flotilla_model::ShippedMessage;
-use flotilla_model::entry::{Entry, Fence};
+use flotilla_model::entry::{Entry, SequenceGuard};
 use flotilla_topology::ids::{ClusterId, LogId, Origin};
 use flotilla_topology::policy::{FormatLevel, PublishScope};
 use flotilla_topology::slot::SlotRange;
@@ -143,7 +143,7 @@ fn a_shipped_message_is_delivered_once_unless_it_is_old_and_is_not_shipped_again
             from: LogId::default(),
             to: LogId { term: 1, index },
             closed: Stamp { hlc: published, cluster: ClusterId(2) },
-            fence: Fence { term: 1, next_seq: index + 1 },
+            fence: SequenceGuard { term: 1, next_seq: index + 1 },
             vector: vec![],
             effects: vec![RemoteEffect { index, slot: None, body }],
         };

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::TabletRows;
 use flotilla_engine::tuning::EngineConfig;
-use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::synced::{decode, switched_by, unstamped};
 use flotilla_model::{decode_head, decode_head_since};
 use flotilla_protocol::command::Command;
@@ -130,7 +130,7 @@ fn remote_batches_are_refused_until_sync_is_enabled() {
         from: LogId::default(),
         to: LogId { term: 1, index: 1 },
         closed: Stamp { hlc: Hlc::from_ms(90), cluster: ClusterId(2) },
-        fence: Fence { term: 1, next_seq: 2 },
+        fence: SequenceGuard { term: 1, next_seq: 2 },
         vector: vec![],
         effects: vec![],
     };
@@ -139,7 +139,7 @@ fn remote_batches_are_refused_until_sync_is_enabled() {
         let entries = group.evaluate(100, Work::Remote { batch: batch(), answer });
         if entries.is_empty() {
             let unproposed = group.leader.run.take_unproposed();
-            let at = crate::proposer::Verdict::Applied(LogId::default());
+            let at = crate::proposer::EntryOutcome::Applied(LogId::default());
             group.leader.run.settle_unproposed(unproposed, at);
             return result.try_recv().ok();
         }
@@ -217,11 +217,11 @@ fn the_row_round_trips_and_truncation_is_an_error() {
 #[test]
 fn learners_start_after_sync_was_enabled_or_need_a_full_sync() {
     let stamp = |ms| Stamp { hlc: Hlc::from_ms(ms), cluster: ClusterId(1) };
-    let floor = |peer, index, closed| LinkFloor {
+    let floor = |peer, index, closed| AckedPosition {
         group: GROUP,
         peer: ClusterId(peer),
         position: LogId { term: 1, index },
-        fence: Fence { term: 1, next_seq: index },
+        fence: SequenceGuard { term: 1, next_seq: index },
         closed,
         vector: vec![],
         merged: None,

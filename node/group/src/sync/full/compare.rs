@@ -8,12 +8,12 @@
 //!
 //! The source computes a digest per row range ([`states`]), and the target finds the ranges whose
 //! digests differ ([`differing`]). The source lists the keys of those ranges ([`key_states`]), and
-//! the target picks the ones it needs ([`wanted_of`]). A row range (`Stretch`) is a slot, or part
+//! the target picks the ones it needs ([`wanted_of`]). A row range (`RowRange`) is a slot, or part
 //! of a slot with many rows, so a large slot or key does not make any step larger.
 
 use bytes::Bytes;
 use flotilla_eval::Mix;
-use flotilla_model::full_state::{Resume, Stretch, Unit, Units};
+use flotilla_model::full_state::{Resume, RowRange, Unit, Units};
 use flotilla_model::view::Rows;
 use flotilla_model::{Effect, Head, encode_element, encode_head};
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -80,9 +80,9 @@ pub fn row_digests(
 
 /// The state digest of a row range.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StretchState {
+pub struct RangeDigest {
     /// The row range.
-    pub stretch: Stretch,
+    pub stretch: RowRange,
     /// The sum of the digests of its rows.
     pub sum: u64,
     /// The number of rows.
@@ -93,30 +93,30 @@ pub struct StretchState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct States {
     /// One digest for each row range, in order.
-    pub states: Vec<StretchState>,
+    pub states: Vec<RangeDigest>,
     /// The slot, or rest of a slot, at which the next step starts. `None` after the last step.
-    pub next: Option<Stretch>,
+    pub next: Option<RowRange>,
 }
 
 /// Accumulates row digests into one digest for each row range.
 struct RangeDigester {
-    digests: Vec<StretchState>,
-    now: StretchState,
+    digests: Vec<RangeDigest>,
+    now: RangeDigest,
     /// Whether empty ranges are reported too.
     all: bool,
 }
 
 impl RangeDigester {
-    fn new(first: Stretch, all: bool) -> RangeDigester {
+    fn new(first: RowRange, all: bool) -> RangeDigester {
         RangeDigester {
             digests: Vec::new(),
-            now: StretchState { stretch: first, sum: 0, rows: 0 },
+            now: RangeDigest { stretch: first, sum: 0, rows: 0 },
             all,
         }
     }
 
-    fn begin(&mut self, stretch: Stretch) {
-        let ended = std::mem::replace(&mut self.now, StretchState { stretch, sum: 0, rows: 0 });
+    fn begin(&mut self, stretch: RowRange) {
+        let ended = std::mem::replace(&mut self.now, RangeDigest { stretch, sum: 0, rows: 0 });
         if ended.rows > 0 || self.all {
             self.digests.push(ended);
         }
@@ -124,7 +124,7 @@ impl RangeDigester {
 
     fn advance_to(&mut self, slot: Slot) {
         while self.now.stretch.slot < slot {
-            self.begin(Stretch::of_slot(Slot(self.now.stretch.slot.0 + 1)));
+            self.begin(RowRange::of_slot(Slot(self.now.stretch.slot.0 + 1)));
         }
     }
 
@@ -138,12 +138,12 @@ impl RangeDigester {
     fn split(&mut self, place: Resume) {
         let slot = self.now.stretch.slot;
         self.now.stretch.to = Some(place.clone());
-        self.begin(Stretch { slot, from: Some(place), to: None });
+        self.begin(RowRange { slot, from: Some(place), to: None });
     }
 
-    fn end(mut self, last: Slot) -> Vec<StretchState> {
+    fn end(mut self, last: Slot) -> Vec<RangeDigest> {
         self.advance_to(last);
-        self.begin(Stretch::of_slot(last)); // flushes the last range
+        self.begin(RowRange::of_slot(last)); // flushes the last range
         self.digests
     }
 }
@@ -159,7 +159,7 @@ pub fn states(
 ) -> io::Result<States> {
     let last = Slot(slots.last.0.min(slots.first.0.saturating_add(step.slots - 1)));
     let within = SlotRange { first: slots.first, last };
-    let first = Stretch { slot: slots.first, from, to: None };
+    let first = RowRange { slot: slots.first, from, to: None };
     let begin = first.begin();
     let mut digester = RangeDigester::new(first, all);
     let (mut scanned, mut bytes) = (0, 0);
@@ -177,7 +177,7 @@ pub fn states(
             return Ok(States { states, next: Some(now.stretch) });
         }
     }
-    let next = (last < slots.last).then(|| Stretch::of_slot(Slot(last.0 + 1)));
+    let next = (last < slots.last).then(|| RowRange::of_slot(Slot(last.0 + 1)));
     Ok(States { states: digester.end(last), next })
 }
 
@@ -191,7 +191,7 @@ pub struct Different {
 }
 
 /// The ranges among `theirs` whose digest differs from the local one.
-pub fn differing(rows: &dyn Rows, theirs: &[StretchState]) -> io::Result<Vec<Different>> {
+pub fn differing(rows: &dyn Rows, theirs: &[RangeDigest]) -> io::Result<Vec<Different>> {
     let mut different = Vec::new();
     let mut left = SCAN_ROWS_MAX;
     for (at, state) in theirs.iter().enumerate() {
@@ -225,9 +225,9 @@ pub struct KeyState {
 
 /// The state digests of the keys in a row range.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StretchKeys {
+pub struct RangeKeys {
     /// The row range.
-    pub stretch: Stretch,
+    pub stretch: RowRange,
     /// Ordered by key hash.
     pub keys: Vec<KeyState>,
 }
@@ -236,7 +236,7 @@ pub struct StretchKeys {
 /// subtracted from the budget `left`. Returns `None` if the budget runs out.
 pub fn key_states(
     rows: &dyn Rows,
-    stretch: &Stretch,
+    stretch: &RowRange,
     left: &mut u64,
 ) -> io::Result<Option<Vec<KeyState>>> {
     let mut states: Vec<KeyState> = Vec::new();
@@ -260,14 +260,14 @@ pub fn key_states(
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
     /// The row range.
-    pub stretch: Stretch,
+    pub stretch: RowRange,
     /// The sorted hashes of the wanted keys, or `None` for all keys.
     pub keys: Option<Vec<u64>>,
 }
 
 impl Wanted {
     /// Requests the whole range.
-    pub fn all(stretch: Stretch) -> Wanted {
+    pub fn all(stretch: RowRange) -> Wanted {
         Wanted { stretch, keys: None }
     }
 
@@ -279,10 +279,10 @@ impl Wanted {
 
 /// The rows that a target needs, given the source's key digests. Ranges without a difference are
 /// omitted.
-pub fn wanted_of(rows: &dyn Rows, theirs: &[StretchKeys]) -> io::Result<Vec<Wanted>> {
+pub fn wanted_of(rows: &dyn Rows, theirs: &[RangeKeys]) -> io::Result<Vec<Wanted>> {
     let mut wanted = Vec::new();
     let mut left = SCAN_ROWS_MAX;
-    for StretchKeys { stretch, keys } in theirs {
+    for RangeKeys { stretch, keys } in theirs {
         let Some(ours) = key_states(rows, stretch, &mut left)? else {
             wanted.push(Wanted::all(stretch.clone()));
             continue;

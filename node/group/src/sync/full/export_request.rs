@@ -1,11 +1,11 @@
 //! Full-sync requests to replicas, and their responses: the payload of RPC kind 36.
 
-use crate::messages::sync::{EFFECT_BYTES_MAX, Outcome};
-use crate::sync::full::compare::{Different, KeyState, States, StretchKeys, StretchState, Wanted};
-use crate::sync::full::import_request::StateCut;
+use crate::messages::sync::{EFFECT_BYTES_MAX, WireValue};
+use crate::sync::full::compare::{Different, KeyState, RangeDigest, RangeKeys, States, Wanted};
+use crate::sync::full::import_request::SyncSnapshotMeta;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_model::full_state::{Resume, Stretch, StretchRows};
+use flotilla_model::full_state::{RangeRows, Resume, RowRange};
 use flotilla_topology::ids::{ClusterId, GroupId, LogId};
 use flotilla_topology::slot::SlotRange;
 
@@ -13,7 +13,7 @@ const SOURCE_VERSION: u8 = 1;
 /// Maximum number of keys in one comparison. Each takes 16 bytes.
 pub const KEYS_MAX: usize = 1 << 16;
 /// Maximum number of row ranges in one message.
-pub const STRETCHES_MAX: usize = 4096;
+pub const RANGES_MAX: usize = 4096;
 /// Maximum number of row ranges in one answer that carries rows.
 pub const PARTS_MAX: usize = 512;
 /// Maximum number of effects in one answer.
@@ -55,7 +55,7 @@ pub enum SourceRequest {
         /// The snapshot id from [`SourceAnswer::Cut`].
         cut: u64,
         /// The row ranges whose keys to list.
-        stretches: Vec<Stretch>,
+        stretches: Vec<RowRange>,
     },
     /// Reads rows from a sync snapshot.
     Rows {
@@ -74,14 +74,14 @@ pub enum SourceRequest {
         /// The receiving group.
         group: GroupId,
         /// The source's digests.
-        states: Vec<StretchState>,
+        states: Vec<RangeDigest>,
     },
     /// Asks a target which of these keys differ from its own.
     CompareKeys {
         /// The receiving group.
         group: GroupId,
         /// The source's digests.
-        keys: Vec<StretchKeys>,
+        keys: Vec<RangeKeys>,
     },
 }
 
@@ -93,15 +93,15 @@ pub enum SourceAnswer {
         /// The id for reading the snapshot, or 0 if it is not kept.
         cut: u64,
         /// The snapshot's metadata.
-        state: StateCut,
+        state: SyncSnapshotMeta,
     },
     /// State digests.
     States(States),
     /// The key digests of a non-empty prefix of the requested ranges.
-    Keys(Vec<StretchKeys>),
+    Keys(Vec<RangeKeys>),
     /// The rows of a non-empty prefix of the requested ranges. The last range may be truncated, and
     /// its remainder then starts at the end given here.
-    Rows(Vec<StretchRows>),
+    Rows(Vec<RangeRows>),
     /// Row ranges that differ.
     Different(Vec<Different>),
     /// The rows that must be sent.
@@ -126,7 +126,7 @@ fn take_list<'a, T>(
 }
 
 /// Appends state digests.
-pub fn put_states(out: &mut Encoder, states: &[StretchState]) {
+pub fn put_states(out: &mut Encoder, states: &[RangeDigest]) {
     put_list(out, states, |out, state| {
         state.stretch.put(out);
         out.put_u64(state.sum);
@@ -135,9 +135,9 @@ pub fn put_states(out: &mut Encoder, states: &[StretchState]) {
 }
 
 /// Reads state digests.
-pub fn take_states(from: &mut Decoder<'_>) -> Decoded<Vec<StretchState>> {
-    take_list(from, STRETCHES_MAX, Stretch::BYTES_MIN + 9, |from| {
-        Ok(StretchState { stretch: Stretch::take(from)?, sum: from.u64()?, rows: from.varint()? })
+pub fn take_states(from: &mut Decoder<'_>) -> Decoded<Vec<RangeDigest>> {
+    take_list(from, RANGES_MAX, RowRange::BYTES_MIN + 9, |from| {
+        Ok(RangeDigest { stretch: RowRange::take(from)?, sum: from.u64()?, rows: from.varint()? })
     })
 }
 
@@ -151,16 +151,16 @@ pub fn put_different(out: &mut Encoder, list: &[Different]) {
 
 /// Reads a list of differing row ranges.
 pub fn take_different(from: &mut Decoder<'_>) -> Decoded<Vec<Different>> {
-    take_list(from, STRETCHES_MAX, 2, |from| {
+    take_list(from, RANGES_MAX, 2, |from| {
         let error = from.error("an index into a list of row ranges");
-        let at = usize::try_from(from.varint()?).ok().filter(|at| *at < STRETCHES_MAX);
+        let at = usize::try_from(from.varint()?).ok().filter(|at| *at < RANGES_MAX);
         Ok(Different { at: at.ok_or(error)?, empty: from.bool()? })
     })
 }
 
 /// Appends state digests of keys.
-pub fn put_keys(out: &mut Encoder, list: &[StretchKeys]) {
-    put_list(out, list, |out, StretchKeys { stretch, keys }| {
+pub fn put_keys(out: &mut Encoder, list: &[RangeKeys]) {
+    put_list(out, list, |out, RangeKeys { stretch, keys }| {
         stretch.put(out);
         put_list(out, keys, |out, state| {
             out.put_u64(state.key);
@@ -170,11 +170,11 @@ pub fn put_keys(out: &mut Encoder, list: &[StretchKeys]) {
 }
 
 /// Reads state digests of keys.
-pub fn take_keys(from: &mut Decoder<'_>) -> Decoded<Vec<StretchKeys>> {
+pub fn take_keys(from: &mut Decoder<'_>) -> Decoded<Vec<RangeKeys>> {
     let state = |from: &mut Decoder<'_>| Ok(KeyState { key: from.u64()?, sum: from.u64()? });
-    take_list(from, STRETCHES_MAX, Stretch::BYTES_MIN + 1, |from| {
-        let stretch = Stretch::take(from)?;
-        Ok(StretchKeys { stretch, keys: take_list(from, KEYS_MAX, 16, state)? })
+    take_list(from, RANGES_MAX, RowRange::BYTES_MIN + 1, |from| {
+        let stretch = RowRange::take(from)?;
+        Ok(RangeKeys { stretch, keys: take_list(from, KEYS_MAX, 16, state)? })
     })
 }
 
@@ -190,33 +190,33 @@ pub fn put_wanted(out: &mut Encoder, list: &[Wanted]) {
 
 /// Reads a list of wanted rows.
 pub fn take_wanted(from: &mut Decoder<'_>) -> Decoded<Vec<Wanted>> {
-    take_list(from, STRETCHES_MAX, Stretch::BYTES_MIN + 1, |from| {
-        let stretch = Stretch::take(from)?;
+    take_list(from, RANGES_MAX, RowRange::BYTES_MIN + 1, |from| {
+        let stretch = RowRange::take(from)?;
         let keys = from.option(|from| take_list(from, KEYS_MAX, 8, Decoder::u64))?;
         Ok(Wanted { stretch, keys })
     })
 }
 
 /// Appends rows.
-pub fn put_rows(out: &mut Encoder, list: &[StretchRows]) {
-    put_list(out, list, |out, StretchRows { stretch, effects }| {
+pub fn put_rows(out: &mut Encoder, list: &[RangeRows]) {
+    put_list(out, list, |out, RangeRows { stretch, effects }| {
         stretch.put(out);
         put_list(out, effects, |out, effect| out.put_bytes(effect));
     });
 }
 
 /// Reads rows; effects share the given bytes.
-pub fn take_rows(from: &mut Decoder<'_>) -> Decoded<Vec<StretchRows>> {
+pub fn take_rows(from: &mut Decoder<'_>) -> Decoded<Vec<RangeRows>> {
     let effect = |from: &mut Decoder<'_>| from.bytes(EFFECT_BYTES_MAX);
-    take_list(from, PARTS_MAX, Stretch::BYTES_MIN + 1, |from| {
-        let stretch = Stretch::take(from)?;
-        Ok(StretchRows { stretch, effects: take_list(from, ROWS_MAX, 1, effect)? })
+    take_list(from, PARTS_MAX, RowRange::BYTES_MIN + 1, |from| {
+        let stretch = RowRange::take(from)?;
+        Ok(RangeRows { stretch, effects: take_list(from, ROWS_MAX, 1, effect)? })
     })
 }
 
 impl SourceRequest {
     /// The row ranges in the request.
-    pub fn stretches(&self) -> Vec<&Stretch> {
+    pub fn stretches(&self) -> Vec<&RowRange> {
         match self {
             SourceRequest::Keys { stretches, .. } => stretches.iter().collect(),
             SourceRequest::Rows { wanted, .. } => wanted.iter().map(|one| &one.stretch).collect(),
@@ -298,8 +298,8 @@ impl SourceRequest {
             },
             3 => {
                 let cut = from.u64()?;
-                let take = Stretch::take;
-                let stretches = take_list(&mut from, STRETCHES_MAX, Stretch::BYTES_MIN, take)?;
+                let take = RowRange::take;
+                let stretches = take_list(&mut from, RANGES_MAX, RowRange::BYTES_MIN, take)?;
                 SourceRequest::Keys { cut, stretches }
             }
             4 => SourceRequest::Rows { cut: from.u64()?, wanted: take_wanted(&mut from)? },
@@ -316,7 +316,7 @@ impl SourceRequest {
     }
 }
 
-impl Outcome for SourceAnswer {
+impl WireValue for SourceAnswer {
     fn put(&self, out: &mut Encoder) {
         match self {
             SourceAnswer::Cut { cut, state } => {
@@ -352,10 +352,10 @@ impl Outcome for SourceAnswer {
     fn take(from: &mut Decoder<'_>) -> Decoded<SourceAnswer> {
         let unknown = from.error("a full-sync response (1 to 7)");
         Ok(match from.u8()? {
-            1 => SourceAnswer::Cut { cut: from.u64()?, state: StateCut::take(from)? },
+            1 => SourceAnswer::Cut { cut: from.u64()?, state: SyncSnapshotMeta::take(from)? },
             2 => SourceAnswer::States(States {
                 states: take_states(from)?,
-                next: from.option(Stretch::take)?,
+                next: from.option(RowRange::take)?,
             }),
             3 => SourceAnswer::Keys(take_keys(from)?),
             4 => SourceAnswer::Rows(take_rows(from)?),
@@ -376,15 +376,15 @@ mod tests {
     fn requests_and_answers_survive_the_wire() {
         let slots = SlotRange::partition(1, 3);
         let from = Some(Resume::at(slots));
-        let whole = Stretch::of_slot(Slot(3));
-        let part = Stretch { slot: Slot(9), from: from.clone(), to: from.clone() };
-        let states = [&whole, &part].map(|stretch| StretchState {
+        let whole = RowRange::of_slot(Slot(3));
+        let part = RowRange { slot: Slot(9), from: from.clone(), to: from.clone() };
+        let states = [&whole, &part].map(|stretch| RangeDigest {
             stretch: stretch.clone(),
             sum: u64::MAX,
             rows: 7,
         });
         let key = KeyState { key: 1, sum: 2 };
-        let keys = vec![StretchKeys { stretch: part.clone(), keys: vec![key] }];
+        let keys = vec![RangeKeys { stretch: part.clone(), keys: vec![key] }];
         let wanted = vec![
             Wanted::all(whole.clone()),
             Wanted { stretch: part.clone(), keys: Some(vec![1, 2]) },
@@ -415,7 +415,7 @@ mod tests {
         let answers = [
             SourceAnswer::States(States { states: states.to_vec(), next: Some(part.clone()) }),
             SourceAnswer::Keys(keys),
-            SourceAnswer::Rows(vec![StretchRows { stretch: part, effects }]),
+            SourceAnswer::Rows(vec![RangeRows { stretch: part, effects }]),
             SourceAnswer::Different(vec![Different { at: 300, empty: true }]),
             SourceAnswer::Wanted(wanted),
             SourceAnswer::Dropped,

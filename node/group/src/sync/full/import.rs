@@ -3,21 +3,21 @@
 
 use crate::context::{GroupContext, eval_context};
 use crate::messages::sync::Answer;
-use crate::proposer::{Run, number};
+use crate::proposer::{Proposer, number};
 use crate::sync::cursor::{self, Cursor, SourceGroup};
 use crate::sync::full::import_request::{
-    OpenMerge, StateCut, StateRequest, StateStep, StateVerdict,
+    ImportResult, OpenFullSync, StateRequest, StateStep, SyncSnapshotMeta,
 };
 use crate::sync::full::merge_id::is_former;
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::{batch, home, incarnation, receipts, reconcile};
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_eval::{Coverage, STEP_BYTES_MAX, Txn};
-use flotilla_model::full_state::{Resume, StretchRows};
+use flotilla_eval::{STEP_BYTES_MAX, SurvivorRange, Txn};
+use flotilla_model::full_state::{RangeRows, Resume};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Rows, View};
-use flotilla_model::{Closed, Effect, Parts};
+use flotilla_model::{Effect, Parts, VersionVector};
 use flotilla_topology::ids::{GroupId, LogId, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
@@ -31,7 +31,7 @@ const REJOIN_ROWS_MAX: usize = 4096;
 /// The result of evaluating one step.
 pub(crate) enum StepResult {
     /// Nothing was merged, and this is the answer.
-    Answer(Answer<StateVerdict>),
+    Answer(Answer<ImportResult>),
     /// The step was evaluated into the open entry.
     Entry {
         /// The source cluster.
@@ -39,11 +39,11 @@ pub(crate) enum StepResult {
         /// The highest timestamp in the step.
         last: Stamp,
         /// The answer to send once the entry has taken effect.
-        verdict: StateVerdict,
+        verdict: ImportResult,
     },
 }
 
-fn answered(verdict: StateVerdict) -> io::Result<StepResult> {
+fn answered(verdict: ImportResult) -> io::Result<StepResult> {
     Ok(StepResult::Answer(Answer::Done(verdict)))
 }
 
@@ -54,7 +54,7 @@ fn refused(reason: String) -> io::Result<StepResult> {
 /// Evaluates a step into the open entry, which must be empty.
 pub(crate) fn evaluate(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     wall_ms: u64,
     request: &StateRequest,
@@ -68,7 +68,7 @@ pub(crate) fn evaluate(
         StateStep::Chunk { origin, group, effects } => {
             let view = View::new(rows, &mut proposer.overlay);
             if !is_open(&view, *origin, *group, request.id)? && !flaws::has(Flaw::LateChunk) {
-                return answered(StateVerdict::NotOpen);
+                return answered(ImportResult::NotOpen);
             }
             match batch::decode_effects(context, proposer, effects.iter()) {
                 Ok(effects) => chunk(context, proposer, rows, wall_ms, *origin, &effects),
@@ -79,7 +79,7 @@ pub(crate) fn evaluate(
             let open = read_open(&View::new(rows, &mut proposer.overlay), *origin, *group)?;
             match open.filter(|open| open.id == request.id) {
                 Some(open) => merge_ranges(context, proposer, rows, wall_ms, &open.cut, stretches),
-                None => answered(StateVerdict::NotOpen),
+                None => answered(ImportResult::NotOpen),
             }
         }
         StateStep::Close { origin, group } => {
@@ -88,7 +88,7 @@ pub(crate) fn evaluate(
             let mut view = View::new(rows, &mut proposer.overlay);
             let Some(open) = read_open(&view, *origin, *group)?.filter(|o| o.id == request.id)
             else {
-                return answered(StateVerdict::NotOpen);
+                return answered(ImportResult::NotOpen);
             };
             end_full_sync(&mut view, row)?;
             reconcile::merged(&mut view, context.slots, &open.cut)?;
@@ -119,17 +119,17 @@ pub(crate) fn evaluate(
             // collected.
             proposer.forget(rows, cut.forgotten_ms)?;
             proposer.observe(closed);
-            Ok(StepResult::Entry { origin: *origin, last: closed, verdict: StateVerdict::Done })
+            Ok(StepResult::Entry { origin: *origin, last: closed, verdict: ImportResult::Done })
         }
     }
 }
 
 fn open(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     (wall_ms, id): (u64, u64),
-    cut: &StateCut,
+    cut: &SyncSnapshotMeta,
 ) -> io::Result<StepResult> {
     if cut.home.is_some() && proposer.policy.level < FormatLevel::TWO {
         return refused(batch::HOME_NEEDS_LEVEL_2.to_owned());
@@ -149,7 +149,7 @@ fn open(
     let cursor = read_cursor(&view, cut.origin, cut.group)?;
     let position = cursor.map_or(LogId::default(), |cursor| cursor.position);
     if cut.position.index < position.index && !flaws::has(Flaw::OldSnapshot) {
-        return answered(StateVerdict::Older { cursor: position });
+        return answered(ImportResult::Older { cursor: position });
     }
     // A syncer that cannot reach PD does not learn that the group was assigned to another syncer.
     if read_open(&view, cut.origin, cut.group)?.is_some_and(|open| is_former(id, open.id)) {
@@ -162,11 +162,11 @@ fn open(
     }
     abort_superseded(&mut view, source, cut.slots)?;
     let row = keys::merge(cut.origin, cut.group);
-    let opened = OpenMerge { id, cut: reconcile::opened(&view, cut.clone())? };
+    let opened = OpenFullSync { id, cut: reconcile::opened(&view, cut.clone())? };
     view.put(row, opened.encode(), Parts::NONE);
     let verdict = match incarnation::needs_full_sync(&view, cut.origin.cluster)? {
-        true => StateVerdict::Covers,
-        false => StateVerdict::Done,
+        true => ImportResult::Covers,
+        false => ImportResult::Done,
     };
     Ok(StepResult::Entry { origin: cut.origin, last: Stamp::ZERO, verdict })
 }
@@ -175,13 +175,13 @@ fn open(
 /// that the source once had and has deleted.
 fn merge_ranges(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     wall_ms: u64,
-    cut: &StateCut,
-    stretches: &[StretchRows],
+    cut: &SyncSnapshotMeta,
+    stretches: &[RangeRows],
 ) -> io::Result<StepResult> {
-    for StretchRows { stretch, .. } in stretches {
+    for RangeRows { stretch, .. } in stretches {
         let slot = stretch.slot;
         if !stretch.is_sound() || !cut.slots.contains(slot) || !context.slots.contains(slot) {
             return refused("a row range is outside the slots of this full sync".into());
@@ -209,40 +209,40 @@ fn merge_ranges(
 /// limits of one step. `effects` holds all the source's rows in the ranges, and is already merged.
 fn drop_deleted(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     wall_ms: u64,
-    cut: &StateCut,
-    (stretches, effects): (&[StretchRows], &[Effect]),
-) -> io::Result<StateVerdict> {
+    cut: &SyncSnapshotMeta,
+    (stretches, effects): (&[RangeRows], &[Effect]),
+) -> io::Result<ImportResult> {
     let now = proposer.clock_at(wall_ms);
     let synced = proposer.synced(context, rows)?;
     let at = eval_context(context, synced, context.stamp(now), now.ms(), now.ms());
     let mut txn = Txn::new(View::new(rows, &mut proposer.overlay), at);
     let (mut budget, mut effects) = (REJOIN_ROWS_MAX, effects);
     let bytes_max = txn.view().entry_bytes() + STEP_BYTES_MAX;
-    for (done, StretchRows { stretch, effects: here }) in stretches.iter().enumerate() {
+    for (done, RangeRows { stretch, effects: here }) in stretches.iter().enumerate() {
         if txn.view().entry_bytes() >= bytes_max {
             budget = 0;
         }
         let (here, others) = effects.split_at(here.len());
         effects = others;
-        let coverage = Coverage {
+        let coverage = SurvivorRange {
             heads: stretch.heads(),
             elements: stretch.elements(),
             effects: here,
             had: &|slot, stamp| cut.had(slot, stamp),
         };
         if let Some((heads, elements)) = flotilla_eval::cover(&mut txn, &coverage, &mut budget)? {
-            return Ok(StateVerdict::More { done, from: Resume::new(heads, elements) });
+            return Ok(ImportResult::More { done, from: Resume::new(heads, elements) });
         }
     }
-    Ok(StateVerdict::Done)
+    Ok(ImportResult::Done)
 }
 
 fn chunk(
     context: &GroupContext,
-    proposer: &mut Run,
+    proposer: &mut Proposer,
     rows: &dyn Rows,
     wall_ms: u64,
     origin: Origin,
@@ -256,21 +256,21 @@ fn chunk(
             origin,
             last.hlc.ms(),
         )?;
-        return answered(StateVerdict::Parked { ahead_ms });
+        return answered(ImportResult::Parked { ahead_ms });
     }
     if !flaws::has(Flaw::ClockBehind) {
         proposer.observe(last);
     }
     let seen = seen(context, &View::new(rows, &mut proposer.overlay))?;
     batch::join(context, proposer, rows, wall_ms, effects, &seen)?;
-    Ok(StepResult::Entry { origin, last, verdict: StateVerdict::Done })
+    Ok(StepResult::Entry { origin, last, verdict: ImportResult::Done })
 }
 
 /// The watermarks of the writes that this group has already received: all local writes, and remote
 /// ones up to its cursors.
-fn seen(context: &GroupContext, view: &View<'_>) -> io::Result<Closed> {
-    let heard = cursor::closed_vector(&cursor::read_view(view)?, context.slots);
-    let mut seen: Closed = heard.into_iter().collect();
+fn seen(context: &GroupContext, view: &View<'_>) -> io::Result<VersionVector> {
+    let heard = cursor::version_vector(&cursor::read_view(view)?, context.slots);
+    let mut seen: VersionVector = heard.into_iter().collect();
     seen.insert(context.origin.cluster, context.stamp(Hlc(u64::MAX)));
     Ok(seen)
 }
@@ -359,9 +359,9 @@ fn read_cursor(view: &View<'_>, origin: Origin, group: GroupId) -> io::Result<Op
     row.map(|value| Cursor::decode(&value)).transpose().map_err(io::Error::other)
 }
 
-fn read_open(view: &View<'_>, origin: Origin, group: GroupId) -> io::Result<Option<OpenMerge>> {
+fn read_open(view: &View<'_>, origin: Origin, group: GroupId) -> io::Result<Option<OpenFullSync>> {
     let row = view.get(&keys::merge(origin, group))?;
-    row.map(|value| OpenMerge::decode(&value)).transpose().map_err(io::Error::other)
+    row.map(|value| OpenFullSync::decode(&value)).transpose().map_err(io::Error::other)
 }
 
 fn is_open(view: &View<'_>, origin: Origin, group: GroupId, id: u64) -> io::Result<bool> {

@@ -12,14 +12,14 @@
 //! the snapshot, range by range, and in each range also drops the rows that the source has deleted
 //! and garbage-collected (see `merge::rejoin` in the eval crate).
 
-use crate::messages::sync::{EFFECT_BYTES_MAX, Outcome, Vector, put_vector, take_vector};
+use crate::messages::sync::{EFFECT_BYTES_MAX, Vector, WireValue, put_vector, take_vector};
 use crate::sync::cursor::Cursors;
 use crate::sync::full::export_request::{put_rows, take_rows};
 use crate::sync::home::HomeRow;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
-use flotilla_model::entry::Fence;
-use flotilla_model::full_state::{Resume, StretchRows};
+use flotilla_model::entry::SequenceGuard;
+use flotilla_model::full_state::{RangeRows, Resume};
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
@@ -40,7 +40,7 @@ type Decoded<T> = Result<T, DecodeError>;
 
 /// The metadata of a sync snapshot. It describes exactly the state of the snapshot's rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StateCut {
+pub struct SyncSnapshotMeta {
     /// The group's cluster and incarnation.
     pub origin: Origin,
     /// The group.
@@ -50,7 +50,7 @@ pub struct StateCut {
     /// The last entry that the snapshot includes.
     pub position: LogId,
     /// The sequence guard after `position`.
-    pub fence: Fence,
+    pub fence: SequenceGuard,
     /// The watermark: the highest timestamp of the group's own entries up to `position`.
     pub closed: Stamp,
     /// The group's version vector.
@@ -58,7 +58,7 @@ pub struct StateCut {
     /// The group's GC horizon, in milliseconds since 1970.
     pub forgotten_ms: u64,
     /// The group's watermark for each of its source groups.
-    pub heard: Vec<Heard>,
+    pub heard: Vec<SourceWatermark>,
     /// The clusters that the group has fenced, each with its last fenced incarnation.
     pub fenced: Vec<(ClusterId, Incarnation)>,
     /// The home row, if the namespace has a home.
@@ -67,7 +67,7 @@ pub struct StateCut {
 
 /// The timestamp up to which all writes of one source group have been received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Heard {
+pub struct SourceWatermark {
     /// The group's cluster and incarnation.
     pub origin: Origin,
     /// The group.
@@ -78,10 +78,10 @@ pub struct Heard {
     pub closed: Stamp,
 }
 
-impl Heard {
+impl SourceWatermark {
     /// Builds the list from a group's cursors.
-    pub fn of(cursors: &Cursors) -> Vec<Heard> {
-        let each = cursors.iter().map(|((origin, group), cursor)| Heard {
+    pub fn of(cursors: &Cursors) -> Vec<SourceWatermark> {
+        let each = cursors.iter().map(|((origin, group), cursor)| SourceWatermark {
             origin: *origin,
             group: *group,
             slots: cursor.slots,
@@ -97,8 +97,8 @@ impl Heard {
         out.put_stamp(self.closed);
     }
 
-    pub(crate) fn take(from: &mut Decoder<'_>) -> Decoded<Heard> {
-        Ok(Heard {
+    pub(crate) fn take(from: &mut Decoder<'_>) -> Decoded<SourceWatermark> {
+        Ok(SourceWatermark {
             origin: from.origin()?,
             group: from.group()?,
             slots: from.slots()?,
@@ -107,7 +107,7 @@ impl Heard {
     }
 }
 
-impl StateCut {
+impl SyncSnapshotMeta {
     pub fn put(&self, out: &mut Encoder) {
         out.put_origin(self.origin);
         out.put_group(self.group);
@@ -130,20 +130,20 @@ impl StateCut {
         }
     }
 
-    pub fn take(from: &mut Decoder<'_>) -> Decoded<StateCut> {
+    pub fn take(from: &mut Decoder<'_>) -> Decoded<SyncSnapshotMeta> {
         let mut home = None;
-        Ok(StateCut {
+        Ok(SyncSnapshotMeta {
             origin: from.origin()?,
             group: from.group()?,
             slots: from.slots()?,
             position: from.log_id()?,
-            fence: Fence::decode(from)?,
+            fence: SequenceGuard::decode(from)?,
             closed: from.stamp()?,
             vector: take_vector(from)?,
             forgotten_ms: from.varint()?,
             heard: {
                 let count = from.count(WATERMARKS_MAX, 1)?;
-                (0..count).map(|_| Heard::take(from)).collect::<Decoded<_>>()?
+                (0..count).map(|_| SourceWatermark::take(from)).collect::<Decoded<_>>()?
             },
             fenced: {
                 let mut count = from.count(HOME_FOLLOWS, 0)?;
@@ -167,8 +167,9 @@ impl StateCut {
         if stamp.cluster == self.origin.cluster {
             return stamp <= self.closed;
         }
-        let of =
-            |heard: &&Heard| heard.origin.cluster == stamp.cluster && heard.slots.contains(slot);
+        let of = |heard: &&SourceWatermark| {
+            heard.origin.cluster == stamp.cluster && heard.slots.contains(slot)
+        };
         self.heard.iter().filter(of).any(|heard| stamp <= heard.closed)
     }
 }
@@ -188,7 +189,7 @@ pub struct StateRequest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateStep {
     /// Opens a full sync from this snapshot, and aborts any open one from the same source group.
-    Open(StateCut),
+    Open(SyncSnapshotMeta),
     /// Merges rows of the snapshot.
     Chunk {
         /// The source cluster.
@@ -206,7 +207,7 @@ pub enum StateStep {
         /// The source group.
         group: GroupId,
         /// The ranges, each with all its rows.
-        rows: Vec<StretchRows>,
+        rows: Vec<RangeRows>,
     },
     /// Completes the full sync, after all rows have been merged.
     Close {
@@ -272,7 +273,7 @@ impl StateRequest {
         let (target, id) = (from.group()?, from.u64()?);
         let unknown = from.error("a full-sync step (1 open, 2 chunk, 3 close, 4 rejoin)");
         let step = match from.u8()? {
-            OPEN => StateStep::Open(StateCut::take(&mut from)?),
+            OPEN => StateStep::Open(SyncSnapshotMeta::take(&mut from)?),
             CHUNK => {
                 let (origin, group) = (from.origin()?, from.group()?);
                 StateStep::Chunk { origin, group, effects: take_effects(&mut from)? }
@@ -291,7 +292,7 @@ impl StateRequest {
 
 /// The result of a full-sync step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StateVerdict {
+pub enum ImportResult {
     /// Committed.
     Done,
     /// The full sync is open. The target is rejoining, so it needs every row range of the snapshot.
@@ -318,40 +319,40 @@ pub enum StateVerdict {
     },
 }
 
-impl Outcome for StateVerdict {
+impl WireValue for ImportResult {
     fn put(&self, out: &mut Encoder) {
         match self {
-            StateVerdict::Done => out.put_u8(0),
-            StateVerdict::Covers => out.put_u8(4),
-            StateVerdict::More { done, from } => {
+            ImportResult::Done => out.put_u8(0),
+            ImportResult::Covers => out.put_u8(4),
+            ImportResult::More { done, from } => {
                 out.put_u8(5);
                 out.put_varint(*done as u64);
                 from.put(out);
             }
-            StateVerdict::Older { cursor } => {
+            ImportResult::Older { cursor } => {
                 out.put_u8(1);
                 out.put_log_id(*cursor);
             }
-            StateVerdict::NotOpen => out.put_u8(2),
-            StateVerdict::Parked { ahead_ms } => {
+            ImportResult::NotOpen => out.put_u8(2),
+            ImportResult::Parked { ahead_ms } => {
                 out.put_u8(3);
                 out.put_varint(*ahead_ms);
             }
         }
     }
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<StateVerdict> {
+    fn take(from: &mut Decoder<'_>) -> Decoded<ImportResult> {
         let unknown = from.error("the result of a full-sync step");
         Ok(match from.u8()? {
-            0 => StateVerdict::Done,
-            1 => StateVerdict::Older { cursor: from.log_id()? },
-            2 => StateVerdict::NotOpen,
-            3 => StateVerdict::Parked { ahead_ms: from.varint()? },
-            4 => StateVerdict::Covers,
+            0 => ImportResult::Done,
+            1 => ImportResult::Older { cursor: from.log_id()? },
+            2 => ImportResult::NotOpen,
+            3 => ImportResult::Parked { ahead_ms: from.varint()? },
+            4 => ImportResult::Covers,
             5 => {
                 let error = from.error("a number of row ranges");
                 let done = usize::try_from(from.varint()?).map_err(|_| error)?;
-                StateVerdict::More { done, from: Resume::take(from)? }
+                ImportResult::More { done, from: Resume::take(from)? }
             }
             _ => return Err(unknown),
         })
@@ -360,14 +361,14 @@ impl Outcome for StateVerdict {
 
 /// The row that marks a full sync as open.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OpenMerge {
+pub struct OpenFullSync {
     /// The merge id.
     pub id: u64,
     /// The metadata of the snapshot that is being merged.
-    pub cut: StateCut,
+    pub cut: SyncSnapshotMeta,
 }
 
-impl OpenMerge {
+impl OpenFullSync {
     /// Encodes the row value.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
@@ -379,10 +380,10 @@ impl OpenMerge {
     }
 
     /// Reads a row value.
-    pub fn decode(value: &[u8]) -> Decoded<OpenMerge> {
+    pub fn decode(value: &[u8]) -> Decoded<OpenFullSync> {
         let mut input = Decoder::new(unseal(value)?);
         input.version(STATE_VERSION)?;
-        let merge = OpenMerge { id: input.u64()?, cut: StateCut::take(&mut input)? };
+        let merge = OpenFullSync { id: input.u64()?, cut: SyncSnapshotMeta::take(&mut input)? };
         input.finish()?;
         Ok(merge)
     }
@@ -391,23 +392,23 @@ impl OpenMerge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_model::full_state::Stretch;
+    use flotilla_model::full_state::RowRange;
     use flotilla_topology::stamp::Hlc;
 
     #[test]
     fn requests_and_rows_round_trip() {
         let origin = Origin { cluster: ClusterId(2), incarnation: Incarnation(3) };
         let stamp = Stamp { hlc: Hlc(5), cluster: ClusterId(2) };
-        let cut = StateCut {
+        let cut = SyncSnapshotMeta {
             origin,
             group: GroupId(4),
             slots: SlotRange::partition(1, 3),
             position: LogId { term: 2, index: 9 },
-            fence: Fence { term: 2, next_seq: 3 },
+            fence: SequenceGuard { term: 2, next_seq: 3 },
             closed: stamp,
             vector: vec![(ClusterId(1), stamp)],
             forgotten_ms: 77,
-            heard: vec![Heard {
+            heard: vec![SourceWatermark {
                 origin: Origin { cluster: ClusterId(3), ..origin },
                 group: GroupId(9),
                 slots: SlotRange::ALL,
@@ -422,8 +423,8 @@ mod tests {
             StateStep::Cover {
                 origin,
                 group: GroupId(4),
-                rows: vec![StretchRows {
-                    stretch: Stretch::of_slot(Slot(3)),
+                rows: vec![RangeRows {
+                    stretch: RowRange::of_slot(Slot(3)),
                     effects: effects.clone(),
                 }],
             },
@@ -438,7 +439,7 @@ mod tests {
                 assert!(StateRequest::decode(&bytes.slice(..end)).is_err());
             }
         }
-        let merge = OpenMerge { id: 1, cut };
-        assert_eq!(OpenMerge::decode(&merge.encode()).unwrap(), merge);
+        let merge = OpenFullSync { id: 1, cut };
+        assert_eq!(OpenFullSync::decode(&merge.encode()).unwrap(), merge);
     }
 }

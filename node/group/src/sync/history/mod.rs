@@ -13,8 +13,8 @@
 
 pub(crate) mod record;
 
-use crate::messages::sync::Outcome;
-use crate::sync::full::import_request::{Heard, WATERMARKS_MAX};
+use crate::messages::sync::WireValue;
+use crate::sync::full::import_request::{SourceWatermark, WATERMARKS_MAX};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::keys;
@@ -115,7 +115,7 @@ pub struct History {
     /// Its cold starts.
     pub gaps: Vec<Gap>,
     /// Its watermarks of the peer's groups.
-    pub heard: Vec<Heard>,
+    pub heard: Vec<SourceWatermark>,
     /// The highest incarnation of the peer that it refuses after a fence; 0 if none.
     pub barred: Incarnation,
 }
@@ -139,7 +139,7 @@ impl History {
 
     /// Compares a peer's watermarks with this history. They must have been read before it, or they
     /// could be ahead of it without any loss.
-    pub fn lost(&self, heard: &[Heard]) -> Option<Lost> {
+    pub fn lost(&self, heard: &[SourceWatermark]) -> Option<Lost> {
         let mut ours = heard.iter().filter(|heard| heard.origin.cluster == self.origin.cluster);
         ours.find_map(|heard| {
             if heard.origin != self.origin {
@@ -155,7 +155,7 @@ impl History {
     }
 }
 
-impl Outcome for History {
+impl WireValue for History {
     fn put(&self, out: &mut Encoder) {
         out.put_origin(self.origin);
         out.put_group(self.group);
@@ -178,7 +178,7 @@ impl Outcome for History {
             gaps: take_gaps(from)?,
             heard: {
                 let count = from.count(WATERMARKS_MAX, 1)?;
-                (0..count).map(|_| Heard::take(from)).collect::<Decoded<_>>()?
+                (0..count).map(|_| SourceWatermark::take(from)).collect::<Decoded<_>>()?
             },
             barred: Incarnation(from.varint32()?),
         })

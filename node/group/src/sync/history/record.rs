@@ -12,7 +12,7 @@
 //! release compares it with a real incarnation there. Earlier releases also ignore this row.
 
 use super::{GAPS_MAX, Gap, put_gaps, take_gaps};
-use crate::messages::sync::LinkFloor;
+use crate::messages::sync::AckedPosition;
 use crate::sync::live_set::LiveSet;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
@@ -132,7 +132,7 @@ impl Record {
 pub(crate) fn passed(view: &View<'_>) -> io::Result<Option<Hlc>> {
     let mut passed: Option<Hlc> = None;
     for peer in LiveSet::read(view)?.unwrap_or_default().live {
-        let floor = view.get(&keys::link_floor(peer))?.map(|value| LinkFloor::decode(&value));
+        let floor = view.get(&keys::link_floor(peer))?.map(|value| AckedPosition::decode(&value));
         let floor = floor.transpose().map_err(io::Error::other)?;
         let closed = floor.map_or(Hlc::ZERO, |floor| floor.closed.hlc);
         passed = Some(passed.map_or(closed, |passed| passed.min(closed)));

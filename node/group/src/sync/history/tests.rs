@@ -24,9 +24,9 @@ fn history(latest: u64, gaps: Vec<Gap>) -> History {
     }
 }
 
-fn heard(closed: u64) -> Heard {
+fn heard(closed: u64) -> SourceWatermark {
     let closed = Stamp { hlc: Hlc(closed), cluster: WEST.cluster };
-    Heard { origin: WEST, group: GroupId(5), slots: SlotRange::partition(0, 2), closed }
+    SourceWatermark { origin: WEST, group: GroupId(5), slots: SlotRange::partition(0, 2), closed }
 }
 
 #[test]
@@ -48,13 +48,21 @@ fn only_later_incarnations_and_later_groups_of_the_same_slots_show_a_loss() {
         incarnation: Incarnation(incarnation),
     };
     let lost = |heard| ours.lost(&[heard]);
-    assert_eq!(lost(Heard { origin: of(2, 1), ..heard(50) }), None);
-    assert_eq!(lost(Heard { origin: of(3, 7), ..heard(50) }), None);
-    let later = Heard { origin: of(2, 3), ..heard(200) };
+    assert_eq!(lost(SourceWatermark { origin: of(2, 1), ..heard(50) }), None);
+    assert_eq!(lost(SourceWatermark { origin: of(3, 7), ..heard(50) }), None);
+    let later = SourceWatermark { origin: of(2, 3), ..heard(200) };
     assert_eq!(lost(later), Some(Lost::Incarnation(Incarnation(3))));
-    assert_eq!(lost(Heard { group: GroupId(4), ..heard(50) }), None, "a dropped namespace");
-    assert_eq!(lost(Heard { group: GroupId(6), ..heard(200) }), Some(Lost::Group(GroupId(6))));
-    let sibling = Heard { group: GroupId(6), slots: SlotRange::partition(1, 2), ..heard(50) };
+    assert_eq!(
+        lost(SourceWatermark { group: GroupId(4), ..heard(50) }),
+        None,
+        "a dropped namespace"
+    );
+    assert_eq!(
+        lost(SourceWatermark { group: GroupId(6), ..heard(200) }),
+        Some(Lost::Group(GroupId(6)))
+    );
+    let sibling =
+        SourceWatermark { group: GroupId(6), slots: SlotRange::partition(1, 2), ..heard(50) };
     assert_eq!(lost(sibling), None);
 }
 

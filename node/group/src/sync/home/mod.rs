@@ -24,8 +24,8 @@ pub use record::{HomeRow, Statement};
 
 use crate::context::GroupContext;
 use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
-use crate::sync::full::import_request::StateCut;
-use crate::sync::incarnation::{self, Life};
+use crate::sync::full::import_request::SyncSnapshotMeta;
+use crate::sync::incarnation::{self, IncarnationState};
 use crate::sync::live_set::LiveSet;
 use crate::sync::reconcile;
 use flotilla_base::flaws::{self, Flaw};
@@ -216,7 +216,7 @@ pub(crate) fn open_full_sync(
     view: &mut View<'_>,
     context: &GroupContext,
     now_ms: u64,
-    cut: &StateCut,
+    cut: &SyncSnapshotMeta,
 ) -> io::Result<Option<String>> {
     let Some(theirs) = &cut.home else { return Ok(None) };
     let ours = HomeRow::read(view)?;
@@ -282,7 +282,7 @@ pub(crate) fn discard(
     }
     // The group then starts the incarnation afresh, and needs a full sync from every live cluster.
     let before = Incarnation(context.origin.incarnation.0.saturating_sub(1));
-    let rejoining = Life { life: before, ..Life::default() };
+    let rejoining = IncarnationState { life: before, ..IncarnationState::default() };
     view.put(keys::single(keys::LIFE), rejoining.encode(), Parts::NONE);
     let empty = HomeRow::new(row.statement, context.origin.incarnation);
     HomeRow { discarded_ms: order.cut_off_ms, discarded_by: stamp, ..empty }.write(view);

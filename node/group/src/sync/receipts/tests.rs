@@ -4,7 +4,7 @@ use crate::messages::sync::RemoteBatch;
 use crate::sync::history::Gap;
 use crate::sync::live_set::LiveSet;
 use crate::testing::{GROUP, HOME, Solo};
-use flotilla_model::entry::Fence;
+use flotilla_model::entry::SequenceGuard;
 use flotilla_model::view::Overlay;
 use flotilla_topology::ids::{GroupId, Incarnation, LogId};
 use flotilla_topology::slot::SlotRange;
@@ -40,7 +40,7 @@ fn batch(history_ms: u64, ms: u64) -> RemoteBatch {
         from: LogId::default(),
         to: LogId { term: 1, index: ms },
         closed: stamp(ms, WEST),
-        fence: Fence::default(),
+        fence: SequenceGuard::default(),
         vector: vec![(WEST.cluster, stamp(history_ms, WEST))],
         effects: Vec::new(),
     }
@@ -58,7 +58,7 @@ fn safe_time(solo: &Solo) -> Option<u64> {
 
 fn request(origin: Origin, history_ms: u64, ms: u64) -> ArrivalRequest {
     let (history, written) = (Hlc::from_ms(history_ms), Hlc::from_ms(ms));
-    let mark = Mark { group: GROUP, slots: SlotRange::ALL, history, written };
+    let mark = WriteMark { group: GROUP, slots: SlotRange::ALL, history, written };
     ArrivalRequest { group: GROUP, origin, mark, any_history: false, wait: false }
 }
 

@@ -27,8 +27,8 @@ async fn log_of(purged: u64, entries: Vec<(u64, Entry)>) -> MemoryLog {
     log
 }
 
-fn guard(next_seq: u64) -> Fence {
-    Fence { term: 1, next_seq }
+fn guard(next_seq: u64) -> SequenceGuard {
+    SequenceGuard { term: 1, next_seq }
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flotilla_model::keys::{self, HEAD};
 use flotilla_model::local_expiry::{Horizon, INDEX, index_after, index_row};
 use flotilla_model::view::Rows;
-use flotilla_model::{Claim, Expiry, Head, Type, encode_head};
+use flotilla_model::{Expiry, Head, Type, TypeRegister, encode_head};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use std::ops::Range;
@@ -36,7 +36,7 @@ impl Store {
     fn set(&self, numbers: Range<u32>, at: u64) {
         let (stamp, ty) = (Stamp::ZERO, Type::String);
         let expiry = (at != 0).then_some(Expiry { stamp, ty, at, low: 0 });
-        let mut head = Head { claim: Some(Claim { stamp, ty }), expiry, ..Head::default() };
+        let mut head = Head { claim: Some(TypeRegister { stamp, ty }), expiry, ..Head::default() };
         let mut noise = vec![0; 5000];
         rand::fill(&mut noise[..]);
         head.string.write(stamp, Some(noise.into()));

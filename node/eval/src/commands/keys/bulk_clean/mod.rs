@@ -10,7 +10,7 @@ pub(crate) mod options;
 mod tests;
 mod walk;
 
-use crate::commands::shared::args::{Outcome, Stop};
+use crate::commands::shared::args::{CommandResult, Stop};
 use crate::limits::STEP_BYTES_MAX;
 use crate::notify::Class;
 use crate::txn::Txn;
@@ -71,7 +71,7 @@ impl BulkClean {
 }
 
 /// Executes one step. `may_write` is false if the command is a read.
-pub(crate) fn clean_step(txn: &mut Txn<'_>, args: &[Bytes], may_write: bool) -> Outcome {
+pub(crate) fn clean_step(txn: &mut Txn<'_>, args: &[Bytes], may_write: bool) -> CommandResult {
     let clean = BulkClean::parse(&args[2..]).map_err(|why| Stop::error(format!("ERR {why}")))?;
     let Some(cursor) = clean.cursor.as_ref().filter(|_| may_write || clean.dry_run) else {
         return Err(Stop::error("ERR 'flotilla|clean' cannot be executed by a group".to_owned()));

@@ -27,7 +27,7 @@ pub(crate) mod rdb;
 mod stream;
 
 use super::contents::{self, Contents};
-use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::Budget;
 use crate::limits::{VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::txn::Txn;
@@ -68,7 +68,7 @@ fn without_footer(payload: &Bytes) -> Option<(Bytes, u16)> {
     right.then(|| (payload.slice(..body.len()), u16::from_le_bytes(*version)))
 }
 
-pub(crate) fn dump(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn dump(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = txn.load(&args[1])?;
     if key.ty.is_none() {
         return Ok(Reply::Null);
@@ -122,7 +122,7 @@ fn options(args: &[Bytes]) -> Result<Options, Stop> {
     Ok(found)
 }
 
-pub(crate) fn restore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn restore(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let error = |line: &str| Stop::error(line.to_owned());
     let options = options(&args[4..])?;
     let target = txn.load(&args[1])?;

@@ -13,7 +13,7 @@ pub use options::{RANGE_COUNT_MAX, RangeOptions};
 pub use page::RangePage;
 
 use super::key_range::{KeyRange, key_of_row};
-use crate::commands::shared::args::{Outcome, Stop};
+use crate::commands::shared::args::{CommandResult, Stop};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys;
@@ -85,7 +85,7 @@ impl Fill {
 /// The keys of a page, and the name of its last row unless the range ends with the page.
 type Selected = (Vec<Key>, Option<Bytes>);
 
-pub(crate) fn range(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
+pub(crate) fn range(txn: &Txn<'_>, args: &[Bytes]) -> CommandResult {
     let options = RangeOptions::parse(args).map_err(Stop::Reply)?;
     let (keys, next) = match txn.policy.options.routing.slot_of_prefix(&options.prefix) {
         Some(slot) => select_in_slot(txn, &options, slot)?,

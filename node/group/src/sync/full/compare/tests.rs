@@ -42,7 +42,7 @@ const STEPS: [Step; 4] = [
 ];
 
 /// The source's digests from all steps.
-fn digests(rows: &Memory, all: bool, step: &Step) -> Vec<StretchState> {
+fn digests(rows: &Memory, all: bool, step: &Step) -> Vec<RangeDigest> {
     let slots = SlotRange { first: Slot(5), last: Slot(12) };
     let (mut left, mut from, mut digests) = (slots, None, Vec::new());
     loop {
@@ -81,12 +81,12 @@ fn wanted(ours: &Memory, theirs: &Memory, all: bool, step: &Step) -> Vec<Wanted>
     let different = differing(ours, &digests).unwrap();
     let (empty, some): (Vec<_>, Vec<_>) = different.into_iter().partition(|one| one.empty);
     let stretch = |one: &Different| digests[one.at].stretch.clone();
-    let keys: Vec<StretchKeys> = some
+    let keys: Vec<RangeKeys> = some
         .iter()
         .map(stretch)
         .map(|stretch| {
             let keys = key_states(theirs, &stretch, &mut u64::MAX.clone()).unwrap().unwrap();
-            StretchKeys { stretch, keys }
+            RangeKeys { stretch, keys }
         })
         .collect();
     let mut wanted = wanted_of(ours, &keys).unwrap();
@@ -147,13 +147,13 @@ fn a_target_over_its_scan_budget_requests_whole_ranges() {
     assert_eq!(left, 4, "six rows");
     assert_eq!(key_states(&theirs, stretch, &mut left).unwrap(), None);
     assert_eq!(left, 0);
-    let asked = [StretchKeys { stretch: stretch.clone(), keys }];
+    let asked = [RangeKeys { stretch: stretch.clone(), keys }];
     assert_eq!(wanted_of(&ours, &asked).unwrap(), [Wanted::all(stretch.clone())]);
     // The scan budget is used up, so a non-empty range that follows is requested whole too.
-    let last = StretchKeys { stretch: Stretch::of_slot(Slot(9)), keys: Vec::new() };
+    let last = RangeKeys { stretch: RowRange::of_slot(Slot(9)), keys: Vec::new() };
     let both = [asked[0].clone(), last];
     let whole = both.iter().map(|one| Wanted::all(one.stretch.clone())).collect::<Vec<_>>();
     assert_eq!(wanted_of(&ours, &both).unwrap(), whole);
-    let lie = StretchState { rows: u64::MAX, ..digests[0].clone() };
+    let lie = RangeDigest { rows: u64::MAX, ..digests[0].clone() };
     assert_eq!(differing(&ours, &[lie]).unwrap(), [Different { at: 0, empty: false }]);
 }

@@ -3,9 +3,9 @@
 use super::*;
 use crate::leader::tests::new_leader;
 use crate::leader::{Leader, LeaderClock, Work};
-use crate::proposer::Verdict;
+use crate::proposer::EntryOutcome;
 use crate::sync::full::merge_id::merge_id;
-use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::view::Overlay;
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::slot::SlotRange;
@@ -28,13 +28,13 @@ impl TestLeader {
         TestLeader { leader: new_leader(true), rows: BTreeMap::new() }
     }
 
-    fn step(&mut self, id: u64, step: StateStep) -> Answer<StateVerdict> {
+    fn step(&mut self, id: u64, step: StateStep) -> Answer<ImportResult> {
         let (answer, mut result) = oneshot::channel();
         let work = Work::State { request: StateRequest { target: GROUP, id, step }, answer };
         let clock = LeaderClock { wall_ms: 100, applied: Hlc::ZERO, now: Instant::now() };
         self.leader.evaluate(&self.rows, clock, work).unwrap();
         self.leader.close();
-        let at = Verdict::Applied(LogId::default());
+        let at = EntryOutcome::Applied(LogId::default());
         for proposal in self.leader.take_proposals() {
             for op in Entry::decode(&proposal.bytes).unwrap().ops {
                 match op {
@@ -55,13 +55,13 @@ impl TestLeader {
 }
 
 /// The metadata of a sync snapshot from the other cluster.
-fn cut(group: GroupId, slots: SlotRange) -> StateCut {
-    StateCut {
+fn cut(group: GroupId, slots: SlotRange) -> SyncSnapshotMeta {
+    SyncSnapshotMeta {
         origin: THERE,
         group,
         slots,
         position: LogId { term: 1, index: 9 },
-        fence: Fence::default(),
+        fence: SequenceGuard::default(),
         closed: Stamp::ZERO,
         vector: Vec::new(),
         forgotten_ms: 0,
@@ -78,23 +78,23 @@ fn a_replaced_syncer_cannot_abort_the_full_sync_of_its_successor() {
     let chunk = || StateStep::Chunk { origin: THERE, group: GROUP, effects: Vec::new() };
     let mut group = TestLeader::new();
     let (first, second) = (merge_id(7, 0), merge_id(8, 0));
-    assert_eq!(group.step(first, open()), Answer::Done(StateVerdict::Done));
-    assert_eq!(group.step(second, open()), Answer::Done(StateVerdict::Done));
-    assert_eq!(group.step(first, chunk()), Answer::Done(StateVerdict::NotOpen));
+    assert_eq!(group.step(first, open()), Answer::Done(ImportResult::Done));
+    assert_eq!(group.step(second, open()), Answer::Done(ImportResult::Done));
+    assert_eq!(group.step(first, chunk()), Answer::Done(ImportResult::NotOpen));
     let again = group.step(merge_id(7, 1), open());
     assert!(matches!(&again, Answer::Refused { reason } if reason.contains("newer assignment")));
-    assert_eq!(group.step(second, chunk()), Answer::Done(StateVerdict::Done));
+    assert_eq!(group.step(second, chunk()), Answer::Done(ImportResult::Done));
     // Another attempt under the same assignment, and one from a release whose ids carry no
     // assignment.
-    assert_eq!(group.step(merge_id(8, 1), open()), Answer::Done(StateVerdict::Done));
-    assert_eq!(group.step(12345, open()), Answer::Done(StateVerdict::Done));
-    assert_eq!(group.step(first, open()), Answer::Done(StateVerdict::Done));
+    assert_eq!(group.step(merge_id(8, 1), open()), Answer::Done(ImportResult::Done));
+    assert_eq!(group.step(12345, open()), Answer::Done(ImportResult::Done));
+    assert_eq!(group.step(first, open()), Answer::Done(ImportResult::Done));
 }
 
 #[test]
 fn a_full_sync_from_a_dropped_group_ends_when_a_new_one_has_its_slots() {
     let group = GroupId(6);
-    let open = OpenMerge { id: 1, cut: cut(group, SlotRange::partition(0, 2)) }.encode();
+    let open = OpenFullSync { id: 1, cut: cut(group, SlotRange::partition(0, 2)) }.encode();
     let rows = BTreeMap::from([(keys::merge(THERE, group), open)]);
     let goes_on = |later, part| {
         let mut overlay = Overlay::new();
