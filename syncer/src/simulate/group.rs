@@ -16,7 +16,7 @@ use flotilla_raft::{Body, Committed, Outcome};
 use flotilla_topology::ids::{LogId, Origin, ReplicaId};
 use flotilla_topology::policy::NamespaceOptions;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 /// Rows of a replica.
@@ -84,7 +84,13 @@ impl SimGroup {
         let mut state = Replica::new();
         let blank = Committed { log_id: LogId { term: 1, index: 1 }, body: Body::Blank };
         state.apply(&context, blank.clone());
-        let run = Proposer::start(1, state.meta.fence, state.meta.clock, context.origin);
+        let run = Proposer::start_with_timer(
+            1,
+            state.meta.fence,
+            state.meta.clock,
+            context.origin,
+            frozen_timer,
+        );
         SimGroup {
             leader: Leader::new(context.clone(), run),
             context,
@@ -180,7 +186,8 @@ impl SimGroup {
 
     fn start_proposer(&mut self) {
         let (fence, clock) = (self.state.meta.fence, self.state.meta.clock);
-        let run = Proposer::start(self.term, fence, clock, self.context.origin);
+        let run =
+            Proposer::start_with_timer(self.term, fence, clock, self.context.origin, frozen_timer);
         let policy = self.leader.policy;
         self.leader = Leader::new(self.context.clone(), run);
         self.leader.set_policy(policy);
@@ -226,4 +233,10 @@ impl SimGroup {
             self.lagging.apply(&self.context, entry);
         }
     }
+}
+
+/// A timer that stands still, so that no result depends on the speed of the machine.
+fn frozen_timer() -> Instant {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    *START
 }
