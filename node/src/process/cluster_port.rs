@@ -2,7 +2,7 @@
 //!
 //! Clients of release 0.1.0 expect `all`, and those of release 0.2.0 `shard`. The format level at
 //! which this release first sees the cluster tells them apart. The level rises later, so each node
-//! records its decision, and a node with a new directory asks the others.
+//! records its decision, and a node that has not seen level 1 asks the others.
 
 use crate::config::ClusterPortKeys;
 use crate::router::Places;
@@ -43,19 +43,18 @@ pub(super) fn start(
     Ok(())
 }
 
-/// Reads the file, or creates it from the `level` of the map that an earlier release has left.
+/// Reads the file, or creates it if the cached map's `level` is 1. A higher level proves nothing:
+/// it may have risen after another node was upgraded to this release.
 fn recorded(file: &Path, level: Option<FormatLevel>) -> io::Result<Option<ClusterPortKeys>> {
     match std::fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         read => return Ok(ClusterPortKeys::from_word(read?.trim_ascii())),
     }
-    let keys = level.map(|level| match level {
-        FormatLevel::ONE => ClusterPortKeys::All,
-        _ => ClusterPortKeys::Shard,
-    });
-    // An empty file keeps the next start from taking this run's map for an earlier release's.
-    files::replace(file, keys.map_or("", ClusterPortKeys::word).as_bytes())?;
-    Ok(keys)
+    if level != Some(FormatLevel::ONE) {
+        return Ok(None);
+    }
+    files::replace(file, ClusterPortKeys::All.word().as_bytes())?;
+    Ok(Some(ClusterPortKeys::All))
 }
 
 async fn inherit(file: PathBuf, places: Arc<Places>) {
@@ -106,10 +105,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_level_at_the_first_start_counts() {
+    fn only_level_1_decides_without_the_other_nodes_and_that_decision_lasts() {
         for (first, keys) in [
             (Some(FormatLevel::ONE), Some(ClusterPortKeys::All)),
-            (Some(FormatLevel::TWO), Some(ClusterPortKeys::Shard)),
+            (Some(FormatLevel::TWO), None),
             (None, None),
         ] {
             let dir = tempfile::tempdir().unwrap();
