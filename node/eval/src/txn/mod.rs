@@ -235,7 +235,7 @@ impl<'a> Txn<'a> {
 
     /// As [`Txn::load`], for a key whose metadata has already been read.
     pub(crate) fn open(&self, name: Bytes, slot: Slot, head: Option<Head>) -> io::Result<Key> {
-        let mut key = self.from_metadata(name, slot, head);
+        let mut key = self.key_with_metadata(name, slot, head);
         if self.has_elements(&key)? {
             key.ty = key.head.ty();
         }
@@ -246,10 +246,10 @@ impl<'a> Txn<'a> {
     pub(crate) fn load_metadata(&self, slot: Slot, name: &Bytes) -> io::Result<Key> {
         let row = self.view.get(&keys::head(slot, name))?;
         let head = row.as_ref().map(|row| self.read_head(row)).transpose()?;
-        Ok(self.from_metadata(name.clone(), slot, head))
+        Ok(self.key_with_metadata(name.clone(), slot, head))
     }
 
-    fn from_metadata(&self, name: Bytes, slot: Slot, head: Option<Head>) -> Key {
+    fn key_with_metadata(&self, name: Bytes, slot: Slot, head: Option<Head>) -> Key {
         let now = self.context.now_ms;
         let stored = head.is_some();
         let forgotten = if self.is_synced() { self.context.forgotten_ms } else { 0 };
@@ -293,7 +293,7 @@ impl<'a> Txn<'a> {
 
     /// Whether a key would be visible with its present rows at the earlier time `ms`.
     pub(crate) fn existed_at(&self, key: &Key, ms: u64) -> io::Result<bool> {
-        let mut then = self.from_metadata(key.name.clone(), key.slot, Some(key.head.clone()));
+        let mut then = self.key_with_metadata(key.name.clone(), key.slot, Some(key.head.clone()));
         then.floor = key.head.floor_at(ms);
         match (key.head.ty(), key.head.known_count(ms)) {
             (None, _) => Ok(false),
