@@ -81,7 +81,7 @@ fn three_clusters_survive_a_one_way_cut_between_any_two() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn a_syncer_that_sleeps_through_its_tenures_does_no_harm_when_it_wakes_up() {
+fn a_syncer_that_was_paused_beyond_its_assignments_does_no_harm() {
     let _machine = busy();
     let mut args = vec!["chaos", "--scenario", "pause-syncer", "--syncers", "2"];
     args.extend(["--seed", "1", "--load", "100", "--fault", "1s"]);
@@ -148,7 +148,7 @@ fn a_cluster_joins_under_load_though_syncers_die() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn another_syncer_takes_over_and_the_time_is_told() {
+fn another_syncer_takes_over_and_the_time_is_reported() {
     let _machine = alone();
     let mut args = vec!["chaos", "--scenario", "syncer-takeover", "--rounds", "2"];
     args.extend(["--seed", "1", "--load", "100"]);

@@ -47,7 +47,7 @@ fn linked_clusters_of_the_first_release_open_whole_and_converge() {
 
 fn defaults_are_those_of_the_first_release(demo: &Demo) {
     eventually("automatic moves are paused at level 2", || {
-        let status = said(&demo.tool(&["status", "--cluster", "east"]));
+        let status = said(&demo.tool(&["status"]));
         status.contains("paused since the upgrade").then_some(()).ok_or(status)
     });
     let restart = |name| ["kill", "restart"].map(|verb| demo.ctl(&[verb, name]));
