@@ -127,7 +127,10 @@ fn choose<'c>(catalog: &'c Catalog, names: &[String], at: Option<u64>) -> Result
     let mut usable = catalog.bases.iter().filter(|base| names.iter().all(|name| has(base, name)));
     let Some(base) = usable.clone().rfind(|base| at.is_none_or(|at| base.time_ms <= at)) else {
         return Err(Error::Refused(match usable.next() {
-            Some(first) => format!("the archive starts at {}", format_time(first.time_ms)),
+            Some(first) => {
+                let asked = at.map(|at| format!(", after {}", format_time(at))).unwrap_or_default();
+                format!("the archive starts at {}{asked}", format_time(first.time_ms))
+            }
             None if catalog.bases.is_empty() => "the archive has no complete base yet".to_owned(),
             None => format!("no base of the archive has `{}`", names.join("` and `")),
         }));
@@ -222,7 +225,7 @@ mod tests {
     #[test]
     fn only_times_that_a_base_and_its_chains_cover_are_restored() {
         for (names, at, expected) in [
-            (&[][..], Some(99), "the archive starts at 100Z"),
+            (&[][..], Some(99), "the archive starts at 100Z, after 099Z"),
             (&[], Some(200), "base 1 [1, 2] at 200, 0 warnings"),
             (&[], Some(201), "the archive has a gap from 200Z to 300Z"),
             (&["b"], Some(201), "base 1 [2] at 201, 0 warnings"),

@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(options(""), Ok(None));
         assert_eq!(options("cluster_port_keys = 'All'"), Ok(Some("all")));
         assert!(options("cluster_port_keys = 'some'").unwrap_err().contains("`shard` or `all`"));
-        assert!(options("cluster_port_key = 'all'").unwrap_err().contains("cluster_port_key"));
+        assert!(options("cluster_port_key = 'all'").unwrap_err().contains("`cluster_port_keys`"));
         assert!(load(&format!("{TYPED}cluster_port_keys = 'all'")).is_err());
     }
 

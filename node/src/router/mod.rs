@@ -438,7 +438,8 @@ impl Backend for Router {
             let named = |(name, value): &(String, String)| {
                 (format!("config_{}", name.replace('-', "_")), value.clone())
             };
-            fields.extend(self.settings.iter().map(named));
+            fields
+                .extend(self.settings.iter().chain([&self.places.cluster_port.shown()]).map(named));
         }
         if section == "keyspace" {
             fields.extend(self.keyspace_info());
@@ -447,7 +448,8 @@ impl Backend for Router {
     }
 
     fn settings(&self) -> Vec<(String, String)> {
-        self.settings.iter().cloned().chain([self.databases_setting()]).collect()
+        let from_cluster = [self.databases_setting(), self.places.cluster_port.shown()];
+        self.settings.iter().cloned().chain(from_cluster).collect()
     }
 }
 

@@ -67,6 +67,7 @@ fn defaults_are_those_of_the_first_release(demo: &Demo) {
     for mut port in (0..4).map(cluster_port) {
         port.becomes(&["DBSIZE"], &keys.len().to_string());
         assert_eq!(scan(&mut port), keys);
+        assert_eq!(port.call(&["CONFIG", "GET", "cluster-port-keys"]), "cluster-port-keys all");
         port.call(&["CLIENT", "SETINFO", "LIB-NAME", "redis-py"]);
         assert_eq!(call(&mut port, &["KEYS", "*"]).as_array().unwrap().len(), keys.len());
         assert!(port.call(&["INFO", "replication"]).contains("role:master"));

@@ -83,7 +83,17 @@ impl Source {
         for key in keys {
             document.get_mut().remove(*key);
         }
-        T::deserialize(toml::Deserializer::from(document)).map_err(|error| self.explain(&error))
+        let top_level: Vec<_> = document.get_ref().keys().map(|key| key.span()).collect();
+        T::deserialize(toml::Deserializer::from(document)).map_err(|error| {
+            // Serde's list of the expected keys lacks those that were removed.
+            match error.span().filter(|span| top_level.contains(span)) {
+                Some(span) if error.message().starts_with("unknown field") => {
+                    let more: String = keys.iter().map(|key| format!(", `{key}`")).collect();
+                    self.error(span.start, &format!("{}{more}", error.message()))
+                }
+                _ => self.explain(&error),
+            }
+        })
     }
 
     fn explain(&self, error: &toml::de::Error) -> ConfigError {

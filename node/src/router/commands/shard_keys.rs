@@ -23,8 +23,17 @@ pub(crate) struct ClusterPortSetting {
 }
 
 impl ClusterPortSetting {
+    fn in_effect(&self) -> ClusterPortKeys {
+        *self.configured.get().or(self.default.get()).unwrap_or(&ClusterPortKeys::Shard)
+    }
+
     pub(in crate::router) fn has_all_keys(&self) -> bool {
-        self.configured.get().or(self.default.get()) == Some(&ClusterPortKeys::All)
+        self.in_effect() == ClusterPortKeys::All
+    }
+
+    /// The name and value for CONFIG GET and INFO.
+    pub(in crate::router) fn shown(&self) -> (String, String) {
+        ("cluster-port-keys".to_owned(), self.in_effect().word().to_owned())
     }
 }
 
