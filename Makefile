@@ -22,7 +22,8 @@ export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 4)))
 TEST := cargo test $(CHECKED) --workspace --no-fail-fast
 # These tests schedule themselves: see deploy/tests/cluster/harness/machine.rs.
 END_TO_END = $(TEST) --test cluster -- --test-threads 256 $(TEST_ARGS)
-TEST_PROGRAMS := $(notdir $(patsubst %/main.rs,%,$(wildcard */tests/*/main.rs */*/tests/*/main.rs)))
+TEST_ROOTS := $(wildcard $(foreach crate,* node/* deploy/*,$(crate)/tests/*/main.rs $(crate)/tests/*.rs))
+TEST_PROGRAMS := $(basename $(notdir $(patsubst %/main.rs,%,$(filter-out node/src/% deploy/src/%,$(TEST_ROOTS)))))
 # Slow tests whose names contain one of these run against the packaged binary: they measure time, or
 # install it on other hosts.
 PACKAGED_TESTS := million costs_at_most as_fast_as playbooks::
