@@ -87,6 +87,7 @@ package: rocksdb-source sources ## builds a tarball and a .deb in dist/
 	@.ci/package $(BINARY) dist
 
 test: lint ## checks formatting and lints, and runs all but the slow tests
+	python3 deploy/tests/playbooks/limits.py
 	$(TEST) --no-run
 	$(TEST) --lib --bins $(addprefix --test ,$(filter-out cluster,$(TEST_PROGRAMS)))
 	$(TEST) --doc

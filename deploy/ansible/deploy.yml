@@ -4,13 +4,20 @@
 #
 #   ansible-playbook -i site/inventory.json deploy.yml
 
+- name: Check the limit
+  ansible.builtin.import_playbook: checks/limit.yml
+
 - name: Render the topology file
   hosts: localhost,flotilla
+  strategy: linear
   gather_facts: false
   any_errors_fatal: true
   tasks:
     - name: Render
       ansible.builtin.import_role: { name: flotilla, tasks_from: render }
+
+- name: Check the limit against the new inventory
+  ansible.builtin.import_playbook: checks/limit.yml
 
 - name: Install and start
   hosts: flotilla
