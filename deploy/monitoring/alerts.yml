@@ -53,6 +53,27 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} is not healthy."
           runbook: docs/operate/alerts.md#flotillapdreportsproblems
+      - alert: FlotillaTwoHomes
+        expr: count by (namespace) (max by (cluster, namespace) (flotilla_pd_home_open) == 1) > 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Two clusters accept writes to {{ $labels.namespace }}."
+          runbook: docs/operate/alerts.md#flotillatwohomes
+      - alert: FlotillaWritesStopped
+        expr: max by (cluster) (flotilla_pd_crisis_namespaces{kind="writes-stopped"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} sees no home that accepts writes."
+          runbook: docs/operate/alerts.md#flotillawritesstopped
+      - alert: FlotillaOneCopyLeft
+        expr: max by (cluster) (flotilla_pd_crisis_namespaces{kind="one-copy"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} sees only one current copy of its data."
+          runbook: docs/operate/alerts.md#flotillaonecopyleft
       - alert: FlotillaPeerBehind
         expr: max by (cluster, peer) (flotilla_node_link_lag_seconds) > 10
         for: 1m

@@ -378,3 +378,44 @@ tests:
         values: '0x30'
     alert_rule_test:
       - {eval_time: 25m, alertname: FlotillaClockJumped, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_home_open{cluster="a",namespace="jobs"}'
+        values: '0x10 1x20'
+      - series: 'flotilla_pd_home_open{cluster="b",namespace="jobs"}'
+        values: '1x30'
+    alert_rule_test:
+      - {eval_time: 9m, alertname: FlotillaTwoHomes, exp_alerts: []}
+      - eval_time: 25m
+        alertname: FlotillaTwoHomes
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: jobs}
+            exp_annotations:
+              summary: "Two clusters accept writes to jobs."
+              runbook: docs/operate/alerts.md#flotillatwohomes
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_crisis_namespaces{cluster="a",kind="writes-stopped"}'
+        values: '0x10 1x20'
+    alert_rule_test:
+      - {eval_time: 9m, alertname: FlotillaWritesStopped, exp_alerts: []}
+      - eval_time: 25m
+        alertname: FlotillaWritesStopped
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a}
+            exp_annotations:
+              summary: "Cluster a sees no home that accepts writes."
+              runbook: docs/operate/alerts.md#flotillawritesstopped
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_crisis_namespaces{cluster="a",kind="one-copy"}'
+        values: '0x10 1x20'
+    alert_rule_test:
+      - {eval_time: 9m, alertname: FlotillaOneCopyLeft, exp_alerts: []}
+      - eval_time: 25m
+        alertname: FlotillaOneCopyLeft
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations:
+              summary: "Cluster a sees only one current copy of its data."
+              runbook: docs/operate/alerts.md#flotillaonecopyleft

@@ -15,6 +15,7 @@ use flotilla_group::messages::exec::{
     encode_barrier, encode_barriers, encode_outcomes,
 };
 use flotilla_group::messages::feed::Poll;
+use flotilla_group::messages::notice::NoticeRequest;
 use flotilla_group::messages::script::CacheRequest;
 use flotilla_group::messages::sync::{
     AckAnswer, AckedPosition, Answer, CursorsAnswer, CursorsRequest, RemoteBatch, Seed, SeedAnswer,
@@ -241,6 +242,12 @@ impl NodeService {
         }))
     }
 
+    fn notice(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = NoticeRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        let group = self.group(request.group)?;
+        Ok(Box::pin(async move { Ok(group.notify(request).await.encode()) }))
+    }
+
     fn seed(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let request = SeedRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.group)?;
@@ -409,7 +416,7 @@ impl Service for NodeService {
             | ASK
             | WAIT
             | APPLIED => peer.role == Role::Node,
-            // `flotilla failback` reads the writes that it is about to discard.
+            // `flotilla failback` reads the writes that it is about to undo.
             FULL_STATE if peer.role == Role::Client => true,
             REMOTE_BATCH | CURSORS | LINK_FLOOR | LINK_SEED | MERGE_STEP | FULL_STATE => {
                 peer.role == Role::Syncer
@@ -417,8 +424,8 @@ impl Service for NodeService {
             kinds::KEY_COUNTS => peer.role == Role::Node,
             kinds::BACKUP => peer.role == Role::Client,
             kinds::LINK_HISTORY => peer.role == Role::Syncer,
-            kinds::MARK => matches!(peer.role, Role::Node | Role::Syncer),
-            kinds::ARRIVAL => peer.role == Role::Node,
+            kinds::MARK | kinds::ARRIVAL => matches!(peer.role, Role::Node | Role::Syncer),
+            kinds::NOTICE => peer.role != Role::Pd,
             kinds::REPLICATED | kinds::REPLICA_PORT | kinds::CLUSTER_PORT_KEYS => {
                 peer.role == Role::Node
             }
@@ -465,6 +472,7 @@ impl Service for NodeService {
             REMOTE_BATCH => self.remote(&payload),
             CURSORS => self.cursors(&payload),
             LINK_FLOOR => self.floor(&payload),
+            kinds::NOTICE => self.notice(&payload),
             LINK_SEED => self.seed(&payload),
             kinds::LINK_HISTORY => self.history(&payload),
             kinds::MARK => self.mark(peer.role, &payload),

@@ -6,6 +6,7 @@
 //! * While this PD is not the leader, it publishes nothing and answers every request with
 //!   `PdResponse::NotLeader`.
 
+mod crises;
 mod safe_time;
 
 use crate::state::durable::LoadError;
@@ -133,6 +134,7 @@ pub struct Driver {
     listened: Listened,
     lag_gauges: LagGauges,
     safe_gauges: safe_time::SafeTimeGauges,
+    crisis_gauges: crises::CrisisGauges,
     stop: CancellationToken,
 }
 
@@ -166,9 +168,18 @@ impl Driver {
         let door = Door { requests: sender, view: watched, store: Arc::clone(&store) };
         let listened = Listened::new(Instant::now());
         let lag_gauges = LagGauges::default();
-        let safe_gauges = Default::default();
-        let driver =
-            Driver { settings, store, requests, view, listened, lag_gauges, safe_gauges, stop };
+        let (safe_gauges, crisis_gauges) = Default::default();
+        let driver = Driver {
+            settings,
+            store,
+            requests,
+            view,
+            listened,
+            lag_gauges,
+            safe_gauges,
+            crisis_gauges,
+            stop,
+        };
         (driver, door)
     }
 
@@ -182,6 +193,7 @@ impl Driver {
             measure_troubles((0, 0), 0);
             self.lag_gauges.set(BTreeMap::new());
             self.safe_gauges.set(Vec::new());
+            self.crisis_gauges.set(None);
             self.store.resign(reign).await;
             match end {
                 Ok(()) => return Ok(()),
@@ -232,6 +244,8 @@ impl Driver {
                 measure_troubles(state.troubles(), state.under_replicated());
                 self.lag_gauges.set(state.link_lags());
                 self.safe_gauges.set(state.named_safe_times());
+                let is_linked = !state.map().peers.is_empty();
+                self.crisis_gauges.set(is_linked.then(|| state.status()).as_ref());
             }
             let (input, reply) = tokio::select! {
                 biased;

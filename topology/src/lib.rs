@@ -17,6 +17,8 @@ pub mod api;
 
 pub mod refusal;
 
+pub mod regions;
+
 pub mod policy;
 
 pub mod database;

@@ -17,8 +17,10 @@ impl FormatLevel {
     pub const ONE: FormatLevel = FormatLevel(1);
     /// Adds namespace options, scripts, pub/sub, streams, hash field expiry and users.
     pub const TWO: FormatLevel = FormatLevel(2);
+    /// Adds the rows with which a home namespace is rewound, and dependencies between groups.
+    pub const THREE: FormatLevel = FormatLevel(3);
     /// The level of this release.
-    pub const CURRENT: FormatLevel = FormatLevel::TWO;
+    pub const CURRENT: FormatLevel = FormatLevel::THREE;
 
     /// Whether this is the level that an absent JSON field stands for.
     pub fn is_default(&self) -> bool {

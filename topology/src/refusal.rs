@@ -4,7 +4,7 @@
 //! in that line. The markers are therefore part of the wire format. This module writes and parses
 //! these lines; other code matches on [`RefusalKind`].
 
-use crate::ids::GroupId;
+use crate::ids::{ClusterId, GroupId};
 
 /// Why a request was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,20 +24,39 @@ pub enum RefusalKind {
     MissingPatchBase,
     /// The node is busy, and the same request can succeed later.
     Busy,
+    /// The receiver takes no log from this group before a full sync.
+    NeedsFullSync,
+    /// One side may hold writes that the namespace's home must not get.
+    CutOff,
 }
 
-use RefusalKind::{Busy, Fenced, MissingPatchBase, NoNamespace, NodeTooOld, NotSynced, PdTooOld};
+use RefusalKind::{
+    Busy, CutOff, Fenced, MissingPatchBase, NeedsFullSync, NoNamespace, NodeTooOld, NotSynced,
+    PdTooOld,
+};
 
 impl RefusalKind {
     /// The kind of a refusal; `None` if it needs no special handling.
     pub fn of(reason: &str) -> Option<RefusalKind> {
-        let all = [PdTooOld, NodeTooOld, NoNamespace, NotSynced, Fenced, MissingPatchBase, Busy];
+        let all = [
+            PdTooOld,
+            NodeTooOld,
+            NoNamespace,
+            NotSynced,
+            Fenced,
+            MissingPatchBase,
+            Busy,
+            NeedsFullSync,
+            CutOff,
+        ];
         all.into_iter().find(|kind| match kind {
             PdTooOld => reason.starts_with(kind.marker()),
             NodeTooOld => reason == kind.marker(),
             Busy => reason.ends_with(kind.marker()),
             // These cross a link, and gain context on the way.
-            NoNamespace | NotSynced | Fenced | MissingPatchBase => reason.contains(kind.marker()),
+            NoNamespace | NotSynced | Fenced | MissingPatchBase | NeedsFullSync | CutOff => {
+                reason.contains(kind.marker())
+            }
         })
     }
 
@@ -56,6 +75,8 @@ impl RefusalKind {
             Fenced => "this cluster has fenced yours",
             MissingPatchBase => "lacks the value that a patch changes",
             Busy => "ask again later",
+            NeedsFullSync => "the receiver needs a full sync before the log",
+            CutOff => "may hold writes that were cut off",
         }
     }
 }
@@ -94,12 +115,27 @@ pub fn group_not_synced(group: GroupId) -> String {
 
 /// The line for [`RefusalKind::Fenced`].
 pub fn fenced() -> String {
-    format!("{}: yours must rejoin (flotilla link rejoin)", Fenced.marker())
+    format!("{}: yours must rejoin", Fenced.marker())
 }
 
 /// The line for [`RefusalKind::MissingPatchBase`].
 pub fn missing_patch_base() -> String {
     format!("the receiver {}: it needs a full sync", MissingPatchBase.marker())
+}
+
+/// The line for [`RefusalKind::NeedsFullSync`].
+pub fn needs_full_sync() -> String {
+    NeedsFullSync.marker().to_owned()
+}
+
+/// The line for [`RefusalKind::CutOff`]. `side` is "sending" or "receiving".
+pub fn cut_off(side: &str) -> String {
+    format!("the {side} cluster {} from the home", CutOff.marker())
+}
+
+/// The line for [`RefusalKind::Busy`] from a group that another cluster is rewinding.
+pub fn rewinding_to(source: ClusterId) -> String {
+    format!("the receiver is being rewound to cluster {source}: {}", Busy.marker())
 }
 
 /// The line for [`RefusalKind::Busy`] from a node that has reached its limit of sync snapshots.

@@ -80,19 +80,4 @@ impl Trial<'_> {
             self.done(self.world.restart(name).await);
         }
     }
-
-    /// Starts again what ends in a cluster that begins another life, as a supervisor does: a process
-    /// that still knew the former life ends when it hears of the new one.
-    pub(super) async fn supervise(&mut self, away: &Away) {
-        if !self.world.fences_together() {
-            return;
-        }
-        let names = world::names_of(&self.world.members(), &away.victim);
-        for death in self.world.unexpected_deaths() {
-            match world::who_died(&death, &names) {
-                Some(name) => self.done(self.world.restart(name).await),
-                None => self.violated(format!("unexpected process exit: {death}")),
-            }
-        }
-    }
 }

@@ -319,7 +319,6 @@ impl Trial<'_> {
                 break;
             }
             merged |= links.iter().any(LinkView::merges);
-            self.supervise(away).await;
             for place in &away.living {
                 let last = away.size.deletes.min(first + LOOKS);
                 self.look_for_doomed(away, place, first..last).await;

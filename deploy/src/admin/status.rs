@@ -7,6 +7,7 @@ use crate::{exit, serve};
 use clap::Args;
 use flotilla_topology::api::{ClusterStatus, NodeInfo};
 use flotilla_topology::ids::Role;
+use flotilla_topology::regions::{Crisis, Regions};
 use flotilla_topology::units::parse_duration;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -42,7 +43,9 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let (told, healthy) = (&answers.told, is_healthy(&answers));
     if args.json {
         let clusters: Vec<&ClusterStatus> = told.iter().map(|one| &one.status).collect();
-        let value = json!({ "healthy": healthy, "clusters": clusters, "silent": answers.silent });
+        let (crises, silent) = (crises(told), &answers.silent);
+        let value =
+            json!({ "healthy": healthy, "crises": crises, "clusters": clusters, "silent": silent });
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {
         print!("{}", text(told)?);
@@ -55,13 +58,22 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn is_healthy(answers: &Answers) -> bool {
-    answers.silent.is_empty() && answers.told.iter().all(|one| one.status.problems.is_empty())
+    answers.silent.is_empty()
+        && answers.told.iter().all(|one| one.status.problems.is_empty())
+        && crises(&answers.told).is_empty()
+}
+
+fn crises(told: &[Told]) -> Vec<Crisis> {
+    Regions::new(told.iter().map(|one| &one.status)).crises()
 }
 
 fn text(told: &[Told]) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
     for one in told {
         cluster(&mut out, &one.status)?;
+    }
+    for crisis in crises(told) {
+        writeln!(out, "crisis: {}", crisis.text)?;
     }
     Ok(out)
 }

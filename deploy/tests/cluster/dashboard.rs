@@ -6,10 +6,14 @@ use crate::harness::{Demo, binary, busy, said};
 use std::process::{Command, Stdio};
 
 fn browse(script: &str, demo_args: &[&str]) {
+    browse_demo(script, || Demo::start(&[&["--load"], demo_args].concat()));
+}
+
+fn browse_demo(script: &str, start: impl FnOnce() -> Demo) {
     let installed = libraries().join("playwright/node_modules");
     assert!(installed.exists(), "{} is missing: run `make setup-test`", installed.display());
     let _machine = busy();
-    let demo = Demo::start(&[&["--load"], demo_args].concat());
+    let demo = start();
     let output = Command::new("node")
         .arg(format!("tests/dashboard/{script}"))
         .envs([("FLOTILLA_BIN", binary()), ("FLOTILLA_STATE", demo.state.as_str())])
@@ -25,6 +29,11 @@ fn browse(script: &str, demo_args: &[&str]) {
 #[test]
 fn the_dashboard_follows_a_cut_a_catch_up_and_the_loss_of_a_region() {
     browse("outage.js", &["--nodes", "1", "--partitions", "2"]);
+}
+
+#[test]
+fn the_dashboard_names_each_crisis_and_its_one_remedy() {
+    browse_demo("crises.js", || Demo::start_colocated(&["--nodes", "1"]));
 }
 
 #[test]

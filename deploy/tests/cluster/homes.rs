@@ -1,6 +1,6 @@
 //! Home namespaces: switchover, failover and failback with real clusters.
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, light, runs, said, show};
+use crate::harness::{Demo, Redis, alone, eventually, light, said, show};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -30,20 +30,6 @@ impl Demo {
             let text = said(&self.tool(&["status"]));
             if text.contains(words) { Ok(()) } else { Err(text) }
         });
-    }
-
-    /// Runs a command, and meanwhile restarts the processes of east that exit.
-    fn supervised(&self, words: &[&str]) -> String {
-        let log = Path::new(&self.state).with_file_name("supervised.log");
-        let _ = std::fs::remove_file(&log);
-        let mut command = Process::start(&[words, &["--state", &self.state]].concat(), &log);
-        let status = eventually("the command ends", || {
-            for (name, _) in self.pids().iter().filter(|(_, pid)| !runs(*pid)) {
-                self.try_ctl(&["restart", name]);
-            }
-            command.ended().ok_or_else(|| command.output())
-        });
-        format!("{status}\n{}", command.output())
     }
 }
 
@@ -315,30 +301,30 @@ fn a_region_is_lost_and_returns(survivors: &[&str]) {
     assert_eq!(demo.moves_home(&["failover", "--to", "west"])["changed"], false);
     west.call(&["SET", "after", "west"]);
 
-    // The old home has not heard of the failover, and a plain rejoin must not spread its writes.
+    // The old home holds its writes until it has heard of the failover, and then refuses them.
     demo.ctl(&["restart", "east"]);
     let mut east = demo.redis("east", 0);
-    east.becomes(&["SET", "after", "east"], "OK");
-    if survivors.len() == 1 {
-        let rejoin = demo.supervised(&["link", "rejoin", "east", "--timeout", "3s"]);
-        assert!(rejoin.starts_with("exit status: 5"), "{rejoin}");
-        eventually("the full sync is refused", || {
-            demo.try_ctl(&["restart", "east"]);
-            let links = said(&demo.tool(&["link", "list"]));
-            if links.contains("flotilla failback") { Ok(()) } else { Err(links) }
-        });
-    }
+    eventually("the old home closes", || {
+        let refusal = east.try_call(&["SET", "after", "east"]).expect_err("it grants nothing");
+        if refusal.starts_with("READONLY") { Ok(()) } else { Err(refusal) }
+    });
+    demo.status_says("Run `flotilla failback --to east`.");
+    let status = said(&demo.tool(&["status"]));
+    assert!(!status.contains("link rejoin") && !status.contains("link return"), "{status}");
+    let rejoin = demo.tool(&["link", "rejoin", "east"]);
+    assert!(rejoin.status.code() == Some(1) && said(&rejoin).contains("failback --to east"));
     let file = Path::new(&demo.state).with_file_name("cut-off.jsonl");
     let failback = ["failback", "--out", file.to_str().unwrap()];
-    assert!(demo.does(&[&failback[..], &["--dry-run"]].concat()).contains("discards its copy"));
+    assert!(demo.does(&[&failback[..], &["--dry-run"]].concat()).contains("only what differs"));
     assert!(!file.exists());
-    let output = demo.supervised(&failback);
-    assert!(output.starts_with("exit status: 0"), "{output}");
+    let processes = demo.pids();
+    demo.does(&[&failback[..], &["--timeout", "90s"]].concat());
+    assert!(processes.iter().all(|(_, pid)| crate::harness::runs(*pid)), "no process has exited");
 
     let text = std::fs::read_to_string(&file).unwrap();
     let records = text.lines().map(|line| serde_json::from_str::<Json>(line).unwrap());
     let saved: BTreeSet<String> = records.map(|it| format!("{} {}", it["op"], it["key"])).collect();
-    let puts = lost.iter().map(|write| write.key.as_str()).chain(["after"]);
+    let puts = lost.iter().map(|write| write.key.as_str());
     for record in puts.map(|key| format!("\"put\" \"{key}\"")).chain(["\"delete\" \"kept\"".into()])
     {
         assert!(saved.contains(&record), "{record} is not in {text}");

@@ -1,8 +1,7 @@
 //! `flotilla member force-recover`, and manual snapshots and purges.
 
-use crate::harness::{Demo, Process, Redis, eventually, light, runs, said};
+use crate::harness::{Demo, Redis, eventually, light, said};
 use serde_json::Value as Json;
-use std::path::Path;
 
 const KEYS: usize = 40;
 
@@ -115,18 +114,7 @@ fn a_linked_cluster_notices_the_lost_writes_and_gives_them_back() {
         let status = said(&demo.tool(&["status"]));
         status.contains("flotilla link rejoin east").then_some(()).ok_or(status)
     });
-    let log = Path::new(&demo.state).with_file_name("rejoin.log");
-    let mut rejoin = Process::start(&["link", "rejoin", "east", "--state", &demo.state], &log);
-    let status = eventually("the rejoin ends", || {
-        let lost = ["east-n2", "east-n3"];
-        for (name, pid) in demo.pids() {
-            if !runs(pid) && !lost.contains(&name.as_str()) {
-                demo.try_ctl(&["restart", &name]);
-            }
-        }
-        rejoin.ended().ok_or_else(|| rejoin.output())
-    });
-    assert!(status.success(), "{}", rejoin.output());
+    demo.does(&["link", "rejoin", "east", "--timeout", "90s"]);
     for redis in [&mut east, &mut west] {
         keys_become(redis, "late", "v");
         keys_become(redis, "new", "v");

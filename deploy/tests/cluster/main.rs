@@ -53,6 +53,7 @@ mod returns;
 mod rolling_restart;
 mod scaling;
 mod scripts;
+mod second_faults;
 mod security;
 mod space;
 mod standalone;

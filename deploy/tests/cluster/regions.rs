@@ -56,7 +56,7 @@ fn median(mut all: Vec<Duration>) -> Duration {
 
 impl Demo {
     /// Waits until the first node of a cluster answers a route with this status and these words.
-    fn route_answers(&self, cluster: &str, path: &str, status: u16, words: &str) {
+    pub fn route_answers(&self, cluster: &str, path: &str, status: u16, words: &str) {
         eventually(&format!("{path} of {cluster} is {status}"), || {
             let answer = http_get(&self.cluster(cluster)["nodes"][0], path)?;
             ensure(answer.0 == status && answer.1.contains(words), answer)

@@ -1,12 +1,12 @@
 //! A linked cluster is wiped, restored from an older copy, or creates a namespace again.
 
-use crate::harness::{Demo, Process, Redis, eventually, light, runs, said, signal};
+use crate::harness::{Demo, Redis, eventually, light, said, signal};
 use serde_json::Value as Json;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
 }
 
@@ -21,7 +21,7 @@ fn get(process: &Json, path: &str) -> Result<(u16, Json), String> {
 
 impl Demo {
     /// Kills west; returns the data directories of its processes.
-    fn kill_west(&self) -> Vec<PathBuf> {
+    pub fn kill_west(&self) -> Vec<PathBuf> {
         self.ctl(&["kill", "west"]);
         let data = Path::new(&self.state).with_file_name("demo/data");
         let all = std::fs::read_dir(data).expect("data").flatten();
@@ -29,7 +29,7 @@ impl Demo {
         west.map(|dir| dir.path()).collect()
     }
 
-    fn restart_west(&self) -> Redis {
+    pub fn restart_west(&self) -> Redis {
         self.ctl(&["restart", "west"]);
         let mut west = self.redis("west", 0);
         for number in 0..40 {
@@ -38,7 +38,7 @@ impl Demo {
         west
     }
 
-    fn wipe_west(&self) -> Redis {
+    pub fn wipe_west(&self) -> Redis {
         self.kill_west().iter().for_each(|dir| std::fs::remove_dir_all(dir).expect("removed"));
         self.restart_west()
     }
@@ -73,19 +73,8 @@ impl Demo {
         assert!(!status.status.success() && text.contains("flotilla link rejoin west"), "{text}");
     }
 
-    /// Runs `link rejoin west` under a supervisor; returns its output.
     fn rejoin_west(&self) -> String {
-        let log = Path::new(&self.state).with_file_name("rejoin.log");
-        let _ = std::fs::remove_file(&log);
-        let mut rejoin = Process::start(&["link", "rejoin", "west", "--state", &self.state], &log);
-        let status = eventually("the rejoin ends", || {
-            for (name, _) in self.pids().iter().filter(|(_, pid)| !runs(*pid)) {
-                self.try_ctl(&["restart", name]);
-            }
-            rejoin.ended().ok_or_else(|| rejoin.output())
-        });
-        assert!(status.success(), "{status}: {}", rejoin.output());
-        rejoin.output()
+        self.does(&["link", "rejoin", "west", "--timeout", "90s"])
     }
 
     fn tombstones_are_collected(&self) {

@@ -1,7 +1,7 @@
 //! Injected bugs for mutation testing: they show that the simulator detects a wrong merge rule.
 //!
 //! Each flaw is a plausible merge rule that has a known counterexample. The code that implements
-//! the correct rule checks [`has`], which is always false outside a simulation. Flaws are
+//! the correct rule checks [`has`], which is false outside a simulation or a drill. Flaws are
 //! thread-local, and each simulated history runs on one thread.
 
 #[cfg(feature = "lab")]
@@ -103,6 +103,16 @@ pub enum Flaw {
     LevelUntold,
     /// A batch that is parked (held for clock skew) counts as delivered.
     ParkedSkipped,
+    /// A group that was wiped, restored or created again rejoins a home namespace with its writes.
+    LostStateTrusted,
+    /// A failback deletes the copy before another one arrives.
+    FailbackDeletesFirst,
+    /// A former home reopens without waiting for the homes that it has confirmed since.
+    HomeReopensAlone,
+    /// A failover checks neither its target nor whether the home is lost.
+    FailoverUnchecked,
+    /// A cluster ignores the homes that its peers name.
+    PeerHomesIgnored,
 }
 
 #[cfg(feature = "lab")]
@@ -114,8 +124,18 @@ thread_local! {
 #[cfg(feature = "lab")]
 #[inline]
 pub fn has(flaw: Flaw) -> bool {
-    PRESENT.get() >> flaw as u8 & 1 == 1
+    PRESENT.get() >> flaw as u8 & 1 == 1 || (cfg!(debug_assertions) && *IN_PROCESS == Some(flaw))
 }
+
+/// The bug that `FLOTILLA_FLAW` injects into a whole process, to calibrate the drill. Optimised
+/// builds ignore the variable.
+#[cfg(feature = "lab")]
+static IN_PROCESS: std::sync::LazyLock<Option<Flaw>> = std::sync::LazyLock::new(|| {
+    use Flaw::{FailbackDeletesFirst, FailoverUnchecked, LostStateTrusted, PeerHomesIgnored};
+    let name = std::env::var("FLOTILLA_FLAW").ok()?;
+    let all = [LostStateTrusted, FailbackDeletesFirst, FailoverUnchecked, PeerHomesIgnored];
+    all.into_iter().find(|flaw| format!("{flaw:?}") == name)
+});
 
 /// Always false: without the feature `lab` no bug can be injected, and the compiler removes the
 /// checks.

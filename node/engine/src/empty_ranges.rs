@@ -4,8 +4,8 @@
 //!
 //! A range is tracked, by full keys, only after a scan has skipped many tombstones in it. Writes
 //! get a sequence number when they start. Before taking a snapshot, a reader records a watermark
-//! (its
-//! *note*): all writes numbered below it have finished, so the snapshot contains them. Invariants:
+//! (its *note*): all writes numbered below it have finished, so the snapshot contains them.
+//! Invariants:
 //! * A gap is empty in every snapshot whose watermark is at least the gap's sequence number: its
 //!   deletes happened earlier, and a put splits the gap before the row reaches the store.
 //! * Recent puts into a tracked range are recorded, and are left out of the gaps that a scan
@@ -17,7 +17,7 @@ pub(crate) use gap_set::Piece;
 
 use crate::tablet::{Change, TabletId, prefix_end};
 use bytes::Bytes;
-use flotilla_model::keys::{HEAD, behind};
+use flotilla_model::keys::{HEAD, HOME_LOCAL, behind};
 use flotilla_model::view::gaps::{ROW_BYTES_MAX, Ranges, is_cacheable};
 use gap_set::GapSet;
 use parking_lot::Mutex;
@@ -176,6 +176,10 @@ impl EmptyRanges {
         let state = &mut *self.state.lock();
         let number = state.begin();
         for row in rows.filter(|row| kind(row) != Some(HEAD)) {
+            // A rewind lowers key tombstones, which makes rows in gaps visible again.
+            if kind(row) == Some(HOME_LOCAL) {
+                state.ranges = Default::default();
+            }
             for (end, known) in state.ranges.around(row) {
                 known.put(number, row, end);
                 state.unchecked += 1;

@@ -9,7 +9,7 @@ use crate::router::Places;
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::files;
-use flotilla_net::transport::{Class, RpcError, kinds};
+use flotilla_net::transport::{Class, RpcError, RpcRefused, kinds};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::Role;
 use flotilla_topology::policy::FormatLevel;
@@ -95,7 +95,9 @@ async fn ask(places: &Places, node: &str) -> Option<Bytes> {
     let client = places.client(Role::Node, node)?;
     match client.call(Class::Forward, kinds::CLUSTER_PORT_KEYS, Bytes::new(), CALL_DEADLINE).await {
         // Release 0.2.0 does not know the request, and has recorded nothing.
-        Err(RpcError::Refused(_)) => Some(Bytes::new()),
+        Err(RpcError::Refused(RpcRefused { code: RpcRefused::UNKNOWN_KIND, .. })) => {
+            Some(Bytes::new())
+        }
         reply => reply.ok(),
     }
 }

@@ -278,17 +278,15 @@ impl GroupKeeper {
         Ok(())
     }
 
-    /// Exits if the cluster's incarnation was raised. Groups tag every write with the incarnation
-    /// that they started with, so a supervisor must restart the process.
+    /// Stops the groups of an earlier incarnation, so that they are started again. A group tags
+    /// every write with the incarnation that it started with.
     async fn follow_incarnation(&self, map: &ClusterMap) {
-        let former = |group: &Arc<Group>| group.context.origin.incarnation < map.incarnation;
-        if self.places.groups().iter().any(former) && !self.stopping.load(Ordering::SeqCst) {
-            let life = map.incarnation;
-            tracing::error!(
-                %life,
-                "the cluster's incarnation was raised: the node is exiting, restart it"
-            );
-            self.exit.now(format!("the cluster's incarnation was raised to {life}")).await;
+        let mut former = self.places.groups();
+        former.retain(|group| group.context.origin.incarnation < map.incarnation);
+        if !former.is_empty() && !self.stopping.load(Ordering::SeqCst) {
+            let incarnation = map.incarnation;
+            tracing::warn!(%incarnation, "the cluster's incarnation was raised: reopening all groups");
+            futures::future::join_all(former.iter().map(|group| self.end_group(group))).await;
         }
     }
 

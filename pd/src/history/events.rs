@@ -6,6 +6,7 @@
 use super::links::Link;
 use crate::state::summary;
 use flotilla_topology::api::{ClusterHealth, ClusterStatus, LinkState, OperationState, Standing};
+use flotilla_topology::database::join_names;
 use flotilla_topology::ids::{ClusterId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,12 +164,16 @@ fn map_facts(facts: &mut Facts, status: &ClusterStatus) {
     }
 }
 
+/// Namespaces with the same home and state share one fact.
 fn home_facts(facts: &mut Facts, health: &ClusterHealth) {
+    let mut namespaces: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for home in &health.homes {
-        let (namespace, state) = (&home.namespace, home.state.word());
-        let text = format!("The home of `{namespace}` is `{}`; here it is {state}.", home.name);
+        namespaces.entry((&home.name, home.state.word())).or_default().push(&home.namespace);
+    }
+    for ((home, state), names) in namespaces {
+        let text = format!("The home of `{}` is `{home}`; here it is {state}.", join_names(names));
         let fact = Fact { added: Some(text.clone()), ..Fact::new(Severity::Info, text) };
-        facts.insert(format!("home {namespace}"), fact);
+        facts.insert(format!("home {home} {state}"), fact);
     }
 }
 

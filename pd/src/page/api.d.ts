@@ -9,6 +9,7 @@ export interface Overview {
   now_ms: number;
   rpo_seconds: number | null;
   verdict: { level: Level; sentence: string };
+  crises: { text: string }[];
   stakes: (ClusterStake | DatacenterStake)[];
   current: Record<string, Record<string, number | undefined> | undefined>;
   clusters: Cluster[];
@@ -21,6 +22,8 @@ export interface ClusterStake {
   level: Level;
   responds: boolean;
   replicated: boolean;
+  last_copy: boolean;
+  outdated: string | null;
   lost_seconds: number | null;
   survivor: string | null;
   safe_time_ms: number | null;

@@ -16,13 +16,29 @@ const KINDS = {
   replaced: "a peer's later write",
 };
 
+/**
+ * Keeps the newest of equal events, with their number.
+ * @param {ClusterEvent[]} events newest first
+ */
+function folded(events) {
+  /** @type {Map<string, ClusterEvent & { times: number }>} */
+  const lines = new Map();
+  for (const event of events) {
+    const key = JSON.stringify([event.cluster, event.text]);
+    const newest = lines.get(key) ?? { ...event, times: 0 };
+    lines.set(key, { ...newest, times: newest.times + 1 });
+  }
+  return [...lines.values()];
+}
+
 /** @param {ClusterEvent[]} events */
 export function eventRows(events) {
   if (events.length === 0) return [make("li", {}, quiet("No events yet."))];
-  return events.map(({ at, cluster, level, text }) => make("li", {},
+  return folded(events).map(({ at, cluster, level, text, times }) => make("li", {},
     make("time", { datetime: new Date(at * 1000).toISOString() }, moment(at)),
     quiet(cluster),
-    make("span", { class: "event", "data-level": level }, ...marked(text))));
+    make("span", { class: "event", "data-level": level },
+      ...marked(text), times > 1 && quiet(` ${times} times`))));
 }
 
 /** @param {Frame} frame */

@@ -66,14 +66,15 @@ function showVerdict(level, sentence) {
 }
 
 /** @param {Overview} shown */
-function showProblems({ clusters }) {
+function showProblems({ clusters, crises, verdict }) {
   const current = clusters.flatMap(({ name, status, error }) =>
     (status && !error ? [{ prefix: clusters.length > 1 ? `${name}: ` : "", status }] : []));
   const problems = current.flatMap(({ prefix, status }) =>
     status.problems.map((line) => prefix + line));
   const notes = current.flatMap(({ prefix, status }) =>
     (status.health?.notices ?? []).map((line) => `${prefix}note: ${line}`));
-  const lines = [...problems, ...notes].map((line) => make("li", {}, ...marked(line)));
+  const urgent = crises.map(({ text }) => text).filter((text) => text !== verdict.sentence);
+  const lines = [...urgent, ...problems, ...notes].map((line) => make("li", {}, ...marked(line)));
   byId("problems").hidden = lines.length === 0;
   draw(byId("problems-title"), [problems.length ? "Problems" : "Notes"]);
   draw(byId("problem-list"), [

@@ -12,12 +12,18 @@ import { count, moment, names, roughSeconds, seconds } from "./format.js";
  * @param {Overview} overview
  * @returns {Card}
  */
-function clusterCard(stake, { now_ms: now, rpo_seconds: rpo }) {
+function clusterCard(stake, { now_ms: now, rpo_seconds: rpo, crises }) {
   const { name, survivor, safe_time_ms: safe, lost_seconds: lost, homes, unsynced } = stake;
   const safeTime = safe === null ? "" : moment(safe / 1000);
   const age = safe === null ? "" : `${roughSeconds((now - safe) / 1000)} ago`;
   const failover = `\`flotilla failover --to ${survivor ?? "CLUSTER"}\``;
-  const homeLine = homes.length > 0 && `Home of ${names(homes)}: no writes until ${failover}.`;
+  // In a crisis the headline names the only remedy.
+  const until = crises.length > 0 ? "" : `: no writes until ${failover}`;
+  const homeLine = homes.length > 0 && `Home of ${names(homes)}${until}.`;
+  if (stake.outdated) {
+    const lines = ["The other clusters receive none of its writes."];
+    return { title: `${name} ${stake.outdated}`, answer: "Its copy is out of date", lines };
+  }
   if (!stake.responds) {
     return {
       title: `${name} does not answer. If it is lost`,
@@ -34,6 +40,10 @@ function clusterCard(stake, { now_ms: now, rpo_seconds: rpo }) {
   if (!stake.replicated) {
     return { title, answer: "All its data at stake", lines: ["No other cluster receives it."] };
   }
+  if (stake.last_copy && !lost) {
+    const lines = ["No other cluster is known to have all its data now.", homeLine];
+    return { title, answer: "The last reachable copy at stake", lines };
+  }
   let answer = `${seconds(lost)} of writes at stake`;
   if (lost === null) answer = "The loss is unknown";
   if (lost === 0) answer = `No ${unsynced.length ? "synced " : ""}writes at stake`;
@@ -44,6 +54,7 @@ function clusterCard(stake, { now_ms: now, rpo_seconds: rpo }) {
     answer,
     lines: [
       objective,
+      stake.last_copy && "It has the last reachable copy.",
       safe !== null && `Safe time: ${survivor} has everything up to ${safeTime}, ${age}.`,
       unsynced.length > 0 && `Not synced, and so lost entirely: ${names(unsynced)}.`,
       homeLine,

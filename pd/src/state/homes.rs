@@ -10,6 +10,7 @@ use flotilla_topology::api::{
     CutOff, Discard, GroupHome, HOME_PROBLEM_PREFIX, Home, HomeState, HomeStatus, NamespaceHome,
     NamespaceInfo, NamespaceSpec, Standing,
 };
+use flotilla_topology::database::join_names;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, NamespaceId};
 use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,7 +91,10 @@ impl State {
         }
         let same = known.filter(|known| known.home == home);
         let failed_over_from = failed_over_from.or(same.and_then(|same| same.failed_over_from));
-        let discard = known.and_then(|known| known.discard);
+        // A failover to this cluster cancels a rewind that has not begun.
+        let is_promoted = same.is_none() && home.cluster == self.settings.cluster;
+        let stays = |it: &&NamespaceHome| !is_promoted || it.is_loading(self.map.incarnation);
+        let discard = known.filter(stays).and_then(|known| known.discard);
         self.put_home(NamespaceHome { namespace: info.id, home, name, failed_over_from, discard });
         Ok(Done::Plain)
     }
@@ -110,7 +114,7 @@ impl State {
         Ok(Done::Plain)
     }
 
-    /// Adopts what the groups have learned from other clusters, and ends finished refills.
+    /// Adopts what the groups have learned from other clusters, and ends finished rewinds.
     pub(super) fn follow_homes(&mut self) {
         let reported = self.reported_homes();
         let (mut changed, mut moving) = (Vec::new(), BTreeMap::new());
@@ -137,46 +141,51 @@ impl State {
 
     pub(super) fn home_problems(&self, lines: &mut Vec<String>) {
         let (reported, clusters) = (self.reported_homes(), self.clusters());
+        // The remedy depends on the other clusters' status: see `regions` in the topology crate.
+        let mut namespaces: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for (id, record) in &self.durable.namespaces {
             let Some(status) = self.home_status(record, reported.get(id)) else { continue };
-            let (namespace, home) = (&status.namespace, &status.name);
-            let mut problem = |what: String| {
-                lines.push(format!("{HOME_PROBLEM_PREFIX}`{namespace}` {what}"));
-            };
+            let home = &status.name;
+            let mut problem =
+                |what| namespaces.entry(what).or_default().push(&record.info.spec.name);
             let since_ms = self.live.homes_moving.get(id).copied().unwrap_or(self.live.now_ms);
             let waited_ms = self.live.now_ms.saturating_sub(since_ms);
             let (is_stuck, seconds) = (waited_ms >= STUCK_MS, waited_ms / 1000);
             let awaited = status.waits_for.iter().filter_map(|id| clusters.get(id));
             let awaited = awaited.map(String::as_str).collect::<Vec<_>>().join("`, `");
+            let (own, peers): (Vec<&CutOff>, Vec<_>) =
+                status.cut_off.iter().partition(|it| it.cluster == self.settings.cluster);
             match status.state {
+                HomeState::Loading => problem(
+                    "answers LOADING: it keeps its copy, and fetches what differs from a peer"
+                        .to_owned(),
+                ),
+                _ if !own.is_empty() => problem(
+                    "accepts no writes here: this copy may hold writes that were cut off"
+                        .to_owned(),
+                ),
                 HomeState::Opening if is_stuck && !awaited.is_empty() => problem(format!(
                     "accepts no writes: this cluster has waited {seconds} s for `{awaited}` to \
                      confirm it as the home; check that the namespace exists there and that the \
-                     links are live, or run `flotilla failover --to {home}` if a cluster is lost"
+                     links are live"
                 )),
                 HomeState::Opening | HomeState::Closing if is_stuck => problem(format!(
                     "has not moved to its home `{home}` for {seconds} s: some of its groups here \
                      have no leader, or wait for a full sync"
                 )),
-                HomeState::Loading => problem(
-                    "answers LOADING: it is being copied from the other clusters; `flotilla \
-                     failback` waits for that"
-                        .to_owned(),
-                ),
-                _ if self.is_fenced(status.home.cluster) => problem(format!(
-                    "accepts no writes here, and its home `{home}` is fenced: let that cluster \
-                     rejoin, or run `flotilla failover --to {}`",
-                    self.settings.name
-                )),
+                _ if self.is_fenced(status.home.cluster) => {
+                    problem(format!("accepts no writes here: its home `{home}` is fenced"));
+                }
                 _ => {}
             }
-            for name in status.cut_off.iter().filter_map(|it| clusters.get(&it.cluster)) {
+            for name in peers.iter().filter_map(|it| clusters.get(&it.cluster)) {
                 problem(format!(
-                    "has moved without `{name}`: that cluster may hold writes that were cut off, \
-                     and may still accept some; run `flotilla failback` once it has recovered"
+                    "has moved without `{name}`: that cluster may hold writes that were cut off"
                 ));
             }
         }
+        let line = |(what, names)| format!("{HOME_PROBLEM_PREFIX}`{}` {what}", join_names(names));
+        lines.extend(namespaces.into_iter().map(line));
     }
 
     fn home_status(

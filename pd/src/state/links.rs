@@ -136,7 +136,7 @@ impl State {
             LinkOp::Merge => self.merge(peer)?,
             LinkOp::Fence => self.fence(peer)?,
             LinkOp::Return => self.take_back(peer)?,
-            LinkOp::Rejoin { incarnation } => self.rejoin(peer, incarnation)?,
+            LinkOp::Rejoin { incarnation } => self.rejoin(peer, incarnation, dry_run)?,
         };
         if dry_run {
             self.durable = before;

@@ -7,6 +7,7 @@ use super::durable::GroupRecord;
 use flotilla_topology::api::{LinkState, OperationKind, Standing};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use flotilla_topology::placement::{GroupVoters, Violation, violations};
+use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -216,10 +217,14 @@ impl State {
         for peer in self.durable.present_peers() {
             let name = &peer.name;
             match peer.standing {
+                // With homes, the remedy depends on the other clusters' status.
+                Standing::Fenced if !self.map.homes.is_empty() => {
+                    lines.push(format!("cluster `{name}` is fenced and receives no writes"));
+                }
                 Standing::Fenced => lines.push(format!(
                     "cluster `{name}` is fenced and receives no writes: run \
-                     `flotilla link return {name}` once it has recovered, or \
-                     `flotilla link remove {name}`"
+                     `flotilla link rejoin {name}` once it has recovered; if it is permanently \
+                     lost, run `flotilla link remove {name}`"
                 )),
                 _ if peer.paused => lines.push(format!(
                     "link to cluster `{name}` is paused and logs are retained for it: resume it \
@@ -275,11 +280,12 @@ impl State {
         }
         for ((peer, state), (groups, detail)) in bad {
             let name = self.durable.peers.get(&peer).map(|record| record.peer.name.as_str());
+            let is_fenced = RefusalKind::of(&detail) == Some(RefusalKind::Fenced);
             lines.push(format!(
                 "{LINK_PREFIX}{}: {} {}: {detail:.200}",
                 name.map_or_else(|| peer.to_string(), |name| format!("`{name}`")),
                 count_groups(&groups),
-                state_words(state)
+                state_words(if is_fenced { LinkState::Refused } else { state })
             ));
         }
     }

@@ -5,6 +5,7 @@ use crate::history::Link;
 use crate::state::summary;
 use flotilla_topology::api::{ClusterMap, ClusterStatus, LinkState, LinkStatus, Standing};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId};
+use flotilla_topology::regions::{Crisis, CrisisKind, Regions};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,8 @@ pub struct Overview {
     pub pd: String,
     /// The overall health summary.
     pub verdict: Verdict,
+    /// What an operator must act on, the most urgent first.
+    pub crises: Vec<Crisis>,
     /// This cluster first, then its peers.
     pub clusters: Vec<ClusterView>,
     /// Links between any two of them.
@@ -170,7 +173,9 @@ pub fn overview(pd: &str, sources: Vec<Source>) -> Overview {
             links.extend(link_between(from, to));
         }
     }
-    Overview { pd: pd.to_owned(), verdict: verdict(&clusters, &links), clusters, links }
+    let crises = Regions::new(clusters.iter().filter_map(ClusterView::current)).crises();
+    let verdict = verdict(&clusters, &links, crises.first());
+    Overview { pd: pd.to_owned(), verdict, crises, clusters, links }
 }
 
 fn look_into(source: Source, here: bool) -> ClusterView {
@@ -305,7 +310,7 @@ fn synced_groups(map: &ClusterMap) -> usize {
 }
 
 /// The one sentence: the worst thing that is known, in the words of the page.
-fn verdict(clusters: &[ClusterView], links: &[LinkView]) -> Verdict {
+fn verdict(clusters: &[ClusterView], links: &[LinkView], crisis: Option<&Crisis>) -> Verdict {
     let say = |level, sentence| Verdict { level, sentence };
     let Some(here) = clusters.first() else {
         return say(Level::Bad, "This PD knows no cluster.".to_owned());
@@ -314,6 +319,9 @@ fn verdict(clusters: &[ClusterView], links: &[LinkView]) -> Verdict {
         let why = here.error.as_deref().unwrap_or("wait a moment");
         return say(Level::Warn, format!("This PD is not the leader: {why}."));
     };
+    if let Some(crisis) = crisis.filter(|crisis| crisis.kind < CrisisKind::OneCopy) {
+        return say(Level::Bad, crisis.text.clone());
+    }
     if let Some(cluster) = clusters.iter().find(|cluster| has_lost_store(cluster)) {
         let sentence =
             format!("The PD of {} has lost its store. The nodes keep serving.", cluster.name);
@@ -331,14 +339,19 @@ fn verdict(clusters: &[ClusterView], links: &[LinkView]) -> Verdict {
     {
         return say(Level::Bad, different_sentence(link));
     }
+    // Without homes every cluster goes on writing, which the sentences below say.
+    let has_homes = !status.homes().is_empty();
+    if let Some(crisis) = crisis.filter(|crisis| has_homes || crisis.remedy.command.is_some()) {
+        return say(Level::Warn, crisis.text.clone());
+    }
     let broken = |link: &&LinkView| link.state.is_some_and(|state| !state.moves());
     let most = links.iter().filter(broken).max_by_key(|link| link.state);
     if let Some(link) = most {
         // What an operator wanted, or what mends itself, is no disaster.
         let mild = link.state.is_some_and(|state| state <= LinkState::Disconnected);
         let level = if mild { Level::Warn } else { Level::Bad };
-        let unreachable = unreachable_sentence(clusters, links).filter(|_| mild);
-        return say(level, unreachable.unwrap_or_else(|| broken_sentence(link)));
+        let unreachable = unreachable_sentence(clusters, links).filter(|_| mild && !has_homes);
+        return say(level, unreachable.unwrap_or_else(|| broken_sentence(link, has_homes)));
     }
     if let Some(cluster) = clusters.iter().find(|cluster| !cluster.silent.is_empty()) {
         let who = cluster.silent.join(", ");
@@ -406,7 +419,7 @@ fn unreachable_sentence(clusters: &[ClusterView], links: &[LinkView]) -> Option<
         .then(|| format!("{here} cannot reach {}. Local writes continue.", lost.join(" or ")))
 }
 
-fn broken_sentence(link: &LinkView) -> String {
+fn broken_sentence(link: &LinkView, has_homes: bool) -> String {
     let what = match link.state {
         Some(LinkState::Paused) => "is paused by an operator",
         Some(LinkState::Fenced) => "is fenced by an operator",
@@ -428,7 +441,8 @@ fn broken_sentence(link: &LinkView) -> String {
         1 => "1 entry in the backlog".to_owned(),
         n => format!("{n} entries in the backlog"),
     };
-    format!("{}→{} {what}{groups}: {waits}, local writes continue.", link.from, link.to)
+    let writes = if has_homes { "" } else { ", local writes continue" };
+    format!("{}→{} {what}{groups}: {waits}{writes}.", link.from, link.to)
 }
 
 /// How it stands when there is no problem.

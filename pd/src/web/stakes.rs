@@ -3,6 +3,7 @@
 use super::overview::{ClusterView, Level};
 use flotilla_topology::api::{ClusterStatus, GroupInfo, LinkLag, NodeInfo};
 use flotilla_topology::ids::GroupId;
+use flotilla_topology::regions::{Defect, Regions};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +25,10 @@ pub struct ClusterStake {
     pub responds: bool,
     /// Whether a peer that is not fenced receives any of its data.
     pub replicated: bool,
+    /// Every other cluster's copy of some namespace is unreachable or out of date.
+    pub last_copy: bool,
+    /// Why its own copy is out of date, if it is.
+    pub outdated: Option<String>,
     /// The age of its oldest acknowledged write that no peer has; `None` if that is unknown.
     pub lost_seconds: Option<f64>,
     /// The peer with the latest safe time.
@@ -84,11 +89,21 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
     let homes = own.or_else(|| others().find_map(ClusterView::current)).map(ClusterStatus::homes);
     let homes = homes.unwrap_or_default().iter().filter(|home| home.home.cluster == lost.id);
     let is_within_rpo = |lag: LinkLag| lag.complete && rpo.is_none_or(|rpo| lag.at_least <= rpo);
+    let regions = Regions::new(all.iter().filter_map(ClusterView::current));
+    let is_last = |namespace: &str| others().all(|it| regions.defect(it.id, namespace).is_some());
+    let last_copy = all.len() > 1 && synced.iter().any(|info| is_last(&info.spec.name));
+    let known = all.iter().filter_map(ClusterView::current).flat_map(|it| &it.map.namespaces);
+    let mut defects = known.filter_map(|info| regions.defect(lost.id, &info.spec.name));
+    let outdated =
+        defects.find(|it| matches!(it, Defect::CutOff | Defect::LostState | Defect::Rewinding));
+    let is_safe = exposure.is_some_and(is_within_rpo) && !last_copy && outdated.is_none();
     ClusterStake {
         name: lost.name.clone(),
-        level: if exposure.is_some_and(is_within_rpo) { Level::Ok } else { Level::Warn },
+        level: if is_safe { Level::Ok } else { Level::Warn },
         responds: own.is_some(),
         replicated,
+        last_copy,
+        outdated: outdated.map(|defect| defect.to_string()),
         lost_seconds: exposure.and_then(LinkLag::seconds),
         survivor: safest.map(|(_, _, name)| name.clone()),
         safe_time_ms: safest.map(|(_, ms, _)| ms),

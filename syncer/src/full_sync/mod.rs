@@ -65,7 +65,9 @@ impl From<Blocked> for FullSyncError {
 impl FullSyncError {
     /// The peer refused the full sync, or the connection to it was lost.
     pub fn remote(reason: String) -> FullSyncError {
-        FullSyncError { state: LinkState::Refused, reason, diverged: None }
+        let waits = RefusalKind::of(&reason) == Some(RefusalKind::Busy);
+        let state = if waits { LinkState::Merging } else { LinkState::Refused };
+        FullSyncError { state, reason, diverged: None }
     }
 
     /// The local nodes did not provide the state. If they are only busy, the link stays `merging`.

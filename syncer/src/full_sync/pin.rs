@@ -59,6 +59,7 @@ mod tests {
             heard: Vec::new(),
             fenced: Vec::new(),
             home: None,
+            histories: Vec::new(),
         };
         let acked = position(&snapshot, ClusterId(2), 7000);
         let read = AckedPosition::decode(&acked.encode()).unwrap();

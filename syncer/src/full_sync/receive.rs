@@ -113,7 +113,11 @@ impl Receiving {
                     self.send(FullSyncMessage::Wanted(wanted));
                 }
                 Message::FullSync(FullSyncMessage::Rows(rows)) => {
-                    self.rows(rows).await?;
+                    self.rows(rows, self.rejoining).await?;
+                    self.send(FullSyncMessage::Merged);
+                }
+                Message::FullSync(FullSyncMessage::KeyRows(rows)) => {
+                    self.rows(rows, false).await?;
                     self.send(FullSyncMessage::Merged);
                 }
                 Message::FullSync(FullSyncMessage::Close) => {
@@ -152,14 +156,13 @@ impl Receiving {
         Ok(parted)
     }
 
-    /// Commits the rows in one entry per group. A rejoin, which also drops deleted rows, may need
-    /// several.
-    async fn rows(&mut self, rows: Vec<RangeRows>) -> Result<(), ReceiveError> {
+    /// Commits the rows in one entry per group. The `whole` ranges of a rejoin may need several.
+    async fn rows(&mut self, rows: Vec<RangeRows>, whole: bool) -> Result<(), ReceiveError> {
         for (target, rows) in self.by_owner(rows, |one| &one.stretch)? {
             let count = rows.iter().map(|one| one.effects.len() as u64).sum();
             metrics::counter!("flotilla_merge_received_rows_total").increment(count);
             let (origin, group) = (self.origin, self.group);
-            if self.rejoining {
+            if whole {
                 self.rejoin_rows(target, rows).await?;
             } else if count > 0 {
                 let effects = rows.into_iter().flat_map(|one| one.effects).collect();

@@ -10,8 +10,8 @@ use crate::link::{LinkError, served};
 use crate::local::Failure;
 use crate::local::leaders::Leaders;
 use crate::route::Route;
-use crate::wire::Message;
 use crate::wire::full_sync::FullSyncMessage;
+use crate::wire::{HOMES_VERSION, Message};
 use flotilla_group::messages::sync::AckedPosition;
 use flotilla_group::replica::export::SNAPSHOT_IDLE_MAX;
 use flotilla_group::sync::full::compare::{Different, RangeDigest, RangeKeys, States, Wanted};
@@ -366,35 +366,55 @@ impl Sending<'_> {
                 SourceAnswer::States(states) => states,
                 other => return Err(unexpected(other)),
             };
-        if states.is_empty() {
-            return Ok(next);
+        let (mut absent, mut different) = self.compare(states).await?;
+        if !self.rejoining {
+            absent.extend(self.wanted_keys(&different).await?);
+            return self.rows(absent, false).await.map(|()| next);
         }
-        let ranges: Vec<RowRange> = states.iter().map(|state| state.stretch.clone()).collect();
-        let wanted = self.wanted(states, &ranges).await?;
-        self.rows(wanted).await?;
-        Ok(next)
+        // Only a whole range shows a rejoining peer which of its rows must go. Most ranges that
+        // differ just lack some writes, and are equal once they have them.
+        if self.link.version >= HOMES_VERSION && !different.is_empty() {
+            // The rest of a split slot may hold elements whose metadata has not been sent yet.
+            let (first, rest): (Vec<_>, Vec<_>) =
+                different.into_iter().partition(|state| state.stretch.from.is_none());
+            let wanted = self.wanted_keys(&first).await?;
+            self.rows(wanted, false).await?;
+            let (emptied, remaining) = self.compare(first).await?;
+            absent.extend(emptied);
+            different = [remaining, rest].concat();
+        }
+        absent.extend(different.into_iter().map(|state| Wanted::all(state.stretch)));
+        self.rows(absent, true).await.map(|()| next)
     }
 
-    /// Selects the rows to send from the ranges that differ: all of them if the peer's range is
-    /// empty or the peer is rejoining, and otherwise those of the keys that differ.
-    async fn wanted(
+    /// The ranges in which the peer has nothing, and those in which it has other rows.
+    async fn compare(
         &mut self,
         states: Vec<RangeDigest>,
-        ranges: &[RowRange],
-    ) -> Result<Vec<Wanted>, SendError> {
-        let different = match self.ask(FullSyncMessage::States(states)).await? {
+    ) -> Result<(Vec<Wanted>, Vec<RangeDigest>), SendError> {
+        let (mut absent, mut other) = (Vec::new(), Vec::new());
+        if states.is_empty() {
+            return Ok((absent, other));
+        }
+        let different = match self.ask(FullSyncMessage::States(states.clone())).await? {
             FullSyncMessage::Different(different) => different,
             other => return Err(unexpected(other)),
         };
-        let (mut wanted, mut compared) = (Vec::new(), Vec::new());
         for Different { at, empty } in different {
-            let stretch = ranges.get(at).cloned();
-            let stretch = stretch.ok_or_else(|| unexpected("a row range that was not offered"))?;
-            match empty || self.rejoining {
-                true => wanted.push(Wanted::all(stretch)),
-                false => compared.push(stretch),
+            let state = states.get(at).cloned();
+            let state = state.ok_or_else(|| unexpected("a row range that was not offered"))?;
+            match empty {
+                true => absent.push(Wanted::all(state.stretch)),
+                false => other.push(state),
             }
         }
+        Ok((absent, other))
+    }
+
+    /// The keys of these ranges that differ at the peer.
+    async fn wanted_keys(&mut self, states: &[RangeDigest]) -> Result<Vec<Wanted>, SendError> {
+        let compared: Vec<RowRange> = states.iter().map(|state| state.stretch.clone()).collect();
+        let mut wanted = Vec::new();
         let mut compared = &compared[..];
         while !compared.is_empty() {
             let keys = self.keys(compared).await?;
@@ -417,7 +437,10 @@ impl Sending<'_> {
     }
 
     /// Reads the wanted rows from the snapshot, and sends each read as one chunk.
-    async fn rows(&mut self, mut wanted: Vec<Wanted>) -> Result<(), SendError> {
+    /// `whole` says that a rejoining peer gets whole ranges.
+    async fn rows(&mut self, mut wanted: Vec<Wanted>, whole: bool) -> Result<(), SendError> {
+        // A key's metadata must arrive before the ranges with the rest of its elements.
+        wanted.sort_by_cached_key(|it| (it.stretch.heads().start, it.stretch.elements().start));
         wanted.reverse(); // consumed from the end
         while !wanted.is_empty() {
             let request = SourceRequest::Rows { cut: self.kept.cut, wanted: next_wanted(&wanted) };
@@ -432,17 +455,17 @@ impl Sending<'_> {
                 want.stretch.from = last.stretch.to.clone();
                 wanted.push(want);
             }
-            self.chunk(rows).await?;
+            self.chunk(rows, whole).await?;
         }
         Ok(())
     }
 
     /// Sends rows once the window has space. Each chunk costs the peer a log entry and an fsync.
-    async fn chunk(&mut self, rows: Vec<RangeRows>) -> Result<(), SendError> {
+    async fn chunk(&mut self, rows: Vec<RangeRows>, whole: bool) -> Result<(), SendError> {
         let effects = rows.iter().flat_map(|one| &one.effects);
         let (count, bytes) =
             effects.fold((0, 0), |(count, bytes), effect| (count + 1, bytes + effect.len() as u64));
-        if count == 0 && !self.rejoining {
+        if count == 0 && !whole {
             return Ok(());
         }
         self.progress.send_modify(|now| {
@@ -451,7 +474,10 @@ impl Sending<'_> {
         });
         self.wait_for_window(CHUNKS_MAX - 1).await?;
         self.in_flight += 1;
-        self.send(FullSyncMessage::Rows(rows));
+        self.send(match self.rejoining && !whole {
+            true => FullSyncMessage::KeyRows(rows),
+            false => FullSyncMessage::Rows(rows),
+        });
         Ok(())
     }
 }

@@ -4,7 +4,7 @@
 use crate::wire::audit::{AuditMessage, Part as AuditPart};
 use crate::wire::full_sync::FullSyncMessage;
 use crate::wire::packed::{Packer, Unpacker};
-use crate::wire::{Batch, Hello, Message};
+use crate::wire::{Batch, Hello, Message, PeerHomes};
 use bytes::Bytes;
 use flotilla_base::fuzz::{self, Target};
 use flotilla_group::fuzz::sample::{self, AT, FENCE, GROUP, ORIGIN, SLOT};
@@ -82,6 +82,12 @@ fn messages() -> Target {
         Message::Refused { reason: "no".into() },
         Message::AskHistories { namespace: "default".into(), slots },
         Message::Histories(vec![flotilla_group::fuzz::sample_history(); 2]),
+        Message::AskHomes,
+        Message::Homes(PeerHomes {
+            fenced: true,
+            homes: vec![("default".into(), sample::statement())],
+        }),
+        Message::After { namespace: "db1".into(), mark: sample::mark() },
         Message::AskMarks { namespace: "default".into() },
         Message::Marks(vec![flotilla_group::fuzz::sample_mark(); 2]),
         Message::Receiving,
@@ -162,6 +168,7 @@ fn full_syncs() -> Target {
             rows(&part, Vec::new()),
             rows(&part, effects()),
         ]),
+        FullSyncMessage::KeyRows(Vec::new()),
         FullSyncMessage::Merged,
         FullSyncMessage::Parked { ahead_ms: 700 },
         FullSyncMessage::Close,

@@ -1,6 +1,7 @@
 //! The I/O loop around one `Receiver`: reads the stream of one remote group, splits it among the
 //! local groups that own its slots, and replies to the sender.
 
+mod dependency;
 pub(crate) mod receiver;
 
 use crate::inbound::receiver::{Action, Event, Receiver};
@@ -18,6 +19,7 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, LogId, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
+use futures::future::{BoxFuture, OptionFuture};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -198,6 +200,7 @@ impl Inbound {
     async fn run(mut self, mut answers: mpsc::UnboundedReceiver<Event>, mut map: MapWatch) {
         let mut actions = Vec::new();
         let mut receiver = Receiver::new(&self.targets, &mut actions);
+        let mut awaited: Option<BoxFuture<'static, Result<(), String>>> = None;
         loop {
             self.share.hold(receiver.bytes());
             for action in actions.drain(..) {
@@ -209,13 +212,29 @@ impl Inbound {
             let poll_at =
                 Instant::now() + if has_space { IDLE_POLL_INTERVAL } else { BUDGET_POLL_INTERVAL };
             let wake = receiver.deadline().map_or(poll_at, |deadline| deadline.min(poll_at));
+            let reads = has_space && awaited.is_none();
             let event = tokio::select! {
                 Some(event) = answers.recv() => event,
-                message = self.wire.next(), if has_space => match self.take(message) {
-                    Ok(event) => event,
-                    Err(LinkError::Lost(_)) => return,
-                    Err(error) => return self.refuse(error.to_string()),
-                },
+                message = self.wire.next(), if reads => {
+                    if let Ok(Message::After { namespace, mark }) = message {
+                        let (leaders, map) = (self.leaders.clone(), map.clone());
+                        let writes = (self.source.0, namespace, mark);
+                        awaited = Some(Box::pin(dependency::wait(leaders, map, writes)));
+                        continue;
+                    }
+                    match self.take(message) {
+                        Ok(event) => event,
+                        Err(LinkError::Lost(_)) => return,
+                        Err(error) => return self.refuse(error.to_string()),
+                    }
+                }
+                Some(waited) = OptionFuture::from(awaited.as_mut()) => {
+                    if let Err(reason) = waited {
+                        return self.refuse(reason);
+                    }
+                    awaited = None;
+                    continue;
+                }
                 changed = map.changed() => {
                     if changed.is_err() {
                         return;
@@ -225,7 +244,12 @@ impl Inbound {
                     }
                     continue;
                 }
-                () = sleep_until(wake.into()) => Event::Tick,
+                () = sleep_until(wake.into()) => {
+                    if awaited.is_some() {
+                        self.wire.send(Message::Receiving); // or the sender would reopen the stream
+                    }
+                    Event::Tick
+                }
             };
             receiver.step(Instant::now(), event, &mut actions);
         }

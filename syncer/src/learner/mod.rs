@@ -197,6 +197,9 @@ impl ChangeCapture {
                 to.bytes += body.len() + 64;
                 to.evaluated_ms = entry.header.clock.ms();
                 to.effects.push(RemoteEffect { index: id.index, slot: None, body });
+            } else if key[..] == [keys::DEPENDENCY] {
+                to.bytes += value.len() + 64;
+                to.effects.push(RemoteEffect { index: id.index, slot: None, body: value.clone() });
             } else if own {
                 let effect = effect_of(entry.header.origin, key, value, Parts(*parts))
                     .map_err(|error| self.unreadable(id, &error))?;

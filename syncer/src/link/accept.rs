@@ -8,7 +8,9 @@ use super::{CONNECTIONS_MAX, CONTROL_PRIORITY, HANDSHAKE_TIMEOUT, LinkError, pee
 use crate::wire::MESH_APPLIED_VERSION;
 use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::FullSyncMessage;
-use crate::wire::{HISTORY_VERSION, Hello, LEVEL_VERSION, Message, Shape};
+use crate::wire::{
+    HISTORY_VERSION, HOMES_VERSION, Hello, LEVEL_VERSION, Message, PeerHomes, Shape,
+};
 use flotilla_base::clock;
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_topology::api::View;
@@ -55,6 +57,10 @@ pub trait Host: Send + Sync + 'static {
     /// This cluster's format level.
     fn level(&self) -> FormatLevel {
         FormatLevel::ONE
+    }
+    /// This cluster's assignments, if `_peer` is a live or fenced peer.
+    fn homes(&self, _peer: ClusterId) -> Option<PeerHomes> {
+        None
     }
     /// Checks whether a cluster may currently link with this one.
     fn admits(&self, cluster: ClusterId) -> Result<(), String>;
@@ -135,7 +141,10 @@ async fn serve(
             "{peer} belongs to this cluster, which cannot link to itself"
         )));
     }
-    host.admits(peer.cluster).map_err(LinkError::Identity)?;
+    // A fenced peer is refused only in the handshake, after it has been told the homes.
+    if host.homes(peer.cluster).is_none() {
+        host.admits(peer.cluster).map_err(LinkError::Identity)?;
+    }
     let _permit = permits.try_acquire().map_err(|_| LinkError::Full)?;
     // The first stream is the control stream. Nothing is accepted before its handshake.
     let exchanged = timeout(HANDSHAKE_TIMEOUT, exchange_hellos(connection, &**host, &peer));
@@ -153,6 +162,9 @@ async fn serve(
                         connection.close(1u32.into(), reason.as_bytes());
                         return Err(LinkError::Identity(reason));
                     }
+                    if host.hello().incarnation != ours.incarnation {
+                        return Err(LinkError::new_incarnation());
+                    }
                     let applied = host.mesh_applied();
                     if theirs.newest >= MESH_APPLIED_VERSION && applied > reported_applied {
                         reported_applied = applied;
@@ -163,6 +175,11 @@ async fn serve(
                     let reads_level = theirs.newest >= LEVEL_VERSION;
                     let level = if reads_level { host.level() } else { FormatLevel::ONE };
                     control.send(Message::Pong { sent_ms, wall_ms, knows, mesh, level });
+                }
+                Message::AskHomes => {
+                    if let Some(homes) = host.homes(peer.cluster) {
+                        control.send(Message::Homes(homes));
+                    }
                 }
                 other => {
                     return Err(LinkError::Protocol(format!("unexpected message: {other:?}")));
@@ -194,6 +211,14 @@ async fn exchange_hellos(
     if let Err(error) = check_hello(&ours, &theirs, peer.cluster) {
         control.close_with(Message::Refused { reason: error.to_string() });
         return Err(error);
+    }
+    let homes = host.homes(peer.cluster).filter(|_| theirs.newest >= HOMES_VERSION);
+    homes.into_iter().for_each(|homes| control.send(Message::Homes(homes)));
+    if let Err(reason) = host.admits(peer.cluster) {
+        control.close_with(Message::Refused { reason: reason.clone() });
+        // Closing the connection first would discard both messages.
+        let _ = timeout(HANDSHAKE_TIMEOUT / 2, connection.closed()).await;
+        return Err(LinkError::Identity(reason));
     }
     control.send(Message::Hello(ours));
     Ok((theirs, control))

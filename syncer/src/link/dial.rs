@@ -10,7 +10,7 @@ use super::{
     ping_timeout, transport,
 };
 use crate::link::lag::ClockOffset;
-use crate::wire::{Hello, Message};
+use crate::wire::{HOMES_VERSION, Hello, Message, PeerHomes};
 use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
 use flotilla_net::tls::Tls;
@@ -31,6 +31,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 const PONG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pings without an answer, above which no more are queued.
 const PINGS_UNANSWERED_MAX: u32 = 64;
+/// How often the peer is asked for its assignments.
+const HOMES_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Called before each question for the peer's assignments. Returns what takes the answer.
+pub type HomesListener = Box<dyn Fn() -> Box<dyn FnOnce(PeerHomes) + Send> + Send + Sync>;
 
 /// An established connection.
 pub struct Link {
@@ -73,6 +78,8 @@ pub struct Dialer {
     pub tls: Tls,
     /// Builds our handshake message. Called for every connection, because the map changes.
     pub hello: Box<dyn Fn() -> Hello + Send + Sync>,
+    /// Takes the peer's assignments.
+    pub homes: HomesListener,
     /// The peer's record in the current map. Its cluster id never changes.
     pub peer: watch::Receiver<PeerCluster>,
 }
@@ -94,7 +101,7 @@ impl Dialer {
                     set_connected(&peer.name, 1.0);
                     let error;
                     (error, kept_for) = tokio::select! {
-                        error = keep(&peer, &link, control) => (error, KEPT_FOR),
+                        error = keep(&peer, &link, control, &self.homes) => (error, KEPT_FOR),
                         error = self.useless(&link) => (error, link.served.next_kept_for()),
                     };
                     set_connected(&peer.name, 0.0);
@@ -203,8 +210,14 @@ impl Dialer {
         send.set_priority(CONTROL_PRIORITY).map_err(LinkError::lost)?;
         let mut control = Wire::start(send, receive, |_| {});
         let ours = (self.hello)();
+        let take_homes = (self.homes)();
         control.send(Message::Hello(ours.clone()));
-        match control.next().await? {
+        let mut answer = control.next().await?;
+        if let Message::Homes(homes) = answer {
+            take_homes(homes);
+            answer = control.next().await?;
+        }
+        match answer {
             Message::Hello(theirs) => {
                 check_hello(&ours, &theirs, who.cluster)?;
                 Ok((control, theirs))
@@ -239,7 +252,13 @@ fn set_connected(peer: &str, up: f64) {
 }
 
 /// Pings until the connection is lost, and returns the cause.
-async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
+async fn keep(
+    peer: &PeerCluster,
+    link: &Link,
+    mut control: Wire,
+    homes: &HomesListener,
+) -> LinkError {
+    let (mut take_homes, mut asked) = (None, Instant::now());
     let mut ticks = interval(PING_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut heard, mut answered) = (Instant::now(), Instant::now());
@@ -266,6 +285,11 @@ async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
                     unanswered += 1;
                     control.send(Message::Ping { sent_ms: clock::wall_ms() });
                 }
+                let is_due = take_homes.is_none() && asked.elapsed() >= HOMES_INTERVAL;
+                if is_due && link.version >= HOMES_VERSION {
+                    (take_homes, asked) = (Some(homes()), Instant::now());
+                    control.send(Message::AskHomes);
+                }
                 publish(peer, link);
             }
             message = control.next() => match message {
@@ -277,6 +301,9 @@ async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
                     *link.knows.lock() = Some(knows);
                     link.clock.lock().ping(sent_ms, wall_ms, clock::wall_ms());
                 }
+                Ok(Message::Homes(theirs)) => if let Some(take) = take_homes.take() {
+                    take(theirs);
+                },
                 Ok(Message::MeshApplied { mesh }) => link.mesh_applied.store(mesh, Ordering::Relaxed),
                 Ok(Message::Refused { reason }) => return LinkError::Identity(reason),
                 Ok(other) => return LinkError::Protocol(format!("unexpected message: {other:?}")),

@@ -98,6 +98,11 @@ impl LinkError {
         LinkError::Lost(error.to_string())
     }
 
+    /// A connection carries the incarnations of its handshake, and ends when one is raised.
+    fn new_incarnation() -> LinkError {
+        LinkError::Lost("the cluster's incarnation was raised".into())
+    }
+
     /// A failed handshake, with its cause in front if TLS ended it for a known one.
     fn handshake(error: quinn::ConnectionError) -> LinkError {
         let code = match &error {

@@ -219,6 +219,7 @@ fn dial_all(tls: &Tls, to: &[SocketAddr], rtt_ms: f64) -> watch::Receiver<LinkSt
     };
     let cluster = tls.identity().cluster;
     let dialer = Dialer {
+        homes: Box::new(|| Box::new(drop)),
         endpoint: transport::endpoint("127.0.0.1:0".parse().unwrap(), tls).unwrap(),
         tls: tls.clone(),
         hello: Box::new(move || hello(cluster)),

@@ -9,12 +9,14 @@ use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_client::leader::{self, LeaderSearch, NodeClients};
+use flotilla_group::messages::notice::{Notice, NoticeRequest};
 use flotilla_group::messages::sync::{Answer, WireValue};
 use flotilla_net::tls::Tls;
-use flotilla_net::transport::{Class, Client, RpcError, RpcRefused};
+use flotilla_net::transport::{Class, Client, RpcError, RpcRefused, kinds};
 use flotilla_raft::{Member, Network, Peer};
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::{GroupId, ReplicaId, Role};
+use flotilla_topology::ids::{GroupId, Incarnation, ReplicaId, Role};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -23,6 +25,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+
+/// How long a notice waits for a leader.
+const NOTICE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The latest cluster map from PD; `None` until the first one arrives.
 pub type MapWatch = watch::Receiver<Option<Arc<ClusterMap>>>;
@@ -149,6 +154,16 @@ impl Leaders {
                 Err(Failure::Refused(reason)) => return Err(reason),
                 Err(Failure::Again) => tokio::time::sleep(backoff.next_pause()).await,
             }
+        }
+    }
+
+    /// Tries for a short time to commit a notice. The caller repeats it while its cause lasts.
+    pub async fn notify(&self, group: GroupId, incarnation: Incarnation, notice: Notice) {
+        if self.map().is_some_and(|map| map.level >= FormatLevel::THREE) {
+            let payload = NoticeRequest { group, incarnation, notice }.encode();
+            let asked =
+                self.ask_until_answered::<()>(group, kinds::NOTICE, payload, NOTICE_DEADLINE);
+            let _ = tokio::time::timeout(NOTICE_DEADLINE, asked).await;
         }
     }
 

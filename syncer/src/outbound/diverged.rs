@@ -3,7 +3,8 @@
 
 use super::Outbound;
 use crate::divergence::Diverged;
-use flotilla_topology::api::Standing;
+use flotilla_group::messages::notice::Notice;
+use flotilla_topology::api::{LinkReason, Standing};
 use flotilla_topology::ids::LogId;
 
 impl Outbound {
@@ -13,11 +14,25 @@ impl Outbound {
             let (group, peer) = (self.route.group, &self.route.peer_name);
             tracing::error!(%group, %peer, detail, "link stopped");
         }
+        if diverged.reason == LinkReason::SenderRolledBack {
+            self.close_rolled_back_home();
+        }
         // Earlier comparisons were with data that is gone.
         self.audit.clear_last_pass();
         self.delivered.send_replace(None);
         self.diverged = Some(diverged);
         self.lost(detail);
+    }
+
+    /// A group with a home must not go on from a state that it has lost a part of.
+    fn close_rolled_back_home(&self) {
+        let Some(leaders) = self.leaders.clone() else { return };
+        if leaders.map().is_some_and(|map| map.home_named(&self.route.namespace).is_some()) {
+            let (group, incarnation) = (self.route.group, self.route.origin.incarnation);
+            tokio::spawn(
+                async move { leaders.notify(group, incarnation, Notice::RolledBack).await },
+            );
+        }
     }
 
     /// The divergence of a receiver that has less than it acknowledged. One that has nothing at all

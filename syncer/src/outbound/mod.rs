@@ -569,7 +569,7 @@ impl Hold {
     fn reason(self) -> &'static str {
         match self {
             Hold::Paused => "paused by an operator: undo with `flotilla link resume`",
-            Hold::Fenced => "fenced by this cluster: undo with `flotilla link return`",
+            Hold::Fenced => "fenced by this cluster",
         }
     }
 }

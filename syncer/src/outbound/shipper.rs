@@ -19,6 +19,7 @@ mod status;
 pub use status::Backlog;
 
 use crate::learner::learned::{Learned, Position};
+use flotilla_group::messages::notice::Dependency;
 use flotilla_group::messages::sync::RemoteEffect;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
@@ -215,7 +216,10 @@ impl Shipper {
                     format!("our timestamps are {ahead_ms} ms ahead of the receiver's clock");
             }
             Event::Refused(reason)
-                if RefusalKind::of(&reason) == Some(RefusalKind::MissingPatchBase) =>
+                if matches!(
+                    RefusalKind::of(&reason),
+                    Some(RefusalKind::MissingPatchBase | RefusalKind::NeedsFullSync)
+                ) =>
             {
                 self.stop(LinkState::NeedsMerge, reason);
             }
@@ -512,12 +516,14 @@ impl Shipper {
         })
     }
 
-    /// Builds the next batch from as many whole entries as fit, and at least one.
+    /// Builds the next batch from as many whole entries as fit, and at least one. A dependency
+    /// starts a batch, because the receiver holds back all of that batch.
     fn pack(&mut self) -> OutgoingBatch {
         let mut effects = Vec::new();
         let (mut bytes, mut evaluated_ms, mut taken) = (0, 0, 0);
         for entry in self.entries.range(self.next..) {
-            if taken > 0 && bytes + entry.bytes > BATCH_BYTES_MAX {
+            let waits = entry.effects.first().is_some_and(|it| Dependency::is_one(&it.body));
+            if taken > 0 && (waits || bytes + entry.bytes > BATCH_BYTES_MAX) {
                 break;
             }
             if evaluated_ms == 0 && !entry.effects.is_empty() {

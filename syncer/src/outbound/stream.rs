@@ -9,8 +9,10 @@ use crate::link::stream::Wire;
 use crate::local::leaders::Leaders;
 use crate::outbound::shipper::{Event, OutgoingBatch};
 use crate::route::Route;
-use crate::wire::{Batch, Message, PACKED_VERSION};
+use crate::wire::{Batch, HOMES_VERSION, Message, PACKED_VERSION};
 use flotilla_base::clock;
+use flotilla_group::messages::notice::Dependency;
+use flotilla_topology::policy::FormatLevel;
 use futures::future::try_join;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,8 +89,24 @@ impl Outbound {
         }
     }
 
-    pub(super) fn send(&mut self, outgoing: OutgoingBatch) {
+    /// The message for a dependency, unless the peer cannot follow it or its group was dropped.
+    fn after(&self, Dependency(mark): Dependency) -> Option<Message> {
+        let link = self.up.as_ref().filter(|link| link.version >= HOMES_VERSION)?;
+        let map =
+            self.leaders.as_ref()?.map().filter(|_| *link.level.lock() >= FormatLevel::THREE)?;
+        let group = map.groups.iter().find(|group| group.id == mark.group)?;
+        let info = map.namespaces.iter().find(|info| info.id == group.namespace)?;
+        Some(Message::After { namespace: info.spec.name.clone(), mark })
+    }
+
+    pub(super) fn send(&mut self, mut outgoing: OutgoingBatch) {
         let Some(wire) = &self.wire else { return };
+        if let Some(Ok(dependency)) =
+            outgoing.effects.first().map(|it| Dependency::decode(&it.body))
+        {
+            outgoing.effects.remove(0);
+            self.after(dependency).into_iter().for_each(|message| wire.send(message));
+        }
         if outgoing.evaluated_ms > 0 {
             stage("learn", clock::wall_ms().saturating_sub(outgoing.evaluated_ms));
             if let Some(queued_ms) = self.queued_ms.take() {

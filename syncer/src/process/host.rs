@@ -4,7 +4,7 @@
 use super::Shared;
 use crate::link::accept::{AskedHistories, AskedMarks, Host, Opened, OpenedAudit, OpenedFullSync};
 use crate::local::mesh::{self, Mesh, MeshPeer};
-use crate::wire::{Hello, LINK_VERSION};
+use crate::wire::{Hello, LINK_VERSION, PeerHomes};
 use crate::{audit, divergence, full_sync, inbound};
 use flotilla_topology::api::{PeerView, Standing, View};
 use flotilla_topology::ids::ClusterId;
@@ -22,6 +22,10 @@ impl Host for Shared {
             incarnation: map.as_ref().map(|map| map.incarnation).unwrap_or_default(),
             layout: map.as_ref().map_or(0, |map| map.epoch.0),
         }
+    }
+
+    fn homes(&self, peer: ClusterId) -> Option<PeerHomes> {
+        super::homes::known(self.map.borrow().as_ref()?, peer)
     }
 
     fn admits(&self, cluster: ClusterId) -> Result<(), String> {

@@ -7,6 +7,7 @@
 mod applied_mesh;
 pub(crate) mod assignment;
 pub mod config;
+mod homes;
 mod host;
 mod marks;
 pub(crate) mod peers;
@@ -36,7 +37,7 @@ use flotilla_raft::RaftGroups;
 use flotilla_topology::api::{
     Assignment, ClusterMap, LinkStatus, PdRequest, PdResponse, SyncerInfo,
 };
-use flotilla_topology::ids::{GroupId, Identity, Origin, Role};
+use flotilla_topology::ids::{GroupId, Identity, Incarnation, Origin, Role};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quinn::Endpoint;
@@ -52,8 +53,6 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 const HEARTBEAT: Duration = Duration::from_millis(250);
 /// One in this many heartbeats includes the link statuses.
 const BEATS_PER_LINK_REPORT: u32 = 4;
-/// The exit code when the cluster's incarnation is raised.
-const EXIT_NEW_INCARNATION: i32 = 1;
 /// Wait before PD is asked again after it failed.
 const PD_PAUSE: Duration = Duration::from_secs(1);
 /// A group gets a new assignment at most this often: each changes the group's membership twice.
@@ -93,6 +92,7 @@ struct Shared {
 
 struct RunningAssignment {
     assignment: Assignment,
+    incarnation: Incarnation,
     link_views: LinkViews,
     task: AbortHandle,
 }
@@ -224,10 +224,12 @@ impl Shared {
     /// The link statuses of the current peers. An assignment may still list a peer that was
     /// removed.
     fn links(&self) -> Vec<LinkStatus> {
+        let incarnation = self.hello().incarnation;
         let all: Vec<LinkStatus> = self
             .assignments
             .lock()
             .values()
+            .filter(|kept| kept.incarnation == incarnation)
             .flat_map(|kept| assignment::statuses(&kept.link_views))
             .collect();
         all.into_iter().filter(|link| self.peers.has(link.peer)).collect()
@@ -257,21 +259,8 @@ impl Shared {
     /// Keeps a dialer for each peer of the map.
     async fn follow_map(self: Arc<Self>) {
         let mut map = self.map.clone();
-        let mut incarnation = None;
         loop {
             let now = map.borrow_and_update().clone();
-            if let Some(now) = &now {
-                // Assignments ship the writes of a single incarnation. A supervisor restarts the
-                // process.
-                let began = *incarnation.get_or_insert(now.incarnation);
-                if began < now.incarnation {
-                    tracing::error!(
-                        life = %now.incarnation,
-                        "the cluster's incarnation was raised: the syncer exits, restart it"
-                    );
-                    std::process::exit(EXIT_NEW_INCARNATION);
-                }
-            }
             if let Some(now) = now {
                 self.update_peers(&now);
             }
@@ -286,7 +275,8 @@ impl Shared {
             let (shared, fallback) = (Arc::downgrade(self), self.hello());
             let hello = move || shared.upgrade().map_or(fallback.clone(), |shared| shared.hello());
             let (endpoint, tls) = (self.endpoint.clone(), self.tls.clone());
-            Dialer { endpoint, tls, hello: Box::new(hello), peer }
+            let homes = homes::listener(self.leaders.clone(), peer.borrow().id);
+            Dialer { endpoint, tls, hello: Box::new(hello), homes, peer }
         });
     }
 
@@ -396,7 +386,7 @@ impl Shared {
         let Some(map) = map else { return false };
         // An assignment's peers are fixed when it starts, so update them first.
         self.update_peers(&map);
-        let peers = self.peers.all();
+        let Some(peers) = self.peers.all_in(map.incarnation) else { return false };
         if peers.is_empty() {
             return true; // this is called again when a peer appears
         }
@@ -461,7 +451,7 @@ impl Shared {
             };
             let reason = tokio::select! {
                 reason = assignment::run(context, task, shown, ready) => reason,
-                () = peer_added => "a cluster was added".to_owned(),
+                () = peer_added => "a peer was added, or the incarnation was raised".to_owned(),
                 () = reshaped => "the colocation of the namespace changed".to_owned(),
             };
             tracing::warn!(
@@ -471,7 +461,12 @@ impl Shared {
             sleep(RENEW_PAUSE.saturating_sub(began.elapsed())).await;
             shared.renew(&assignment).await;
         });
-        RunningAssignment { assignment, link_views, task: task.abort_handle() }
+        RunningAssignment {
+            assignment,
+            incarnation: map.incarnation,
+            link_views,
+            task: task.abort_handle(),
+        }
     }
 }
 

@@ -1,14 +1,15 @@
 //! The peer clusters listed in the map: a dialer for each, and a watch on PD's settings for it.
 //!
 //! Removing a peer stops only that peer's links. Changes to a peer are passed to its links. A new
-//! peer is noticed by every assignment that started without it.
+//! peer is noticed by every assignment that started without it. A new incarnation of this cluster
+//! makes every peer a new one, so that all connections and assignments start again.
 
 use crate::link::dial::{Dialer, LinkStatus as Connection};
 use crate::local::mesh::MeshPeer;
 use crate::route::{FullSyncPermits, Peer, permits};
 use crate::wire::MESH_APPLIED_VERSION;
 use flotilla_topology::api::{ClusterMap, PeerCluster};
-use flotilla_topology::ids::ClusterId;
+use flotilla_topology::ids::{ClusterId, Incarnation};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +32,8 @@ struct Kept {
     peers: BTreeMap<ClusterId, KeptPeer>,
     /// The last peer number that was assigned.
     numbers: u64,
+    /// The incarnation of this cluster in which the peers were added.
+    incarnation: Incarnation,
 }
 
 struct KeptPeer {
@@ -55,6 +58,10 @@ impl Peers {
         dialer: impl Fn(watch::Receiver<PeerCluster>) -> Dialer,
     ) {
         let mut kept = self.kept.lock();
+        if kept.incarnation != map.incarnation {
+            kept.incarnation = map.incarnation;
+            kept.peers.clear();
+        }
         kept.peers.retain(|id, _| map.peers.iter().any(|peer| peer.id == *id));
         for peer in &map.peers {
             if let Some(known) = kept.peers.get(&peer.id) {
@@ -121,6 +128,11 @@ impl Peers {
         self.kept.lock().peers.iter().map(seen).collect()
     }
 
+    /// As [`Peers::all`], unless the peers belong to another incarnation of this cluster.
+    pub fn all_in(&self, incarnation: Incarnation) -> Option<Vec<Peer>> {
+        Some(self.all()).filter(|_| self.kept.lock().incarnation == incarnation)
+    }
+
     /// Handles of all peers, for an assignment.
     pub fn all(&self) -> Vec<Peer> {
         let peer = |(id, kept): (&ClusterId, &KeptPeer)| Peer {
@@ -161,6 +173,7 @@ mod tests {
         let tls = ca.tls(Identity { cluster: ClusterId(1), role: Role::Syncer, name }).unwrap();
         let endpoint = transport::endpoint("127.0.0.1:0".parse().unwrap(), &tls).unwrap();
         let dialer = |peer| Dialer {
+            homes: Box::new(|| Box::new(drop)),
             endpoint: endpoint.clone(),
             tls: tls.clone(),
             hello: Box::new(|| Hello {

@@ -208,6 +208,26 @@ impl SimGroup {
         self.elect(rng, self.offset_ms);
     }
 
+    /// Starts cold with only the first `kept` entries of the log.
+    pub fn roll_back(&mut self, kept: usize, clock: LeaderClock, rng: &mut SimRng) {
+        self.commit_all(rng);
+        self.log.truncate(kept);
+        (self.state, self.lagging) = (Replica::new(), Replica::new());
+        for entry in self.log.clone() {
+            self.state.apply(&self.context, entry);
+        }
+        self.elect(rng, self.offset_ms);
+        let applied = self.state.meta.clock;
+        let begun = self.leader.begin_history(
+            &self.state.rows,
+            LeaderClock { applied, ..clock },
+            Some(applied),
+        );
+        begun.expect("rows in memory can be read");
+        self.fly();
+        self.commit_all(rng);
+    }
+
     /// Elects a leader with another clock offset. A random prefix of the in-flight proposals
     /// commits.
     pub fn elect(&mut self, rng: &mut SimRng, offset_ms: i64) {

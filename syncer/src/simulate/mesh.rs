@@ -254,7 +254,7 @@ impl World {
     }
 
     /// Blocks all links to a cluster and, if it is `silent`, all links from it.
-    fn block(&mut self, cluster: usize, silent: bool) {
+    pub(super) fn block(&mut self, cluster: usize, silent: bool) {
         for other in (0..self.clusters.len()).filter(|other| *other != cluster) {
             self.mesh.blocked.insert((other, cluster));
             if silent {

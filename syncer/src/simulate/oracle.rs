@@ -232,6 +232,7 @@ impl World {
                     let from = from.expect("cursors name groups that exist");
                     let at = cursor.position.index as usize;
                     let known = at == 0
+                        || self.has_lost(origin)
                         || from.log.get(at - 1).is_some_and(|e| e.log_id == cursor.position);
                     if !known {
                         let what =

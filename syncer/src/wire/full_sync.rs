@@ -32,7 +32,7 @@ pub enum FullSyncMessage {
     /// All target groups have opened the full sync.
     Opened {
         /// A target is rejoining after a fence, and must drop the rows that were deleted meanwhile.
-        /// Empty slots are then compared too, and a range that differs is sent whole.
+        /// Empty slots are then compared too, and a range that stays different is sent whole.
         rejoining: bool,
     },
     /// A target's cursor is past the snapshot, so the sender must take a newer one.
@@ -50,6 +50,8 @@ pub enum FullSyncMessage {
     Wanted(Vec<Wanted>),
     /// Rows by range; whole ranges if the receiver is rejoining. Answered by `Merged`.
     Rows(Vec<RangeRows>),
+    /// The rows of single keys for a rejoining receiver, which only joins them. Answered by `Merged`.
+    KeyRows(Vec<RangeRows>),
     /// One `Rows` message has been committed.
     Merged,
     /// The rows' timestamps are ahead of the target's clock. The receiver waits and retries.
@@ -97,8 +99,8 @@ impl FullSyncMessage {
                 out.put_u8(7);
                 put_wanted(out, wanted);
             }
-            FullSyncMessage::Rows(rows) => {
-                out.put_u8(8);
+            FullSyncMessage::Rows(rows) | FullSyncMessage::KeyRows(rows) => {
+                out.put_u8(if matches!(self, FullSyncMessage::Rows(_)) { 8 } else { 14 });
                 let mut body = Encoder::new();
                 put_rows(&mut body, rows);
                 put_body(out, body.as_slice());
@@ -114,7 +116,7 @@ impl FullSyncMessage {
     }
 
     pub fn take(from: &mut Decoder<'_>) -> Decoded<FullSyncMessage> {
-        let unknown = from.error("a full-sync message kind (1 to 13)");
+        let unknown = from.error("a full-sync message kind (1 to 14)");
         Ok(match from.u8()? {
             kind @ (1 | 13) => FullSyncMessage::Open {
                 namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
@@ -128,12 +130,16 @@ impl FullSyncMessage {
             5 => FullSyncMessage::Different(take_different(from)?),
             6 => FullSyncMessage::Keys(take_keys(from)?),
             7 => FullSyncMessage::Wanted(take_wanted(from)?),
-            8 => {
+            kind @ (8 | 14) => {
                 let body = take_body(from)?;
                 let mut rows = Decoder::shared(&body);
                 let taken = take_rows(&mut rows)?;
                 rows.finish()?;
-                FullSyncMessage::Rows(taken)
+                if kind == 8 {
+                    FullSyncMessage::Rows(taken)
+                } else {
+                    FullSyncMessage::KeyRows(taken)
+                }
             }
             9 => FullSyncMessage::Merged,
             10 => FullSyncMessage::Parked { ahead_ms: from.varint()? },
@@ -169,6 +175,7 @@ mod tests {
             heard: Vec::new(),
             fenced: Vec::new(),
             home: None,
+            histories: Vec::new(),
             vector: vec![(ClusterId(1), stamp)],
         };
         let stretch = || RowRange::of_slot(Slot(7));

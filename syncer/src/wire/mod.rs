@@ -21,6 +21,7 @@ use flotilla_group::messages::sync::{
 };
 use flotilla_group::messages::token::WriteMark;
 use flotilla_group::sync::history::History;
+use flotilla_group::sync::home::Statement;
 use flotilla_model::entry::SequenceGuard;
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_topology::api::View;
@@ -31,7 +32,7 @@ use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 
 /// Newest wire version that this code reads. Each frame has the lowest version that can express it.
-pub const LINK_VERSION: u8 = 4;
+pub const LINK_VERSION: u8 = 5;
 /// The version that added history checks and progress reports. Older peers are sent neither.
 pub const HISTORY_VERSION: u8 = 3;
 /// The version that added [`Message::MeshApplied`].
@@ -42,6 +43,10 @@ pub const LEVEL_VERSION: u8 = 4;
 pub const MARKS_VERSION: u8 = 4;
 /// The version that added [packed frames](packed).
 pub const PACKED_VERSION: u8 = 4;
+/// The version that added [`Message::Homes`], [`Message::After`] and single keys in a rejoin.
+pub const HOMES_VERSION: u8 = 5;
+/// The most namespaces in [`Message::Homes`]: more than a cluster can have.
+const HOMES_MAX: usize = 1 << 16;
 /// The uncompressed effect bytes of one batch, unless a single entry is larger: enough to fill a
 /// path, and less than a stream's window of 2 MiB.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -146,6 +151,15 @@ impl Shape {
     }
 }
 
+/// The assignments in a cluster's map.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerHomes {
+    /// The cluster has fenced the one that it tells.
+    pub fenced: bool,
+    /// The names of the namespaces that have a home, each with its assignment.
+    pub homes: Vec<(String, Statement)>,
+}
+
 /// A message on any stream of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
@@ -239,6 +253,17 @@ pub enum Message {
     },
     /// Answer to `AskMarks`; empty if the cluster has nothing to send.
     Marks(Vec<WriteMark>),
+    /// Asks for the peer's assignments. Control stream.
+    AskHomes,
+    /// Answer to `AskHomes`. It also precedes the answer to a handshake, even a refusal.
+    Homes(PeerHomes),
+    /// The following batches of this stream must wait for writes of another group.
+    After {
+        /// The name of that group's namespace.
+        namespace: String,
+        /// The writes.
+        mark: WriteMark,
+    },
     /// A frame is arriving slowly on this stream. Sent by the accepting side, on any stream.
     Receiving,
     /// The receiver refuses the request and closes the stream.
@@ -267,6 +292,9 @@ const KIND_MESH_APPLIED: u8 = 16;
 const KIND_ASK_MARKS: u8 = 20;
 const KIND_MARKS: u8 = 21;
 const KIND_PACKED: u8 = 24;
+const KIND_ASK_HOMES: u8 = 25;
+const KIND_HOMES: u8 = 26;
+const KIND_AFTER: u8 = 27;
 
 const SHAPE_COLOCATED: u8 = 1;
 /// Followed by the delimiter and the number of parts.
@@ -292,6 +320,10 @@ impl Message {
             }
             Message::MeshApplied { .. } => MESH_APPLIED_VERSION,
             Message::AskMarks { .. } | Message::Marks(_) => MARKS_VERSION,
+            Message::AskHomes
+            | Message::Homes(_)
+            | Message::After { .. }
+            | Message::FullSync(FullSyncMessage::KeyRows(_)) => HOMES_VERSION,
             _ => 1,
         };
         frame(version, |out| self.put(out))
@@ -366,6 +398,21 @@ impl Message {
                 out.put_u8(KIND_MARKS);
                 marks.put(out);
             }
+            Message::AskHomes => out.put_u8(KIND_ASK_HOMES),
+            Message::Homes(PeerHomes { fenced, homes }) => {
+                out.put_u8(KIND_HOMES);
+                out.put_bool(*fenced);
+                out.put_varint(homes.len() as u64);
+                for (namespace, statement) in homes {
+                    out.put_text(namespace);
+                    statement.put(out);
+                }
+            }
+            Message::After { namespace, mark } => {
+                out.put_u8(KIND_AFTER);
+                out.put_text(namespace);
+                mark.put(out);
+            }
             Message::Receiving => out.put_u8(KIND_RECEIVING),
             Message::MeshApplied { mesh } => {
                 out.put_u8(KIND_MESH_APPLIED);
@@ -439,6 +486,20 @@ impl Message {
                 Message::AskMarks { namespace: from.text(TEXT_BYTES_MAX)?.to_owned() }
             }
             KIND_MARKS => Message::Marks(Vec::<WriteMark>::take(&mut from)?),
+            KIND_ASK_HOMES => Message::AskHomes,
+            KIND_HOMES => {
+                let (fenced, count) = (from.bool()?, from.count(HOMES_MAX, 5)?);
+                let one =
+                    |_| Ok((from.text(TEXT_BYTES_MAX)?.to_owned(), Statement::take(&mut from)?));
+                Message::Homes(PeerHomes {
+                    fenced,
+                    homes: (0..count).map(one).collect::<Decoded<_>>()?,
+                })
+            }
+            KIND_AFTER => Message::After {
+                namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
+                mark: WriteMark::take(&mut from)?,
+            },
             KIND_RECEIVING => Message::Receiving,
             KIND_MESH_APPLIED => Message::MeshApplied { mesh: from.varint()? },
             _ => return Err(error),

@@ -191,8 +191,8 @@ pub enum PdRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failed_over_from: Option<ClusterId>,
     },
-    /// Orders this cluster to delete its copy of a home namespace when its incarnation is next
-    /// raised, and to refill it from its peers. Repeating it is fine.
+    /// Orders this cluster to rewind its copy of a home namespace to a peer's when its incarnation
+    /// is next raised. Repeating it is fine.
     DiscardCutOff {
         /// Namespace name.
         name: String,

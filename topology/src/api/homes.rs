@@ -32,12 +32,12 @@ pub struct NamespaceHome {
     /// The home before the last failover, to which a failback returns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_over_from: Option<ClusterId>,
-    /// Set from the start of a failback until this cluster has been refilled.
+    /// Set from the start of a failback until this cluster has been rewound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discard: Option<Discard>,
 }
 
-/// An order to delete this cluster's copy of a namespace, and to refill it from the peers.
+/// An order to discard the writes that were cut off, by rewinding this cluster's copy to a peer's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Discard {
     /// It takes effect in this incarnation of the cluster, or in a later one.
@@ -75,7 +75,7 @@ pub struct GroupHome {
     pub rejoining: bool,
     /// The clusters that have not confirmed the assignment, if the group waits for them.
     pub waits_for: Vec<ClusterId>,
-    /// Peers that must fail back.
+    /// The clusters that need a rewind, which may include this one.
     pub cut_off: Vec<CutOff>,
     /// The group holds nothing that was cut off up to this time.
     pub discarded_ms: u64,
@@ -93,7 +93,7 @@ pub enum HomeState {
     ReadOnly,
     /// Another cluster is the home, but some groups have not confirmed that yet.
     Closing,
-    /// The data was discarded in a failback, and is being copied from the peers.
+    /// The copy is being rewound to a peer's.
     Loading,
 }
 
@@ -124,7 +124,7 @@ pub struct HomeStatus {
     /// The clusters for which an opening home waits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waits_for: Vec<ClusterId>,
-    /// Peers that must fail back, each with its latest time.
+    /// The clusters that need a rewind, which may include this one, each with its latest time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cut_off: Vec<CutOff>,
     /// No group here holds anything that was cut off up to this time.

@@ -77,7 +77,7 @@ impl Segment {
             out.put_varint(entries.len() as u64);
             for (index, entry) in entries {
                 out.put_varint(*index);
-                out.put_bytes(&entry.encode_at(FormatLevel::CURRENT));
+                out.put_bytes(&entry.encode_at(FormatLevel::TWO));
             }
         }
         out.into_bytes()

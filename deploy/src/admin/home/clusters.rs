@@ -6,39 +6,41 @@ use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use anyhow::bail;
 use flotilla_topology::api::{ClusterStatus, Home, HomeState, NamespaceHome, PdRequest};
-use flotilla_topology::ids::{ClusterId, GroupId};
+use flotilla_topology::database::database_name;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::Regions;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// How often a command asks while it waits. No write waits for this.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A PD that takes longer counts as unreachable.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 
 /// The clusters of the state file.
-pub(super) struct Clusters {
-    pub(super) listed: Vec<ClusterState>,
+pub struct Clusters {
+    pub listed: Vec<ClusterState>,
 }
 
 /// The status of every cluster that was asked and has answered.
 #[derive(Debug, Default)]
-pub(super) struct Snapshot {
-    pub(super) statuses: BTreeMap<ClusterId, ClusterStatus>,
+pub struct Snapshot {
+    pub statuses: BTreeMap<ClusterId, ClusterStatus>,
     /// Why the others have not.
-    pub(super) silent: BTreeMap<ClusterId, String>,
+    pub silent: BTreeMap<ClusterId, String>,
 }
 
 impl Clusters {
-    pub(super) fn load(state: Option<&PathBuf>) -> anyhow::Result<Clusters> {
+    pub fn load(state: Option<&PathBuf>) -> anyhow::Result<Clusters> {
         let none = || Exit::usage("no PD specified: pass --state FILE or set FLOTILLA_STATE");
         let file = StateFile::chosen(state).ok_or_else(none)?;
         Ok(Clusters { listed: StateFile::load(&file)?.clusters })
     }
 
     /// The cluster with this name or id.
-    pub(super) fn find(&self, name: &str) -> anyhow::Result<ClusterId> {
+    pub fn find(&self, name: &str) -> anyhow::Result<ClusterId> {
         let named = self.listed.iter().find(|one| one.name == name);
         let found = named.or_else(|| self.listed.iter().find(|one| one.id.to_string() == name));
         found.map(|one| one.id).ok_or_else(|| {
@@ -48,8 +50,14 @@ impl Clusters {
         })
     }
 
+    /// A cluster's name in the state file.
+    pub fn name(&self, id: ClusterId) -> String {
+        let listed = self.listed.iter().find(|one| one.id == id);
+        listed.map_or_else(|| id.to_string(), |one| one.name.clone())
+    }
+
     /// The addresses of a cluster's PDs, and the certificate for its internal ports.
-    pub(super) fn access(&self, id: ClusterId) -> anyhow::Result<(Vec<String>, ClientFiles)> {
+    pub fn access(&self, id: ClusterId) -> anyhow::Result<(Vec<String>, ClientFiles)> {
         let Some(cluster) = self.listed.iter().find(|one| one.id == id) else {
             return Err(Exit::usage(format!("add cluster {id} to the state file")));
         };
@@ -59,20 +67,27 @@ impl Clusters {
         Ok((cluster.pd.iter().map(|pd| pd.rpc.clone()).collect(), files))
     }
 
-    pub(super) async fn call(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<()> {
+    pub async fn call(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<()> {
         let (addresses, files) = self.access(id)?;
         link::call(addresses, files, request).await.map(drop)
     }
 
-    pub(super) async fn status(&self, id: ClusterId) -> anyhow::Result<ClusterStatus> {
+    pub async fn status(&self, id: ClusterId) -> anyhow::Result<ClusterStatus> {
         let (addresses, files) = self.access(id)?;
         let line = format!("no PD answers at {}", addresses.join(", "));
         let asked = tokio::time::timeout(ANSWER_MAX, link::status(addresses, files)).await;
-        asked.unwrap_or_else(|_| Err(Exit::error(exit::CANNOT_CONNECT, line)))
+        let status = asked.unwrap_or_else(|_| Err(Exit::error(exit::CANNOT_CONNECT, line)))?;
+        if status.map.cluster != id {
+            let (listed, found) = (self.name(id), &status.map.name);
+            return Err(Exit::usage(format!(
+                "the state file lists the PD of `{found}` for `{listed}`"
+            )));
+        }
+        Ok(status)
     }
 
     /// Asks these clusters at once.
-    pub(super) async fn ask(&self, ids: impl IntoIterator<Item = ClusterId>) -> Snapshot {
+    pub async fn ask(&self, ids: impl IntoIterator<Item = ClusterId>) -> Snapshot {
         let asked = ids.into_iter().map(|id| async move { (id, self.status(id).await) });
         let mut snapshot = Snapshot::default();
         for (id, answer) in join_all(asked).await {
@@ -85,7 +100,7 @@ impl Clusters {
     }
 
     /// Asks a cluster, which must answer, and the peers that it has not fenced.
-    pub(super) async fn around(&self, id: ClusterId) -> anyhow::Result<Snapshot> {
+    pub async fn around(&self, id: ClusterId) -> anyhow::Result<Snapshot> {
         let own = self.status(id).await?;
         let peers = own.map.peers.iter().filter(|peer| peer.counts()).map(|peer| peer.id);
         let mut snapshot = self.ask(peers).await;
@@ -108,7 +123,7 @@ impl Clusters {
     }
 
     /// Waits until each of these namespaces accepts writes in `target`.
-    pub(super) async fn wait_until_open(
+    pub async fn wait_until_open(
         &self,
         target: ClusterId,
         homes: &[(String, Home)],
@@ -136,12 +151,12 @@ impl Clusters {
     }
 }
 
-pub(super) fn timed_out(reason: &str) -> anyhow::Error {
+pub fn timed_out(reason: &str) -> anyhow::Error {
     Exit::error(exit::TIMED_OUT, format!("{reason}; run the command again to keep waiting"))
 }
 
 /// How many of the namespaces are open in their new home, and what the last other one waits for.
-pub(super) fn count_open(
+pub fn count_open(
     target: &ClusterStatus,
     homes: &[(String, Home)],
 ) -> anyhow::Result<(usize, String)> {
@@ -168,28 +183,21 @@ pub(super) fn count_open(
 }
 
 /// What a cluster calls itself or a peer.
-pub(super) fn name_at(status: &ClusterStatus, id: ClusterId) -> String {
+pub fn name_at(status: &ClusterStatus, id: ClusterId) -> String {
     let peer = status.map.peers.iter().find(|peer| peer.id == id).map(|peer| &peer.name);
     let own = (status.map.cluster == id).then_some(&status.map.name);
     own.or(peer).cloned().unwrap_or_else(|| id.to_string())
 }
 
 /// Whether a cluster is another's peer, and not fenced there.
-pub(super) fn counts(status: &ClusterStatus, id: ClusterId) -> bool {
+pub fn counts(status: &ClusterStatus, id: ClusterId) -> bool {
     status.map.peers.iter().any(|peer| peer.id == id && peer.counts())
 }
 
-/// The groups of a namespace.
-pub(super) fn groups_of(status: &ClusterStatus, namespace: &str) -> Vec<GroupId> {
-    let info = status.map.namespaces.iter().find(|info| info.spec.name == namespace);
-    let groups = status.map.groups.iter().filter(|it| Some(it.namespace) == info.map(|it| it.id));
-    groups.map(|group| group.id).collect()
-}
-
 /// Why a cluster's log of a namespace does not reach a peer, if it does not.
-pub(super) fn link_fault(from: &ClusterStatus, to: ClusterId, namespace: &str) -> Option<String> {
+pub fn link_fault(from: &ClusterStatus, to: ClusterId, namespace: &str) -> Option<String> {
     let link = format!("the link {} -> {}", from.map.name, name_at(from, to));
-    groups_of(from, namespace).into_iter().find_map(|group| {
+    from.groups_of(namespace).into_iter().find_map(|group| {
         match from.links.iter().find(|it| it.peer == to && it.group == group) {
             None => Some(format!("no syncer has reported {link} for `{namespace}`")),
             Some(it) if it.state.is_served() => None,
@@ -199,14 +207,33 @@ pub(super) fn link_fault(from: &ClusterStatus, to: ClusterId, namespace: &str) -
 }
 
 impl Snapshot {
+    pub fn regions(&self) -> Regions<'_> {
+        Regions::new(self.statuses.values())
+    }
+
+    /// The namespaces that a word names: itself, or else the databases `0` or `0-15`.
+    pub fn expand(&self, word: &str) -> Vec<String> {
+        let exists = |name: &str| {
+            self.statuses.values().flat_map(|it| &it.map.namespaces).any(|it| it.spec.name == name)
+        };
+        let (first, last) = word.split_once('-').unwrap_or((word, word));
+        let number = |text: &str| text.parse().ok().filter(|it| database_name(*it).is_some());
+        let numbers =
+            number(first).zip(number(last)).into_iter().flat_map(|(first, last)| first..=last);
+        let databases = numbers.filter_map(database_name).filter(|name| exists(name));
+        let databases: Vec<String> = databases.map(str::to_owned).collect();
+        if exists(word) || databases.is_empty() { vec![word.to_owned()] } else { databases }
+    }
+
     /// The greatest assignment of a namespace in any map.
-    pub(super) fn home(&self, namespace: &str) -> Option<&NamespaceHome> {
+    pub fn home(&self, namespace: &str) -> Option<&NamespaceHome> {
         let homes = self.statuses.values().filter_map(|status| status.map.home_named(namespace));
         homes.max_by_key(|home| (home.home, home.failed_over_from))
     }
 
     /// The namespaces that were named, which must have a home, or else all that have one.
-    pub(super) fn select(&self, named: &[String]) -> anyhow::Result<Vec<String>> {
+    pub fn select(&self, named: &[String]) -> anyhow::Result<Vec<String>> {
+        let named: Vec<String> = named.iter().flat_map(|word| self.expand(word)).collect();
         let homes = self.statuses.values().flat_map(ClusterStatus::homes);
         let all: BTreeSet<&String> = homes.map(|home| &home.namespace).collect();
         if let Some(name) = named.iter().find(|name| !all.contains(name)) {

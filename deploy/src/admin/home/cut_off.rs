@@ -5,7 +5,7 @@
 //! overwritten again is not among them.
 
 use super::clusters::{Clusters, Snapshot};
-use super::failback::Stale;
+use super::rewind::Stale;
 use crate::progress::Progress;
 use anyhow::{Context, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};

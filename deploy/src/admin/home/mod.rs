@@ -5,10 +5,11 @@
 //! long pause or a needless loss: that two homes are never open at once is up to the groups
 //! (`sync::home` in the group crate).
 
-mod clusters;
+pub(super) mod clusters;
 mod cut_off;
 mod failback;
 mod failover;
+pub(super) mod rewind;
 mod switchover;
 
 pub use failback::{FailbackArgs, run as failback};
@@ -42,11 +43,11 @@ struct Common {
 
 /// What a command did, or would do.
 #[derive(Debug, Default, Serialize)]
-struct Report {
+pub struct Report {
     #[serde(skip)]
     json: bool,
-    changed: bool,
-    dry_run: bool,
+    pub(super) changed: bool,
+    pub(super) dry_run: bool,
     /// The homes that were moved, or were in place already.
     namespaces: Vec<Moved>,
     /// The clusters that a failover fenced.
@@ -65,7 +66,7 @@ struct Report {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Moved {
+pub struct Moved {
     namespace: String,
     /// The home before, if the namespace had one.
     from: Option<String>,
@@ -78,17 +79,27 @@ impl Report {
         Report { json: common.json, dry_run: common.dry_run, ..Report::default() }
     }
 
+    /// The report of a command that has no `--json`.
+    pub(super) fn plain(dry_run: bool) -> Report {
+        Report { dry_run, ..Report::default() }
+    }
+
     /// Prints a step at once, since the next one may take long or fail.
-    fn say(&mut self, line: impl Into<String>) {
+    pub(super) fn say(&mut self, line: impl Into<String>) {
         let line = line.into();
+        self.print(&line);
+        self.steps.push(line);
+    }
+
+    /// Prints a line that is no step.
+    pub(super) fn print(&self, line: &str) {
         match self.json {
             true => eprintln!("{line}"),
             false => println!("{line}"),
         }
-        self.steps.push(line);
     }
 
-    fn finish(mut self) -> anyhow::Result<ExitCode> {
+    pub(super) fn finish(mut self) -> anyhow::Result<ExitCode> {
         if self.dry_run {
             self.say("dry run: nothing was done");
         }

@@ -4,12 +4,13 @@
 //! the links. The old home therefore keeps accepting writes until the target has adopted it, and
 //! the pause is about one trip from the old home to the new one.
 
-use super::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, groups_of, link_fault, name_at};
+use super::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, link_fault, name_at};
 use super::{Common, Moved, Report};
 use crate::serve;
 use clap::Args;
 use flotilla_topology::api::{ClusterStatus, HOME_PROBLEM_PREFIX, Home, HomeState, PdRequest};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::Defect;
 use flotilla_topology::units::parse_duration;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -35,7 +36,7 @@ pub struct SwitchoverArgs {
 /// Arguments of `flotilla namespace home`.
 #[derive(Debug, Args)]
 pub struct AssignArgs {
-    /// Name of a synced namespace.
+    /// Name of a synced namespace, or the numbers of databases: `0`, or `0-15` for all.
     name: String,
     /// Name or id of the only cluster that shall accept writes.
     cluster: String,
@@ -58,7 +59,7 @@ pub(super) struct Checks {
 
 /// What a switchover does with one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Move {
+pub struct Move {
     pub(super) moved: Moved,
     pub(super) home: Home,
     pub(super) failed_over_from: Option<ClusterId>,
@@ -75,7 +76,7 @@ pub fn run(args: SwitchoverArgs) -> anyhow::Result<ExitCode> {
 /// Runs `flotilla namespace home`.
 pub fn assign(args: AssignArgs) -> anyhow::Result<ExitCode> {
     let AssignArgs { name, cluster, checks, common } = args;
-    command(&cluster, &common, checks, |_| Ok(vec![name.clone()]))
+    command(&cluster, &common, checks, |snapshot| Ok(snapshot.expand(&name)))
 }
 
 fn command(
@@ -151,7 +152,7 @@ pub(super) fn plan(
         };
         if known.is_none_or(|known| known.home != home) {
             check_possible(snapshot, own, namespace)?;
-            if !checks.force {
+            if !checks.force && !is_stuck(snapshot, namespace) {
                 check_links(snapshot, own, namespace, checks.max_lag)?;
                 check_health(own)?;
             }
@@ -172,6 +173,12 @@ pub(super) fn plan(
     Ok(moves)
 }
 
+/// Whether the home waits for another cluster. Writes have stopped then, so an abort needs no check.
+fn is_stuck(snapshot: &Snapshot, namespace: &str) -> bool {
+    let home = snapshot.home(namespace).and_then(|it| snapshot.statuses.get(&it.home.cluster));
+    home.and_then(|status| status.home(namespace)).is_some_and(|it| !it.waits_for.is_empty())
+}
+
 /// What no flag overrides: the switchover could not finish, or would lose writes.
 fn check_possible(snapshot: &Snapshot, own: &ClusterStatus, namespace: &str) -> Result<(), String> {
     let (target, name) = (own.map.cluster, &own.map.name);
@@ -188,40 +195,20 @@ fn check_possible(snapshot: &Snapshot, own: &ClusterStatus, namespace: &str) -> 
             Some(_) => {}
         }
     }
-    check_target(snapshot, own, namespace)?;
+    let defect = snapshot.regions().defect(target, namespace);
+    if let Some(defect) = defect.filter(|defect| *defect != Defect::Leaderless) {
+        return Err(format!("`{name}` {defect}: see `flotilla status`"));
+    }
     match snapshot.home(namespace) {
         Some(home) if !counts(own, home.home.cluster) && home.home.cluster != target => {
             Err(format!(
                 "`{}`, the home of `{namespace}`, is fenced, so its last writes would be lost: \
-                 let it rejoin, or run `flotilla failover --to {name}`",
+                 see `flotilla status`",
                 home.name
             ))
         }
         _ => Ok(()),
     }
-}
-
-/// Whether a cluster is a full member of the mesh, with all its data.
-pub(super) fn check_target(
-    snapshot: &Snapshot,
-    own: &ClusterStatus,
-    namespace: &str,
-) -> Result<(), String> {
-    let (target, name) = (own.map.cluster, &own.map.name);
-    if own.map.home_named(namespace).is_some_and(|home| home.discard.is_some()) {
-        return Err(format!("`{name}` has not finished its failback: run `flotilla failback`"));
-    }
-    for peer in snapshot.statuses.values().filter(|status| status.map.cluster != target) {
-        let mut cut_off = peer.home(namespace).into_iter().flat_map(|home| &home.cut_off);
-        if cut_off.any(|it| it.cluster == target) {
-            return Err(format!("`{name}` was cut off by a failover: run `flotilla failback`"));
-        }
-        if !counts(peer, target) {
-            let at = &peer.map.name;
-            return Err(format!("`{name}` is fenced in `{at}`: run `flotilla link rejoin {name}`"));
-        }
-    }
-    Ok(())
 }
 
 fn check_links(
@@ -234,7 +221,7 @@ fn check_links(
         return Err(format!("the PD of `{}` is unreachable ({why})", name_at(own, *id)));
     }
     for from in snapshot.statuses.values() {
-        let groups = groups_of(from, namespace);
+        let groups = from.groups_of(namespace);
         for to in from.map.peers.iter().filter(|peer| peer.counts()) {
             if let Some(fault) = link_fault(from, to.id, namespace) {
                 return Err(fault);

@@ -1,4 +1,5 @@
 use super::clusters::{Snapshot, count_open};
+use super::failover::Consent;
 use super::switchover::Checks;
 use super::*;
 use flotilla_group::testing::Solo;
@@ -14,6 +15,7 @@ const EAST: ClusterId = ClusterId(1);
 const WEST: ClusterId = ClusterId(2);
 const NORTH: ClusterId = ClusterId(3);
 const NAMES: [(ClusterId, &str); 3] = [(EAST, "east"), (WEST, "west"), (NORTH, "north")];
+const SAFE_MS: u64 = 1_700_000_000_123;
 const CHECKS: Checks = Checks { max_lag: Duration::from_secs(5), force: false };
 
 fn cluster(id: ClusterId, name: &str) -> ClusterStatus {
@@ -32,7 +34,13 @@ fn cluster(id: ClusterId, name: &str) -> ClusterStatus {
         status.map.peers.push(PeerCluster { id: peer, name: name.into(), ..Default::default() });
         status.links.push(LinkStatus::new(GroupId(1), peer, LinkState::Live));
     }
-    status.health = Some(ClusterHealth::default());
+    let syncer = json!({
+        "name": "s1", "datacenter": name, "rpc": "", "link": "", "http": "", "alive": true,
+    });
+    status.map.syncers.push(serde_json::from_value(syncer).unwrap());
+    let time = |peer| SafeTime { peer, namespace, received_ms: Some(SAFE_MS), delivered_ms: None };
+    let safe_times = status.map.peers.iter().map(|peer| time(peer.id)).collect();
+    status.health = Some(ClusterHealth { safe_times, ..ClusterHealth::default() });
     status
 }
 
@@ -83,7 +91,38 @@ impl Snapshot {
     }
 
     fn fail_over(&self, force: bool) -> Result<failover::Plan, String> {
-        failover::plan(self, WEST, &["jobs".into()], force)
+        self.fail_over_with(Consent { force, ..Consent::default() })
+    }
+
+    fn fail_over_with(&self, consent: Consent) -> Result<failover::Plan, String> {
+        failover::plan(self, WEST, &self.select(&[]).unwrap(), &consent, SAFE_MS + 20_000)
+    }
+
+    /// Adds the namespace `mail` to all clusters, with this home.
+    fn add_mail(&mut self, cluster: ClusterId) {
+        let (id, home) = (NamespaceId(2), Home { epoch: 1, cluster });
+        for status in self.statuses.values_mut() {
+            let (map, health) = (&mut status.map, status.health.as_mut().unwrap());
+            let spec = NamespaceSpec { name: "mail".into(), ..map.namespaces[0].spec.clone() };
+            map.namespaces.push(NamespaceInfo { id, spec, ..map.namespaces[0].clone() });
+            map.groups.push(GroupInfo { id: GroupId(2), namespace: id, ..map.groups[0].clone() });
+            map.homes.push(NamespaceHome { namespace: id, home, ..map.homes[0].clone() });
+            health.homes.push(HomeStatus {
+                namespace: "mail".into(),
+                home,
+                ..health.homes[0].clone()
+            });
+            let times = health.safe_times.clone();
+            health.safe_times.extend(times.into_iter().map(|it| SafeTime { namespace: id, ..it }));
+        }
+    }
+
+    fn safe_times(&mut self, at: ClusterId) -> &mut Vec<SafeTime> {
+        &mut self.at(at).health.as_mut().unwrap().safe_times
+    }
+
+    fn crises(&self) -> Vec<String> {
+        self.regions().crises().into_iter().map(|crisis| crisis.text).collect()
     }
 }
 
@@ -120,8 +159,8 @@ fn a_switchover_is_refused_with_the_reason() {
         (refusal(|all| all.lose(NORTH), true), "PD of `north` is unreachable"),
         (refusal(|all| all.at(WEST).problems.push("no disk".into()), true), "unhealthy: no disk"),
         (refusal(|all| all.at(NORTH).map.namespaces.clear(), false), "no namespace `jobs` in"),
-        (refusal(|all| all.at(WEST).map.peers[0].standing = Standing::Fenced, false), "failover"),
-        (refusal(|all| all.at(EAST).map.peers[0].standing = Standing::Fenced, false), "rejoin"),
+        (refusal(|all| all.at(WEST).map.peers[0].standing = Standing::Fenced, false), "be lost"),
+        (refusal(|all| all.at(EAST).map.peers[0].standing = Standing::Fenced, false), "fenced"),
     ] {
         assert!(why.contains(words), "{why}");
     }
@@ -133,9 +172,6 @@ fn a_failover_needs_a_lost_home_and_states_the_safe_time() {
     assert!(all.fail_over(false).unwrap_err().contains("switchover --to west"));
     assert_eq!(all.fail_over(true).unwrap().lost, [EAST].into());
     all.lose(EAST);
-    let (namespace, received_ms) = (NamespaceId(1), Some(1_700_000_000_123));
-    let time = SafeTime { peer: EAST, namespace, received_ms, delivered_ms: None };
-    all.at(WEST).health.as_mut().unwrap().safe_times.push(time);
     let (plan, mut report) = (all.fail_over(false).unwrap(), Report::default());
     failover::describe(&all, WEST, &plan, &mut report);
     assert_eq!(report.safe_time.as_deref(), Some("2023-11-14T22:13:20.123Z"));
@@ -147,11 +183,85 @@ fn a_failover_needs_a_lost_home_and_states_the_safe_time() {
     assert_eq!(all.fail_over(false).unwrap().lost, [EAST].into());
     all.state_at(WEST).waits_for = vec![EAST];
     all.lose(NORTH);
-    assert!(all.fail_over(false).unwrap_err().contains("link fence north"));
+    assert!(all.fail_over(false).unwrap_err().contains("--fence east --fence north"));
 }
 
 #[test]
-fn a_failback_discards_each_cut_off_copy_once() {
+fn a_failover_refuses_a_target_that_is_incomplete_or_too_far_behind() {
+    let mut all = Snapshot::healthy();
+    all.lose(EAST);
+    let within =
+        |seconds| Consent { max_loss: Some(Duration::from_secs(seconds)), ..Consent::default() };
+    assert!(all.fail_over_with(within(20)).is_ok());
+    assert!(all.fail_over_with(within(19)).unwrap_err().contains("the last 20 s of writes"));
+    all.safe_times(NORTH)[0].received_ms = Some(SAFE_MS + 61_000);
+    assert!(all.fail_over(false).unwrap_err().contains("behind `east` in `jobs`"));
+    assert!(all.crises()[0].ends_with("If it is lost, run `flotilla failover --to north`."));
+    all.safe_times(WEST).clear();
+    assert!(all.fail_over(false).unwrap_err().contains("may lack any of its keys"));
+    assert!(all.fail_over(true).is_ok());
+    all.safe_times(NORTH).clear();
+    assert!(all.crises()[0].ends_with("Bring `east` back."));
+}
+
+#[test]
+fn a_failover_moves_all_that_the_lost_cluster_had_or_nothing() {
+    let mut all = Snapshot::healthy();
+    all.add_mail(EAST);
+    // The link of `jobs` has not shown the loss yet, and that of `mail` was never reported.
+    all.statuses.remove(&EAST);
+    assert!(all.fail_over(false).unwrap_err().contains("not known to be lost"));
+    all.lose(EAST);
+    assert_eq!(all.fail_over(false).unwrap().moves.len(), 2);
+    all.safe_times(WEST).truncate(2);
+    assert!(all.fail_over(false).unwrap_err().contains("`mail`"));
+}
+
+#[test]
+fn a_failover_fences_only_the_cluster_that_is_lost_or_named() {
+    let mut all = Snapshot::healthy();
+    all.add_mail(NORTH);
+    all.at(WEST).map.syncers[0].alive = false;
+    all.at(WEST).links.iter_mut().for_each(|link| link.state = LinkState::Disconnected);
+    assert!(all.fail_over(false).unwrap_err().contains("start a syncer of `west`"));
+    all.lose(EAST);
+    assert_eq!(all.fail_over(false).unwrap().lost, [EAST].into());
+    assert!(all.fail_over(true).unwrap_err().contains("--fence"));
+    let named =
+        |id, force| all.fail_over_with(Consent { fence: [id].into(), force, max_loss: None });
+    assert_eq!(named(EAST, true).map(|it| (it.lost, it.moves.len())), Ok(([EAST].into(), 1)));
+    assert!(named(NORTH, false).unwrap_err().contains("`north` is working"));
+}
+
+#[test]
+fn each_crisis_names_one_remedy() {
+    let mut all = Snapshot::healthy();
+    assert_eq!(all.crises(), [""; 0]);
+    let east = all.at(EAST).clone();
+    all.lose(EAST);
+    let stopped = "Writes to `jobs` have stopped: the home `east` is unreachable.";
+    assert_eq!(
+        all.crises(),
+        [format!("{stopped} If it is lost, run `flotilla failover --to west`.")]
+    );
+    for (id, state) in [(WEST, HomeState::Open), (NORTH, HomeState::ReadOnly)] {
+        all.assign(id, Home { epoch: 5, cluster: WEST }, state);
+        all.state_at(id).cut_off = vec![CutOff { cluster: EAST, at_ms: 70 }];
+        all.at(id).map.peers[0].standing = Standing::Fenced;
+    }
+    assert!(all.crises()[0].ends_with("`east` back, then run `flotilla failback --to east`."));
+    all.statuses.insert(EAST, east);
+    let two =
+        "Two homes are open for `jobs`: `east` accepts writes that the home `west` never gets.";
+    assert_eq!(all.crises(), [format!("{two} Run `flotilla failback --to east`.")]);
+    all.lose(EAST);
+    all.lose(NORTH);
+    let one = "Only one copy of `jobs` is left: `north` is unreachable. Bring `north` back.";
+    assert_eq!(all.crises(), [one]);
+}
+
+#[test]
+fn a_failback_rewinds_each_cut_off_copy_once() {
     let mut all = Snapshot::healthy();
     assert_eq!(failback::returning(&all, None).unwrap(), None);
     let home = Home { epoch: 5, cluster: WEST };
@@ -160,11 +270,14 @@ fn a_failback_discards_each_cut_off_copy_once() {
     all.state_at(NORTH).cut_off = vec![CutOff { cluster: EAST, at_ms: 90 }];
     assert_eq!(failback::returning(&all, None).unwrap(), Some(EAST));
     assert_eq!(failback::returning(&all, Some(NORTH)).unwrap(), None);
-    let stale = failback::Stale { namespace: "jobs".into(), home, cut_off_ms: 90 };
-    assert_eq!(failback::stale(&all, EAST), [stale]);
+    let stale = rewind::Stale { namespace: "jobs".into(), home, survivor: WEST, cut_off_ms: 90 };
+    assert_eq!(rewind::due(&all, EAST), [stale]);
     all.at(EAST).map.homes[0].discard =
         Some(Discard { incarnation: Incarnation(2), cut_off_ms: 90 });
-    assert_eq!(failback::stale(&all, EAST), []);
+    assert_eq!(rewind::due(&all, EAST).len(), 1, "the rewind was ordered, but has not begun");
+    all.state_at(EAST).state = HomeState::Loading;
+    all.at(WEST).map.peers[0].standing = Standing::Returning;
+    assert_eq!(rewind::due(&all, EAST), []);
     all.state_at(WEST).cut_off.push(CutOff { cluster: NORTH, at_ms: 95 });
     assert!(failback::returning(&all, None).unwrap_err().to_string().contains("--to"));
 }

@@ -7,6 +7,12 @@ pub(super) const TABLES: &[Table] = &[("Placement driver", PLACEMENT_DRIVER)];
 const PLACEMENT_DRIVER: &[Metric] = &[
     gauge("flotilla_pd_leads", "", "1 if this PD is the leader."),
     gauge("flotilla_pd_problems", "", "Number of problems that `flotilla status` lists."),
+    gauge(
+        "flotilla_pd_crisis_namespaces",
+        "`kind`: `writes-stopped`, `one-copy`",
+        "Namespaces in that crisis, as far as this cluster can see.",
+    ),
+    gauge("flotilla_pd_home_open", "`namespace`", "1 while this cluster is the open home."),
     gauge("flotilla_pd_map_epoch", "", "Epoch of the cluster map."),
     gauge(
         "flotilla_pd_nodes",

@@ -124,7 +124,7 @@ async fn a_failed_log_write_stops_the_node_and_not_the_process() {
 }
 
 #[tokio::test]
-async fn a_node_of_a_separate_pd_reports_a_new_incarnation_instead_of_exiting() {
+async fn a_node_of_a_separate_pd_keeps_serving_in_a_new_incarnation() {
     let site = Site::new();
     let mut pd_config = site.alone().for_pd().unwrap();
     let pd = Pd::start_embedded(pd_config.clone(), false).await.unwrap();
@@ -133,9 +133,15 @@ async fn a_node_of_a_separate_pd_reports_a_new_incarnation_instead_of_exiting() 
     pd.shutdown().await;
     pd_config.incarnation = Incarnation(2);
     let pd = eventually(async || Pd::start_embedded(pd_config.clone(), false).await).await;
-    let ending = tokio::time::timeout(TIMEOUT, node.stopped()).await.unwrap().unwrap_err();
-    assert!(ending.to_string().contains("incarnation was raised to 2"), "{ending}");
-    let node = start_ready(site.config(2)).await;
+    let map = site.dir.path().join("n2/map.json");
+    eventually(async || {
+        let text = std::fs::read_to_string(&map).unwrap().replace(' ', "");
+        if text.contains(r#""incarnation":2"#) { Ok(()) } else { Err(text) }
+    })
+    .await;
+    // The node follows its map four times a second.
+    assert!(tokio::time::timeout(std::time::Duration::from_secs(1), node.stopped()).await.is_err());
+    set(&node, "later", "v").await;
     assert_eq!(text(&node, "k").await.as_deref(), Some("v"));
     node.shutdown().await.unwrap();
     pd.shutdown().await;

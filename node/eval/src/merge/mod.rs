@@ -23,6 +23,7 @@
 pub(crate) mod digest;
 pub(crate) mod large;
 pub(crate) mod rejoin;
+pub(crate) mod rewind;
 
 use crate::txn::strings::Chunk;
 use crate::txn::{Key, Txn};

@@ -114,7 +114,7 @@ fn drops_expiry(coverage: &SurvivorRange<'_>, key: &Key, had: impl Fn(Stamp) -> 
 }
 
 /// Stores the remainder of an element, and updates the count and the indexes.
-fn change(
+pub(super) fn change(
     txn: &mut Txn<'_>,
     key: &mut Key,
     (ty, name): (Type, &Bytes),
@@ -129,13 +129,18 @@ fn change(
     txn.queue_bare(key)
 }
 
-/// An effect's row key and element.
+/// An effect's row key.
+pub(super) fn row_of(effect: &Effect) -> Bytes {
+    match effect {
+        Effect::Head { slot, key, .. } => keys::head(*slot, key),
+        Effect::Element { slot, key, ty, name, .. } => keys::element(*slot, key, *ty, name),
+    }
+}
+
 fn row_and_element(effect: &Effect) -> (Bytes, &Element) {
     match effect {
-        Effect::Head { slot, key, head } => (keys::head(*slot, key), &head.string),
-        Effect::Element { slot, key, ty, name, element } => {
-            (keys::element(*slot, key, *ty, name), element)
-        }
+        Effect::Head { head, .. } => (row_of(effect), &head.string),
+        Effect::Element { element, .. } => (row_of(effect), element),
     }
 }
 
@@ -145,7 +150,7 @@ fn of<'e>(theirs: &BTreeMap<Bytes, &'e Element>, row: &Bytes) -> &'e Element {
 }
 
 /// Reads a range within the budget and the size limit of a step. Also returns the first unread row.
-fn rows(
+pub(super) fn rows(
     txn: &Txn<'_>,
     range: &Range<Bytes>,
     budget: &mut usize,

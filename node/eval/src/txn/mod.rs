@@ -605,6 +605,19 @@ impl<'a> Txn<'a> {
         }
     }
 
+    /// Replaces key metadata with another cluster's, and updates the cluster-local fields. Unlike
+    /// a join, this may lower the key tombstone.
+    pub(crate) fn replace_head(&mut self, key: &mut Key, theirs: Head) -> io::Result<()> {
+        self.drop_versions(key, |_| true);
+        let count = key.head.count.filter(|_| key.head.ty() == theirs.ty());
+        key.head = Head { count, expiring: key.head.expiring, versions: Vec::new(), ..theirs };
+        key.floor = key.head.floor_at(self.context.now_ms);
+        match key.head.ty().filter(|ty| ty.has_elements()) {
+            Some(ty) => self.settle_count_of(key, ty),
+            None => Ok(()),
+        }
+    }
+
     /// The count of a key without visible elements.
     fn zero_count(key: &Key, ty: Type) -> Option<Count> {
         ty.has_elements().then_some(Count { live: 0, under: key.floor })

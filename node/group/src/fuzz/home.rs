@@ -1,24 +1,46 @@
-//! Fuzz targets for the home row and the shipped statement.
+//! Fuzz targets for the rows and messages of home namespaces.
 
 use crate::fuzz::sample;
+use crate::messages::notice::{Dependency, Notice, NoticeRequest};
 use crate::sync::full::import_request::{OpenFullSync, SyncSnapshotMeta};
-use crate::sync::home::{HomeRow, Statement};
+use crate::sync::history::Gap;
+use crate::sync::home::{HomeRow, LocalRow, Statement};
 use flotilla_base::fuzz::Target;
-use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::stamp::Hlc;
 
 pub(super) fn targets() -> Vec<Target> {
-    let home = Home { epoch: 300, cluster: ClusterId(2) };
-    let statement = Statement { home, name: "west".to_owned() };
+    let statement = sample::statement();
     let mut row = HomeRow::new(statement.clone(), Incarnation(2));
     (row.open_in, row.discarded_by) = (Some(Incarnation(2)), sample::stamp(8, 2));
     row.cut_off.insert(ClusterId(4), 900);
     row.judged.insert(ClusterId(4));
+    let SyncSnapshotMeta { origin, group, .. } = sample::cut();
+    let histories = vec![((origin, group), Hlc(7))];
+    let local = LocalRow {
+        successors: Some([ClusterId(2)].into()),
+        source: Some(ClusterId(3)),
+        undone: vec![Gap { after: Hlc(4), before: Hlc(9) }],
+        ..LocalRow::default()
+    };
+    let dependency = Dependency(sample::mark());
+    let notices = [
+        Notice::Assignment(statement.clone()),
+        Notice::RolledBack,
+        Notice::CutOff,
+        Notice::Dependency(dependency),
+    ];
+    let notices =
+        notices.map(|notice| NoticeRequest { group, incarnation: Incarnation(2), notice });
     let merge = OpenFullSync {
         id: 99,
-        cut: SyncSnapshotMeta { home: Some(Box::new(row.clone())), ..sample::cut() },
+        cut: SyncSnapshotMeta { home: Some(Box::new(row.clone())), histories, ..sample::cut() },
     };
     vec![
+        Target::new("local home row", vec![local], |b| LocalRow::decode(b), LocalRow::encode)
+            .sealed(),
+        Target::new("notice", notices.into(), |b| NoticeRequest::decode(b), NoticeRequest::encode),
+        Target::new("dependency", vec![dependency], |b| Dependency::decode(b), Dependency::encode),
         Target::new("home statement", vec![statement], |b| Statement::decode(b), Statement::encode),
         Target::new("home row", vec![row], |b| HomeRow::decode(b), HomeRow::encode).sealed(),
         Target::new(

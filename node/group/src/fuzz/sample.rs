@@ -2,7 +2,9 @@
 
 use crate::inspect::digest::look::{Cell, Cells, DigestSample};
 use crate::messages::sync::Vector;
+use crate::messages::token::WriteMark;
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
+use crate::sync::home::Statement;
 use bytes::Bytes;
 use flotilla_model::chunks::{self, Role, Version};
 use flotilla_model::entry::SequenceGuard;
@@ -10,6 +12,7 @@ use flotilla_model::full_state::{Resume, RowRange};
 use flotilla_model::{
     Count, Effect, Element, Expiry, Floor, Head, Register, Reset, Sum, Type, TypeRegister,
 };
+use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -52,6 +55,7 @@ pub fn cut() -> SyncSnapshotMeta {
         }],
         fenced: vec![(ClusterId(4), Incarnation(2))],
         home: None,
+        histories: Vec::new(),
     }
 }
 
@@ -168,4 +172,14 @@ pub fn effects() -> Vec<Effect> {
     };
     let elements = elements().into_iter().map(of_element);
     heads().into_iter().map(of_head).chain(elements).chain([chunk]).collect()
+}
+
+/// An assignment of a home.
+pub fn statement() -> Statement {
+    Statement { home: Home { epoch: 300, cluster: ClusterId(2) }, name: "west".to_owned() }
+}
+
+/// The mark of a group's writes.
+pub fn mark() -> WriteMark {
+    WriteMark { group: cut().group, slots: cut().slots, history: Hlc(7), written: Hlc(9) }
 }

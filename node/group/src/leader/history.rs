@@ -3,8 +3,8 @@
 
 use super::{Leader, LeaderClock};
 use crate::proposer::EntryOutcome;
-use crate::sync::history::Gap;
 use crate::sync::history::record::{Record, passed};
+use crate::sync::history::{Gap, current_id};
 use flotilla_model::Synced;
 use flotilla_model::view::{Rows, View};
 use flotilla_topology::stamp::Hlc;
@@ -33,7 +33,7 @@ impl Leader {
 
     /// Brings the history row up to date; the open entry must be empty. After a cold start,
     /// `cold_after` is the group's clock in applied state.
-    pub(crate) fn begin_history(
+    pub fn begin_history(
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
@@ -72,7 +72,12 @@ impl Leader {
             })?;
             self.close();
         }
-        self.choose_counter_id(rows)
+        self.choose_counter_id(rows)?;
+        let view = View::new(rows, &mut self.run.overlay);
+        if self.history == Tracking::Unconfirmed && passed(&view)?.is_some() {
+            self.gate.hold(clock, current_id(&view)?);
+        }
+        Ok(())
     }
 
     /// Writes the history row again. Syncers ship such an entry at once, with the history's id.

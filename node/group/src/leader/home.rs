@@ -7,20 +7,26 @@
 
 use super::blocking::{WAIT_MAX, Wait, WaitResult};
 use super::{Leader, LeaderClock};
+use crate::messages::notice::{Notice, NoticeRequest};
 use crate::messages::transaction::Ask;
-use crate::proposer::JobId;
-use crate::sync::home::{self, HomeRow, Statement};
+use crate::proposer::{EntryOutcome, JobId};
+use crate::sync::home::{self, HomeRow, Moment, Statement};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::StreamWait;
 use flotilla_eval::admission::read_only;
-use flotilla_model::Type;
 use flotilla_model::view::{Rows, View};
+use flotilla_model::{Parts, Type, keys};
 use flotilla_protocol::command::{Command, Family, Flags, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{Home, NamespaceHome};
 use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::stamp::Hlc;
 use std::io;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+
+/// How long after a cold start an open home waits for its peers to confirm that it still is one.
+const COLD_START_HOLD: Duration = Duration::from_secs(10);
 
 /// A leader's copy of what the home row means for clients.
 #[derive(Debug, Default)]
@@ -31,6 +37,8 @@ pub(super) struct WriteGate {
     refusal: Option<Reply>,
     home: Option<Home>,
     discarded_ms: u64,
+    /// Set while only a cold start keeps the group closed.
+    held_until: Option<Instant>,
 }
 
 /// What a closed group does with a request.
@@ -54,6 +62,21 @@ fn may_write_keys(command: &Command) -> bool {
 }
 
 impl WriteGate {
+    /// Holds the writes of an open home, which may have been replaced or restored while it was down.
+    pub(super) fn hold(&mut self, clock: LeaderClock, cold_start: Hlc) {
+        let age = Duration::from_millis(clock.wall_ms.saturating_sub(cold_start.ms()));
+        if self.home.is_some() && !self.closed && age < COLD_START_HOLD {
+            (self.closed, self.held_until) = (true, Some(clock.now + (COLD_START_HOLD - age)));
+        }
+    }
+
+    /// Ends the hold once all peers have `confirmed` the cold start, or its time is up.
+    pub(super) fn end_hold(&mut self, clock: LeaderClock, confirmed: bool) {
+        if self.held_until.take_if(|until| confirmed || *until <= clock.now).is_some() {
+            self.closed = false;
+        }
+    }
+
     /// The error for a command of a script, if it is a write and another cluster is the home.
     pub(super) fn refusal_of(&self, command: &Command) -> Option<Reply> {
         let refusal = self.refusal.as_ref().filter(|_| writes_keys(command))?;
@@ -71,13 +94,21 @@ impl Leader {
         let (own, home) = (self.context.origin, row.statement.home);
         let is_here = home.cluster == own.cluster;
         let opens_early = is_here && flaws::has(Flaw::HomeOpensEarly);
-        let closed = !row.is_open(own.incarnation) && !opens_early;
+        let is_open = row.is_open(own.incarnation) || opens_early;
+        let held_until = self.gate.held_until.filter(|_| is_open);
+        let closed = !is_open || held_until.is_some();
         if (self.gate.home, self.gate.closed) != (Some(home), closed) {
             let (group, name, epoch) = (self.context.group, &row.statement.name, home.epoch);
             tracing::info!(%group, home = %name, epoch, open = !closed, "following the home");
         }
         let refusal = (!is_here).then(|| read_only(&row.statement.name));
-        self.gate = WriteGate { closed, refusal, home: Some(home), discarded_ms: row.discarded_ms };
+        self.gate = WriteGate {
+            closed,
+            refusal,
+            home: Some(home),
+            discarded_ms: row.discarded_ms,
+            held_until,
+        };
         self.policy.has_home = true;
         Ok(())
     }
@@ -93,7 +124,7 @@ impl Leader {
         Ok(())
     }
 
-    /// Adopts the map's home assignment and any order to discard data, unless the group has already
+    /// Adopts the map's home assignment and any order to rewind, unless the group has already
     /// done so.
     pub fn follow_home(
         &mut self,
@@ -114,9 +145,44 @@ impl Leader {
         self.close();
         let statement = Statement { home: order.home, name: order.name.clone() };
         self.entry(clock, oneshot::channel().0, |proposer, stamp| {
+            let moment = Moment::new(proposer, stamp.hlc);
             let mut view = View::new(rows, &mut proposer.overlay);
-            home::settle(&mut view, &context, stamp.hlc.ms(), Some(&statement))?;
-            discard.map_or(Ok(()), |order| home::discard(&mut view, &context, *stamp, order))
+            home::settle(&mut view, &context, moment, Some(&statement))?;
+            discard.map_or(Ok(()), |order| home::rewind::begin(&mut view, &context, moment, order))
+        })?;
+        self.close();
+        self.reload_home(rows, clock)
+    }
+
+    /// Acts on a notice in an entry of its own.
+    pub(super) fn take_notice(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        request: &NoticeRequest,
+        answer: oneshot::Sender<EntryOutcome>,
+    ) -> io::Result<()> {
+        let context = self.context.clone();
+        if request.incarnation != context.origin.incarnation
+            || self.policy.level < FormatLevel::THREE
+            || !self.run.synced(&context, rows)?.is_on()
+        {
+            let _ = answer.send(EntryOutcome::NotApplied);
+            return Ok(());
+        }
+        self.close();
+        self.entry(clock, answer, |proposer, stamp| {
+            let moment = Moment::new(proposer, stamp.hlc);
+            let view = &mut View::new(rows, &mut proposer.overlay);
+            match &request.notice {
+                Notice::Assignment(seen) => home::settle(view, &context, moment, Some(seen)),
+                Notice::RolledBack => home::rolled_back(view, moment),
+                Notice::CutOff => home::cut_off(view, moment),
+                Notice::Dependency(dependency) => {
+                    view.put(keys::single(keys::DEPENDENCY), dependency.encode(), Parts::NONE);
+                    Ok(())
+                }
+            }
         })?;
         self.close();
         self.reload_home(rows, clock)

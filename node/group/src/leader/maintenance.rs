@@ -4,7 +4,8 @@
 //! clusters so that they can garbage-collect; safety never depends on it. A group ticks once a
 //! second while garbage awaits collection, or when an entry with effects has advanced its
 //! timestamps or version vector since the last tick. Ticks from other clusters do not count, or two
-//! clusters would trigger each other forever. Otherwise it ticks every 30 seconds.
+//! clusters would trigger each other forever. A group with a home always ticks once a second, and
+//! any other idle group every 30 seconds.
 //!
 //! Under the `local` expiration policy, a tick that follows the expiry of strings also carries the
 //! horizon up to which replicas drop them. There is at most one a second, and none while nothing
@@ -42,6 +43,8 @@ pub const TICK_INTERVAL_IDLE: Duration = Duration::from_secs(30);
 pub struct Maintenance {
     /// An entry with effects was written since the last tick.
     pub moved: bool,
+    /// The namespace has a home, so a failover needs a current safe time.
+    pub(super) has_home: bool,
     has_garbage: bool,
     /// There are other live clusters.
     linked: bool,
@@ -79,7 +82,7 @@ impl Maintenance {
             return Ok(());
         }
         let due = |at: Option<Instant>, interval| at.is_none_or(|at| clock.now >= at + interval);
-        let busy = self.has_garbage || self.moved;
+        let busy = self.has_garbage || self.moved || self.has_home;
         let interval = if busy { TICK_INTERVAL } else { TICK_INTERVAL_IDLE };
         let may_tick_alone = !std::mem::take(&mut self.ticked_alone);
         // Tick first, based on the previous GC step. A collector that always has work must not keep

@@ -30,6 +30,7 @@ use crate::leader::blocking::{Wait, WaitQueue, WaitResult};
 use crate::leader::home::{Admission, WriteGate};
 use crate::leader::maintenance::Maintenance;
 use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
+use crate::messages::notice::NoticeRequest;
 use crate::messages::sync::{self, AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
 use crate::messages::transaction::Ask;
 use crate::proposer::jobs::{AnswerJob, EntryJob, ExecJob};
@@ -37,7 +38,7 @@ use crate::proposer::{ENTRY_BYTES_SOFT_MAX, EntryOutcome, Job, JobId, Proposal, 
 use crate::sync::batch::{self, Merge};
 use crate::sync::full::import::{self, StepResult};
 use crate::sync::full::import_request::{ImportResult, StateRequest};
-use crate::sync::home::{Statement, settle};
+use crate::sync::home::{Moment, Statement, settle};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{cursor, enable, incarnation, reconcile};
 use flotilla_eval::{EvalContext, MeteredRows, ScanCache, Txn};
@@ -120,6 +121,13 @@ pub enum Work {
         /// The assignment in the map.
         order: NamespaceHome,
     },
+    /// Act on a notice about the home.
+    Notice {
+        /// The notice.
+        request: NoticeRequest,
+        /// Receives the outcome of the entry.
+        answer: oneshot::Sender<EntryOutcome>,
+    },
     /// Enable sync for the group, including its existing data.
     SwitchOn {
         /// Receives the outcome of the entry.
@@ -158,6 +166,7 @@ impl Work {
             Work::Home { .. } => {}
             Work::LinkFloor { answer, .. }
             | Work::Live { answer, .. }
+            | Work::Notice { answer, .. }
             | Work::SwitchOn { answer }
             | Work::Announce { answer }
             | Work::Tick { answer, .. } => drop(answer.send(EntryOutcome::NotApplied)),
@@ -258,15 +267,17 @@ impl Leader {
                 self.reload_home(rows, clock)
             }
             Work::Home { order } => self.follow_home(rows, clock, &order),
+            Work::Notice { request, answer } => self.take_notice(rows, clock, &request, answer),
             Work::LinkFloor { floor, answer } => self.entry(clock, answer, |proposer, _| {
                 batch::store_acked_position(proposer, rows, &floor)
             }),
             Work::Live { set, answer } => {
                 let context = Arc::clone(&self.context);
                 self.entry(clock, answer, |proposer, stamp| {
+                    let moment = Moment::new(proposer, stamp.hlc);
                     let mut view = View::new(rows, &mut proposer.overlay);
                     let known = LiveSet::read(&view)?;
-                    let set = match known {
+                    let mut set = match known {
                         Some(known) if known.version >= set.version => known,
                         known => {
                             let set = set.after(known, &cursor::read_view(&view)?);
@@ -275,10 +286,13 @@ impl Leader {
                         }
                     };
                     let is_new_incarnation = !incarnation::is_current(&view, &context)?;
+                    if is_new_incarnation && set.unbar_live(&cursor::read_view(&view)?) {
+                        view.put(keys::single(keys::LIVE), set.encode(), Parts::NONE);
+                    }
                     import::abort_refused(&mut view, &set, is_new_incarnation)?;
                     reconcile::follow(&mut view, &set)?;
                     incarnation::follow(&mut view, &context, &set)?;
-                    settle(&mut view, &context, stamp.hlc.ms(), None)
+                    settle(&mut view, &context, moment, None)
                 })?;
                 self.reload_home(rows, clock)
             }
@@ -478,6 +492,8 @@ impl Leader {
         }
         self.close();
         self.follow_history(rows, clock)?;
+        self.gate.end_hold(clock, self.history == history::Tracking::Confirmed);
+        self.maintenance.has_home = self.policy.has_home;
         // Maintenance changes nothing visible. A watch knows by itself when its key expires.
         self.run.overlay.watches.mute(true);
         let done = self.maintenance.step(&self.context, &mut self.run, rows, clock);

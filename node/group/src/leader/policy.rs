@@ -62,7 +62,7 @@ impl Leader {
     /// Whether the format levels that this leader knows of allow the work.
     pub fn has_level_for(&self, work: &Work) -> bool {
         let policy = &self.policy;
-        if policy.shipped_level >= FormatLevel::CURRENT {
+        if policy.shipped_level >= FormatLevel::TWO {
             return true;
         }
         let allowed = |command: &Command| has_level_for(policy, command);

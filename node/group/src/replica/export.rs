@@ -20,14 +20,16 @@ use crate::replica::Group;
 use crate::sync::cursor::{self, version_vector};
 use crate::sync::full::compare::{self, RangeKeys, Step, Wanted};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
-use crate::sync::home::HomeRow;
+use crate::sync::home::{HomeRow, LocalRow};
 use crate::sync::incarnation::IncarnationState;
 use crate::sync::live_set::LiveSet;
+use crate::sync::receipts::history_at;
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_model::full_state::{RangeRows, RowRange, Units, encode_effect};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_topology::ids::{ClusterId, LogId};
+use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
@@ -95,8 +97,11 @@ impl SyncSnapshots {
         if let Some(reason) = refused {
             return Err(reason);
         }
-        let state =
+        let mut state =
             snapshot_meta(&group.context, &meta, &rows).map_err(|error| unreadable(&error))?;
+        if peer == ClusterId(0) || group.policy.get().shipped_level < FormatLevel::THREE {
+            state.histories.clear();
+        }
         if !keep {
             return Ok(SourceAnswer::Cut { cut: 0, state });
         }
@@ -175,6 +180,9 @@ pub fn refusal(
     if !set.live.contains(&peer) {
         return Ok(Some(format!("the group does not count cluster {peer} as live yet")));
     }
+    if LocalRow::read(&view)?.is_cut_off() {
+        return Ok(Some(flotilla_topology::refusal::cut_off("sending")));
+    }
     let life = IncarnationState::read(&view)?;
     Ok(life.and_then(|life| life.refuses_cut(context.origin.incarnation)))
 }
@@ -193,6 +201,7 @@ pub fn snapshot_meta(
     // The group's own entry is the id of its history, see `sync::receipts`.
     let history = Some(crate::sync::history::current_id(&view)?).filter(|id| id.0 > 0);
     vector.extend(history.map(|id| (context.origin.cluster, context.stamp(id))));
+    let fenced = cursors.iter().filter(|((origin, _), _)| set.gave_up(origin.cluster));
     Ok(SyncSnapshotMeta {
         origin: context.origin,
         group: context.group,
@@ -205,6 +214,7 @@ pub fn snapshot_meta(
         heard: SourceWatermark::of(&cursors),
         fenced: set.barred_now(),
         home: HomeRow::read(&view)?.map(Box::new),
+        histories: fenced.map(|(source, cursor)| (*source, history_at(cursor, source.0))).collect(),
     })
 }
 

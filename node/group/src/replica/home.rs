@@ -2,6 +2,8 @@
 
 use super::Group;
 use crate::leader::Work;
+use crate::messages::notice::NoticeRequest;
+use crate::messages::sync::Answer;
 use crate::sync::home::{self, HomeRow};
 use flotilla_model::Synced;
 use flotilla_model::view::{Overlay, View};
@@ -20,6 +22,11 @@ impl Group {
             // If the queue is full, the leader's next maintenance finds it.
             let _ = self.submit(Work::Home { order });
         }
+    }
+
+    /// Commits a notice, if this replica leads.
+    pub async fn notify(&self, request: NoticeRequest) -> Answer<()> {
+        self.commit(|answer| Work::Notice { request, answer }).await
     }
 
     /// What this replica has applied about its home; `None` if it has none.

@@ -350,8 +350,13 @@ impl Group {
 
     /// Stores the position that a peer has acknowledged, if this replica leads.
     pub async fn write_floor(&self, floor: AckedPosition) -> Answer<()> {
+        self.commit(|answer| Work::LinkFloor { floor, answer }).await
+    }
+
+    /// Submits work whose only answer is the outcome of its entry.
+    async fn commit(&self, work: impl FnOnce(oneshot::Sender<EntryOutcome>) -> Work) -> Answer<()> {
         let (answer, verdict) = oneshot::channel();
-        if self.work.send(Work::LinkFloor { floor, answer }.into()).await.is_err() {
+        if self.work.send(work(answer).into()).await.is_err() {
             return self.not_leader();
         }
         match verdict.await {

@@ -10,7 +10,7 @@ use crate::messages::sync::{self, AckedPosition, Answer, RemoteAnswer, RemoteBat
 use crate::proposer::Proposer;
 use crate::sync::cursor::Cursor;
 use crate::sync::full::import;
-use crate::sync::home::{self, Statement};
+use crate::sync::home::{self, Moment, Statement};
 use crate::sync::{conflict_log, live_set, receipts};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
@@ -65,12 +65,13 @@ pub(crate) fn evaluate_batch(
     if let Some(reason) = source_refusal(context, proposer, rows, batch)? {
         return Ok(Merge::Answer(Answer::Refused { reason }));
     }
+    let moment = Moment::new(proposer, proposer.clock_at(wall_ms));
     let view = View::new(rows, &mut proposer.overlay);
     let mut ahead_ms = batch.closed.hlc.ms().saturating_sub(wall_ms);
     let stored = view.get(&key)?.map(|value| Cursor::decode(&value)).transpose();
     let cursor = stored.map_err(io::Error::other)?;
-    if cursor.is_none()
-        && let Some(reason) = home::refuses_log(&view, batch.origin.cluster)?
+    if let Some(reason) =
+        home::refuses_log(&view, moment, (source, batch.source_slots), cursor.is_some())?
     {
         return Ok(Merge::Answer(Answer::Refused { reason }));
     }
@@ -125,7 +126,7 @@ pub(crate) fn evaluate_batch(
     };
     let next = advanced(cursor.clone(), to);
     assert!(next.position.index >= batch.to.index, "a cursor advances past each merged batch");
-    let (first, now_ms) = (cursor.is_none(), proposer.clock_at(wall_ms).ms());
+    let (first, moment) = (cursor.is_none(), Moment::new(proposer, proposer.clock_at(wall_ms)));
     if first {
         proposer.current_sources.clear();
     }
@@ -141,7 +142,7 @@ pub(crate) fn evaluate_batch(
     view.put(key, next.encode(), Parts::NONE);
     import::overtaken(&mut view, batch.origin, batch.source_group, next.position)?;
     if let Some(statement) = &statement {
-        home::stated(&mut view, context, now_ms, source, statement)?;
+        home::stated(&mut view, context, moment, source, statement)?;
     }
     Ok(Merge::Entry { cursor: next.position, first: lowest, last: highest.max(batch.closed) })
 }

@@ -92,6 +92,18 @@ impl LiveSet {
         self
     }
 
+    /// Accepts the barred incarnations of the live clusters again, and returns whether there were
+    /// any. Of two clusters that have fenced each other, only the one that fails back rejoins.
+    pub(crate) fn unbar_live(&mut self, cursors: &Cursors) -> bool {
+        let before = self.barred.clone();
+        for (cluster, last) in self.barred.iter_mut().filter(|(it, _)| self.live.contains(it)) {
+            let known = cursors.keys().filter(|(origin, _)| origin.cluster == *cluster);
+            let newest = known.map(|(origin, _)| origin.incarnation.0).max().unwrap_or(1);
+            last.0 = last.0.min(newest.saturating_sub(1));
+        }
+        self.barred != before
+    }
+
     /// Whether a cluster was fenced and has not rejoined, even if it has since been removed.
     pub fn gave_up(&self, cluster: ClusterId) -> bool {
         let removed = !self.live.contains(&cluster) && self.barred.contains_key(&cluster);
@@ -182,8 +194,7 @@ pub fn refusal(
 pub(crate) fn fenced(view: &View<'_>, origin: Origin) -> io::Result<Option<String>> {
     let set = LiveSet::read(view)?.unwrap_or_default();
     if set.fenced.contains(&origin.cluster) {
-        let line = "this cluster has fenced yours: yours must rejoin (flotilla link return)";
-        return Ok(Some(line.to_owned()));
+        return Ok(Some(flotilla_topology::refusal::fenced()));
     }
     if set.barred.get(&origin.cluster).is_some_and(|life| origin.incarnation <= *life) {
         let line = format!(

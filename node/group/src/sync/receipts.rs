@@ -18,7 +18,7 @@ use crate::messages::token::WriteMark;
 use crate::sync::cursor::{self, Cursor, SourceGroup};
 use crate::sync::history::GAPS_MAX;
 use crate::sync::history::record::Record;
-use crate::sync::{incarnation, live_set};
+use crate::sync::{home, incarnation, live_set};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_model::view::View;
@@ -33,7 +33,7 @@ const RECEIPTS_VERSION: u8 = 1;
 const ENDED_MAX: usize = 256;
 /// A clock that was seen ahead is distrusted for its next 30 to 60 seconds.
 const DISTRUST_MS: u64 = 30_000;
-/// The history id of a cursor that a third cluster has advanced.
+/// The history id of a cursor that a third cluster has advanced through another history.
 const UNKNOWN_HISTORY: Hlc = Hlc(u64::MAX);
 
 /// How far a source group had come here when its history id changed.
@@ -105,7 +105,7 @@ fn vector_entry(cursor: &Cursor, of: ClusterId) -> Option<Hlc> {
 }
 
 /// The id of the source's history at a cursor.
-fn history_at(cursor: &Cursor, origin: Origin) -> Hlc {
+pub(crate) fn history_at(cursor: &Cursor, origin: Origin) -> Hlc {
     vector_entry(cursor, origin.cluster).unwrap_or_default()
 }
 
@@ -132,17 +132,29 @@ pub(crate) fn cursor_moved(
 }
 
 /// Must be called before a fenced cluster's watermark is raised to that of a third cluster, which
-/// may have followed it into another history.
-pub(crate) fn end_history(
+/// may have followed it into another history. `theirs` is that history's id, if it is known.
+pub(crate) fn follow_history(
     view: &mut View<'_>,
     source: SourceGroup,
     cursor: &mut Cursor,
+    theirs: Option<Hlc>,
 ) -> io::Result<()> {
+    if theirs == Some(history_at(cursor, source.0)) {
+        return Ok(());
+    }
     let (old, cluster) = (cursor.clone(), source.0.cluster);
     cursor.vector.retain(|(of, _)| *of != cluster);
     cursor.vector.push((cluster, Stamp { hlc: UNKNOWN_HISTORY, cluster }));
     cursor.vector.sort_unstable();
     cursor_moved(view, source, Some(&old), cursor)
+}
+
+/// Drops the ended histories of a source group whose writes a rewind may undo.
+pub(crate) fn forget(view: &mut View<'_>, source: SourceGroup) -> io::Result<()> {
+    let mut receipts = Receipts::read(view)?;
+    receipts.ended.retain(|ended| ended.source != source);
+    receipts.write(view);
+    Ok(())
 }
 
 /// Records that `origin` has sent a timestamp that is too far ahead of this cluster's clock.
@@ -212,7 +224,8 @@ pub(crate) fn arrival(
 ) -> io::Result<Arrival> {
     let ArrivalRequest { origin, mark, any_history, .. } = *request;
     if origin.cluster == context.origin.cluster {
-        return match (origin, mark.group) == (context.origin, context.group) {
+        let is_kept = origin < context.origin && home::rewind::has_kept(view, mark.written)?;
+        return match mark.group == context.group && (origin == context.origin || is_kept) {
             true => own_arrival(view, own, mark),
             false => Ok(Arrival::Lost),
         };

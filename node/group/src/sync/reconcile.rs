@@ -10,6 +10,7 @@ use crate::sync::cursor::{Cursor, SourceGroup};
 use crate::sync::full::import_request::{OpenFullSync, SourceWatermark, SyncSnapshotMeta};
 use crate::sync::incarnation::{put_ranges, take_ranges};
 use crate::sync::live_set::LiveSet;
+use crate::sync::receipts;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_base::flaws::{self, Flaw};
@@ -205,14 +206,14 @@ pub(crate) fn merged(
     for heard in cut.heard.iter().filter(|heard| set.gave_up(heard.origin.cluster)) {
         let Some(wanted) = heard.slots.common(&own) else { continue };
         let Some(reported) = cut.slots.common(&wanted) else { continue };
-        take(view, (cut.origin, cut.group), heard, wanted, reported)?;
+        take(view, cut, heard, wanted, reported)?;
     }
     Ok(())
 }
 
 fn take(
     view: &mut View<'_>,
-    by: SourceGroup,
+    cut: &SyncSnapshotMeta,
     heard: &SourceWatermark,
     wanted: SlotRange,
     reported: SlotRange,
@@ -220,23 +221,26 @@ fn take(
     let row = keys::levelled(heard.origin, heard.group);
     let known = view.get(&row)?.map(|value| FencedWatermarks::decode(&value)).transpose();
     let mut watermarks = known.map_err(io::Error::other)?.unwrap_or_default();
-    watermarks.0.insert(by, (reported, heard.closed));
+    watermarks.0.insert((cut.origin, cut.group), (reported, heard.closed));
     view.put(row, watermarks.encode(), Parts::NONE);
 
     let row = keys::cursor(heard.origin, heard.group);
     let known = view.get(&row)?.map(|value| Cursor::decode(&value)).transpose();
     let known = known.map_err(io::Error::other)?;
-    let mut cursor = known.unwrap_or_else(|| Cursor {
+    let known = known.unwrap_or_else(|| Cursor {
         position: LogId::default(),
         closed: Stamp::ZERO,
         slots: heard.slots,
         vector: Vec::new(),
     });
+    let (source, mut cursor) = ((heard.origin, heard.group), known.clone());
+    if heard.closed > known.closed {
+        let history = cut.histories.iter().find(|(of, _)| *of == source).map(|(_, id)| *id);
+        receipts::follow_history(view, source, &mut cursor, history)?;
+    }
     // A cursor's watermark must hold for all shared slots.
-    let closed = watermarks.closed(wanted);
-    if closed > cursor.closed && !flaws::has(Flaw::LevelUntold) {
-        crate::sync::receipts::end_history(view, (heard.origin, heard.group), &mut cursor)?;
-        cursor.closed = closed;
+    cursor.closed = cursor.closed.max(watermarks.closed(wanted));
+    if cursor != known && !cursor.closed.is_zero() && !flaws::has(Flaw::LevelUntold) {
         view.put(row, cursor.encode(), Parts::NONE);
     }
     Ok(())
@@ -295,6 +299,7 @@ mod tests {
             heard: vec![SourceWatermark { origin, group, slots, closed: stamp(closed) }],
             fenced: vec![(cluster, life)],
             home: None,
+            histories: Vec::new(),
         }
     }
 

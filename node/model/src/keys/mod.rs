@@ -23,6 +23,7 @@
 //! | 0x69 `LEVELS` | | the sources whose snapshots were merged since a fence |
 //! | 0x6A `SYNCED` | | timestamp of the entry that enabled sync |
 //! | 0x6B `HISTORY` | | the group's cold starts, and the ids of its counter totals |
+//! | 0x6C `HOME_LOCAL` | | whether the group is cut off from its home, or being rewound |
 //! | 0x6D `HOME` | | the cluster that accepts writes, and whether this group does |
 //! | 0x6E `HOME_STATEMENT` | origin, source group | the home that this group has confirmed |
 //! | 0x6F `RECEIPTS` | | ended histories and fast clocks of other clusters |
@@ -30,6 +31,7 @@
 //! | 0x71, 2, 1 | | the setting `notify-keyspace-events` |
 //! | 0x71, 3 | | the catalog of secondary indexes |
 //! | 0x72 | | the first expiry index row without an `expired` event |
+//! | 0x77 `DEPENDENCY` | | writes of another group that peers must get first |
 //!
 //! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
 //! so rows sort by (slot, key, element) and the row ranges of different keys never overlap. The
@@ -93,6 +95,8 @@ pub const LEVELS: u8 = 0x69;
 pub const SYNCED: u8 = 0x6A;
 /// The group's cold starts, one row.
 pub const HISTORY: u8 = 0x6B;
+/// The state of the home that only this cluster knows. Format level 3.
+pub const HOME_LOCAL: u8 = 0x6C;
 /// The group's home, one row; none if every cluster accepts writes.
 pub const HOME: u8 = 0x6D;
 /// The home that each source group has confirmed.
@@ -101,6 +105,8 @@ pub const HOME_STATEMENT: u8 = 0x6E;
 pub const RECEIPTS: u8 = 0x6F;
 /// The conflict log; local to each cluster.
 pub const LOSER: u8 = 0x70;
+/// The last dependency on another group. Format level 3.
+pub const DEPENDENCY: u8 = 0x77;
 
 const ESCAPE: u8 = 0x00;
 const ESCAPED_ZERO: u8 = 0xFF;

@@ -61,6 +61,9 @@ pub const LINK_HISTORY: u16 = 39;
 /// Ask how far a node's replicas of several groups have applied.
 pub const APPLIED: u16 = 40;
 
+/// A notice to the leader of a group with a home.
+pub const NOTICE: u16 = 41;
+
 /// Ask a node's script cache.
 pub const SCRIPTS: u16 = 55;
 

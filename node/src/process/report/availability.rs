@@ -153,16 +153,16 @@ impl Availability {
             .filter_map(|it| map.home_of(it.id))
             .any(|it| it.is_loading(map.incarnation))
         {
-            return vec!["a namespace is being refilled after a failback".to_owned()];
+            return vec!["a namespace is being rewound to the copy of a peer".to_owned()];
         }
         let home_of = |info: &&NamespaceInfo| map.home_of(info.id).map(|it| it.home.cluster);
         let homes: Vec<_> = namespaces.iter().map(home_of).collect();
-        let is_a_home = homes.contains(&Some(map.cluster));
+        let takes_writes = homes.iter().any(|home| home.is_none_or(|home| home == map.cluster));
         let mut measured = Vec::new();
         for peer in map.peers.iter().filter(|peer| peer.standing == Standing::Live) {
             for (info, home) in namespaces.iter().zip(&homes) {
                 let strict = check.unreachable == Unreachable::Fail;
-                let duty = Duty::of(peer.id, *home, is_a_home, strict);
+                let duty = Duty::of(peer.id, *home, takes_writes, strict);
                 measured.push((peer, *info, duty, self.probes.watch(peer.id, info.id)));
             }
         }

@@ -13,6 +13,7 @@ use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::marks::{
     Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, POLL_MAX, Peers,
 };
+use flotilla_group::messages::notice::{Dependency, Notice, NoticeRequest};
 use flotilla_group::messages::sync::{Answer, WireValue};
 use flotilla_group::messages::token::{TOKEN_MARKS_MAX, Token, WriteMark};
 use flotilla_net::transport::{Class, kinds};
@@ -143,6 +144,28 @@ impl Places {
                     let request = MarkRequest { group }.encode();
                     self.call((Role::Node, node.as_str()), Class::Forward, kinds::MARK, request)
                         .await
+                }
+                Target::Unknown => None,
+            }
+        };
+        self.ask_leader(group, ask).await
+    }
+
+    /// Makes peers merge what group `on` has written so far before what `group` writes next.
+    pub(super) async fn add_dependency(
+        &self,
+        map: &ClusterMap,
+        group: GroupId,
+        on: GroupId,
+    ) -> Result<(), Reply> {
+        let notice = Notice::Dependency(Dependency(self.mark(on).await?));
+        let request = &NoticeRequest { group, incarnation: map.incarnation, notice };
+        let ask = |leader| async move {
+            match leader {
+                Target::Local(leader) => Some(leader.notify(request.clone()).await),
+                Target::Node(node) => {
+                    let node = (Role::Node, node.as_str());
+                    self.call(node, Class::Forward, kinds::NOTICE, request.encode()).await
                 }
                 Target::Unknown => None,
             }

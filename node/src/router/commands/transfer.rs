@@ -6,6 +6,7 @@
 //!   since it was read. No failure loses the value, and no concurrent write is deleted.
 //! * If the source has changed, the copy is deleted again, but only if nobody has written it since.
 //!   The move then starts over.
+//! * If either database has a home, other clusters get the copy before the delete.
 //! * A reply other than `-UNKNOWN` means that no extra copy is left.
 
 use crate::router::Router;
@@ -21,9 +22,12 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::policy::{FormatLevel, TransferStep};
 use std::iter::once;
+use std::time::Duration;
 
 /// How often a move starts over because its source was written meanwhile.
 pub(super) const ATTEMPTS_MAX: usize = 8;
+/// How long a move waits for the leaders that record its dependency.
+const DEPENDENCY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// A key's value, read at one moment with its expiry.
 pub(super) struct Dumped {
@@ -115,6 +119,20 @@ impl KeyAt<'_> {
             Reply::NullArray => Ok(false),
             other => Err(unexpected(other)),
         }
+    }
+
+    /// Makes other clusters merge this key's next write only after the last write of `copy`.
+    async fn ship_after(self, copy: KeyAt<'_>) -> Result<(), Reply> {
+        let (map, both) = (self.map, [self.session.namespace, copy.session.namespace]);
+        let synced = map.namespaces.iter().filter(|it| both.contains(&it.id) && it.spec.synced);
+        let has_home = both.iter().any(|id| map.home_of(*id).is_some());
+        if !has_home || synced.count() < both.len() || map.level < FormatLevel::THREE {
+            return Ok(());
+        }
+        let group = |at: KeyAt<'_>| place(map, at.session, once(at.key)).map(|(group, _)| group);
+        let added = self.router.places.add_dependency(map, group(self)?, group(copy)?);
+        let no_leader = |_| Reply::error("TRYAGAIN not applied: a database has no leader");
+        tokio::time::timeout(DEPENDENCY_DEADLINE, added).await.map_err(no_leader)?
     }
 
     /// The command that writes a dumped value, with its absolute expiry, under this key.
@@ -268,7 +286,11 @@ async fn try_move(source: KeyAt<'_>, target: KeyAt<'_>) -> Result<Option<bool>, 
         Err(reply) if is_busy_key(&reply) => return Ok(Some(false)),
         copy => copy?,
     };
-    let failure = match source.in_step(TransferStep::MoveFrom).delete(watches).await {
+    let deleted = async {
+        source.ship_after(target).await?;
+        source.in_step(TransferStep::MoveFrom).delete(watches).await
+    };
+    let failure = match deleted.await {
         Ok(true) => return Ok(Some(true)),
         // The source may be gone, so the copy must stay.
         Err(reply) if reply.may_have_written() => return Err(reply),

@@ -10,7 +10,12 @@ const INCARNATION_MAX: u32 = (1 << 30) - 1;
 
 impl State {
     /// The caller names the number, so that a repeated request raises nothing twice.
-    pub(super) fn rejoin(&mut self, asked: &str, to: Incarnation) -> Result<Vec<String>, Refusal> {
+    pub(super) fn rejoin(
+        &mut self,
+        asked: &str,
+        to: Incarnation,
+        dry_run: bool,
+    ) -> Result<Vec<String>, Refusal> {
         let (id, name) = (self.settings.cluster, self.settings.name.clone());
         if asked != name && asked != id.to_string() {
             refuse!(
@@ -27,13 +32,16 @@ impl State {
         }
         let meta = &mut self.durable_mut().meta;
         (meta.incarnation, meta.rejoined) = (to, true);
+        // Reports of the previous incarnation would show links as live, or as diverged.
+        if !dry_run {
+            self.live.syncers.values_mut().for_each(|syncer| syncer.links = Default::default());
+        }
         Ok(vec![
             format!(
                 "`{name}` goes from incarnation {from} to {to}; PD stores that, and its \
                  configuration needs no change"
             ),
-            "its nodes and syncers exit and keep their data: their supervisor must restart them"
-                .to_owned(),
+            "its groups elect leaders again, which pauses commands briefly".to_owned(),
             format!(
                 "it gets a full sync of {} from every peer, drops what they have deleted, and then \
                  sends its own writes",

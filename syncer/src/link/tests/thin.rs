@@ -158,6 +158,7 @@ impl Rig {
 fn dial_from(tls: &Tls, listen: &str, to: SocketAddr, newest: u8) -> watch::Receiver<LinkStatus> {
     let peer = PeerCluster { id: WEST, syncers: vec![to.to_string()], ..PeerCluster::default() };
     let dialer = Dialer {
+        homes: Box::new(|| Box::new(drop)),
         endpoint: transport::endpoint(listen.parse().unwrap(), tls).unwrap(),
         tls: tls.clone(),
         hello: Box::new(move || Hello { newest, ..hello(EAST) }),

@@ -177,8 +177,9 @@ fn a_cut_off_mark_from_a_full_sync_outlives_the_cluster_that_sent_it() {
         let origin = Origin { cluster: ClusterId(cluster), ..HOME };
         let cut =
             SyncSnapshotMeta { origin, home: Some(Box::new(row)), ..crate::fuzz::sample::cut() };
+        let moment = Moment::new(&solo.leader.run, Hlc::from_ms(100));
         let mut view = View::new(&solo.rows, &mut solo.leader.run.overlay);
-        crate::sync::home::open_full_sync(&mut view, &solo.leader.context, 100, &cut).unwrap()
+        crate::sync::home::open_full_sync(&mut view, &solo.leader.context, moment, &cut).unwrap()
     };
     let mut successor = HomeRow::new(statement(3, 3), HOME.incarnation);
     successor.cut_off.insert(ClusterId(2), 50);
@@ -186,6 +187,6 @@ fn a_cut_off_mark_from_a_full_sync_outlives_the_cluster_that_sent_it() {
     assert_eq!(solo.cut_off(), [ClusterId(2)]);
 
     let former = HomeRow::new(statement(4, 2), HOME.incarnation);
-    assert!(refusal(&mut solo, 2, former.clone()).unwrap().contains("flotilla failback"));
+    assert!(refusal(&mut solo, 2, former.clone()).unwrap().contains("were cut off"));
     assert_eq!(refusal(&mut solo, 2, HomeRow { discarded_ms: 50, ..former }), None);
 }

@@ -9,11 +9,12 @@ use crate::sync::full::import_request::{
     ImportResult, OpenFullSync, StateRequest, StateStep, SyncSnapshotMeta,
 };
 use crate::sync::full::merge_id::is_former;
+use crate::sync::home::{LocalRow, Moment};
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::{batch, home, incarnation, receipts, reconcile};
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_eval::{STEP_BYTES_MAX, SurvivorRange, Txn};
+use flotilla_eval::{RejoinCursor, STEP_BYTES_MAX, SurvivorRange, Txn};
 use flotilla_model::full_state::{RangeRows, Resume};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Rows, View};
@@ -84,7 +85,8 @@ pub(crate) fn evaluate(
         }
         StateStep::Close { origin, group } => {
             proposer.current_sources.clear();
-            let (row, now_ms) = (keys::merge(*origin, *group), proposer.clock_at(wall_ms).ms());
+            let row = keys::merge(*origin, *group);
+            let moment = Moment::new(proposer, proposer.clock_at(wall_ms));
             let mut view = View::new(rows, &mut proposer.overlay);
             let Some(open) = read_open(&view, *origin, *group)?.filter(|o| o.id == request.id)
             else {
@@ -111,7 +113,7 @@ pub(crate) fn evaluate(
             home::close_full_sync(
                 &mut view,
                 context,
-                now_ms,
+                moment,
                 (*origin, *group),
                 cut.home.as_deref(),
             )?;
@@ -134,7 +136,7 @@ fn open(
     if cut.home.is_some() && proposer.policy.level < FormatLevel::TWO {
         return refused(batch::HOME_NEEDS_LEVEL_2.to_owned());
     }
-    let now_ms = proposer.clock_at(wall_ms).ms();
+    let moment = Moment::new(proposer, proposer.clock_at(wall_ms));
     let never = batch::refusal(context, proposer.synced(context, rows)?, cut.origin, cut.slots);
     let mut view = View::new(rows, &mut proposer.overlay);
     let source = (cut.origin, cut.group);
@@ -157,7 +159,7 @@ fn open(
             "a syncer with a newer assignment is running a full sync of that group".into(),
         );
     }
-    if let Some(reason) = home::open_full_sync(&mut view, context, now_ms, cut)? {
+    if let Some(reason) = home::open_full_sync(&mut view, context, moment, cut)? {
         return refused(reason);
     }
     abort_superseded(&mut view, source, cut.slots)?;
@@ -172,7 +174,7 @@ fn open(
 }
 
 /// Merges whole row ranges of the snapshot. A rejoining group also drops its rows in those ranges
-/// that the source once had and has deleted.
+/// that the source once had and has deleted, and a rewinding group replaces them.
 fn merge_ranges(
     context: &GroupContext,
     proposer: &mut Proposer,
@@ -192,27 +194,39 @@ fn merge_ranges(
         Ok(effects) => effects,
         Err(reason) => return refused(reason),
     };
-    let joined = chunk(context, proposer, rows, wall_ms, cut.origin, &effects)?;
-    let covers =
-        incarnation::needs_full_sync(&View::new(rows, &mut proposer.overlay), cut.origin.cluster)?;
-    match joined {
+    let view = View::new(rows, &mut proposer.overlay);
+    let rewinds = LocalRow::read(&view)?.rewinding;
+    let covers = incarnation::needs_full_sync(&view, cut.origin.cluster)?;
+    let (admitted, rule): (_, RangeRule) = match rewinds {
+        true => {
+            (admit(context, proposer, rows, wall_ms, cut.origin, &effects)?, flotilla_eval::rewind)
+        }
+        false => {
+            (chunk(context, proposer, rows, wall_ms, cut.origin, &effects)?, flotilla_eval::cover)
+        }
+    };
+    match admitted {
         StepResult::Entry { origin, last, .. } if covers => {
             let verdict =
-                drop_deleted(context, proposer, rows, wall_ms, cut, (stretches, &effects))?;
+                each_range(context, proposer, rows, wall_ms, (cut, rule), (stretches, &effects))?;
             Ok(StepResult::Entry { origin, last, verdict })
         }
-        joined => Ok(joined),
+        other => Ok(other),
     }
 }
 
-/// Drops the local rows in these ranges that the source once had and no longer has, up to the
-/// limits of one step. `effects` holds all the source's rows in the ranges, and is already merged.
-fn drop_deleted(
+/// What a rejoining group does with a whole row range of the source.
+type RangeRule =
+    fn(&mut Txn<'_>, &SurvivorRange<'_>, &mut usize) -> io::Result<Option<RejoinCursor>>;
+
+/// Applies a rule to these ranges, up to the limits of one step. `effects` holds all the source's
+/// rows in them.
+fn each_range(
     context: &GroupContext,
     proposer: &mut Proposer,
     rows: &dyn Rows,
     wall_ms: u64,
-    cut: &SyncSnapshotMeta,
+    (cut, rule): (&SyncSnapshotMeta, RangeRule),
     (stretches, effects): (&[RangeRows], &[Effect]),
 ) -> io::Result<ImportResult> {
     let now = proposer.clock_at(wall_ms);
@@ -233,7 +247,7 @@ fn drop_deleted(
             effects: here,
             had: &|slot, stamp| cut.had(slot, stamp),
         };
-        if let Some((heads, elements)) = flotilla_eval::cover(&mut txn, &coverage, &mut budget)? {
+        if let Some((heads, elements)) = rule(&mut txn, &coverage, &mut budget)? {
             return Ok(ImportResult::More { done, from: Resume::new(heads, elements) });
         }
     }
@@ -241,6 +255,23 @@ fn drop_deleted(
 }
 
 fn chunk(
+    context: &GroupContext,
+    proposer: &mut Proposer,
+    rows: &dyn Rows,
+    wall_ms: u64,
+    origin: Origin,
+    effects: &[Effect],
+) -> io::Result<StepResult> {
+    let admitted = admit(context, proposer, rows, wall_ms, origin, effects)?;
+    if matches!(admitted, StepResult::Entry { .. }) {
+        let seen = seen(context, &View::new(rows, &mut proposer.overlay))?;
+        batch::join(context, proposer, rows, wall_ms, effects, &seen)?;
+    }
+    Ok(admitted)
+}
+
+/// Advances the group's clock past these effects, unless they must be parked.
+fn admit(
     context: &GroupContext,
     proposer: &mut Proposer,
     rows: &dyn Rows,
@@ -261,8 +292,6 @@ fn chunk(
     if !flaws::has(Flaw::ClockBehind) {
         proposer.observe(last);
     }
-    let seen = seen(context, &View::new(rows, &mut proposer.overlay))?;
-    batch::join(context, proposer, rows, wall_ms, effects, &seen)?;
     Ok(StepResult::Entry { origin, last, verdict: ImportResult::Done })
 }
 

@@ -13,7 +13,7 @@
 //! and garbage-collected (see `merge::rejoin` in the eval crate).
 
 use crate::messages::sync::{EFFECT_BYTES_MAX, Vector, WireValue, put_vector, take_vector};
-use crate::sync::cursor::Cursors;
+use crate::sync::cursor::{Cursors, SourceGroup};
 use crate::sync::full::export_request::{put_rows, take_rows};
 use crate::sync::home::HomeRow;
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use flotilla_model::entry::SequenceGuard;
 use flotilla_model::full_state::{RangeRows, Resume};
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
 use flotilla_topology::slot::{Slot, SlotRange};
-use flotilla_topology::stamp::Stamp;
+use flotilla_topology::stamp::{Hlc, Stamp};
 
 const STATE_VERSION: u8 = 1;
 /// Maximum number of source watermarks in a snapshot. Each is of a group that overlaps the
@@ -33,6 +33,8 @@ const FENCED_MAX: usize = 254;
 /// Sent in place of that count to say that the home row follows, and then the real count. A
 /// snapshot without a home thus keeps the bytes of format level 1.
 const HOME_FOLLOWS: usize = FENCED_MAX + 1;
+/// The same for the history ids of fenced groups, which need format level 3.
+const HISTORIES_FOLLOW: usize = FENCED_MAX + 2;
 /// Maximum number of effects in one chunk.
 const CHUNK_EFFECTS_MAX: usize = 1 << 16;
 
@@ -63,6 +65,8 @@ pub struct SyncSnapshotMeta {
     pub fenced: Vec<(ClusterId, Incarnation)>,
     /// The home row, if the namespace has a home.
     pub home: Option<Box<HomeRow>>,
+    /// For source groups of fenced clusters, the id of the history that the watermark belongs to.
+    pub histories: Vec<(SourceGroup, Hlc)>,
 }
 
 /// The timestamp up to which all writes of one source group have been received.
@@ -119,6 +123,15 @@ impl SyncSnapshotMeta {
         out.put_varint(self.forgotten_ms);
         out.put_varint(self.heard.len() as u64);
         self.heard.iter().for_each(|heard| heard.put(out));
+        if !self.histories.is_empty() {
+            out.put_varint(HISTORIES_FOLLOW as u64);
+            out.put_varint(self.histories.len() as u64);
+            for ((origin, group), history) in &self.histories {
+                out.put_origin(*origin);
+                out.put_group(*group);
+                out.put_hlc(*history);
+            }
+        }
         if let Some(home) = &self.home {
             out.put_varint(HOME_FOLLOWS as u64);
             home.put(out);
@@ -131,7 +144,7 @@ impl SyncSnapshotMeta {
     }
 
     pub fn take(from: &mut Decoder<'_>) -> Decoded<SyncSnapshotMeta> {
-        let mut home = None;
+        let (mut home, mut histories) = (None, Vec::new());
         Ok(SyncSnapshotMeta {
             origin: from.origin()?,
             group: from.group()?,
@@ -146,7 +159,13 @@ impl SyncSnapshotMeta {
                 (0..count).map(|_| SourceWatermark::take(from)).collect::<Decoded<_>>()?
             },
             fenced: {
-                let mut count = from.count(HOME_FOLLOWS, 0)?;
+                let mut count = from.count(HISTORIES_FOLLOW, 0)?;
+                if count == HISTORIES_FOLLOW {
+                    for _ in 0..from.count(WATERMARKS_MAX, 8)? {
+                        histories.push(((from.origin()?, from.group()?), from.hlc()?));
+                    }
+                    count = from.count(HOME_FOLLOWS, 0)?;
+                }
                 if count == HOME_FOLLOWS {
                     home = Some(Box::new(HomeRow::take(from)?));
                     count = from.count(FENCED_MAX, 2)?;
@@ -157,7 +176,13 @@ impl SyncSnapshotMeta {
                 (0..count).map(|_| one(from)).collect::<Decoded<_>>()?
             },
             home,
+            histories,
         })
+    }
+
+    /// The watermarks of one cluster's groups, in all its incarnations.
+    pub fn watermarks_of(&self, cluster: ClusterId) -> impl Iterator<Item = &SourceWatermark> {
+        self.heard.iter().filter(move |heard| heard.origin.cluster == cluster)
     }
 
     /// Whether the snapshot's group had received the write with this slot and timestamp. A remote
@@ -416,6 +441,7 @@ mod tests {
             }],
             fenced: vec![(ClusterId(4), Incarnation(2))],
             home: None,
+            histories: Vec::new(),
         };
         let effects = vec![Bytes::from_static(b"one"), Bytes::new()];
         let steps = [

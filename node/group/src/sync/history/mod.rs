@@ -39,7 +39,7 @@ pub struct Gap {
 }
 
 impl Gap {
-    fn contains(&self, hlc: Hlc) -> bool {
+    pub(crate) fn contains(&self, hlc: Hlc) -> bool {
         self.after < hlc && hlc < self.before
     }
 }
@@ -57,7 +57,7 @@ pub fn id_in_row(key: &[u8], value: &[u8]) -> Decoded<Option<Hlc>> {
     }
 }
 
-fn put_gaps(out: &mut Encoder, gaps: &[Gap]) {
+pub(crate) fn put_gaps(out: &mut Encoder, gaps: &[Gap]) {
     out.put_varint(gaps.len() as u64);
     for gap in gaps {
         out.put_hlc(gap.after);
@@ -65,7 +65,7 @@ fn put_gaps(out: &mut Encoder, gaps: &[Gap]) {
     }
 }
 
-fn take_gaps(from: &mut Decoder<'_>) -> Decoded<Vec<Gap>> {
+pub(crate) fn take_gaps(from: &mut Decoder<'_>) -> Decoded<Vec<Gap>> {
     let count = from.count(GAPS_MAX, 2)?;
     (0..count).map(|_| Ok(Gap { after: from.hlc()?, before: from.hlc()? })).collect()
 }

@@ -6,7 +6,8 @@
 //!    sync snapshot carries the statement too, and there it counts when the full sync has finished.
 //! 2. A group of the home opens once every cluster that counts has stated the same assignment for
 //!    all its slots. It then has every earlier write, and no other cluster is open. Asking only
-//!    the previous home would not do: after A to B to C, C may lack the last writes of A.
+//!    the previous home would not do: after A to B to C, C may lack the last writes of A. A former
+//!    home asks only the homes that it has confirmed since, because no other can have opened.
 //! 3. A group stays open, whatever the links do, until it adopts a greater assignment or its
 //!    cluster starts a new incarnation.
 //!
@@ -14,32 +15,61 @@
 //! writes that it had not shipped must never arrive, since the new home has gone on without them:
 //!
 //! 4. A fenced cluster that has not stated the current assignment is *cut off*. Full syncs with it
-//!    are refused on both sides until it has discarded its data.
+//!    are refused on both sides until its rewind has begun (see `rewind`).
 //! 5. The receiver of a full sync takes over the sender's cut-off marks. It gets data that went on
 //!    without those writes, and may outlive the sender.
+//!
+//! A group that was wiped, restored or created again has forgotten its statements, and may have
+//! accepted writes against them:
+//!
+//! 6. A group with keys cuts itself off when it finds that a peer has history which it has lost.
+//! 7. A group that replaces one with a statement is refused until it is *vetted*: it had no keys
+//!    when it learned of the home, has passed rule 6, or has been rewound.
+//! 8. An open group answers a rival first assignment with a greater one of its own.
 
+mod admission;
+mod local;
 mod record;
+pub(crate) mod rewind;
+#[cfg(test)]
+mod rewind_tests;
 
+pub(crate) use admission::{cut_off, open_full_sync, refuses_log, rolled_back};
+pub use local::LocalRow;
 pub use record::{HomeRow, Statement};
 
 use crate::context::GroupContext;
+use crate::proposer::Proposer;
 use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
-use crate::sync::full::import_request::SyncSnapshotMeta;
-use crate::sync::incarnation::{self, IncarnationState};
 use crate::sync::live_set::LiveSet;
-use crate::sync::reconcile;
+use crate::sync::{incarnation, reconcile};
 use flotilla_base::flaws::{self, Flaw};
+use flotilla_model::keys;
 use flotilla_model::view::View;
-use flotilla_model::{Parts, keys};
-use flotilla_topology::api::{CutOff, Discard, GroupHome, Home};
-use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};
+use flotilla_topology::api::{CutOff, GroupHome, Home};
+use flotilla_topology::ids::{ClusterId, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
-use flotilla_topology::stamp::Stamp;
+use flotilla_topology::stamp::Hlc;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// The last row kind that is reserved for indexes over keys.
-const LAST_INDEX_KIND: u8 = 0x3F;
+/// The least `HomeRow::discarded_ms` of a vetted group. It answers no cut-off mark.
+const VETTED_MS: u64 = 1;
+
+/// The time of an entry, and the format levels that it may use.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Moment {
+    now: Hlc,
+    level: FormatLevel,
+    shipped_level: FormatLevel,
+}
+
+impl Moment {
+    pub(crate) fn new(proposer: &Proposer, now: Hlc) -> Moment {
+        Moment { now, level: proposer.policy.level, shipped_level: proposer.policy.shipped_level }
+    }
+}
 
 /// What a group knows of the other clusters under one assignment.
 struct Peers {
@@ -88,8 +118,15 @@ impl Peers {
         })
     }
 
-    fn awaited(&self) -> Vec<ClusterId> {
-        self.counting.iter().copied().filter(|cluster| !self.has_stated(*cluster)).collect()
+    /// The clusters whose statements the home still needs (rule 2).
+    fn awaited(&self, local: &LocalRow) -> Vec<ClusterId> {
+        let is_needed = |cluster: &ClusterId| match &local.successors {
+            Some(_) if flaws::has(Flaw::HomeReopensAlone) => false,
+            // A fenced successor's last writes may be in any cluster.
+            Some(all) if all.is_subset(&self.set.live) => all.contains(cluster),
+            _ => true,
+        };
+        self.counting.iter().copied().filter(is_needed).filter(|it| !self.has_stated(*it)).collect()
     }
 
     /// The clusters that are fenced or were removed.
@@ -109,18 +146,33 @@ impl Peers {
 }
 
 impl HomeRow {
-    fn adopt(&mut self, seen: &Statement) {
-        if seen.home > self.statement.home {
-            self.statement = seen.clone();
-            self.open_in = None;
-            self.judged.clear();
+    /// Applies rules 1 and 8.
+    fn adopt(&mut self, local: &mut LocalRow, seen: &Statement, own: Origin) {
+        if seen.home <= self.statement.home {
+            return;
+        }
+        let was_open = self.is_open(own.incarnation);
+        self.statement = match was_open && seen.home.epoch == 1 {
+            true => Statement {
+                home: Home { epoch: 2, cluster: own.cluster },
+                ..self.statement.clone()
+            },
+            false => seen.clone(),
+        };
+        self.open_in = None;
+        self.judged.clear();
+        if was_open {
+            local.successors = Some(BTreeSet::new());
+        }
+        if let Some(successors) = &mut local.successors {
+            successors.extend(Some(self.statement.home.cluster).filter(|it| *it != own.cluster));
         }
     }
 
     /// Applies rules 2 and 4.
-    fn follow(&mut self, peers: &Peers, own: Origin, now_ms: u64) {
+    fn follow(&mut self, local: &LocalRow, peers: &Peers, own: Origin, now_ms: u64) {
         let (home, away) = (self.statement.home.cluster, peers.away());
-        let opens = home == own.cluster && peers.awaited().is_empty();
+        let opens = home == own.cluster && !local.is_cut_off() && peers.awaited(local).is_empty();
         let is_silent = |cluster: &ClusterId| *cluster != home && !peers.has_stated(*cluster);
         // A fenced cluster that did confirm the home may still hold writes of one that did not.
         let cuts_all = opens && self.open_in.is_none() && away.iter().any(is_silent);
@@ -144,38 +196,52 @@ impl HomeRow {
 pub(crate) fn settle(
     view: &mut View<'_>,
     context: &GroupContext,
-    now_ms: u64,
+    moment: Moment,
     seen: Option<&Statement>,
 ) -> io::Result<()> {
-    settle_inheriting(view, context, now_ms, seen, &BTreeMap::new())
+    settle_inheriting(view, context, moment, seen, &BTreeMap::new())
 }
 
 /// As [`settle`], and applies rule 5 to the marks of a full sync's sender.
 fn settle_inheriting(
     view: &mut View<'_>,
     context: &GroupContext,
-    now_ms: u64,
+    moment: Moment,
     seen: Option<&Statement>,
     marks: &BTreeMap<ClusterId, u64>,
 ) -> io::Result<()> {
     let (known, own) = (HomeRow::read(view)?, context.origin);
     let first = || seen.map(|seen| HomeRow::new(seen.clone(), own.incarnation));
     let Some(mut row) = known.clone().or_else(first) else { return Ok(()) };
+    let known_local = LocalRow::read(view)?;
+    let mut local = known_local.clone();
+    if known.is_none() && !has_rows(view, keys::HEAD)? {
+        (row.discarded_ms, local.trusted_at) = (VETTED_MS, moment.now);
+    }
     if let Some(seen) = seen {
-        row.adopt(seen);
+        row.adopt(&mut local, seen, own);
     }
     if row.incarnation < own.incarnation {
         // The others have gone on meanwhile, so what this cluster found out about them is stale.
         row.incarnation = own.incarnation;
         row.cut_off.clear();
         row.judged.clear();
+        local.successors = None;
     }
+    rewind::follow(view, context, &mut local)?;
     for (cluster, at_ms) in marks.iter().filter(|(cluster, _)| **cluster != own.cluster) {
         let mark = row.cut_off.entry(*cluster).or_default();
         *mark = (*mark).max(*at_ms);
     }
     if let Some(peers) = Peers::read(view, context, row.statement.home)? {
-        row.follow(&peers, own, now_ms);
+        if local.is_cut_off() && peers.set.live.is_empty() {
+            // The operator has given up every other copy.
+            (local.cut_off_ms, local.trusted_at) = (0, moment.now);
+        }
+        row.follow(&local, &peers, own, moment.now.ms());
+    }
+    if local != known_local && moment.level >= FormatLevel::THREE {
+        local.write(view);
     }
     if known.as_ref() != Some(&row) {
         row.write(view);
@@ -187,106 +253,32 @@ fn settle_inheriting(
 pub(crate) fn stated(
     view: &mut View<'_>,
     context: &GroupContext,
-    now_ms: u64,
+    moment: Moment,
     source: SourceGroup,
     statement: &Statement,
 ) -> io::Result<()> {
     if Statement::read(view, source)?.is_none_or(|known| known.home < statement.home) {
         statement.write(view, source);
     }
-    settle(view, context, now_ms, Some(statement))
-}
-
-/// Why a source group without a cursor may not start with its log; `None` if it may.
-pub(crate) fn refuses_log(view: &View<'_>, cluster: ClusterId) -> io::Result<Option<String>> {
-    let is_cut_off = HomeRow::read(view)?.is_some_and(|row| row.cut_off.contains_key(&cluster));
-    Ok(is_cut_off.then(|| must_fail_back("sending")))
-}
-
-fn must_fail_back(side: &str) -> String {
-    format!(
-        "the {side} cluster may hold writes that were cut off when the namespace's home moved: \
-         run `flotilla failback`"
-    )
-}
-
-/// Checks a full sync that is about to open. If it is accepted, this adopts the source's assignment
-/// and returns `None`. Otherwise it writes nothing and returns the reason.
-pub(crate) fn open_full_sync(
-    view: &mut View<'_>,
-    context: &GroupContext,
-    now_ms: u64,
-    cut: &SyncSnapshotMeta,
-) -> io::Result<Option<String>> {
-    let Some(theirs) = &cut.home else { return Ok(None) };
-    let ours = HomeRow::read(view)?;
-    let sender_cut_off = ours.as_ref().and_then(|ours| ours.cut_off.get(&cut.origin.cluster));
-    if sender_cut_off.is_some_and(|at_ms| *at_ms > theirs.discarded_ms) {
-        return Ok(Some(must_fail_back("sending")));
-    }
-    let cut_off_ms = theirs.cut_off.get(&context.origin.cluster).copied().unwrap_or(0);
-    if cut_off_ms > ours.as_ref().map_or(0, |ours| ours.discarded_ms) {
-        // A group that never knew of a home wrote as one of many, and its writes are still valid.
-        if ours.is_some() && has_rows(view, keys::HEAD)? {
-            return Ok(Some(must_fail_back("receiving")));
-        }
-        let first = || HomeRow::new(theirs.statement.clone(), context.origin.incarnation);
-        HomeRow { discarded_ms: cut_off_ms.max(now_ms), ..ours.unwrap_or_else(first) }.write(view);
-    }
-    settle_inheriting(view, context, now_ms, Some(&theirs.statement), &theirs.cut_off)?;
-    Ok(None)
+    settle(view, context, moment, Some(statement))
 }
 
 /// A full sync has finished, and its cursor is recorded.
 pub(crate) fn close_full_sync(
     view: &mut View<'_>,
     context: &GroupContext,
-    now_ms: u64,
+    moment: Moment,
     source: SourceGroup,
     theirs: Option<&HomeRow>,
 ) -> io::Result<()> {
     match theirs {
-        Some(theirs) => stated(view, context, now_ms, source, &theirs.statement),
-        None => settle(view, context, now_ms, None),
+        Some(theirs) => stated(view, context, moment, source, &theirs.statement),
+        None => settle(view, context, moment, None),
     }
 }
 
 fn has_rows(view: &View<'_>, kind: u8) -> io::Result<bool> {
     Ok(view.scan(keys::of_kind(kind), false).next().transpose()?.is_some())
-}
-
-/// Deletes all keys of a group that has a home, and every record of having received any. The group
-/// then rejoins as an empty one. Functions, settings and the conflict log stay.
-pub(crate) fn discard(
-    view: &mut View<'_>,
-    context: &GroupContext,
-    stamp: Stamp,
-    order: Discard,
-) -> io::Result<()> {
-    let Some(row) = HomeRow::read(view)? else { return Ok(()) };
-    // A range of slots, even an empty one, makes the entry count as a write of this cluster. Sync
-    // snapshots then have a watermark at or above `discarded_by`, which tells them from older ones.
-    view.delete_range(keys::of_slots(keys::HEAD, context.slots));
-    let data = [keys::ELEMENT].into_iter().chain(keys::EXPIRY..=LAST_INDEX_KIND);
-    let claims = [keys::MERGE, keys::LEVELLED, keys::LEVELS, keys::RECEIPTS, keys::HOME_STATEMENT];
-    for kind in data.chain(claims) {
-        if has_rows(view, kind)? {
-            view.delete_range(keys::of_kind(kind));
-        }
-    }
-    // The rows stay, because they also record which incarnations and groups are out of date.
-    for ((origin, group), Cursor { slots, .. }) in cursor::read_view(view)? {
-        let (position, closed) = (LogId::default(), Stamp::ZERO);
-        let nothing = Cursor { position, closed, slots, vector: Vec::new() };
-        view.put(keys::cursor(origin, group), nothing.encode(), Parts::NONE);
-    }
-    // The group then starts the incarnation afresh, and needs a full sync from every live cluster.
-    let before = Incarnation(context.origin.incarnation.0.saturating_sub(1));
-    let rejoining = IncarnationState { life: before, ..IncarnationState::default() };
-    view.put(keys::single(keys::LIFE), rejoining.encode(), Parts::NONE);
-    let empty = HomeRow::new(row.statement, context.origin.incarnation);
-    HomeRow { discarded_ms: order.cut_off_ms, discarded_by: stamp, ..empty }.write(view);
-    Ok(())
 }
 
 /// What a replica that has applied these rows reports to PD; `None` if the group has no home.
@@ -302,6 +294,8 @@ pub fn report(
     let rejoining = matches!(peers, Some(None));
     let waiting = peers.flatten().filter(|_| home.cluster == own.cluster);
     let cut_off = row.cut_off.iter().filter(|_| row.incarnation == own.incarnation);
+    let local = LocalRow::read(view)?;
+    let cut_off = cut_off.chain(local.is_cut_off().then_some((&own.cluster, &local.cut_off_ms)));
     Ok(Some(GroupHome {
         group: context.group,
         incarnation: own.incarnation,
@@ -309,7 +303,7 @@ pub fn report(
         home,
         open,
         rejoining,
-        waits_for: waiting.map(|peers| peers.awaited()).unwrap_or_default(),
+        waits_for: waiting.map(|peers| peers.awaited(&local)).unwrap_or_default(),
         cut_off: cut_off.map(|(&cluster, &at_ms)| CutOff { cluster, at_ms }).collect(),
         discarded_ms: row.discarded_ms,
         name: row.statement.name,

@@ -55,14 +55,16 @@ impl Statement {
         Ok(statement)
     }
 
-    fn put(&self, out: &mut Encoder) {
+    /// Appends the statement to a message.
+    pub fn put(&self, out: &mut Encoder) {
         out.put_u8(VERSION);
         out.put_varint(self.home.epoch);
         out.put_cluster(self.home.cluster);
         out.put_text(&self.name);
     }
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<Statement> {
+    /// Reads what [`Statement::put`] wrote.
+    pub fn take(from: &mut Decoder<'_>) -> Decoded<Statement> {
         from.version(VERSION)?;
         let home = Home { epoch: from.varint()?, cluster: from.cluster()? };
         Ok(Statement { home, name: from.text(NAME_BYTES_MAX)?.to_owned() })
@@ -88,14 +90,14 @@ pub struct HomeRow {
     pub open_in: Option<Incarnation>,
     /// The incarnation in which `cut_off` and `judged` were found.
     pub incarnation: Incarnation,
-    /// Clusters whose data is refused until they have discarded it, each with the time at which
+    /// Clusters whose data is refused until it has been rewound, each with the time at which
     /// that was found, in milliseconds since 1970.
     pub cut_off: BTreeMap<ClusterId, u64>,
     /// The fenced clusters that have been checked against this assignment.
     pub judged: BTreeSet<ClusterId>,
-    /// The group holds nothing that was cut off up to this time.
+    /// The group holds nothing that was cut off up to this time. Zero until it has been vetted.
     pub discarded_ms: u64,
-    /// The entry that last discarded the group's data, or zero. Earlier entries are never shipped.
+    /// The entry that last deleted the group's data, or zero. Earlier entries are never shipped.
     pub discarded_by: Stamp,
 }
 

@@ -131,7 +131,7 @@ fn a_watermark_from_a_third_cluster_confirms_no_mark() {
     let mut overlay = Overlay::new();
     let mut view = View::new(&solo.rows, &mut overlay);
     let mut cursor = cursor::read_view(&view).unwrap().remove(&(WEST, GROUP)).unwrap();
-    end_history(&mut view, (WEST, GROUP), &mut cursor).unwrap();
+    follow_history(&mut view, (WEST, GROUP), &mut cursor, None).unwrap();
     cursor.closed = stamp(90, WEST);
     view.put(keys::cursor(WEST, GROUP), cursor.encode(), Parts::NONE);
     let ask = |ms| arrival(&view, &CONTEXT, Hlc::ZERO, &request(WEST, 10, ms)).unwrap();

@@ -2,7 +2,7 @@
 //!
 //! A cut link and a dead peer look the same. If both sides failed on that, the loss of one region
 //! would take the other out of service too. So silence fails only the side that has to give way:
-//! the one that is not the home.
+//! the one that accepts no writes.
 
 use flotilla_topology::ids::ClusterId;
 use std::time::{Duration, Instant};
@@ -19,12 +19,12 @@ pub(super) enum Duty {
 }
 
 impl Duty {
-    /// `is_a_home`: this cluster is the home of some namespace of the same check. With homes on both
+    /// `takes_writes`: some namespace of the same check accepts writes here. With writers on both
     /// sides of a cut, neither gives way.
-    pub fn of(peer: ClusterId, home: Option<ClusterId>, is_a_home: bool, strict: bool) -> Duty {
+    pub fn of(peer: ClusterId, home: Option<ClusterId>, takes_writes: bool, strict: bool) -> Duty {
         match home {
             Some(home) if home != peer => Duty::None,
-            Some(_) if !is_a_home => Duty::Always,
+            Some(_) if !takes_writes => Duty::Always,
             _ if strict => Duty::Always,
             _ => Duty::WhileReachable,
         }

@@ -68,6 +68,7 @@ fn cut(group: GroupId, slots: SlotRange) -> SyncSnapshotMeta {
         heard: Vec::new(),
         fenced: Vec::new(),
         home: None,
+        histories: Vec::new(),
     }
 }
 

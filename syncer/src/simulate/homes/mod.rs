@@ -1,13 +1,17 @@
 //! Histories of a home namespace in three clusters. To the usual faults they add switchovers,
-//! also concurrent and aborted ones, failovers and failbacks. Every client write adds a field of
-//! its own to a hash and reads the hash back. The invariants:
+//! also concurrent and aborted ones, failovers, interrupted and repeated failbacks, and clusters
+//! that lose their state. Every client write adds a field of its own
+//! to a hash and reads the hash back. The invariants:
 //! * `one_writer`: of the clusters that are not fenced, at most one accepts writes to a slot.
 //! * `no_lost_write`: a write sees every write that was acknowledged before it, and in the end all
 //!   clusters have them. Only a write that at some time was in fenced clusters alone may be lost,
-//!   and only by a failback.
+//!   and only by a failback or with its disk.
 //! * `cut_off_stays_out`: what a fenced home writes after another has opened reaches no other
-//!   cluster.
+//!   cluster, nor does what a cluster writes after it has lost its state.
+//! * `last_copy_survives`: during its failback a cluster keeps every write that its peers have too.
 //! * `stuck`, `converge`: in the end one home is open, and all clusters show the same data.
+
+mod accidents;
 
 use super::commands::{self, KEYS};
 use super::world::{Broken, OFFSET_MAX_MS, Step, World, origin};
@@ -15,13 +19,14 @@ use super::{SETTLE_ROUNDS, event_log};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::leader::Work;
 use flotilla_group::messages::exec::Outcome;
-use flotilla_group::sync::home::HomeRow;
+use flotilla_group::sync::home::{HomeRow, LocalRow};
 use flotilla_model::view::{Overlay, View};
 use flotilla_model::{Type, keys};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{Discard, Home, NamespaceHome};
-use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::ids::{NamespaceId, Origin};
 use flotilla_topology::slot::Slot;
+use std::collections::BTreeSet;
 use tokio::sync::oneshot;
 
 pub(super) const CLUSTERS: usize = 3;
@@ -32,7 +37,13 @@ const KEYS_USED: usize = 3;
 pub fn exposes(flaw: Flaw) -> bool {
     matches!(
         flaw,
-        Flaw::HomeOpensEarly | Flaw::HomeAnyEpoch | Flaw::HomeUnreconciled | Flaw::HomeKeepsCutOff
+        Flaw::HomeOpensEarly
+            | Flaw::HomeAnyEpoch
+            | Flaw::HomeUnreconciled
+            | Flaw::HomeKeepsCutOff
+            | Flaw::HomeReopensAlone
+            | Flaw::LostStateTrusted
+            | Flaw::FailbackDeletesFirst
     )
 }
 
@@ -45,7 +56,7 @@ pub struct Tally {
     pub handovers: usize,
     /// Acknowledged writes of a fenced home that had a successor.
     pub cut_off: usize,
-    /// How often a cluster discarded its data.
+    /// How often a cluster was rewound.
     pub failbacks: usize,
 }
 
@@ -99,6 +110,12 @@ pub(super) struct Homes {
     acknowledged: Vec<Write>,
     /// The clusters that were neither fenced nor rejoining at the last check.
     settled: Vec<usize>,
+    /// The incarnations in which clusters have lost their state.
+    lost: Vec<Origin>,
+    /// The clusters that have not rejoined since.
+    forgetful: BTreeSet<usize>,
+    /// The cluster that fails back, and the writes that it must keep meanwhile.
+    kept: Option<(usize, Vec<Write>)>,
     tally: Tally,
 }
 
@@ -133,6 +150,8 @@ impl World {
                 0..350 => self.write_somewhere(),
                 350..600 => self.publish_map_to_some_group(),
                 600..606 if self.profile.fences > 0 => self.fail_over(),
+                606..612 if self.profile.fences > 0 => self.lose_state(),
+                612..630 => self.tell_home(),
                 roll if roll >= 1000 - switchovers => self.switch_over(),
                 _ => {}
             }
@@ -212,17 +231,21 @@ impl World {
         let returning = self.mesh.moving().filter(|cluster| self.mesh.live().contains(cluster));
         let Some(cluster) = returning.filter(|_| self.rng.chance(15)) else { return false };
         let rows = |of: usize| (0..self.clusters[of].len()).map(move |group| (of, group));
-        let marks = self.settled().into_iter().flat_map(rows).filter_map(|at| {
-            let row = self.home_row(at)?;
-            Some((*row.cut_off.get(&origin(cluster).cluster)?, row.statement.home))
-        });
+        let peers = || self.settled().into_iter().flat_map(rows).filter_map(|at| self.home_row(at));
+        let marks = peers().filter_map(|row| row.cut_off.get(&origin(cluster).cluster).copied());
+        let marks = marks.chain(rows(cluster).map(|at| self.local_row(at).cut_off_ms));
         let discarded = rows(cluster).map(|at| self.home_row(at).map_or(0, |it| it.discarded_ms));
         let discarded_ms = discarded.min().unwrap_or(0);
-        let Some((cut_off_ms, home)) = marks.max().filter(|(at_ms, _)| *at_ms > discarded_ms)
-        else {
-            return false;
-        };
-        self.log(|| format!("cluster {cluster} discards what was cut off at {cut_off_ms}"));
+        let due = marks.max().filter(|at_ms| *at_ms > discarded_ms);
+        let home = peers().map(|row| row.statement.home).max();
+        let is_running = rows(cluster).any(|at| self.local_row(at).rewinding);
+        let repeated = (is_running && self.rng.chance(10)).then_some(discarded_ms + 1);
+        let Some((cut_off_ms, home)) = due.or(repeated).zip(home) else { return false };
+        self.log(|| format!("cluster {cluster} undoes what was cut off at {cut_off_ms}"));
+        let mut kept = self.homes().acknowledged.clone();
+        let everywhere = [self.settled(), vec![cluster]].concat();
+        kept.retain(|write| everywhere.iter().all(|at| self.shows(*at, *write)));
+        self.homes().kept = Some((cluster, kept));
         self.homes().tally.failbacks += 1;
         // Restarting a cluster takes longer than clocks differ.
         self.now_ms = self.now_ms.max(cut_off_ms) + 2 * OFFSET_MAX_MS as u64 + 1;
@@ -246,8 +269,9 @@ impl World {
             live.iter().copied().find(|other| *other != cluster && self.is_open(*other, key));
         let has_home = self.clusters[at.0][at.1].leader.policy.has_home;
         let (is_checked, is_live) = (has_home && live.contains(&cluster), live.contains(&cluster));
-        let cut_off = has_home && !is_live && open.is_some();
         let homes = self.homes();
+        let is_forgetful = homes.forgetful.contains(&cluster) && !is_checked;
+        let cut_off = is_forgetful || (has_home && !is_live && open.is_some());
         homes.next_id += 1;
         let write = Write { id: homes.next_id, key, cluster, cut_off, at_risk: false };
         let follows = if is_checked { homes.acknowledged.len() } else { 0 };
@@ -315,6 +339,11 @@ impl World {
         HomeRow::read(&View::new(rows, &mut Overlay::new())).expect("rows in memory can be read")
     }
 
+    fn local_row(&self, at: (usize, usize)) -> LocalRow {
+        let rows = &self.clusters[at.0][at.1].state.rows;
+        LocalRow::read(&View::new(rows, &mut Overlay::new())).expect("rows in memory can be read")
+    }
+
     fn is_open(&self, cluster: usize, key: &str) -> bool {
         let at = self.place(cluster, key);
         let incarnation = self.clusters[at.0][at.1].context.origin.incarnation;
@@ -332,12 +361,27 @@ impl World {
         self.clusters[at.0][at.1].state.rows.contains_key(&row)
     }
 
+    fn shows(&mut self, cluster: usize, write: Write) -> bool {
+        let at = self.place(cluster, write.key);
+        let shown = commands::inspect_key(&mut self.clusters[at.0][at.1], write.key, self.now_ms);
+        self.stores(cluster, write) && shown.join(" ").split(' ').any(|word| word == write.field())
+    }
+
     fn is_held(&self, write: Write) -> bool {
         self.settled().into_iter().any(|cluster| self.stores(cluster, write))
     }
 
     fn check_homes(&mut self) -> Step {
         let settled = self.settled();
+        if let Some((cluster, kept)) = self.homes().kept.take() {
+            if let Some(write) = kept.iter().find(|write| !self.stores(cluster, **write)) {
+                return broken(
+                    "last_copy_survives",
+                    format!("cluster {cluster} dropped {write:?}"),
+                );
+            }
+            self.homes().kept = (self.mesh.moving() == Some(cluster)).then_some((cluster, kept));
+        }
         if settled != self.homes().settled {
             let mut writes = std::mem::take(&mut self.homes().acknowledged);
             writes.iter_mut().for_each(|write| write.at_risk |= !self.is_held(*write));
@@ -347,6 +391,14 @@ impl World {
                 return broken("cut_off_stays_out", format!("{write:?} is in {settled:?}"));
             }
         }
+        // Once a group has rejoined it may be open again, even if its cluster is fenced once more.
+        let has_rejoined = |cluster: &usize| {
+            let is_new = !self.has_lost(self.clusters[*cluster][0].context.origin);
+            settled.contains(cluster)
+                || (is_new && KEYS.iter().any(|it| self.is_open(*cluster, it)))
+        };
+        let rejoined: Vec<usize> = (0..CLUSTERS).filter(has_rejoined).collect();
+        self.homes().forgetful.retain(|cluster| !rejoined.contains(cluster));
         self.take_replies()?;
         for key in &KEYS[..KEYS_USED] {
             let live = self.mesh.live().into_iter();
@@ -376,8 +428,9 @@ impl World {
                 return broken("stuck", format!("{at:?} has {row:?} under {home:?}"));
             }
         }
-        let (writes, may_lose) =
-            (self.homes().acknowledged.clone(), self.homes().tally.failbacks > 0);
+        let homes = self.homes();
+        let may_lose = homes.tally.failbacks > 0 || !homes.lost.is_empty();
+        let writes = homes.acknowledged.clone();
         for key in &KEYS[..KEYS_USED] {
             let shown = [0, 1, 2].map(|cluster| {
                 let at = self.place(cluster, key);
@@ -429,6 +482,9 @@ mod tests {
             (Flaw::HomeOpensEarly, "one_writer"),
             (Flaw::HomeAnyEpoch, "one_writer"),
             (Flaw::HomeKeepsCutOff, "cut_off_stays_out"),
+            (Flaw::HomeReopensAlone, "one_writer"),
+            (Flaw::LostStateTrusted, "cut_off_stays_out"),
+            (Flaw::FailbackDeletesFirst, "last_copy_survives"),
         ] {
             let breaks = |seed| run(seed, Some(flaw), Some(invariant)).is_err();
             assert!((1..5 * SEEDS).any(breaks), "{flaw:?} does not break {invariant}");

@@ -1,181 +1,12 @@
-//! `flotilla link rejoin`: brings back a cluster that was wiped, restored or fenced.
-//!
-//! The command keeps no state. It reads the status of every cluster, takes the next step that
-//! follows from it, and repeats that until all links are live, so it can be interrupted and run
-//! again. It fences nothing: the peers then keep their tombstones until the cluster has them, and
-//! the new incarnation alone makes them refuse the old one.
+//! The next step of a rejoin, from the status of the cluster and its peers. No I/O.
 
-use super::{ask, print_plan, status};
 use crate::admin::link_summary;
-use crate::admin::state::{ClientFiles, ClusterState, StateFile};
-use crate::exit::{self, Exit};
-use crate::serve;
-use clap::Args;
-use flotilla_topology::api::{
-    ClusterStatus, LinkOp, LinkReason, LinkState, LinkStatus, PdRequest, Standing,
-};
+use flotilla_topology::api::{ClusterStatus, LinkReason, LinkState, LinkStatus, Standing};
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::refusal::RefusalKind;
-use flotilla_topology::units::parse_duration;
-use std::path::PathBuf;
-use std::process::ExitCode;
-use std::time::{Duration, Instant};
-
-/// How often the clusters are asked.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Polls in a row that must find every link live: a syncer reports once a second.
-const LIVE_POLLS: u32 = 4;
-/// How often the reason for waiting is printed.
-const PRINT_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a dry run waits for the links to report a verdict.
-const DRY_RUN_WAIT: Duration = Duration::from_secs(10);
-
-#[derive(Debug, Args)]
-pub(super) struct RejoinArgs {
-    /// Name or id of the cluster that was wiped, restored or fenced.
-    cluster: String,
-    /// Print what would happen without changing anything.
-    #[arg(long)]
-    dry_run: bool,
-    /// Rejoin even if no link reports the need, as with syncers of an earlier release.
-    #[arg(long)]
-    force: bool,
-    /// Stop waiting after this long, with exit code 5. The rejoin itself continues.
-    #[arg(long, value_parser = parse_duration, default_value = "600s")]
-    timeout: Duration,
-    /// State file that lists the PDs and certificates of all clusters. Defaults to FLOTILLA_STATE.
-    #[arg(long, value_name = "FILE")]
-    state: Option<PathBuf>,
-}
-
-/// The PDs of one cluster.
-struct Pds {
-    id: ClusterId,
-    name: String,
-    addresses: Vec<String>,
-    files: ClientFiles,
-}
-
-impl Pds {
-    fn of(cluster: &ClusterState) -> anyhow::Result<Pds> {
-        let name = cluster.name.clone();
-        let none = || Exit::usage(format!("the state file lists no client certificate for {name}"));
-        let files = cluster.client.clone().ok_or_else(none)?;
-        let addresses = cluster.pd.iter().map(|pd| pd.rpc.clone()).collect();
-        Ok(Pds { id: cluster.id, name, addresses, files })
-    }
-
-    async fn status(&self) -> anyhow::Result<ClusterStatus> {
-        let asked = status(self.addresses.clone(), self.files.clone()).await;
-        asked.map_err(|error| error.context(format!("cluster `{}`", self.name)))
-    }
-
-    async fn operate(&self, peer: ClusterId, op: LinkOp, dry_run: bool) -> anyhow::Result<()> {
-        let request = PdRequest::Link { peer: peer.to_string(), op, dry_run };
-        let asked = ask(self.addresses.clone(), self.files.clone(), request).await;
-        let (lines, _) =
-            asked.map_err(|error| error.context(format!("cluster `{}`", self.name)))?;
-        lines.iter().for_each(|line| println!("{}: {line}", self.name));
-        Ok(())
-    }
-}
-
-pub(super) fn run(args: &RejoinArgs) -> anyhow::Result<ExitCode> {
-    let none = || Exit::usage("no PD specified: pass --state FILE or set FLOTILLA_STATE");
-    let file = StateFile::chosen(args.state.as_ref()).ok_or_else(none)?;
-    let clusters = StateFile::load(&file)?.clusters;
-    let named =
-        |one: &&ClusterState| one.name == args.cluster || one.id.to_string() == args.cluster;
-    let Some(own) = clusters.iter().find(named) else {
-        let names: Vec<&str> = clusters.iter().map(|one| one.name.as_str()).collect();
-        let (name, names) = (&args.cluster, names.join(", "));
-        return Err(Exit::usage(format!("no cluster `{name}` in the state file: one of {names}")));
-    };
-    let own = Pds::of(own)?;
-    serve::block_on(async {
-        let peers = peers_of(&own.status().await?, &clusters)?;
-        rejoin(args, &own, &peers).await
-    })?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The peers whose state the cluster needs: all that it has not fenced.
-fn peers_of(own: &ClusterStatus, clusters: &[ClusterState]) -> anyhow::Result<Vec<Pds>> {
-    let (name, mut peers) = (&own.map.name, Vec::new());
-    for peer in own.map.peers.iter().filter(|peer| peer.counts()) {
-        let Some(listed) = clusters.iter().find(|one| one.id == peer.id) else {
-            let peer = &peer.name;
-            return Err(Exit::usage(format!(
-                "add `{peer}`, a peer of `{name}`, to the state file"
-            )));
-        };
-        peers.push(Pds::of(listed)?);
-    }
-    if peers.is_empty() {
-        anyhow::bail!("`{name}` has no peer that it has not fenced: there is nothing to rejoin");
-    }
-    Ok(peers)
-}
-
-async fn rejoin(args: &RejoinArgs, own: &Pds, peers: &[Pds]) -> anyhow::Result<()> {
-    let limit = if args.dry_run { args.timeout.min(DRY_RUN_WAIT) } else { args.timeout };
-    let (began, mut printed) = (Instant::now(), Instant::now());
-    let (mut stage, mut live_polls) = (Stage::Start, 0);
-    loop {
-        let step = match Mesh::read(own, peers).await {
-            Ok(mesh) => mesh.next(stage, args.force),
-            // Nothing is changed unless every PD answers. Afterwards one may be restarting.
-            Err(error) if stage == Stage::Start => return Err(error),
-            Err(error) => Step::Wait(exit::in_a_line(&error)),
-        };
-        live_polls = if matches!(step, Step::Done(_)) { live_polls + 1 } else { 0 };
-        match step {
-            Step::Refuse(reason) => anyhow::bail!(reason),
-            Step::Reconcile(pairs) => {
-                for (from, to) in pairs {
-                    for peer in peers.iter().filter(|peer| peer.id == from) {
-                        peer.operate(to, LinkOp::Merge, args.dry_run).await?;
-                    }
-                }
-                stage = Stage::Reconciling;
-            }
-            Step::Raise { to, fenced_by } => {
-                own.operate(own.id, LinkOp::Rejoin { incarnation: to }, args.dry_run).await?;
-                for peer in peers.iter().filter(|peer| fenced_by.contains(&peer.id)) {
-                    peer.operate(own.id, LinkOp::Return, args.dry_run).await?;
-                }
-                if args.dry_run {
-                    print_plan(&[], false);
-                    return Ok(());
-                }
-                stage = Stage::Raised;
-            }
-            Step::Done(lines) if live_polls >= LIVE_POLLS => {
-                print_plan(&lines, !args.dry_run);
-                return Ok(());
-            }
-            Step::Done(_) => {}
-            Step::Wait(reason) if began.elapsed() >= limit && args.dry_run => {
-                let line = format!("it would now wait: {reason}");
-                print_plan(&[line], false);
-                return Ok(());
-            }
-            Step::Wait(reason) if began.elapsed() >= limit => {
-                let line = format!("{reason}; {}", how_to_resume(stage, args.force));
-                return Err(Exit::error(exit::TIMED_OUT, line));
-            }
-            Step::Wait(reason) if printed.elapsed() >= PRINT_INTERVAL => {
-                printed = Instant::now();
-                println!("waiting: {reason}");
-            }
-            Step::Wait(_) => {}
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
 
 /// With `--force`, another run would raise the incarnation again.
-fn how_to_resume(stage: Stage, force: bool) -> &'static str {
+pub fn how_to_resume(stage: Stage, force: bool) -> &'static str {
     if force && stage == Stage::Raised {
         "run the command again without --force to keep waiting"
     } else {
@@ -237,12 +68,6 @@ fn standing_at(at: &ClusterStatus, of: &ClusterStatus) -> Option<Standing> {
 }
 
 impl Mesh {
-    async fn read(own: &Pds, peers: &[Pds]) -> anyhow::Result<Mesh> {
-        let peers = futures::future::try_join_all(peers.iter().map(Pds::status));
-        let (own, peers) = futures::future::try_join(own.status(), peers).await?;
-        Ok(Mesh { own, peers })
-    }
-
     pub fn next(&self, stage: Stage, force: bool) -> Step {
         let (id, name) = (self.own.map.cluster, &self.own.map.name);
         let mut fenced_by = Vec::new();
@@ -372,10 +197,7 @@ fn waits(from: &ClusterStatus, to: &ClusterStatus, notes: &mut Vec<String>) -> O
     let (sender, receiver) = (&from.map.name, &to.map.name);
     let summary = link_summary::outgoing(from).into_iter().find(|link| link.to == *receiver);
     if summary.is_some_and(|link| link.groups < link.groups_wanted) {
-        return Some(format!(
-            "the syncers of `{sender}` have not reported all groups; if its nodes and syncers have \
-             exited, restart them"
-        ));
+        return Some(format!("the syncers of `{sender}` have not reported all groups"));
     }
     for link in links_to(from, to.map.cluster) {
         let (state, detail) = (link.state.word(), &link.detail);
@@ -513,7 +335,7 @@ mod tests {
         let why = refusal(&fenced, Stage::Start);
         assert!(why.contains("fence north --cluster west"), "{why}");
         assert!(!why.contains("--cluster east"), "{why}");
-        // Once west has fenced north, `peers_of` leaves it out.
+        // Once west has fenced north, it is left out.
         fenced.peers.truncate(1);
         assert_eq!(fenced.next(Stage::Start, false), raise(2, &[1]));
     }

@@ -1,0 +1,236 @@
+//! `flotilla link rejoin`, and the same steps in a failback: brings back a cluster that was wiped,
+//! restored or fenced.
+//!
+//! The command keeps no state. It reads the status of every cluster, takes the next step that
+//! follows from it, and repeats that until all links are live, so it can be interrupted and run
+//! again. It does not fence the cluster: the peers then keep their tombstones until the cluster has
+//! them, and the new incarnation alone makes them refuse the old one.
+
+mod plan;
+
+use crate::admin::home::clusters::{Clusters, Snapshot, name_at};
+use crate::admin::home::{Report, rewind};
+use crate::exit::{self, Exit};
+use crate::serve;
+use anyhow::bail;
+use clap::Args;
+use flotilla_topology::api::{ClusterStatus, LinkOp, PdRequest};
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::units::parse_duration;
+use plan::{Mesh, Stage, Step, how_to_resume};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// How often the clusters are asked.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Polls in a row that must find every link live: a syncer reports once a second.
+const LIVE_POLLS: u32 = 4;
+/// Polls in a row that must find an obstacle to a rejoin that has begun. A stopped link is checked
+/// again after 5 s.
+const OBSTACLE_POLLS: u32 = 20;
+/// How often the reason for waiting is printed.
+const PRINT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a dry run waits for the links to report a verdict.
+const DRY_RUN_WAIT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Args)]
+pub(super) struct RejoinArgs {
+    /// Name or id of the cluster that was wiped, restored or fenced.
+    cluster: String,
+    /// Print what would happen without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// Rejoin even if no link reports the need, as with syncers of an earlier release.
+    #[arg(long)]
+    force: bool,
+    /// File for writes that the cluster accepted in place of a namespace's home. An existing file is
+    /// kept, and the new one gets a number. Default: cut-off-CLUSTER.jsonl.
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// Stop waiting after this long, with exit code 5. The rejoin itself continues.
+    #[arg(long, value_parser = parse_duration, default_value = "600s")]
+    timeout: Duration,
+    /// State file that lists the PDs and certificates of all clusters. Defaults to FLOTILLA_STATE.
+    #[arg(long, value_name = "FILE")]
+    state: Option<PathBuf>,
+}
+
+pub(super) fn run(args: &RejoinArgs) -> anyhow::Result<ExitCode> {
+    let clusters = Clusters::load(args.state.as_ref())?;
+    let (cluster, mut report) = (clusters.find(&args.cluster)?, Report::plain(args.dry_run));
+    let (out, deadline) = (args.out.as_deref(), Instant::now() + args.timeout);
+    let rejoin = Rejoin { clusters: &clusters, cluster, out, force: args.force, deadline };
+    serve::block_on(async {
+        let snapshot = clusters.around(cluster).await?;
+        if rewind::awaits_failback(&snapshot, cluster) {
+            let name = &snapshot.statuses[&cluster].map.name;
+            bail!(
+                "refused: `{name}` was cut off by a failover: run `flotilla failback --to {name}`"
+            );
+        }
+        rejoin.run(snapshot, &mut report).await
+    })?;
+    report.finish()
+}
+
+/// The rejoin of one cluster.
+pub struct Rejoin<'a> {
+    pub clusters: &'a Clusters,
+    pub cluster: ClusterId,
+    /// Where to save writes that were cut off.
+    pub out: Option<&'a Path>,
+    /// Raise the incarnation even if nothing shows the need.
+    pub force: bool,
+    pub deadline: Instant,
+}
+
+impl Rejoin<'_> {
+    /// Returns when all links are live. `first` has the cluster and the peers that it counts.
+    pub async fn run(&self, mut first: Snapshot, report: &mut Report) -> anyhow::Result<()> {
+        self.adopt_fences(&mut first, report).await?;
+        // Nothing else is changed unless every PD answers. Afterwards one may be restarting.
+        let mut snapshot = Ok(self.complete(first)?);
+        let (began, mut printed) = (Instant::now(), Instant::now());
+        let (mut stage, mut live_polls, mut obstacle_polls) = (Stage::Start, 0, 0);
+        loop {
+            let step = match &snapshot {
+                Ok(snapshot) => self.next(snapshot, &mut stage, report).await?,
+                Err(error) => Step::Wait(exit::in_a_line(error)),
+            };
+            live_polls = if matches!(step, Step::Done(_)) { live_polls + 1 } else { 0 };
+            obstacle_polls = if matches!(step, Step::Refuse(_)) { obstacle_polls + 1 } else { 0 };
+            let is_late = Instant::now() >= self.deadline;
+            match step {
+                Step::Refuse(why) if stage != Stage::Raised || obstacle_polls >= OBSTACLE_POLLS => {
+                    bail!("refused: {why}")
+                }
+                Step::Reconcile(pairs) => {
+                    for (from, to) in pairs {
+                        self.operate(from, to, LinkOp::Merge, report).await?;
+                    }
+                    stage = Stage::Reconciling;
+                }
+                Step::Raise { to, fenced_by } => {
+                    let own = self.cluster;
+                    self.operate(own, own, LinkOp::Rejoin { incarnation: to }, report).await?;
+                    for peer in fenced_by {
+                        self.operate(peer, own, LinkOp::Return, report).await?;
+                    }
+                    if report.dry_run {
+                        return Ok(());
+                    }
+                    stage = Stage::Raised;
+                }
+                Step::Done(lines) if live_polls >= LIVE_POLLS => {
+                    lines.into_iter().for_each(|line| report.say(line));
+                    return Ok(());
+                }
+                Step::Wait(why)
+                    if report.dry_run && (is_late || began.elapsed() >= DRY_RUN_WAIT) =>
+                {
+                    report.say(format!("it would now wait: {why}"));
+                    return Ok(());
+                }
+                Step::Wait(why) if is_late => {
+                    let line = format!("{why}; {}", how_to_resume(stage, self.force));
+                    return Err(Exit::error(exit::TIMED_OUT, line));
+                }
+                Step::Wait(why) if printed.elapsed() >= PRINT_INTERVAL => {
+                    printed = Instant::now();
+                    report.print(&format!("waiting: {why}"));
+                }
+                Step::Refuse(_) | Step::Done(_) | Step::Wait(_) => {}
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            snapshot = self.read().await;
+        }
+    }
+
+    /// The next step. Before one that starts a rejoin, this saves the writes that it will undo.
+    async fn next(
+        &self,
+        snapshot: &Snapshot,
+        stage: &mut Stage,
+        report: &mut Report,
+    ) -> anyhow::Result<Step> {
+        let own = snapshot.statuses[&self.cluster].clone();
+        let peers = snapshot.statuses.values().filter(|it| it.map.cluster != self.cluster);
+        let mesh = Mesh { own, peers: peers.cloned().collect() };
+        let due = rewind::due(snapshot, self.cluster);
+        if *stage == Stage::Raised && !due.is_empty() {
+            // A group has found only in its full sync that it had lost history.
+            *stage = Stage::Start;
+        }
+        let step = mesh.next(*stage, self.force || !due.is_empty());
+        let starts =
+            *stage == Stage::Start && matches!(step, Step::Reconcile(_) | Step::Raise { .. });
+        if starts && !due.is_empty() {
+            rewind::prepare(self, snapshot, &due, report).await?;
+        }
+        let unfinished = rewind::unfinished(snapshot, self.cluster);
+        report.changed |= unfinished.is_some();
+        Ok(match (step, unfinished) {
+            (Step::Done(_), Some(reason)) => Step::Wait(reason),
+            (step, _) => step,
+        })
+    }
+
+    /// Fences here whatever the peers have fenced meanwhile, or the rejoin would wait for it.
+    async fn adopt_fences(
+        &self,
+        snapshot: &mut Snapshot,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let is_fenced = |id: ClusterId| snapshot.statuses.values().any(|it| it.has_fenced(id));
+        let peers = || snapshot.statuses.values().filter(|it| it.map.cluster != self.cluster);
+        let is_given_up = |id: &ClusterId| {
+            peers().any(|peer: &ClusterStatus| peer.has_fenced(*id) && !is_fenced(peer.map.cluster))
+        };
+        let counted = peers().map(|peer| peer.map.cluster).chain(snapshot.silent.keys().copied());
+        for id in counted.filter(is_given_up).collect::<Vec<_>>() {
+            self.operate(self.cluster, id, LinkOp::Fence, report).await?;
+            snapshot.statuses.remove(&id);
+            snapshot.silent.remove(&id);
+        }
+        Ok(())
+    }
+
+    /// The status of the cluster and of all its live peers.
+    pub async fn read(&self) -> anyhow::Result<Snapshot> {
+        self.complete(self.clusters.around(self.cluster).await?)
+    }
+
+    fn complete(&self, snapshot: Snapshot) -> anyhow::Result<Snapshot> {
+        let own = &snapshot.statuses[&self.cluster];
+        if let Some((id, why)) = snapshot.silent.iter().next() {
+            self.clusters.access(*id)?;
+            let line = format!("cluster `{}`: {why}; see `flotilla status`", name_at(own, *id));
+            return Err(Exit::error(exit::CANNOT_CONNECT, line));
+        }
+        if snapshot.statuses.len() == 1 {
+            let name = &own.map.name;
+            bail!("`{name}` has no peer that it has not fenced: there is nothing to rejoin");
+        }
+        Ok(snapshot)
+    }
+
+    /// Has the PD of one cluster change its link to `peer`, and prints what it answers.
+    pub async fn operate(
+        &self,
+        at: ClusterId,
+        peer: ClusterId,
+        op: LinkOp,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let ((addresses, files), name) = (self.clusters.access(at)?, self.clusters.name(at));
+        // The rest of these answers names steps that this command takes.
+        let shown = if matches!(op, LinkOp::Rejoin { .. }) { usize::MAX } else { 1 };
+        let request = PdRequest::Link { peer: peer.to_string(), op, dry_run: report.dry_run };
+        let asked = super::ask(addresses, files, request).await;
+        let (lines, _) = asked.map_err(|error| error.context(format!("cluster `{name}`")))?;
+        lines.iter().take(shown).for_each(|line| report.say(format!("{name}: {line}")));
+        report.changed = true;
+        Ok(())
+    }
+}

@@ -1,0 +1,319 @@
+//! Failovers, failbacks and rejoins during which a second thing goes wrong.
+
+use crate::harness::{Demo, Process, Redis, alone, eventually, light, metric, said};
+use serde_json::{Value as Json, json};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+/// One node in each of these regions. East is the home of `default`, which has two groups.
+fn regions(names: &str) -> Demo {
+    let args = ["--datacenters", names, "--nodes", "1", "--partitions", "2", "--rtt", "10ms"];
+    let demo = Demo::start(&args);
+    demo.moves_home(&["namespace", "home", "0", "east"]);
+    demo
+}
+
+/// Sets the keys `k:N` to incompressible values.
+fn fill(redis: &mut Redis, numbers: Range<usize>, bytes: usize) {
+    for numbers in Vec::from_iter(numbers).chunks(500) {
+        let pair = |number: &usize| {
+            let mut value = vec![0u8; bytes];
+            rand::fill(&mut value[..]);
+            [format!("k:{number}").into_bytes(), value]
+        };
+        let words: Vec<_> =
+            [b"MSET".to_vec()].into_iter().chain(numbers.iter().flat_map(pair)).collect();
+        assert_eq!(redis.send(&words).expect("a reply").text().as_deref(), Some("OK"));
+    }
+}
+
+fn refusal_starts(redis: &mut Redis, command: &[&str], prefix: &str) {
+    eventually(&format!("{command:?} gets {prefix}"), || match redis.try_call(command) {
+        Err(error) if error.starts_with(prefix) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+}
+
+impl Demo {
+    fn file(&self, name: &str) -> PathBuf {
+        Path::new(&self.state).with_file_name(name)
+    }
+
+    fn status_json(&self) -> Json {
+        serde_json::from_slice(&self.tool(&["status", "--json"]).stdout).expect("JSON")
+    }
+
+    /// Waits until the first crisis is of this kind and names this command.
+    fn advises(&self, kind: &str, command: &[&str]) {
+        eventually(&format!("the status advises {command:?}"), || {
+            let first = &self.status_json()["crises"][0];
+            let is_so = first["kind"] == kind && first["remedy"]["command"] == json!(command);
+            if is_so { Ok(()) } else { Err(first.to_string()) }
+        });
+    }
+
+    fn refuses(&self, command: &[&str], words: &str) {
+        let output = self.tool(command);
+        assert!(
+            output.status.code() == Some(1) && said(&output).contains(words),
+            "{}",
+            said(&output)
+        );
+    }
+
+    /// Runs a rejoin or a failback, and returns the file of cut-off writes.
+    fn brings_back(&self, command: &[&str]) -> String {
+        let file = self.file(&format!("{}.jsonl", rand::random::<u32>()));
+        self.does(&[command, &["--out", file.to_str().unwrap(), "--timeout", "120s"]].concat());
+        std::fs::read_to_string(file).unwrap_or_default()
+    }
+
+    fn ends_healthy(self) {
+        self.does(&["status", "--wait", "--timeout", "60s"]);
+        self.verify_equal();
+        self.stop();
+    }
+}
+
+#[test]
+fn a_wiped_standby_closes_and_its_writes_never_reach_the_home() {
+    let _machine = light();
+    let demo = regions("east,west");
+    let mut east = demo.redis("east", 0);
+    east.call(&["SET", "balance", "500"]);
+    east.becomes(&["WAITDC", "1", "1000"], "1");
+    demo.ctl(&["cut", "east", "west"]);
+    let mut west = demo.wipe_west();
+    assert_eq!(west.call(&["SET", "balance", "0", "NX"]), "OK");
+    demo.advises("two-homes", &["link", "rejoin", "west"]);
+    demo.ctl(&["heal"]);
+    refusal_starts(&mut west, &["SET", "lock", "west"], "READONLY");
+    demo.advises("one-copy", &["link", "rejoin", "west"]);
+    demo.refuses(&["switchover", "--to", "west", "--force"], "was wiped");
+    assert!(demo.brings_back(&["link", "rejoin", "west"]).contains(r#""key":"balance""#));
+    for redis in [&mut east, &mut west] {
+        assert_eq!([redis.call(&["GET", "balance"]), redis.call(&["DBSIZE"])], ["500", "1"]);
+    }
+    demo.ends_healthy();
+}
+
+#[test]
+fn a_restored_home_accepts_no_write_until_it_has_what_it_lost() {
+    let _machine = light();
+    let demo = regions("east,west");
+    demo.moves_home(&["switchover", "--to", "west"]);
+    demo.redis("west", 0).call(&["SET", "balance", "100"]);
+    let dirs = demo.kill_west();
+    let copy_of = |dir: &PathBuf| demo.file(dir.file_name().unwrap().to_str().unwrap());
+    dirs.iter().for_each(|dir| crate::rejoin::copy(dir, &copy_of(dir)));
+    demo.restart_west().becomes(&["SET", "balance", "500"], "OK");
+    demo.redis("east", 0).becomes(&["GET", "balance"], "500");
+    for dir in demo.kill_west() {
+        std::fs::remove_dir_all(&dir).unwrap();
+        std::fs::rename(copy_of(&dir), dir).unwrap();
+    }
+    let mut west = demo.restart_west();
+    assert!(west.try_call(&["DECR", "balance"]).unwrap_err().starts_with("TRYAGAIN"));
+    demo.advises("writes-stopped", &["link", "rejoin", "west"]);
+    assert_eq!(demo.brings_back(&["link", "rejoin", "west"]), "");
+    assert_eq!(west.call(&["DECR", "balance"]), "499");
+    demo.ends_healthy();
+}
+
+#[test]
+fn a_namespace_that_is_created_again_takes_neither_the_home_nor_its_keys() {
+    let _machine = light();
+    let demo = regions("east,west");
+    let mut east = demo.redis("east", 0);
+    east.call(&["SET", "balance", "500"]);
+    let create_again = |flags: &[&str]| {
+        demo.ctl(&["cut", "east", "west"]);
+        demo.does(&["namespace", "drop", "default", "--yes", "--cluster", "west"]);
+        let create = ["namespace", "create", "default", "--partitions", "1", "--replicas", "1"];
+        demo.does(&[&create[..], &["--cluster", "west"], flags].concat());
+        eventually("the new namespace is served", || {
+            let mut west = demo.redis("west", 0);
+            let size = crate::harness::show(&west.try_call(&["DBSIZE"])?);
+            if size == "0" { Ok(west) } else { Err(size) }
+        })
+    };
+    east.becomes(&["WAITDC", "1", "1000"], "1");
+    let mut west = create_again(&["--home", "west"]);
+    demo.ctl(&["heal"]);
+    west.becomes(&["GET", "balance"], "500");
+    refusal_starts(&mut west, &["SET", "balance", "0"], "READONLY");
+    demo.does(&["status", "--wait", "--timeout", "60s"]);
+
+    west = create_again(&["--synced"]);
+    assert_eq!(west.call(&["SET", "balance", "0", "NX"]), "OK");
+    demo.ctl(&["heal"]);
+    demo.advises("one-copy", &["link", "rejoin", "west"]);
+    assert!(demo.brings_back(&["link", "rejoin", "west"]).contains(r#""key":"balance""#));
+    assert_eq!(east.call(&["INCR", "balance"]), "501");
+    demo.ends_healthy();
+}
+
+#[test]
+fn the_old_home_keeps_every_key_when_the_new_one_dies_during_the_failback() {
+    let _machine = light();
+    let demo = regions("east,west");
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    fill(&mut east, 0..2000, 100);
+    east.becomes(&["WAITDC", "1", "1000"], "1");
+    demo.moves_home(&["failover", "--to", "west", "--force"]);
+    demo.ctl(&["cut", "east", "west"]);
+    demo.moves_home(&["failover", "--to", "east", "--force"]);
+    // Each has fenced the other, and the later home stands.
+    demo.advises("two-homes", &["failback", "--to", "west"]);
+    fill(&mut east, 0..2000, 1000);
+    demo.ctl(&["wan", "east", "west", "--rate", "1mbit"]);
+    demo.ctl(&["heal"]);
+    let out = demo.file("first.jsonl");
+    let words = ["failback", "--out", out.to_str().unwrap(), "--state", &demo.state];
+    let mut failback = Process::start(&words, &demo.file("failback.log"));
+    let syncer = &demo.cluster("west")["syncers"][0];
+    let received = || metric(syncer, "flotilla_merge_received_rows_total").iter().sum::<f64>();
+    eventually("rows arrive", || if received() > 0.0 { Ok(()) } else { Err(failback.output()) });
+    demo.ctl(&["kill", "east"]);
+    failback.kill();
+    assert!(received() < 2000.0, "the failback was interrupted");
+
+    demo.refuses(&["failover", "--to", "west"], "--force");
+    demo.moves_home(&["failover", "--to", "west", "--force"]);
+    assert_eq!(west.call(&["DBSIZE"]), "2000");
+    let missing = 2000 - received() as usize;
+    demo.ctl(&["wan", "east", "west", "--rate", "none"]);
+    demo.ctl(&["restart", "east"]);
+    demo.advises("one-copy", &["failback", "--to", "east"]);
+    assert!(demo.brings_back(&["failback"]).lines().count() >= missing);
+    assert_eq!(demo.redis("east", 0).call(&["DBSIZE"]), "2000");
+    demo.ends_healthy();
+}
+
+#[test]
+fn a_region_in_its_first_full_sync_is_not_promoted() {
+    let _machine = light();
+    let demo = regions("east,west");
+    fill(&mut demo.redis("east", 0), 0..3000, 1000);
+    demo.redis("east", 0).becomes(&["WAITDC", "1", "1000"], "1");
+    demo.ctl(&["wan", "east", "west", "--rate", "500kbit"]);
+    demo.does(&["namespace", "drop", "default", "--yes", "--cluster", "west"]);
+    let settings = ["--home", "east", "--partitions", "1", "--replicas", "1", "--cluster", "west"];
+    demo.does(&[&["namespace", "create", "default"][..], &settings].concat());
+    demo.refuses(&["failover", "--to", "west"], "`east` is working");
+    demo.ctl(&["kill", "east"]);
+    demo.refuses(&["failover", "--to", "west"], "may lack any of its keys");
+    assert_eq!(
+        demo.status_json()["crises"][0]["remedy"],
+        json!({ "start": "east", "command": null })
+    );
+    demo.stop();
+}
+
+#[test]
+fn an_abort_reopens_the_old_home_without_the_bystander_and_tokens_cross_a_third_region() {
+    let _machine = light();
+    let demo = regions("east,west,north");
+    let mut east = demo.redis("east", 0);
+    demo.ctl(&["kill", "north"]);
+    let stuck = demo.tool(&["switchover", "--to", "west", "--force", "--timeout", "1s"]);
+    assert_eq!(stuck.status.code(), Some(5), "{}", said(&stuck));
+    refusal_starts(&mut east, &["SET", "k", "v"], "READONLY");
+    demo.moves_home(&["switchover", "--to", "east"]);
+    east.call(&["SET", "k", "aborted"]);
+    demo.ctl(&["restart", "north"]);
+    demo.redis("north", 0).becomes(&["GET", "k"], "aborted");
+    demo.does(&["status", "--wait", "--timeout", "60s"]);
+
+    let mut token_of = |key: &str, peer: Option<&str>| {
+        east.call(&["SET", key, "v"]);
+        peer.inspect(|peer| east.becomes(&["WAITDC", peer, "1000"], "1"));
+        east.call(&["FLOTILLA", "TOKEN"])
+    };
+    demo.ctl(&["cut", "east", "west"]);
+    let relayed = token_of("relayed", Some("north"));
+    demo.ctl(&["cut", "east", "north"]);
+    let lost = token_of("lost", None);
+    let check_tokens = |cluster: &str| {
+        let mut redis = demo.redis(cluster, 0);
+        assert_eq!(redis.call(&["FLOTILLA", "AFTER", &relayed, "5000"]), "OK");
+        let refusal = redis.try_call(&["FLOTILLA", "AFTER", &lost, "5000"]).unwrap_err();
+        assert!(refusal.contains("cannot be confirmed"), "{refusal}");
+    };
+    demo.moves_home(&["failover", "--to", "west", "--force"]);
+    check_tokens("west");
+    demo.ctl(&["heal"]);
+    assert_eq!(demo.brings_back(&["failback"]).lines().count(), 1);
+    check_tokens("east");
+    demo.ends_healthy();
+}
+
+#[test]
+fn a_moved_key_survives_a_failover_of_all_databases() {
+    let _machine = light();
+    let demo = Demo::start_colocated(&["--nodes", "1", "--rtt", "10ms"]);
+    demo.moves_home(&["namespace", "home", "1", "east"]);
+    demo.route_answers("west", "/available", 200, "");
+    demo.ctl(&["cut", "east", "west"]);
+    demo.route_answers("west", "/available?namespace=1&max_lag_ms=200", 503, "peer `east`");
+    demo.route_answers("west", "/available?max_lag_ms=200", 200, "");
+    demo.ctl(&["heal"]);
+    let moved = demo.moves_home(&["namespace", "home", "0-15", "east"]);
+    assert_eq!(moved["namespaces"].as_array().unwrap().len(), 16);
+
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    east.call(&["MSET", "old", "v", "back", "v"]);
+    for (from, to) in [("0", "1"), ("1", "0"), ("0", "1")] {
+        east.call(&["SELECT", from]);
+        assert_eq!(east.call(&["MOVE", "back", to]), "1");
+    }
+    east.becomes(&["WAITDC", "1", "1000"], "1");
+    demo.ctl(&["wan", "east", "west", "--rate", "1mbit"]);
+    east.call(&["SELECT", "1"]);
+    fill(&mut east, 0..1, 6 << 20);
+    east.call(&["SELECT", "0"]);
+    assert_eq!(east.call(&["MOVE", "old", "1"]), "1");
+    // A later write of another database overtakes the large value, as the delete would have.
+    let mut other = demo.redis("east", 0);
+    other.call(&["SELECT", "2"]);
+    other.call(&["SET", "later", "v"]);
+    other.becomes(&["WAITDC", "1", "1000"], "1");
+    demo.ctl(&["kill", "east"]);
+    demo.advises("writes-stopped", &["failover", "--to", "west"]);
+    demo.refuses(&["failover", "--to", "west", "--max-loss", "1s"], "above --max-loss");
+    assert_eq!(
+        demo.moves_home(&["failover", "--to", "west"])["namespaces"].as_array().unwrap().len(),
+        16
+    );
+    assert_eq!(west.call(&["KEYS", "*"]), "old");
+    west.call(&["SELECT", "1"]);
+    assert_eq!(west.call(&["KEYS", "*"]), "back");
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_failback_of_a_million_keys_sends_under_two_percent_of_the_data() {
+    const KEYS: usize = 1_000_000;
+    const VALUE_BYTES: usize = 100;
+    let _machine = alone();
+    let demo = regions("east,west");
+    let mut east = demo.redis("east", 0);
+    fill(&mut east, 0..KEYS, VALUE_BYTES);
+    east.becomes(&["WAITDC", "1", "1000"], "1");
+    demo.ctl(&["cut", "east", "west"]);
+    fill(&mut east, KEYS - 50..KEYS + 50, VALUE_BYTES);
+    demo.moves_home(&["failover", "--to", "west", "--force"]);
+    demo.ctl(&["heal"]);
+    let sent = || {
+        let syncers = ["east", "west"].map(|name| demo.cluster(name)["syncers"][0].clone());
+        let names = ["flotilla_merge_sent_bytes_total", "flotilla_link_sent_bytes_total"];
+        syncers.iter().flat_map(|it| names.map(|name| metric(it, name))).flatten().sum::<f64>()
+    };
+    let before = sent();
+    assert_eq!(demo.brings_back(&["failback"]).lines().count(), 100);
+    let (bytes, data) = (sent() - before, (KEYS * VALUE_BYTES) as f64);
+    println!("the failback sent {bytes} bytes, {:.2} % of the values", 100.0 * bytes / data);
+    assert!(bytes < 0.02 * data);
+    demo.ends_healthy();
+}

@@ -1,0 +1,41 @@
+// The home is lost, fails over, and comes back without its syncer. The page is that of east.
+
+const assert = require("node:assert/strict");
+const { demo, eventually, flotilla, screenshot, shows, test } = require("./browser.js");
+
+/** Waits for a headline, and checks that the page advises no other procedure. */
+async function headline(page, level, pattern, command) {
+  await shows(page.locator("h1"), pattern);
+  await eventually(async () => {
+    assert.equal(await page.locator("#verdict").getAttribute("data-level"), level);
+    const text = await page.locator("main").innerText();
+    const advised = text.match(/flotilla (failover|failback|switchover|link \w+)/g);
+    assert.deepEqual([...new Set(advised)], [`flotilla ${command}`]);
+    assert.doesNotMatch(text, /writes continue|No writes at stake/i);
+  });
+}
+
+test(async (open) => {
+  const page = await open();
+  await eventually(() => flotilla("namespace", "home", "0-15", "west"));
+  await shows(page.locator("#events"), /The home of default, 1-15 is west; here it is read-only/);
+  await shows(page.locator(".stake").nth(1), /Safe time: east .* [0-4] s ago/);
+
+  await demo("kill", "west");
+  await headline(page, "bad", /^Writes to default, 1-15 have stopped.*--to east/, "failover");
+  await shows(page.locator(".stake").first(), /last reachable copy/i);
+  await screenshot(page, "crisis-writes-stopped");
+
+  await flotilla("failover", "--to", "east");
+  await headline(page, "warn", /^Only one copy of default, 1-15 is left/, "failback");
+  await screenshot(page, "crisis-one-copy");
+
+  // Without its syncer, west cannot hear of the failover.
+  await demo("restart", "west-pd");
+  await demo("restart", "west-n1");
+  await headline(page, "bad", /^Two homes are open for default, 1-15/, "failback");
+  await screenshot(page, "crisis-two-homes");
+
+  await demo("restart", "west");
+  await headline(page, "warn", /^Only one copy .* Run flotilla failback --to west/, "failback");
+});

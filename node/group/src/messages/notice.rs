@@ -1,0 +1,111 @@
+//! Notices to the leader of a group with a home: the payload of RPC kind 41. Needs format level 3.
+
+use crate::messages::sync::WireValue;
+use crate::messages::token::WriteMark;
+use crate::sync::home::Statement;
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_topology::ids::{GroupId, Incarnation};
+
+const NOTICE_VERSION: u8 = 1;
+/// The first byte of a captured dependency, where effects have their kind.
+const DEPENDENCY_KIND: u8 = 5;
+
+type Decoded<T> = Result<T, DecodeError>;
+
+/// Something that a group cannot learn from its log or its links.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Notice {
+    /// A peer knows this assignment.
+    Assignment(Statement),
+    /// A peer has writes of this group that the group has lost.
+    RolledBack,
+    /// The group's copy must be rewound before it is written or shipped again.
+    CutOff,
+    /// The next entries depend on writes of another group.
+    Dependency(Dependency),
+}
+
+/// A notice for one group. It is not applied in any other incarnation of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NoticeRequest {
+    /// The group.
+    pub group: GroupId,
+    /// The incarnation that the sender has observed.
+    pub incarnation: Incarnation,
+    /// What the group must know.
+    pub notice: Notice,
+}
+
+impl NoticeRequest {
+    /// The payload of the RPC.
+    pub fn encode(&self) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(NOTICE_VERSION);
+        out.put_group(self.group);
+        out.put_u32(self.incarnation.0);
+        match &self.notice {
+            Notice::Assignment(statement) => {
+                out.put_u8(1);
+                statement.put(&mut out);
+            }
+            Notice::RolledBack => out.put_u8(2),
+            Notice::CutOff => out.put_u8(3),
+            Notice::Dependency(Dependency(mark)) => {
+                out.put_u8(4);
+                mark.put(&mut out);
+            }
+        }
+        out.into_bytes()
+    }
+
+    /// Reads what [`NoticeRequest::encode`] wrote.
+    pub fn decode(payload: &[u8]) -> Decoded<NoticeRequest> {
+        let mut from = Decoder::new(payload);
+        from.version(NOTICE_VERSION)?;
+        let (group, incarnation) = (from.group()?, Incarnation(from.u32()?));
+        let unknown = from.error("a notice (1 to 4)");
+        let notice = match from.u8()? {
+            1 => Notice::Assignment(Statement::take(&mut from)?),
+            2 => Notice::RolledBack,
+            3 => Notice::CutOff,
+            4 => Notice::Dependency(Dependency(WriteMark::take(&mut from)?)),
+            _ => return Err(unknown),
+        };
+        from.finish()?;
+        Ok(NoticeRequest { group, incarnation, notice })
+    }
+}
+
+/// Writes of another group that a peer must have before it merges the rest of this group's log.
+/// MOVE records one before it deletes its source, so that a failover never finds the key in neither
+/// database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Dependency(pub WriteMark);
+
+impl Dependency {
+    /// Whether the body of a captured effect is a dependency.
+    pub fn is_one(body: &[u8]) -> bool {
+        body.first() == Some(&DEPENDENCY_KIND)
+    }
+
+    /// The value of the row, which the syncer captures like an effect.
+    pub fn encode(&self) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(DEPENDENCY_KIND);
+        self.0.put(&mut out);
+        out.into_bytes()
+    }
+
+    /// Reads what [`Dependency::encode`] wrote.
+    pub fn decode(body: &[u8]) -> Decoded<Dependency> {
+        let mut from = Decoder::new(body);
+        let other = from.error("a dependency");
+        if from.u8()? != DEPENDENCY_KIND {
+            return Err(other);
+        }
+        let mark = WriteMark::take(&mut from)?;
+        from.finish()?;
+        Ok(Dependency(mark))
+    }
+}

@@ -1,0 +1,152 @@
+//! Keeps out the writes that the home must never get: rules 4 to 7 of the parent module.
+
+use super::{HomeRow, LocalRow, Moment, Statement, VETTED_MS, has_rows, rewind, settle_inheriting};
+use crate::context::GroupContext;
+use crate::sync::cursor::{self, SourceGroup};
+use crate::sync::full::import_request::SyncSnapshotMeta;
+use crate::sync::history::{self, record::Record};
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_model::keys;
+use flotilla_model::view::View;
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::refusal;
+use flotilla_topology::slot::SlotRange;
+use std::io;
+
+/// Why a batch of a source group's log is refused, if it is.
+pub(crate) fn refuses_log(
+    view: &View<'_>,
+    moment: Moment,
+    (source, slots): (SourceGroup, SlotRange),
+    has_cursor: bool,
+) -> io::Result<Option<String>> {
+    let local = LocalRow::read(view)?;
+    if local.is_cut_off() {
+        return Ok(Some(refusal::cut_off("receiving")));
+    }
+    if local.rewinding {
+        return Ok(Some(refusal::needs_full_sync()));
+    }
+    if has_cursor {
+        return Ok(None);
+    }
+    if HomeRow::read(view)?.is_some_and(|row| row.cut_off.contains_key(&source.0.cluster)) {
+        return Ok(Some(refusal::cut_off("sending")));
+    }
+    Ok(needs_vetting(view, moment, source, slots)?.then(refusal::needs_full_sync))
+}
+
+/// Rule 7: whether a source group is new, and replaces one that had stated an assignment.
+fn needs_vetting(
+    view: &View<'_>,
+    moment: Moment,
+    source: SourceGroup,
+    slots: SlotRange,
+) -> io::Result<bool> {
+    let cursors = cursor::read_view(view)?;
+    let is_checked =
+        moment.shipped_level >= FormatLevel::THREE && !flaws::has(Flaw::LostStateTrusted);
+    if !is_checked || cursors.contains_key(&source) {
+        return Ok(false);
+    }
+    for (former, cursor) in cursors.iter().filter(|((it, _), _)| it.cluster == source.0.cluster) {
+        if cursor.slots.intersects(&slots) && Statement::read(view, *former)?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Checks a full sync that is about to open, and returns the reason if it is refused. If it is
+/// accepted, the group adopts the source's assignment.
+pub(crate) fn open_full_sync(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+    cut: &SyncSnapshotMeta,
+) -> io::Result<Option<String>> {
+    let (ours, local) = (HomeRow::read(view)?, LocalRow::read(view)?);
+    let is_vetted = cut.home.as_ref().is_some_and(|theirs| theirs.discarded_ms >= VETTED_MS);
+    if !is_vetted && needs_vetting(view, moment, (cut.origin, cut.group), cut.slots)? {
+        return Ok(Some(refusal::cut_off("sending")));
+    }
+    if local.is_cut_off() {
+        return Ok(Some(refusal::cut_off("receiving")));
+    }
+    if let Some(reason) = local.rewinding.then(|| rewind::refusal(&local, context, cut)).flatten() {
+        return Ok(Some(reason));
+    }
+    if let Some(theirs) = &cut.home {
+        let mark = ours.as_ref().and_then(|ours| ours.cut_off.get(&cut.origin.cluster));
+        if mark.is_some_and(|at_ms| *at_ms > theirs.discarded_ms) {
+            return Ok(Some(refusal::cut_off("sending")));
+        }
+        if !vet(view, context, moment, cut, theirs)? {
+            return Ok(Some(refusal::cut_off("receiving")));
+        }
+    }
+    if local.rewinding {
+        rewind::accept(view, context, cut)?;
+    }
+    Ok(None)
+}
+
+/// Applies rules 4 to 6 to this group, as the snapshot's cluster knows it. Returns whether the
+/// group may keep what it has.
+fn vet(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+    cut: &SyncSnapshotMeta,
+    theirs: &HomeRow,
+) -> io::Result<bool> {
+    let (ours, has_keys) = (HomeRow::read(view)?, has_rows(view, keys::HEAD)?);
+    let mark_ms = theirs.cut_off.get(&context.origin.cluster).copied().unwrap_or(0);
+    let is_marked = mark_ms > ours.as_ref().map_or(0, |ours| ours.discarded_ms);
+    // A group that never knew of a home wrote as one of many, and its writes are still valid.
+    if is_marked && has_keys && ours.is_some() {
+        return Ok(false);
+    }
+    settle_inheriting(view, context, moment, Some(&theirs.statement), &theirs.cut_off)?;
+    let shared = cut.watermarks_of(context.origin.cluster);
+    let shared = shared.filter(|heard| heard.slots.intersects(&context.slots));
+    let heard = shared.map(|heard| heard.closed.hlc).max().filter(|hlc| hlc.0 != 0);
+    let (local, record) = (LocalRow::read(view)?, Record::read(view)?);
+    let gaps = record.iter().flat_map(|record| &record.gaps);
+    let mut untrusted = gaps.filter(|gap| gap.before > local.trusted_at);
+    let is_checked = moment.level >= FormatLevel::THREE && !flaws::has(Flaw::LostStateTrusted);
+    if is_checked && heard.is_some_and(|hlc| untrusted.any(|gap| gap.contains(hlc))) {
+        if has_keys {
+            cut_off(view, moment)?;
+            return Ok(false);
+        }
+        LocalRow { trusted_at: moment.now, ..local }.write(view);
+    }
+    let clean_ms = match (is_marked, heard) {
+        (true, _) => mark_ms.max(moment.now.ms()),
+        (false, Some(_)) => VETTED_MS,
+        (false, None) => 0,
+    };
+    if let Some(row) = HomeRow::read(view)?.filter(|row| row.discarded_ms < clean_ms) {
+        HomeRow { discarded_ms: clean_ms, ..row }.write(view);
+    }
+    Ok(true)
+}
+
+/// Rule 6, for a loss that a syncer has found.
+pub(crate) fn rolled_back(view: &mut View<'_>, moment: Moment) -> io::Result<()> {
+    let is_new = history::current_id(view)? > LocalRow::read(view)?.trusted_at;
+    if is_new && !flaws::has(Flaw::LostStateTrusted) { cut_off(view, moment) } else { Ok(()) }
+}
+
+/// Closes a group that has a home until it has been rewound.
+pub(crate) fn cut_off(view: &mut View<'_>, moment: Moment) -> io::Result<()> {
+    let local = LocalRow::read(view)?;
+    let Some(row) = HomeRow::read(view)?.filter(|_| !local.is_cut_off()) else { return Ok(()) };
+    let cut_off_ms = moment.now.ms().max(row.discarded_ms + 1);
+    LocalRow { cut_off_ms, successors: None, ..local }.write(view);
+    if row.open_in.is_some() {
+        HomeRow { open_in: None, ..row }.write(view);
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! The part of a group's home state that no other cluster sees. The row exists from format level 3.
+
+use crate::sync::history::{Gap, put_gaps, take_gaps};
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
+use flotilla_model::view::View;
+use flotilla_model::{Parts, keys};
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::stamp::Hlc;
+use std::collections::BTreeSet;
+use std::io;
+
+const VERSION: u8 = 1;
+/// Maximum number of other clusters. Cluster ids are 1 to 255.
+const CLUSTERS_MAX: usize = 254;
+
+/// The value of the row.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LocalRow {
+    /// The other homes that the group has confirmed since it was last open. `None` unless it has
+    /// been open in this incarnation.
+    pub successors: Option<BTreeSet<ClusterId>>,
+    /// When the group found that it needs a rewind, in milliseconds since 1970; 0 if it needs none.
+    pub cut_off_ms: u64,
+    /// What the group lost in cold starts up to this time has been dealt with.
+    pub trusted_at: Hlc,
+    /// A rewind has been ordered, and has not finished.
+    pub rewinding: bool,
+    /// The cluster whose rows replace the group's, once one has begun to send them.
+    pub source: Option<ClusterId>,
+    /// The intervals of the group's own writes that rewinds have undone, oldest first.
+    pub undone: Vec<Gap>,
+}
+
+impl LocalRow {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(VERSION);
+        out.put_option(self.successors.as_ref(), |out, all| {
+            out.put_varint(all.len() as u64);
+            all.iter().for_each(|cluster| out.put_cluster(*cluster));
+        });
+        out.put_varint(self.cut_off_ms);
+        out.put_hlc(self.trusted_at);
+        out.put_bool(self.rewinding);
+        out.put_option(self.source, Encoder::put_cluster);
+        put_gaps(&mut out, &self.undone);
+        out.seal(0);
+        out.into_bytes()
+    }
+
+    pub(crate) fn decode(value: &[u8]) -> Result<LocalRow, DecodeError> {
+        let mut from = Decoder::new(unseal(value)?);
+        from.version(VERSION)?;
+        let row = LocalRow {
+            successors: from.option(|from| {
+                (0..from.count(CLUSTERS_MAX, 1)?).map(|_| from.cluster()).collect()
+            })?,
+            cut_off_ms: from.varint()?,
+            trusted_at: from.hlc()?,
+            rewinding: from.bool()?,
+            source: from.option(Decoder::cluster)?,
+            undone: take_gaps(&mut from)?,
+        };
+        from.finish()?;
+        Ok(row)
+    }
+
+    /// The row of a group, or the default if it has none.
+    pub fn read(view: &View<'_>) -> io::Result<LocalRow> {
+        let row = view.get(&keys::single(keys::HOME_LOCAL))?;
+        let known = row.map(|value| LocalRow::decode(&value)).transpose();
+        Ok(known.map_err(io::Error::other)?.unwrap_or_default())
+    }
+
+    pub(super) fn write(&self, view: &mut View<'_>) {
+        view.put(keys::single(keys::HOME_LOCAL), self.encode(), Parts::NONE);
+    }
+
+    /// Whether the group's copy must not be written or shipped until it has been rewound.
+    pub fn is_cut_off(&self) -> bool {
+        self.cut_off_ms != 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_row_has_these_bytes() {
+        let row = LocalRow {
+            successors: Some([ClusterId(2)].into()),
+            cut_off_ms: 9,
+            trusted_at: Hlc(1),
+            rewinding: true,
+            source: Some(ClusterId(3)),
+            undone: Vec::new(),
+        };
+        let bytes = row.encode();
+        assert_eq!(unseal(&bytes).unwrap(), [1, 1, 1, 2, 9, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 3, 0]);
+        assert_eq!(LocalRow::decode(&bytes).unwrap(), row);
+        assert!((0..bytes.len()).all(|end| LocalRow::decode(&bytes[..end]).is_err()));
+    }
+}

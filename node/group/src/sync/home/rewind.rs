@@ -1,0 +1,158 @@
+//! A rewind undoes the writes of a group that was cut off, without deleting its copy first.
+//!
+//! It is a rejoin in which the full syncs of one peer, the *source*, replace the row ranges that
+//! differ instead of being joined with them. Nothing else is merged until the source has finished,
+//! so the group then equals an empty one that the source has filled. If the source is fenced,
+//! another peer takes its place. If all peers are, the group goes on with what it has.
+
+use super::{HomeRow, LocalRow, Moment, has_rows};
+use crate::context::GroupContext;
+use crate::sync::cursor::{self, Cursor};
+use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
+use crate::sync::history::{GAPS_MAX, Gap};
+use crate::sync::incarnation::{self, IncarnationState};
+use crate::sync::live_set::LiveSet;
+use crate::sync::receipts;
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_model::view::View;
+use flotilla_model::{Parts, keys};
+use flotilla_topology::api::Discard;
+use flotilla_topology::ids::{Incarnation, LogId};
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::{Hlc, Stamp};
+use std::io;
+
+/// The last row kind that is reserved for indexes over keys.
+const LAST_INDEX_KIND: u8 = 0x3F;
+
+/// Starts the rewind that PD has ordered, in the entry with this timestamp.
+pub(crate) fn begin(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+    order: Discard,
+) -> io::Result<()> {
+    let Some(known) = HomeRow::read(view)? else { return Ok(()) };
+    let mut row = HomeRow::new(known.statement, context.origin.incarnation);
+    (row.discarded_ms, row.discarded_by) = (order.cut_off_ms, known.discarded_by);
+    if moment.level < FormatLevel::THREE || flaws::has(Flaw::FailbackDeletesFirst) {
+        delete_data(view, context)?;
+        row.discarded_by = context.stamp(moment.now);
+    }
+    if moment.level >= FormatLevel::THREE {
+        let mut undone = LocalRow::read(view)?.undone;
+        if undone.len() == GAPS_MAX {
+            let oldest = undone.remove(0);
+            undone[0].after = undone[0].after.min(oldest.after);
+        }
+        undone.push(Gap { after: moment.now, before: moment.now });
+        LocalRow { trusted_at: moment.now, rewinding: true, undone, ..LocalRow::default() }
+            .write(view);
+    }
+    delete_kinds(view, [keys::MERGE, keys::LEVELLED, keys::LEVELS, keys::HOME_STATEMENT])?;
+    // The group then starts the incarnation afresh, and needs a full sync from every live cluster.
+    let before = Incarnation(context.origin.incarnation.0.saturating_sub(1));
+    let rejoining = IncarnationState { life: before, ..IncarnationState::default() };
+    view.put(keys::single(keys::LIFE), rejoining.encode(), Parts::NONE);
+    row.write(view);
+    Ok(())
+}
+
+/// Deletes all keys, as release 0.2.0 does. A leader of that release may take over at level 2.
+fn delete_data(view: &mut View<'_>, context: &GroupContext) -> io::Result<()> {
+    // A range of slots, even an empty one, makes the entry count as a write of this cluster. Sync
+    // snapshots then have a watermark at or above `discarded_by`, which tells them from older ones.
+    view.delete_range(keys::of_slots(keys::HEAD, context.slots));
+    delete_kinds(view, (keys::EXPIRY..=LAST_INDEX_KIND).chain([keys::ELEMENT, keys::RECEIPTS]))?;
+    for ((origin, group), Cursor { slots, .. }) in cursor::read_view(view)? {
+        view.put(keys::cursor(origin, group), reset(slots, Stamp::ZERO).encode(), Parts::NONE);
+    }
+    Ok(())
+}
+
+fn delete_kinds(view: &mut View<'_>, kinds: impl IntoIterator<Item = u8>) -> io::Result<()> {
+    for kind in kinds {
+        if has_rows(view, kind)? {
+            view.delete_range(keys::of_kind(kind));
+        }
+    }
+    Ok(())
+}
+
+/// A cursor that needs a full sync. Its row stays, to record that earlier groups are out of date.
+fn reset(slots: SlotRange, closed: Stamp) -> Cursor {
+    Cursor { position: LogId::default(), closed, slots, vector: Vec::new() }
+}
+
+/// Why a rewinding group must not be replaced with this snapshot, if it must not.
+pub(super) fn refusal(
+    local: &LocalRow,
+    context: &GroupContext,
+    cut: &SyncSnapshotMeta,
+) -> Option<String> {
+    if let Some(source) = local.source.filter(|source| *source != cut.origin.cluster) {
+        return Some(flotilla_topology::refusal::rewinding_to(source));
+    }
+    // A group that was wiped or created again is neither open nor has it received our writes.
+    let is_open = cut.home.as_ref().is_some_and(|row| row.is_open(cut.origin.incarnation));
+    let mut unheard = Vec::from_iter(cut.slots.common(&context.slots));
+    for heard in cut.watermarks_of(context.origin.cluster).filter(|it| !it.closed.is_zero()) {
+        unheard = unheard.iter().flat_map(|slots| slots.without(&heard.slots)).collect();
+    }
+    (!is_open && !unheard.is_empty())
+        .then(|| "the receiver keeps its copy, because the sender's may be incomplete".to_owned())
+}
+
+/// Makes the snapshot's cluster the source, and gives up the claim to writes that it lacks.
+pub(super) fn accept(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    cut: &SyncSnapshotMeta,
+) -> io::Result<()> {
+    let watermark = |is_wanted: &dyn Fn(&&SourceWatermark) -> bool| {
+        cut.heard.iter().filter(is_wanted).map(|heard| heard.closed).max().unwrap_or(Stamp::ZERO)
+    };
+    for (source @ (origin, group), cursor) in cursor::read_view(view)? {
+        let kept = watermark(&|heard| (heard.origin, heard.group) == source);
+        if origin != cut.origin && cursor.slots.intersects(&cut.slots) && kept < cursor.closed {
+            view.put(keys::cursor(origin, group), reset(cursor.slots, kept).encode(), Parts::NONE);
+            receipts::forget(view, source)?;
+        }
+    }
+    let mut local = LocalRow { source: Some(cut.origin.cluster), ..LocalRow::read(view)? };
+    let own = (context.origin.cluster, context.group);
+    if let Some(undone) = local.undone.last_mut() {
+        undone.after = undone.after.min(watermark(&|it| (it.origin.cluster, it.group) == own).hlc);
+    }
+    local.write(view);
+    Ok(())
+}
+
+/// Ends the rewind once its source has finished, or no peer is left to finish it.
+pub(super) fn follow(
+    view: &View<'_>,
+    context: &GroupContext,
+    local: &mut LocalRow,
+) -> io::Result<()> {
+    if !local.rewinding || !incarnation::is_current(view, context)? {
+        return Ok(());
+    }
+    let live = LiveSet::read(view)?.unwrap_or_default().live;
+    local.source = local.source.filter(|source| live.contains(source));
+    local.rewinding = match local.source {
+        Some(source) => incarnation::needs_full_sync(view, source)?,
+        None => !incarnation::has_rejoined(view)?,
+    };
+    Ok(())
+}
+
+/// Whether a write of an earlier incarnation of this group is known to have survived all rewinds.
+pub(crate) fn has_kept(view: &View<'_>, written: Hlc) -> io::Result<bool> {
+    let (Some(row), local) = (HomeRow::read(view)?, LocalRow::read(view)?) else {
+        return Ok(false);
+    };
+    Ok(written >= row.discarded_by.hlc
+        && !local.rewinding
+        && !local.undone.iter().any(|undone| undone.contains(written)))
+}
