@@ -14,6 +14,8 @@ pub const TIMED_OUT: u8 = 5;
 pub const MOVING: u8 = 6;
 /// It was told to end before it had an answer.
 pub const INTERRUPTED: u8 = 7;
+/// It ran to the end, but skipped the keys that it listed.
+pub const SKIPPED: u8 = 8;
 /// Nobody reads the output any more: 128 and the number of SIGPIPE, as shells say it.
 pub const BROKEN_PIPE: i32 = 141;
 

@@ -63,6 +63,8 @@ pub enum Command {
     Failover(home::FailoverArgs),
     /// Bring a cluster back after a failover, and return its namespaces to it.
     Failback(home::FailbackArgs),
+    /// Apply the writes that a failover cut off and a failback saved.
+    CutOff(home::cut_off::CutOffArgs),
     /// List, set and delete the ACL users of Redis clients.
     User(user::UserArgs),
     /// Delete keys by prefix, key range or time range.
@@ -155,6 +157,7 @@ impl Command {
             Command::Switchover(args) => home::switchover(args),
             Command::Failover(args) => home::failover(args),
             Command::Failback(args) => home::failback(args),
+            Command::CutOff(args) => home::cut_off::run(&args),
             Command::User(args) => user::run(args),
             Command::Clean(args) => crate::admin::clean::run(&args),
             Command::Backup(args) => backup::run(*args),

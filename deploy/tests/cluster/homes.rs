@@ -33,7 +33,7 @@ impl Demo {
     }
 
     /// Runs a command, and meanwhile restarts the processes of east that exit.
-    fn supervised(&self, words: &[&str]) -> String {
+    pub fn supervised(&self, words: &[&str]) -> String {
         let log = Path::new(&self.state).with_file_name("supervised.log");
         let _ = std::fs::remove_file(&log);
         let mut command = Process::start(&[words, &["--state", &self.state]].concat(), &log);

@@ -114,7 +114,8 @@ fn help_lists_each_subcommand_under_its_heading() {
     let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer \
         Operating status lag link member namespace operations switchover failover failback \
-        user clean backup restore export verify census import cert config topology completions man \
+        cut-off user clean backup restore export verify census import cert config topology \
+        completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
 }

@@ -53,6 +53,8 @@ pub(super) struct Stale {
     pub(super) namespace: String,
     /// The assignment among the survivors.
     pub(super) home: Home,
+    /// The cluster with whose copy the returning one is compared.
+    pub(super) survivor: ClusterId,
     pub(super) cut_off_ms: u64,
 }
 
@@ -123,7 +125,8 @@ pub(super) fn stale(snapshot: &Snapshot, cluster: ClusterId) -> Vec<Stale> {
         let done_ms = own.home(namespace).map_or(0, |home| home.discarded_ms);
         let home = homes().map(|home| home.home).max()?;
         let is_due = cut_off_ms > done_ms.max(ordered.map_or(0, |it| it.cut_off_ms));
-        is_due.then(|| Stale { namespace: namespace.clone(), home, cut_off_ms })
+        let survivor = home.cluster;
+        is_due.then(|| Stale { namespace: namespace.clone(), home, survivor, cut_off_ms })
     };
     let synced = own.map.namespaces.iter().filter(|info| info.spec.synced);
     synced.filter_map(|info| stale(&info.spec.name)).collect()

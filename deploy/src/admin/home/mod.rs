@@ -6,7 +6,7 @@
 //! (`sync::home` in the group crate).
 
 mod clusters;
-mod cut_off;
+pub mod cut_off;
 mod failback;
 mod failover;
 mod switchover;

@@ -1,7 +1,6 @@
 use super::clusters::{Snapshot, count_open};
 use super::switchover::Checks;
 use super::*;
-use flotilla_group::testing::Solo;
 use flotilla_topology::api::{
     ClusterHealth, ClusterMap, CutOff, Discard, GroupInfo, Home, HomeState, HomeStatus, LinkState,
     LinkStatus, NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster, SafeTime, Standing,
@@ -160,64 +159,11 @@ fn a_failback_discards_each_cut_off_copy_once() {
     all.state_at(NORTH).cut_off = vec![CutOff { cluster: EAST, at_ms: 90 }];
     assert_eq!(failback::returning(&all, None).unwrap(), Some(EAST));
     assert_eq!(failback::returning(&all, Some(NORTH)).unwrap(), None);
-    let stale = failback::Stale { namespace: "jobs".into(), home, cut_off_ms: 90 };
+    let stale = failback::Stale { namespace: "jobs".into(), home, survivor: WEST, cut_off_ms: 90 };
     assert_eq!(failback::stale(&all, EAST), [stale]);
     all.at(EAST).map.homes[0].discard =
         Some(Discard { incarnation: Incarnation(2), cut_off_ms: 90 });
     assert_eq!(failback::stale(&all, EAST), []);
     all.state_at(WEST).cut_off.push(CutOff { cluster: NORTH, at_ms: 95 });
     assert!(failback::returning(&all, None).unwrap_err().to_string().contains("--to"));
-}
-
-#[test]
-fn cut_off_writes_are_readable_records() {
-    let mut solo = Solo::new(true);
-    let mut records = |line: &str| {
-        solo.line(line);
-        let effects = solo.shipped(solo.log.last().unwrap());
-        assert!(effects.iter().all(|it| cut_off::records_of("jobs", it, &|_| true).is_empty()));
-        let all = effects.iter().flat_map(|it| cut_off::records_of("jobs", it, &|_| false));
-        let brief = |mut record: serde_json::Value| {
-            let fields = record.as_object_mut().unwrap();
-            for always in ["namespace", "time", "timestamp"] {
-                assert!(fields.remove(always).is_some());
-            }
-            record
-        };
-        all.map(brief).collect::<serde_json::Value>()
-    };
-    for (line, expected) in [
-        ("SET k v", json!({ "op": "put", "type": "string", "key": "k", "value": "v" })),
-        ("DEL k", json!({ "op": "delete", "key": "k" })),
-        ("INCRBY n 5", json!({ "op": "increment", "type": "string", "key": "n", "value": "5" })),
-        (
-            "HSET h f v",
-            json!({ "op": "put", "type": "hash", "key": "h", "field": "f", "value": "v" }),
-        ),
-        ("HDEL h f", json!({ "op": "remove", "type": "hash", "key": "h", "field": "f" })),
-        (
-            "ZADD z 1.5 m",
-            json!({ "op": "put", "type": "zset", "key": "z", "member": "m", "value": "1.5" }),
-        ),
-        (
-            "XADD s 7-1 f v",
-            json!({ "op": "put", "type": "stream", "key": "s", "id": "7-1", "value": ["f", "v"] }),
-        ),
-        (
-            "PEXPIREAT n 5000",
-            json!({ "op": "expire", "key": "n", "expires": "1970-01-01T00:00:05.000Z" }),
-        ),
-    ] {
-        assert_eq!(records(line), json!([expected]), "{line}");
-    }
-    assert_eq!(records("SETBIT b 0 1")[0]["value"], json!({ "base64": "gA==" }));
-}
-
-#[test]
-fn an_existing_file_is_never_replaced() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("cut.jsonl");
-    assert_eq!(cut_off::free_name(&path).unwrap(), path);
-    std::fs::write(&path, "").unwrap();
-    assert_eq!(cut_off::free_name(&path).unwrap(), dir.path().join("cut.jsonl.1"));
 }

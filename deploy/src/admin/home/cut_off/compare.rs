@@ -1,0 +1,161 @@
+//! Compares a key in the returning cluster with the survivor's, and writes the records of what the
+//! survivor never received. Rows hold state, so a value that was overwritten again has no record.
+
+use super::key::{KeyRows, arguments};
+use super::record::{Base, text};
+use bytes::Bytes;
+use flotilla_base::time::format_time;
+use flotilla_model::{Element, Sum, Type};
+use flotilla_topology::stamp::Stamp;
+use serde_json::{Value, json};
+use std::collections::HashSet;
+
+pub(super) struct Comparison<'a> {
+    pub(super) returning: &'a KeyRows,
+    pub(super) survivor: &'a KeyRows,
+    /// Whether the survivor has received a write.
+    pub(super) arrived: &'a dyn Fn(Stamp) -> bool,
+    /// Whether the returning cluster had a write, even if it has no row of it any more.
+    pub(super) seen: &'a dyn Fn(Stamp) -> bool,
+    pub(super) now_ms: u64,
+}
+
+impl Comparison<'_> {
+    pub(super) fn records(&self, namespace: &str, key: &[u8]) -> impl Iterator<Item = Value> {
+        let head = &self.returning.head;
+        let (base, floor) = (self.base().to_string(), head.floor_at(self.now_ms));
+        let elements =
+            self.returning.elements().flat_map(|(ty, name, it)| self.element_parts(ty, name, it));
+        let parts = self.key_parts().into_iter().chain(elements);
+        parts.filter(|(stamp, _)| self.is_cut_off(*stamp)).map(move |(stamp, mut record)| {
+            record["namespace"] = namespace.into();
+            record["key"] = text(key);
+            record["time"] = format_time(stamp.hlc.ms()).into();
+            record["timestamp"] = stamp.to_string().into();
+            record["base"] = base.as_str().into();
+            if let Some(at) = head.deadline(self.now_ms) {
+                record["key_expires"] = format_time(at).into();
+            }
+            if floor.hides(stamp) && record["op"] != "delete" {
+                record["obsolete"] = true.into();
+            }
+            record
+        })
+    }
+
+    fn is_cut_off(&self, stamp: Stamp) -> bool {
+        !stamp.is_zero() && !(self.arrived)(stamp)
+    }
+
+    fn base(&self) -> Base {
+        if self.has_unseen_write() || self.has_collected_delete() {
+            return Base::Changed;
+        }
+        Base::Unchanged {
+            version: self.survivor.version(self.now_ms),
+            latest: self.survivor.latest().max(self.returning.latest()),
+            expires_ms: self.survivor.head.deadline(self.now_ms).unwrap_or(0),
+        }
+    }
+
+    /// Whether the survivor has a write or a tombstone that the cut-off writer did not know.
+    fn has_unseen_write(&self) -> bool {
+        let stored: HashSet<Stamp> = self.returning.stamps().collect();
+        let last = stored.iter().copied().filter(|stamp| self.is_cut_off(*stamp)).max();
+        let is_known = |stamp| stored.contains(&stamp) || (self.seen)(stamp);
+        self.survivor.stamps().any(|stamp| Some(stamp) > last || !is_known(stamp))
+    }
+
+    /// Whether the survivor has received a value that is still visible here, and no longer has it.
+    fn has_collected_delete(&self) -> bool {
+        let ours = self.returning.head.floor_at(self.now_ms);
+        let theirs = self.survivor.head.floor_at(self.now_ms);
+        self.returning.visible(self.now_ms).any(|(ty, name, element)| {
+            element.earliest_visible(ours).is_some_and(self.arrived)
+                && !self.survivor.element(ty, name).is_some_and(|it| it.exists(theirs))
+        })
+    }
+
+    fn key_parts(&self) -> Vec<(Stamp, Value)> {
+        let head = &self.returning.head;
+        // An expiry after which the key was written again has acted as a delete.
+        let both_exist = self.returning.exists(self.now_ms) && self.survivor.exists(self.now_ms);
+        let floor = head.floor_at(self.now_ms);
+        let hides_theirs = self.survivor.head.claim.is_some_and(|it| floor.hides(it.stamp));
+        let deleted = if both_exist && hides_theirs { floor.stamp } else { head.floor.stamp };
+        // An overwrite of a string has a key tombstone too, which says nothing more.
+        let is_set = head.string.register.as_ref().is_some_and(|it| it.stamp == deleted);
+        let is_delete = !is_set && (deleted.cluster.0 != 0 || hides_theirs);
+        let expiry = head.expiry.map(|expiry| match expiry.at {
+            0 => (expiry.stamp, json!({ "op": "persist" })),
+            at => (expiry.stamp, json!({ "op": "expire", "expires": format_time(at) })),
+        });
+        is_delete.then(|| (deleted, json!({ "op": "delete" }))).into_iter().chain(expiry).collect()
+    }
+
+    fn element_parts(&self, ty: Type, name: &Bytes, element: &Element) -> Vec<(Stamp, Value)> {
+        let mut parts = Vec::new();
+        let Some(named) = named(ty, name) else { return parts };
+        if let Some(register) = &element.register {
+            let mut record = named.clone();
+            record["op"] = if register.value.is_some() { "put" } else { "remove" }.into();
+            match &register.value.clone().map(|it| arguments(ty, it)).unwrap_or_default()[..] {
+                [] => {}
+                [value] => record["value"] = text(value),
+                fields => record["value"] = fields.iter().map(|it| text(it)).collect(),
+            }
+            if register.expires_ms != 0 {
+                record["expires"] = format_time(register.expires_ms).into();
+            }
+            parts.push((register.stamp, record));
+        }
+        for sum in &element.sums {
+            let mut record = named.clone();
+            record["op"] = "increment".into();
+            let value = element.value(self.returning.head.floor_at(self.now_ms));
+            let value = value.or_else(|| element.value(flotilla_model::Floor::NONE));
+            record["value"] = value.map_or(Value::Null, |value| text(&value));
+            if let Some(amount) = self.lost_amount(sum, self.survivor.element(ty, name)) {
+                let number = i64::try_from(amount);
+                record["amount"] = number.map_or_else(|_| amount.to_string().into(), Value::from);
+            }
+            if element.resets.iter().any(|it| it.slot == sum.slot && it.stamp >= sum.stamp) {
+                record["obsolete"] = true.into();
+            }
+            parts.push((sum.stamp, record));
+        }
+        parts
+    }
+
+    /// The part of a counter total that never arrived. It is unknown if the survivor had another
+    /// part, and has deleted it.
+    fn lost_amount(&self, ours: &Sum, theirs: Option<&Element>) -> Option<i128> {
+        let totals = theirs.into_iter().flat_map(|element| {
+            let sums = element.sums.iter().map(|it| (it.slot, it.stamp, it.sum));
+            sums.chain(element.resets.iter().map(|it| (it.slot, it.stamp, it.sum)))
+        });
+        let same = totals.filter(|(id, stamp, _)| *id == ours.slot && *stamp >= ours.start);
+        match same.max_by_key(|(_, stamp, _)| *stamp) {
+            Some((_, stamp, _)) if stamp >= ours.stamp => Some(0),
+            Some((_, _, sum)) => ours.sum.checked_sub(sum),
+            None => self.is_cut_off(ours.start).then_some(ours.sum),
+        }
+    }
+}
+
+/// The fields that name an element; `None` for the counters and consumer groups of a stream.
+fn named(ty: Type, name: &Bytes) -> Option<Value> {
+    let mut record = json!({ "type": ty.name() });
+    match ty {
+        Type::String => {}
+        Type::Stream => record["id"] = flotilla_eval::stream_entry_id(name)?.into(),
+        Type::Hash => record["field"] = text(name),
+        Type::Set | Type::SortedSet => record["member"] = text(name),
+        // Hexadecimal sorts as the list does.
+        Type::List => {
+            record["position"] =
+                name.iter().map(|it| format!("{it:02x}")).collect::<String>().into();
+        }
+    }
+    Some(record)
+}

@@ -1,0 +1,221 @@
+//! Decides, without I/O, what to do with one saved key.
+
+use super::edits::{Command, Edits};
+use super::journal::{Entry, State};
+use super::key::{Contents, KeyRows, digest};
+use super::record::{Base, Op, Record};
+use bytes::Bytes;
+use flotilla_model::Type;
+
+/// Why a key is skipped.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Reason {
+    Changed,
+    Expired,
+    Unverifiable,
+    Uncertain,
+    Partial,
+    /// With the node's error.
+    Refused(String),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// The home has the result. The entry, if any, confirms an earlier run's write.
+    Present(Option<Entry>),
+    /// An earlier run applied it, and the key has changed afterwards.
+    Superseded,
+    Skip(Reason),
+    Write(Write),
+}
+
+/// One transaction, which is valid only while the key stays as it was read.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Write {
+    pub(super) commands: Vec<Command>,
+    pub(super) is_new_key: bool,
+    pub(super) entry: Entry,
+}
+
+/// The records of one key.
+#[derive(Debug)]
+pub(super) struct SavedKey {
+    pub(super) key: Bytes,
+    /// Its id in the journal.
+    pub(super) id: u128,
+    /// At least one, with the oldest first.
+    records: Vec<Record>,
+    digest: u64,
+}
+
+impl SavedKey {
+    pub(super) fn new(mut records: Vec<Record>) -> SavedKey {
+        records.sort_by(|a, b| (a.stamp, a.op, &a.name).cmp(&(b.stamp, b.op, &b.name)));
+        records.dedup();
+        let each = records
+            .iter()
+            .map(|it| digest([&it.name[..], &it.stamp.hlc.0.to_be_bytes(), &[it.op as u8]]));
+        let digest = each.fold(0, u128::wrapping_add) as u64;
+        SavedKey { key: records[0].key.clone(), id: records[0].key_id(), records, digest }
+    }
+
+    /// The records from the last delete on.
+    pub(super) fn effective(&self) -> impl Iterator<Item = &Record> {
+        let from = self.records.iter().rposition(|it| it.op == Op::Delete).unwrap_or(0);
+        self.records[from..].iter().filter(|it| !it.obsolete)
+    }
+
+    /// Whether the result does not depend on what the key held.
+    fn replaces(&self) -> bool {
+        self.effective().any(|it| it.op == Op::Delete || it.ty == Some(Type::String))
+    }
+
+    /// Whether an equal result may come from other writes, which the saved ones would have added to.
+    fn is_additive(&self) -> bool {
+        self.effective().any(|it| it.op == Op::Increment || it.ty == Some(Type::List))
+    }
+
+    /// When the key expires according to the file, if it says; 0 for never.
+    fn expires_ms(&self) -> Option<u64> {
+        let first = &self.records[0];
+        let last = self.effective().filter(|it| matches!(it.op, Op::Expire | Op::Persist)).last();
+        // A key that was written again after its expiry has none.
+        let is_outlived = |at| self.effective().any(|it| it.ty.is_some() && it.stamp.hlc.ms() > at);
+        let set = last.map(|it| it.item.expires_ms).map(|at| if is_outlived(at) { 0 } else { at });
+        set.or(first.base.map(|_| first.key_expires_ms))
+    }
+
+    fn has_expired(&self, now_ms: u64) -> bool {
+        let is_past = |at| (1..=now_ms).contains(&at);
+        let is_over = |it: &Record| it.obsolete || is_past(it.item.expires_ms);
+        let writes = self.records.rsplit(|it| it.op == Op::Delete).next().unwrap_or_default();
+        self.expires_ms().is_some_and(is_past) || (!writes.is_empty() && writes.iter().all(is_over))
+    }
+
+    /// The contents after the saved writes.
+    fn applied_to(&self, mut contents: Contents, now_ms: u64) -> Contents {
+        for record in self.effective() {
+            let is_due = (1..=now_ms).contains(&record.item.expires_ms);
+            match record.op {
+                Op::Delete => contents = Contents::default(),
+                Op::Put | Op::Increment if !is_due => {
+                    if contents.ty != record.ty {
+                        contents = Contents { ty: record.ty, ..Contents::default() };
+                    }
+                    let item = contents.items.entry(record.name.clone()).or_default();
+                    item.value.clone_from(&record.item.value);
+                    if record.op == Op::Put {
+                        item.expires_ms = record.item.expires_ms;
+                    }
+                }
+                _ if record.ty == contents.ty => drop(contents.items.remove(&record.name)),
+                _ => {}
+            }
+        }
+        if contents.items.is_empty() && contents.ty != Some(Type::Stream) {
+            return Contents::default();
+        }
+        Contents { expires_ms: self.expires_ms().unwrap_or(contents.expires_ms), ..contents }
+    }
+
+    /// Why the home's key is not the one that the cut-off writer knew, if it is not.
+    fn conflict(&self, home: &KeyRows, now_ms: u64) -> Option<Reason> {
+        match self.records[0].base {
+            None if home.exists(now_ms) => Some(Reason::Unverifiable),
+            None => (home.latest() > self.records[0].stamp.hlc).then_some(Reason::Changed),
+            Some(Base::Unchanged { version, latest, expires_ms }) if home.latest() <= latest => {
+                if (1..=now_ms).contains(&expires_ms) && !home.exists(now_ms) {
+                    return (!self.replaces()).then_some(Reason::Expired);
+                }
+                (home.version(now_ms) != version).then_some(Reason::Changed)
+            }
+            Some(_) => Some(Reason::Changed),
+        }
+    }
+
+    /// `last` is the key's last entry in the journal.
+    pub(super) fn decide(
+        &self,
+        home: &KeyRows,
+        last: Option<Entry>,
+        retry_uncertain: bool,
+        now_ms: u64,
+    ) -> Decision {
+        let last = last.filter(|it| it.state != State::NotApplied || it.before != 0);
+        let Some(last) = last else { return self.begin(home, now_ms) };
+        let current = home.contents(now_ms);
+        let found = current.digest();
+        if last.records != self.digest {
+            return match self.applied_to(current, now_ms).digest() == found {
+                true => Decision::Present(None),
+                false => Decision::Skip(Reason::Partial),
+            };
+        }
+        let is_after = last.state != State::NotApplied && found == last.after;
+        let is_before = last.state != State::Applied && found == last.before;
+        match last.state {
+            State::Applied if last.is_last && is_after => Decision::Present(None),
+            State::Applied if last.is_last => Decision::Superseded,
+            _ if last.is_last && is_after => {
+                Decision::Present(Some(Entry { state: State::Applied, ..last }))
+            }
+            _ if is_after || is_before => self.resume(current, now_ms),
+            State::Sent if last.before == 0 => {
+                // A missing key may have been applied, consumed and garbage-collected.
+                let is_stream = self.effective().any(|it| it.ty == Some(Type::Stream));
+                let may_repeat = retry_uncertain || !(self.is_additive() || is_stream);
+                match self.begin(home, now_ms) {
+                    Decision::Write(write) if write.is_new_key && !may_repeat => {
+                        Decision::Skip(Reason::Uncertain)
+                    }
+                    Decision::Skip(Reason::Changed) => Decision::Skip(Reason::Uncertain),
+                    decision => decision,
+                }
+            }
+            _ => Decision::Skip(Reason::Partial),
+        }
+    }
+
+    fn begin(&self, home: &KeyRows, now_ms: u64) -> Decision {
+        if self.has_expired(now_ms) {
+            return Decision::Skip(Reason::Expired);
+        }
+        let current = home.contents(now_ms);
+        let target = self.applied_to(current.clone(), now_ms);
+        let is_equal = target.digest() == current.digest();
+        let only_expiry = self.effective().all(|it| matches!(it.op, Op::Expire | Op::Persist));
+        match self.conflict(home, now_ms) {
+            reason if only_expiry && current.ty.is_none() => {
+                Decision::Skip(reason.unwrap_or(Reason::Changed))
+            }
+            Some(reason) if !is_equal || self.is_additive() => Decision::Skip(reason),
+            _ if is_equal => Decision::Present(None),
+            _ => self.write(current, &target, self.replaces(), 0),
+        }
+    }
+
+    /// Continues a key that needs several transactions.
+    fn resume(&self, mut current: Contents, now_ms: u64) -> Decision {
+        let before = current.digest();
+        if current.ty == Some(Type::List) {
+            // Only a new list is written in parts, so the home has its first elements.
+            current.items = self
+                .applied_to(Contents::default(), now_ms)
+                .items
+                .into_iter()
+                .take(current.items.len())
+                .collect();
+        }
+        let target = self.applied_to(current.clone(), now_ms);
+        self.write(current, &target, false, before)
+    }
+
+    fn write(&self, current: Contents, target: &Contents, replaces: bool, before: u64) -> Decision {
+        let is_new_key = current.ty.is_none();
+        let mut edits = Edits::new(&self.key, current);
+        let is_last = edits.towards(target, replaces, before != 0);
+        let after = if is_last { target.digest() } else { edits.contents.digest() };
+        let entry = Entry { state: State::Sent, is_last, records: self.digest, before, after };
+        Decision::Write(Write { commands: edits.commands, is_new_key, entry })
+    }
+}

@@ -1,0 +1,285 @@
+//! Parses one record of a cut-off file. Unknown fields are ignored.
+
+use super::key::{Item, digest, entry_name};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use flotilla_base::integer::parse_integer;
+use flotilla_base::time::parse_time;
+use flotilla_eval::VALUE_BYTES_MAX;
+use flotilla_model::Type;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::stamp::{Hlc, Stamp};
+use serde_json::{Value, json};
+use std::fmt;
+
+/// A node refuses a longer key.
+const KEY_BYTES_MAX: usize = 64 << 10;
+const TEXT: &str = r#"a string or {"base64": ...} within the size limit"#;
+const TIME: &str = "a time such as 2026-03-01T14:05:00Z";
+
+/// Text if the bytes are UTF-8, and else `{"base64": ...}`.
+pub(super) fn text(bytes: &[u8]) -> Value {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => text.into(),
+        Err(_) => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
+    }
+}
+
+/// The survivor's key when the file was saved. It is a string, because jq rounds large numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Base {
+    /// It had a write or delete that the cut-off writer had not seen.
+    Changed,
+    Unchanged {
+        /// See `KeyRows::version`.
+        version: u128,
+        /// The key's last write in either cluster.
+        latest: Hlc,
+        /// When the survivor's key expires; 0 for never.
+        expires_ms: u64,
+    },
+}
+
+impl fmt::Display for Base {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Base::Changed => write!(out, "changed"),
+            Base::Unchanged { version, latest, expires_ms } => {
+                write!(out, "{version:x}/{latest}/{expires_ms}")
+            }
+        }
+    }
+}
+
+/// Of two records with one timestamp, the later variant takes effect later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Op {
+    Delete,
+    Remove,
+    Put,
+    Increment,
+    Expire,
+    Persist,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Record {
+    pub(super) namespace: String,
+    pub(super) key: Bytes,
+    pub(super) stamp: Stamp,
+    pub(super) op: Op,
+    /// `None` in a record about the whole key.
+    pub(super) ty: Option<Type>,
+    /// The element's name in `Contents`.
+    pub(super) name: Bytes,
+    /// The fields `value` and `expires`.
+    pub(super) item: Item,
+    pub(super) amount: Option<Value>,
+    /// `None` in a file of release 0.2.0.
+    pub(super) base: Option<Base>,
+    pub(super) key_expires_ms: u64,
+    /// The write had been deleted or had expired when it was saved.
+    pub(super) obsolete: bool,
+}
+
+impl Record {
+    pub(super) fn parse(line: &[u8]) -> Result<Record, String> {
+        let json = serde_json::from_slice(line);
+        let fields =
+            Fields(json.map_err(|error| format!("invalid JSON at column {}", error.column()))?);
+        if !fields.0.is_object() {
+            return Err("expected a JSON object".to_owned());
+        }
+        let op = fields.required("op", "put, increment, remove, delete, expire or persist", op)?;
+        let ty = match op {
+            Op::Delete | Op::Expire | Op::Persist => None,
+            Op::Increment => Some(fields.required("type", "string or hash", |it| {
+                type_of(it).filter(|ty| matches!(ty, Type::String | Type::Hash))
+            })?),
+            Op::Put | Op::Remove => Some(fields.required("type", "a Redis type", type_of)?),
+        };
+        let expires_ms = match (op, ty) {
+            (Op::Expire, _) => fields.required("expires", TIME, time)?,
+            (_, Some(Type::Hash)) => fields.optional("expires", TIME, time)?.unwrap_or(0),
+            _ => 0,
+        };
+        let value = fields.value(op, ty)?;
+        let obsolete = fields.optional("obsolete", "true or false", Value::as_bool)? == Some(true);
+        Ok(Record {
+            namespace: fields.required("namespace", "the name of a namespace", namespace)?,
+            key: fields
+                .required("key", TEXT, |it| bytes(it).filter(|it| it.len() <= KEY_BYTES_MAX))?,
+            stamp: fields.required("timestamp", "like 1772442907530.0@1", stamp)?,
+            op,
+            ty,
+            name: fields.name(ty)?,
+            obsolete: obsolete || (op == Op::Increment && value.is_empty()),
+            item: Item { value, expires_ms },
+            amount: fields.optional("amount", "an integer", amount)?,
+            base: fields.optional("base", "as `flotilla failback` wrote it", base)?,
+            key_expires_ms: fields.optional("key_expires", TIME, time)?.unwrap_or(0),
+        })
+    }
+
+    /// Equal for the records that one failback saved of one key.
+    pub(super) fn key_id(&self) -> u128 {
+        let base = self.base.map(|base| base.to_string()).unwrap_or_default();
+        digest([self.namespace.as_bytes(), &self.key, base.as_bytes()])
+    }
+}
+
+struct Fields(Value);
+
+impl Fields {
+    fn optional<T>(
+        &self,
+        name: &str,
+        expected: &str,
+        read: impl Fn(&Value) -> Option<T>,
+    ) -> Result<Option<T>, String> {
+        let value = self.0.get(name).filter(|value| !value.is_null());
+        value.map(|it| read(it).ok_or_else(|| format!("`{name}` must be {expected}"))).transpose()
+    }
+
+    fn required<T>(
+        &self,
+        name: &str,
+        expected: &str,
+        read: impl Fn(&Value) -> Option<T>,
+    ) -> Result<T, String> {
+        self.optional(name, expected, read)?.ok_or_else(|| format!("`{name}` is missing"))
+    }
+
+    fn name(&self, ty: Option<Type>) -> Result<Bytes, String> {
+        match ty {
+            None | Some(Type::String) => Ok(Bytes::new()),
+            Some(Type::Hash) => self.required("field", TEXT, bytes),
+            Some(Type::Set | Type::SortedSet) => self.required("member", TEXT, bytes),
+            Some(Type::List) => self.required("position", "hexadecimal", position),
+            Some(Type::Stream) => self.required("id", "a stream ID above 0-0", |id| {
+                entry_name(id.as_str()?).filter(|name| name.iter().any(|digit| *digit > b'0'))
+            }),
+        }
+    }
+
+    fn value(&self, op: Op, ty: Option<Type>) -> Result<Vec<Bytes>, String> {
+        Ok(match (op, ty) {
+            (Op::Put, Some(Type::Set)) => Vec::new(),
+            (Op::Put, Some(Type::SortedSet)) => vec![self.required("value", "a score", score)?],
+            (Op::Put, Some(Type::Stream)) => {
+                self.required("value", "fields and values", |all| {
+                    let all = all.as_array().filter(|all| !all.is_empty() && all.len() % 2 == 0)?;
+                    all.iter().map(bytes).collect()
+                })?
+            }
+            // The counter was removed afterwards.
+            (Op::Increment, _) if self.0.get("value") == Some(&Value::Null) => Vec::new(),
+            (Op::Put | Op::Increment, _) => vec![self.required("value", TEXT, bytes)?],
+            _ => Vec::new(),
+        })
+    }
+}
+
+fn op(value: &Value) -> Option<Op> {
+    Some(match value.as_str()? {
+        "delete" => Op::Delete,
+        "remove" => Op::Remove,
+        "put" => Op::Put,
+        "increment" => Op::Increment,
+        "expire" => Op::Expire,
+        "persist" => Op::Persist,
+        _ => return None,
+    })
+}
+
+fn type_of(value: &Value) -> Option<Type> {
+    (1..=u8::MAX).map_while(Type::from_number).find(|ty| value == ty.name())
+}
+
+fn namespace(value: &Value) -> Option<String> {
+    let is_name = |name: &&str| !name.is_empty() && name.bytes().all(|it| it.is_ascii_graphic());
+    value.as_str().filter(is_name).map(str::to_owned)
+}
+
+fn bytes(value: &Value) -> Option<Bytes> {
+    let bytes = match value.as_str() {
+        Some(text) => text.as_bytes().to_vec(),
+        None => BASE64_STANDARD.decode(value.get("base64")?.as_str()?).ok()?,
+    };
+    (bytes.len() <= VALUE_BYTES_MAX).then(|| bytes.into())
+}
+
+fn position(value: &Value) -> Option<Bytes> {
+    let hex = value.as_str().filter(|hex| !hex.is_empty())?;
+    let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+    (0..hex.len()).step_by(2).map(byte).collect()
+}
+
+fn score(value: &Value) -> Option<Bytes> {
+    let score: f64 = value.as_str()?.parse().ok()?;
+    (!score.is_nan()).then(|| score.to_string().into())
+}
+
+fn amount(value: &Value) -> Option<Value> {
+    (value.is_number() || value.as_str()?.parse::<i128>().is_ok()).then(|| value.clone())
+}
+
+/// Also reads what `format_time` writes after the year 9999: a signed year, or milliseconds.
+fn time(value: &Value) -> Option<u64> {
+    let text = value.as_str()?;
+    let date = || Some(text.parse::<chrono::DateTime<chrono::Utc>>().ok()?.timestamp_millis());
+    let other = || i64::try_from(parse_time(text).ok()?).ok();
+    let ms = parse_integer(text.as_bytes()).or_else(date).or_else(other)?;
+    Some(u64::try_from(ms).ok()?.max(1))
+}
+
+fn hlc(text: &str) -> Option<Hlc> {
+    let (ms, counter) = text.split_once('.')?;
+    let (ms, counter): (u64, u16) = (ms.parse().ok()?, counter.parse().ok()?);
+    Some(Hlc(Hlc::from_ms(ms).0 | u64::from(counter))).filter(|hlc| hlc.ms() == ms)
+}
+
+fn stamp(value: &Value) -> Option<Stamp> {
+    let (time, cluster) = value.as_str()?.split_once('@')?;
+    Some(Stamp { hlc: hlc(time)?, cluster: ClusterId(cluster.parse().ok()?) })
+}
+
+fn base(value: &Value) -> Option<Base> {
+    match value.as_str()?.splitn(3, '/').collect::<Vec<_>>()[..] {
+        ["changed"] => Some(Base::Changed),
+        [version, latest, expires_ms] => Some(Base::Unchanged {
+            version: u128::from_str_radix(version, 16).ok()?,
+            latest: hlc(latest)?,
+            expires_ms: expires_ms.parse().ok()?,
+        }),
+        _ => None,
+    }
+}
+
+/// A valid record of each shape.
+#[cfg(any(test, feature = "lab"))]
+pub(super) fn samples() -> Vec<Bytes> {
+    let samples = [
+        r#""delete","base":"changed""#,
+        r#""persist","obsolete":true"#,
+        r#""expire","expires":"+12026-03-01T14:05:00.000Z""#,
+        r#""put","type":"string","value":{"base64":"gA=="},"key_expires":"9000000000000000""#,
+        r#""increment","type":"hash","field":"f","value":"107","amount":7,"base":"a1/5.0/0""#,
+        r#""put","type":"hash","field":"f","value":"v","expires":"2026-03-01T14:05:00Z""#,
+        r#""remove","type":"set","member":"m""#,
+        r#""put","type":"zset","member":"m","value":"-inf""#,
+        r#""put","type":"list","position":"80ff","value":"v""#,
+        r#""put","type":"stream","id":"7-1","value":["f","v"]"#,
+    ];
+    let line = |rest| format!(r#"{{"namespace":"n","key":"k","timestamp":"5.0@1","op":{rest}}}"#);
+    samples.map(|rest| line(rest).into()).into()
+}
+
+/// The target of `flotilla fuzz`.
+#[cfg(feature = "lab")]
+pub fn fuzz_target() -> flotilla_base::fuzz::Target {
+    flotilla_base::fuzz::Target::of_bytes("cut-off-record", samples(), |line| {
+        let invalid = flotilla_base::codec::DecodeError { expected: "a cut-off record", offset: 0 };
+        Record::parse(line).map(|_| line.clone()).map_err(|_| invalid)
+    })
+}

@@ -1,0 +1,99 @@
+//! Prints the result of `cut-off apply`. Skipped keys are printed at once, as there may be millions.
+
+use super::plan::{Reason, SavedKey};
+use super::record::{Op, text};
+use flotilla_model::Type;
+use serde_json::json;
+
+#[derive(Default)]
+pub(super) struct Report {
+    json: bool,
+    pub(super) dry_run: bool,
+    pub(super) applied: u64,
+    pub(super) already_applied: u64,
+    /// Those of `already_applied` that have changed afterwards.
+    pub(super) superseded: u64,
+    pub(super) skipped: u64,
+}
+
+/// The reason's name and its explanation.
+fn describe(reason: &Reason) -> (&'static str, &str) {
+    match reason {
+        Reason::Changed => ("changed", "it was written or deleted since"),
+        Reason::Expired => ("expired", "its expiry has passed"),
+        Reason::Unverifiable => ("unverifiable", "it exists, and its records have no `base`"),
+        Reason::Uncertain => ("uncertain", "an interrupted run may have applied it"),
+        Reason::Partial => {
+            ("partial", "some writes were applied, and the key or its records differ now")
+        }
+        Reason::Refused(error) => ("refused", error),
+    }
+}
+
+impl Report {
+    pub(super) fn start(json: bool, dry_run: bool) -> Report {
+        if json {
+            print!("{{\n  \"skipped\": [");
+        }
+        Report { json, dry_run, ..Report::default() }
+    }
+
+    pub(super) fn keys(&self) -> u64 {
+        self.applied + self.already_applied + self.skipped
+    }
+
+    pub(super) fn skip(&mut self, namespace: &str, saved: &SavedKey, reason: &Reason) {
+        let ((reason, detail), key) = (describe(reason), &saved.key);
+        let mut entry =
+            json!({ "namespace": namespace, "key": text(key), "reason": reason, "detail": detail });
+        let mut line =
+            format!("skipped \"{}\" in `{namespace}`: {reason} ({detail})", key.escape_ascii());
+        let mut counters: Vec<_> = saved.effective().filter(|it| it.op == Op::Increment).collect();
+        counters.sort_by_key(|it| &it.name);
+        let mut fields = Vec::new();
+        // A counter has a record for each of its totals, and a restart begins a new total.
+        for totals in counters.chunk_by(|a, b| a.name == b.name) {
+            let amount = totals
+                .iter()
+                .try_fold(0_i64, |sum, it| sum.checked_add(it.amount.as_ref()?.as_i64()?));
+            line += &amount
+                .map_or("; lost amount unknown".to_owned(), |it| format!("; lost amount {it}"));
+            if totals[0].ty == Some(Type::Hash) {
+                line += &format!(" in field \"{}\"", totals[0].name.escape_ascii());
+                fields.push(json!({ "field": text(&totals[0].name), "amount": amount }));
+            } else {
+                entry["amount"] = amount.into();
+            }
+        }
+        if !fields.is_empty() {
+            entry["amounts"] = fields.into();
+        }
+        match self.json {
+            true => print!("{}\n    {entry}", if self.skipped == 0 { "" } else { "," }),
+            false => println!("{line}"),
+        }
+        self.skipped += 1;
+    }
+
+    pub(super) fn finish(&self, complete: bool) {
+        let Report { json, dry_run, applied, already_applied, superseded, skipped } = *self;
+        if json {
+            println!(
+                "\n  ],\n  \"applied\": {applied},\n  \"already_applied\": {already_applied},\n  \
+                 \"superseded\": {superseded},\n  \"complete\": {complete},\n  \"dry_run\": \
+                 {dry_run}\n}}"
+            );
+            return;
+        }
+        let verb = if dry_run { "would be applied" } else { "applied" };
+        println!("keys: {applied} {verb}, {already_applied} already applied, {skipped} skipped");
+        if superseded > 0 {
+            println!(
+                "{superseded} that the journal lists as applied were written or deleted later"
+            );
+        }
+        if dry_run {
+            println!("dry run: nothing was done");
+        }
+    }
+}
