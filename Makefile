@@ -43,7 +43,7 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked check quick package demo test test-extra test-slow test-packaged test-install bench chaos hunt join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
+.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked check quick package demo test test-extra test-slow test-packaged test-install bench chaos hunt drill join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -119,6 +119,9 @@ chaos: build ## injects faults into two clusters for MINUTES, from SEED
 
 hunt: build ## does the same with three clusters of two syncers each
 	@$(BINARY) chaos --minutes $(MINUTES) --datacenters a,b,c --syncers 2 $(if $(SEED),--seed $(SEED))
+
+drill: build ## disturbs failovers and rejoins for MINUTES, from SEED, and follows the remedies
+	@$(BINARY) chaos --scenario drill --minutes $(MINUTES) --seed $(or $(SEED),1)
 
 failover: build ## kills a node ROUNDS times and measures the write outage (target: 1.5 s)
 	@$(BINARY) chaos --scenario failover --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))

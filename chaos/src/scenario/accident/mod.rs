@@ -21,6 +21,7 @@ use flotilla_topology::ids::Role;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use recovery::Supervisor;
+pub(super) use recovery::retry;
 
 /// The accident to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

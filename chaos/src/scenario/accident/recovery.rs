@@ -40,7 +40,7 @@ impl Keys {
 }
 
 /// Calls `attempt` until it succeeds. After `timeout`, returns its last error.
-pub(super) async fn retry<T>(
+pub(in crate::scenario) async fn retry<T>(
     timeout: Duration,
     mut attempt: impl AsyncFnMut() -> Result<T, String>,
 ) -> Result<T, String> {

@@ -1,6 +1,7 @@
 //! `flotilla chaos`: runs clusters, injects faults, and checks the client histories. Exits with
 //! code 1 if an invariant is violated.
 
+mod drill;
 mod ending;
 mod fits;
 mod one;
@@ -32,8 +33,19 @@ const JOIN: &str = "join";
 const OUTAGE: &str = "outage";
 const COLLECT: &str = "collect";
 const LARGE: &str = "large";
-const ALONE: [&str; 9] =
-    [EACH, ACCIDENTS, STORM, LOCAL_NEVER_WAITS, SYNCER_TAKEOVER, JOIN, OUTAGE, COLLECT, LARGE];
+const DRILL: &str = "drill";
+const ALONE: [&str; 10] = [
+    EACH,
+    ACCIDENTS,
+    STORM,
+    LOCAL_NEVER_WAITS,
+    SYNCER_TAKEOVER,
+    JOIN,
+    OUTAGE,
+    COLLECT,
+    LARGE,
+    DRILL,
+];
 /// The scenario that can be made larger than a hunt's.
 const OVERRUN: &str = "overrun";
 /// Keys of each scenario unless told otherwise.
@@ -62,6 +74,7 @@ const MIB: u64 = 1 << 20;
 #[derive(Debug, Args)]
 pub struct ChaosArgs {
     /// Minutes to run random scenarios (default 10), or to hold the load in steady (default 30).
+    /// In drill, minutes to run consecutive seeds (default: one seed).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     minutes: Option<u64>,
     /// Seed for fault targets and client operations. Default: random.
@@ -74,6 +87,7 @@ pub struct ChaosArgs {
     /// sst-truncate, restore-node, wipe-cluster, thin-link, partial-partition, clock-spike. On a
     /// single three-node cluster: failover, drain, steady, disk-full, power-cut, flood. `each` runs
     /// those from kill-leader to fence-return that apply, in turn, and `accidents` the accidents.
+    /// `drill` disturbs a failover or another procedure, and follows the remedies of `status`.
     #[arg(long)]
     scenario: Option<String>,
     /// Number of process kills in storm (default 100) or join (default 5).
@@ -343,6 +357,9 @@ pub fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
 async fn hunt(args: &ChaosArgs, wanted: Option<Scenario>, dir: &Path) -> anyhow::Result<Verdict> {
     let mut stop = Stop::listen()?;
     let seed = args.seed.unwrap_or_else(rand::random);
+    if args.is(DRILL) {
+        return drill::run(args, seed, dir, &mut stop).await;
+    }
     println!("starting the clusters; seed {seed}, logs in {}", dir.join("logs").display());
     let mut world = DemoWorld::start(args.wish(), args.rtt, dir).await?;
     if args.is_long() {

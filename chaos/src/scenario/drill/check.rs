@@ -1,0 +1,111 @@
+//! Checks the clients' history against the data that is left. No I/O.
+
+use super::plan::Name;
+use crate::checkers::Violation;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+pub(super) const ONE_WRITER: &str = "one_writer";
+pub(super) const LAST_COPY_SURVIVES: &str = "last_copy_survives";
+pub(super) const SUCCESS_IS_WHOLE: &str = "success_is_whole";
+pub(super) const ADVICE_WORKS: &str = "advice_works";
+
+/// How long a region may still accept writes once a peer can tell it of the home.
+const GRACE: Duration = Duration::from_secs(10);
+/// No drill moves a home this often within `WINDOW`, so more changes of writer mean two writers.
+const CHANGES_MAX: usize = 4;
+const WINDOW: Duration = Duration::from_secs(3);
+
+/// An acknowledged transaction that set a unique key and incremented the counter of its slot.
+#[derive(Debug, Clone)]
+pub(super) struct Write {
+    pub region: Name,
+    pub namespace: Name,
+    /// The hash tag, which stands for the slot.
+    pub tag: Name,
+    pub key: String,
+    pub counter: i64,
+    pub at: Duration,
+    /// `WAITDC` confirmed it for all peers.
+    pub confirmed: bool,
+}
+
+/// A period in one region, in time since the start of the drill.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Period {
+    pub region: Name,
+    /// `None` means all.
+    pub namespace: Option<Name>,
+    pub from: Duration,
+    pub until: Duration,
+}
+
+impl Period {
+    fn spans(&self, write: &Write, grace: Duration) -> bool {
+        self.namespace.is_none_or(|namespace| namespace == write.namespace)
+            && (self.from..=self.until.saturating_add(grace)).contains(&write.at)
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct History {
+    /// In order of acknowledgement.
+    pub writes: Vec<Write>,
+    /// When a region could not have been told of the home.
+    pub isolated: Vec<Period>,
+    /// The writes that the drill deleted from a region.
+    pub destroyed: Option<Period>,
+}
+
+impl History {
+    /// `one_writer`: regions that could know the home do not take turns in a slot.
+    pub fn interleaved(&self) -> Vec<Violation> {
+        let mut turns: BTreeMap<_, Vec<&Write>> = BTreeMap::new();
+        for write in &self.writes {
+            let excuses = |it: &Period| it.region == write.region && it.spans(write, GRACE);
+            if !self.isolated.iter().any(excuses) {
+                turns.entry((write.namespace, write.tag)).or_default().push(write);
+            }
+        }
+        let violations = turns.into_values().filter_map(|mut turns| {
+            turns.dedup_by_key(|write| write.region);
+            let mut runs = turns[1..].windows(CHANGES_MAX + 1);
+            let run = runs.find(|run| run[CHANGES_MAX].at - run[0].at <= WINDOW)?;
+            let keys: Vec<&String> = run.iter().map(|write| &write.key).collect();
+            let what = format!("regions took turns from {:.3?}: {keys:?}", run[0].at);
+            Some(Violation { invariant: ONE_WRITER, what })
+        });
+        violations.collect()
+    }
+
+    /// `one_writer`: the writes that were kept form one history, so no counter value repeats.
+    pub fn forked(&self, kept: &BTreeSet<String>) -> Vec<Violation> {
+        let mut seen = BTreeMap::new();
+        let violations =
+            self.writes.iter().filter(|it| kept.contains(&it.key)).filter_map(|write| {
+                let first = seen.insert((write.namespace, write.tag, write.counter), write)?;
+                let what =
+                    format!("both were kept with one counter value: {first:?} and {write:?}");
+                Some(Violation { invariant: ONE_WRITER, what })
+            });
+        violations.collect()
+    }
+
+    /// `last_copy_survives`, given the keys that all regions have and those in cut-off files.
+    pub fn lost(&self, kept: &BTreeSet<String>, saved: &BTreeSet<String>) -> Vec<Violation> {
+        let violations =
+            self.writes.iter().filter(|it| !kept.contains(&it.key)).filter_map(|write| {
+                let is_saved = saved.contains(&write.key);
+                let is_allowed = match self.destroyed.filter(|it| it.spans(write, Duration::ZERO)) {
+                    Some(destroyed) if destroyed.region == write.region => !write.confirmed,
+                    // The copy that `WAITDC` confirmed is the one that was destroyed.
+                    Some(_) => is_saved,
+                    None => is_saved && !write.confirmed,
+                };
+                let what =
+                    format!("not in every region (in a cut-off file: {is_saved}): {write:?}");
+                (!is_allowed).then_some(Violation { invariant: LAST_COPY_SURVIVES, what })
+            });
+        violations.collect()
+    }
+}

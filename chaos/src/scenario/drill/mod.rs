@@ -1,0 +1,299 @@
+//! The disaster-recovery drill: an operator's procedure and a second event under load, then the
+//! remedies that status names, then the checks. All of it runs in one task.
+
+mod check;
+mod clients;
+mod commands;
+mod faults;
+mod plan;
+mod remedies;
+#[cfg(test)]
+mod tests;
+
+pub use plan::DrillPlan;
+
+use super::accident::retry;
+use super::{LinkView, Member, Report, SERVES, World};
+use crate::checkers::Violation;
+use crate::workload::Counts;
+use anyhow::{Context, Result, ensure};
+use check::{ADVICE_WORKS, History, LAST_COPY_SURVIVES, ONE_WRITER};
+use flotilla_topology::api::LinkState;
+use futures::future::join_all;
+use plan::{EAST, JOBS, Name, Step};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+/// How long the load runs before the first step.
+const WARM_UP: Duration = Duration::from_secs(2);
+/// The longest wait for a condition that a step needs.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+/// How often a planned command is tried while it is refused.
+const ATTEMPTS_MAX: usize = 3;
+const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
+/// The preloaded keys, or the ballast, take over 20 s at this rate.
+const THROTTLED_BITS_PER_SECOND: u64 = 256_000;
+
+/// One drill. It needs a fresh world.
+pub struct Drill<'a> {
+    world: &'a dyn World,
+    plan: &'a DrillPlan,
+    program: &'a Path,
+    dir: &'a Path,
+    began: Instant,
+    /// Zero without a snapshot.
+    snapshot_at: Cell<Duration>,
+    faults: RefCell<faults::Faults>,
+    history: RefCell<History>,
+    events: RefCell<Vec<(Duration, String)>>,
+    violations: RefCell<Vec<Violation>>,
+}
+
+impl<'a> Drill<'a> {
+    /// Commands run `program` in `dir`, which must hold the world's `state.json`.
+    pub fn new(
+        world: &'a dyn World,
+        plan: &'a DrillPlan,
+        program: &'a Path,
+        dir: &'a Path,
+    ) -> Self {
+        let (snapshot_at, faults, history, events, violations) = Default::default();
+        let began = Instant::now();
+        Drill { world, plan, program, dir, began, snapshot_at, faults, history, events, violations }
+    }
+
+    /// Runs the drill. If it fails, the event log ends with the status.
+    pub async fn run(&self) {
+        if self.check(SERVES, self.prepare().await) && self.operate_under_load().await {
+            self.check(ADVICE_WORKS, self.must_run("verify").await);
+            self.check(ADVICE_WORKS, self.check_data().await);
+        }
+        self.check(SERVES, self.check_processes());
+        if !self.report().passed() {
+            self.check(SERVES, self.undisturbed("status").await.map(drop));
+        }
+    }
+
+    /// What has happened so far.
+    pub fn report(&self) -> Report {
+        let writes = &self.history.borrow().writes;
+        let gap = writes.windows(2).map(|pair| pair[1].at - pair[0].at).max();
+        let counts = Counts { writes: writes.len() as u64, ..Counts::default() };
+        Report {
+            scenario: "drill".into(),
+            seed: self.plan.seed,
+            story: self.events.borrow().clone(),
+            violations: [self.history.borrow().interleaved(), self.violations.borrow().clone()]
+                .concat(),
+            undecided: vec![],
+            counts: vec![("acknowledged in any region".into(), counts, gap.unwrap_or_default())],
+            took: self.now(),
+        }
+    }
+
+    /// Makes east the home, and gives every region the preloaded data.
+    async fn prepare(&self) -> Result<()> {
+        self.must_run("namespace home default east --timeout 20s").await?;
+        for (region, _) in self.copies().filter(|(_, namespace)| *namespace == JOBS) {
+            self.must_run(&plan::create_jobs(region, true)).await?;
+        }
+        for namespace in self.plan.namespaces {
+            eventually(async || self.accepts_writes(EAST, namespace).await).await?;
+            self.send(EAST, namespace, &[["SET", "balance", "500"]]).await?;
+            self.fill(EAST, namespace, clients::PRELOADED).await?;
+        }
+        for (region, namespace) in self.copies() {
+            eventually(async || self.has_preloaded(region, namespace).await).await?;
+        }
+        self.await_healthy().await
+    }
+
+    /// Returns whether the regions became healthy again.
+    async fn operate_under_load(&self) -> bool {
+        let clients = self.copies().map(|(region, namespace)| self.keep_writing(region, namespace));
+        let operator = async {
+            sleep(WARM_UP).await;
+            self.check(SERVES, self.take_steps(&self.plan.steps, false).await)
+                && self.check(ADVICE_WORKS, self.follow_remedies().await)
+        };
+        tokio::select! {
+            recovered = operator => recovered,
+            _ = join_all(clients) => unreachable!("clients write until they are dropped"),
+        }
+    }
+
+    async fn take_steps(&self, steps: &[Step], during_command: bool) -> Result<()> {
+        for step in steps {
+            self.log(format!("step {step:?}"));
+            Box::pin(self.take_step(step, during_command)).await?;
+            self.check_processes()?;
+        }
+        Ok(())
+    }
+
+    async fn take_step(&self, step: &Step, during_command: bool) -> Result<()> {
+        match step {
+            Step::Run(line) if during_command => {
+                self.command(line, pending::<()>()).await.map(drop)
+            }
+            Step::Run(line) => {
+                for _ in 0..ATTEMPTS_MAX {
+                    if self.undisturbed(line).await? != commands::REFUSED {
+                        break;
+                    }
+                    sleep(ATTEMPT_PAUSE).await;
+                }
+                Ok(())
+            }
+            Step::MustRun(line) => self.must_run(line).await,
+            Step::During(line, steps) | Step::Interrupted(line, steps) => {
+                let interrupt = tokio::sync::Notify::new();
+                let meanwhile = async {
+                    let taken = self.take_steps(steps, true).await;
+                    if matches!(step, Step::Interrupted(..)) {
+                        interrupt.notify_one();
+                    }
+                    taken
+                };
+                let (ran, taken) =
+                    tokio::join!(self.command(line, interrupt.notified()), meanwhile);
+                ran.and(taken)
+            }
+            Step::WaitMs(ms) => {
+                sleep(Duration::from_millis(*ms)).await;
+                Ok(())
+            }
+            Step::Kill(region) => self.kill(region, None).await,
+            Step::KillProcess(region, role) => self.kill(region, Some(*role)).await,
+            Step::Cut(region) => self.cut(region),
+            Step::Start(region) => self.start(region).await,
+            Step::Snapshot(region) => self.snapshot(region).await,
+            Step::Wipe(region) | Step::Restore(region) => self.replace_disks(region).await,
+            Step::Throttle => self.set_rate(Some(THROTTLED_BITS_PER_SECOND)),
+            Step::Unthrottle => self.set_rate(None),
+            Step::Ballast(region) => self.fill(region, "default", "ballast").await,
+            Step::AwaitFullSync(region) => eventually(async || self.is_syncing(region).await).await,
+        }
+    }
+
+    async fn is_syncing(&self, region: Name) -> Result<()> {
+        let links = self.world.links().await;
+        let syncs =
+            |link: &LinkView| link.to == region && link.states.contains(&LinkState::Merging);
+        ensure!(links.iter().any(syncs), "no full sync to {region} has begun: {links:?}");
+        Ok(())
+    }
+
+    async fn must_run(&self, line: &str) -> Result<()> {
+        let began = Instant::now();
+        loop {
+            match self.undisturbed(line).await? {
+                0 => return Ok(()),
+                commands::REFUSED if began.elapsed() < WAIT_MAX => sleep(ATTEMPT_PAUSE).await,
+                code => anyhow::bail!("`{line}` exited with {code}"),
+            }
+        }
+    }
+
+    async fn await_healthy(&self) -> Result<()> {
+        let output = self.execute("status --wait --timeout 40s", pending::<()>()).await?;
+        ensure!(output.status.success(), "the regions are not healthy before the procedure");
+        Ok(())
+    }
+
+    /// Checks what the healthy regions hold in the end, and that each namespace has one writer.
+    async fn check_data(&self) -> Result<()> {
+        let history = self.history.borrow().clone();
+        let mut kept: BTreeSet<String> = history.writes.iter().map(|it| it.key.clone()).collect();
+        let mut open = Vec::new();
+        for (region, namespace) in self.copies() {
+            self.check(LAST_COPY_SURVIVES, self.has_preloaded(region, namespace).await);
+            self.check(ONE_WRITER, self.has_balance(region, namespace).await);
+            let writes = history.writes.iter().filter(|it| it.namespace == namespace);
+            let keys = writes.map(|it| it.key.clone()).collect();
+            for key in self.missing(region, namespace, keys).await? {
+                kept.remove(&key);
+            }
+            open.extend(self.accepts_writes(region, namespace).await.map(|()| namespace));
+        }
+        let saved = cut_off_keys(self.dir)?;
+        let confirmed = history.writes.iter().filter(|it| it.confirmed).count();
+        self.log(format!(
+            "{} writes kept, {confirmed} confirmed, {} keys in cut-off files",
+            kept.len(),
+            saved.len()
+        ));
+        self.violations.borrow_mut().extend(history.forked(&kept));
+        self.violations.borrow_mut().extend(history.lost(&kept, &saved));
+        for namespace in self.plan.namespaces {
+            let writers = open.iter().filter(|it| *it == namespace).count();
+            ensure!(writers == 1, "healthy, but {writers} regions accept writes in `{namespace}`");
+        }
+        Ok(())
+    }
+
+    fn check_processes(&self) -> Result<()> {
+        let deaths = self.world.unexpected_deaths();
+        ensure!(deaths.is_empty(), "unexpected process exit: {}", deaths.join("; "));
+        Ok(())
+    }
+
+    /// Every region with every namespace.
+    fn copies(&self) -> impl Iterator<Item = (Name, Name)> {
+        let DrillPlan { regions, namespaces, .. } = *self.plan;
+        regions.iter().flat_map(move |region| namespaces.iter().map(move |it| (*region, *it)))
+    }
+
+    fn region(&self, name: &str) -> Result<Name> {
+        let region = self.plan.regions.iter().copied().find(|region| *region == name);
+        region.with_context(|| format!("there is no region `{name}`"))
+    }
+
+    fn members(&self, region: &str) -> Vec<Member> {
+        self.world.members().into_iter().filter(|member| member.cluster == region).collect()
+    }
+
+    fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    fn log(&self, event: impl Into<String>) {
+        self.events.borrow_mut().push((self.now(), event.into()));
+    }
+
+    /// Records an error as a violation, and returns whether there was none.
+    fn check(&self, invariant: &'static str, result: Result<()>) -> bool {
+        result.map_err(|error| self.violated(invariant, format!("{error:#}"))).is_ok()
+    }
+
+    fn violated(&self, invariant: &'static str, what: String) {
+        self.log(format!("{invariant} is violated"));
+        self.violations.borrow_mut().push(Violation { invariant, what });
+    }
+}
+
+async fn eventually(condition: impl AsyncFn() -> Result<()>) -> Result<()> {
+    let attempt = async || condition().await.map_err(|error| format!("{error:#}"));
+    retry(WAIT_MAX, attempt).await.map_err(anyhow::Error::msg)
+}
+
+/// The keys whose values are in the finished cut-off files of a directory.
+fn cut_off_keys(dir: &Path) -> Result<BTreeSet<String>> {
+    let mut keys = BTreeSet::new();
+    for entry in std::fs::read_dir(dir)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.starts_with("cut-off-") && !name.ends_with(".partial") {
+            for line in std::fs::read_to_string(dir.join(&name))?.lines() {
+                let record: serde_json::Value = serde_json::from_str(line).context(name.clone())?;
+                if record["op"] == "put" {
+                    keys.extend(record["key"].as_str().map(str::to_owned));
+                }
+            }
+        }
+    }
+    Ok(keys)
+}

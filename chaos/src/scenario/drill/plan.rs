@@ -1,0 +1,256 @@
+//! The steps of a drill, as a pure function of the seed.
+
+use Step::{AwaitFullSync, Ballast, Cut, During, Interrupted, Kill, KillProcess, MustRun};
+use Step::{Restore, Run, Snapshot, Start, Throttle, Unthrottle, WaitMs, Wipe};
+use flotilla_topology::ids::Role;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use std::fmt;
+
+/// The name of a region or a namespace.
+pub(super) type Name = &'static str;
+
+/// The first home of every namespace.
+pub(super) const EAST: Name = "east";
+const WEST: Name = "west";
+const REGIONS: [Name; 3] = [EAST, WEST, "north"];
+/// The namespace that is dropped and created.
+pub(super) const JOBS: Name = "jobs";
+const NAMESPACES: [Name; 2] = ["default", JOBS];
+/// Long enough for status to notice a change.
+const NOTICE: Step = WaitMs(4000);
+/// Long enough for a second writer to outlast `check::GRACE`.
+const LINGER: Step = WaitMs(14_000);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Runs `flotilla` with these arguments. It may refuse or time out.
+    Run(String),
+    /// The same, but it must succeed.
+    MustRun(String),
+    /// Takes the steps while the command runs.
+    During(String, Vec<Step>),
+    /// The same, and then kills the command.
+    Interrupted(String, Vec<Step>),
+    WaitMs(u64),
+    Kill(Name),
+    KillProcess(Name, Role),
+    /// Cuts a region off from its peers. Clients and the operator still reach it.
+    Cut(Name),
+    /// Brings a region's processes and network back.
+    Start(Name),
+    /// Copies a region's directories, for `Restore`.
+    Snapshot(Name),
+    Restore(Name),
+    Wipe(Name),
+    /// Limits the bandwidth of all links.
+    Throttle,
+    Unthrottle,
+    /// Writes enough data to make the next throttled full sync slow.
+    Ballast(Name),
+    /// Waits until a full sync to the region is under way.
+    AwaitFullSync(Name),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Procedure {
+    Switchover,
+    Failover,
+    Fence,
+    Wipe,
+    Restore,
+    Recreate,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Event {
+    Kill,
+    KillProcess,
+    Cut,
+    Wipe,
+    Restore,
+    Interrupt,
+    Repeat,
+    TwoOperators,
+    EarlyFailover,
+}
+
+impl Event {
+    fn destroys(self) -> bool {
+        matches!(self, Event::Wipe | Event::Restore)
+    }
+}
+
+/// Every procedure with every second event, unless both destroy data.
+fn pairs() -> Vec<(Procedure, Event)> {
+    use {Event as E, Procedure as P};
+    let (harmless, destructive) =
+        ([P::Switchover, P::Failover, P::Fence], [P::Wipe, P::Restore, P::Recreate]);
+    let faults = [E::Kill, E::KillProcess, E::Cut, E::Wipe, E::Restore];
+    let mistakes = [E::Interrupt, E::Repeat, E::TwoOperators, E::EarlyFailover];
+    let mut pairs = Vec::new();
+    for event in faults.into_iter().chain(mistakes) {
+        pairs.extend(harmless.map(|procedure| (procedure, event)));
+        if !event.destroys() {
+            pairs.extend(destructive.map(|procedure| (procedure, event)));
+        }
+    }
+    pairs
+}
+
+/// What a drill does before it follows the remedies.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DrillPlan {
+    /// The regions that its world must have, each a cluster of one node.
+    pub regions: &'static [Name],
+    pub(super) namespaces: &'static [Name],
+    pub(super) seed: u64,
+    pub(super) title: String,
+    pub(super) steps: Vec<Step>,
+}
+
+impl DrillPlan {
+    /// Seeds 1 to 4 are fixed. The others cycle through the pairs of procedure and second event.
+    pub fn of(seed: u64) -> DrillPlan {
+        if let Some((title, steps)) = fixed(seed) {
+            let (regions, namespaces) = (&REGIONS[..2], &NAMESPACES[..1]);
+            return DrillPlan { regions, namespaces, seed, title: title.into(), steps };
+        }
+        let (rng, pairs) = (&mut SmallRng::seed_from_u64(seed), pairs());
+        let (procedure, event) = pairs[(seed % pairs.len() as u64) as usize];
+        let regions = &REGIONS[..rng.random_range(2..=3)];
+        let has_jobs = procedure == Procedure::Recreate || rng.random();
+        let namespaces = &NAMESPACES[..1 + usize::from(has_jobs)];
+        let mut steps = steps_of(procedure, event, regions, rng);
+        add_event(&mut steps, event, regions, rng);
+        DrillPlan { regions, namespaces, seed, title: format!("{procedure:?} + {event:?}"), steps }
+    }
+}
+
+impl fmt::Display for DrillPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let DrillPlan { regions, namespaces, seed, title, steps } = self;
+        write!(f, "plan of seed {seed}: {title}; regions {regions:?}, namespaces {namespaces:?}")?;
+        steps.iter().try_for_each(|step| write!(f, "\n  {step:?}"))
+    }
+}
+
+/// Situations that random timing would rarely produce.
+fn fixed(seed: u64) -> Option<(&'static str, Vec<Step>)> {
+    let (failover, failback, rejoin) =
+        ("failover --to west", "failback --to east", "link rejoin west");
+    Some(match seed {
+        1 => (
+            "an empty standby takes writes",
+            vec![Cut(WEST), Wipe(WEST), WaitMs(8000), Start(WEST), LINGER, Run(rejoin.into())],
+        ),
+        2 => (
+            "the new home dies during the failback",
+            vec![
+                Kill(EAST),
+                NOTICE,
+                MustRun(failover.into()),
+                Ballast(WEST),
+                Throttle,
+                Start(EAST),
+                NOTICE,
+                Interrupted(failback.into(), vec![AwaitFullSync(EAST), WaitMs(2000), Kill(WEST)]),
+                Unthrottle,
+                MustRun("failover --to east --force".into()),
+            ],
+        ),
+        3 => (
+            "a failover to a half-filled region",
+            vec![
+                Throttle,
+                Wipe(WEST),
+                WaitMs(8000),
+                Interrupted(rejoin.into(), vec![AwaitFullSync(WEST), WaitMs(2000)]),
+                Run(failover.into()),
+                Unthrottle,
+            ],
+        ),
+        4 => (
+            "the old home restarts after a failover",
+            vec![Kill(EAST), NOTICE, MustRun(failover.into()), Start(EAST), LINGER],
+        ),
+        _ => return None,
+    })
+}
+
+/// The command that creates `JOBS` in one region.
+pub(super) fn create_jobs(region: Name, with_home: bool) -> String {
+    let mode = if with_home { "--home east" } else { "--synced" };
+    format!("namespace create {JOBS} --cluster {region} --partitions 1 --replicas 1 {mode}")
+}
+
+fn pick<T: Clone>(items: &[T], rng: &mut SmallRng) -> T {
+    items[rng.random_range(0..items.len())].clone()
+}
+
+fn steps_of(procedure: Procedure, event: Event, regions: &[Name], rng: &mut SmallRng) -> Vec<Step> {
+    let (any, standby) = (pick(regions, rng), pick(&regions[1..], rng));
+    let pause = pick(&[NOTICE, LINGER], rng);
+    let switchover = |region| Run(format!("switchover --to {region}"));
+    let rejoin = |region| Run(format!("link rejoin {region}"));
+    match procedure {
+        Procedure::Switchover => vec![switchover(standby), NOTICE, switchover(any)],
+        Procedure::Failover => {
+            let failover = format!("failover --to {standby}");
+            // A forced failover to a region that has lost its data would be the operator's fault.
+            let loss = if !event.destroys() && rng.random_ratio(1, 3) {
+                vec![Cut(EAST), NOTICE, Run(format!("{failover} --force --fence east"))]
+            } else {
+                vec![Cut(EAST), WaitMs(500), Kill(EAST), NOTICE, Run(failover)]
+            };
+            [loss, vec![WaitMs(1000), Start(EAST), pause, Run("failback --to east".into())]]
+                .concat()
+        }
+        Procedure::Fence => {
+            let peers = regions.iter().filter(|peer| **peer != standby);
+            let fences = peers.map(|peer| Run(format!("link fence {standby} --cluster {peer}")));
+            fences.chain([NOTICE, rejoin(standby)]).collect()
+        }
+        Procedure::Wipe => vec![Wipe(any), pause, rejoin(any)],
+        Procedure::Restore => vec![Snapshot(any), Restore(any), pause, rejoin(any)],
+        Procedure::Recreate => {
+            let drop = Run(format!("namespace drop {JOBS} --cluster {any} --yes"));
+            vec![drop, NOTICE, Run(create_jobs(any, rng.random())), pause]
+        }
+    }
+}
+
+fn add_event(steps: &mut Vec<Step>, event: Event, regions: &[Name], rng: &mut SmallRng) {
+    let commands = steps.iter().enumerate().filter_map(|(at, step)| match step {
+        Run(command) => Some((at, command.clone())),
+        _ => None,
+    });
+    let (at, command) = pick(&commands.collect::<Vec<_>>(), rng);
+    // Commands take from tens of milliseconds to seconds.
+    let delay = WaitMs(rng.random_range(10..20) << rng.random_range(0..7));
+    let region = pick(regions, rng);
+    let second = match event {
+        Event::Interrupt => return steps[at] = Interrupted(command, vec![delay]),
+        Event::Repeat => return steps.insert(at, Run(command)),
+        Event::TwoOperators => {
+            Run(pick(&[command.clone(), format!("switchover --to {region}")], rng))
+        }
+        Event::EarlyFailover => Run(format!("failover --to {}", pick(&regions[1..], rng))),
+        Event::Kill => Kill(region),
+        Event::KillProcess => KillProcess(region, pick(&[Role::Node, Role::Pd, Role::Syncer], rng)),
+        Event::Cut => Cut(region),
+        Event::Wipe => Wipe(region),
+        Event::Restore => Restore(region),
+    };
+    if event == Event::TwoOperators {
+        steps[at] = During(command, vec![second]);
+    } else if rng.random() {
+        steps[at] = During(command, vec![delay, second]);
+    } else {
+        let first = usize::from(matches!(steps[0], Snapshot(_)));
+        steps.insert(rng.random_range(first..=steps.len()), second);
+    }
+    if event == Event::Restore {
+        steps.insert(0, Snapshot(region));
+    }
+}

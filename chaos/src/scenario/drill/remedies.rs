@@ -1,0 +1,104 @@
+//! Follows the remedies of `flotilla status --json` word for word, until all is healthy.
+
+use super::Drill;
+use super::commands::{REFUSED, TIMED_OUT};
+use super::faults::Faults;
+use anyhow::{Context, Result, bail, ensure};
+use serde::Deserialize;
+use serde_json::Value as Json;
+use std::future::pending;
+use std::time::{Duration, Instant};
+
+const REMEDIES_MAX: usize = 12;
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(120);
+/// How long status must say the same before the operator acts on it.
+const STEADY: Duration = Duration::from_secs(2);
+const POLL_PERIOD: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Clone, PartialEq)]
+enum Advice {
+    Healthy,
+    /// Unhealthy without a crisis.
+    Repair,
+    Follow(Crisis),
+}
+
+/// It omits the text, which may change while the crisis stays the same.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+struct Crisis {
+    kind: String,
+    namespaces: Vec<String>,
+    remedy: Remedy,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+struct Remedy {
+    start: Option<String>,
+    command: Option<Vec<String>>,
+}
+
+impl Drill<'_> {
+    pub(super) async fn follow_remedies(&self) -> Result<()> {
+        let (began, mut followed) = (Instant::now(), 0);
+        let (mut last, mut since) = (None, began);
+        while began.elapsed() < RECOVERY_TIME_MAX {
+            tokio::time::sleep(POLL_PERIOD).await;
+            self.check_processes()?;
+            let (advice, text) = self.advice().await?;
+            if last.as_ref() != Some(&advice) {
+                self.log(format!("status: {advice:?} {text}"));
+                (last, since) = (Some(advice.clone()), Instant::now());
+            }
+            let is_broken = *self.faults.borrow() != Faults::default();
+            match advice {
+                _ if since.elapsed() < STEADY => continue,
+                Advice::Follow(crisis) if crisis.remedy != Remedy::default() => {
+                    ensure!(followed < REMEDIES_MAX, "not healthy after {REMEDIES_MAX} remedies");
+                    followed += 1;
+                    self.follow(crisis.remedy).await?;
+                }
+                Advice::Healthy | Advice::Repair if is_broken => {
+                    self.log("restart and heal everything");
+                    for region in self.plan.regions {
+                        self.start(region).await?;
+                    }
+                }
+                Advice::Healthy => return Ok(()),
+                Advice::Follow(_) | Advice::Repair => continue,
+            }
+            last = None;
+        }
+        bail!("not healthy after {RECOVERY_TIME_MAX:?} and {followed} remedies")
+    }
+
+    /// The advice, and the text of its crisis.
+    async fn advice(&self) -> Result<(Advice, String)> {
+        let output = self.execute("status --json", pending::<()>()).await?;
+        std::fs::write(self.dir.join("last-status.json"), &output.stdout)?;
+        let status: Json = serde_json::from_slice(&output.stdout)
+            .with_context(|| format!("status printed no JSON: {output:?}"))?;
+        Ok(match status["crises"].get(0) {
+            Some(first) => (Advice::Follow(Crisis::deserialize(first)?), first["text"].to_string()),
+            None if status["healthy"] == true => (Advice::Healthy, String::new()),
+            None => (Advice::Repair, String::new()),
+        })
+    }
+
+    async fn follow(&self, remedy: Remedy) -> Result<()> {
+        if let Some(region) = &remedy.start {
+            self.log(format!("start {region}"));
+            self.start(self.region(region)?).await?;
+            self.await_pd(region).await?;
+        }
+        if let Some(line) = remedy.command.map(|words| words.join(" ")) {
+            ensure!(!line.contains("--force"), "the remedy `{line}` uses force");
+            let code = self.undisturbed(&line).await?;
+            ensure!([0, REFUSED, TIMED_OUT].contains(&code), "`{line}` exited with {code}");
+        }
+        Ok(())
+    }
+
+    async fn await_pd(&self, region: &str) -> Result<()> {
+        super::eventually(async || self.world.groups(region).await.map(drop)).await
+    }
+}

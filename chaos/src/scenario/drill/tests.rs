@@ -1,0 +1,90 @@
+use super::check::{History, Period, Write};
+use super::plan::{DrillPlan, Name};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// One write every 100 ms from second 20, with the keys "0", "1" and so on.
+fn history(regions: &[Name]) -> History {
+    let writes = regions.iter().zip(0..).map(|(&region, counter)| {
+        let (key, at) =
+            (format!("{counter}"), Duration::from_millis(20_000 + 100 * counter as u64));
+        Write { region, namespace: "default", tag: "a", key, counter, at, confirmed: false }
+    });
+    History { writes: writes.collect(), ..History::default() }
+}
+
+fn until(region: Name, second: u64) -> Period {
+    Period { region, namespace: None, from: Duration::ZERO, until: Duration::from_secs(second) }
+}
+
+fn keys(names: &[&str]) -> BTreeSet<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+#[test]
+fn plans_are_deterministic_and_cover_all_pairs() {
+    assert!((0..200).all(|seed| DrillPlan::of(seed) == DrillPlan::of(seed)));
+    let titles: BTreeSet<String> = (1..=52).map(|seed| DrillPlan::of(seed).title).collect();
+    assert_eq!(titles.len(), 52);
+    assert_eq!(DrillPlan::of(53).title, DrillPlan::of(5).title);
+}
+
+#[test]
+fn a_plan_destroys_at_most_one_copy_and_then_forces_nothing() {
+    for seed in 0..2000 {
+        let steps = format!("{:?}", DrillPlan::of(seed).steps);
+        let risks = ["Wipe", "Restore", "namespace drop", "--force"];
+        assert!(risks.iter().filter(|risk| steps.contains(**risk)).count() <= 1, "{steps}");
+        assert!(steps.matches("Wipe").chain(steps.matches("Restore")).count() <= 1, "{steps}");
+        assert_eq!(steps.contains("Restore"), steps.starts_with("[Snapshot"), "{steps}");
+    }
+}
+
+#[test]
+fn regions_may_take_turns_only_until_the_grace_period_ends() {
+    assert_eq!(history(&["east", "west", "west", "north", "east", "east"]).interleaved(), []);
+    let both = history(&["east", "west"].repeat(5));
+    let found = |period| History { isolated: vec![period], ..both.clone() }.interleaved().len();
+    assert_eq!([until("east", 11), until("east", 9), until("north", 30)].map(found), [0, 1, 1]);
+}
+
+#[test]
+fn only_one_side_of_a_fork_may_be_kept() {
+    let mut history = history(&["east", "west"]);
+    assert_eq!(history.forked(&keys(&["0", "1"])), []);
+    history.writes[1].counter = 0;
+    assert_eq!(history.forked(&keys(&["1"])), []);
+    assert_eq!(history.forked(&keys(&["0", "1"])).len(), 1);
+}
+
+#[test]
+fn a_missing_write_must_be_saved_or_destroyed() {
+    let (own, peer) = (until("east", 30), until("west", 30));
+    for case @ (confirmed, saved, destroyed, violations) in [
+        (false, false, None, 1),
+        (false, true, None, 0),
+        (true, true, None, 1),
+        (false, false, Some(own), 0),
+        (true, false, Some(own), 1),
+        (false, false, Some(until("east", 19)), 1),
+        (false, false, Some(Period { namespace: Some("jobs"), ..own }), 1),
+        (false, false, Some(peer), 1),
+        (true, true, Some(peer), 0),
+    ] {
+        let mut history = History { destroyed, ..history(&["east"]) };
+        history.writes[0].confirmed = confirmed;
+        let saved = keys(if saved { &["0"] } else { &[] });
+        assert_eq!(history.lost(&keys(&[]), &saved).len(), violations, "{case:?}");
+        assert_eq!(history.lost(&keys(&["0"]), &saved), []);
+    }
+}
+
+#[test]
+fn only_values_in_finished_cut_off_files_count_as_saved() {
+    let dir = tempfile::tempdir().unwrap();
+    for (suffix, op) in [("", "put"), (".1", "put"), (".2", "delete"), (".3.partial", "put")] {
+        let record = serde_json::json!({ "key": format!("k{suffix}"), "op": op }).to_string();
+        std::fs::write(dir.path().join(format!("cut-off-east.jsonl{suffix}")), record).unwrap();
+    }
+    assert_eq!(super::cut_off_keys(dir.path()).unwrap(), keys(&["k", "k.1"]));
+}

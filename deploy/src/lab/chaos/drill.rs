@@ -1,0 +1,86 @@
+//! `flotilla chaos --scenario drill`: runs each seed in a fresh world and directory.
+
+use super::ChaosArgs;
+use super::ending::Verdict;
+use crate::admin::state::StateFile;
+use crate::demo::fleet;
+use crate::demo::layout::{Make, Mode, Wish};
+use crate::exit::Exit;
+use crate::lab::world::DemoWorld;
+use crate::serve::Stop;
+use anyhow::Result;
+use flotilla_chaos::scenario::{Drill, DrillPlan};
+use std::path::Path;
+use std::time::Instant;
+
+/// Groups of `default`. The drill's clients write to both.
+const PARTITIONS: u32 = 2;
+
+/// Runs one seed, or consecutive seeds for `--minutes`, until one fails.
+pub(super) async fn run(
+    args: &ChaosArgs,
+    mut seed: u64,
+    dir: &Path,
+    stop: &mut Stop,
+) -> Result<Verdict> {
+    if args.datacenters.is_some() || args.syncers.is_some() || args.mode != Mode::Async {
+        return Err(Exit::usage(
+            "a drill's seed chooses its topology: omit --datacenters, --syncers and --mode",
+        ));
+    }
+    let began = Instant::now();
+    loop {
+        let dir = dir.join(format!("seed-{seed}"));
+        if dir.exists() {
+            return Err(Exit::usage(format!("{} exists: choose another --dir", dir.display())));
+        }
+        let verdict = run_plan(args, &DrillPlan::of(seed), &dir, stop).await?;
+        let is_time_up = began.elapsed().as_secs() / 60 >= args.minutes.unwrap_or(0);
+        if verdict != Verdict::Passed || is_time_up {
+            return Ok(verdict);
+        }
+        std::fs::remove_dir_all(&dir)?;
+        seed = seed.wrapping_add(1);
+    }
+}
+
+async fn run_plan(
+    args: &ChaosArgs,
+    plan: &DrillPlan,
+    dir: &Path,
+    stop: &mut Stop,
+) -> Result<Verdict> {
+    println!("{plan}");
+    let wish = Wish {
+        datacenters: plan.regions.iter().map(|name| (*name).to_owned()).collect(),
+        nodes: Some(1),
+        make: Make { partitions: Some(PARTITIONS), ..Make::default() },
+        // Commands run in the drill's directory.
+        program: args.program.as_ref().map(std::path::absolute).transpose()?,
+        ..Wish::default()
+    };
+    let world = DemoWorld::start(wish, args.rtt, dir).await?;
+    StateFile { demo: None, ..world.fleet.state(Path::new("")) }.save(&dir.join("state.json"))?;
+    let program = fleet::program(&world.fleet.layout)?;
+    let drill = Drill::new(&world, plan, &program, dir);
+    let finished = tokio::select! {
+        () = drill.run() => true,
+        _ = stop.asked() => false,
+    };
+    let report = drill.report();
+    let verdict = if finished || !report.passed() {
+        Verdict::of(report.passed())
+    } else {
+        Verdict::Interrupted
+    };
+    match verdict {
+        Verdict::Interrupted => {
+            report.story.iter().for_each(|(at, event)| println!("  {at:>10.3?}  {event}"));
+            println!("drill seed {}: interrupted", report.seed);
+        }
+        Verdict::Passed if args.minutes.is_some() => println!("{}", report.summary()),
+        _ => println!("{report}"),
+    }
+    world.fleet.stop().await;
+    Ok(verdict)
+}
