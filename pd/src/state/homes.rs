@@ -120,9 +120,14 @@ impl State {
         let (mut changed, mut moving) = (Vec::new(), BTreeMap::new());
         for (id, record) in &self.durable.namespaces {
             let groups = reported.get(id);
-            if let Some(next) = followed(record, groups) {
-                changed.push(next);
-            }
+            // A rewind that has not begun needs a peer, or its order would stay for ever.
+            let is_void = |home: &&NamespaceHome| {
+                home.discard.is_some_and(|it| it.incarnation > self.durable.meta.incarnation)
+                    && !self.durable.present_peers().any(|peer| peer.counts())
+            };
+            let void = record.home.as_ref().filter(is_void);
+            let withdrawn = void.map(|home| NamespaceHome { discard: None, ..home.clone() });
+            changed.extend(followed(record, groups).or(withdrawn));
             let state = self.home_status(record, groups).map(|status| status.state);
             if matches!(state, Some(HomeState::Opening | HomeState::Closing)) {
                 let since_ms = self.live.homes_moving.get(id).copied();

@@ -67,7 +67,7 @@ impl Remedy {
                 format!("Bring `{name}` back, then run `flotilla {words}`.")
             }
             (Some(name), None) => format!("Bring `{name}` back."),
-            (None, Some(words)) if words.starts_with("failover") => {
+            (None, Some(words)) if words.starts_with("failover") && !words.ends_with("--force") => {
                 format!("If it is lost, run `flotilla {words}`.")
             }
             (None, Some(words)) => format!("Run `flotilla {words}`."),
@@ -169,9 +169,13 @@ impl Regions<'_> {
                 (format!("the home `{name}` {defect}"), self.replace_home(home, defect, namespace))
             }
             None => {
-                let awaited = &self.statuses.get(&home)?.home(namespace)?.waits_for;
-                let (id, defect) = self.worst(awaited.iter().copied(), namespace)?;
+                let own = self.statuses.get(&home)?;
+                let awaited = &own.home(namespace)?.waits_for;
+                let unlinked = awaited.iter().find(|id| own.has_lost_link(**id));
+                let worst = self.worst(awaited.iter().copied(), namespace);
+                let (id, defect) = worst.or(unlinked.map(|id| (*id, Defect::Unreachable)))?;
                 let remedy = match defect {
+                    _ if worst.is_none() => self.repair(id, defect, namespace),
                     Defect::LostState | Defect::Rewinding | Defect::Absent => {
                         self.repair(id, defect, namespace)
                     }
@@ -239,9 +243,11 @@ impl Regions<'_> {
 
     fn fewer_copies(&self, namespace: &str) -> Option<Finding> {
         let defect = |id: &ClusterId| self.defect(*id, namespace);
-        // An election, or a namespace that only some clusters have, is a problem of one cluster.
-        let is_local =
-            |id: &ClusterId| matches!(defect(id), Some(Defect::Leaderless | Defect::Absent));
+        // An election is a problem of one cluster, and only a home needs the namespace everywhere.
+        let is_local = |id: &ClusterId| match defect(id) {
+            Some(Defect::Absent) => self.home(namespace).is_none(),
+            other => other == Some(Defect::Leaderless),
+        };
         let clusters = || self.clusters().into_iter().filter(|id| !is_local(id));
         let (id, worst) = self.worst(clusters(), namespace)?;
         let kind = match clusters().filter(|id| defect(id).is_none()).count() {
@@ -278,6 +284,9 @@ impl Regions<'_> {
     fn rejoin(&self, id: ClusterId) -> Remedy {
         let mut homes = self.others(id).flat_map(ClusterStatus::homes);
         let name = self.name(id);
+        if let Some(rival) = self.rival(id) {
+            return Remedy::run(["failover", "--to", &self.name(rival), "--fence", &name, "--force"]);
+        }
         let may_be_cut_off = self.is_fenced_unseen(id) && !self.statuses[&id].homes().is_empty();
         let remedy =
             match may_be_cut_off || homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some()) {

@@ -79,12 +79,22 @@ impl ClusterStatus {
         self.home(namespace)?.cut_off.iter().find(|it| it.cluster == cluster).map(|it| it.at_ms)
     }
 
+    /// Whether none of this cluster's links reaches a peer.
+    pub fn has_lost_link(&self, peer: ClusterId) -> bool {
+        let links = || self.links.iter().filter(|link| link.peer == peer);
+        links().count() > 0 && links().all(is_down)
+    }
+
     fn stopped_links(&self, namespace: &str, why: LinkReason) -> impl Iterator<Item = &LinkStatus> {
         let groups = self.groups_of(namespace);
         // PD keeps the last reason of a dead syncer, but not its state.
         let stopped = self.links.iter().filter(|link| link.state == LinkState::Refused);
         stopped.filter(move |link| link.reason == Some(why) && groups.contains(&link.group))
     }
+}
+
+fn is_down(link: &LinkStatus) -> bool {
+    matches!(link.state, LinkState::Disconnected | LinkState::Stalled)
 }
 
 fn reports_fence(link: &LinkStatus) -> bool {
@@ -132,6 +142,16 @@ impl<'a> Regions<'a> {
         self.excluders(id, namespace).iter().filter_map(|it| it.cut_off_ms(id, namespace)).max()
     }
 
+    /// A cluster that has fenced this one and is fenced by it, if each has taken homes from the other.
+    pub fn rival(&self, id: ClusterId) -> Option<ClusterId> {
+        let own = self.statuses.get(&id)?;
+        let is_cut_off =
+            |id| own.homes().iter().any(|home| self.cut_off_ms(id, &home.namespace).is_some());
+        let fencing = self.others(id).filter(|other| other.has_fenced(id));
+        let mut fencing = fencing.map(|other| other.map.cluster);
+        fencing.find(|other| own.has_fenced(*other) && is_cut_off(*other) && is_cut_off(id))
+    }
+
     /// The assignment of a namespace: the greatest among the clusters that are not excluded.
     pub fn home(&self, namespace: &str) -> Option<&'a NamespaceHome> {
         let known = self.statuses.iter().filter_map(|(id, status)| {
@@ -146,10 +166,8 @@ impl<'a> Regions<'a> {
     pub fn is_unreachable(&self, id: ClusterId) -> bool {
         let witnesses = self.others(id).filter(|it| it.map.syncers.iter().any(|it| it.alive));
         let links: Vec<_> = witnesses.flat_map(|it| &it.links).filter(|it| it.peer == id).collect();
-        let is_down =
-            |it: &&LinkStatus| matches!(it.state, LinkState::Disconnected | LinkState::Stalled);
         let answers = |it: &&LinkStatus| it.state.is_served() || reports_fence(it);
-        !self.statuses.contains_key(&id) && links.iter().any(is_down) && !links.iter().any(answers)
+        !self.statuses.contains_key(&id) && links.iter().copied().any(is_down) && !links.iter().any(answers)
     }
 
     /// Whether a cluster's links say that a peer has fenced it, whose PD has not answered.
@@ -171,7 +189,10 @@ impl<'a> Regions<'a> {
             let groups = own.groups_of(namespace);
             leaderless.any(|group| groups.contains(group))
         };
-        Some(if self.cut_off_ms(id, namespace).is_some() {
+        let is_fenced = self.others(id).any(|other| other.has_fenced(id));
+        Some(if !is_fenced && holds(&|own| own.synced(namespace).is_none()) {
+            Defect::Absent
+        } else if self.cut_off_ms(id, namespace).is_some() {
             Defect::CutOff
         } else if !self.excluders(id, namespace).is_empty() || self.is_fenced_unseen(id) {
             Defect::Fenced
@@ -187,8 +208,6 @@ impl<'a> Regions<'a> {
             || self.others(id).any(is_rolled_back_at)
         {
             Defect::LostState
-        } else if holds(&|own| own.synced(namespace).is_none()) {
-            Defect::Absent
         } else {
             return None;
         })

@@ -5,14 +5,14 @@
 
 use super::clusters::{Clusters, Snapshot, timed_out};
 use super::switchover::{self, Checks};
-use super::{Common, Report};
+use super::{Common, Report, rewind};
 use crate::admin::link::rejoin::Rejoin;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;
 use anyhow::bail;
 use clap::Args;
-use flotilla_topology::api::{ClusterStatus, LinkOp};
+use flotilla_topology::api::{ClusterStatus, HomeState, LinkOp};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Defect;
 use std::collections::BTreeSet;
@@ -68,7 +68,7 @@ pub fn run(args: FailbackArgs) -> anyhow::Result<ExitCode> {
         }
         let Some(cluster) = returning else {
             report.say("no cluster is waiting for a failback: nothing changes");
-            return Ok(());
+            return wait_for_homes(&clusters, &all, deadline, report.dry_run).await;
         };
         let out = args.out.as_deref();
         let rejoin = Rejoin { clusters: &clusters, cluster, out, force: false, deadline };
@@ -79,6 +79,22 @@ pub fn run(args: FailbackArgs) -> anyhow::Result<ExitCode> {
         Ok(())
     })?;
     report.finish()
+}
+
+/// An interrupted failback may have made its last assignment, which has yet to take effect.
+async fn wait_for_homes(
+    clusters: &Clusters,
+    all: &Snapshot,
+    deadline: Instant,
+    dry_run: bool,
+) -> anyhow::Result<()> {
+    for (id, status) in all.statuses.iter().filter(|_| !dry_run) {
+        let homes = status.homes().iter().filter(|it| it.state == HomeState::Opening);
+        let shared = homes.filter(|it| rewind::is_shared(all, &it.namespace));
+        let opening: Vec<_> = shared.map(|it| (it.namespace.clone(), it.home)).collect();
+        clusters.wait_until_open(*id, &opening, deadline).await?;
+    }
+    Ok(())
 }
 
 /// The cluster to bring back: one that was cut off or is being rewound, or else a former home.
@@ -123,6 +139,13 @@ async fn lift_fences(
             status.has_fenced(rejoin.cluster)
                 && homes.any(|home| regions.defect(peer.id, &home.namespace).is_none())
         };
+        if regions.rival(rejoin.cluster) == Some(peer.id) {
+            let (own, peer) = (&own.map.name, &peer.name);
+            bail!(
+                "refused: `{own}` and `{peer}` have each taken homes from the other: first move \
+                 them all with `flotilla failover --to {peer} --fence {own} --force`"
+            );
+        }
         if peer.counts() {
             rejoin.clusters.access(peer.id)?;
         } else if all.statuses.get(&peer.id).is_some_and(is_whole) {
@@ -153,7 +176,7 @@ async fn switch_back(
     let progress = Progress::start("switching back", "namespaces");
     let plan = |snapshot: Snapshot| {
         let returns = |namespace: &&String| {
-            let home = snapshot.home(namespace);
+            let home = snapshot.home(namespace).filter(|_| rewind::is_shared(&snapshot, namespace));
             home.is_some_and(|it| {
                 it.home.cluster == cluster || it.failed_over_from == Some(cluster)
             })

@@ -72,12 +72,18 @@ pub fn due(snapshot: &Snapshot, cluster: ClusterId) -> Vec<Stale> {
     synced.filter_map(|info| stale(&info.spec.name)).collect()
 }
 
+/// Whether every cluster has the namespace. No rejoin or switchover of another one can finish.
+pub fn is_shared(snapshot: &Snapshot, namespace: &str) -> bool {
+    snapshot.statuses.values().all(|status| status.synced(namespace).is_some())
+}
+
 /// Why a cluster whose links are live has not finished its rejoin, if it has not.
 pub fn unfinished(snapshot: &Snapshot, cluster: ClusterId) -> Option<String> {
     let regions = snapshot.regions();
     let home = snapshot.statuses[&cluster].homes().iter().find(|home| {
-        let is_opening = home.state == HomeState::Opening && home.waits_for.is_empty();
-        is_opening || regions.defect(cluster, &home.namespace).is_some()
+        let is_opening = home.state == HomeState::Opening;
+        is_shared(snapshot, &home.namespace)
+            && (is_opening || regions.defect(cluster, &home.namespace).is_some())
     })?;
     Some(format!("the full syncs of `{}` have not finished", home.namespace))
 }

@@ -9,7 +9,7 @@ use flotilla_topology::ids::{GroupId, Incarnation};
 
 const NOTICE_VERSION: u8 = 1;
 /// The first byte of a captured dependency, where effects have their kind.
-const DEPENDENCY_KIND: u8 = 5;
+const DEPENDENCY_KIND: u8 = 6;
 
 type Decoded<T> = Result<T, DecodeError>;
 

@@ -41,8 +41,8 @@ pub struct FailoverArgs {
     /// Fence exactly this cluster; may be repeated. Default: the homes that are lost.
     #[arg(long, value_name = "CLUSTER")]
     fence: Vec<String>,
-    /// Refuse if the safe time is older than this. Default: refuse only if the target is known to
-    /// have lagged by over a minute.
+    /// Refuse if the safe time is older than this, even with --force. Default: refuse only if the
+    /// target is known to have lagged by over a minute.
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     max_loss: Option<Duration>,
     /// Fence a home that seems to be working, and accept a target that is incomplete or far behind.

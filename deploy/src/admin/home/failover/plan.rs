@@ -53,8 +53,18 @@ pub fn plan(
     let plan = Plan { moves: moves.collect(), lost };
     for pending in plan.moves.iter().filter(|it| !it.is_done) {
         planner.check_survivors(&pending.moved.namespace, &plan.lost)?;
-        if !force {
+        if !force || consent.max_loss.is_some() {
             planner.check_loss(pending, &plan.lost, now_ms)?;
+        }
+    }
+    if plan.moves.iter().all(|it| it.is_done) {
+        let homes = namespaces.iter().filter_map(|name| planner.regions.home(name));
+        let mut kept = homes.map(|it| it.home.cluster).filter(|id| !plan.lost.contains(id));
+        if let Some(home) = kept.find(|id| plan.moves.is_empty() || snapshot.silent.contains_key(id)) {
+            return Err(match consent.fence.is_empty() {
+                true => planner.not_lost(home),
+                false => format!("--fence does not name the home, `{}`", planner.regions.name(home)),
+            });
         }
     }
     Ok(plan)
@@ -77,7 +87,10 @@ impl Planner<'_> {
                 let is_pending =
                     |id: &ClusterId| now.state != HomeState::Open || self.own.has_fenced(*id);
                 some = Vec::from_iter(known.failed_over_from.filter(is_pending));
-                some.extend(now.waits_for.iter().filter(|id| self.is_lost(**id, namespace)));
+                let blocks = |id: &&ClusterId| {
+                    self.is_lost(**id, namespace) || self.own.has_lost_link(**id)
+                };
+                some.extend(now.waits_for.iter().filter(blocks));
             }
             for id in some.into_iter().filter(|id| *id != self.own.map.cluster) {
                 *all.entry(id).or_default() |= self.is_lost(id, namespace);
@@ -184,7 +197,11 @@ impl Planner<'_> {
         now_ms: u64,
     ) -> Result<(), String> {
         let (target, Moved { namespace, to, .. }) = (self.own.map.cluster, &pending.moved);
-        let refuse = |what: String| Err(format!("`{to}` {what}; pass --force to accept that loss"));
+        let flags = match self.consent.max_loss {
+            Some(_) => "--force without --max-loss",
+            None => "--force",
+        };
+        let refuse = |what: String| Err(format!("`{to}` {what}; pass {flags} to accept that loss"));
         let awaited = self.own.home(namespace).into_iter().flat_map(|now| now.waits_for.clone());
         let sources = awaited.chain(pending.failed_over_from).filter(|id| lost.contains(id));
         // A run that has fenced the home already has accepted the loss.

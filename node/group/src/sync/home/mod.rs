@@ -292,10 +292,19 @@ pub fn report(
     let open = row.is_open(own.incarnation);
     let peers = if open { None } else { Some(Peers::read(view, context, home)?) };
     let rejoining = matches!(peers, Some(None));
-    let waiting = peers.flatten().filter(|_| home.cluster == own.cluster);
     let cut_off = row.cut_off.iter().filter(|_| row.incarnation == own.incarnation);
     let local = LocalRow::read(view)?;
     let cut_off = cut_off.chain(local.is_cut_off().then_some((&own.cluster, &local.cut_off_ms)));
+    let mut waits_for = Vec::new();
+    match peers.filter(|_| home.cluster == own.cluster) {
+        Some(Some(peers)) => waits_for = peers.awaited(&local),
+        Some(None) => {
+            for peer in LiveSet::read(view)?.unwrap_or_default().live {
+                waits_for.extend(incarnation::needs_full_sync(view, peer)?.then_some(peer));
+            }
+        }
+        None => {}
+    }
     Ok(Some(GroupHome {
         group: context.group,
         incarnation: own.incarnation,
@@ -303,7 +312,7 @@ pub fn report(
         home,
         open,
         rejoining,
-        waits_for: waiting.map(|peers| peers.awaited(&local)).unwrap_or_default(),
+        waits_for,
         cut_off: cut_off.map(|(&cluster, &at_ms)| CutOff { cluster, at_ms }).collect(),
         discarded_ms: row.discarded_ms,
         name: row.statement.name,
