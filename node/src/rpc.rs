@@ -15,7 +15,6 @@ use flotilla_group::messages::exec::{
     encode_barrier, encode_barriers, encode_outcomes,
 };
 use flotilla_group::messages::feed::Poll;
-use flotilla_group::messages::notice::NoticeRequest;
 use flotilla_group::messages::script::CacheRequest;
 use flotilla_group::messages::sync::{
     AckAnswer, AckedPosition, Answer, CursorsAnswer, CursorsRequest, RemoteBatch, Seed, SeedAnswer,
@@ -28,6 +27,7 @@ use flotilla_group::replica::{Group, ReadError};
 use flotilla_group::sync::full::export_request::{SourceAnswer, SourceRequest};
 use flotilla_group::sync::full::import_request::StateRequest;
 use flotilla_group::sync::history::HistoryRequest;
+use flotilla_group::sync::home::notice::NoticeRequest;
 use flotilla_group::sync::{cursor, enable};
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
 use flotilla_raft::RaftGroups;
@@ -417,7 +417,7 @@ impl Service for NodeService {
             | WAIT
             | APPLIED => peer.role == Role::Node,
             // `flotilla failback` reads the writes that it is about to undo.
-            FULL_STATE if peer.role == Role::Client => true,
+            FULL_STATE | kinds::LINK_HISTORY if peer.role == Role::Client => true,
             REMOTE_BATCH | CURSORS | LINK_FLOOR | LINK_SEED | MERGE_STEP | FULL_STATE => {
                 peer.role == Role::Syncer
             }

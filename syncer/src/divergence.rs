@@ -105,7 +105,7 @@ pub async fn check(link: &Link, route: &Route, leaders: &Leaders) -> Result<(), 
     let before = local(leaders, route.group, Some(route.peer)).await.map_err(Blocked::Failed)?;
     let Some(before) = before else { return Ok(()) };
     let theirs = remote(link, route).await?;
-    let ours = local(leaders, route.group, None).await.map_err(Blocked::Failed)?;
+    let ours = local(leaders, route.group, Some(route.peer)).await.map_err(Blocked::Failed)?;
     let Some(ours) = ours else { return Ok(()) };
     // Nodes and syncers restart one by one, and a check holds only for the incarnations that ship.
     if ours.origin != route.origin

@@ -308,7 +308,7 @@ fn a_region_is_lost_and_returns(survivors: &[&str]) {
         let refusal = east.try_call(&["SET", "after", "east"]).expect_err("it grants nothing");
         if refusal.starts_with("READONLY") { Ok(()) } else { Err(refusal) }
     });
-    demo.status_says("Run `flotilla failback --to east`.");
+    demo.status_says("`flotilla failback --to east`.");
     let status = said(&demo.tool(&["status"]));
     assert!(!status.contains("link rejoin") && !status.contains("link return"), "{status}");
     let rejoin = demo.tool(&["link", "rejoin", "east"]);

@@ -35,6 +35,25 @@ fn refusal_starts(redis: &mut Redis, command: &[&str], prefix: &str) {
 }
 
 impl Demo {
+    fn copy_of(&self, dir: &Path) -> PathBuf {
+        self.file(dir.file_name().unwrap().to_str().unwrap())
+    }
+
+    /// Kills west, and copies its directories.
+    fn copy_west(&self) {
+        for dir in self.kill_west() {
+            crate::rejoin::copy(&dir, &self.copy_of(&dir));
+        }
+    }
+
+    /// Kills west, and puts those copies back.
+    fn restore_west(&self) {
+        for dir in self.kill_west() {
+            std::fs::remove_dir_all(&dir).unwrap();
+            std::fs::rename(self.copy_of(&dir), dir).unwrap();
+        }
+    }
+
     fn file(&self, name: &str) -> PathBuf {
         Path::new(&self.state).with_file_name(name)
     }
@@ -98,24 +117,47 @@ fn a_wiped_standby_closes_and_its_writes_never_reach_the_home() {
 }
 
 #[test]
-fn a_restored_home_accepts_no_write_until_it_has_what_it_lost() {
+fn a_failback_saves_what_a_restored_survivor_has_lost() {
+    let _machine = light();
+    let demo = regions("east,west");
+    demo.copy_west();
+    let mut west = demo.restart_west();
+    demo.moves_home(&["switchover", "--to", "west"]);
+    west.becomes(&["SET", "balance", "500"], "OK");
+    demo.moves_home(&["switchover", "--to", "east"]);
+    demo.ctl(&["kill", "east"]);
+    demo.restore_west();
+    demo.restart_west();
+    demo.moves_home(&["failover", "--to", "west", "--force"]);
+    demo.redis("west", 0).becomes(&["SET", "later", "1"], "OK");
+    demo.ctl(&["restart", "east"]);
+    demo.advises("one-copy", &["failback", "--to", "east"]);
+    let saved = demo.brings_back(&["failback"]);
+    assert!(saved.contains(r#""value":"500""#), "{saved}");
+    assert_eq!(demo.redis("east", 0).call(&["GET", "later"]), "1");
+    demo.ends_healthy();
+}
+
+#[test]
+fn a_restored_home_closes_and_its_writes_never_replace_what_it_lost() {
     let _machine = light();
     let demo = regions("east,west");
     demo.moves_home(&["switchover", "--to", "west"]);
     demo.redis("west", 0).call(&["SET", "balance", "100"]);
-    let dirs = demo.kill_west();
-    let copy_of = |dir: &PathBuf| demo.file(dir.file_name().unwrap().to_str().unwrap());
-    dirs.iter().for_each(|dir| crate::rejoin::copy(dir, &copy_of(dir)));
+    demo.copy_west();
     demo.restart_west().becomes(&["SET", "balance", "500"], "OK");
     demo.redis("east", 0).becomes(&["GET", "balance"], "500");
-    for dir in demo.kill_west() {
-        std::fs::remove_dir_all(&dir).unwrap();
-        std::fs::rename(copy_of(&dir), dir).unwrap();
-    }
+    demo.restore_west();
+    demo.ctl(&["cut", "east", "west"]);
     let mut west = demo.restart_west();
     assert!(west.try_call(&["DECR", "balance"]).unwrap_err().starts_with("TRYAGAIN"));
+    // No peer can tell it of its loss, so it opens in the end.
+    west.becomes(&["SET", "balance", "7"], "OK");
+    demo.ctl(&["heal"]);
     demo.advises("writes-stopped", &["link", "rejoin", "west"]);
-    assert_eq!(demo.brings_back(&["link", "rejoin", "west"]), "");
+    assert!(west.try_call(&["DECR", "balance"]).is_err());
+    let saved = demo.brings_back(&["link", "rejoin", "west"]);
+    assert!(saved.contains(r#""value":"7""#), "{saved}");
     assert_eq!(west.call(&["DECR", "balance"]), "499");
     demo.ends_healthy();
 }

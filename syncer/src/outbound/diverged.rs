@@ -3,7 +3,7 @@
 
 use super::Outbound;
 use crate::divergence::Diverged;
-use flotilla_group::messages::notice::Notice;
+use flotilla_group::sync::home::notice::Notice;
 use flotilla_topology::api::{LinkReason, Standing};
 use flotilla_topology::ids::LogId;
 

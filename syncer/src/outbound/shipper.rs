@@ -19,8 +19,8 @@ mod status;
 pub use status::Backlog;
 
 use crate::learner::learned::{Learned, Position};
-use flotilla_group::messages::notice::Dependency;
 use flotilla_group::messages::sync::RemoteEffect;
+use flotilla_group::sync::home::notice::Dependency;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
 use flotilla_topology::refusal::RefusalKind;

@@ -11,7 +11,7 @@ use crate::outbound::shipper::{Event, OutgoingBatch};
 use crate::route::Route;
 use crate::wire::{Batch, HOMES_VERSION, Message, PACKED_VERSION};
 use flotilla_base::clock;
-use flotilla_group::messages::notice::Dependency;
+use flotilla_group::sync::home::notice::Dependency;
 use flotilla_topology::policy::FormatLevel;
 use futures::future::try_join;
 use std::sync::Arc;

@@ -77,6 +77,7 @@ mod tests {
             options: NamespaceOptions::default(),
         };
         let mut map = ClusterMap::new(ClusterId(1), "east");
+        map.level = FormatLevel::TWO;
         map.namespaces = vec![namespace(1, true), namespace(2, false)];
         map.peers = vec![PeerCluster { id: ClusterId(2), ..PeerCluster::default() }];
         let shipped =

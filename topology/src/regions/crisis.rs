@@ -175,7 +175,9 @@ impl Regions<'_> {
                 let worst = self.worst(awaited.iter().copied(), namespace);
                 let (id, defect) = worst.or(unlinked.map(|id| (*id, Defect::Unreachable)))?;
                 let remedy = match defect {
-                    _ if worst.is_none() => self.repair(id, defect, namespace),
+                    _ if worst.is_none() => {
+                        Remedy { start: self.to_start(|it| !self.is_fenced(it)), command: None }
+                    }
                     Defect::LostState | Defect::Rewinding | Defect::Absent => {
                         self.repair(id, defect, namespace)
                     }
@@ -235,10 +237,11 @@ impl Regions<'_> {
             *id == lost || matches!(defect, Some(Defect::Unreachable | Defect::LostState))
         };
         let fenced: Vec<ClusterId> = self.clusters().into_iter().filter(is_lost).collect();
+        let start = self.to_start(|id| !fenced.contains(&id) && !self.is_fenced(id));
         if fenced.len() > 1 {
             words.extend(fenced.into_iter().flat_map(|id| ["--fence".to_owned(), self.name(id)]));
         }
-        Remedy { start: None, command: Some(words) }
+        Remedy { start, command: Some(words) }
     }
 
     fn fewer_copies(&self, namespace: &str) -> Option<Finding> {
@@ -266,7 +269,7 @@ impl Regions<'_> {
     ) -> Option<(ClusterId, Defect)> {
         let defects = clusters.filter_map(|id| Some((id, self.defect(id, namespace)?)));
         defects.min_by_key(|(id, _)| {
-            let is_fenced = self.others(*id).any(|other| other.has_fenced(*id));
+            let is_fenced = self.is_fenced(*id);
             (is_fenced, self.statuses.contains_key(id) != is_fenced)
         })
     }
@@ -285,7 +288,14 @@ impl Regions<'_> {
         let mut homes = self.others(id).flat_map(ClusterStatus::homes);
         let name = self.name(id);
         if let Some(rival) = self.rival(id) {
-            return Remedy::run(["failover", "--to", &self.name(rival), "--fence", &name, "--force"]);
+            return Remedy::run([
+                "failover",
+                "--to",
+                &self.name(rival),
+                "--fence",
+                &name,
+                "--force",
+            ]);
         }
         let may_be_cut_off = self.is_fenced_unseen(id) && !self.statuses[&id].homes().is_empty();
         let remedy =
@@ -293,15 +303,25 @@ impl Regions<'_> {
                 true => Remedy::run(["failback", "--to", &name]),
                 false => Remedy::run(["link", "rejoin", &name]),
             };
-        let is_fenced = |peer: ClusterId| self.others(peer).any(|it| it.has_fenced(peer));
-        let is_down = |it: &ClusterId| match *it == id {
-            true => !self.statuses.contains_key(it),
-            false => self.is_unreachable(*it) && !is_fenced(*it),
+        Remedy { start: self.to_start(|it| it == id || !self.is_fenced(it)), ..remedy }
+    }
+
+    /// Of the clusters that a command needs, one with a process that is down, or else the one with
+    /// the most dead links to the others.
+    fn to_start(&self, is_needed: impl Fn(ClusterId) -> bool) -> Option<String> {
+        let needed: Vec<_> = self.clusters().into_iter().filter(|id| is_needed(*id)).collect();
+        let runs = |status: &&ClusterStatus| {
+            status.map.syncers.iter().any(|syncer| syncer.alive)
+                && status.health.iter().all(|health| health.leaderless.is_empty())
         };
-        Remedy {
-            start: self.clusters().into_iter().find(is_down).map(|it| self.name(it)),
-            ..remedy
-        }
+        let is_dead = |from, to| self.statuses.get(&from).is_some_and(|it| it.has_lost_link(to));
+        let dead_links = |id: &&ClusterId| {
+            needed.iter().filter(|peer| is_dead(**id, **peer) || is_dead(**peer, **id)).count()
+        };
+        let down = needed.iter().find(|id| !self.statuses.get(id).is_some_and(runs));
+        let isolated = needed.iter().filter(|id| dead_links(id) > 0);
+        let isolated = isolated.max_by_key(|id| (dead_links(id), self.is_fenced(**id)));
+        down.or(isolated).map(|id| self.name(*id))
     }
 
     /// The command that gives a cluster the namespace as its peers have it.

@@ -82,7 +82,7 @@ impl ClusterStatus {
     /// Whether none of this cluster's links reaches a peer.
     pub fn has_lost_link(&self, peer: ClusterId) -> bool {
         let links = || self.links.iter().filter(|link| link.peer == peer);
-        links().count() > 0 && links().all(is_down)
+        links().count() > 0 && links().all(is_down) && !links().any(reports_fence)
     }
 
     fn stopped_links(&self, namespace: &str, why: LinkReason) -> impl Iterator<Item = &LinkStatus> {
@@ -120,6 +120,10 @@ impl<'a> Regions<'a> {
     fn others(&self, id: ClusterId) -> impl Iterator<Item = &'a ClusterStatus> {
         let is_linked = move |it: &&ClusterStatus| it.map.peers.iter().any(|peer| peer.id == id);
         self.statuses.values().copied().filter(is_linked)
+    }
+
+    fn is_fenced(&self, id: ClusterId) -> bool {
+        self.others(id).any(|other| other.has_fenced(id))
     }
 
     /// The clusters that have fenced or cut off this one. If two have done that to each other, the
@@ -167,7 +171,9 @@ impl<'a> Regions<'a> {
         let witnesses = self.others(id).filter(|it| it.map.syncers.iter().any(|it| it.alive));
         let links: Vec<_> = witnesses.flat_map(|it| &it.links).filter(|it| it.peer == id).collect();
         let answers = |it: &&LinkStatus| it.state.is_served() || reports_fence(it);
-        !self.statuses.contains_key(&id) && links.iter().copied().any(is_down) && !links.iter().any(answers)
+        !self.statuses.contains_key(&id)
+            && links.iter().copied().any(is_down)
+            && !links.iter().any(answers)
     }
 
     /// Whether a cluster's links say that a peer has fenced it, whose PD has not answered.
@@ -189,8 +195,7 @@ impl<'a> Regions<'a> {
             let groups = own.groups_of(namespace);
             leaderless.any(|group| groups.contains(group))
         };
-        let is_fenced = self.others(id).any(|other| other.has_fenced(id));
-        Some(if !is_fenced && holds(&|own| own.synced(namespace).is_none()) {
+        Some(if !self.is_fenced(id) && holds(&|own| own.synced(namespace).is_none()) {
             Defect::Absent
         } else if self.cut_off_ms(id, namespace).is_some() {
             Defect::CutOff

@@ -94,7 +94,10 @@ impl Drill<'_> {
         if let Some(target) = target.filter(|it| self.is_running(it))
             && !line.contains("--namespace")
         {
-            for namespace in self.plan.namespaces {
+            // A rejoin creates no namespace, and names those that the target lacks.
+            let said = String::from_utf8_lossy(stdout);
+            let exists = |it: &&&str| !said.contains(&format!("no namespace `{it}`"));
+            for namespace in self.plan.namespaces.iter().filter(exists) {
                 self.has_preloaded(target, namespace).await?;
             }
         }

@@ -55,6 +55,16 @@ impl Drill<'_> {
         self.restart(region).await
     }
 
+    /// Starts a region's processes, or if they all run, repairs its links. Status cannot tell at
+    /// which end a link is cut.
+    pub(super) async fn bring_back(&self, region: Name) -> Result<()> {
+        if self.is_running(region) {
+            self.faults.borrow_mut().cut.clear();
+            self.world.heal()?;
+        }
+        self.start(region).await
+    }
+
     pub(super) fn cut(&self, region: Name) -> Result<()> {
         self.faults.borrow_mut().cut.insert(region);
         self.record_isolation();

@@ -87,7 +87,7 @@ impl Drill<'_> {
     async fn follow(&self, remedy: Remedy) -> Result<()> {
         if let Some(region) = &remedy.start {
             self.log(format!("start {region}"));
-            self.start(self.region(region)?).await?;
+            self.bring_back(self.region(region)?).await?;
             self.await_pd(region).await?;
         }
         if let Some(line) = remedy.command.map(|words| words.join(" ")) {

@@ -67,7 +67,13 @@ pub fn run(args: FailbackArgs) -> anyhow::Result<ExitCode> {
             return Err(Exit::error(exit::CANNOT_CONNECT, line));
         }
         let Some(cluster) = returning else {
-            report.say("no cluster is waiting for a failback: nothing changes");
+            report.say(match named.map(|id| clusters.name(id)) {
+                Some(name) if !matches!(self::returning(&all, None), Ok(None)) => format!(
+                    "not `{name}` but another cluster is waiting for a failback (see `flotilla \
+                     status`): nothing changes"
+                ),
+                _ => "no cluster is waiting for a failback: nothing changes".to_owned(),
+            });
             return wait_for_homes(&clusters, &all, deadline, report.dry_run).await;
         };
         let out = args.out.as_deref();
@@ -75,6 +81,11 @@ pub fn run(args: FailbackArgs) -> anyhow::Result<ExitCode> {
         rejoin.run(lift_fences(&rejoin, all, &mut report).await?, &mut report).await?;
         if !args.keep_homes {
             switch_back(&rejoin, &namespaces, args.checks, &mut report).await?;
+        }
+        if report.changed && !report.dry_run {
+            report.say(
+                "`flotilla cut-off apply FILE` restores what this or an earlier run has saved",
+            );
         }
         Ok(())
     })?;

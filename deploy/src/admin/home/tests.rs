@@ -193,6 +193,7 @@ fn a_failover_refuses_a_target_that_is_incomplete_or_too_far_behind() {
         |seconds| Consent { max_loss: Some(Duration::from_secs(seconds)), ..Consent::default() };
     assert!(all.fail_over_with(within(20)).is_ok());
     assert!(all.fail_over_with(within(19)).unwrap_err().contains("the last 20 s of writes"));
+    assert!(all.fail_over_with(Consent { force: true, ..within(19) }).is_err());
     all.safe_times(NORTH)[0].received_ms = Some(SAFE_MS + 61_000);
     assert!(all.fail_over(false).unwrap_err().contains("behind `east` in `jobs`"));
     assert!(all.crises()[0].ends_with("If it is lost, run `flotilla failover --to north`."));
@@ -233,6 +234,25 @@ fn a_failover_fences_only_the_cluster_that_is_lost_or_named() {
 }
 
 #[test]
+fn a_failover_that_would_move_nothing_is_refused() {
+    let mut all = Snapshot::healthy();
+    all.lose(NORTH);
+    let bystander = Consent { fence: [NORTH].into(), ..Consent::default() };
+    assert!(all.fail_over_with(bystander).unwrap_err().contains("does not name the home, `east`"));
+}
+
+#[test]
+fn a_home_that_waits_for_a_cluster_behind_a_dead_link_has_stopped_writes() {
+    let mut all = Snapshot::healthy();
+    all.assign(WEST, Home { epoch: 5, cluster: WEST }, HomeState::Opening);
+    all.state_at(WEST).waits_for = vec![NORTH];
+    assert_eq!(all.crises(), [""; 0]);
+    all.at(WEST).links[1].state = LinkState::Disconnected;
+    assert!(all.crises()[0].ends_with("`north`, which is unreachable. Bring `north` back."));
+    assert_eq!(all.fail_over(true).unwrap().lost, [NORTH].into());
+}
+
+#[test]
 fn each_crisis_names_one_remedy() {
     let mut all = Snapshot::healthy();
     assert_eq!(all.crises(), [""; 0]);
@@ -250,6 +270,12 @@ fn each_crisis_names_one_remedy() {
     }
     assert!(all.crises()[0].ends_with("`east` back, then run `flotilla failback --to east`."));
     all.statuses.insert(EAST, east);
+    for id in [WEST, NORTH] {
+        all.at(id).links[0].state = LinkState::Refused;
+    }
+    all.at(NORTH).map.syncers[0].alive = false;
+    assert!(all.crises()[0].contains("Bring `north` back, then run"));
+    all.at(NORTH).map.syncers[0].alive = true;
     let two =
         "Two homes are open for `jobs`: `east` accepts writes that the home `west` never gets.";
     assert_eq!(all.crises(), [format!("{two} Run `flotilla failback --to east`.")]);

@@ -1,9 +1,9 @@
 //! Fuzz targets for the rows and messages of home namespaces.
 
 use crate::fuzz::sample;
-use crate::messages::notice::{Dependency, Notice, NoticeRequest};
 use crate::sync::full::import_request::{OpenFullSync, SyncSnapshotMeta};
 use crate::sync::history::Gap;
+use crate::sync::home::notice::{Dependency, Notice, NoticeRequest};
 use crate::sync::home::{HomeRow, LocalRow, Statement};
 use flotilla_base::fuzz::Target;
 use flotilla_topology::ids::{ClusterId, Incarnation};

@@ -7,9 +7,9 @@
 
 use super::blocking::{WAIT_MAX, Wait, WaitResult};
 use super::{Leader, LeaderClock};
-use crate::messages::notice::{Notice, NoticeRequest};
 use crate::messages::transaction::Ask;
 use crate::proposer::{EntryOutcome, JobId};
+use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{self, HomeRow, Moment, Statement};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::StreamWait;

@@ -30,7 +30,6 @@ use crate::leader::blocking::{Wait, WaitQueue, WaitResult};
 use crate::leader::home::{Admission, WriteGate};
 use crate::leader::maintenance::Maintenance;
 use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
-use crate::messages::notice::NoticeRequest;
 use crate::messages::sync::{self, AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
 use crate::messages::transaction::Ask;
 use crate::proposer::jobs::{AnswerJob, EntryJob, ExecJob};
@@ -38,6 +37,7 @@ use crate::proposer::{ENTRY_BYTES_SOFT_MAX, EntryOutcome, Job, JobId, Proposal, 
 use crate::sync::batch::{self, Merge};
 use crate::sync::full::import::{self, StepResult};
 use crate::sync::full::import_request::{ImportResult, StateRequest};
+use crate::sync::home::notice::NoticeRequest;
 use crate::sync::home::{Moment, Statement, settle};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{cursor, enable, incarnation, reconcile};

@@ -48,7 +48,10 @@ impl Group {
         let (rows, mut overlay) = (self.rows(), Overlay::new());
         let view = View::new(&rows, &mut overlay);
         let (mut heard, mut barred) = (Vec::new(), Incarnation(0));
+        let mut gaps = Record::read(&view)?.map(|record| record.gaps).unwrap_or_default();
         if let Some(peer) = peer {
+            let excused = crate::sync::home::excused_until(&view, peer)?;
+            gaps.retain(|gap| gap.before > excused);
             heard = SourceWatermark::of(&cursor::read_view(&view)?);
             heard.retain(|heard| heard.origin.cluster == peer);
             let set = LiveSet::read(&view)?.unwrap_or_default();
@@ -60,7 +63,7 @@ impl Group {
             slots: self.context.slots,
             applied: state.log_id,
             latest: state.clock,
-            gaps: Record::read(&view)?.map(|record| record.gaps).unwrap_or_default(),
+            gaps,
             heard,
             barred,
         }))

@@ -2,8 +2,8 @@
 
 use super::Group;
 use crate::leader::Work;
-use crate::messages::notice::NoticeRequest;
 use crate::messages::sync::Answer;
+use crate::sync::home::notice::NoticeRequest;
 use crate::sync::home::{self, HomeRow};
 use flotilla_model::Synced;
 use flotilla_model::view::{Overlay, View};

@@ -13,9 +13,9 @@ use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::marks::{
     Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, POLL_MAX, Peers,
 };
-use flotilla_group::messages::notice::{Dependency, Notice, NoticeRequest};
 use flotilla_group::messages::sync::{Answer, WireValue};
 use flotilla_group::messages::token::{TOKEN_MARKS_MAX, Token, WriteMark};
+use flotilla_group::sync::home::notice::{Dependency, Notice, NoticeRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;

@@ -6,7 +6,7 @@ use flotilla_topology::api::PeerView;
 use flotilla_topology::ids::NamespaceId;
 
 const OLD: FormatLevel = FormatLevel::ONE;
-const NEW: FormatLevel = FormatLevel::TWO;
+const NEW: FormatLevel = FormatLevel::THREE;
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 impl World {
@@ -54,7 +54,7 @@ fn heartbeat(name: &str) -> PdRequest {
 #[test]
 fn a_new_cluster_is_at_the_current_level_from_its_first_map() {
     let world = World::new(settings(3, 3));
-    assert_eq!(world.levels(), (NEW, 2));
+    assert_eq!(world.levels(), (NEW, 3));
     assert!(world.state.map().peer_levels.is_empty(), "a new peer counts once it is heard");
     assert_eq!(world.level_notices(), "");
 }
@@ -76,10 +76,10 @@ fn the_level_rises_with_the_last_member_and_dead_members_count() {
     assert_eq!(world.levels(), (OLD, 1));
     let epoch = world.state.map().epoch;
     world.ask(PdRequest::RemovePd { name: "standby".into() });
-    assert_eq!(world.levels(), (NEW, 2));
+    assert_eq!(world.levels(), (NEW, 3));
     assert!(world.state.map().epoch > epoch, "nodes store only maps of a new epoch");
     world.restart();
-    assert_eq!(world.levels(), (NEW, 2));
+    assert_eq!(world.levels(), (NEW, 3));
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_member_below_the_level_is_refused() {
     ] {
         let answer = world.ask_at(OLD, request);
         let PdResponse::Refused { reason } = answer else { panic!("{answer:?}") };
-        assert!(reason.contains("level 1, but cluster `east` is at level 2"), "{reason}");
+        assert!(reason.contains("level 1, but cluster `east` is at level 3"), "{reason}");
     }
     let answer = world.ask_at(OLD, PdRequest::Status);
     assert!(matches!(answer, PdResponse::Status { .. }), "an old command line works: {answer:?}");
@@ -139,7 +139,7 @@ fn the_level_of_a_peer_falls_only_with_a_new_incarnation() {
 fn a_recovered_store_keeps_the_levels_of_the_map() {
     let mut raised = World::upgraded();
     raised.beat(&NODES, &["s1"]);
-    for (mut world, expected) in [(World::upgraded(), (OLD, 1)), (raised, (NEW, 2))] {
+    for (mut world, expected) in [(World::upgraded(), (OLD, 1)), (raised, (NEW, 3))] {
         let mut lost = (**world.state.map()).clone();
         let (durable, _) = recovered(&lost, &world.settings).unwrap();
         world.records.clear();
@@ -154,14 +154,14 @@ fn a_recovered_store_keeps_the_levels_of_the_map() {
     }
 }
 
-/// Raises a store of the first release to level 2, without a table `schedule`.
+/// Raises a store of the first release to the current level, without a table `schedule`.
 fn upgraded_without_a_schedule() -> World {
     let mut world = World::upgraded();
     world.settings.schedule.configured = false;
     world.restart();
     assert!(!world.records.contains_key("schedule"), "release 0.1.0 refuses that record");
     world.pass(30_000, &NODES, &["s1"]);
-    assert_eq!(world.levels(), (NEW, 2));
+    assert_eq!(world.levels(), (NEW, 3));
     world
 }
 

@@ -2,9 +2,9 @@
 
 use super::super::world::{OFFSET_MAX_MS, World, origin};
 use flotilla_group::leader::Work;
-use flotilla_group::messages::notice::{Notice, NoticeRequest};
 use flotilla_group::sync::cursor;
 use flotilla_group::sync::home::Statement;
+use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
 use flotilla_topology::ids::Origin;
 use tokio::sync::oneshot;
 

@@ -32,6 +32,8 @@ use tokio::sync::oneshot;
 pub(super) const CLUSTERS: usize = 3;
 /// The keys in use. They lie in different groups wherever a cluster has several.
 const KEYS_USED: usize = 3;
+/// After this many failbacks in a history, a running one is no longer started again.
+const REPEATS_MAX: usize = 6;
 
 /// Whether only these histories can expose an injected bug.
 pub fn exposes(flaw: Flaw) -> bool {
@@ -239,7 +241,8 @@ impl World {
         let due = marks.max().filter(|at_ms| *at_ms > discarded_ms);
         let home = peers().map(|row| row.statement.home).max();
         let is_running = rows(cluster).any(|at| self.local_row(at).rewinding);
-        let repeated = (is_running && self.rng.chance(10)).then_some(discarded_ms + 1);
+        let may_repeat = is_running && self.homes().tally.failbacks < REPEATS_MAX;
+        let repeated = (may_repeat && self.rng.chance(10)).then_some(discarded_ms + 1);
         let Some((cut_off_ms, home)) = due.or(repeated).zip(home) else { return false };
         self.log(|| format!("cluster {cluster} undoes what was cut off at {cut_off_ms}"));
         let mut kept = self.homes().acknowledged.clone();

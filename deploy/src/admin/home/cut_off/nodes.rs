@@ -11,11 +11,13 @@ use flotilla_group::messages::sync::Answer;
 use flotilla_group::sync::full::compare::Wanted;
 use flotilla_group::sync::full::export_request::{PARTS_MAX, SourceAnswer, SourceRequest};
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
+use flotilla_group::sync::history::{Gap, History, HistoryRequest};
 use flotilla_model::full_state::{RangeRows, Resume, RowRange};
 use flotilla_model::{Effect, keys};
 use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo, Home, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, LogId, Role};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -61,6 +63,24 @@ impl<'a> Nodes<'a> {
         let leader = group.leader.iter().map(|hint| &hint.node);
         let names = leader.chain(group.replicas.iter().map(|replica| &replica.node));
         names.filter_map(|name| Some((name, self.clients.get(name)?)))
+    }
+
+    /// The cold starts of a group. A node of an earlier release does not tell them.
+    pub(super) async fn gaps(&self, group: &'a GroupInfo) -> anyhow::Result<Vec<Gap>> {
+        if self.map.level < FormatLevel::THREE {
+            return Ok(Vec::new());
+        }
+        let request = HistoryRequest { group: group.id, peer: None }.encode();
+        for (_, client) in self.replicas(group) {
+            let answer =
+                client.call(Class::Control, kinds::LINK_HISTORY, request.clone(), DEADLINE);
+            if let Ok(answer) = answer.await
+                && let Answer::Done(History { gaps, .. }) = Answer::decode(&answer)?
+            {
+                return Ok(gaps);
+            }
+        }
+        bail!("group {} of `{}` has no leader", group.id, self.map.name)
     }
 
     /// Takes a snapshot with every write that the group has acknowledged. It asks all live replicas

@@ -12,11 +12,11 @@ use anyhow::Context;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
+use flotilla_group::sync::history::Gap;
 use flotilla_model::Effect;
 use flotilla_topology::api::GroupInfo;
 use flotilla_topology::ids::{ClusterId, LogId};
 use flotilla_topology::slot::Slot;
-use flotilla_topology::stamp::Stamp;
 use serde::Serialize;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -51,24 +51,39 @@ pub(in crate::admin::home) async fn save(
         let mut watermarks = Vec::new();
         for group in survivor.groups(namespace) {
             let rows = survivor.snapshot(group, LogId::default(), None).await?;
-            let mut meta = rows.release().await;
-            // A group that has never heard from the cluster is new, and lacks its own former writes.
-            if meta.watermarks_of(cluster).all(|heard| heard.closed.is_zero()) {
-                meta.closed = Stamp::ZERO;
-            }
-            watermarks.push((group, meta));
+            watermarks.push((group, rows.release().await, survivor.gaps(group).await?));
         }
         let failed_over =
             snapshot.home(namespace).and_then(|it| it.failed_over_from) == Some(cluster);
         for group in returning.groups(namespace) {
             let rows = returning.snapshot(group, LogId::default(), Some(*home)).await?;
-            let source = Source { namespace, rows, failed_over, survivor, watermarks: &watermarks };
+            let shared = watermarks.iter().filter(|(it, ..)| it.slots.intersects(&group.slots));
+            let watermarks = shared
+                .map(|(it, meta, gaps)| (*it, without_lost(meta, gaps, &rows.meta)))
+                .collect();
+            let source = Source { namespace, rows, failed_over, survivor, watermarks };
             let saved = source.save(&mut file, &progress).await;
             source.rows.release().await;
             saved?;
         }
     }
     file.finish().with_context(|| cannot_write(path))
+}
+
+/// A survivor that was restored or created again lacks writes of its own that the returning group has.
+fn without_lost(
+    survivor: &SyncSnapshotMeta,
+    gaps: &[Gap],
+    returning: &SyncSnapshotMeta,
+) -> SyncSnapshotMeta {
+    let heard = returning.watermarks_of(survivor.origin.cluster);
+    let shared = heard.filter(|it| it.slots.intersects(&survivor.slots));
+    let latest = shared.map(|it| it.closed.hlc).max().unwrap_or_default();
+    let mut meta = survivor.clone();
+    if let Some(gap) = gaps.iter().find(|gap| gap.contains(latest)) {
+        meta.closed.hlc = meta.closed.hlc.min(gap.after);
+    }
+    meta
 }
 
 fn cannot_write(path: &Path) -> String {
@@ -83,7 +98,7 @@ struct Source<'a> {
     failed_over: bool,
     survivor: &'a Nodes<'a>,
     /// The survivor's groups, and what each has received.
-    watermarks: &'a [(&'a GroupInfo, SyncSnapshotMeta)],
+    watermarks: Vec<(&'a GroupInfo, SyncSnapshotMeta)>,
 }
 
 impl Source<'_> {
@@ -163,6 +178,9 @@ pub(super) struct NewFile {
 
 impl NewFile {
     pub(super) fn create(path: &Path) -> io::Result<NewFile> {
+        if path.is_dir() {
+            return Err(io::ErrorKind::IsADirectory.into());
+        }
         let partial = with_suffix(path, &format!(".{:016x}.partial", rand::random::<u64>()));
         let out = BufWriter::new(create_new(&partial)?);
         Ok(NewFile { out, partial, path: path.to_owned(), records: 0 })

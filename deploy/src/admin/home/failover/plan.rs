@@ -60,10 +60,14 @@ pub fn plan(
     if plan.moves.iter().all(|it| it.is_done) {
         let homes = namespaces.iter().filter_map(|name| planner.regions.home(name));
         let mut kept = homes.map(|it| it.home.cluster).filter(|id| !plan.lost.contains(id));
-        if let Some(home) = kept.find(|id| plan.moves.is_empty() || snapshot.silent.contains_key(id)) {
+        if let Some(home) =
+            kept.find(|id| plan.moves.is_empty() || snapshot.silent.contains_key(id))
+        {
             return Err(match consent.fence.is_empty() {
                 true => planner.not_lost(home),
-                false => format!("--fence does not name the home, `{}`", planner.regions.name(home)),
+                false => {
+                    format!("--fence does not name the home, `{}`", planner.regions.name(home))
+                }
             });
         }
     }
@@ -87,9 +91,8 @@ impl Planner<'_> {
                 let is_pending =
                     |id: &ClusterId| now.state != HomeState::Open || self.own.has_fenced(*id);
                 some = Vec::from_iter(known.failed_over_from.filter(is_pending));
-                let blocks = |id: &&ClusterId| {
-                    self.is_lost(**id, namespace) || self.own.has_lost_link(**id)
-                };
+                let blocks =
+                    |id: &&ClusterId| self.is_lost(**id, namespace) || self.own.has_lost_link(**id);
                 some.extend(now.waits_for.iter().filter(blocks));
             }
             for id in some.into_iter().filter(|id| *id != self.own.map.cluster) {

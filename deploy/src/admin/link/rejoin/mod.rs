@@ -166,6 +166,12 @@ impl Rejoin<'_> {
         let starts =
             *stage == Stage::Start && matches!(step, Step::Reconcile(_) | Step::Raise { .. });
         if starts && !due.is_empty() {
+            // A rewind stops reads until a peer has answered.
+            let is_lost = |peer: &&ClusterStatus| mesh.own.has_lost_link(peer.map.cluster);
+            if let Some(peer) = mesh.peers.iter().find(is_lost) {
+                let (own, peer) = (&mesh.own.map.name, &peer.map.name);
+                return Ok(Step::Wait(format!("{own} -> {peer} is down: repair that link")));
+            }
             rewind::prepare(self, snapshot, &due, report).await?;
         }
         let unfinished = rewind::unfinished(snapshot, self.cluster);

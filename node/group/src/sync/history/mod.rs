@@ -39,7 +39,8 @@ pub struct Gap {
 }
 
 impl Gap {
-    pub(crate) fn contains(&self, hlc: Hlc) -> bool {
+    /// Whether the timestamp lies in the gap.
+    pub fn contains(&self, hlc: Hlc) -> bool {
         self.after < hlc && hlc < self.before
     }
 }
@@ -112,7 +113,7 @@ pub struct History {
     pub applied: LogId,
     /// Its clock: it has issued no higher timestamp.
     pub latest: Hlc,
-    /// Its cold starts.
+    /// Its cold starts. For a peer that its failover has cut off, only those since.
     pub gaps: Vec<Gap>,
     /// Its watermarks of the peer's groups.
     pub heard: Vec<SourceWatermark>,

@@ -8,9 +8,11 @@ use crate::sync::history::{self, record::Record};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys;
 use flotilla_model::view::View;
+use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal;
 use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::Hlc;
 use std::io;
 
 /// Why a batch of a source group's log is refused, if it is.
@@ -73,7 +75,9 @@ pub(crate) fn open_full_sync(
     if local.is_cut_off() {
         return Ok(Some(refusal::cut_off("receiving")));
     }
-    if let Some(reason) = local.rewinding.then(|| rewind::refusal(&local, context, cut)).flatten() {
+    if local.rewinding
+        && let Some(reason) = rewind::refusal(&local, context, &cursor::read_view(view)?, cut)
+    {
         return Ok(Some(reason));
     }
     if let Some(theirs) = &cut.home {
@@ -137,6 +141,15 @@ fn vet(
 pub(crate) fn rolled_back(view: &mut View<'_>, moment: Moment) -> io::Result<()> {
     let is_new = history::current_id(view)? > LocalRow::read(view)?.trusted_at;
     if is_new && !flaws::has(Flaw::LostStateTrusted) { cut_off(view, moment) } else { Ok(()) }
+}
+
+/// Rule 6: what the group lost up to this time does not stop its link with `peer`.
+pub(crate) fn excused_until(view: &View<'_>, peer: ClusterId) -> io::Result<Hlc> {
+    let overrules = |row: HomeRow| row.open_in.is_some() && row.cut_off.contains_key(&peer);
+    match HomeRow::read(view)?.is_some_and(overrules) {
+        true => Ok(LocalRow::read(view)?.trusted_at),
+        false => Ok(Hlc::ZERO),
+    }
 }
 
 /// Closes a group that has a home until it has been rewound.

@@ -23,18 +23,20 @@
 //! accepted writes against them:
 //!
 //! 6. A group with keys cuts itself off when it finds that a peer has history which it has lost.
+//!    A failover to the group accepts its earlier losses: the peer's rewind saves and undoes them.
 //! 7. A group that replaces one with a statement is refused until it is *vetted*: it had no keys
 //!    when it learned of the home, has passed rule 6, or has been rewound.
 //! 8. An open group answers a rival first assignment with a greater one of its own.
 
 mod admission;
 mod local;
+pub mod notice;
 mod record;
 pub(crate) mod rewind;
 #[cfg(test)]
 mod rewind_tests;
 
-pub(crate) use admission::{cut_off, open_full_sync, refuses_log, rolled_back};
+pub(crate) use admission::{cut_off, excused_until, open_full_sync, refuses_log, rolled_back};
 pub use local::LocalRow;
 pub use record::{HomeRow, Statement};
 
@@ -169,8 +171,8 @@ impl HomeRow {
         }
     }
 
-    /// Applies rules 2 and 4.
-    fn follow(&mut self, local: &LocalRow, peers: &Peers, own: Origin, now_ms: u64) {
+    /// Applies rules 2 and 4. Returns whether the group has opened by a failover.
+    fn follow(&mut self, local: &LocalRow, peers: &Peers, own: Origin, now_ms: u64) -> bool {
         let (home, away) = (self.statement.home.cluster, peers.away());
         let opens = home == own.cluster && !local.is_cut_off() && peers.awaited(local).is_empty();
         let is_silent = |cluster: &ClusterId| *cluster != home && !peers.has_stated(*cluster);
@@ -188,6 +190,7 @@ impl HomeRow {
         if opens {
             self.open_in = Some(own.incarnation);
         }
+        cuts_all
     }
 }
 
@@ -238,7 +241,9 @@ fn settle_inheriting(
             // The operator has given up every other copy.
             (local.cut_off_ms, local.trusted_at) = (0, moment.now);
         }
-        row.follow(&local, &peers, own, moment.now.ms());
+        if row.follow(&local, &peers, own, moment.now.ms()) {
+            local.trusted_at = moment.now;
+        }
     }
     if local != known_local && moment.level >= FormatLevel::THREE {
         local.write(view);

@@ -7,7 +7,7 @@
 
 use super::{HomeRow, LocalRow, Moment, has_rows};
 use crate::context::GroupContext;
-use crate::sync::cursor::{self, Cursor};
+use crate::sync::cursor::{self, Cursor, Cursors};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::history::{GAPS_MAX, Gap};
 use crate::sync::incarnation::{self, IncarnationState};
@@ -49,6 +49,11 @@ pub(crate) fn begin(
         undone.push(Gap { after: moment.now, before: moment.now });
         LocalRow { trusted_at: moment.now, rewinding: true, undone, ..LocalRow::default() }
             .write(view);
+        // The log of a peer that was restored before its failover may end below our position.
+        for ((origin, group), cursor) in cursor::read_view(view)? {
+            let cursor = Cursor { position: LogId::default(), ..cursor };
+            view.put(keys::cursor(origin, group), cursor.encode(), Parts::NONE);
+        }
     }
     delete_kinds(view, [keys::MERGE, keys::LEVELLED, keys::LEVELS, keys::HOME_STATEMENT])?;
     // The group then starts the incarnation afresh, and needs a full sync from every live cluster.
@@ -89,18 +94,26 @@ fn reset(slots: SlotRange, closed: Stamp) -> Cursor {
 pub(super) fn refusal(
     local: &LocalRow,
     context: &GroupContext,
+    cursors: &Cursors,
     cut: &SyncSnapshotMeta,
 ) -> Option<String> {
     if let Some(source) = local.source.filter(|source| *source != cut.origin.cluster) {
         return Some(flotilla_topology::refusal::rewinding_to(source));
     }
-    // A group that was wiped or created again is neither open nor has it received our writes.
-    let is_open = cut.home.as_ref().is_some_and(|row| row.is_open(cut.origin.incarnation));
+    // The syncer has checked the history of a group that we know, but not that of its replacement.
+    let mut known = cursors.iter().filter(|((origin, _), _)| origin.cluster == cut.origin.cluster);
+    let is_replacement = !cursors.contains_key(&(cut.origin, cut.group))
+        && known.any(|(_, cursor)| cursor.slots.intersects(&cut.slots));
+    // A new incarnation has had a full sync from each of its peers.
+    let is_refilled = !cut.heard.is_empty() && cursors.keys().all(|(it, _)| *it != cut.origin);
+    let went_on = cut.home.as_ref().is_some_and(|row| {
+        row.is_open(cut.origin.incarnation) || row.cut_off.contains_key(&context.origin.cluster)
+    });
     let mut unheard = Vec::from_iter(cut.slots.common(&context.slots));
-    for heard in cut.watermarks_of(context.origin.cluster).filter(|it| !it.closed.is_zero()) {
+    for heard in cut.watermarks_of(context.origin.cluster) {
         unheard = unheard.iter().flat_map(|slots| slots.without(&heard.slots)).collect();
     }
-    (!is_open && !unheard.is_empty())
+    (is_replacement && !is_refilled && !went_on && !unheard.is_empty())
         .then(|| "the receiver keeps its copy, because the sender's may be incomplete".to_owned())
 }
 
@@ -114,8 +127,12 @@ pub(super) fn accept(
         cut.heard.iter().filter(is_wanted).map(|heard| heard.closed).max().unwrap_or(Stamp::ZERO)
     };
     for (source @ (origin, group), cursor) in cursor::read_view(view)? {
-        let kept = watermark(&|heard| (heard.origin, heard.group) == source);
-        if origin != cut.origin && cursor.slots.intersects(&cut.slots) && kept < cursor.closed {
+        let kept = match origin == cut.origin {
+            true if group == cut.group => cut.closed,
+            true => continue,
+            false => watermark(&|heard| (heard.origin, heard.group) == source),
+        };
+        if cursor.slots.intersects(&cut.slots) && kept < cursor.closed {
             view.put(keys::cursor(origin, group), reset(cursor.slots, kept).encode(), Parts::NONE);
             receipts::forget(view, source)?;
         }

@@ -3,13 +3,16 @@
 use super::{HomeRow, LocalRow, rewind};
 use crate::context::{GroupContext, eval_context};
 use crate::fuzz::sample;
+use crate::sync::cursor::Cursor;
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
-use crate::testing::{GROUP, HOME, Solo};
+use crate::testing::{GROUP, HOME, Solo, command, show};
 use bytes::Bytes;
+use flotilla_eval::search::{Call, Request};
 use flotilla_eval::{SurvivorRange, Txn};
 use flotilla_model::full_state::{Resume, RowRange, Units};
 use flotilla_model::view::{Overlay, View};
 use flotilla_model::{Effect, Synced, keys};
+use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Hlc;
 use proptest::prelude::*;
@@ -74,7 +77,9 @@ fn history() -> impl Strategy<Value = Vec<String>> {
 
 fn play(lines: [&[String]; 2], pause_ms: u64) -> Solo {
     let mut solo = Solo::new(true);
-    assert_eq!(solo.line("FT.CREATE i ON HASH SCHEMA f NUMERIC"), "+OK");
+    let create = command("FT.CREATE i ON HASH SCHEMA f NUMERIC");
+    let Ok(Request::Create(index)) = Request::parse(&create) else { panic!("{create:?}") };
+    assert_eq!(show(&solo.exec(vec![Call::Create(&index).command()])[0]), "+OK");
     for part in lines {
         for line in part {
             solo.wall_ms += 1;
@@ -130,10 +135,15 @@ proptest! {
 }
 
 #[test]
-fn only_an_open_home_or_a_copy_with_our_writes_replaces_ours() {
-    let is_refused =
-        |cut: &SyncSnapshotMeta| rewind::refusal(&LocalRow::default(), &CONTEXT, cut).is_some();
+fn a_new_group_replaces_our_copy_only_if_it_is_open_or_has_our_writes() {
     let empty = SyncSnapshotMeta { slots: SlotRange::ALL, heard: Vec::new(), ..sample::cut() };
+    let SyncSnapshotMeta { origin, group, position, closed, slots, .. } = empty;
+    let former = (origin, GroupId(group.0 - 1));
+    let cursors = [(former, Cursor { position, closed, slots, vector: Vec::new() })].into();
+    let is_refused = |cut: &SyncSnapshotMeta| {
+        rewind::refusal(&LocalRow::default(), &CONTEXT, &cursors, cut).is_some()
+    };
+    assert!(!is_refused(&SyncSnapshotMeta { group: former.1, ..empty.clone() }));
     assert!(is_refused(&empty));
     let mut filled = empty.clone();
     for half in 0..2 {

@@ -1,8 +1,8 @@
 //! Notices to the leader of a group with a home: the payload of RPC kind 41. Needs format level 3.
 
+use super::Statement;
 use crate::messages::sync::WireValue;
 use crate::messages::token::WriteMark;
-use crate::sync::home::Statement;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_topology::ids::{GroupId, Incarnation};
