@@ -67,7 +67,7 @@ fn only_a_greater_assignment_replaces_a_home_and_it_survives_a_restart() {
     assert_eq!(world.state.map().homes[0].name, "west");
     world.ask(PdRequest::Link { peer: "west".into(), op: LinkOp::Fence, dry_run: false });
     assert!(world.refused(set(3, WEST)).contains("fenced"));
-    assert!(world.home_problems().contains("failover --to east"));
+    assert!(world.home_problems().contains("is fenced"));
 }
 
 #[test]
