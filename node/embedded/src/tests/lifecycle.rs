@@ -133,7 +133,7 @@ async fn a_node_of_a_separate_pd_keeps_serving_in_a_new_incarnation() {
     pd.shutdown().await;
     pd_config.incarnation = Incarnation(2);
     let pd = eventually(async || Pd::start_embedded(pd_config.clone(), false).await).await;
-    let map = site.dir.path().join("n2/map.json");
+    let map = site.config(2).dir.join("node/map.json");
     eventually(async || {
         let text = std::fs::read_to_string(&map).unwrap().replace(' ', "");
         if text.contains(r#""incarnation":2"#) { Ok(()) } else { Err(text) }
