@@ -155,7 +155,7 @@ fn a_restored_home_closes_and_its_writes_never_replace_what_it_lost() {
     west.becomes(&["SET", "balance", "7"], "OK");
     demo.ctl(&["heal"]);
     demo.advises("writes-stopped", &["link", "rejoin", "west"]);
-    assert!(west.try_call(&["DECR", "balance"]).is_err());
+    refusal_starts(&mut west, &["SET", "balance", "7"], "TRYAGAIN");
     let saved = demo.brings_back(&["link", "rejoin", "west"]);
     assert!(saved.contains(r#""value":"7""#), "{saved}");
     assert_eq!(west.call(&["DECR", "balance"]), "499");
