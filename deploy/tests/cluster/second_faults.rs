@@ -124,6 +124,7 @@ fn a_failback_saves_what_a_restored_survivor_has_lost() {
     let mut west = demo.restart_west();
     demo.moves_home(&["switchover", "--to", "west"]);
     west.becomes(&["SET", "balance", "500"], "OK");
+    let token = west.call(&["FLOTILLA", "TOKEN"]);
     demo.moves_home(&["switchover", "--to", "east"]);
     demo.ctl(&["kill", "east"]);
     demo.restore_west();
@@ -132,9 +133,16 @@ fn a_failback_saves_what_a_restored_survivor_has_lost() {
     demo.redis("west", 0).becomes(&["SET", "later", "1"], "OK");
     demo.ctl(&["restart", "east"]);
     demo.advises("one-copy", &["failback", "--to", "east"]);
+    let mistaken = said(&demo.tool(&["failback", "--to", "west"]));
+    assert!(mistaken.contains("another cluster is waiting"), "{mistaken}");
+    let folder = demo.tool(&["failback", "--out", demo.file("").to_str().unwrap()]);
+    assert!(!folder.status.success() && said(&folder).contains("directory"), "{}", said(&folder));
     let saved = demo.brings_back(&["failback"]);
     assert!(saved.contains(r#""value":"500""#), "{saved}");
-    assert_eq!(demo.redis("east", 0).call(&["GET", "later"]), "1");
+    let mut east = demo.redis("east", 0);
+    assert_eq!(east.call(&["GET", "later"]), "1");
+    let refusal = east.try_call(&["FLOTILLA", "AFTER", &token, "5000"]).unwrap_err();
+    assert!(refusal.contains("cannot be confirmed"), "{refusal}");
     demo.ends_healthy();
 }
 

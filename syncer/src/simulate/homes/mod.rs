@@ -480,6 +480,13 @@ mod tests {
     }
 
     #[test]
+    fn rewinds_survive_stale_snapshots_and_replaced_sources() {
+        for seed in [805, 1202, 1369, 3443] {
+            assert!(run(seed, None, None).is_ok(), "seed {seed}");
+        }
+    }
+
+    #[test]
     fn wrong_rules_for_homes_are_found() {
         for (flaw, invariant) in [
             (Flaw::HomeOpensEarly, "one_writer"),

@@ -9,7 +9,7 @@ use crate::sync::full::import_request::{
     ImportResult, OpenFullSync, StateRequest, StateStep, SyncSnapshotMeta,
 };
 use crate::sync::full::merge_id::is_former;
-use crate::sync::home::{LocalRow, Moment};
+use crate::sync::home::{LocalRow, Moment, rewind};
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::{batch, home, incarnation, receipts, reconcile};
 use bytes::Bytes;
@@ -148,8 +148,10 @@ fn open(
     if let Some(reason) = incarnation::full_sync_refusal(&view, context)? {
         return refused(reason);
     }
-    let cursor = read_cursor(&view, cut.origin, cut.group)?;
-    let position = cursor.map_or(LogId::default(), |cursor| cursor.position);
+    let (position, outdated) = match read_cursor(&view, cut.origin, cut.group)? {
+        Some(cursor) if rewind::outdates(&view, cut, &cursor)? => (LogId::default(), Some(cursor)),
+        cursor => (cursor.map_or(LogId::default(), |cursor| cursor.position), None),
+    };
     if cut.position.index < position.index && !flaws::has(Flaw::OldSnapshot) {
         return answered(ImportResult::Older { cursor: position });
     }
@@ -161,6 +163,9 @@ fn open(
     }
     if let Some(reason) = home::open_full_sync(&mut view, context, moment, cut)? {
         return refused(reason);
+    }
+    if let Some(cursor) = outdated {
+        rewind::reset_cursor(&mut view, cut, &cursor)?;
     }
     abort_superseded(&mut view, source, cut.slots)?;
     let row = keys::merge(cut.origin, cut.group);

@@ -49,11 +49,6 @@ pub(crate) fn begin(
         undone.push(Gap { after: moment.now, before: moment.now });
         LocalRow { trusted_at: moment.now, rewinding: true, undone, ..LocalRow::default() }
             .write(view);
-        // The log of a peer that was restored before its failover may end below our position.
-        for ((origin, group), cursor) in cursor::read_view(view)? {
-            let cursor = Cursor { position: LogId::default(), ..cursor };
-            view.put(keys::cursor(origin, group), cursor.encode(), Parts::NONE);
-        }
     }
     delete_kinds(view, [keys::MERGE, keys::LEVELLED, keys::LEVELS, keys::HOME_STATEMENT])?;
     // The group then starts the incarnation afresh, and needs a full sync from every live cluster.
@@ -127,12 +122,8 @@ pub(super) fn accept(
         cut.heard.iter().filter(is_wanted).map(|heard| heard.closed).max().unwrap_or(Stamp::ZERO)
     };
     for (source @ (origin, group), cursor) in cursor::read_view(view)? {
-        let kept = match origin == cut.origin {
-            true if group == cut.group => cut.closed,
-            true => continue,
-            false => watermark(&|heard| (heard.origin, heard.group) == source),
-        };
-        if cursor.slots.intersects(&cut.slots) && kept < cursor.closed {
+        let kept = watermark(&|heard| (heard.origin, heard.group) == source);
+        if origin != cut.origin && cursor.slots.intersects(&cut.slots) && kept < cursor.closed {
             view.put(keys::cursor(origin, group), reset(cursor.slots, kept).encode(), Parts::NONE);
             receipts::forget(view, source)?;
         }
@@ -144,6 +135,31 @@ pub(super) fn accept(
     }
     local.write(view);
     Ok(())
+}
+
+/// Whether a rewound group must trust this snapshot more than its cursor for the same source. That
+/// is so if the source had a cold start after all that the cursor covers: the snapshot is then the
+/// newer of the two, although a restore may have left the source with a shorter log.
+pub(crate) fn outdates(
+    view: &View<'_>,
+    cut: &SyncSnapshotMeta,
+    cursor: &Cursor,
+) -> io::Result<bool> {
+    let history = cut.vector.iter().find(|(cluster, _)| *cluster == cut.origin.cluster);
+    Ok(history.is_some_and(|(_, id)| id.hlc > cursor.closed.hlc)
+        && !LocalRow::read(view)?.undone.is_empty()
+        && incarnation::needs_full_sync(view, cut.origin.cluster)?)
+}
+
+/// Resets a cursor that the snapshot [`outdates`]. Tokens of the earlier history are then refused.
+pub(crate) fn reset_cursor(
+    view: &mut View<'_>,
+    cut: &SyncSnapshotMeta,
+    cursor: &Cursor,
+) -> io::Result<()> {
+    let cursor = reset(cursor.slots, cursor.closed.min(cut.closed));
+    view.put(keys::cursor(cut.origin, cut.group), cursor.encode(), Parts::NONE);
+    receipts::forget(view, (cut.origin, cut.group))
 }
 
 /// Ends the rewind once its source has finished, or no peer is left to finish it.
