@@ -4,6 +4,7 @@
 //! so it can show progress, and the clean stops when the command does.
 
 use crate::admin::link::{self, Operator};
+use crate::admin::login::LoginArgs;
 use crate::admin::period::parse_period;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
@@ -11,12 +12,11 @@ use crate::serve;
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
-use flotilla_import::{Access, Endpoint, Error, Session};
+use flotilla_import::{Endpoint, Error, Session};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
 use flotilla_topology::slot::SLOT_COUNT;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -66,21 +66,8 @@ pub struct CleanArgs {
     /// Plain Redis port (`host:port`) of a node, instead of asking PD for one.
     #[arg(long, value_name = "ADDR", conflicts_with_all = ["state", "cluster", "pd_rpc"])]
     node: Option<String>,
-    /// The user to log in as. Default: `default`.
-    #[arg(long, value_name = "NAME", requires = "password_file")]
-    user: Option<String>,
-    /// A file with one line: the password for the Redis port.
-    #[arg(long, value_name = "FILE")]
-    password_file: Option<PathBuf>,
-    /// Use TLS towards the Redis port, and trust the authorities in this file.
-    #[arg(long, value_name = "FILE")]
-    tls_ca: Option<PathBuf>,
-    /// Client certificate for the Redis port.
-    #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
-    tls_cert: Option<PathBuf>,
-    /// Private key for --tls-cert.
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_key: Option<PathBuf>,
+    #[command(flatten)]
+    login: LoginArgs,
 }
 
 impl CleanArgs {
@@ -123,15 +110,7 @@ impl CleanArgs {
     }
 
     fn connect(&self) -> anyhow::Result<Session> {
-        let read = |file: &PathBuf| match std::fs::read_to_string(file) {
-            Ok(text) => Ok(Vec::from(text.trim_end_matches(['\r', '\n']))),
-            Err(error) => Err(Exit::usage(format!("cannot read {}: {error}", file.display()))),
-        };
-        let access = Access {
-            password: self.password_file.as_ref().map(read).transpose()?,
-            ca: self.tls_ca.clone(),
-            identity: self.tls_cert.clone().zip(self.tls_key.clone()),
-        };
+        let access = self.login.access()?;
         let scheme = if access.ca.is_some() { "rediss" } else { "redis" };
         // By name, because `0` means the user's default namespace, which may be another one.
         let namespace = if self.namespace == "0" { DEFAULT_NAMESPACE } else { &self.namespace };
@@ -142,7 +121,7 @@ impl CleanArgs {
                 return Err(Exit::usage("--node takes host:port; use --namespace and --user"));
             }
             let endpoint = Endpoint::parse(&format!("{scheme}://{address}"), &access);
-            match endpoint.and_then(|it| Session::open(it, self.user.as_deref(), namespace)) {
+            match endpoint.and_then(|it| Session::open(it, self.login.user.as_deref(), namespace)) {
                 Ok(session) => return Ok(session),
                 Err(error @ Error::Unavailable(_)) => failure = error,
                 Err(error) => return Err(exit_of(&error, "")),

@@ -14,6 +14,7 @@ pub mod import;
 pub mod lag;
 pub mod link;
 pub mod link_summary;
+mod login;
 pub mod member;
 pub mod namespace;
 pub mod namespace_logs;

@@ -152,7 +152,7 @@ impl Place {
         let dir = std::path::absolute(dir)?;
         let state = args.state.clone().unwrap_or_else(|| dir.join("state.json"));
         let state = std::path::absolute(state)?;
-        if args.state.is_some() && !state.parent().is_some_and(Path::is_dir) {
+        if !state.parent().is_some_and(|parent| parent == dir || parent.is_dir()) {
             let line = format!("--state {}: there is no such directory", state.display());
             return Err(Exit::usage(line));
         }

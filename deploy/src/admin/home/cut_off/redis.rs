@@ -1,17 +1,17 @@
 //! Pipelined connections to the plain Redis ports of a cluster.
 
+use crate::admin::login::LoginArgs;
 use crate::exit::{self, Exit};
 use anyhow::bail;
-use clap::Args;
 use flotilla_client::resp::{Pipeline, ReplyLimits, read_reply};
 use flotilla_client::tls;
+use flotilla_import::Access;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,25 +21,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 const REPLY_LIMITS: ReplyLimits =
     ReplyLimits { line_bytes: 256 << 10, bulk_bytes: 64 << 10, depth: 4, total_bytes: 16 << 20 };
 
-#[derive(Debug, Args)]
-pub(super) struct LoginArgs {
-    /// The user to log in as. Default: `default`.
-    #[arg(long, value_name = "NAME", requires = "password_file")]
-    user: Option<String>,
-    /// A file with one line: the password for the Redis port.
-    #[arg(long, value_name = "FILE")]
-    password_file: Option<PathBuf>,
-    /// Use TLS towards the Redis port, and trust the authorities in this file.
-    #[arg(long, value_name = "FILE")]
-    tls_ca: Option<PathBuf>,
-    /// Client certificate for the Redis port.
-    #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
-    tls_cert: Option<PathBuf>,
-    /// Private key for --tls-cert.
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_key: Option<PathBuf>,
-}
-
 pub(super) struct Login {
     auth: Option<Pipeline>,
     tls: Option<Arc<ClientConfig>>,
@@ -48,14 +29,10 @@ pub(super) struct Login {
 impl Login {
     pub(super) fn load(args: &LoginArgs) -> anyhow::Result<Login> {
         let user = args.user.as_deref().map(str::as_bytes);
-        let auth = args.password_file.as_ref().map(|file| match std::fs::read_to_string(file) {
-            Ok(text) => Ok(Pipeline::login(user, text.trim_end_matches(['\r', '\n']).as_bytes())),
-            Err(error) => Err(Exit::usage(format!("cannot read {}: {error}", file.display()))),
-        });
-        let identity = args.tls_cert.clone().zip(args.tls_key.clone());
-        let tls =
-            args.tls_ca.as_ref().map(|ca| tls::config(tls::authorities(ca)?, identity.as_ref()));
-        Ok(Login { auth: auth.transpose()?, tls: tls.transpose().map_err(Exit::usage)? })
+        let Access { password, ca, identity } = args.access()?;
+        let auth = password.map(|password| Pipeline::login(user, &password));
+        let tls = ca.map(|ca| tls::config(tls::authorities(&ca)?, identity.as_ref()));
+        Ok(Login { auth, tls: tls.transpose().map_err(Exit::usage)? })
     }
 
     /// Opens `count` connections to a namespace, spread over the nodes that accept one.

@@ -122,7 +122,9 @@ impl Mesh {
                 format!("`{name}` has rejoined at incarnation {at}: its links are live")
             }
             _ => {
-                format!("`{name}` is at incarnation {at} and its links are live: nothing to do")
+                format!(
+                    "`{name}` is at incarnation {at} and its links are live: nothing to do for them"
+                )
             }
         });
         Step::Done(lines)
