@@ -481,7 +481,7 @@ mod tests {
 
     #[test]
     fn rewinds_survive_stale_snapshots_and_replaced_sources() {
-        for seed in [805, 1202, 1369, 3443] {
+        for seed in [805, 1202, 1369, 3443, 6220] {
             assert!(run(seed, None, None).is_ok(), "seed {seed}");
         }
     }

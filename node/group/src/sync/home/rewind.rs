@@ -5,7 +5,7 @@
 //! so the group then equals an empty one that the source has filled. If the source is fenced,
 //! another peer takes its place. If all peers are, the group goes on with what it has.
 
-use super::{HomeRow, LocalRow, Moment, has_rows};
+use super::{HomeRow, LocalRow, Moment, Statement, has_rows};
 use crate::context::GroupContext;
 use crate::sync::cursor::{self, Cursor, Cursors};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
@@ -50,12 +50,25 @@ pub(crate) fn begin(
         LocalRow { trusted_at: moment.now, rewinding: true, undone, ..LocalRow::default() }
             .write(view);
     }
-    delete_kinds(view, [keys::MERGE, keys::LEVELLED, keys::LEVELS, keys::HOME_STATEMENT])?;
+    delete_kinds(view, [keys::MERGE, keys::LEVELLED, keys::LEVELS])?;
+    void_statements(view)?;
     // The group then starts the incarnation afresh, and needs a full sync from every live cluster.
     let before = Incarnation(context.origin.incarnation.0.saturating_sub(1));
     let rejoining = IncarnationState { life: before, ..IncarnationState::default() };
     view.put(keys::single(keys::LIFE), rejoining.encode(), Parts::NONE);
     row.write(view);
+    Ok(())
+}
+
+/// The peers' statements vouch for writes that the rewind may undo, so they must not count towards
+/// opening. Their rows stay with an epoch that no assignment has, because rule 7 needs them.
+fn void_statements(view: &mut View<'_>) -> io::Result<()> {
+    for source in cursor::read_view(view)?.into_keys() {
+        if let Some(mut statement) = Statement::read(view, source)? {
+            statement.home.epoch = 0;
+            statement.write(view, source);
+        }
+    }
     Ok(())
 }
 
