@@ -32,7 +32,9 @@ refused! {
     "modules", "modules cannot be loaded":
         "module|load" "module|loadex" "module|unload";
     "replication", "Raft replicates within a cluster and the syncer between clusters":
-        "failover" "psync" "replconf" "replicaof" "slaveof" "sync";
+        "failover" "psync" "replconf" "replicaof" "slaveof";
+    "downloading an RDB file", "to get an RDB file, run flotilla export --format rdb":
+        "sync";
     "saving", "there is no append-only file; the Raft log is purged automatically":
         "bgrewriteaof";
     "changing Redis Cluster", "the placement driver assigns the slots":

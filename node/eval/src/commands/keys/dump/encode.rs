@@ -4,6 +4,7 @@ use super::decode::form;
 use super::stream;
 use crate::commands::keys::contents::Contents;
 use crate::txn::order::score_of;
+use bytes::Bytes;
 use flotilla_model::Type;
 
 /// A length takes one byte, two bytes, or a marker byte and four more.
@@ -56,26 +57,34 @@ pub(super) fn body(contents: &Contents) -> Vec<u8> {
         }
         Contents::Elements(ty, all) => (*ty, all),
     };
-    out.push(match ty {
-        Type::String | Type::Stream => unreachable!("these types have contents of their own"),
+    out.push(form_of(ty));
+    put_len(&mut out, all.len());
+    all.iter().for_each(|(name, value)| put_element(&mut out, ty, name, value));
+    out
+}
+
+pub(super) fn form_of(ty: Type) -> u8 {
+    match ty {
+        Type::String => form::STRING,
         Type::List => form::LIST,
         Type::Set => form::SET,
         Type::SortedSet => form::SORTED_SET,
         Type::Hash => form::HASH,
-    });
-    put_len(&mut out, all.len());
-    for (name, value) in all {
-        if ty != Type::List {
-            put_text(&mut out, name);
-        }
-        match ty {
-            Type::SortedSet => {
-                let score = score_of(value).unwrap_or_default();
-                out.extend_from_slice(&score.to_le_bytes());
-            }
-            Type::Hash | Type::List => put_text(&mut out, value),
-            Type::Set | Type::String | Type::Stream => {}
-        }
+        Type::Stream => form::STREAM_2,
     }
-    out
+}
+
+/// Writes an element of a list, a set, a sorted set or a hash.
+pub(super) fn put_element(out: &mut Vec<u8>, ty: Type, name: &[u8], value: &Bytes) {
+    if ty != Type::List {
+        put_text(out, name);
+    }
+    match ty {
+        Type::SortedSet => {
+            let score = score_of(value).unwrap_or_default();
+            out.extend_from_slice(&score.to_le_bytes());
+        }
+        Type::Hash | Type::List => put_text(out, value),
+        Type::Set | Type::String | Type::Stream => {}
+    }
 }

@@ -12,7 +12,7 @@
 //! Valkey writes -1. Only the payload's version tells the two meanings of 22 apart.
 
 use super::decode::{Reader, fitting};
-use super::encode::{put_len, put_text};
+use super::encode::{put_len, put_number, put_text};
 use super::input::bad;
 use super::{decode, packed, too_large};
 use crate::commands::keys::contents::Contents;
@@ -31,15 +31,13 @@ const VALKEY_VERSION_MIN: u16 = 80;
 
 const TABLE_CANDIDATE: u8 = 22;
 const LISTPACK_CANDIDATE: u8 = 23;
-const TABLE: u8 = 24;
+pub(super) const TABLE: u8 = 24;
 const LISTPACK: u8 = 25;
 const VALKEY_TABLE: u8 = 22;
 
 const VALKEY_NO_EXPIRY: i64 = -1;
 /// The latest time that a Redis payload may hold.
 const REDIS_MS_MAX: u64 = (1 << 48) - 1;
-/// Precedes a length of eight bytes.
-const LONGER_MARK: u8 = 0x81;
 
 /// Whether a form is a hash with field expiries in this RDB version.
 pub(super) fn is_expiring(form: u8, version: u16) -> Result<bool, Stop> {
@@ -152,16 +150,14 @@ pub(super) fn body(fields: &[TimedField]) -> Vec<u8> {
     out.extend_from_slice(&earliest_ms.to_le_bytes());
     put_len(&mut out, fields.len());
     for field in fields {
-        let offset = field.expires_ms.map_or(0, |ms| ms - earliest_ms + 1);
-        match u32::try_from(offset) {
-            Ok(offset) => put_len(&mut out, offset as usize),
-            Err(_) => {
-                out.push(LONGER_MARK);
-                out.extend_from_slice(&offset.to_be_bytes());
-            }
-        }
+        put_offset(&mut out, field.expires_ms, earliest_ms);
         put_text(&mut out, &field.name);
         put_text(&mut out, &field.value);
     }
     out
+}
+
+/// Writes the expiry of a field in form 24.
+pub(super) fn put_offset(out: &mut Vec<u8>, expires_ms: Option<u64>, earliest_ms: u64) {
+    put_number(out, expires_ms.map_or(0, |ms| ms - earliest_ms + 1));
 }

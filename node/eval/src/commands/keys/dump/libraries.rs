@@ -23,7 +23,7 @@ pub fn read_libraries(payload: &Bytes) -> Result<Vec<Bytes>, Reply> {
     read_body(without_footer(payload).ok_or_else(wrong)?.0)
 }
 
-fn body(codes: &[Bytes]) -> Vec<u8> {
+pub(super) fn body(codes: &[Bytes]) -> Vec<u8> {
     let mut out = Vec::new();
     for code in codes {
         out.push(LIBRARY_MARK);

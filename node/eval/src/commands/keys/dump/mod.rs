@@ -17,6 +17,7 @@
 mod decode;
 mod encode;
 mod expiring;
+pub(crate) mod file;
 #[cfg(feature = "lab")]
 pub(crate) mod fuzz;
 mod input;

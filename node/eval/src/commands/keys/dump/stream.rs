@@ -15,7 +15,7 @@ use crate::commands::streams::id::StreamId;
 use crate::commands::streams::image::{
     BLOCK_BYTES, BLOCK_ENTRIES_MAX, GroupImage, StreamImage, check_name,
 };
-use crate::commands::streams::rows::{Consumer, Fields, Pending};
+use crate::commands::streams::rows::{Consumer, CounterShare, Fields, Pending};
 use crate::limits::{VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
@@ -46,21 +46,44 @@ pub(super) fn encode(out: &mut Vec<u8>, image: &StreamImage) {
         rest = after;
     }
     put_number(out, nodes.len() as u64);
-    for node in nodes {
-        put_text(out, &node[0].0.to_bytes());
-        put_text(out, &encode_node(node));
-    }
-    put_number(out, image.entries.len() as u64);
-    let first_id = image.entries.first().map_or(StreamId::ZERO, |(id, _)| *id);
-    for id in [image.totals.last_id, first_id, image.totals.max_deleted_id] {
-        put_id(out, id);
-    }
-    put_number(out, image.totals.entries_added as u64);
+    nodes.into_iter().for_each(|node| put_node(out, node));
+    let first_id = image.entries.first().map(|(id, _)| *id);
+    put_counters(out, image.entries.len() as u64, first_id, image.totals);
     put_number(out, image.groups.len() as u64);
     for (name, group) in &image.groups {
         put_text(out, name);
         encode_group(out, group);
     }
+}
+
+pub(super) fn put_node(out: &mut Vec<u8>, entries: &[(StreamId, Fields)]) {
+    put_text(out, &entries[0].0.to_bytes());
+    put_text(out, &encode_node(entries));
+}
+
+pub(super) fn put_counters(
+    out: &mut Vec<u8>,
+    length: u64,
+    first_id: Option<StreamId>,
+    totals: CounterShare,
+) {
+    put_number(out, length);
+    for id in [totals.last_id, first_id.unwrap_or(StreamId::ZERO), totals.max_deleted_id] {
+        put_id(out, id);
+    }
+    put_number(out, totals.entries_added as u64);
+}
+
+/// Writes how far a consumer group has read.
+pub(super) fn put_progress(out: &mut Vec<u8>, last_delivered: StreamId, entries_read: Option<i64>) {
+    put_id(out, last_delivered);
+    put_number(out, entries_read.unwrap_or(-1) as u64);
+}
+
+pub(super) fn put_pending(out: &mut Vec<u8>, id: &[u8], pending: &Pending) {
+    out.extend_from_slice(id);
+    out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
+    put_number(out, pending.deliveries);
 }
 
 fn put_id(out: &mut Vec<u8>, id: StreamId) {
@@ -94,13 +117,10 @@ fn encode_node(entries: &[(StreamId, Fields)]) -> Vec<u8> {
 }
 
 fn encode_group(out: &mut Vec<u8>, group: &GroupImage) {
-    put_id(out, group.last_delivered);
-    put_number(out, group.entries_read.unwrap_or(-1) as u64);
+    put_progress(out, group.last_delivered, group.entries_read);
     put_number(out, group.pending.len() as u64);
     for (id, pending) in &group.pending {
-        out.extend_from_slice(&id.to_bytes());
-        out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
-        put_number(out, pending.deliveries);
+        put_pending(out, &id.to_bytes(), pending);
     }
     let owned = group.owned();
     put_number(out, group.consumers.len() as u64);
