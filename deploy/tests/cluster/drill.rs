@@ -1,4 +1,4 @@
-//! Two seeds of `flotilla chaos --scenario drill`.
+//! Some seeds of `flotilla chaos --scenario drill`.
 
 use crate::harness::{flotilla, light, said};
 
@@ -17,4 +17,10 @@ fn the_writes_of_a_wiped_standby_never_reach_the_home() {
 #[test]
 fn the_old_home_keeps_its_copy_if_the_new_home_dies_during_the_failback() {
     assert_passes("2");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn no_data_tool_succeeds_with_the_data_of_a_half_filled_region() {
+    assert_passes("3");
 }

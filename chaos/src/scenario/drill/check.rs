@@ -3,6 +3,7 @@
 use super::plan::Name;
 use crate::checkers::Violation;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 pub(super) const ONE_WRITER: &str = "one_writer";
@@ -58,6 +59,27 @@ pub(super) struct History {
 }
 
 impl History {
+    /// Whether, at some time of `during`, a region had lost data and may not have been told yet.
+    pub fn is_unaware_of_loss(
+        &self,
+        region: Name,
+        namespace: Name,
+        during: Range<Duration>,
+    ) -> bool {
+        let applies =
+            |it: &Period| it.region == region && it.namespace.is_none_or(|only| only == namespace);
+        let overlaps =
+            |it: &Period| it.from <= during.end && during.start <= it.until.saturating_add(GRACE);
+        self.destroyed.is_some_and(|it| applies(&it) && it.until <= during.end)
+            && self.isolated.iter().any(|it| applies(it) && overlaps(it))
+    }
+
+    /// The keys that a region had acknowledged before a time.
+    pub fn written_before(&self, region: Name, namespace: Name, at: Duration) -> BTreeSet<String> {
+        let is_meant = |it: &&Write| (it.region, it.namespace) == (region, namespace) && it.at < at;
+        self.writes.iter().filter(is_meant).map(|it| it.key.clone()).collect()
+    }
+
     /// `one_writer`: regions that could know the home do not take turns in a slot.
     pub fn interleaved(&self) -> Vec<Violation> {
         let mut turns: BTreeMap<_, Vec<&Write>> = BTreeMap::new();

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Hash tags in the upper and the lower half of the slots.
 const TAGS: [Name; 2] = ["a", "b"];
 pub(super) const PRELOADED: &str = "preloaded";
-const KEYS: usize = 2000;
+pub(super) const KEYS: usize = 2000;
 const VALUE_BYTES: usize = 512;
 const PIPELINE_MAX: usize = 200;
 /// Longer than the 5 s for which an opening home holds a write.
@@ -20,7 +20,7 @@ const WRITE_PAUSE: Duration = Duration::from_millis(80);
 /// One write in so many is followed by `WAITDC`.
 const CONFIRM_EVERY: usize = 5;
 
-fn numbered(prefix: &str) -> Vec<String> {
+pub(super) fn numbered(prefix: &str) -> Vec<String> {
     (0..KEYS).map(|number| format!("{prefix}:{number}")).collect()
 }
 

@@ -9,6 +9,7 @@ mod plan;
 mod remedies;
 #[cfg(test)]
 mod tests;
+mod tools;
 
 pub use plan::DrillPlan;
 
@@ -17,7 +18,7 @@ use super::{LinkView, Member, Report, SERVES, World};
 use crate::checkers::Violation;
 use crate::workload::Counts;
 use anyhow::{Context, Result, ensure};
-use check::{ADVICE_WORKS, History, LAST_COPY_SURVIVES, ONE_WRITER};
+use check::{ADVICE_WORKS, History, LAST_COPY_SURVIVES, ONE_WRITER, SUCCESS_IS_WHOLE};
 use flotilla_topology::api::LinkState;
 use futures::future::join_all;
 use plan::{EAST, JOBS, Name, Step};
@@ -49,6 +50,7 @@ pub struct Drill<'a> {
     snapshot_at: Cell<Duration>,
     faults: RefCell<faults::Faults>,
     history: RefCell<History>,
+    taken: RefCell<Vec<tools::Taken>>,
     events: RefCell<Vec<(Duration, String)>>,
     violations: RefCell<Vec<Violation>>,
 }
@@ -61,14 +63,29 @@ impl<'a> Drill<'a> {
         program: &'a Path,
         dir: &'a Path,
     ) -> Self {
-        let (snapshot_at, faults, history, events, violations) = Default::default();
+        let (snapshot_at, faults, history, taken, events, violations) = Default::default();
         let began = Instant::now();
-        Drill { world, plan, program, dir, began, snapshot_at, faults, history, events, violations }
+        Drill {
+            world,
+            plan,
+            program,
+            dir,
+            began,
+            snapshot_at,
+            faults,
+            history,
+            taken,
+            events,
+            violations,
+        }
     }
 
     /// Runs the drill. If it fails, the event log ends with the status.
     pub async fn run(&self) {
         if self.check(SERVES, self.prepare().await) && self.operate_under_load().await {
+            if self.plan.runs_tools() {
+                self.check(SUCCESS_IS_WHOLE, self.undo_a_delete().await);
+            }
             self.check(ADVICE_WORKS, self.must_run("verify").await);
             self.check(ADVICE_WORKS, self.check_data().await);
         }
@@ -109,7 +126,8 @@ impl<'a> Drill<'a> {
         for (region, namespace) in self.copies() {
             eventually(async || self.has_preloaded(region, namespace).await).await?;
         }
-        self.await_healthy().await
+        self.await_healthy().await?;
+        if self.plan.runs_tools() { self.prepare_tools().await } else { Ok(()) }
     }
 
     /// Returns whether the regions became healthy again.
@@ -123,6 +141,9 @@ impl<'a> Drill<'a> {
         tokio::select! {
             recovered = operator => recovered,
             _ = join_all(clients) => unreachable!("clients write until they are dropped"),
+            () = Box::pin(self.keep_running_tools()), if self.plan.runs_tools() => {
+                unreachable!("archivers run until they are dropped")
+            }
         }
     }
 
@@ -229,6 +250,9 @@ impl<'a> Drill<'a> {
         ));
         self.violations.borrow_mut().extend(history.forked(&kept));
         self.violations.borrow_mut().extend(history.lost(&kept, &saved));
+        if self.plan.runs_tools() {
+            self.check_tool_results(&kept).await;
+        }
         for namespace in self.plan.namespaces {
             let writers = open.iter().filter(|it| *it == namespace).count();
             ensure!(writers == 1, "healthy, but {writers} regions accept writes in `{namespace}`");

@@ -88,3 +88,15 @@ fn only_values_in_finished_cut_off_files_count_as_saved() {
     }
     assert_eq!(super::cut_off_keys(dir.path()).unwrap(), keys(&["k", "k.1"]));
 }
+
+#[test]
+fn a_partial_backup_is_excused_only_until_its_region_can_know_of_the_loss() {
+    let isolated = vec![until("east", 30), until("west", 30)];
+    let history = History { isolated, destroyed: Some(until("east", 25)), writes: vec![] };
+    let excused = |(region, second)| {
+        let during = Duration::from_secs(second)..Duration::from_secs(second + 1);
+        history.is_unaware_of_loss(region, "default", during)
+    };
+    let runs = [("east", 20), ("east", 39), ("east", 41), ("west", 39)];
+    assert_eq!(runs.map(excused), [false, true, false, false]);
+}
