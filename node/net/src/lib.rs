@@ -3,6 +3,7 @@
 //!
 //! This crate is internal to Flotilla: its API may change in any release.
 
+pub mod dns;
 mod exposition;
 pub mod http;
 pub mod http_client;

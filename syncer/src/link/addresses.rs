@@ -7,21 +7,8 @@ use quinn::Endpoint;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Addresses of one name that are tried.
-const ADDRESSES_MAX: usize = 16;
 /// Each address gets this head start on the next, so that usually only the first is dialed.
 const STAGGER: Duration = Duration::from_millis(250);
-
-/// The distinct addresses of `host:port`, in the resolver's order.
-pub(super) async fn resolve(name: &str) -> Result<Vec<SocketAddr>, LinkError> {
-    let mut all = Vec::new();
-    for address in tokio::net::lookup_host(name).await.map_err(LinkError::lost)? {
-        if !all.contains(&address) && all.len() < ADDRESSES_MAX {
-            all.push(address);
-        }
-    }
-    Ok(all)
-}
 
 /// The listening endpoint if it has the address's family, or else a new one.
 pub(super) fn endpoint_for(listening: &Endpoint, to: SocketAddr) -> Result<Endpoint, LinkError> {

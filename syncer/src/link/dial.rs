@@ -1,7 +1,7 @@
 //! Maintains one connection to a peer cluster: dials its syncers in turn, performs the handshake,
 //! estimates the clock offset, and redials when the connection is lost.
 
-use super::addresses::{endpoint_for, first_to_answer, resolve};
+use super::addresses::{endpoint_for, first_to_answer};
 use super::congestion::Meter;
 use super::served::{KEPT_FOR, Served};
 use super::stream::Wire;
@@ -13,6 +13,7 @@ use crate::link::lag::ClockOffset;
 use crate::wire::{HOMES_VERSION, Hello, Message, PeerHomes};
 use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
+use flotilla_net::dns::Resolver;
 use flotilla_net::tls::Tls;
 use flotilla_topology::api::{PeerCluster, View};
 use flotilla_topology::ids::{ClusterId, Incarnation};
@@ -146,7 +147,7 @@ impl Dialer {
             timeout(within, self.dial(peer, to, kept_for)).await.map_err(silent)?
         };
         let result = async {
-            let addresses = timeout(within, resolve(address)).await.map_err(silent)??;
+            let addresses = Resolver::system().resolve(address).await.map_err(LinkError::lost)?;
             first_to_answer(addresses, attempt).await
         };
         result.await.map_err(|error| match error {

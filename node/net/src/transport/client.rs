@@ -145,7 +145,7 @@ async fn finish(
             outcome.unwrap_or_else(|_| Err(RpcError::Lost("the runtime shut down".into())))
         }
         Err(_) => match ticket.cancel() {
-            Some(false) => Err(RpcError::Unreachable("timed out waiting for a connection".into())),
+            Some(false) => Err(ticket.client.lane(ticket.class).not_sent_in_time()),
             _ => Err(RpcError::Timeout),
         },
     }

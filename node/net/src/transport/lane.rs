@@ -17,6 +17,7 @@ use super::{
     PAYLOAD_BYTES_MAX, PING_INTERVAL, PeerClock, QUEUED_BYTES_MAX, QUEUED_CALLS_MAX, RECONNECT_MAX,
     RECONNECT_MIN, RpcError, RpcRefused, SILENCE_MAX,
 };
+use crate::dns::Resolver;
 use crate::tls::Tls;
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
@@ -192,6 +193,14 @@ impl Lane {
 
     fn unreachable(&self, what: &str) -> RpcError {
         RpcError::Unreachable(format!("{}: {what}", self.target.addr).into())
+    }
+
+    /// The error of a call whose deadline passed before it was sent.
+    pub fn not_sent_in_time(&self) -> RpcError {
+        match Resolver::system().is_waiting_for(&self.target.addr) {
+            true => self.unreachable("timed out waiting for DNS: check the name servers"),
+            false => RpcError::Unreachable("timed out waiting for a connection".into()),
+        }
     }
 
     /// Cancels a call. Returns whether it had been sent, or `None` if it had already completed.
@@ -372,7 +381,8 @@ fn timed_out(what: &'static str) -> io::Error {
 }
 
 async fn connect(target: &Target, class: Class) -> io::Result<(TlsStream<TcpStream>, FrameReader)> {
-    let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&target.addr));
+    let addresses = Resolver::system().resolve(&target.addr).await?;
+    let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&addresses[..]));
     let tcp = tcp.await.map_err(|_| timed_out("the connection attempt timed out"))??;
     tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(target, class, tcp))
         .await
