@@ -24,6 +24,26 @@ use serde::{Deserialize, Deserializer};
 use std::time::Duration;
 use toml::Value;
 
+/// The usual cause of a line that is not TOML, to append to the parser's message.
+pub fn syntax_hint(line: &str) -> &'static str {
+    let value = line.split_once('=').map(|(_, value)| value.trim());
+    match value {
+        _ if line.contains(['“', '”', '‘', '’', '„']) => {
+            "; use plain quotes, not typographic ones"
+        }
+        _ if line.contains('\u{a0}') => "; the line has a no-break space",
+        _ if line.contains('\0') => "; save the file as UTF-8",
+        Some(value) if value.starts_with('"') && value.contains('\\') => {
+            "; put text with backslashes in single quotes"
+        }
+        Some(value) if !value.starts_with(['"', '\'', '[', '{']) => {
+            "; put text in quotes, also a size or a duration such as \"4GiB\""
+        }
+        None if !line.trim_start().starts_with(['[', '"']) => "; write `key = value`",
+        _ => "",
+    }
+}
+
 /// Reads any value, rewrites it in its strict form, and gives that to the field's own type.
 pub fn rewritten<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     from: D,

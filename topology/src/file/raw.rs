@@ -180,7 +180,10 @@ pub(crate) fn read(text: &str, lines: &Lines) -> Result<RawFile, Problem> {
     toml::from_str(text).map_err(|error| {
         let line = error.span().map_or(1, |span| lines.at(span.start));
         // The parser's text can run over several lines; a problem is one.
-        let message = error.message().split('\n').collect::<Vec<_>>().join(" ");
+        let mut message = error.message().split('\n').collect::<Vec<_>>().join(" ");
+        if text.parse::<toml::Table>().is_err() {
+            message += crate::lenient::syntax_hint(text.lines().nth(line - 1).unwrap_or_default());
+        }
         let remedy = if message.starts_with("unknown field") {
             "correct its spelling or delete it"
         } else {
@@ -193,6 +196,14 @@ pub(crate) fn read(text: &str, lines: &Lines) -> Result<RawFile, Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_no_break_space_is_named() {
+        let text = "[[datacenter]]\nname\u{a0}= \"east\"\n";
+        let Err(problem) = read(text, &Lines::of(text)) else { panic!("it was accepted") };
+        assert_eq!(problem.line, 2);
+        assert!(problem.message.ends_with("the line has a no-break space"), "{problem:?}");
+    }
 
     #[test]
     fn positions_become_lines() {

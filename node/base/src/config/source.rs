@@ -3,6 +3,7 @@
 //! Errors name the line and the key. They never quote the line, which may hold a password.
 
 use super::{ConfigError, hide_credentials, read_text};
+use flotilla_topology::lenient::syntax_hint;
 use flotilla_topology::units::parse_percent;
 use serde::de::DeserializeOwned;
 use std::ops::Range;
@@ -138,26 +139,6 @@ fn key_at(table: &DeTable<'_>, at: usize) -> Option<String> {
             None => value.span().contains(&at).then(|| key.to_string()),
         }
     })
-}
-
-/// The usual causes of a line that is not TOML.
-fn syntax_hint(line: &str) -> &'static str {
-    let value = line.split_once('=').map(|(_, value)| value.trim());
-    match value {
-        _ if line.contains(['“', '”', '‘', '’', '„']) => {
-            "; use plain quotes, not typographic ones"
-        }
-        _ if line.contains('\u{a0}') => "; the line has a no-break space",
-        _ if line.contains('\0') => "; save the file as UTF-8",
-        Some(value) if value.starts_with('"') && value.contains('\\') => {
-            "; put text with backslashes in single quotes"
-        }
-        Some(value) if !value.starts_with(['"', '\'', '[', '{']) => {
-            "; put text in quotes, also a size or a duration such as \"4GiB\""
-        }
-        None if !line.trim_start().starts_with(['[', '"']) => "; write `key = value`",
-        _ => "",
-    }
 }
 
 #[cfg(test)]
