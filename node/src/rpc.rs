@@ -33,6 +33,7 @@ use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
 use flotilla_raft::RaftGroups;
 use flotilla_topology::ids::{GroupId, Identity, LogId, Role};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -421,7 +422,7 @@ impl Service for NodeService {
             REMOTE_BATCH | CURSORS | LINK_FLOOR | LINK_SEED | MERGE_STEP | FULL_STATE => {
                 peer.role == Role::Syncer
             }
-            kinds::KEY_COUNTS => peer.role == Role::Node,
+            kinds::KEY_COUNTS | kinds::PENALTY => peer.role == Role::Node,
             kinds::BACKUP => peer.role == Role::Client,
             kinds::LINK_HISTORY => peer.role == Role::Syncer,
             kinds::MARK | kinds::ARRIVAL => matches!(peer.role, Role::Node | Role::Syncer),
@@ -457,6 +458,10 @@ impl Service for NodeService {
             kinds::CLUSTER_PORT_KEYS => {
                 let word = self.places.cluster_port.default.get().map_or("", |keys| keys.word());
                 return reply.send(Ok(word.into()));
+            }
+            kinds::PENALTY => {
+                let penalty = self.places.penalty.load(Ordering::Relaxed);
+                return reply.send(Ok(Bytes::copy_from_slice(&penalty.to_be_bytes())));
             }
             kinds::REPLICA_PORT => {
                 let port = self.places.replica_ports.get(&self.places.node).map(u64::from);

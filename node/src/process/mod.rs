@@ -237,6 +237,7 @@ impl Node {
         let ready = keeper.clone();
         let routes =
             flotilla_net::http::ready_route(move || ready.readiness()).merge(api_port.routes());
+        let routes = routes.merge(report::serving::route(keeper.clone()));
         let routes = routes.merge(report::availability::routes(keeper.clone(), stop.clone()));
         let http = bind_http(&listen.http, health, routes).await?;
         let addresses = NodeAddresses {

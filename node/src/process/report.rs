@@ -7,7 +7,8 @@
 //! * `link_lag`: the age of the oldest client write that each peer cluster lacks.
 //! * `safe_time`: up to when the local replicas have all writes of each peer cluster.
 //!
-//! `availability` adds the lag behind peer clusters to `/ready`, for load balancers.
+//! For load balancers, `serving` compares this node with the others, and `availability` adds the
+//! lag behind peer clusters to `/ready`.
 //!
 //! Everything is sampled. Nothing here runs on the path of a successful command.
 
@@ -17,6 +18,7 @@ mod link_lag;
 mod probes;
 mod replicas;
 mod safe_time;
+pub mod serving;
 
 use crate::config::Config;
 use crate::process::disk::Disk;
@@ -34,7 +36,7 @@ use flotilla_topology::api::{
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 use replicas::{ReplicaWatch, Sample};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -60,6 +62,8 @@ struct Observed {
     unreachable: BTreeSet<String>,
     lags: link_lag::Published,
     safe_times: Vec<GroupSafeTime>,
+    /// The last few penalties of `serving`, newest first.
+    penalties: VecDeque<u64>,
 }
 
 impl Observed {
@@ -134,6 +138,7 @@ async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>, mut activity: Act
             observed.disk_full = router.is_disk_full();
             observed.failures.observe(router.failed_requests(), Instant::now());
         }
+        serving::sample(&keeper);
         let readiness = keeper.readiness();
         metrics::gauge!("flotilla_node_ready").set(f64::from(u8::from(readiness.ok)));
         let leaderless = keeper.monitor.leaderless(&keeper.places).len();
@@ -195,13 +200,8 @@ fn reasons_not_ready(node: &str, map: Option<&ClusterMap>, observed: &Observed) 
     let mut reasons: Vec<String> =
         conditions.iter().filter(|(holds, _)| *holds).map(|(_, why)| (*why).to_owned()).collect();
     let mut groups: BTreeMap<&str, Vec<GroupId>> = BTreeMap::new();
-    for info in &map.groups {
-        // Clients do not depend on a replica that a move is still adding here.
-        let joins = |it: &ReplicaInfo| it.node == node && map.placement.joining.contains(&it.id);
-        let holder = if info.replicas.iter().any(joins) { None } else { Some(node) };
-        if let Some(why) = group_fault(holder, info, observed) {
-            groups.entry(why).or_default().push(info.id);
-        }
+    for (id, fault) in group_faults(node, map, observed) {
+        groups.entry(fault.text()).or_default().push(id);
     }
     for (why, ids) in groups {
         reasons.push(format!(
@@ -214,20 +214,54 @@ fn reasons_not_ready(node: &str, map: Option<&ClusterMap>, observed: &Observed) 
     reasons
 }
 
-/// Why this node cannot serve a group properly, if it cannot.
-fn group_fault(node: Option<&str>, info: &GroupInfo, observed: &Observed) -> Option<&'static str> {
+/// Why this node cannot serve a group properly.
+#[derive(Clone, Copy)]
+enum GroupFault {
+    NoMajority,
+    NotRunning,
+    NoLeader,
+    Stalled,
+    Behind,
+}
+
+impl GroupFault {
+    fn text(self) -> &'static str {
+        match self {
+            GroupFault::NoMajority => "have no majority that this node can reach",
+            GroupFault::NotRunning => "have a replica here that is not running",
+            GroupFault::NoLeader => "have no leader that this node can reach",
+            GroupFault::Stalled => "are not committing writes",
+            GroupFault::Behind => "have a replica here that is catching up",
+        }
+    }
+}
+
+fn group_faults(
+    node: &str,
+    map: &ClusterMap,
+    observed: &Observed,
+) -> impl Iterator<Item = (GroupId, GroupFault)> {
+    map.groups.iter().filter_map(move |info| {
+        // Clients do not depend on a replica that a move is still adding here.
+        let joins = |it: &ReplicaInfo| it.node == node && map.placement.joining.contains(&it.id);
+        let holder = if info.replicas.iter().any(joins) { None } else { Some(node) };
+        Some((info.id, group_fault(holder, info, observed)?))
+    })
+}
+
+fn group_fault(node: Option<&str>, info: &GroupInfo, observed: &Observed) -> Option<GroupFault> {
     // For a group without a local replica this is the only check. PD's leader hint goes stale
     // while PD is down, and would then make every node unready after an election.
     let reachable = info.replicas.iter().filter(|it| !observed.unreachable.contains(&it.node));
     if reachable.count() * 2 <= info.replicas.len() {
-        return Some("have no majority that this node can reach");
+        return Some(GroupFault::NoMajority);
     }
     let mine = info.replicas.iter().find(|replica| Some(replica.node.as_str()) == node)?;
     match observed.replicas.get(&(info.id, mine.id)) {
-        None => Some("have a replica here that is not running"),
-        Some(watch) if watch.is_leaderless() => Some("have no leader that this node can reach"),
-        Some(watch) if watch.is_stalled() => Some("are not committing writes"),
-        Some(watch) if watch.is_behind() => Some("have a replica here that is catching up"),
+        None => Some(GroupFault::NotRunning),
+        Some(watch) if watch.is_leaderless() => Some(GroupFault::NoLeader),
+        Some(watch) if watch.is_stalled() => Some(GroupFault::Stalled),
+        Some(watch) if watch.is_behind() => Some(GroupFault::Behind),
         Some(_) => None,
     }
 }

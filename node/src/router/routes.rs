@@ -21,6 +21,7 @@ use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId, Role};
 use parking_lot::{Mutex, RwLock};
 use quick_cache::DefaultHashBuilder;
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 
@@ -64,6 +65,8 @@ pub struct Places {
     pub(crate) replica_ports: ReplicaPorts,
     pub(crate) cluster_port: ClusterPortSetting,
     pub(super) wait_limits: WaitLimits,
+    /// How badly this node serves clients, for `/serving` of the others. 0 is best.
+    pub(crate) penalty: AtomicU64,
 }
 
 impl Places {
@@ -100,6 +103,7 @@ impl Places {
             replica_ports: ReplicaPorts::default(),
             cluster_port: ClusterPortSetting::default(),
             wait_limits: WaitLimits::default(),
+            penalty: AtomicU64::new(u64::MAX),
         })
     }
 

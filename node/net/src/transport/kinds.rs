@@ -79,6 +79,9 @@ pub const REPLICA_PORT: u16 = 66;
 /// Ask a node for its default of `cluster_port_keys`. The reply is empty while it has none.
 pub const CLUSTER_PORT_KEYS: u16 = 67;
 
+/// Ask a node for the penalty by which `/serving` compares nodes: eight bytes, big-endian.
+pub const PENALTY: u16 = 68;
+
 /// A request of `flotilla backup` or `flotilla restore`.
 pub const BACKUP: u16 = 120;
 
