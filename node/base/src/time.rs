@@ -4,13 +4,19 @@
 //! one. A number of any other length is not a time. Guessing a unit for it would take an id or a
 //! date such as 20260301 for a time in 1970, and a clean of old data would delete it.
 
+mod suffix;
+
 use chrono::{DateTime, NaiveDate, NaiveTime, SecondsFormat};
+use std::ops::RangeInclusive;
+use suffix::Suffix;
 
 /// Nanoseconds since 1970.
 pub type Nanos = i128;
 
 pub const NANOS_PER_MS: Nanos = 1_000_000;
 const NANOS_PER_SECOND: Nanos = 1_000_000_000;
+const NANOS_PER_HOUR: Nanos = 3_600 * NANOS_PER_SECOND;
+pub const NANOS_PER_DAY: Nanos = 24 * NANOS_PER_HOUR;
 /// Digits of a Unix time in seconds between the years 2001 and 2286.
 const SECONDS_DIGITS: usize = 10;
 
@@ -27,7 +33,7 @@ pub fn format_time(ms: u64) -> String {
 pub fn parse_time(text: &str) -> Result<u64, String> {
     // ISO 8601 allows the minus sign U+2212 in an offset.
     let ms = match read(text.replace('\u{2212}', "-").as_bytes()) {
-        Some((Time { nanos, assumes_utc: false }, [])) => {
+        Some((Time { nanos, open_unit: None }, [])) => {
             u64::try_from(nanos.div_euclid(NANOS_PER_MS)).ok()
         }
         _ => text.parse().ok(),
@@ -39,10 +45,23 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
     })
 }
 
-/// The time at the start of `text`, unless a letter or digit follows it directly.
-pub fn leading_time(text: &[u8]) -> Option<Nanos> {
-    let (time, rest) = read(text)?;
-    rest.first().is_none_or(|next| !next.is_ascii_alphanumeric()).then_some(time.nanos)
+/// The earliest and the latest reading of the time at the start of `text`. They differ if what
+/// follows may belong to the time. `None` if a letter or digit follows it directly.
+pub fn leading_time(text: &[u8]) -> Option<RangeInclusive<Nanos>> {
+    let (Time { nanos, open_unit }, rest) = read(text)?;
+    if rest.first().is_some_and(u8::is_ascii_alphanumeric) {
+        return None;
+    }
+    let Some(unit) = open_unit else { return Some(nanos..=nanos) };
+    let suffix = Suffix { text: rest, after_clock: unit < NANOS_PER_DAY };
+    let (first, length) = if suffix.may_have_half_day() {
+        (nanos - nanos.rem_euclid(NANOS_PER_DAY), NANOS_PER_DAY)
+    } else {
+        (nanos, if suffix.may_have_smaller_units() { unit } else { 1 })
+    };
+    // Zones range from +14:00 to -12:00.
+    let (east, west) = if suffix.may_have_zone() { (14, 12) } else { (0, 0) };
+    Some(first - east * NANOS_PER_HOUR..=first + length - 1 + west * NANOS_PER_HOUR)
 }
 
 /// The bound of a time range: a time, `0`, `-inf` or `+inf`.
@@ -57,15 +76,14 @@ pub fn bound(text: &[u8]) -> Option<Nanos> {
 
 struct Time {
     nanos: Nanos,
-    /// The text is an ISO time without a zone.
-    assumes_utc: bool,
+    /// For an ISO time without a zone, which is read as UTC: the length of its last unit.
+    open_unit: Option<Nanos>,
 }
 
 fn read(text: &[u8]) -> Option<(Time, &[u8])> {
     let mut input = Input(text);
     let is_date = text.get(4) == Some(&b'-');
-    let time =
-        if is_date { input.iso()? } else { Time { nanos: input.unix()?, assumes_utc: false } };
+    let time = if is_date { input.iso()? } else { Time { nanos: input.unix()?, open_unit: None } };
     Some((time, input.0))
 }
 
@@ -119,7 +137,7 @@ impl<'t> Input<'t> {
         let midnight =
             Nanos::from(date.and_time(NaiveTime::MIN).and_utc().timestamp()) * NANOS_PER_SECOND;
         let Some(hour) = self.two_digits_after(b"Tt ") else {
-            return Some(Time { nanos: midnight, assumes_utc: true });
+            return Some(Time { nanos: midnight, open_unit: Some(NANOS_PER_DAY) });
         };
         let minute = self.two_digits_after(b":");
         // In `T14-15-00` the hyphens stand for colons: it is not 14:00 in the zone -15.
@@ -128,6 +146,11 @@ impl<'t> Input<'t> {
         }
         let second = minute.and_then(|_| self.two_digits_after(b":"));
         let fraction = second.map_or(0, |_| self.fraction());
+        let unit = match (minute, second) {
+            (None, _) => NANOS_PER_HOUR,
+            (_, None) => 60 * NANOS_PER_SECOND,
+            _ => NANOS_PER_SECOND - fraction,
+        };
         let (minute, second) = (minute.unwrap_or(0), second.unwrap_or(0));
         // A leap second is 60.
         if hour > 23 || minute > 59 || second > 60 {
@@ -136,7 +159,7 @@ impl<'t> Input<'t> {
         let before_zone = self.0.len();
         let minutes = hour * 60 + minute - self.offset_minutes()?;
         let nanos = midnight + (minutes * 60 + second) * NANOS_PER_SECOND + fraction;
-        Some(Time { nanos, assumes_utc: self.0.len() == before_zone })
+        Some(Time { nanos, open_unit: (self.0.len() == before_zone).then_some(unit) })
     }
 
     /// The offset of the zone from UTC; 0 if there is none, and `None` if it is out of range.

@@ -7,13 +7,19 @@ use crate::router::Router;
 use crate::router::commands::flush::GROUPS_AT_ONCE;
 use crate::router::split::group_of;
 use crate::server::{BatchLimits, Deadline, SessionView, unknown_outcome};
+use flotilla_base::clock::wall_ms;
 use flotilla_eval::admission::require_level_2;
 use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, GroupInfo};
+use flotilla_topology::ids::GroupId;
 use futures::{StreamExt, stream};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a step of a clean by write time waits for the writes of other clusters.
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 /// The parameters shared by all steps of one command.
 #[derive(Clone, Copy)]
@@ -33,17 +39,14 @@ impl Router {
         command: &Command,
         deadline: Option<Deadline>,
     ) -> Result<Reply, Reply> {
-        let clean = BulkClean::parse(&command.args[2..]);
+        let clean = BulkClean::parse(&command.args[2..])
+            .and_then(|clean| clean.check_plausible(wall_ms()).map(|()| clean));
         let clean = &clean.map_err(|why| Reply::error(format!("ERR {why}")))?;
         let policy = self.places.policy(map, session.namespace);
         require_level_2(&policy, "flotilla|clean", false)?;
         let info = map.namespaces.iter().find(|info| info.id == session.namespace);
         clean.check_synced(info.is_some_and(|info| info.spec.synced))?;
         let start = clean.cursor.clone().unwrap_or_default();
-        if !clean.dry_run && start == CleanCursor::default() {
-            let namespace = info.map(|info| info.spec.name.as_str());
-            tracing::info!(namespace, selection = %clean, "starting a bulk clean");
-        }
         let request = Request { session, map, clean, deadline };
         let slot = policy.options.routing.slot_of_prefix(&clean.prefix);
         if clean.cursor.is_some() {
@@ -87,14 +90,32 @@ impl Router {
         (matched, None)
     }
 
+    /// A key that looks old here may have been rewritten in another cluster, and its delete would
+    /// win against that write. The delete cannot be backdated instead: garbage collection relies on
+    /// timestamps that only grow.
+    async fn await_peer_writes(&self, request: Request<'_>, group: GroupId) -> Result<(), Reply> {
+        let end = Instant::now() + CATCH_UP_MAX;
+        let end = request.deadline.map_or(end, |deadline| deadline.last_attempt.min(end));
+        self.places.catch_up(request.map, group, end).await.map_err(|missing| {
+            Reply::error(format!(
+                "TRYAGAIN not applied: WRITTEN needs {missing}: repeat the clean when `flotilla \
+                 lag` shows that its link is current"
+            ))
+        })
+    }
+
     async fn clean_step(
         self: &Arc<Self>,
-        Request { session, map, clean, deadline }: Request<'_>,
+        request: Request<'_>,
         cursor: &CleanCursor,
     ) -> Result<Reply, Reply> {
+        let Request { session, map, clean, deadline } = request;
         let group = group_of(map, session.namespace, cursor.slot)?;
         let commands = [clean.step_at(cursor)];
         self.admit(session.namespace, &commands[0])?;
+        if clean.spares_new_writes() && !clean.dry_run {
+            self.await_peer_writes(request, group).await?;
+        }
         let limits = BatchLimits::new(&commands, session.reply_bytes_max, None, deadline);
         let reply = self.execute_in_group(session, map, group, &commands, &limits).await.pop();
         reply.ok_or_else(|| Reply::error("ERR the group returned no reply"))

@@ -11,15 +11,15 @@ use crate::router::{Places, RETRY_PAUSE_MIN, Target};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::marks::{
-    Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, POLL_MAX, Peers,
+    Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, POLL_MAX, Peers, Probe, ProbeRequest,
 };
 use flotilla_group::messages::sync::{Answer, WireValue};
 use flotilla_group::messages::token::{TOKEN_MARKS_MAX, Token, WriteMark};
 use flotilla_group::sync::home::notice::{Dependency, Notice, NoticeRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::{GroupId, NamespaceId, Origin, Role};
+use flotilla_topology::api::{ClusterMap, NamespaceInfo};
+use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Origin, Role};
 use futures::future::try_join_all;
 use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
@@ -40,6 +40,8 @@ const SYNCER_PAUSE_MIN: Duration = Duration::from_millis(4);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How long another process may take to answer.
 const CALL_DEADLINE: Duration = POLL_MAX.saturating_mul(2);
+/// Longer than a syncer waits for the marks of a peer.
+const PROBE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The limits on waiting across clusters.
 pub(in crate::router) struct WaitLimits {
@@ -200,6 +202,71 @@ impl Places {
             sleep(SHORT_POLL_PAUSE).await;
         }
         answer
+    }
+
+    /// Asks the syncers in turn, the live ones first, until one has reached the peer.
+    pub(crate) async fn probe_peer(&self, map: &ClusterMap, request: ProbeRequest) -> Probe {
+        let mut syncers: Vec<_> = map.syncers.iter().collect();
+        syncers.sort_by_key(|syncer| !syncer.alive);
+        let mut failure = None;
+        for syncer in syncers {
+            let Some(client) = self.client(Role::Syncer, &syncer.name) else { continue };
+            let call =
+                client.call(Class::Wait, kinds::PROBE_PEER, request.encode(), PROBE_DEADLINE);
+            match call.await.ok().and_then(|answer| Answer::<Probe>::decode(&answer).ok()) {
+                Some(Answer::Done(Probe::Unreachable(why))) => failure = failure.or(Some(why)),
+                Some(Answer::Done(probe)) => return probe,
+                _ => {}
+            }
+        }
+        Probe::Unreachable(failure.unwrap_or_else(|| "no syncer of this cluster answers".into()))
+    }
+
+    /// Waits until a group has all that other clusters have written so far, or says what it lacks.
+    pub(super) async fn catch_up(
+        &self,
+        map: &ClusterMap,
+        group: GroupId,
+        end: std::time::Instant,
+    ) -> Result<(), String> {
+        let id = map.groups.iter().find(|info| info.id == group).map(|info| info.namespace);
+        let info = map.namespaces.iter().find(|info| Some(info.id) == id && info.spec.synced);
+        // With a home, no other cluster writes.
+        let Some(info) = info.filter(|info| map.home_of(info.id).is_none()) else { return Ok(()) };
+        let mut waits = Vec::new();
+        for peer in map.peers.iter().filter(|peer| peer.counts()) {
+            waits.push(async move {
+                let caught_up = self.catch_up_with(map, peer.id, info, group);
+                let result = tokio::time::timeout_at(end.into(), caught_up).await;
+                result
+                    .unwrap_or_else(|_| Err("they did not arrive in time".into()))
+                    .map_err(|why| format!("the latest writes of cluster {} ({why})", peer.name))
+            });
+        }
+        try_join_all(waits).await.map(drop)
+    }
+
+    async fn catch_up_with(
+        &self,
+        map: &ClusterMap,
+        peer: ClusterId,
+        namespace: &NamespaceInfo,
+        group: GroupId,
+    ) -> Result<(), String> {
+        let request = ProbeRequest { peer, namespace: namespace.spec.name.clone() };
+        let mut requests = match self.probe_peer(map, request).await {
+            Probe::Marks(origin, marks) => arrival_requests(map, namespace.id, origin, &marks),
+            Probe::Unreachable(why) => return Err(why),
+            Probe::Fenced => return Err("it has fenced this cluster".to_owned()),
+        };
+        requests.retain(|request| request.group == group);
+        for request in requests {
+            let arrived = self.await_arrival(ArrivalRequest { any_history: true, ..request }).await;
+            if !matches!(arrived, Ok(true)) {
+                return Err("this cluster does not accept them".to_owned());
+            }
+        }
+        Ok(())
     }
 
     /// See [`Backend::token`](crate::server::Backend::token).

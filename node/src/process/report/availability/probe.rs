@@ -8,10 +8,7 @@
 use super::rule::{Contact, Lag};
 use crate::router::{Places, arrival_requests};
 use flotilla_group::messages::marks::{ArrivalRequest, Probe, ProbeRequest};
-use flotilla_group::messages::sync::Answer;
-use flotilla_net::transport::{Class, kinds};
-use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::{ClusterId, NamespaceId, Role};
+use flotilla_topology::ids::{ClusterId, NamespaceId};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,8 +23,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const UNUSED_MAX: Duration = Duration::from_secs(90);
 /// How long a node counts as starting, see [`Lag::starting_until`].
 const STARTING: Duration = Duration::from_secs(15);
-/// Longer than a syncer waits for the peer.
-const CALL_DEADLINE: Duration = Duration::from_secs(5);
 /// Fetched marks that wait for their writes. Dropping some makes a large lag look larger.
 const BACKLOG_MAX: usize = 32;
 
@@ -119,8 +114,8 @@ impl Probes {
         let map = self.places.map();
         let info = map.iter().flat_map(|map| &map.namespaces).find(|info| info.id == namespace);
         let (Some(map), Some(info)) = (&map, info) else { return Ok(Vec::new()) };
-        match self.ask_syncers(map, ProbeRequest { peer, namespace: info.spec.name.clone() }).await
-        {
+        let request = ProbeRequest { peer, namespace: info.spec.name.clone() };
+        match self.places.probe_peer(map, request).await {
             Probe::Marks(origin, marks) => {
                 let mut requests = arrival_requests(map, namespace, origin, &marks);
                 requests.iter_mut().for_each(|request| request.any_history = true);
@@ -129,22 +124,5 @@ impl Probes {
             Probe::Unreachable(why) => Err(Contact::Unreachable(why)),
             Probe::Fenced => Err(Contact::Fenced),
         }
-    }
-
-    /// Asks the syncers in turn, the live ones first, until one has reached the peer.
-    async fn ask_syncers(&self, map: &ClusterMap, request: ProbeRequest) -> Probe {
-        let mut syncers: Vec<_> = map.syncers.iter().collect();
-        syncers.sort_by_key(|syncer| !syncer.alive);
-        let mut failure = None;
-        for syncer in syncers {
-            let Some(client) = self.places.client(Role::Syncer, &syncer.name) else { continue };
-            let call = client.call(Class::Wait, kinds::PROBE_PEER, request.encode(), CALL_DEADLINE);
-            match call.await.ok().and_then(|answer| Answer::<Probe>::decode(&answer).ok()) {
-                Some(Answer::Done(Probe::Unreachable(why))) => failure = failure.or(Some(why)),
-                Some(Answer::Done(probe)) => return probe,
-                _ => {}
-            }
-        }
-        Probe::Unreachable(failure.unwrap_or_else(|| "no syncer of this cluster answers".into()))
     }
 }

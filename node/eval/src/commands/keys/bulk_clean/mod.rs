@@ -5,6 +5,7 @@
 //! deletes its keys as DEL does, under its own timestamp. A step of a dry run is the read
 //! `FLOTILLA CLEAN arguments DRYRUN CURSOR position`, which any replica can answer.
 
+mod mistakes;
 pub(crate) mod options;
 #[cfg(test)]
 mod tests;
@@ -15,9 +16,11 @@ use crate::limits::STEP_BYTES_MAX;
 use crate::notify::Class;
 use crate::txn::Txn;
 use bytes::Bytes;
+use flotilla_base::time::Nanos;
 use flotilla_protocol::command::{Command, Id, TABLE};
 use flotilla_protocol::resp::Reply;
 use options::{BulkClean, CleanCursor};
+use std::ops::Range;
 
 /// The result of one step.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -26,7 +29,7 @@ pub struct CleanStep {
     pub next: Option<CleanCursor>,
     /// Keys that were deleted, or that a dry run has counted.
     pub matched: u64,
-    /// Keys that were kept because their names have no time at the expected place.
+    /// Keys that were kept because their names have no time, or an ambiguous one.
     pub untimed: u64,
 }
 
@@ -56,6 +59,16 @@ impl BulkClean {
         let spec = &TABLE[id as usize];
         let names = [spec.name, "CLEAN"].map(|word| Bytes::from_static(word.as_bytes()));
         Command { spec, args: names.into_iter().chain(self.arguments_at(cursor)).collect() }
+    }
+
+    /// The ranges of `TIME` and `WRITTEN`. An open end is `Nanos::MIN` or `Nanos::MAX`.
+    pub fn time_ranges(&self) -> impl Iterator<Item = &Range<Nanos>> {
+        self.time.iter().map(|time| &time.range).chain(&self.written)
+    }
+
+    /// Whether a new write to a key takes it out of the selection.
+    pub fn spares_new_writes(&self) -> bool {
+        self.written.as_ref().is_some_and(|range| range.end != Nanos::MAX)
     }
 
     /// Refuses a condition on write times where keys have none.

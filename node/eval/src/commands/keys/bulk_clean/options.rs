@@ -52,14 +52,18 @@ pub(super) struct KeyTime {
 }
 
 impl KeyTime {
-    /// The time in a name that is given without its prefix.
-    pub(super) fn of(&self, name: &[u8]) -> Option<Nanos> {
+    /// Whether the time in a name, given without its prefix, is in the range. `None` if it has no
+    /// time, or if only some readings of it are in the range.
+    pub(super) fn selects(&self, name: &[u8]) -> Option<bool> {
         let mut parts = name.splitn(self.skipped + 1, |byte| *byte == self.separator);
-        time::leading_time(parts.nth(self.skipped)?)
+        let (first, last) = time::leading_time(parts.nth(self.skipped)?)?.into_inner();
+        let is_inside = self.range.start <= first && last < self.range.end;
+        let is_outside = last < self.range.start || self.range.end <= first;
+        (is_inside || is_outside).then_some(is_inside)
     }
 }
 
-fn quoted(argument: &[u8]) -> String {
+pub(super) fn quoted(argument: &[u8]) -> String {
     format!("'{}'", argument[..argument.len().min(QUOTED_BYTES_MAX)].escape_ascii())
 }
 

@@ -32,8 +32,8 @@ fn every_form_of_a_time_gives_the_same_instant() {
         "2023-11-15T00:13:20+02",
     ] {
         assert_eq!(bound(text.as_bytes()), Some(AT), "{text}");
-        for suffix in [":web1", "/7", ".json"] {
-            assert_eq!(leading_time(format!("{text}{suffix}").as_bytes()), Some(AT), "{text}");
+        for suffix in [":web1", "/cpu", ".json"] {
+            assert_eq!(leading_time(format!("{text}{suffix}").as_bytes()), Some(AT..=AT), "{text}");
         }
     }
     assert_eq!(bound(b"1700000000.25"), Some(AT + SECOND / 4));
@@ -94,6 +94,59 @@ fn arguments_that_cannot_work_are_refused_with_their_cause() {
     }
 }
 
+fn selects(range: &str, name: &str) -> Option<bool> {
+    parse(&format!("ALLKEYS TIME {range}")).unwrap().time.unwrap().selects(name.as_bytes())
+}
+
+#[test]
+fn a_key_is_kept_while_any_reading_of_its_time_is_outside_the_range() {
+    let in_utc = ":14:05|-14|_14-05-00|/14|.1405|/hour=14|_T14|:web1:14| 2:05pm| 02:05 PM|--14";
+    let in_zones = " 06:05:00 -0800|T06:05:00 PST|T06:05_pst|T06:05[America/Los_Angeles]|T06:05-8|\
+                    T06:05:00,250-08:00|T06:05 UTC-8|T06:05\u{2212}08:00| 02:05 p.m.|T23:05 +09";
+    for rest in in_utc.split('|').chain(in_zones.split('|')) {
+        let name = format!("2026-03-01{rest}");
+        assert_eq!(selects("-inf 2026-03-01T13:00:00Z", &name), None, "{name}");
+        assert_eq!(selects("2026-03-01T15:00:00Z +inf", &name), None, "{name}");
+        assert_eq!(selects("2026-02-28 2026-03-03", &name), Some(true), "{name}");
+        assert_eq!(selects("-inf 2026-02-28", &name), Some(false), "{name}");
+    }
+    for (range, name, selected) in [
+        ("2026-03-01 2026-03-02", "2026-03-01_14-05-00", Some(true)),
+        ("2026-03-01 2026-03-02", "2026-03-01:4711:web-1", Some(true)),
+        ("2026-03-01 2026-03-02", "2026-03-01_22-05-00-0800", None),
+        ("-inf 2026-03-01T13", "2026-03-01:web1", Some(true)),
+        ("-inf 2026-03-01T13", "2026-03-01 12:59:59 UTC", Some(true)),
+        ("-inf 2026-03-01T13", "2026-03-01T12:59:59/7", Some(true)),
+        ("-inf 2026-03-01T12:30", "2026-03-01T12.45", None),
+    ] {
+        assert_eq!(selects(range, name), selected, "{name}");
+    }
+}
+
+#[test]
+fn likely_mistakes_are_refused_and_similar_selections_are_not() {
+    let check = |line| parse(line).unwrap().check_plausible(1_772_373_900_000);
+    for (line, cause) in [
+        ("PREFIX cpu: TIME -inf 2026030114", "ends at 2034-"),
+        ("PREFIX cpu: WRITTEN 0 2062-03-01", "more than a year"),
+        ("PREFIX cpu: TO cpu:1772373900", "write '1772373900'"),
+        ("PREFIX cpu: FROM cpu:web", "FROM repeats the prefix"),
+        ("PREFIX cpu: TO 2026-03-01 TIME 2026-01-01 +inf", "--before"),
+        ("PREFIX cpu: FROM 2026-01-01 TIME -inf 2026-03-01", "--since"),
+    ] {
+        assert!(check(line).unwrap_err().contains(cause), "{line}");
+    }
+    for line in [
+        "PREFIX cpu: TIME -inf +inf",
+        "PREFIX booking: TIME 2030-01-01 2031-01-01",
+        "PREFIX a TO ab",
+        "PREFIX cpu: TO 2026-03-01",
+        "PREFIX cpu: TO 2026-03-02 TIME -inf 2026-03-01",
+    ] {
+        assert_eq!(check(line), Ok(()), "{line}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
@@ -119,10 +172,21 @@ proptest! {
     }
 
     #[test]
+    fn the_true_time_is_among_the_readings(
+        (hour, minute) in (0..24, 0..60),
+        (first, between, last) in ("[-T _/:.]", "[-_/:.]?", "[ _]?"),
+        zone in "([-+](0[0-9]|1[0-2]):?00)?",
+    ) {
+        let name = format!("2026-03-01{first}{hour:02}{between}{minute:02}{last}{zone}");
+        let time = bound(format!("2026-03-01T{hour:02}:{minute:02}{zone}").as_bytes()).unwrap();
+        prop_assert!(leading_time(name.as_bytes()).is_none_or(|it| it.contains(&time)), "{}", name);
+    }
+
+    #[test]
     fn a_bound_is_also_a_time_in_a_key(text in "(2026-03-01T)?[0-9:.+Z-]{0,24}") {
         let in_key = leading_time(text.as_bytes());
         if let Some(time) = bound(text.as_bytes()).filter(|_| text != "0") {
-            prop_assert_eq!(in_key, Some(time));
+            prop_assert_eq!(in_key, Some(time..=time));
         }
     }
 }

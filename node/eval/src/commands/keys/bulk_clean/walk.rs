@@ -22,7 +22,7 @@ const SEEK_ROWS: usize = 4;
 pub(super) struct Found {
     /// The keys to delete, each with the value of `untimed` when it was found.
     pub(super) keys: Vec<(Key, u64)>,
-    /// Keys in the range of names that have no time where one was expected.
+    /// Keys in the range of names that have no time, or an ambiguous one, where one was expected.
     pub(super) untimed: u64,
     /// `None` at the end of the namespace.
     pub(super) next: Option<CleanCursor>,
@@ -119,7 +119,7 @@ fn examine(
         return Ok(());
     }
     let name = &key.name[clean.prefix.len()..];
-    match clean.time.as_ref().map(|time| time.of(name).map(|at| time.range.contains(&at))) {
+    match clean.time.as_ref().map(|time| time.selects(name)) {
         Some(None) => found.untimed += 1,
         Some(Some(false)) => {}
         Some(Some(true)) | None => found.keys.push((key, found.untimed)),
