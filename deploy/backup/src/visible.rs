@@ -110,9 +110,19 @@ impl<'r> Visible<'r> {
     }
 
     /// The visible elements of a key, in order. A list's elements are named by their positions.
-    pub fn elements(&self, key: &Key) -> impl Iterator<Item = io::Result<Item>> {
-        let range = keys::elements_of_type(key.slot, &key.name, key.ty);
-        let (prefix, has_any) = (range.start.len(), key.ty.has_elements() && !key.is_hidden());
+    pub fn elements<'a>(&'a self, key: &'a Key) -> impl Iterator<Item = io::Result<Item>> {
+        self.elements_under(key, &[])
+    }
+
+    /// Those of them whose names begin with `start`.
+    pub fn elements_under<'a>(
+        &'a self,
+        key: &'a Key,
+        start: &[u8],
+    ) -> impl Iterator<Item = io::Result<Item>> + use<'a, 'r> {
+        let range = keys::elements_under(key.slot, &key.name, key.ty, start);
+        let prefix = range.start.len() - start.len();
+        let has_any = key.ty.has_elements() && !key.is_hidden();
         let decode =
             move |(row, value): Row| self.item(key, (row.slice(prefix..), value), self.at_ms);
         let rows = has_any.then(|| self.rows.scan(range, false));
@@ -126,8 +136,18 @@ pub fn keys(
     at_ms: u64,
     emit: &mut dyn FnMut(Piece) -> io::Result<()>,
 ) -> io::Result<()> {
+    keys_where(rows, at_ms, &|_| true, emit)
+}
+
+/// As [`keys()`], for the keys that are selected.
+pub fn keys_where(
+    rows: &dyn Rows,
+    at_ms: u64,
+    selects: &dyn Fn(&Key) -> bool,
+    emit: &mut dyn FnMut(Piece) -> io::Result<()>,
+) -> io::Result<()> {
     let visible = Visible::at(rows, at_ms)?;
-    for key in visible.keys() {
+    for key in visible.keys().filter(|key| key.as_ref().map_or(true, selects)) {
         let key = key?;
         let Key { name, ty, head, .. } = &key;
         let piece = |offset, items, end| Piece { key: name.clone(), ty: *ty, offset, items, end };

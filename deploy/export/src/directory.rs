@@ -203,8 +203,8 @@ impl Directory {
         self.replace(EXPORT, &to_json(export))
     }
 
-    pub(crate) fn write_view(&self, format: Format) -> Result<()> {
-        let sql = crate::view::sql(&format!("{}/data", self.path), format);
+    pub(crate) fn write_view(&self, format: Format, line_bytes: u64) -> Result<()> {
+        let sql = crate::view::sql(&format!("{}/data", self.path), format, line_bytes);
         self.replace("view.sql", sql.as_bytes())
     }
 

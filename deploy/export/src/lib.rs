@@ -1,4 +1,4 @@
-//! Exports of a namespace and of its changes, as JSON Lines or Parquet.
+//! Exports of a namespace and of its changes, as JSON Lines or Parquet, and of a snapshot as RDB.
 //!
 //! The log holds rows, and what clients see of a row depends on other rows. An exporter therefore
 //! keeps a copy of all rows, and compares what is visible before and after each entry:
@@ -27,6 +27,8 @@ mod directory;
 mod output;
 
 mod run;
+
+pub mod rdb;
 
 #[cfg(feature = "lab")]
 pub mod fuzz;

@@ -31,7 +31,7 @@ const FILE_LOG_BYTES: usize = 16 << 20;
 /// The pause after a snapshot that failed.
 const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// How often the writing of a snapshot reports its progress.
-const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The settings of one run.
 #[derive(Debug, Clone)]
@@ -392,7 +392,11 @@ impl Exporter<'_> {
 }
 
 /// Replaces the rows of a group by those of a snapshot.
-async fn load(rows: &Replay, group: &GroupInfo, mut reader: Reader<'_>) -> Result<Cursor> {
+pub(crate) async fn load(
+    rows: &Replay,
+    group: &GroupInfo,
+    mut reader: Reader<'_>,
+) -> Result<Cursor> {
     let mut ops = vec![RowOp::DeleteRange { from: Bytes::new(), to: Bytes::from_static(&[0xFF]) }];
     loop {
         let (rows, id) = (rows.clone(), group.id);

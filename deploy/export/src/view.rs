@@ -3,12 +3,9 @@
 use crate::format::Format;
 use crate::record::{COLUMNS, Kind};
 
-/// The longest line of JSON. A command writes at most 20 MiB, and a stream entry's quotes are
-/// escaped twice.
-const LINE_BYTES_MAX: usize = 96 << 20;
-
 /// The text of `view.sql`, for the data files in a directory whose path has no backslash.
-pub(crate) fn sql(data: &str, format: Format) -> String {
+/// No line of JSON is longer than `line_bytes`.
+pub(crate) fn sql(data: &str, format: Format, line_bytes: u64) -> String {
     let escape = |c: char| match c {
         '\'' => "''".to_owned(),
         '*' | '?' | '[' => format!("[{c}]"),
@@ -27,7 +24,7 @@ pub(crate) fn sql(data: &str, format: Format) -> String {
             "from_base64",
             format!(
                 "read_json({files}, format = 'newline_delimited', maximum_object_size = \
-                 {LINE_BYTES_MAX},\n    columns = {{{}}})",
+                 {line_bytes},\n    columns = {{{}}})",
                 columns.join(", ")
             ),
         ),
@@ -42,7 +39,7 @@ mod tests {
 
     #[test]
     fn a_path_is_neither_sql_nor_a_pattern() {
-        let sql = sql("/it's [a]*?$DECODE/data", Format::Parquet);
+        let sql = sql("/it's [a]*?$DECODE/data", Format::Parquet, 0);
         assert!(sql.contains("read_parquet('/it''s [[]a][*][?]$DECODE/data/*.parquet',"), "{sql}");
     }
 }

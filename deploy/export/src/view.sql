@@ -1,5 +1,6 @@
 -- DuckDB views of a Flotilla export. Each query reads the files that exist when it starts.
--- `flotilla export` writes this file again whenever it starts.
+-- They need DuckDB 1.3 or later. `flotilla export` writes this file again whenever it starts, and
+-- before a line of JSON exceeds `maximum_object_size`: read it again if DuckDB reports that.
 --
 -- A column such as `key` is NULL unless its bytes are text. `key_bytes` always has them.
 

@@ -1,5 +1,7 @@
 //! `flotilla export`: writes a namespace and its changes to files, or ends an export.
 
+mod rdb;
+
 use crate::admin::backup::access::{self, Bars, Common, Pace, exit};
 use crate::admin::link::print_plan;
 use crate::admin::period::parse_period;
@@ -19,14 +21,20 @@ const COMPACT_EVERY_MIN: Duration = Duration::from_secs(1);
 /// Arguments of `flotilla export`.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
-    /// The directory to write to: a new or empty one, or that of the export to continue.
+    /// The directory to write to: a new or empty one, or that of the export to continue. With
+    /// --format rdb, a new file.
     #[arg(long, value_name = "DIR", required_unless_present = "release",
         value_parser = access::location)]
     out: Option<String>,
-    /// `jsonl` or `parquet`. Default: that of DIR, or else `parquet`.
+    /// `jsonl`, `parquet`, or `rdb` for a file that Redis loads. Default: that of DIR, or else
+    /// `parquet`.
+    #[arg(long, value_parser = output_format)]
+    format: Option<OutputFormat>,
+    /// With --format rdb: write hash fields without their expiries, which need Redis 7.4.
     #[arg(long)]
-    format: Option<Format>,
-    /// The namespace to export. Default: that of DIR, or else `default`.
+    drop_field_expiry: bool,
+    /// The namespace to export. Default: that of DIR, or else `default`; with --format rdb, all
+    /// numbered databases.
     #[arg(long, value_name = "NAME", value_parser = access::namespace)]
     namespace: Option<String>,
     /// Keep running, and write every change. The cluster retains its log between runs.
@@ -52,8 +60,29 @@ pub struct ExportArgs {
     common: Common,
 }
 
+#[derive(Debug, Clone, Copy)]
+enum OutputFormat {
+    Records(Format),
+    Rdb,
+}
+
+fn output_format(name: &str) -> Result<OutputFormat, &'static str> {
+    match name {
+        "rdb" => Ok(OutputFormat::Rdb),
+        _ => name.parse().map(OutputFormat::Records).map_err(|_| "expected jsonl, parquet or rdb"),
+    }
+}
+
 /// Runs `flotilla export`.
 pub fn run(mut args: ExportArgs) -> anyhow::Result<ExitCode> {
+    let format = match args.format {
+        Some(OutputFormat::Rdb) => return run_rdb(args),
+        _ if args.drop_field_expiry => {
+            return Err(Exit::usage("--drop-field-expiry needs --format rdb"));
+        }
+        Some(OutputFormat::Records(format)) => Some(format),
+        None => None,
+    };
     args.pace.check()?;
     if args.compact_every.is_some_and(|every| every < COMPACT_EVERY_MIN) {
         return Err(Exit::usage("--compact-every must be at least 1s"));
@@ -69,7 +98,7 @@ pub fn run(mut args: ExportArgs) -> anyhow::Result<ExitCode> {
         }
         _ => return Err(Exit::usage("pass --release ID, or --out DIR --release")),
     };
-    let request = Request { dir, format: args.format, namespace: args.namespace.clone() };
+    let request = Request { dir, format, namespace: args.namespace.clone() };
     let known = Export::find(&request.dir).map_err(exit)?;
     args.common.operator.prefer(known.as_ref().map(|export| &*export.cluster_name));
     access::run_with_rows(async {
@@ -85,6 +114,22 @@ pub fn run(mut args: ExportArgs) -> anyhow::Result<ExitCode> {
             export(&args, &cluster, &request).await
         }
     })
+}
+
+fn run_rdb(args: ExportArgs) -> anyhow::Result<ExitCode> {
+    if args.follow || args.compact || args.compact_every.is_some() || args.release.is_some() {
+        return Err(Exit::usage(
+            "--format rdb writes one snapshot: omit --follow, --compact, --compact-every and \
+             --release",
+        ));
+    }
+    let ExportArgs { out, namespace, drop_field_expiry, mut common, .. } = args;
+    let Some(out) = out.filter(|out| !out.contains("://") && !["", "-"].contains(&&**out)) else {
+        return Err(Exit::usage("--out must be a file on this machine"));
+    };
+    let request = flotilla_export::rdb::Request { file: out.into(), namespace, drop_field_expiry };
+    common.operator.prefer(None);
+    access::run_with_rows(access::interruptible(rdb::run(&common, &request), ""))
 }
 
 async fn release_id(common: &Common, id: u64) -> anyhow::Result<()> {
@@ -174,6 +219,7 @@ mod tests {
             "--out d --format jsonl --state s.json --cluster east --namespace 0 --dry-run --json",
             "--out d --node h:1 --follow --interval 10s --merge-after 60 --compact-every 1d",
             "--out d --release",
+            "--out dump.rdb --format rdb --drop-field-expiry",
             "--release 00ff --state s.json",
         ] {
             assert!(parses::<ExportArgs>(good), "{good}");

@@ -73,7 +73,7 @@ pub enum Command {
     Backup(Box<backup::BackupArgs>),
     /// Restore a backup, or an archive up to a time.
     Restore(Box<restore::RestoreArgs>),
-    /// Write a namespace and its changes as JSON Lines or Parquet, with DuckDB views.
+    /// Write a namespace and its changes as JSON Lines or Parquet, or an RDB file for Redis.
     Export(Box<export::ExportArgs>),
     /// Check that clusters hold the same data.
     Verify(verify::VerifyArgs),

@@ -10,17 +10,24 @@ use std::path::Path;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-pub(super) struct JsonLines(BufWriter<File>);
+pub(super) struct JsonLines {
+    file: BufWriter<File>,
+    /// The current line. Kept for its allocation.
+    line: Vec<u8>,
+    longest_line: usize,
+}
 
 impl JsonLines {
     pub(super) fn new(file: File) -> JsonLines {
-        JsonLines(BufWriter::with_capacity(BUFFER_BYTES, file))
+        let file = BufWriter::with_capacity(BUFFER_BYTES, file);
+        JsonLines { file, line: Vec::new(), longest_line: 0 }
     }
 }
 
 impl Writer for JsonLines {
     fn record(&mut self, cells: Cells) -> io::Result<()> {
-        let (out, mut separator) = (&mut self.0, '{');
+        let (out, mut separator) = (&mut self.line, '{');
+        out.clear();
         for ((name, kind), cell) in COLUMNS.into_iter().zip(cells) {
             match cell {
                 Cell::Null => continue,
@@ -37,14 +44,20 @@ impl Writer for JsonLines {
             }
             separator = ',';
         }
-        out.write_all(b"}\n")
+        out.extend_from_slice(b"}\n");
+        self.longest_line = self.longest_line.max(out.len());
+        self.file.write_all(out)
+    }
+
+    fn longest_line(&self) -> u64 {
+        self.longest_line as u64
     }
 
     fn append(&mut self, path: &Path) -> io::Result<()> {
-        io::copy(&mut File::open(path)?, &mut self.0).map(drop)
+        io::copy(&mut File::open(path)?, &mut self.file).map(drop)
     }
 
     fn finish(self: Box<Self>) -> io::Result<()> {
-        self.0.into_inner()?.sync_all()
+        self.file.into_inner()?.sync_all()
     }
 }

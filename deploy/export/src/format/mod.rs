@@ -49,6 +49,11 @@ pub(crate) trait Writer {
     /// Adds all records of another file of this format.
     fn append(&mut self, path: &Path) -> io::Result<()>;
 
+    /// The bytes of the longest line that `record` has written, in a format that has lines.
+    fn longest_line(&self) -> u64 {
+        0
+    }
+
     /// Completes the file, and makes its contents durable.
     fn finish(self: Box<Self>) -> io::Result<()>;
 }

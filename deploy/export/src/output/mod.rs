@@ -8,6 +8,7 @@
 //! After a crash, a file in `.work` is published if step 2 has happened, and deleted otherwise. So
 //! no record is lost or written twice. After any error the output must be opened again.
 
+mod line_limit;
 mod state;
 
 pub(crate) use state::{Cursor, State};
@@ -23,6 +24,7 @@ use flotilla_backup::{Error, Result, from_json_of, to_json};
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::{Overlay, View};
 use flotilla_topology::ids::GroupId;
+use line_limit::LineLimit;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
@@ -52,6 +54,7 @@ pub(crate) struct Output {
     /// After `rows`, so that the lock outlasts the store.
     dir: Arc<Directory>,
     format: Format,
+    line_limit: LineLimit,
     activity: Arc<Activity>,
     /// At least the number of files that can be merged.
     unmerged: usize,
@@ -64,6 +67,12 @@ struct Draft<'a> {
     output: &'a Output,
     writer: Option<Box<dyn Writer>>,
     last_seq: u64,
+}
+
+/// A file that is durable in `.work`.
+struct Finished {
+    name: Name,
+    longest_line: u64,
 }
 
 impl Draft<'_> {
@@ -82,13 +91,14 @@ impl Draft<'_> {
     }
 
     /// Makes the file durable under its name in `.work`; `None` if it has no record.
-    fn finish(self, snapshot: bool) -> io::Result<Option<Name>> {
+    fn finish(self, snapshot: bool) -> io::Result<Option<Finished>> {
         let Draft { output, writer: Some(writer), last_seq } = self else { return Ok(None) };
+        let longest_line = writer.longest_line();
         writer.finish()?;
         let (first, format) = (output.state.last_seq + 1, output.format);
         let name = Name { first, last: last_seq, snapshot, format };
         rename(&output.partial(), &output.dir.work(), name)?;
-        Ok(Some(name))
+        Ok(Some(Finished { name, longest_line }))
     }
 }
 
@@ -157,8 +167,10 @@ impl Output {
                 State { format: VERSION, last_seq, ..State::default() }
             }
         };
+        let files = [files_in(&work, format)?, files_in(&data, format)?].concat();
+        let line_limit = LineLimit::open(&work, files.iter().map(|it| it.1).max().unwrap_or(0))?;
         let mut output =
-            Output { rows, state, dir, format, activity, unmerged: 0, delete_at: None };
+            Output { rows, state, dir, format, line_limit, activity, unmerged: 0, delete_at: None };
         // It exists only after a crash, and the next file would truncate it.
         let _ = fs::remove_file(output.partial());
         for (name, _) in files_in(&work, format)? {
@@ -176,11 +188,15 @@ impl Output {
             output.state.groups.clear();
         }
         if last_seq > 0 {
-            output.dir.write_view(format)?;
+            output.write_view()?;
         }
         output.unmerged = listing.mergeable();
         output.delete_at = listing.replaced.first().map(|_| Instant::now() + DELETE_DELAY);
         Ok(output)
+    }
+
+    fn write_view(&self) -> Result<()> {
+        self.dir.write_view(self.format, self.line_limit.bytes)
     }
 
     fn partial(&self) -> PathBuf {
@@ -206,7 +222,13 @@ impl Output {
         self.commit(Vec::new(), None)
     }
 
-    fn commit(&mut self, ops: Vec<(GroupId, RowOp)>, file: Option<Name>) -> Result<()> {
+    fn commit(&mut self, ops: Vec<(GroupId, RowOp)>, file: Option<Finished>) -> Result<()> {
+        let longest_line = file.as_ref().map_or(0, |file| file.longest_line);
+        // Before the first file there is no view: it could not be read yet.
+        if self.line_limit.raise(longest_line)? && self.state.last_seq > 0 {
+            self.write_view()?;
+        }
+        let file = file.map(|file| file.name);
         self.state.last_seq = file.map_or(self.state.last_seq, |name| name.last);
         self.rows.commit(ops, &to_json(&self.state))?;
         file.map_or(Ok(()), |name| self.publish(name))
@@ -237,7 +259,7 @@ impl Output {
         self.state.groups.extend(loaded);
         self.commit(Vec::new(), file)?;
         self.delete_at = earlier.first().map(|_| Instant::now() + DELETE_DELAY);
-        self.dir.write_view(self.format)
+        self.write_view()
     }
 
     /// Writes one file with the changes of these entries, if they have any, and moves the cursors.
