@@ -38,9 +38,14 @@ pub async fn take(
             publish: info.options.publish,
             routing: info.options.routing,
             expiration: info.options.expiration,
+            home: map.home_of(info.id).map(|home| home.name.clone()),
+            placement: map.placement.namespaces.get(&info.spec.name).cloned(),
             groups: groups.iter().filter_map(|group| copied.remove(&group.id)).collect(),
         }
     };
+    // The keys are worth having even while PD is down, or to a user that may not list the others.
+    let users = cluster.users().await;
+    let users = users.inspect_err(|error| tracing::warn!(%error, "the backup lacks the ACL users"));
     let manifest = Manifest {
         format: file::VERSION,
         id,
@@ -48,6 +53,7 @@ pub async fn take(
         cluster_name: map.name.clone(),
         standalone: cluster.standalone_directory(),
         incarnation: map.incarnation,
+        users: users.ok(),
         namespaces: namespaces.iter().map(describe).collect(),
     };
     if !store.create(MANIFEST, file::to_json(&manifest)).await? {
@@ -59,6 +65,13 @@ pub async fn take(
         manifest.files().filter_map(|it| it.name.strip_prefix("rows/")).collect();
     store.sweep("rows", |name| name.ends_with(".rows") && !listed.contains(name)).await?;
     Ok(manifest)
+}
+
+/// Changes whenever a setting or a user changes that only a new base would record.
+pub fn settings_digest(map: &ClusterMap) -> u64 {
+    let homes = Vec::from_iter(map.homes.iter().map(|home| (home.namespace, &home.name)));
+    let settings = (&map.namespaces, homes, &map.placement.namespaces, map.users_version);
+    crc32c::crc32c(&serde_json::to_vec(&settings).expect("all keys are strings")).into()
 }
 
 /// Writes the rows of one snapshot to files.

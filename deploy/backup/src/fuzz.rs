@@ -60,6 +60,8 @@ fn sample_manifest() -> Manifest {
         publish: Default::default(),
         routing: PrefixRule::new(b':', 2).map_or(Routing::Key, Routing::Prefix),
         expiration: flotilla_topology::policy::Expiration::Local,
+        home: Some("west".into()),
+        placement: None,
         groups: vec![Snapshot { group, slots, position, time_ms: 5, rows: 1, files }],
     };
     Manifest {
@@ -70,5 +72,6 @@ fn sample_manifest() -> Manifest {
         standalone: Some(1 << 50),
         incarnation: Incarnation(1),
         namespaces: vec![namespace],
+        users: Some(Default::default()),
     }
 }

@@ -28,6 +28,8 @@ pub struct Summary {
     pub segments: u64,
     /// The latest gaps, the oldest first.
     pub gaps: Vec<GapSummary>,
+    /// The latest flushes and cleans, the oldest first.
+    pub deletions: Vec<crate::archive::DeletionSummary>,
 }
 
 /// A base.
@@ -87,7 +89,8 @@ pub async fn describe(store: &Store, source: &Source) -> Result<Summary> {
         Source::Archive(catalog) => ("archive", catalog.id, catalog.cluster_name.clone()),
     };
     let id = format!("{id:016x}");
-    let mut summary = Summary { kind, id, cluster, bases: vec![], segments: 0, gaps: vec![] };
+    let mut summary =
+        Summary { kind, id, cluster, bases: vec![], segments: 0, gaps: vec![], deletions: vec![] };
     match source {
         Source::Backup(manifest) => summary.bases.push(describe_base(manifest, None)),
         Source::Archive(catalog) => {
@@ -97,6 +100,7 @@ pub async fn describe(store: &Store, source: &Source) -> Result<Summary> {
                 summary.bases.push(describe_base(&base.manifest(store).await?, Some(until_ms)));
             }
             summary.segments = segments(catalog).end - segments(catalog).start;
+            summary.deletions.extend(catalog.deletions.iter().map(|it| it.summary()));
             summary.gaps.extend(catalog.gaps.iter().map(|gap| GapSummary {
                 namespace: gap.namespace.clone(),
                 group: gap.group.0,

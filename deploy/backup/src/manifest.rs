@@ -2,6 +2,7 @@
 //!
 //! The manifest is written last, so a base without one is incomplete and is never read.
 
+use crate::cluster::Users;
 use crate::error::{Result, blocking};
 use crate::file::{self, Kind};
 use crate::store::Store;
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_group::messages::backup::{put_rows, take_rows};
 use flotilla_model::view::Row;
+use flotilla_topology::api::Placement;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, NamespaceId};
 use flotilla_topology::policy::{Expiration, PublishScope};
 use flotilla_topology::routing::Routing;
@@ -36,6 +38,9 @@ pub struct Manifest {
     pub incarnation: Incarnation,
     /// The namespaces that were backed up.
     pub namespaces: Vec<Namespace>,
+    /// The ACL users, unless they could not be read or release 0.2.0 wrote the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users: Option<Users>,
 }
 
 /// A namespace in a base.
@@ -59,6 +64,12 @@ pub struct Namespace {
     /// How its expired keys were removed.
     #[serde(default, skip_serializing_if = "Expiration::is_consistent")]
     pub expiration: Expiration,
+    /// The name of its home cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
+    /// The datacenters of its replicas and leaders.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<Placement>,
     /// Its groups, in the order of their slots.
     pub groups: Vec<Snapshot>,
 }

@@ -232,6 +232,7 @@ fn lines(summary: &Summary, location: &str) -> Vec<String> {
     if summary.bases.is_empty() {
         lines.push("  no base is complete, so nothing can be restored yet".to_owned());
     }
+    lines.extend(summary.deletions.iter().map(|deletion| format!("  {}", deletion.line())));
     for gap in &summary.gaps {
         let (namespace, group) = (gap.namespace.escape_debug(), gap.group);
         lines.push(format!("  gap in group {group} of `{namespace}`: {} to {}", gap.from, gap.to));

@@ -252,6 +252,11 @@ pub async fn call(
 }
 
 impl Operator {
+    /// The file of `--state`.
+    pub fn state(&self) -> Option<&PathBuf> {
+        self.state.as_ref()
+    }
+
     /// Unless `--cluster` is given, selects the `known` cluster if the state file lists it, or else
     /// the first one of a demo.
     pub fn prefer(&mut self, known: Option<&str>) {

@@ -9,6 +9,7 @@ use crate::admin::lag::columns;
 use crate::admin::link::{self, Operator};
 use crate::admin::namespace_logs;
 use crate::admin::operations::{Submission, submit};
+use crate::admin::restore::sync_guard;
 use crate::exit::Exit;
 use crate::serve;
 use clap::{Args, Subcommand, ValueEnum};
@@ -137,6 +138,9 @@ struct SyncArgs {
     /// Names of the namespaces.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
+    /// Merge a restored copy with another cluster's keys.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     operator: Operator,
 }
@@ -208,7 +212,10 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
         Command::Snapshot(args) => namespace_logs::run(&args, LogAction::Snapshot),
         Command::PurgeLog(args) => namespace_logs::run(&args, LogAction::Purge),
         Command::Home(args) => home::assign(args),
-        Command::Sync(SyncArgs { names, operator }) => {
+        Command::Sync(SyncArgs { names, force, operator }) => {
+            for name in names.iter().filter(|_| !force) {
+                serve::block_on(sync_guard::check(&operator, name))?;
+            }
             for name in names {
                 change(&operator, PdRequest::SyncNamespace { name, dry_run: operator.dry_run })?;
             }

@@ -1,26 +1,36 @@
-//! `flotilla restore`: loads a backup or an archive into empty namespaces, or undoes a restore that
-//! has not finished.
+//! `flotilla restore`: loads a backup or an archive into empty namespaces or into live ones, rebuilds
+//! clusters from it, or undoes a restore that has not finished.
+
+mod rebuild;
+pub(super) mod sync_guard;
 
 use crate::admin::backup::access::{self, Bars, Common, S3Args, exit};
+use crate::admin::home::{self, clusters::Clusters};
 use crate::admin::link::print_plan;
 use clap::Args;
+use flotilla_backup::restore::in_place::{self, Counts};
 use flotilla_backup::restore::{self, Action, Request, RestoredNamespace};
 use flotilla_base::time::parse_time;
 use serde_json::json;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+const RESUME: &str = ": repeat the command to resume";
 const ADVICE: &str =
     ": repeat the command to resume, or undo it with `flotilla restore --rollback`";
 
 /// Arguments of `flotilla restore`.
 #[derive(Debug, Args)]
+#[command(group(clap::ArgGroup::new("live").conflicts_with_all(["rollback", "partitions"])))]
 pub struct RestoreArgs {
     /// The backup or archive: a directory, or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "DIR", required_unless_present = "rollback",
         value_parser = access::location)]
     from: Option<String>,
-    /// Restore only this namespace of the backup; repeat for several. Default: all.
+    /// Restore only this namespace of the backup; repeat for several. Default: all, or with
+    /// --in-place `default`.
     #[arg(long, value_name = "NAME", value_parser = access::namespace)]
     namespace: Vec<String>,
     /// Restore one namespace under this name: the one given by --namespace, or else `default`.
@@ -30,6 +40,27 @@ pub struct RestoreArgs {
     /// or milliseconds since 1970. Default: the latest.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<u64>,
+    /// Write the keys into a live namespace as new writes, which linked clusters follow. Keys that
+    /// the backup lacks stay.
+    #[arg(long, group = "live", conflicts_with = "users")]
+    in_place: bool,
+    /// With --in-place: only keys that start with this text. It is not a pattern.
+    #[arg(long, value_name = "TEXT", requires = "in_place", conflicts_with_all = ["rebuild", "users", "rollback", "partitions"])]
+    prefix: Option<OsString>,
+    /// With --in-place: keep every key that exists.
+    #[arg(long, requires = "in_place", conflicts_with_all = ["rebuild", "users", "rollback", "partitions"])]
+    only_missing: bool,
+    /// After the loss of all clusters: give the new ones in the state file the users, namespaces,
+    /// settings, homes and keys of the backup.
+    #[arg(long, group = "live", conflicts_with_all = ["into", "node", "pd_rpc", "cluster"])]
+    rebuild: bool,
+    /// Also add the ACL users that the target lacks.
+    #[arg(long, conflicts_with = "rollback")]
+    users: bool,
+    /// With --in-place: accept another deployment's backup, abandon an unfinished restore, and do
+    /// not wait for linked clusters. With --rebuild: accept namespaces that have keys.
+    #[arg(long, requires = "live")]
+    force: bool,
     /// Partitions of each namespace that has to be created. Default: as in the backup.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
     partitions: Option<u32>,
@@ -46,10 +77,28 @@ pub struct RestoreArgs {
     common: Common,
 }
 
+impl RestoreArgs {
+    fn request(&self) -> Request {
+        Request {
+            namespaces: self.namespace.clone(),
+            into: self.into.clone(),
+            at_ms: self.at,
+            partitions: self.partitions,
+            scratch: self.scratch.clone().unwrap_or_else(std::env::temp_dir),
+            users: self.users,
+            dry_run: self.common.dry_run(),
+        }
+    }
+}
+
 /// Runs `flotilla restore`.
 pub fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     access::run_with_rows(async {
         match args.from.as_ref().filter(|_| !args.rollback) {
+            Some(from) if args.in_place => {
+                access::interruptible(write_in_place(&args, from), RESUME).await
+            }
+            Some(from) if args.rebuild => access::interruptible(rebuild(&args, from), RESUME).await,
             Some(from) => access::interruptible(load(&args, from), ADVICE).await,
             None => roll_back(&args).await,
         }
@@ -59,28 +108,19 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
 async fn load(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
     let store = args.s3.open(from, false)?;
     let cluster = args.common.open(true).await?;
-    let dry_run = args.common.dry_run();
-    let request = Request {
-        namespaces: args.namespace.clone(),
-        into: args.into.clone(),
-        at_ms: args.at,
-        partitions: args.partitions,
-        scratch: args.scratch.clone().unwrap_or_else(std::env::temp_dir),
-        dry_run,
-    };
+    let (dry_run, request) = (args.common.dry_run(), args.request());
     let bars = Bars::default();
     let report = |phase, done, total| bars.update(phase, done, total);
     let restored = restore::restore(&cluster, &store, &request, &report).await.map_err(exit)?;
     drop(bars);
-    let changed = restored.namespaces.iter().any(|namespace| namespace.action.loads());
+    let changed = restored.namespaces.iter().any(|namespace| namespace.action.loads())
+        || !restored.users.is_empty();
     restored.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
     if args.common.json {
-        let mut all = serde_json::to_value(&restored)?;
-        (all["changed"], all["dry_run"]) = (changed.into(), dry_run.into());
-        println!("{all:#}");
-        return Ok(());
+        return print_json(&restored, changed, dry_run);
     }
     let mut lines: Vec<String> = restored.namespaces.iter().map(|it| line(it, dry_run)).collect();
+    lines.extend(restored.users.iter().map(|name| format!("adding the user {name:?}")));
     lines.push(match (changed, dry_run) {
         (false, _) => format!("the state at {} needs no change", restored.at),
         (true, true) => format!("the files for the state at {} are intact", restored.at),
@@ -105,6 +145,64 @@ fn line(namespace: &RestoredNamespace, dry_run: bool) -> String {
     let source =
         if from == into { String::new() } else { format!(" from {}", from.escape_debug()) };
     format!("namespace {}{source}: {outcome}", into.escape_debug())
+}
+
+fn print_json(result: &impl serde::Serialize, changed: bool, dry_run: bool) -> anyhow::Result<()> {
+    let mut all = serde_json::to_value(result)?;
+    (all["changed"], all["dry_run"]) = (changed.into(), dry_run.into());
+    println!("{all:#}");
+    Ok(())
+}
+
+async fn write_in_place(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
+    if args.prefix.as_ref().is_some_and(|prefix| prefix.is_empty()) {
+        return Err(crate::exit::Exit::usage(
+            "--prefix is empty: leave it out to restore all keys",
+        ));
+    }
+    let (store, request) = (args.s3.open(from, false)?, args.request());
+    let cluster = args.common.open(true).await?;
+    let prefix = args.prefix.clone().unwrap_or_default().into_vec().into();
+    let options = in_place::Options { prefix, only_missing: args.only_missing, force: args.force };
+    let bars = Bars::default();
+    let report = |phase, done, total| bars.update(phase, done, total);
+    let restored = in_place::restore(&cluster, &store, (&request, &options), &report).await;
+    drop(bars);
+    let (restored, dry_run) = (restored.map_err(exit)?, request.dry_run);
+    restored.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
+    if args.common.json {
+        let changed = restored.namespaces.iter().any(|it| it.created + it.replaced > 0);
+        return print_json(&restored, changed, dry_run);
+    }
+    let line = |it: &Counts| {
+        format!("namespace {} as at {}: {}", it.into, restored.at, counts_in_words(it, dry_run))
+    };
+    print_plan(&Vec::from_iter(restored.namespaces.iter().map(line)), !dry_run);
+    Ok(())
+}
+
+fn counts_in_words(counts: &Counts, dry_run: bool) -> String {
+    let are = if dry_run { "would be" } else { "were" };
+    let mut parts = vec![format!("{} missing keys {are} written", counts.created)];
+    let others = [
+        (counts.replaced, format!("existing keys {are} replaced")),
+        (counts.kept, format!("existing keys {are} kept")),
+        (counts.gone, "keys of the interrupted run have been deleted since".to_owned()),
+    ];
+    parts
+        .extend(others.iter().filter(|it| it.0 > 0).map(|(count, what)| format!("{count} {what}")));
+    parts.join(", ")
+}
+
+async fn rebuild(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
+    let (store, request) = (args.s3.open(from, false)?, args.request());
+    let listed = Clusters::load(args.common.operator.state())?;
+    let (mut steps, bars) =
+        (home::Report::with(args.common.json, request.dry_run), Bars::default());
+    let report = |phase, done, total| bars.update(phase, done, total);
+    rebuild::run(&listed, &store, (&request, args.force), (&mut steps, &report)).await?;
+    drop(bars);
+    steps.finish().map(drop)
 }
 
 async fn roll_back(args: &RestoreArgs) -> anyhow::Result<()> {
@@ -144,7 +242,15 @@ mod tests {
         ] {
             assert!(parses::<RestoreArgs>(good), "{good}");
         }
-        for bad in ["--state s.json", "--from d --at 14:05", "--rollback --at 5"] {
+        for bad in [
+            "--state s.json",
+            "--from d --at 14:05",
+            "--rollback --at 5",
+            "--from d --only-missing",
+            "--from d --prefix p --users",
+            "--from d --in-place --rebuild",
+            "--from d --in-place --rollback",
+        ] {
             assert!(!parses::<RestoreArgs>(bad), "{bad}");
         }
     }

@@ -4,6 +4,7 @@ mod archive;
 mod bad_input;
 mod data;
 mod export;
+mod in_place;
 mod s3;
 
 use crate::harness::{Demo, Process, Redis, busy, eventually, flotilla, free_ports, said};

@@ -400,6 +400,15 @@ impl Backend for Router {
         Box::pin(async move { executed.await.unwrap_or_else(|refused| refused) })
     }
 
+    fn note_deletion(
+        self: Arc<Self>,
+        session: SessionView,
+        command: Command,
+        client: String,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.send_deletion_notes(session, command, client))
+    }
+
     fn keyspace_events(
         self: Arc<Self>,
         session: SessionView,

@@ -182,6 +182,16 @@ pub trait Backend: Send + Sync + 'static {
     /// Starts the task that delivers the messages and changed keys of a space.
     fn follow(&self, _space: Arc<Space>) {}
 
+    /// Records that the client with this description is about to flush or clean.
+    fn note_deletion(
+        self: Arc<Self>,
+        _session: SessionView,
+        _command: Command,
+        _client: String,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
     /// Prepares a scripting command of a client with these access `rights`. Returns the command to
     /// execute or to put into a transaction. The error is its reply, if no group is needed.
     fn prepare_script(

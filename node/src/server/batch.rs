@@ -7,6 +7,7 @@
 //! Invariant: reply i answers request i, whichever component produced it.
 
 mod admin;
+mod deletions;
 mod pushes;
 mod regions;
 mod search;
@@ -229,6 +230,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             self.session.written.note_targets(&command);
             if command.spec.family == Family::Search {
                 return Box::pin(self.search(command)).await;
+            }
+            if deletions::deletes_in_bulk(&command) {
+                Box::pin(self.note_deletion(&command)).await;
             }
             if command.is_clean() {
                 self.note_write(); // its container counts as a read

@@ -1,5 +1,6 @@
 //! The catalog of an archive, and its changes. No I/O, apart from reading the file.
 
+use super::deletions::{self, Deletion};
 use super::segment::Part;
 use crate::error::Result;
 use crate::file;
@@ -45,6 +46,9 @@ pub struct Catalog {
     pub gaps: Vec<Gap>,
     /// The number of all gaps.
     pub gaps_total: u64,
+    /// The latest flushes and cleans.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deletions: Vec<Deletion>,
 }
 
 /// An unbroken part of one group's log.
@@ -150,6 +154,7 @@ impl Catalog {
             bases: Vec::new(),
             gaps: Vec::new(),
             gaps_total: 0,
+            deletions: Vec::new(),
         }
     }
 
@@ -205,6 +210,8 @@ impl Catalog {
         for part in parts {
             if let Some(chain) = self.chain(part.chain) {
                 chain.move_to(part.end);
+                let namespace = chain.namespace.clone();
+                deletions::record(&mut self.deletions, self.cluster, &namespace, &part.entries);
             }
         }
     }

@@ -13,9 +13,11 @@
 //!   those chains can be restored.
 
 mod catalog;
+mod deletions;
 mod follow;
 mod segment;
 
 pub use catalog::{Base, Catalog, Chain, ChainState, Gap};
+pub use deletions::{Deletion, DeletionSummary};
 pub use follow::{Options, follow};
 pub use segment::{Part, Segment};

@@ -2,8 +2,10 @@
 //! leaders of its groups.
 
 mod standalone;
+mod users;
 
 pub use standalone::{Login, NodeTls};
+pub use users::Users;
 
 use crate::error::{Error, Result};
 use bytes::Bytes;
@@ -12,11 +14,8 @@ use flotilla_group::messages::backup::{Answer, Call, Step};
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, RpcError, kinds};
-use flotilla_topology::api::{
-    ClusterMap, GroupInfo, NamespaceInfo, NamespaceSpec, PdRequest, PdResponse,
-};
+use flotilla_topology::api::{ClusterMap, GroupInfo, NamespaceInfo, PdRequest, PdResponse};
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::policy::NamespaceOptions;
 use parking_lot::Mutex;
 use standalone::Standalone;
 use std::collections::BTreeMap;
@@ -130,17 +129,17 @@ impl Cluster {
         matches!(self.route, Route::Standalone(_))
     }
 
-    /// Creates a namespace, and fetches the map that has it.
-    pub(crate) async fn create(
-        &self,
-        spec: NamespaceSpec,
-        options: NamespaceOptions,
-    ) -> Result<()> {
+    async fn ask_pd(&self, request: PdRequest) -> Result<PdResponse> {
         let Route::Members { pd, .. } = &self.route else { return Err(unexpected()) };
-        pd.call(PdRequest::CreateNamespaceWithOptions { spec, options }).await.map_err(from_pd)?;
+        pd.call(request).await.map_err(from_pd)
+    }
+
+    /// Has PD make a change, and fetches the map that has it.
+    pub(crate) async fn change(&self, request: PdRequest) -> Result<PdResponse> {
+        let response = self.ask_pd(request).await?;
         let map = self.route.fetch_map().await?;
         *self.map.lock() = Arc::new(map);
-        Ok(())
+        Ok(response)
     }
 
     /// Sends a request to one node, once.

@@ -20,7 +20,8 @@ use tokio_rustls::TlsConnector;
 const ARGUMENT_BYTES: usize = 64 << 10;
 /// The longest first line of a reply.
 const LINE_BYTES_MAX: usize = 4096;
-const REPLY_LIMITS: ReplyLimits = ReplyLimits::scalar(LINE_BYTES_MAX, PAYLOAD_BYTES_MAX);
+const REPLY_LIMITS: ReplyLimits =
+    ReplyLimits { depth: 1, ..ReplyLimits::scalar(LINE_BYTES_MAX, PAYLOAD_BYTES_MAX) };
 
 /// How to reach a standalone node and log in.
 #[derive(Clone)]
@@ -68,8 +69,19 @@ impl Standalone {
 
     /// Sends a request, and returns the encoded answer.
     pub(super) async fn call(&self, call: &Call) -> Result<Bytes> {
+        let payload = call.encode();
+        let name = if self.login.restores { "RESTORE" } else { "BACKUP" };
+        let mut words = vec![&b"FLOTILLA"[..], name.as_bytes()];
+        words.extend(payload.chunks(ARGUMENT_BYTES));
+        let Reply::Bulk(answer) = self.send(&words).await? else { return Err(super::unexpected()) };
+        Ok(answer)
+    }
+
+    /// Sends a Redis command.
+    pub(super) async fn send(&self, words: &[impl AsRef<[u8]>]) -> Result<Reply> {
+        let request = Pipeline::of(&Vec::from_iter(words.iter().map(AsRef::as_ref)));
         let address = &self.login.address;
-        let replied = tokio::time::timeout(super::CALL_TIMEOUT, self.exchange(call)).await;
+        let replied = tokio::time::timeout(super::CALL_TIMEOUT, self.exchange(&request)).await;
         match replied.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(line))
@@ -82,7 +94,7 @@ impl Standalone {
         }
     }
 
-    async fn exchange(&self, call: &Call) -> io::Result<Replied> {
+    async fn exchange(&self, request: &Pipeline) -> io::Result<Replied> {
         let idle = self.idle.lock().pop();
         let mut connection = match idle {
             Some(connection) => connection,
@@ -97,11 +109,7 @@ impl Standalone {
                 connection
             }
         };
-        let payload = call.encode();
-        let name = if self.login.restores { "RESTORE" } else { "BACKUP" };
-        let mut words = vec![&b"FLOTILLA"[..], name.as_bytes()];
-        words.extend(payload.chunks(ARGUMENT_BYTES));
-        let replied = command(&mut connection, &Pipeline::of(&words)).await?;
+        let replied = command(&mut connection, request).await?;
         self.idle.lock().push(connection);
         Ok(replied)
     }
@@ -118,8 +126,8 @@ impl Standalone {
     }
 }
 
-/// A string reply, or the text of an error reply.
-type Replied = std::result::Result<Bytes, String>;
+/// A reply, or the text of an error reply.
+type Replied = std::result::Result<Reply, String>;
 
 async fn command(connection: &mut Connection, request: &Pipeline) -> io::Result<Replied> {
     connection.write_all(request.bytes()).await?;
@@ -129,7 +137,7 @@ async fn command(connection: &mut Connection, request: &Pipeline) -> io::Result<
 
 async fn read_reply(input: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Replied> {
     match read_reply_async(input, REPLY_LIMITS).await {
-        Ok(Reply::Simple(bytes) | Reply::Bulk(bytes)) => Ok(Ok(bytes)),
+        Ok(reply @ (Reply::Simple(_) | Reply::Bulk(_) | Reply::Array(_))) => Ok(Ok(reply)),
         Ok(Reply::Error(line)) => {
             Ok(Err(String::from_utf8_lossy(&line).replace(char::is_control, " ")))
         }
@@ -153,7 +161,7 @@ mod tests {
         #[test]
         fn only_a_whole_reply_is_read(body: Vec<u8>) {
             let reply = [format!("${}\r\n", body.len()).as_bytes(), &body, b"\r\n"].concat();
-            prop_assert_eq!(read(&reply), Some(Ok(Bytes::from(body.clone()))));
+            prop_assert_eq!(read(&reply), Some(Ok(Reply::Bulk(body.clone().into()))));
             prop_assert_eq!(read(&reply[..reply.len() - 1]), None);
             prop_assert_eq!(read(b"-NOAUTH no\r\n"), Some(Err("NOAUTH no".to_owned())));
             let _ = read(&body);

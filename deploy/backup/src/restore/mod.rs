@@ -1,30 +1,35 @@
-//! Restores a backup, or an archive up to a time, into empty unsynced namespaces.
+//! Restores a backup, or an archive up to a time, into empty unsynced namespaces. [`in_place`]
+//! restores into live ones.
 //!
 //! The order is what keeps a failure harmless: check the targets, read and check every file, lock
 //! all groups of all targets, load, and unlock. The state of an unfinished restore is in the groups
 //! themselves, so any machine can resume it or roll it back.
 
-mod load;
+mod batches;
+pub mod in_place;
 mod plan;
+pub mod settings;
 
 pub use plan::Action;
 
 use crate::cluster::{self, Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
 use crate::error::{Error, Result};
-use crate::manifest::Namespace;
+use crate::manifest::{MANIFEST, Manifest, Namespace};
 use crate::point::{Point, Source};
-use crate::progress::Report;
+use crate::progress::{Phase, Report};
 use crate::replay::Replay;
 use crate::store::Store;
 use crate::visible;
+use batches::{Batch, Batches, Census};
+use flotilla_base::clock::wall_ms;
 use flotilla_base::time::format_time;
 use flotilla_group::messages::backup::{Answer, Progress, Step};
 use flotilla_model::keys;
 use flotilla_model::view::Rows;
-use flotilla_topology::api::{NamespaceInfo, NamespaceSpec};
+use flotilla_topology::api::NamespaceInfo;
 use flotilla_topology::database::{DEFAULT_NAMESPACE, database_number};
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::policy::NamespaceOptions;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::routing::Routing;
 use futures::{StreamExt, TryStreamExt, stream};
 use plan::GroupState;
@@ -33,6 +38,10 @@ use std::path::PathBuf;
 
 const UNFINISHED: &str =
     "; repeat the command to resume, or undo it with `flotilla restore --rollback`";
+
+/// The warning for a backup that cannot give users back.
+pub const NO_USERS: &str =
+    "the backup does not hold the ACL users: set them again if there were any";
 
 /// What to restore.
 #[derive(Debug, Clone, Default)]
@@ -47,6 +56,8 @@ pub struct Request {
     pub partitions: Option<u32>,
     /// The directory under which the rows are rebuilt.
     pub scratch: PathBuf,
+    /// Also add the users that the target lacks.
+    pub users: bool,
     /// Check everything and change nothing.
     pub dry_run: bool,
 }
@@ -58,6 +69,8 @@ pub struct Restored {
     pub at: String,
     /// One for each namespace of the backup that was chosen.
     pub namespaces: Vec<RestoredNamespace>,
+    /// The users that were added.
+    pub users: Vec<String>,
     /// What the operator should know, one line each.
     pub warnings: Vec<String>,
 }
@@ -88,6 +101,55 @@ struct Target {
     groups: Vec<GroupState>,
     /// The routing of the target, which an existing one need not share with its source.
     routing: Routing,
+}
+
+impl Target {
+    fn batches(&self, replay: &Replay, expired_ms: u64) -> Batches {
+        Batches {
+            replay: replay.clone(),
+            source: self.source.clone(),
+            at_ms: self.progress.at_ms,
+            prefix: Default::default(),
+            expired_ms,
+            groups: self.groups.iter().map(|it| (it.group, it.slots)).collect(),
+            routing: self.routing,
+        }
+    }
+}
+
+/// What a namespace holds.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Contents {
+    /// It has keys, or too many recently deleted ones to tell.
+    pub has_keys: bool,
+    /// A backup has been loaded into it while it was locked.
+    pub was_restored: bool,
+}
+
+/// Asks the groups of a namespace what they hold.
+pub async fn contents(cluster: &Cluster, namespace: &NamespaceInfo) -> Result<Contents> {
+    let groups = inspect(cluster, namespace).await?;
+    Ok(Contents {
+        has_keys: groups.iter().any(|it| it.has_keys),
+        was_restored: groups.iter().any(|it| it.progress.is_some_and(|it| it.batches > 0)),
+    })
+}
+
+/// The manifest of a point's base.
+pub async fn manifest_of(point: &Point) -> Result<Manifest> {
+    Manifest::find(&point.base).await?.ok_or_else(|| point.base.damaged(MANIFEST, "it is missing"))
+}
+
+fn into_takes_one() -> Error {
+    Error::Usage("--into takes one namespace: choose it with --namespace".into())
+}
+
+/// Refuses to continue from a batch that differs from the one that a group has.
+fn check_checksum(has: Progress, batch: u64, checksum: u32) -> Result<()> {
+    match has.batches == batch && has.checksum != checksum {
+        true => Err(Error::Refused("an earlier run has loaded other data".to_owned())),
+        false => Ok(()),
+    }
 }
 
 async fn each_group<T>(
@@ -126,11 +188,11 @@ async fn targets(cluster: &Cluster, point: &Point, into: Option<&String>) -> Res
         let (mut groups, mut obstacle, mut routing) = (Vec::new(), None, source.routing);
         match map.namespaces.iter().find(|known| known.spec.name == name) {
             Some(known) if known.spec.synced => {
-                obstacle = Some(format!(
-                    "it is synced, and other clusters would merge the restored keys with their \
-                     own. Restore --into a new namespace, or drop this one first (flotilla \
-                     namespace drop {name}); then enable sync"
-                ));
+                obstacle = Some(
+                    "it is synced. --in-place writes the keys into it, and all linked clusters \
+                     follow; after the loss of all clusters, use --rebuild"
+                        .to_owned(),
+                );
             }
             Some(known) => {
                 routing = known.options.routing;
@@ -172,9 +234,7 @@ async fn choose(
     let mut names = request.namespaces.clone();
     if into.is_some() && point.namespaces.len() > 1 {
         if !names.is_empty() || point.namespaces.iter().all(|it| it.name != DEFAULT_NAMESPACE) {
-            return Err(Error::Usage(
-                "--into takes one namespace: choose it with --namespace".into(),
-            ));
+            return Err(into_takes_one());
         }
         names = vec![DEFAULT_NAMESPACE.to_owned()];
         point = source.point(store, &names, request.at_ms).await?;
@@ -214,8 +274,14 @@ pub async fn restore(
     let is_named = |target: &Target| database_number(&target.source.name).is_none_or(|it| it == 0);
     // Before the long part, where the manifest is enough to know it.
     targets.iter().filter(|it| has_rows(it) && is_named(it)).try_for_each(refuse_obstacle)?;
-    if targets.iter().any(|target| target.action.loads()) {
+    let can_count = cluster.map().level >= FormatLevel::THREE;
+    let mut warnings = point.warnings.clone();
+    if can_count || targets.iter().any(|target| target.action.loads()) {
         let replay = Replay::to(&point, &request.scratch, report).await?;
+        for target in targets.iter().filter(|it| can_count && it.action == Action::AlreadyRestored)
+        {
+            warnings.extend(check_still_restored(cluster, target, &replay).await?);
+        }
         for target in targets.iter_mut().filter(|target| target.groups.is_empty()) {
             let is_numbered = database_number(&target.name).is_some_and(|number| number > 0);
             if has_data(&replay, &target.source).map_err(|error| replay.failed(&error))? {
@@ -233,13 +299,15 @@ pub async fn restore(
             counts = load_all(cluster, &mut targets, &replay, report).await?;
         }
     }
-    let mut warnings = point.warnings;
-    warnings.extend(targets.iter().filter(|it| it.action.loads()).flat_map(differences));
+    for target in targets.iter().filter(|it| it.action.loads()) {
+        warnings.extend(settings::differences(&cluster.map(), &target.source, &target.name));
+    }
+    let users = restore_users(cluster, &point, request, &mut warnings).await?;
     let done =
         targets.into_iter().zip(counts).map(|(Target { source, name, action, .. }, keys)| {
             RestoredNamespace { from: source.name, into: name, action, keys }
         });
-    Ok(Restored { at: format_time(point.at_ms), namespaces: done.collect(), warnings })
+    Ok(Restored { at: format_time(point.at_ms), namespaces: done.collect(), users, warnings })
 }
 
 fn refuse_obstacle(target: &Target) -> Result<()> {
@@ -247,18 +315,45 @@ fn refuse_obstacle(target: &Target) -> Result<()> {
     target.obstacle.as_ref().map_or(Ok(()), refusal)
 }
 
-/// How a restored namespace behaves differently from its source.
-fn differences(Target { source, name, groups, routing, .. }: &Target) -> Vec<String> {
-    let unsynced = format!("`{name}` is not synced: `flotilla namespace sync {name}` enables that");
-    let split =
-        format!("`{name}` has several partitions, so keys that are used together need a hash tag");
-    let rerouted = format!("`{name}` is routed by {routing}, but its source by {}", source.routing);
-    let lines = [
-        (source.synced, unsynced),
-        (source.colocated && groups.len() > 1, split),
-        (source.routing != *routing, rerouted),
-    ];
-    lines.into_iter().filter(|(holds, _)| *holds).map(|(_, line)| line).collect()
+/// Refuses to call a namespace restored that has been emptied since. Returns a warning if only some
+/// keys are gone.
+async fn check_still_restored(
+    cluster: &Cluster,
+    target: &Target,
+    replay: &Replay,
+) -> Result<Option<String>> {
+    let (mut found, batches) = (Census::default(), target.batches(replay, wall_ms()));
+    batches.each(async |batch: Batch| found.add(cluster, &batch).await).await?;
+    let gone = format!(
+        "{} keys of the earlier restore are gone: --in-place --only-missing brings them back",
+        found.missing
+    );
+    if found.is_mostly_missing() {
+        let refusal = Error::Refused(format!("it is not empty, and {gone}"));
+        return Err(in_target(&target.name, refusal, ""));
+    }
+    Ok((found.missing > 0).then(|| format!("in `{}`, {gone}", target.name)))
+}
+
+/// Adds the missing users if that was asked for, and otherwise warns of them.
+async fn restore_users(
+    cluster: &Cluster,
+    point: &Point,
+    request: &Request,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<String>> {
+    let backup = manifest_of(point).await?;
+    if request.users {
+        warnings.extend(backup.users.is_none().then(|| NO_USERS.to_owned()));
+        return settings::missing_users(cluster, &backup, !request.dry_run).await;
+    }
+    // A user with only the right to restore cannot list the others.
+    let missing = settings::missing_users(cluster, &backup, false).await.unwrap_or_default();
+    if !missing.is_empty() {
+        warnings
+            .push(format!("the users {missing:?} are missing: repeat the command with --users"));
+    }
+    Ok(Vec::new())
 }
 
 /// Whether a namespace has key rows, functions or indexes.
@@ -275,15 +370,7 @@ fn has_data(replay: &Replay, source: &Namespace) -> std::io::Result<bool> {
 }
 
 async fn create(cluster: &Cluster, target: &mut Target, request: &Request) -> Result<()> {
-    let source = &target.source;
-    let partitions = request.partitions.unwrap_or(source.groups.len() as u32);
-    // The target may have fewer nodes than the source had.
-    let replicas = cluster.map().namespaces.first().map_or(source.replicas, |it| it.spec.replicas);
-    let spec = NamespaceSpec { name: target.name.clone(), partitions, replicas, synced: false };
-    let mut options = NamespaceOptions::default();
-    (options.colocated, options.publish) = (source.colocated && partitions == 1, source.publish);
-    (options.routing, options.expiration) = (source.routing, source.expiration);
-    cluster.create(spec, options).await?;
+    settings::create(cluster, &target.source, (&target.name, request.partitions, false)).await?;
     let map = cluster.map();
     let created = cluster::select(&map, std::slice::from_ref(&target.name))?;
     target.groups = inspect(cluster, created[0]).await?;
@@ -316,7 +403,7 @@ async fn load_all(
         }
         let before: u64 = counts.iter().sum();
         let report = |phase, keys, total| report(phase, before + keys, total);
-        let loaded = load::load(cluster, target, replay, &report).await;
+        let loaded = load(cluster, target, replay, &report).await;
         let (keys, batches) = loaded.map_err(|it| in_target(&target.name, it, UNFINISHED))?;
         // Every group of a namespace has all its definitions.
         let definitions = visible::definitions(&replay.rows(target.source.groups[0].group));
@@ -335,6 +422,29 @@ async fn load_all(
     }))
     .await?;
     Ok(counts)
+}
+
+/// Returns the number of keys, and the number of batches of each group.
+async fn load(
+    cluster: &Cluster,
+    target: &Target,
+    replay: &Replay,
+    report: Report<'_>,
+) -> Result<(u64, Vec<u64>)> {
+    let (attempt, mut keys) = (target.progress.attempt, 0);
+    let send = async |batch: Batch| {
+        keys += batch.keys().count() as u64;
+        let Batch { index, group, number, checksum, pieces } = batch;
+        let mut has = target.groups[index].progress;
+        if has.is_none_or(|has| number > has.batches) {
+            let load = Step::Load { attempt, batch: number, checksum, pieces };
+            has = step(cluster, group, load).await?.0;
+        }
+        report(Phase::Loading, keys, None);
+        check_checksum(has.unwrap_or_default(), number, checksum)
+    };
+    let batches = target.batches(replay, 0).each(send).await?;
+    Ok((keys, batches))
 }
 
 async fn lock(cluster: &Cluster, targets: &mut [Target]) -> Result<()> {

@@ -62,8 +62,7 @@ pub(super) fn decide(wanted: Progress, groups: &[GroupState]) -> Result<(Action,
         (true, _) if has_keys || !had_keys => Ok((Action::AlreadyRestored, wanted)),
         (_, false) => Ok((Action::Load, wanted)),
         (_, true) => Err(Error::Refused(
-            "it is not empty: restore --into another namespace, or delete its keys with FLUSHDB"
-                .to_owned(),
+            "it is not empty: --in-place restores into a namespace that has keys".to_owned(),
         )),
     }
 }

@@ -76,7 +76,11 @@ pub struct Moved {
 
 impl Report {
     fn new(common: &Common) -> Report {
-        Report { json: common.json, dry_run: common.dry_run, ..Report::default() }
+        Report::with(common.json, common.dry_run)
+    }
+
+    pub(super) fn with(json: bool, dry_run: bool) -> Report {
+        Report { json, dry_run, ..Report::default() }
     }
 
     /// The report of a command that has no `--json`.

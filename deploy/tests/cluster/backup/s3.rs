@@ -2,6 +2,7 @@
 
 use super::archive::{moment, wait_until_restorable};
 use super::data::{assert_same, contents, fill, send};
+use super::in_place::{Shell, rebuild_all_regions};
 use super::{Node, json, path, refused};
 use crate::harness::{Process, binary, eventually, free_ports, light, said};
 use std::path::{Path, PathBuf};
@@ -123,4 +124,7 @@ fn backups_and_archives_are_kept_in_s3() {
     assert_same(&contents(&mut source), &expected);
     assert!(archiver.terminate().success(), "{}", archiver.output());
     json(run(&["backup", "--verify", archive]));
+
+    let variables = variables.into_iter().filter(|word| word.starts_with("AWS_")).collect();
+    rebuild_all_regions(&Shell { variables, archive: "s3://backups/paris".to_owned() });
 }

@@ -1,6 +1,7 @@
 //! Fuzz targets for the requests and rows of backups.
 
 use crate::messages::backup::{Answer, Call, Definitions, Hold, Position, Progress, Step};
+use crate::messages::backup::{DeletionNote, InPlaceRun, InPlaceStep};
 use flotilla_base::fuzz::Target;
 use flotilla_eval::load::{Item, Piece};
 use flotilla_model::Type;
@@ -15,6 +16,23 @@ pub(super) fn targets() -> Vec<Target> {
     let pieces = vec![Piece { key: "k".into(), ty: Type::Hash, offset: 4, items, end: Some(0) }];
     let (libraries, indexes) = (vec!["code".into()], Default::default());
     let definitions = Definitions { libraries, events: 3, database: 1, indexes };
+    let run = InPlaceRun { progress, begun_ms: 1 << 40, ..InPlaceRun::default() };
+    let note =
+        DeletionNote { id: 9, before_ms: 1 << 40, command: "FLUSHDB".into(), client: "c".into() };
+    let in_place = [
+        InPlaceStep::Inspect,
+        InPlaceStep::Count(vec!["k".into()]),
+        InPlaceStep::Begin(run.clone()),
+        InPlaceStep::Write {
+            attempt: 1,
+            batch: 2,
+            checksum: 3,
+            catches_up: true,
+            pieces: pieces.clone(),
+        },
+        InPlaceStep::Finish { attempt: 1 },
+        InPlaceStep::Define(definitions.clone()),
+    ];
     let steps = [
         Step::Hold(hold.clone()),
         Step::Release { archive: 5, dry_run: true },
@@ -33,6 +51,7 @@ pub(super) fn targets() -> Vec<Target> {
         Call::Log { archive: 5, group, after, offset: 1 << 22, any_replica: true },
     ];
     calls.extend(steps.map(|step| Call::Step { group, step }));
+    calls.extend(in_place.map(|step| Call::Step { group, step: Step::InPlace(step) }));
     let records = vec![Record { id: after, kind: RecordKind::Normal, payload: "entry".into() }];
     let answers = vec![
         Answer::Done,
@@ -41,6 +60,8 @@ pub(super) fn targets() -> Vec<Target> {
         Answer::Rows { rows: vec![("k".into(), "v".into())], next: Some("l".into()) },
         Answer::Log { records, partial: true, complete_ms: 1 << 40 },
         Answer::State { progress: Some(progress), has_keys: true },
+        Answer::InPlace(run),
+        Answer::Count(300),
         Answer::Gone,
         Answer::Retry { leader: Some("n1".into()) },
         Answer::Refused("it is synced".into()),
@@ -49,6 +70,7 @@ pub(super) fn targets() -> Vec<Target> {
         Target::new("backup-call", calls, Call::decode, Call::encode),
         Target::new("backup-answer", answers, Answer::decode, Answer::encode),
         Target::new("backup-holds", vec![vec![hold]], Hold::decode_all, |it| Hold::encode_all(it)),
+        Target::new("deletion-note", vec![note], DeletionNote::decode, DeletionNote::encode),
         Target::new("restore-progress", vec![progress], Progress::decode, Progress::encode),
     ]
 }

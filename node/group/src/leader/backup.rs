@@ -5,9 +5,11 @@
 //! * Each batch is written once and in order: its rows and the count of batches share an entry.
 //! * A step that is refused has written nothing.
 
+mod in_place;
+
 use super::script::libraries::StoredLibrary;
 use super::{Leader, LeaderClock, Work};
-use crate::messages::backup::{Answer, Definitions, HOLDS_MAX, Hold, Progress, Step};
+use crate::messages::backup::{Answer, Definitions, DeletionNote, HOLDS_MAX, Hold, Progress, Step};
 use crate::messages::exec::Outcome;
 use crate::messages::transaction::Ask;
 use crate::proposer::JobId;
@@ -30,6 +32,10 @@ pub(crate) fn loading() -> Reply {
 
 fn refused(reason: impl Into<String>) -> io::Result<Answer> {
     Ok(Answer::Refused(reason.into()))
+}
+
+fn quote(key: &[u8]) -> String {
+    format!("\"{}\"", key[..key.len().min(QUOTED_BYTES_MAX)].escape_ascii())
 }
 
 impl Leader {
@@ -68,11 +74,37 @@ impl Leader {
                     true => self.hold(rows, *archive, None)?,
                 }
             }
+            Step::InPlace(step) => self.restore_in_place(rows, at, step)?,
             step => self.restore(rows, at, step)?,
         };
         let wrote = !self.run.overlay.entry_is_empty();
         self.run.record(job, 0, Reply::Bulk(answer.encode()));
         self.run.add(job, 0, wrote.then_some(at.stamp), false);
+        Ok(())
+    }
+
+    /// Logs the note if an archive follows the group.
+    pub(super) fn note_deletion(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        note: &DeletionNote,
+        job: JobId,
+    ) -> io::Result<()> {
+        let holds = Hold::read(&View::new(rows, &mut self.run.overlay))?;
+        let mut stamp = None;
+        if holds.iter().any(|hold| !hold.export) {
+            // Archives restore whole milliseconds, so the note starts a new one.
+            self.close();
+            self.run.observe(self.context.stamp_at_ms(clock.wall_ms + 1));
+            let at = self.next_context(rows, clock, true)?;
+            let note = DeletionNote { before_ms: at.now_ms - 1, ..note.clone() };
+            let row = Bytes::from_static(&DeletionNote::ROW);
+            View::new(rows, &mut self.run.overlay).put(row, note.encode(), Parts::NONE);
+            stamp = Some(at.stamp);
+        }
+        self.run.record(job, 0, Reply::Ok);
+        self.run.add(job, 0, stamp, false);
         Ok(())
     }
 
@@ -117,9 +149,11 @@ impl Leader {
             Step::Load { attempt, batch, checksum, pieces } => match own(attempt) {
                 Some(known) if *batch <= known.batches => before,
                 Some(known) if known.loading && *batch == known.batches + 1 => {
-                    if let Some(reason) = self.load(rows, at, pieces)? {
+                    if let Some(reason) = self.refuses_pieces(rows, at, pieces) {
                         return refused(reason);
                     }
+                    let mut txn = self.txn(rows, at);
+                    pieces.iter().try_for_each(|piece| load::write(&mut txn, piece))?;
                     Some(Progress { batches: *batch, checksum: *checksum, ..known })
                 }
                 Some(_) => return refused("a batch arrived out of order"),
@@ -161,25 +195,21 @@ impl Leader {
         Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy)
     }
 
-    /// Writes a batch, or returns why it is refused.
-    fn load(
+    /// Why a batch cannot be written, if it cannot.
+    fn refuses_pieces(
         &mut self,
         rows: &dyn Rows,
         at: EvalContext,
         pieces: &[Piece],
-    ) -> io::Result<Option<String>> {
+    ) -> Option<String> {
         if self.policy.disk != DiskRoom::Enough {
-            return Ok(Some("the disk is nearly full (limits.disk_reserve)".to_owned()));
+            return Some("the disk is nearly full (limits.disk_reserve)".to_owned());
         }
-        let mut txn = self.txn(rows, at);
-        for piece in pieces {
-            if let Some(reason) = load::refusal(&txn, piece) {
-                let name = piece.key[..piece.key.len().min(QUOTED_BYTES_MAX)].escape_ascii();
-                return Ok(Some(format!("the key \"{name}\" cannot be loaded: {reason}")));
-            }
-        }
-        pieces.iter().try_for_each(|piece| load::write(&mut txn, piece))?;
-        Ok(None)
+        let txn = self.txn(rows, at);
+        pieces.iter().find_map(|piece| {
+            let reason = load::refusal(&txn, piece)?;
+            Some(format!("the key {} cannot be loaded: {reason}", quote(&piece.key)))
+        })
     }
 
     /// Replaces the group's libraries, settings and indexes. Returns false if a library is invalid.

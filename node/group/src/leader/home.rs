@@ -77,6 +77,11 @@ impl WriteGate {
         }
     }
 
+    /// Whether another cluster is the home.
+    pub(super) fn is_elsewhere(&self) -> bool {
+        self.refusal.is_some()
+    }
+
     /// The error for a command of a script, if it is a write and another cluster is the home.
     pub(super) fn refusal_of(&self, command: &Command) -> Option<Reply> {
         let refusal = self.refusal.as_ref().filter(|_| writes_keys(command))?;

@@ -165,6 +165,7 @@ impl Leader {
                 evaluated
             }
             Ask::WriteAndWatch(command) => self.write_and_watch(rows, clock, command, job),
+            Ask::Deletion(note) => self.note_deletion(rows, clock, note, job),
             Ask::Backup(step) => self.backup_step(rows, clock, step, job),
             Ask::Watch(keys) => self.watch(rows, clock, keys, job),
             Ask::Transact(transaction) => self.transact(rows, clock, transaction, job),

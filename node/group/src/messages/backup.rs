@@ -3,9 +3,13 @@
 //!
 //! Every request may be repeated, so a caller retries whatever has an unknown outcome.
 
+mod deletion;
+mod in_place;
 mod state;
 mod step;
 
+pub use deletion::DeletionNote;
+pub use in_place::{COUNTED_KEYS_MAX, InPlaceRun, InPlaceStep};
 pub use state::{HOLDS_MAX, Hold, LABEL_BYTES_MAX, Progress};
 pub use step::{Definitions, Step};
 
@@ -89,6 +93,10 @@ pub enum Answer {
     Log { records: Vec<Record>, partial: bool, complete_ms: u64 },
     /// The state of a group after a step.
     State { progress: Option<Progress>, has_keys: bool },
+    /// The state of an in-place restore after a step.
+    InPlace(InPlaceRun),
+    /// How many of the keys exist.
+    Count(u64),
     /// The snapshot was released, or this replica's log does not continue from that position.
     Gone,
     /// Try again, at this node if one is named.
@@ -213,6 +221,14 @@ impl Answer {
                 out.put_option(progress.as_ref(), |out, progress| progress.put(out));
                 out.put_bool(*has_keys);
             }
+            Answer::InPlace(run) => {
+                out.put_u8(16);
+                out.put_bytes(&run.encode());
+            }
+            Answer::Count(keys) => {
+                out.put_u8(17);
+                out.put_varint(*keys);
+            }
             Answer::Gone => out.put_u8(6),
             Answer::Retry { leader } => {
                 out.put_u8(7);
@@ -245,6 +261,8 @@ impl Answer {
                 Answer::Log { records, partial: input.bool()?, complete_ms: input.varint()? }
             }
             5 => Answer::State { progress: input.option(Progress::take)?, has_keys: input.bool()? },
+            16 => Answer::InPlace(InPlaceRun::decode(&input.bytes(usize::MAX)?)?),
+            17 => Answer::Count(input.varint()?),
             6 => Answer::Gone,
             7 => Answer::Retry { leader: decode_name(&mut input)? },
             8 => Answer::Refused(input.text(REASON_BYTES_MAX)?.to_owned()),

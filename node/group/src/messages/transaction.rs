@@ -4,7 +4,7 @@
 //! A transaction is one entry in its group's log, and so is atomic. The caller must ensure that all
 //! its keys belong to that group.
 
-use super::backup::Step;
+use super::backup::{DeletionNote, Step};
 use super::events;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -82,6 +82,8 @@ pub enum Ask {
     Transfer(TransferStep, Box<Ask>),
     /// A step of an archive or a restore, from the leader's own node. Needs format level 2.
     Backup(Box<Step>),
+    /// Announces a flush or a clean to the archives of the group. Needs format level 3.
+    Deletion(Box<DeletionNote>),
 }
 
 impl Ask {
@@ -261,6 +263,10 @@ impl AskRequest {
         match ask {
             Ask::Transfer(..) => unreachable!("its steps were encoded above"),
             Ask::Events(setting) => events::put_events(&mut out, *setting),
+            Ask::Deletion(note) => {
+                out.put_u8(DeletionNote::ASK_TAG);
+                out.put_bytes(&note.encode());
+            }
             Ask::Backup(step) => {
                 out.put_u8(Step::ASK_TAG);
                 step.put(&mut out);
@@ -298,6 +304,9 @@ impl AskRequest {
                 Ask::Watch(
                     (0..count).map(|_| input.bytes(WORD_BYTES_MAX)).collect::<Result<_, _>>()?,
                 )
+            }
+            DeletionNote::ASK_TAG => {
+                Ask::Deletion(Box::new(DeletionNote::decode(&input.bytes(WORD_BYTES_MAX)?)?))
             }
             WRITE_AND_WATCH => Ask::WriteAndWatch(Command::from_wire(&mut input)?),
             TRANSACT => Ask::Transact(take_transaction(&mut input, group)?),

@@ -8,7 +8,9 @@ use crate::router::Places;
 use bytes::Bytes;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::FrozenRows;
-use flotilla_group::messages::backup::{Answer, Call, Hold, Position, Progress, SAVED_KINDS, Step};
+use flotilla_group::messages::backup::{
+    Answer, Call, Hold, InPlaceStep, Position, Progress, SAVED_KINDS, Step,
+};
 use flotilla_group::messages::exec::Outcome;
 use flotilla_group::messages::transaction::Ask;
 use flotilla_group::replica::Group;
@@ -29,6 +31,8 @@ use std::time::{Duration, Instant};
 const SNAPSHOTS_MAX: usize = 4096;
 /// A snapshot pins deleted data on disk, so one that is not renewed for this long is released.
 const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(60);
+/// How long a batch of an in-place restore waits for the writes of other clusters.
+const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 /// The bytes of rows or entries at which a response is full.
 const ANSWER_BYTES: usize = 1 << 20;
 /// A larger entry is sent in parts of this size, which fit a reply to a Redis client.
@@ -225,6 +229,16 @@ impl Places {
                 backups.log((archive, &*group), (after, offset), any_replica).await?
             }
             Call::Step { group, step: asked } => {
+                if let Step::InPlace(InPlaceStep::Write { catches_up: true, .. }) = &asked
+                    && let Some(map) = self.map()
+                    && let Err(missing) =
+                        self.catch_up(&map, group, Instant::now() + CATCH_UP_MAX).await
+                {
+                    return Ok(Some(Answer::Refused(format!(
+                        "--only-missing needs {missing}: repair the link, or pass --force to \
+                         replace keys that only that cluster has"
+                    ))));
+                }
                 let Some(group) = self.group(group) else { return Ok(None) };
                 step(&group, asked).await?
             }

@@ -1,13 +1,17 @@
-//! Writes the keys of a restore into an unsynced group. A large key arrives in several pieces, so
-//! no limit on the size of a command applies.
+//! Writes the keys of a restore into a locked or a live group. A large key arrives in several
+//! pieces, so no limit on the size of a command applies.
 
 use crate::commands::lists;
 use crate::commands::streams::load as stream;
+use crate::notify::{Class, KeyState};
 use crate::txn::Txn;
 use crate::txn::field_expiry::FieldExpiry;
 use bytes::Bytes;
 use flotilla_model::{Type, keys};
 use std::io;
+
+/// A synced group with more deleted keys than this does not count as empty until they are collected.
+const TOMBSTONES_SCANNED_MAX: usize = 16_384;
 
 /// An element of a collection, or the value of a string.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +38,17 @@ pub struct Piece {
     /// In the key's last piece: when the key expires, or 0 for never. An earlier expiry could
     /// delete the first pieces, and the later ones would then stay for ever.
     pub end: Option<u64>,
+}
+
+/// What a restore into a live group has done.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Tally {
+    /// Keys that did not exist, and were written.
+    pub missing: u64,
+    /// Keys that existed, and were replaced or kept.
+    pub existing: u64,
+    /// The key of which only the first pieces have been written.
+    pub partial: Option<Bytes>,
 }
 
 /// Why a piece cannot be written to this group, if it cannot.
@@ -86,14 +101,24 @@ pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
             key = stream::write(txn, key, elements)?;
         }
         ty => {
-            for (index, item) in (piece.offset as i64..).zip(&piece.items) {
+            // In a live group, clients may have written to the key since its first piece.
+            let continues = piece.offset > 0;
+            let mut last = match ty {
+                Type::List if continues => txn.edge_under(&key, b"", true)?.map(|(name, _)| name),
+                _ => None,
+            };
+            for item in &piece.items {
                 let expiry = match item.expires_ms {
                     0 => FieldExpiry::Never,
                     ms if has_expired(ms) => continue,
                     ms => FieldExpiry::At(ms),
                 };
                 let name = match ty {
-                    Type::List => lists::position_of_index(index, txn.own_stamp()),
+                    Type::List => {
+                        let next = lists::position_after(last.as_deref(), txn.own_stamp());
+                        last.insert(next).clone()
+                    }
+                    _ if continues && txn.field(&key, &item.name)?.is_some() => continue,
                     _ => item.name.clone(),
                 };
                 txn.set_field_with(&mut key, &name, item.value.clone(), expiry)?;
@@ -107,8 +132,68 @@ pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
     txn.update_indexes()
 }
 
-/// Whether an unsynced group stores any key other than an expired string.
+/// Writes a piece that [`refusal`] accepts while clients use the group. A key that exists is
+/// replaced, or with `only_missing` kept. A restored key that has expired replaces nothing.
+pub fn write_live(
+    txn: &mut Txn<'_>,
+    piece: &Piece,
+    only_missing: bool,
+    tally: &mut Tally,
+) -> io::Result<()> {
+    let (mut key, partial) = (txn.load(&piece.key)?, tally.partial.take());
+    let now_ms = txn.context.now_ms;
+    let has_expired = |ms: u64| (1..=now_ms).contains(&ms);
+    let is_over =
+        |end: u64| has_expired(end) || piece.items.iter().all(|it| has_expired(it.expires_ms));
+    if piece.offset > 0 {
+        // A key that is gone is continued: consumers may have drained a queue's first pieces.
+        if partial.as_ref() != Some(&piece.key) || key.ty.is_some_and(|ty| ty != piece.ty) {
+            return Ok(());
+        }
+    } else if piece.end.is_some_and(is_over) {
+        return Ok(());
+    } else if key.ty.is_some() {
+        tally.existing += 1;
+        if only_missing {
+            return Ok(());
+        }
+        txn.delete(key);
+    } else {
+        tally.missing += 1;
+        if txn.notifies() && KeyState::of(txn, &key)?.expired {
+            txn.notify(Class::EXPIRED, "expired", &piece.key);
+        }
+        // Without a key tombstone, restores in two clusters at once would each add a list's items.
+        // Other types merge harmlessly, and so keep what a client has just written elsewhere.
+        if txn.is_synced() && (!only_missing || piece.ty == Type::List) {
+            txn.overwrite(&mut key);
+            txn.save(key);
+        }
+    }
+    write(txn, piece)?;
+    match piece.end {
+        Some(_) => txn.notify(Class::GENERIC, "restore", &piece.key),
+        None => tally.partial = Some(piece.key.clone()),
+    }
+    Ok(())
+}
+
+/// How many of these keys exist.
+pub fn count_existing(txn: &Txn<'_>, keys: &[Bytes]) -> io::Result<u64> {
+    keys.iter().map(|name| Ok(u64::from(txn.load(name)?.ty.is_some()))).sum()
+}
+
+/// Whether a synced group may have a visible key, or an unsynced one stores any key other than an
+/// expired string.
 pub fn has_keys(txn: &Txn<'_>) -> io::Result<bool> {
+    if txn.is_synced() {
+        for (scanned, key) in txn.keys(txn.context.slots).enumerate() {
+            if key?.ty.is_some() || scanned == TOMBSTONES_SCANNED_MAX {
+                return Ok(true);
+            }
+        }
+        return Ok(false);
+    }
     for row in txn.view.scan(keys::of_kind(keys::HEAD), false) {
         let (row, value) = row?;
         if !flotilla_model::local_expiry::is_disposable(&row, &value, txn.context.now_ms) {

@@ -9,7 +9,7 @@ mod position;
 pub(crate) use edit::{linsert, lrem, lset, ltrim};
 pub(crate) use ends::{blpop, lmove, lmpop, pop, push, rpoplpush};
 pub(crate) use find::{lindex, lpos, lrange};
-pub(crate) use position::nth as position_of_index;
+pub(crate) use position::{after as position_after, nth as position_of_index};
 
 use super::shared::args::{CommandResult, Stop, is};
 use super::shared::collection;

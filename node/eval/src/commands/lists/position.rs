@@ -89,7 +89,7 @@ pub(super) fn before(first: Option<&[u8]>, stamp: Stamp) -> Bytes {
 }
 
 /// A position after the last element, or the initial one of an empty list.
-pub(super) fn after(last: Option<&[u8]>, stamp: Stamp) -> Bytes {
+pub(crate) fn after(last: Option<&[u8]>, stamp: Stamp) -> Bytes {
     match last.and_then(step) {
         Some((digit, _)) => at(digit.saturating_add(1), stamp),
         None => nth(0, stamp),

@@ -1,4 +1,5 @@
 use super::*;
+use crate::messages::backup::{InPlaceRun, InPlaceStep};
 use crate::proposer::EntryOutcome;
 use crate::testing::Solo;
 use flotilla_eval::load::Item;
@@ -105,4 +106,63 @@ fn the_number_of_holds_is_limited() {
     }
     assert_eq!(step(&mut solo, Step::Release { archive: 1, dry_run: false }), Answer::Gone);
     assert!(!solo.rows.contains_key(&Hold::ROW[..]));
+}
+
+fn begin_in_place(solo: &mut Solo, attempt: u64, only_missing: bool) {
+    let progress = Progress { attempt, loading: true, ..Progress::default() };
+    let run = InPlaceRun { progress, only_missing, ..InPlaceRun::default() };
+    step(solo, Step::InPlace(InPlaceStep::Begin(run)));
+}
+
+fn write(solo: &mut Solo, (attempt, batch): (u64, u64), piece: Piece) -> Answer {
+    let pieces = vec![piece];
+    step(
+        solo,
+        Step::InPlace(InPlaceStep::Write {
+            attempt,
+            batch,
+            checksum: 0,
+            catches_up: false,
+            pieces,
+        }),
+    )
+}
+
+fn assert_list(solo: &mut Solo, items: &str) {
+    let mut expected = Solo::new(false);
+    expected.line(&format!("RPUSH k {items}"));
+    for line in ["LRANGE k 0 -1", "LLEN k", "TTL k"] {
+        assert_eq!(solo.line(line), expected.line(line));
+    }
+}
+
+#[test]
+fn a_list_is_restored_in_place_once_and_keeps_what_clients_push_between_its_pieces() {
+    for synced in [false, true] {
+        let solo = &mut Solo::new(synced);
+        solo.line("SET k bad EX 100");
+        begin_in_place(solo, 1, false);
+        write(solo, (1, 1), piece(Type::List, 0, &["a"], None));
+        solo.line("LPOP k");
+        for _ in 0..2 {
+            write(solo, (1, 2), piece(Type::List, 1, &["b"], None));
+        }
+        solo.line("RPUSH k client");
+        solo.restart();
+        begin_in_place(solo, 1, false);
+        let last = || piece(Type::List, 2, &["c"], Some(0));
+        assert!(is_refused(write(solo, (1, 4), last()), "out of order"));
+        write(solo, (1, 3), last());
+        assert_list(solo, "b client c");
+
+        begin_in_place(solo, 2, true);
+        assert!(is_refused(write(solo, (1, 4), last()), "has replaced this one"));
+        write(solo, (2, 1), piece(Type::List, 0, &["a", "b"], None));
+        let Answer::InPlace(run) = write(solo, (2, 2), last()) else { panic!("it was refused") };
+        assert_eq!((run.tally.missing, run.tally.existing), (0, 1));
+        begin_in_place(solo, 3, false);
+        solo.wall_ms += 5_000;
+        write(solo, (3, 1), piece(Type::List, 0, &["expired"], Some(4_000)));
+        assert_list(solo, "b client c");
+    }
 }

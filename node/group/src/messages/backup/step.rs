@@ -1,5 +1,6 @@
 //! The steps of archives and restores that go through a group's log.
 
+use super::in_place::InPlaceStep;
 use super::state::{Hold, Progress};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -21,6 +22,25 @@ pub struct Definitions {
     pub indexes: Catalog,
 }
 
+impl Definitions {
+    pub(super) fn put(&self, out: &mut Encoder) {
+        out.put_varint(self.libraries.len() as u64);
+        self.libraries.iter().for_each(|library| out.put_bytes(library));
+        out.put_u16(self.events);
+        out.put_u32(self.database);
+        out.put_bytes(&self.indexes.encode());
+    }
+
+    pub(super) fn take(input: &mut Decoder<'_>) -> Result<Definitions, DecodeError> {
+        let count = input.count(LIBRARIES_MAX, 1)?;
+        let libraries = (0..count).map(|_| input.bytes(usize::MAX));
+        let libraries = libraries.collect::<Result<_, _>>()?;
+        let (events, database) = (input.u16()?, input.u32()?);
+        let indexes = Catalog::decode(&input.bytes(usize::MAX)?)?;
+        Ok(Definitions { libraries, events, database, indexes })
+    }
+}
+
 /// A step that a group's leader evaluates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
@@ -38,6 +58,8 @@ pub enum Step {
     Commit { attempt: u64, batches: u64, definitions: Definitions },
     /// Deletes what an unfinished restore has loaded, and serves clients again.
     Abort { attempt: u64 },
+    /// A step of a restore into a live group.
+    InPlace(InPlaceStep),
 }
 
 impl Step {
@@ -83,21 +105,21 @@ impl Step {
                 out.put_u8(5);
                 out.put_u64(*attempt);
                 out.put_varint(*batches);
-                out.put_varint(definitions.libraries.len() as u64);
-                definitions.libraries.iter().for_each(|library| out.put_bytes(library));
-                out.put_u16(definitions.events);
-                out.put_u32(definitions.database);
-                out.put_bytes(&definitions.indexes.encode());
+                definitions.put(out);
             }
             Step::Abort { attempt } => {
                 out.put_u8(6);
                 out.put_u64(*attempt);
             }
+            Step::InPlace(step) => {
+                out.put_u8(7);
+                step.put(out);
+            }
         }
     }
 
     pub(crate) fn take(input: &mut Decoder<'_>) -> Result<Step, DecodeError> {
-        let unknown = input.error("a step of an archive or a restore (0 to 6)");
+        let unknown = input.error("a step of an archive or a restore (0 to 7)");
         Ok(match input.u8()? {
             0 => Step::Hold(Hold::take(input)?),
             1 => Step::Release { archive: input.u64()?, dry_run: input.bool()? },
@@ -105,27 +127,21 @@ impl Step {
             3 => Step::Begin(Progress::take(input)?),
             4 => {
                 let (attempt, batch, checksum) = (input.u64()?, input.varint()?, input.u32()?);
-                let count = input.count(usize::MAX, 5)?;
-                let pieces = (0..count).map(|_| take_piece(input)).collect::<Result<_, _>>()?;
-                Step::Load { attempt, batch, checksum, pieces }
+                Step::Load { attempt, batch, checksum, pieces: take_pieces(input)? }
             }
             5 => {
                 let (attempt, batches) = (input.u64()?, input.varint()?);
-                let count = input.count(LIBRARIES_MAX, 1)?;
-                let libraries = (0..count).map(|_| input.bytes(usize::MAX));
-                let libraries = libraries.collect::<Result<_, _>>()?;
-                let (events, database) = (input.u16()?, input.u32()?);
-                let indexes = Catalog::decode(&input.bytes(usize::MAX)?)?;
-                let definitions = Definitions { libraries, events, database, indexes };
+                let definitions = Definitions::take(input)?;
                 Step::Commit { attempt, batches, definitions }
             }
             6 => Step::Abort { attempt: input.u64()? },
+            7 => Step::InPlace(InPlaceStep::take(input)?),
             _ => return Err(unknown),
         })
     }
 }
 
-fn put_pieces(out: &mut Encoder, pieces: &[Piece]) {
+pub(super) fn put_pieces(out: &mut Encoder, pieces: &[Piece]) {
     out.put_varint(pieces.len() as u64);
     for Piece { key, ty, offset, items, end } in pieces {
         out.put_bytes(key);
@@ -139,6 +155,10 @@ fn put_pieces(out: &mut Encoder, pieces: &[Piece]) {
             out.put_varint(*expires_ms);
         }
     }
+}
+
+pub(super) fn take_pieces(input: &mut Decoder<'_>) -> Result<Vec<Piece>, DecodeError> {
+    (0..input.count(usize::MAX, 5)?).map(|_| take_piece(input)).collect()
 }
 
 fn take_piece(input: &mut Decoder<'_>) -> Result<Piece, DecodeError> {

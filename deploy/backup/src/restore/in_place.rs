@@ -1,0 +1,345 @@
+//! Writes a past state into namespaces that keep serving clients.
+//!
+//! The keys become new writes of the target cluster, so linked clusters follow. No key is deleted,
+//! and nothing is written before every target and every file has been checked. Each group records
+//! how far it has come, so a repeated command resumes.
+
+use super::batches::{Batch, Batches, Census};
+use super::{each_group, in_target, settings};
+use crate::cluster::{self, Cluster, LEADER_TIMEOUT, unexpected};
+use crate::error::{Error, Result};
+use crate::manifest::Namespace;
+use crate::point::{Point, Source};
+use crate::progress::{Phase, Report};
+use crate::replay::Replay;
+use crate::store::Store;
+use crate::visible;
+use bytes::Bytes;
+use flotilla_base::clock::wall_ms;
+use flotilla_base::time::format_time;
+use flotilla_group::messages::backup::{Answer, InPlaceRun, InPlaceStep, Progress, Step};
+use flotilla_topology::database::{DEFAULT_NAMESPACE, database_number};
+use flotilla_topology::ids::GroupId;
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::routing::Routing;
+use flotilla_topology::slot::SlotRange;
+use serde::Serialize;
+
+/// Which keys to write.
+#[derive(Debug, Clone, Default)]
+pub struct Options {
+    /// Only keys that start with this.
+    pub prefix: Bytes,
+    /// Keep the keys that exist.
+    pub only_missing: bool,
+    /// Accept a foreign backup, replace an unfinished restore, and do not wait for linked clusters.
+    pub force: bool,
+}
+
+/// What an in-place restore has done, or would do.
+#[derive(Debug, Clone, Serialize)]
+pub struct Restored {
+    /// The time of the restored state, in RFC 3339.
+    pub at: String,
+    /// One for each target.
+    pub namespaces: Vec<Counts>,
+    /// What the operator should know, one line each.
+    pub warnings: Vec<String>,
+}
+
+/// The keys of one namespace, over all runs of the restore.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Counts {
+    /// The name of the target.
+    pub into: String,
+    /// Keys that were missing, and were written.
+    pub created: u64,
+    /// Keys that existed, and were replaced.
+    pub replaced: u64,
+    /// Keys that existed, and were left as they were.
+    pub kept: u64,
+    /// Keys that an interrupted run had handled, and that have been deleted or have expired since.
+    pub gone: u64,
+    /// An earlier run was continued.
+    pub resumed: bool,
+}
+
+/// A live namespace, and the restore that is to be made into it.
+pub struct Target<'a> {
+    cluster: &'a Cluster,
+    source: Namespace,
+    name: String,
+    options: &'a Options,
+    routing: Routing,
+    groups: Vec<(GroupId, SlotRange)>,
+    /// The latest restore of each group.
+    earlier: Vec<InPlaceRun>,
+    /// What the groups begin with, unless an earlier run is resumed.
+    new: InPlaceRun,
+}
+
+async fn step(cluster: &Cluster, group: GroupId, step: InPlaceStep) -> Result<InPlaceRun> {
+    match cluster.step(group, Step::InPlace(step), LEADER_TIMEOUT).await? {
+        Answer::InPlace(run) => Ok(run),
+        _ => Err(unexpected()),
+    }
+}
+
+impl<'a> Target<'a> {
+    /// Reads the state of the namespace `name`, which is to get the keys of `source`.
+    pub async fn inspect(
+        cluster: &'a Cluster,
+        (point, source): (&Point, &Namespace),
+        name: &str,
+        options: &'a Options,
+    ) -> Result<Target<'a>> {
+        let (map, refused) =
+            (cluster.map(), |why: &str| in_target(name, Error::Refused(why.into()), ""));
+        if map.level < FormatLevel::THREE {
+            return Err(refused("that needs format level 3: upgrade every member first"));
+        }
+        let info = settings::find(&map, name)
+            .ok_or_else(|| refused("it does not exist: create it, or restore with --rebuild"))?;
+        let groups =
+            Vec::from_iter(cluster::groups_of(&map, info).iter().map(|it| (it.id, it.slots)));
+        let earlier = each_group(groups.iter().map(|it| step(cluster, it.0, InPlaceStep::Inspect)));
+        let earlier = earlier.await.map_err(|error| in_target(name, error, ""))?;
+        let selection = u64::from(crc32c::crc32c(&options.prefix)) << 32 | u64::from(source.id.0);
+        let (id, at_ms, attempt) = (point.id ^ selection, point.at_ms, rand::random());
+        let new = InPlaceRun {
+            progress: Progress { source: id, at_ms, attempt, loading: true, ..Progress::default() },
+            begun_ms: wall_ms(),
+            only_missing: options.only_missing,
+            ..InPlaceRun::default()
+        };
+        let (source, name, routing) = (source.clone(), name.to_owned(), info.options.routing);
+        Ok(Target { cluster, source, name, options, routing, groups, earlier, new })
+    }
+
+    fn is_same(&self, run: &InPlaceRun) -> bool {
+        let identity = |it: &InPlaceRun| (it.progress.source, it.progress.at_ms, it.only_missing);
+        identity(run) == identity(&self.new)
+    }
+
+    fn unfinished(&self) -> impl Iterator<Item = &InPlaceRun> {
+        self.earlier.iter().filter(|run| run.progress.loading)
+    }
+
+    /// Whether the same restore has been started before.
+    pub fn has_begun(&self) -> bool {
+        self.earlier.iter().any(|run| self.is_same(run))
+    }
+
+    /// Whether it has also finished.
+    pub fn has_finished(&self) -> bool {
+        self.earlier.iter().all(|run| self.is_same(run) && !run.progress.loading)
+    }
+
+    fn check(&self) -> Result<()> {
+        let map = self.cluster.map();
+        let home = map.home_named(&self.name).filter(|it| it.home.cluster != map.cluster);
+        let mut others = self.unfinished().filter(|run| !self.is_same(run) && !self.options.force);
+        let reason = if let Some(home) = home {
+            format!("only its home accepts writes: pass --cluster {}", home.name)
+        } else if let Some(other) = others.next() {
+            let partial = self.unfinished().filter_map(|run| run.tally.partial.as_ref());
+            let partial =
+                partial.map(|key| format!("; \"{}\" is partly written", key.escape_ascii()));
+            format!(
+                "another in-place restore, of the state at {}, has not finished: repeat that one, \
+                 or abandon it with --force{}",
+                format_time(other.progress.at_ms),
+                String::from_iter(partial)
+            )
+        } else {
+            return Ok(());
+        };
+        Err(in_target(&self.name, Error::Refused(reason), ""))
+    }
+
+    /// Writes the keys, or with `dry_run` only counts them.
+    pub async fn write(
+        &self,
+        replay: &Replay,
+        dry_run: bool,
+        report: Report<'_>,
+    ) -> Result<Counts> {
+        let resumed = self.unfinished().find(|run| self.is_same(run));
+        let mut run = self.new.clone();
+        if let Some(earlier) = resumed {
+            (run.progress.attempt, run.begun_ms) = (earlier.progress.attempt, earlier.begun_ms);
+        }
+        let batches = Batches {
+            replay: replay.clone(),
+            source: self.source.clone(),
+            at_ms: run.progress.at_ms,
+            prefix: self.options.prefix.clone(),
+            expired_ms: run.begun_ms,
+            groups: self.groups.clone(),
+            routing: self.routing,
+        };
+        let (total, mut done) = (batches.estimate_keys().await?, 0);
+        let mut advance = |batch: &Batch| {
+            done += batch.keys().count() as u64;
+            report(Phase::Loading, done, Some(total));
+        };
+        let (mut found, mut skipped) = (Census::default(), Census::default());
+        if dry_run {
+            let count = async |batch: Batch| {
+                found.add(self.cluster, &batch).await.map(|()| advance(&batch))
+            };
+            batches.each(count).await?;
+        } else {
+            let sent = self.send(&batches, &run, &mut advance).await;
+            let advice = "; the keys that were written stay, and the same command resumes";
+            (found, skipped) = sent.map_err(|error| in_target(&self.name, error, advice))?;
+        }
+        if skipped.is_mostly_missing() {
+            return Err(Error::Refused(format!(
+                "{} keys that the interrupted run had written to `{}` are gone again: repeat the \
+                 command with --only-missing to bring them back",
+                skipped.missing, self.name
+            )));
+        }
+        let (replaced, kept) =
+            if run.only_missing { (0, found.existing) } else { (found.existing, 0) };
+        let (into, resumed) = (self.name.clone(), resumed.is_some());
+        Ok(Counts { into, created: found.missing, replaced, kept, gone: skipped.missing, resumed })
+    }
+
+    /// Returns what the groups found when they wrote, and what is left of the skipped batches.
+    async fn send(
+        &self,
+        batches: &Batches,
+        run: &InPlaceRun,
+        advance: &mut dyn FnMut(&Batch),
+    ) -> Result<(Census, Census)> {
+        let (cluster, attempt) = (self.cluster, run.progress.attempt);
+        let in_all = |asked: InPlaceStep| {
+            each_group(self.groups.iter().map(move |it| step(cluster, it.0, asked.clone())))
+        };
+        let (begun, mut skipped) =
+            (in_all(InPlaceStep::Begin(run.clone())).await?, Census::default());
+        let catches_up = run.only_missing && !self.options.force;
+        let send = async |batch: Batch| {
+            advance(&batch);
+            let (number, checksum) = (batch.number, batch.checksum);
+            let mut has = begun[batch.index].progress;
+            if number <= has.batches {
+                skipped.add(cluster, &batch).await?;
+            } else {
+                let Batch { group, pieces, .. } = batch;
+                let write =
+                    InPlaceStep::Write { attempt, batch: number, checksum, catches_up, pieces };
+                has = step(cluster, group, write).await?.progress;
+            }
+            super::check_checksum(has, number, checksum)
+        };
+        batches.each(send).await?;
+        let ended = in_all(InPlaceStep::Finish { attempt }).await?;
+        let existing = ended.iter().map(|run| run.tally.existing).sum();
+        Ok((Census { existing, missing: ended.iter().map(|run| run.tally.missing).sum() }, skipped))
+    }
+
+    /// Adds the backup's functions, indexes and `notify-keyspace-events`, each if there are none.
+    pub async fn define(&self, replay: &Replay) -> Result<()> {
+        let definitions = visible::definitions(&replay.rows(self.source.groups[0].group));
+        let mut definitions = definitions.map_err(|error| replay.failed(&error))?;
+        definitions.database = database_number(&self.name).map_or(0, u32::from);
+        let define = Step::InPlace(InPlaceStep::Define(definitions));
+        let steps =
+            self.groups.iter().map(|it| self.cluster.step(it.0, define.clone(), LEADER_TIMEOUT));
+        each_group(steps).await.map(drop).map_err(|error| in_target(&self.name, error, ""))
+    }
+}
+
+/// Refuses the backup of a deployment that the cluster is not part of.
+async fn check_origin(cluster: &Cluster, point: &Point) -> Result<()> {
+    let (backup, map) = (super::manifest_of(point).await?, cluster.map());
+    let peers = map.peers.iter().map(|peer| (peer.id, &peer.name));
+    let mut known = peers.chain([(map.cluster, &map.name)]);
+    if known.any(|it| it == (backup.cluster, &backup.cluster_name))
+        && backup.standalone == cluster.standalone_directory()
+    {
+        return Ok(());
+    }
+    let owner = match backup.standalone {
+        Some(_) => "another standalone node".to_owned(),
+        None => {
+            format!("cluster {:?}, which is not linked with {:?}", backup.cluster_name, map.name)
+        }
+    };
+    Err(Error::Refused(format!("this is the backup of {owner}: pass --force to write it here")))
+}
+
+async fn targets<'a>(
+    cluster: &'a Cluster,
+    point: &Point,
+    request: &super::Request,
+    options: &'a Options,
+) -> Result<Vec<Target<'a>>> {
+    let name = |source: &Namespace| request.into.as_ref().unwrap_or(&source.name).clone();
+    each_group(point.namespaces.iter().map(|source| async move {
+        Target::inspect(cluster, (point, source), &name(source), options).await
+    }))
+    .await
+}
+
+/// The last bulk delete that the chosen state already reflects.
+fn last_deletion(source: &Source, names: &[String], at_ms: u64) -> Option<String> {
+    let Source::Archive(catalog) = source else { return None };
+    let earlier = catalog.deletions.iter().filter(|it| it.before_ms < at_ms);
+    let relevant = earlier.filter(|it| names.iter().any(|name| it.namespaces.contains(name)));
+    relevant
+        .max_by_key(|it| it.before_ms)
+        .map(|it| format!("this state follows {}", it.summary().line()))
+}
+
+/// Restores the namespaces of the request, or else `default`, or resumes doing so.
+pub async fn restore(
+    cluster: &Cluster,
+    store: &Store,
+    (request, options): (&super::Request, &Options),
+    report: Report<'_>,
+) -> Result<Restored> {
+    let names = match &request.namespaces[..] {
+        [] => vec![DEFAULT_NAMESPACE.to_owned()],
+        [_, _, ..] if request.into.is_some() => return Err(super::into_takes_one()),
+        names => names.to_vec(),
+    };
+    let source = Source::read(store).await?;
+    let mut point = source.point(store, &names, request.at_ms).await?;
+    if !options.force {
+        check_origin(cluster, &point).await?;
+    }
+    let mut all = targets(cluster, &point, request, options).await?;
+    // The latest time of an archive moves on, so that of an interrupted run is used again.
+    let interrupted = all.iter().find_map(|target| {
+        let mut runs = target.unfinished().map(|run| run.progress);
+        runs.find(|it| it.source == target.new.progress.source).map(|it| it.at_ms)
+    });
+    if request.at_ms.is_none() && interrupted.is_some() {
+        point = source.point(store, &names, interrupted).await?;
+        all = targets(cluster, &point, request, options).await?;
+    }
+    all.iter().try_for_each(Target::check)?;
+    if interrupted.is_some() {
+        all.retain(|target| !target.has_finished());
+    }
+    let (replay, mut namespaces) =
+        (Replay::to(&point, &request.scratch, report).await?, Vec::new());
+    for target in &all {
+        namespaces.push(target.write(&replay, request.dry_run, report).await?);
+    }
+    let (at, deletion) = (format_time(point.at_ms), last_deletion(&source, &names, point.at_ms));
+    if interrupted.is_none() && namespaces.iter().all(|it| it.created + it.replaced + it.kept == 0)
+    {
+        let hint = deletion.unwrap_or_else(|| "check --namespace, --at and --prefix".to_owned());
+        let names = names.join("`, `");
+        return Err(Error::Refused(format!("`{names}` had no such key at {at}; {hint}")));
+    }
+    let mut warnings = point.warnings;
+    let brings_nothing_back = namespaces.iter().all(|it| it.created == 0);
+    warnings.extend(deletion.filter(|_| request.at_ms.is_none() || brings_nothing_back));
+    Ok(Restored { at, namespaces, warnings })
+}

@@ -1,0 +1,259 @@
+//! Restores into live namespaces, and the rebuild of all regions, by the commands of the manual.
+
+use super::archive::{caught_up, follow, moment, wait_until_restorable};
+use super::data::{Writers, assert_same, contents, fill, send};
+use super::{Node, json, path, refused, select};
+use crate::harness::{Demo, Process, Redis, binary, busy, eventually, light, said};
+use serde_json::Value as Json;
+use std::path::Path;
+use std::process::{Command, Output};
+
+const MANUAL: &str = include_str!("../../../../docs/operate/restore.md");
+const TWO_REGIONS: [&str; 6] = ["--datacenters", "paris,virginia", "--nodes", "1", "--rtt", "10ms"];
+
+/// An operator's shell, and the location that stands for the manual's.
+pub struct Shell {
+    pub variables: Vec<String>,
+    pub archive: String,
+}
+
+impl Shell {
+    fn arguments(&self, demo: &Demo, line: &str) -> Vec<String> {
+        let words = line.split(' ').map(|word| match word {
+            "flotilla" => binary(),
+            "s3://backups/paris" => &self.archive,
+            word => word,
+        });
+        let start = ["-i".to_owned(), format!("FLOTILLA_STATE={}", demo.state)];
+        [&start[..], &self.variables, &Vec::from_iter(words.map(str::to_owned))].concat()
+    }
+
+    fn run(&self, demo: &Demo, line: &str) -> Output {
+        Command::new("env").args(self.arguments(demo, line)).output().unwrap()
+    }
+
+    /// Runs the first block of commands under a heading. The time in it is that of the last bulk
+    /// delete that an earlier command has listed.
+    fn follow_manual(&self, demo: &Demo, heading: &str) {
+        let section = MANUAL.split_once(heading).unwrap().1;
+        let block = section.split("```").nth(1).unwrap().replace("\\\n    ", "");
+        let mut time = String::new();
+        for line in block.lines().skip(1) {
+            let output = self.run(demo, &line.replace("2026-03-01T14:04:59.310Z", &time));
+            let text = said(&output);
+            println!("$ {line}\n{text}");
+            assert!(output.status.success(), "{line}: {text}");
+            if let Some((_, rest)) = text.rsplit_once("the state before it is --at ") {
+                time = rest.split_whitespace().next().unwrap().to_owned();
+            }
+        }
+    }
+}
+
+/// Writes `count` small keys of five types.
+fn fill_mixed(redis: &mut Redis, count: usize) {
+    const SCRIPT: &str = "for n = ARGV[1], ARGV[1] + 99 do
+        redis.call('SET', 's:' .. n, n) redis.call('HSET', 'h:' .. n, 'a', n, 'b', n)
+        redis.call('RPUSH', 'l:' .. n, 'a', n) redis.call('SADD', 'm:' .. n, 'a', n)
+        redis.call('ZADD', 'z:' .. n, n, 'a') end return 1";
+    for first in (0..count / 5).step_by(100) {
+        redis.call(&["EVAL", SCRIPT, "0", &first.to_string()]);
+    }
+}
+
+fn undo_a_flush(keys: usize) {
+    let _machine = busy();
+    let dir = tempfile::tempdir().unwrap();
+    let shell = Shell { variables: Vec::new(), archive: path(&dir, "archive") };
+    let demo = Demo::start_colocated(&TWO_REGIONS);
+    let (mut paris, mut virginia) = (demo.redis("paris", 0), demo.redis("virginia", 0));
+    let at_paris = ["--state", &demo.state, "--cluster", "paris", "--namespace", "0"];
+    let _archiver = follow(&shell.archive, &at_paris);
+    caught_up(&shell.archive);
+    eventually("both clusters have streams", || paris.try_call(&["XADD", "s", "1-1", "f", "v"]));
+    fill(&mut paris, 2_500, false);
+    fill_mixed(&mut paris, keys);
+    paris.becomes(&["WAITDC", "1", "1000"], "1");
+    let mut expected = contents(&mut virginia);
+    let connections = [&mut paris, &mut virginia].map(|redis| send(redis, "CLIENT ID"));
+
+    send(&mut paris, "CLIENT SETNAME cron");
+    send(&mut paris, "FLUSHDB");
+    virginia.becomes(&["DBSIZE"], "0");
+    send(&mut virginia, "SET s:1 later");
+    send(&mut paris, "RPUSH l:2 later");
+    virginia.becomes(&["DBSIZE"], "2");
+    expected.extend(contents(&mut virginia));
+    let writers = Writers::start(|| demo.redis("virginia", 0));
+    let listed = caught_up(&shell.archive)["deletions"][0].clone();
+    assert!(listed["command"] == "FLUSHDB" && listed["client"].to_string().contains("name=cron"));
+    let began = std::time::Instant::now();
+    shell.follow_manual(&demo, "## Undo a bad delete");
+    println!("the manual's commands took {:.1?} for {keys} keys", began.elapsed());
+    writers.wait_for_more();
+    let acknowledged = writers.stop();
+    demo.verify_equal();
+    assert_eq!(Writers::check(&mut paris), acknowledged);
+    let mut found = contents(&mut virginia);
+    found.retain(|key, _| !key.starts_with("{writer"));
+    assert_same(&found, &expected);
+    assert_eq!([&mut paris, &mut virginia].map(|redis| send(redis, "CLIENT ID")), connections);
+
+    // The archive also finds a flush in the other region.
+    let size = send(&mut paris, "DBSIZE");
+    send(&mut virginia, "FLUSHDB");
+    paris.becomes(&["DBSIZE"], "0");
+    let at = caught_up(&shell.archive)["deletions"][1]["before"].as_str().unwrap().to_owned();
+    let restore = |cluster: &str| {
+        let flags = format!("--in-place --only-missing --json --at {at} --cluster {cluster}");
+        shell.run(&demo, &format!("flotilla restore --from s3://backups/paris {flags}"))
+    };
+    demo.moves_home(&["namespace", "home", "0", "virginia"]);
+    refused(restore("paris"), "pass --cluster virginia");
+    assert_eq!(json(restore("virginia"))["namespaces"][0]["created"].to_string(), size);
+    paris.becomes(&["DBSIZE"], &size);
+    demo.stop();
+}
+
+#[test]
+fn a_flush_is_undone_in_both_regions_and_later_writes_survive() {
+    undo_a_flush(500);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_flush_of_a_hundred_thousand_keys_is_undone() {
+    undo_a_flush(100_000);
+}
+
+#[test]
+fn an_in_place_restore_selects_counts_and_resumes() {
+    let _machine = light();
+    let node = Node::ready();
+    let (backup, mut redis) = (path(&node.dir, "backup"), node.database("0"));
+    fill_mixed(&mut redis, 30_000);
+    send(&mut redis, "ACL SETUSER app on >secret ~s:* +get");
+    json(node.tool(&["backup", "--out", &backup]));
+    let words = ["restore", "--from", &backup, "--in-place"];
+    let restore = |more: &[&str]| node.tool(&[&words, more].concat());
+    let counts = |more: &[&str]| {
+        let done = &json(restore(more))["namespaces"][0];
+        ["created", "replaced", "kept"].map(|field| done[field].as_u64().unwrap())
+    };
+    for line in ["DEL s:599 s:5990 h:1", "RPUSH s:5990 bad", "SET s:599new 1"] {
+        send(&mut redis, line);
+    }
+    assert_eq!(counts(&["--prefix", "s:599", "--only-missing", "--dry-run"]), [1, 0, 10]);
+    assert_eq!(counts(&["--prefix", "s:599"]), [1, 10, 0]);
+    assert_eq!(send(&mut redis, "MGET s:599 s:5990 s:599new"), "599 5990 1");
+    assert_eq!(send(&mut redis, "EXISTS h:1"), "0");
+    refused(restore(&["--prefix", "s:*"]), "had no such key");
+
+    send(&mut redis, "FLUSHDB");
+    let log = node.dir.path().join("restore.log");
+    let mut first = Process::start(&[&words[..], &["--node", &node.address]].concat(), &log);
+    while send(&mut redis, "DBSIZE") == "0" {
+        assert!(first.ended().is_none(), "{}", first.output());
+    }
+    first.kill();
+    refused(restore(&["--only-missing"]), "has not finished");
+    assert_eq!(counts(&[]), [30_000, 0, 0]);
+    assert_eq!(send(&mut redis, "LRANGE l:7 0 -1"), "a 7");
+
+    let other = Node::ready();
+    refused(other.tool(&words), "another standalone node");
+    assert!(json(other.tool(&words[..3]))["warnings"].to_string().contains("--users"));
+    assert_eq!(json(other.tool(&["restore", "--from", &backup, "--users"]))["users"][0], "app");
+    let mut restored = other.database("0");
+    assert_eq!(send(&mut restored, "ACL LIST"), send(&mut redis, "ACL LIST"));
+    send(&mut restored, "FLUSHDB");
+    send(&mut restored, "SET one 1");
+    refused(other.tool(&words[..3]), "it is not empty");
+}
+
+#[test]
+fn a_restored_copy_gets_its_replicas_and_is_not_merged_with_a_peers_old_one() {
+    let _machine = busy();
+    let dir = tempfile::tempdir().unwrap();
+    let backup = path(&dir, "backup");
+    let demo = Demo::start(&["--partitions", "1", "--rtt", "2ms"]);
+    let at_east = |words: &[&str]| demo.tool(&[words, &["--cluster", "east"]].concat());
+    demo.moves_home(&["namespace", "home", "0", "east"]);
+    send(&mut demo.redis("east", 0), "RPUSH list a b c");
+    demo.redis("west", 0).becomes(&["LLEN", "list"], "3");
+    json(at_east(&["backup", "--out", &backup, "--json"]));
+    for line in
+        ["namespace create cache --replicas 1 --partitions 1", "namespace drop default --yes"]
+    {
+        assert!(at_east(&Vec::from_iter(line.split(' '))).status.success(), "{line}");
+    }
+    let warnings = json(at_east(&["restore", "--from", &backup, "--json"]))["warnings"].to_string();
+    assert!(warnings.contains("flotilla namespace home default east"), "{warnings}");
+    let listed = &json(demo.tool(&["namespace", "list", "--json"]))[0]["namespaces"][1];
+    assert!(listed["name"] == "default" && listed["replicas"] == 3, "{listed}");
+    refused(at_east(&["namespace", "sync", "default"]), "one copy comes from a restore");
+    assert!(at_east(&["namespace", "sync", "default", "--force", "--dry-run"]).status.success());
+    demo.stop();
+}
+
+/// The settings, users, indexes and keys of all namespaces in a region.
+fn everything(demo: &Demo, cluster: &str, namespaces: &[&str]) -> Json {
+    let each = namespaces.iter().map(|name| {
+        let mut redis = select(demo.redis(cluster, 0), name);
+        (contents(&mut redis), send(&mut redis, "FT._LIST"), send(&mut redis, "ACL LIST"))
+    });
+    serde_json::json!([demo.does(&["namespace", "list"]), Vec::from_iter(each)])
+}
+
+/// Archives two regions, destroys both, deploys them again and follows the manual.
+pub fn rebuild_all_regions(shell: &Shell) {
+    let (dir, lost) = (tempfile::tempdir().unwrap(), Demo::start(&TWO_REGIONS));
+    for line in [
+        "create jobs --colocated --replicas 1 --home virginia --publish mesh --cluster paris",
+        "create jobs --colocated --replicas 1 --home virginia --publish mesh --cluster virginia",
+        "create cache --partitions 2 --replicas 1 --route-prefix : --expiration local --cluster paris",
+        "publish default mesh --cluster paris",
+        "publish default mesh --cluster virginia",
+    ] {
+        lost.does(&Vec::from_iter(["namespace"].into_iter().chain(line.split(' '))));
+    }
+    let mut jobs = select(lost.redis("virginia", 0), "jobs");
+    eventually("the home is open", || jobs.try_call(&["XADD", "s", "1-1", "f", "v"]));
+    fill(&mut jobs, 10, true);
+    fill(&mut lost.redis("paris", 0), 10, false);
+    send(&mut select(lost.redis("paris", 0), "cache"), "SET page:1 cached");
+    send(&mut lost.redis("paris", 0), "FT.CREATE i ON HASH SCHEMA f2 TAG");
+    send(&mut lost.redis("paris", 0), "ACL SETUSER app on >secret ~app:* +@read");
+    lost.verify_equal();
+    let (all, synced) = (["default", "jobs", "cache"], ["default", "jobs"]);
+    let expected = [everything(&lost, "paris", &all), everything(&lost, "paris", &synced)];
+    let line = "flotilla backup --cluster paris --out s3://backups/paris --follow";
+    let arguments = shell.arguments(&lost, line);
+    let arguments = Vec::from_iter(arguments.iter().map(String::as_str));
+    let mut archiver =
+        Process::start_program(Path::new("env"), &arguments, &dir.path().join("log"));
+    wait_until_restorable(
+        || shell.run(&lost, "flotilla backup --list s3://backups/paris --json"),
+        moment(),
+    );
+    let rebuild = "flotilla restore --from s3://backups/paris --rebuild --json";
+    refused(shell.run(&lost, rebuild), "nothing was changed");
+    archiver.kill();
+    lost.stop();
+
+    let new = Demo::start(&TWO_REGIONS);
+    shell.follow_manual(&new, "## Rebuild all regions");
+    assert_eq!(everything(&new, "paris", &all), expected[0]);
+    assert_eq!(everything(&new, "virginia", &synced), expected[1]);
+    let pop = |cluster| select(new.redis(cluster, 0), "jobs").try_call(&["LPOP", "list"]);
+    assert!(pop("paris").unwrap_err().starts_with("READONLY") && pop("virginia").is_ok());
+    assert_eq!(json(shell.run(&new, rebuild))["changed"], false);
+    new.stop();
+}
+
+#[test]
+fn all_regions_are_rebuilt_from_a_directory() {
+    let _machine = light();
+    let dir = tempfile::tempdir().unwrap();
+    rebuild_all_regions(&Shell { variables: Vec::new(), archive: path(&dir, "archive") });
+}

@@ -1,0 +1,113 @@
+//! How a leader evaluates a restore into a group that keeps serving clients.
+//!
+//! The keys are new writes of this cluster, so they pass the home's gate and are shipped like any
+//! others. Each batch is written once and in order: its rows and the count share an entry.
+
+use super::{quote, refused};
+use crate::leader::Leader;
+use crate::leader::script::libraries::StoredLibrary;
+use crate::messages::backup::{Answer, Definitions, InPlaceRun, InPlaceStep};
+use crate::sync::incarnation;
+use bytes::Bytes;
+use flotilla_eval::{EvalContext, load};
+use flotilla_model::Parts;
+use flotilla_model::view::{Rows, View};
+use flotilla_topology::policy::FormatLevel;
+use std::io;
+
+impl Leader {
+    pub(super) fn restore_in_place(
+        &mut self,
+        rows: &dyn Rows,
+        at: EvalContext,
+        step: &InPlaceStep,
+    ) -> io::Result<Answer> {
+        if self.policy.level < FormatLevel::THREE || self.policy.shipped_level < FormatLevel::TWO {
+            return refused("this needs format level 3: upgrade every member first");
+        } else if self.loading {
+            return refused("another restore has locked it: finish that one, or roll it back");
+        }
+        let before = InPlaceRun::read(&View::new(rows, &mut self.run.overlay))?;
+        let writes_keys = matches!(step, InPlaceStep::Begin(_) | InPlaceStep::Write { .. });
+        if writes_keys && let Some(answer) = self.closed_to_restore(rows, &before)? {
+            return Ok(answer);
+        }
+        let mut run = before.clone();
+        match step {
+            InPlaceStep::Count(keys) => {
+                return load::count_existing(&self.txn(rows, at), keys).map(Answer::Count);
+            }
+            InPlaceStep::Define(new) => return self.define_missing(rows, at, new),
+            InPlaceStep::Begin(new) if new.progress.attempt != run.progress.attempt => {
+                run = new.clone();
+            }
+            InPlaceStep::Write { attempt, .. } | InPlaceStep::Finish { attempt }
+                if *attempt != run.progress.attempt =>
+            {
+                return refused("another restore has replaced this one");
+            }
+            InPlaceStep::Write { batch, checksum, pieces, .. } if *batch > run.progress.batches => {
+                if !run.progress.loading || *batch != run.progress.batches + 1 {
+                    return refused("a batch arrived out of order");
+                } else if let Some(reason) = self.refuses_pieces(rows, at, pieces) {
+                    return refused(reason);
+                }
+                let mut txn = self.txn(rows, at);
+                for piece in pieces {
+                    load::write_live(&mut txn, piece, run.only_missing, &mut run.tally)?;
+                }
+                self.maintenance.moved = true;
+                (run.progress.batches, run.progress.checksum) = (*batch, *checksum);
+            }
+            InPlaceStep::Finish { .. } => run.progress.loading = false,
+            InPlaceStep::Inspect | InPlaceStep::Begin(_) | InPlaceStep::Write { .. } => {}
+        }
+        if run != before {
+            let row = Bytes::from_static(&InPlaceRun::ROW);
+            View::new(rows, &mut self.run.overlay).put(row, run.encode(), Parts::NONE);
+        }
+        Ok(Answer::InPlace(run))
+    }
+
+    fn closed_to_restore(
+        &mut self,
+        rows: &dyn Rows,
+        run: &InPlaceRun,
+    ) -> io::Result<Option<Answer>> {
+        if self.gate.is_elsewhere() {
+            let partial = run.tally.partial.as_ref();
+            let first =
+                partial.map(|key| format!("delete the partly written key {}, and ", quote(key)));
+            let first = first.unwrap_or_default();
+            return refused(format!("its home has moved: {first}run the command there")).map(Some);
+        }
+        if !incarnation::has_rejoined(&View::new(rows, &mut self.run.overlay))? {
+            return refused("this cluster is rejoining, and does not have all keys yet").map(Some);
+        }
+        Ok(self.gate.closed.then_some(Answer::Retry { leader: None }))
+    }
+
+    fn define_missing(
+        &mut self,
+        rows: &dyn Rows,
+        at: EvalContext,
+        new: &Definitions,
+    ) -> io::Result<Answer> {
+        let (view, mut merged) = (View::new(rows, &mut self.run.overlay), new.clone());
+        let (libraries, indexes) = (StoredLibrary::read_all(&view)?, view.catalog()?);
+        if !libraries.is_empty() {
+            merged.libraries = libraries.iter().map(StoredLibrary::encode).collect();
+        }
+        if !indexes.indexes.is_empty() || new.indexes.indexes.is_empty() {
+            merged.indexes = indexes.as_ref().clone();
+        }
+        if self.policy.events.flags != 0 {
+            merged.events = self.policy.events.flags;
+        }
+        if !self.define(rows, at, &merged)? {
+            return refused("a function library is not valid");
+        }
+        self.load_settings(rows)?;
+        Ok(Answer::Done)
+    }
+}

@@ -1,0 +1,157 @@
+//! The steps of a restore into a live group, and its row. They need format level 3.
+
+use super::state::Progress;
+use super::step::{Definitions, put_pieces, take_pieces};
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_eval::load::{Piece, Tally};
+use flotilla_model::view::Rows;
+use std::io;
+
+const VERSION: u8 = 1;
+/// Maximum number of keys in one [`InPlaceStep::Count`].
+pub const COUNTED_KEYS_MAX: usize = 4096;
+
+/// The state of a group's latest in-place restore. The default stands for none.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct InPlaceRun {
+    /// Its `loading` means that the restore has not finished. Clients are served meanwhile.
+    pub progress: Progress,
+    /// When its first run began. Keys that had expired by then are not sent.
+    pub begun_ms: u64,
+    /// Keys that exist are left as they are.
+    pub only_missing: bool,
+    /// What it has done so far.
+    pub tally: Tally,
+}
+
+/// A step that the group's leader evaluates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum InPlaceStep {
+    /// Reads the state of the latest restore.
+    Inspect,
+    /// Counts how many of these keys exist.
+    Count(Vec<Bytes>),
+    /// Starts a restore in place of any other one, unless it has started already.
+    Begin(InPlaceRun),
+    /// Writes the batch with this number, unless the group has it. With `catches_up`, the node
+    /// first waits for the writes that linked clusters have accepted so far.
+    Write { attempt: u64, batch: u64, checksum: u32, catches_up: bool, pieces: Vec<Piece> },
+    /// Ends the restore.
+    Finish { attempt: u64 },
+    /// Adds each kind of definition of which the group has none, also outside the home.
+    Define(Definitions),
+}
+
+impl InPlaceRun {
+    /// The key of the row.
+    pub const ROW: [u8; 1] = [0x78];
+
+    /// The value of the row.
+    pub fn encode(&self) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(VERSION);
+        self.progress.put(&mut out);
+        out.put_varint(self.begun_ms);
+        out.put_bool(self.only_missing);
+        let Tally { missing, existing, partial } = &self.tally;
+        out.put_varint(*missing);
+        out.put_varint(*existing);
+        out.put_option(partial.as_ref(), |out, key| out.put_bytes(key));
+        out.into_bytes()
+    }
+
+    pub fn decode(value: &Bytes) -> Result<InPlaceRun, DecodeError> {
+        let mut input = Decoder::shared(value);
+        input.version(VERSION)?;
+        let run = InPlaceRun {
+            progress: Progress::take(&mut input)?,
+            begun_ms: input.varint()?,
+            only_missing: input.bool()?,
+            tally: Tally {
+                missing: input.varint()?,
+                existing: input.varint()?,
+                partial: input.option(|input| input.bytes(usize::MAX))?,
+            },
+        };
+        input.finish()?;
+        Ok(run)
+    }
+
+    /// The row of a group.
+    pub fn read(rows: &dyn Rows) -> io::Result<InPlaceRun> {
+        let run = rows.get(&InPlaceRun::ROW)?.map(|value| InPlaceRun::decode(&value));
+        Ok(run.transpose().map_err(io::Error::other)?.unwrap_or_default())
+    }
+}
+
+impl InPlaceStep {
+    pub(super) fn put(&self, out: &mut Encoder) {
+        match self {
+            InPlaceStep::Inspect => out.put_u8(0),
+            InPlaceStep::Count(keys) => {
+                out.put_u8(1);
+                out.put_varint(keys.len() as u64);
+                keys.iter().for_each(|key| out.put_bytes(key));
+            }
+            InPlaceStep::Begin(run) => {
+                out.put_u8(2);
+                out.put_bytes(&run.encode());
+            }
+            InPlaceStep::Write { attempt, batch, checksum, catches_up, pieces } => {
+                out.put_u8(3);
+                out.put_u64(*attempt);
+                out.put_varint(*batch);
+                out.put_u32(*checksum);
+                out.put_bool(*catches_up);
+                put_pieces(out, pieces);
+            }
+            InPlaceStep::Finish { attempt } => {
+                out.put_u8(4);
+                out.put_u64(*attempt);
+            }
+            InPlaceStep::Define(definitions) => {
+                out.put_u8(5);
+                definitions.put(out);
+            }
+        }
+    }
+
+    pub(super) fn take(input: &mut Decoder<'_>) -> Result<InPlaceStep, DecodeError> {
+        let unknown = input.error("a step of an in-place restore (0 to 5)");
+        Ok(match input.u8()? {
+            0 => InPlaceStep::Inspect,
+            1 => {
+                let keys = (0..input.count(COUNTED_KEYS_MAX, 1)?).map(|_| input.bytes(usize::MAX));
+                InPlaceStep::Count(keys.collect::<Result<_, _>>()?)
+            }
+            2 => InPlaceStep::Begin(InPlaceRun::decode(&input.bytes(usize::MAX)?)?),
+            3 => {
+                let (attempt, batch, checksum) = (input.u64()?, input.varint()?, input.u32()?);
+                let (catches_up, pieces) = (input.bool()?, take_pieces(input)?);
+                InPlaceStep::Write { attempt, batch, checksum, catches_up, pieces }
+            }
+            4 => InPlaceStep::Finish { attempt: input.u64()? },
+            5 => InPlaceStep::Define(Definitions::take(input)?),
+            _ => return Err(unknown),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_row_has_its_golden_bytes() {
+        let run = InPlaceRun {
+            progress: Progress { batches: 2, loading: true, ..Progress::default() },
+            begun_ms: 3,
+            only_missing: true,
+            tally: Tally { missing: 4, existing: 5, partial: Some("k".into()) },
+        };
+        let golden = [&[1][..], &[0; 17], &[2, 0, 0, 0, 0, 1, 3, 1, 4, 5, 1, 1, b'k']].concat();
+        assert_eq!(run.encode(), golden);
+        assert_eq!(InPlaceRun::decode(&golden.into()), Ok(run));
+    }
+}

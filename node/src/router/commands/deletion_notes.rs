@@ -1,0 +1,75 @@
+//! Records who flushes or cleans a namespace: in this node's log, and in the logs of its groups,
+//! from which archives list the time to restore.
+
+use crate::router::Router;
+use crate::server::{ClientPort, SessionView};
+use flotilla_eval::{BulkClean, CleanCursor};
+use flotilla_group::messages::backup::DeletionNote;
+use flotilla_group::messages::transaction::Ask;
+use flotilla_protocol::command::{Command, Id};
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::database::join_names;
+use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::policy::FormatLevel;
+use futures::{StreamExt, stream};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Groups that get the note at the same time.
+const GROUPS_AT_ONCE: usize = 64;
+/// A group without a leader delays the command for this long, and then misses the note.
+const NOTES_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The command as text, unless it is a dry run, a later step of a clean, or an invalid clean.
+fn describe(command: &Command) -> Option<String> {
+    if !command.is_clean() {
+        return Some(command.spec.name.to_ascii_uppercase());
+    }
+    let clean = BulkClean::parse(&command.args[2..]).ok()?;
+    let is_first = clean.cursor.clone().unwrap_or_default() == CleanCursor::default();
+    (is_first && !clean.dry_run).then(|| format!("FLOTILLA CLEAN {clean}"))
+}
+
+/// The namespaces that the command deletes from; none if it will be refused.
+fn scope(map: &ClusterMap, selected: NamespaceId, command: &Command) -> Vec<NamespaceId> {
+    let all = match command.spec.id {
+        Id::FlushAll => map.databases().map(|(_, info)| info.id).collect(),
+        _ => vec![selected],
+    };
+    let is_writable =
+        |id: &NamespaceId| map.home_of(*id).is_none_or(|it| it.home.cluster == map.cluster);
+    if all.contains(&selected) && all.iter().all(is_writable) { all } else { Vec::new() }
+}
+
+impl Router {
+    /// Must have finished before the command starts.
+    pub(in crate::router) async fn send_deletion_notes(
+        self: Arc<Self>,
+        session: SessionView,
+        command: Command,
+        client: String,
+    ) {
+        let (Some(map), Some(text)) = (self.places.map(), describe(&command)) else { return };
+        let scope = scope(&map, session.namespace, &command);
+        if scope.is_empty() {
+            return;
+        }
+        let namespaces = {
+            let chosen = map.namespaces.iter().filter(|info| scope.contains(&info.id));
+            join_names(chosen.map(|info| info.spec.name.as_str()))
+        };
+        tracing::info!(namespaces, command = text, client, "starting a bulk delete");
+        if self.places.common_policy().level < FormatLevel::THREE {
+            return;
+        }
+        let note = DeletionNote { id: rand::random(), before_ms: 0, command: text, client };
+        let session = SessionView { door: ClientPort::Plain, ..session };
+        let mut asks = Vec::new();
+        for group in map.groups.iter().filter(|group| scope.contains(&group.namespace)) {
+            let ask = Ask::Deletion(Box::new(note.clone()));
+            asks.push(self.ask(session, &map, (group.id, group.slots.first), ask));
+        }
+        let all = stream::iter(asks).buffer_unordered(GROUPS_AT_ONCE).count();
+        let _ = tokio::time::timeout(NOTES_TIMEOUT, all).await;
+    }
+}

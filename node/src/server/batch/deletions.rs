@@ -1,0 +1,19 @@
+//! Tells the backend which client is about to flush or clean.
+
+use super::Batch;
+use flotilla_protocol::command::{Command, Id};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+pub(super) fn deletes_in_bulk(command: &Command) -> bool {
+    matches!(command.spec.id, Id::FlushDb | Id::FlushAll) || command.is_clean()
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
+    pub(super) async fn note_deletion(&mut self, command: &Command) {
+        let Ok(view) = self.session.view() else { return };
+        let (peer, state) = (&self.session.record.peer, self.session.record.state());
+        let client =
+            format!("addr={peer} user={} name={}", state.user(), state.name.escape_ascii());
+        self.session.shared.backend.clone().note_deletion(view, command.clone(), client).await;
+    }
+}
