@@ -7,8 +7,8 @@ use super::durable::NamespaceRecord;
 use super::namespaces::check_may_sync;
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{
-    CutOff, Discard, GroupHome, HOME_PROBLEM_PREFIX, Home, HomeState, HomeStatus, NamespaceHome,
-    NamespaceInfo, NamespaceSpec, Standing,
+    CutOff, Discard, GroupHome, HOME_PROBLEM_PREFIX, Home, HomeState, HomeStatus, LinkReason,
+    NamespaceHome, NamespaceInfo, NamespaceSpec, Standing,
 };
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, NamespaceId};
@@ -144,6 +144,10 @@ impl State {
         records.filter_map(|(id, record)| self.home_status(record, reported.get(id))).collect()
     }
 
+    fn has_lost_history(&self) -> bool {
+        self.links().iter().any(|link| link.reason == Some(LinkReason::SenderRolledBack))
+    }
+
     pub(super) fn home_problems(&self, lines: &mut Vec<String>) {
         let (reported, clusters) = (self.reported_homes(), self.clusters());
         // The remedy depends on the other clusters' status: see `regions` in the topology crate.
@@ -169,6 +173,9 @@ impl State {
                     "accepts no writes here: this copy may hold writes that were cut off"
                         .to_owned(),
                 ),
+                HomeState::Opening if is_stuck && self.has_lost_history() => {
+                    problem("accepts no writes: this cluster was wiped or restored".to_owned());
+                }
                 HomeState::Opening if is_stuck && !awaited.is_empty() => problem(format!(
                     "accepts no writes: this cluster has waited {seconds} s for `{awaited}` to \
                      confirm it as the home; check that the namespace exists there and that the \
