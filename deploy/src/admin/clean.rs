@@ -11,11 +11,14 @@ use crate::progress::Progress;
 use crate::serve;
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
+use flotilla_base::time::{NANOS_PER_MS, Nanos, format_time};
 use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
 use flotilla_import::{Endpoint, Error, Session};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
+use flotilla_topology::duration::DurationError;
 use flotilla_topology::slot::SLOT_COUNT;
 use std::ffi::OsString;
+use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -47,8 +50,8 @@ pub struct CleanArgs {
     #[arg(long, value_name = "TIME")]
     before: Option<String>,
     /// As --before, counted back from now: for example 12h or 30d.
-    #[arg(long, value_name = "DURATION", value_parser = parse_period, conflicts_with = "before")]
-    older_than: Option<Duration>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_age, conflicts_with = "before")]
+    older_than: Option<Age>,
     /// The field after the prefix that starts with the time. Default: 1.
     #[arg(long, value_name = "N", requires = "times")]
     field: Option<u16>,
@@ -58,6 +61,9 @@ pub struct CleanArgs {
     /// Use the time of a key's last write instead of a time in its name. Synced namespaces only.
     #[arg(long, requires = "times", conflicts_with_all = ["field", "separator"])]
     written: bool,
+    /// Do not ask on a terminal before deleting all keys, or with an age in `m` or `M`.
+    #[arg(long)]
+    yes: bool,
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
@@ -68,6 +74,24 @@ pub struct CleanArgs {
     node: Option<String>,
     #[command(flatten)]
     login: LoginArgs,
+}
+
+/// The value of --older-than.
+#[derive(Debug, Clone, Copy)]
+struct Age {
+    duration: Duration,
+    /// Its only unit is `m` (minutes) or `M` (months).
+    is_ambiguous: bool,
+}
+
+fn parse_age(text: &str) -> Result<Age, DurationError> {
+    let duration = parse_period(text)?;
+    let unit: String = text.chars().filter(|it| it.is_alphabetic()).collect();
+    if unit == "m" {
+        let (minutes, months) = (text.replace('m', "min"), text.replace('m', "months"));
+        eprintln!("warning: `{text}` means minutes: write `{minutes}` or `{months}`");
+    }
+    Ok(Age { duration, is_ambiguous: unit.eq_ignore_ascii_case("m") })
 }
 
 impl CleanArgs {
@@ -86,8 +110,8 @@ impl CleanArgs {
             words.extend(value.iter().flat_map(|value| [option.into(), value.clone()]));
         }
         let before = self.before.clone().or(self.older_than.map(|age| {
-            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            flotilla_backup::format_time(now_ms.saturating_sub(age_ms))
+            let age_ms = u64::try_from(age.duration.as_millis()).unwrap_or(u64::MAX);
+            format_time(now_ms.saturating_sub(age_ms))
         }));
         if self.since.is_some() || before.is_some() {
             let option = if self.written { "WRITTEN" } else { "TIME" };
@@ -96,7 +120,28 @@ impl CleanArgs {
         }
         words.extend(self.operator.dry_run.then(|| "DRYRUN".into()));
         let words: Vec<Bytes> = words.into_iter().map(|word| word.into_vec().into()).collect();
-        BulkClean::parse(&words)
+        let clean = BulkClean::parse(&words)?;
+        clean.check_plausible(now_ms)?;
+        Ok(clean)
+    }
+
+    /// Asks a person at a terminal before a clean that is easy to start by mistake.
+    fn confirm(&self, clean: &BulkClean) -> anyhow::Result<()> {
+        let has_range = self.from.is_some() || self.to.is_some() || clean.time_ranges().count() > 0;
+        let is_everything = self.all_keys && !has_range;
+        let is_risky = is_everything || self.older_than.is_some_and(|age| age.is_ambiguous);
+        let is_attended = io::stdin().is_terminal() && io::stderr().is_terminal();
+        if !is_risky || !is_attended || self.yes || self.json || clean.dry_run {
+            return Ok(());
+        }
+        let which = if is_everything { "ALL" } else { "these" };
+        eprint!("Delete {which} keys of namespace `{}`? [y/N] ", self.namespace);
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        match answer.trim().to_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err(Exit::error(exit::FAILED, "not confirmed: nothing was deleted")),
+        }
     }
 
     /// The plain ports to try: that of --node, or those of the cluster's live nodes.
@@ -165,9 +210,25 @@ fn walk(session: &mut Session, clean: &BulkClean) -> anyhow::Result<CleanStep> {
     Ok(total)
 }
 
+/// Shows how the time flags were read.
+fn print_cut_offs(clean: &BulkClean) {
+    let shown = |time: Nanos| u64::try_from(time / NANOS_PER_MS).ok().map(format_time);
+    for range in clean.time_ranges() {
+        for (side, time) in [("at or after", range.start), ("before", range.end)] {
+            if let Some(time) = shown(time) {
+                eprintln!("cut-off: only keys with a time {side} {time}");
+            }
+        }
+    }
+}
+
 /// Runs `flotilla clean`.
 pub fn run(args: &CleanArgs) -> anyhow::Result<ExitCode> {
     let clean = args.selection(flotilla_base::clock::wall_ms()).map_err(Exit::usage)?;
+    if !args.json {
+        print_cut_offs(&clean);
+    }
+    args.confirm(&clean)?;
     let CleanStep { matched, untimed, .. } = walk(&mut args.connect()?, &clean)?;
     if args.json {
         let report = serde_json::json!({
@@ -186,7 +247,10 @@ pub fn run(args: &CleanArgs) -> anyhow::Result<ExitCode> {
     }
     if untimed > 0 {
         let field = args.field.unwrap_or(1);
-        println!("kept {untimed} keys that have no time in field {field} after the prefix");
+        println!(
+            "kept {untimed} keys that have no time in field {field} after the prefix, or an \
+             ambiguous one"
+        );
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -37,6 +37,11 @@ fn a_standalone_node_cleans_by_prefix_key_range_and_time() {
         ("FLOTILLA CLEAN PREFIX ", "ERR the prefix is empty"),
         ("FLOTILLA CLEAN PREFIX cpu: TIME 0 yesterday", "ERR 'yesterday' is not a time"),
         ("FLOTILLA CLEAN PREFIX cpu: WRITTEN 0 +inf", "ERR WRITTEN needs a synced namespace"),
+        ("FLOTILLA CLEAN PREFIX cpu: TIME -inf 2099030114", "ERR the time range ends at 2036"),
+        ("FLOTILLA CLEAN PREFIX cpu: TO cpu:web1", "ERR TO repeats the prefix"),
+        ("MSET day:2026-03-01/14 v day:2026-02-28/14 v", "OK"),
+        ("FLOTILLA CLEAN PREFIX day: TIME -inf 2026-03-01T13:00:00Z", "1"),
+        ("DEL day:2026-03-01/14", "1"),
         ("FLUSHDB CLEAN ALLKEYS CURSOR 0", "ERR syntax error"),
         ("EVAL return(redis.call('flotilla','clean','allkeys')) 0", "ERR This Redis command is"),
         ("MULTI", "OK"),
@@ -63,6 +68,58 @@ fn a_standalone_node_cleans_by_prefix_key_range_and_time() {
     assert!(deleted.contains("deleted 5880 keys\nkept 1 keys that have no time"), "{deleted}");
     assert_eq!(ask(&mut redis, "EXISTS cpu cpu; cpu:web0:latest"), "3");
     assert_eq!(ask(&mut redis, "FLOTILLA CLEAN ALLKEYS"), "3");
+    risky_cleans_ask_only_on_a_terminal(&address);
+}
+
+fn risky_cleans_ask_only_on_a_terminal(address: &str) {
+    let mut redis = Redis::new(address);
+    // `script` runs the command on a pseudo-terminal.
+    let on_terminal =
+        r#"echo "$ANSWER" | script -qec '"$BIN" clean --node $NODE $FLAGS' /dev/null"#;
+    let in_script = r#""$BIN" clean --node $NODE $FLAGS"#;
+    for (shell, flags, answer, shown, left) in [
+        (on_terminal, "--all-keys", "", "Delete ALL keys", "1"),
+        (on_terminal, "--all-keys", "y", "deleted 1 keys", "0"),
+        (on_terminal, "--all-keys --yes", "n", "deleted 1 keys", "0"),
+        (on_terminal, "--prefix t: --older-than 6M", "n", "with a time before 20", "1"),
+        (in_script, "--prefix t: --older-than 6m", "", "`6m` means minutes", "0"),
+        (in_script, "--prefix t: --since 2020-01-01 --to 2020-03-01", "", "--before", "1"),
+        (in_script, "--all-keys", "", "deleted 1 keys", "0"),
+    ] {
+        ask(&mut redis, "SET t:1700000000 v");
+        let mut command = std::process::Command::new("sh");
+        command.args(["-c", shell]).env("SHELL", "/bin/sh").env("BIN", crate::harness::binary());
+        command.envs([("NODE", address), ("FLAGS", flags), ("ANSWER", answer)]);
+        let output = command.output().unwrap();
+        assert!(said(&output).contains(shown), "{flags}: {}", said(&output));
+        assert_eq!(ask(&mut redis, "DBSIZE"), left, "{flags}");
+        assert_eq!(output.status.success(), left == "0", "{flags}");
+    }
+}
+
+#[test]
+fn a_clean_by_write_time_spares_what_another_region_has_rewritten() {
+    let _machine = light();
+    let demo = Demo::start(&["--nodes", "1", "--rtt", "10ms"]);
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    east.becomes(&["SET", "s:string", "old"], "OK");
+    east.becomes(&["SET", "s:stale", "old"], "OK");
+    east.becomes(&["HSET", "s:hash", "old", "v"], "1");
+    west.becomes(&["DBSIZE"], "3");
+    let line = format!("FLOTILLA CLEAN PREFIX s: WRITTEN -inf {}", flotilla_base::clock::wall_ms());
+    demo.ctl(&["cut", "east", "west"]);
+    west.call(&["SET", "s:string", "new"]);
+    west.call(&["HSET", "s:hash", "new", "v"]);
+    let refusal = ask(&mut east, &line);
+    assert!(refusal.contains("needs the latest writes of cluster west"), "{refusal}");
+    assert_eq!(ask(&mut east, &format!("{line} DRYRUN")), "3");
+    demo.ctl(&["heal", "east", "west"]);
+    east.becomes(&line.split(' ').collect::<Vec<_>>(), "0");
+    for redis in [&mut east, &mut west] {
+        redis.becomes(&["EXISTS", "s:stale"], "0");
+        assert_eq!([ask(redis, "GET s:string"), ask(redis, "HLEN s:hash")], ["new", "2"]);
+    }
+    demo.stop();
 }
 
 fn watches_and_subscribers_see_the_deletes(address: &str) {

@@ -129,6 +129,47 @@ fn a_lost_quorum_is_reported_although_all_groups_were_parked() {
 }
 
 #[test]
+fn the_loss_of_a_side_namespace_takes_no_working_node_out_of_a_load_balancer() {
+    let _machine = light();
+    let demo = Demo::start(&["--datacenters", "east"]);
+    demo.does(&["namespace", "create", "side", "--replicas", "1", "--partitions", "3"]);
+    demo.wait_healthy();
+    let east = demo.cluster("east");
+    let survivors = [&east["nodes"][0], &east["nodes"][1]];
+    let both = |path, code| route(survivors[0], path, code).and(route(survivors[1], path, code));
+    eventually("both serve", || both("/serving", 200));
+    demo.ctl(&["kill", "east-n3"]);
+    let killed = Instant::now();
+    eventually("the fault is older than any grace period", || {
+        route(survivors[0], "/serving", 200)
+            .or_else(|_| route(survivors[1], "/serving", 200))
+            .unwrap();
+        both("/ready", 503)?;
+        if killed.elapsed() > REPORTED_WITHIN { Ok(()) } else { Err("too early".to_owned()) }
+    });
+    eventually("both still serve", || both("/serving", 200));
+    write_keys(&mut demo.redis("east", 0), "x");
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_node_that_is_cut_off_leaves_the_load_balancer_until_it_is_back() {
+    let _machine = light();
+    let demo =
+        Demo::start(&["--mode", "stretched", "--datacenters", "east,west,north", "--rtt", "10ms"]);
+    demo.wait_healthy();
+    let nodes = &demo.cluster("demo")["nodes"];
+    for (action, code) in [("cut", 503), ("heal", 200)] {
+        demo.ctl(&[action, "north", "east"]);
+        demo.ctl(&[action, "north", "west"]);
+        eventually("north's check follows", || route(&nodes[2], "/serving", code));
+        eventually("east serves", || route(&nodes[0], "/serving", 200));
+    }
+    demo.stop();
+}
+
+#[test]
 fn a_standalone_node_serves_once_it_is_ready() {
     let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
     let dir = temp.path().join("data").display().to_string();
