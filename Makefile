@@ -6,6 +6,8 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/flotilla/target
+# jemalloc refuses to start with larger pages than it was built for, and arm64 has up to 64 KiB.
+export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 # Where the checked build gets RocksDB: prebuilt or source. Optimised builds always use source.
 ROCKSDB ?= prebuilt
 # The checked build: lightly optimised, with debug assertions and overflow checks.

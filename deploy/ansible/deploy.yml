@@ -81,4 +81,3 @@
   tasks:
     - name: Wait
       ansible.builtin.import_role: { name: flotilla, tasks_from: settle }
-      when: not ansible_check_mode

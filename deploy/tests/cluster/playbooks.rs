@@ -36,6 +36,12 @@ fn one_command_deploys_a_stretched_cluster_with_a_password_and_pds_on_etcd() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
+fn an_archiver_and_an_exporter_outlive_an_upgrade_and_a_new_ca() {
+    run(&["deploy", "followers", "upgrade", "authority", "unfollow"]);
+}
+
+#[test]
 fn rendering_reports_changes_and_invalid_files_in_json() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("site").display().to_string();

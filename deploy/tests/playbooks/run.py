@@ -22,6 +22,9 @@ from machines import CONTROL_ADDRESS, REPOSITORY, Network, isolate, run, wait_fo
 
 PLAYBOOKS = "/usr/share/flotilla/ansible"
 ROLES = ("pd", "node", "syncer")
+BINARY = "/usr/local/bin/flotilla"
+ARCHIVE = "/srv/archives/paris"
+FOLLOWERS = ("flotilla-archiver@main", "flotilla-exporter@all")
 TOKYO = """
 [[datacenter]]
 name = "tokyo"
@@ -161,6 +164,7 @@ class Scenario:
             it for host in self.hosts.values() for it in host.path("/etc/flotilla").iterdir()
         ):
             assert key not in file.read_text() and file.stat().st_mode & 0o77 == 0, file
+        assert self.network.control.path("/usr/share/flotilla/monitoring/alerts.yml").exists()
         self.start_writing("paris")
         self.start_writing("virginia")
         self.play_again("deploy.yml")
@@ -186,6 +190,11 @@ class Scenario:
     def upgrade(self) -> None:
         """The new release is the same program with some bytes appended."""
         before = self.processes()
+        self.shell("head -c 4096 /usr/bin/flotilla >broken && chmod +x broken")
+        output = self.play("upgrade.yml", fails=True, flotilla_host_binary="./broken")
+        assert "the binary cannot run here" in output, output
+        for host in self.hosts.values():
+            host.run(BINARY, "--version")
         self.shell("echo next release | sudo tee -a /usr/bin/flotilla")
         assert "run upgrade.yml" in self.play("deploy.yml", fails=True)
         assert self.processes() == before
@@ -196,6 +205,50 @@ class Scenario:
         assert len(asked) == sum(name != "tokyo-1" for name, _ in before), output
         for (name, _), pid in self.processes().items():
             assert self.hosts[name].run("tail", "-c13", f"/proc/{pid}/exe") == "next release"
+            old, new = (self.hosts[name].path(BINARY + it).stat() for it in (".previous", ""))
+            assert new.st_size - old.st_size == len("next release\n")
+        installs = [it.start() for it in re.finditer(r"checked binary.*\nchanged: ", output)]
+        assert len(installs) == len(self.hosts) and installs[1] > output.index("Restart the pd")
+
+    def followers(self) -> None:
+        archiver = {"out": ARCHIVE, "options": ["--keep", "7d 1h"], "environment": {"NOTE": "TEXT"}}
+        self.set_followers({"main": archiver}, {"all": {"options": ["--format=xml"]}})
+        assert "xml" in self.play("deploy.yml", "--limit=paris-3", fails=True)
+        self.set_followers({"main": archiver}, {"all": {"options": ["--format=jsonl"]}})
+        self.play_twice("deploy.yml")
+        assert f"NOTE={TRICKY}\0" in (self.follower(FOLLOWERS[0]) / "environ").read_text()
+        self.check_followers("deployed")
+        # They must be kept up to date even if their variables are forgotten.
+        self.set_followers({}, {})
+
+    def unfollow(self) -> None:
+        host = self.hosts["paris-3"]
+        assert all((self.follower(it) / "exe").samefile(host.path(BINARY)) for it in FOLLOWERS)
+        host.run("systemctl", "restart", *FOLLOWERS)
+        self.check_followers("renewed")
+        self.set_followers({"main": {"state": "absent"}}, {"all": {"state": "absent"}})
+        self.play_twice("deploy.yml", flotilla_wait_healthy=False)
+        assert not any(self.follower(it).exists() for it in FOLLOWERS)
+        assert not host.path("/etc/flotilla/followers.pem").exists()
+        host.run(BINARY, "backup", "--verify", ARCHIVE)
+
+    def set_followers(self, archivers: dict, exporters: dict) -> None:
+        self.shell("mkdir -p site/host_vars")
+        text = f"flotilla_archivers: {archivers}\nflotilla_exporters: {exporters}\n"
+        text = text.replace("'TEXT'", f"!unsafe {json.dumps(TRICKY)}")
+        (self.home / "site/host_vars/paris-3.yml").write_text(text)
+
+    def follower(self, unit: str) -> Path:
+        host = self.hosts["paris-3"]
+        return host.path(f"/proc/{host.run('systemctl', 'show', '-PMainPID', unit)}")
+
+    def check_followers(self, key: str) -> None:
+        host = self.hosts["paris-3"]
+        archived = set(host.path(ARCHIVE).rglob("*"))
+        self.client("paris-1").call("SET", key, "value")
+        grep = ["grep", "-rqs", f'"{key}"', host.path("/var/lib/flotilla/exporter-all")]
+        wait_for("the key is exported", lambda: subprocess.call(grep) == 0)
+        wait_for("the archive grows", lambda: set(host.path(ARCHIVE).rglob("*")) - archived)
 
     def rotate(self, playbook: str = "rotate-certificates.yml") -> None:
         processes, before = self.processes(), self.certificates()

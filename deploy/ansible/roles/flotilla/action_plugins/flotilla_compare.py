@@ -139,6 +139,7 @@ def conflicts(wanted: Wanted, texts: dict[str, str], removing: bool) -> list[str
 
 def surplus(role: str, config: str, unit: dict[str, Any]) -> dict[str, Any]:
     own = {"node": [f"{ETC}/password"], "pd": [f"{ETC}/topology.toml"]}.get(role, [])
+    own.append(f"{config_of(role)}.previous")
     files = [drop_in_of(role), unit_of(role), f"{ETC}/{role}.pem", *own, config_of(role)]
     return {"role": role, "dir": identity(config)["dir"], "files": files, **unit}
 
@@ -189,6 +190,8 @@ class ActionModule(ActionBase):
             inputs = read_at_start(role, wanted.configs[role])
             return units[role]["active"] and not inputs.isdisjoint(newer | copied)
 
+        # A running process keeps its configuration file until it is its turn to restart.
+        running = {config_of(role): role for role in wanted.roles if units[role]["active"]}
         return {
             "changed": False,
             # This keeps the path of Python that Ansible has discovered.
@@ -196,7 +199,10 @@ class ActionModule(ActionBase):
             "create_user": bool(wanted.roles) and not facts["has_user"],
             "directories": [it for it in wanted.directories if it["path"] not in paths],
             "binary": next((it["source"] for it in copies if it["path"] == BINARY), None),
-            "copies": [it for it in copies if it["path"] != BINARY],
+            "copies": [it for it in copies if it["path"] not in (BINARY, *running)],
+            "at_restart": {running[it["path"]]: it for it in copies if it["path"] in running},
+            "rendered": [it for it in wanted.files if os.path.dirname(it["path"]) == ETC],
+            "followers": facts["followers"],
             "start": list(filter(needs_start, wanted.roles)),
             "restart": list(filter(needs_restart, wanted.roles)),
             "surplus": [

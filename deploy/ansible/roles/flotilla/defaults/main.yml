@@ -15,6 +15,10 @@ flotilla_delete_data: false
 flotilla_rotation: "{{ now(utc=true, fmt='%Y-%m-%d') }}"
 flotilla_options: []
 
+# Set these for single hosts, in host_vars/.
+flotilla_archivers: {}
+flotilla_exporters: {}
+
 # The playbooks that build on deploy.yml set these.
 flotilla_render_options: []
 flotilla_adding_region: false

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import pwd
 import stat
@@ -13,12 +14,14 @@ from ansible.module_utils.basic import AnsibleModule
 DOCUMENTATION = """
 module: flotilla_facts
 short_description: Report Flotilla's files and services
-description: Used by flotilla_compare.
+description: Used by flotilla_compare and flotilla_followers.
 options:
   paths: {description: Files and directories to describe., type: list, elements: str}
   texts: {description: Files whose content to return., type: list, elements: str}
   units: {description: Services to describe., type: list, elements: str}
 """
+
+FOLLOWERS = ("/etc/flotilla/archiver-*.env", "/etc/flotilla/exporter-*.env")
 
 
 def describe(module: AnsibleModule, path: str) -> dict[str, Any]:
@@ -70,6 +73,7 @@ def main() -> None:
     module.exit_json(
         changed=False,
         has_user=has_user(),
+        followers=sorted(path for pattern in FOLLOWERS for path in glob.glob(pattern)),
         paths={path: describe(module, path) for path in paths},
         texts={path: read(path) for path in texts},
         units=services(module, module.params["units"]),

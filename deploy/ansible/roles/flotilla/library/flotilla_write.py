@@ -19,6 +19,13 @@ options:
 """
 
 
+def keep_previous(path: str) -> None:
+    previous = f"{path}.previous"
+    if os.path.exists(previous):
+        os.remove(previous)
+    os.link(path, previous)
+
+
 def write(file: dict[str, str], content: bytes) -> None:
     descriptor, partial = tempfile.mkstemp(prefix=".", dir=os.path.dirname(file["path"]))
     try:
@@ -28,6 +35,8 @@ def write(file: dict[str, str], content: bytes) -> None:
             shutil.chown(partial, file["owner"], file["owner"])
             os.chmod(partial, int(file["mode"], 8))
             os.fsync(descriptor)
+        if file["path"].endswith(".toml") and os.path.exists(file["path"]):
+            keep_previous(file["path"])
         os.replace(partial, file["path"])
     finally:
         if os.path.exists(partial):

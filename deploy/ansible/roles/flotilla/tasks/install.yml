@@ -33,25 +33,31 @@
   loop: "{{ flotilla_plan.directories }}"
   loop_control: { label: "{{ item.path }}" }
 
-- name: Copy the binary
+- name: Copy the binary under a temporary name
   ansible.builtin.copy:
     src: "{{ flotilla_plan.binary }}"
-    dest: /usr/local/bin/flotilla
+    dest: /usr/local/bin/flotilla.new
     owner: root
     group: root
     mode: "0755"
   when: flotilla_plan.binary is not none
+
+- name: Check the binary and the configuration before they replace anything
+  flotilla_copy:
+    files: "{{ flotilla_plan.rendered }}"
+    check:
+      binary: /usr/local/bin/flotilla{{ '' if flotilla_plan.binary is none else '.new' }}
+      roles: "{{ flotilla_plan.start | union(flotilla_plan.restart) }}"
+  when: flotilla_plan.start | union(flotilla_plan.restart) | length > 0 and not ansible_check_mode
 
 - name: Copy the configuration, certificates and units
   flotilla_copy:
     files: "{{ flotilla_plan.copies }}"
   when: flotilla_plan.copies | length > 0
 
-- name: Check the configuration of processes that will start or restart
-  ansible.builtin.command:
-    argv: [/usr/local/bin/flotilla, config, check, "/etc/flotilla/{{ item }}.toml"]
-  changed_when: false
-  loop: "{{ flotilla_plan.start | union(flotilla_plan.restart) }}"
+- name: Install the binary for processes that will start
+  ansible.builtin.import_tasks: binary.yml
+  when: flotilla_plan.start | length > 0
 
 - name: Start processes, and enable them at boot
   ansible.builtin.systemd:

@@ -2,6 +2,14 @@
 - name: Ask PD
   ansible.builtin.import_tasks: ok-to-stop.yml
 
+- name: Install the binary
+  ansible.builtin.import_tasks: binary.yml
+
+- name: Install the configuration file
+  flotilla_copy:
+    files: ["{{ flotilla_plan.at_restart[flotilla_role] }}"]
+  when: flotilla_role in flotilla_plan.at_restart
+
 - name: Restart the {{ flotilla_role }}
   ansible.builtin.systemd:
     name: flotilla-{{ flotilla_role }}

@@ -4,9 +4,15 @@
     processes: "{{ flotilla_processes }}"
     links: "{{ flotilla_wait_healthy }}"
     timeout: "{{ flotilla_timeout }}"
+  when: not ansible_check_mode
+
+# Before the status, which reports a stopped archiver as a problem.
+- name: Run archivers and exporters
+  ansible.builtin.include_tasks: followers.yml
+  when: (flotilla_archivers or flotilla_exporters or flotilla_plan.followers) | length > 0
 
 - name: Wait until all clusters are healthy
   flotilla_command:
     argv: [status, --wait, "--timeout={{ flotilla_timeout }}s"]
   run_once: true
-  when: flotilla_wait_healthy | bool
+  when: flotilla_wait_healthy | bool and not ansible_check_mode
