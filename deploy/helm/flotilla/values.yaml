@@ -37,6 +37,8 @@ node:
   spreadBy: kubernetes.io/hostname
   nodeSelector: {}
   tolerations: []
+  # Images before 0.3.0 need /ready.
+  readinessPath: /serving
   # The Service at which clients reach any ready node.
   service: {type: ClusterIP, annotations: {}}
 
@@ -46,7 +48,8 @@ pd:
   tlsSecret: ""
   config: ""
   # What PD creates once `nodes` nodes are up. These apply only to a new cluster.
-  bootstrap: {nodes: 3, replicas: 3, partitions: 1, databases: 16}
+  # `nodes` defaults to node.replicas, but to at most 3 unless `replicas` needs more.
+  bootstrap: {replicas: 3, partitions: 1, databases: 16}
   ports: {rpc: 7400, http: 7401}
   storage: {size: 1Gi, className: ""}
   resources:
@@ -70,3 +73,31 @@ syncer:
   tolerations: []
   # `addresses` are the host:port pairs of these Services, by pod ordinal.
   external: {type: "", annotations: {}, addresses: []}
+
+# A pod with `flotilla backup --follow` for each name. Without `out`, it writes to its own volume.
+#   main: {out: s3://backups/main, options: [--keep=7d], envSecret: s3-keys}
+archivers: {}
+
+# A pod with `flotilla export --follow` for each name. It writes to /var/lib/flotilla/data.
+#   orders: {options: [--namespace=orders], storage: {existingClaim: analytics}}
+exporters: {}
+
+# An idle pod for `kubectl exec`, in which the command line finds the cluster.
+tools:
+  enabled: false
+
+# Defaults of the three kinds of pods above. Each pod can set these keys too.
+client:
+  # The Secret with ca.pem, client-tools.pem and client-tools.key. Default: <release>-client-tls.
+  tlsSecret: ""
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
+  envSecret: ""
+  serviceAccountName: "" # for --s3-role
+  storage: {size: 20Gi, className: "", existingClaim: ""}
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+  nodeSelector: {}
+  tolerations: []
+
+# For the Prometheus Operator. `labels` are those by which your Prometheus selects monitors.
+podMonitor: {enabled: false, labels: {}}

@@ -16,11 +16,21 @@ fn helm(words: &[&str], values: &Json) -> Output {
     helm.output().expect("Helm is installed: run .ci/setup-helm")
 }
 
-/// The files in the chart's ConfigMaps, by their names without `.toml`.
-fn files(values: &Json) -> BTreeMap<String, String> {
+fn rendered(values: &Json) -> String {
     let output = helm(&["template", "db"], values);
     assert!(output.status.success(), "{}", said(&output));
-    let text = String::from_utf8(output.stdout).unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The values of a key that the chart writes as JSON.
+fn values_of<T: serde::de::DeserializeOwned>(text: &str, key: &str) -> Vec<T> {
+    let values = text.lines().filter_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": "));
+    values.map(|value| serde_json::from_str(value).unwrap()).collect()
+}
+
+/// The files in the chart's ConfigMaps, by their names without `.toml`.
+fn files(values: &Json) -> BTreeMap<String, String> {
+    let text = rendered(values);
     let entries = text.lines().filter_map(|line| line.trim().split_once(".toml: "));
     entries.map(|(name, text)| (name.to_owned(), serde_json::from_str(text).unwrap())).collect()
 }
@@ -31,6 +41,10 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     let topology = "# {{ fail \"x\" }} \\ '\nmode = \"async\"\n";
     let linked = json!({
         "topology": topology,
+        "archivers": {"main": {"out": "s3://b/$(HOME) {{ x }}", "envSecret": "s3"}},
+        "exporters": {"orders": {"storage": {"existingClaim": "shared"}}},
+        "tools": {"enabled": true},
+        "podMonitor": {"enabled": true},
         "cluster": {"datacenter": "a\"b\n{{ c }}"},
         "node": {"passwordSecret": "password", "config": "[limits]\nconnections_max = 2000000"},
         "pd": {"replicas": 2, "etcdEndpoints": ["http://etcd:2379"], "external": {"type": "NodePort"}},
@@ -44,6 +58,16 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     let with_api: toml::Table = with_api["db-node-0"].parse().unwrap();
     assert_eq!(with_api["listen"]["api"].as_str(), Some("0.0.0.0:8001"));
     assert!(with_api["advertise"].get("api").is_none());
+    let bootstrap = json!({"replicas": 1, "colocated": true, "route_prefix": ":"});
+    let single = files(&json!({"node": {"replicas": 1}, "pd": {"bootstrap": bootstrap}}));
+    for line in ["nodes = 1\n", "colocated = true\n", "route_prefix = \":\"\n"] {
+        assert!(single["db-pd-0"].contains(line), "{}", single["db-pd-0"]);
+    }
+    let text = rendered(&linked);
+    assert_eq!(values_of::<Vec<String>>(&text, "command")[0][3], "--out=s3://b/$$(HOME) {{ x }}");
+    for part in ["path: \"/serving\"", "name: db-tools", "cluster, replacement: \"main\""] {
+        assert!(text.contains(part), "{part}");
+    }
     let files = files(&linked);
     let table = |pod: &str| toml::from_str::<toml::Table>(&files[pod]).unwrap();
     assert_eq!(files["topology"], topology);
@@ -56,6 +80,9 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
         (json!({"pd": {"replicas": 3}}), "several PDs need pd.etcdEndpoints"),
         (json!({"node": {"config": "threads = "}}), "node.config is not TOML"),
         (json!({"node": {"replicas": 2}}), "below pd.bootstrap.replicas"),
+        (json!({"pd": {"bootstrap": {"nodes": 4}}}), "below pd.bootstrap.nodes"),
+        (json!({"archivers": {"a": {"out": "/tmp/a"}}}), "must be below /var/lib/flotilla/"),
+        (json!({"archivers": {"a": {"output": "s3://b"}}}), "unknown key output"),
     ] {
         let output = helm(&["template", "db"], &values);
         assert!(!output.status.success() && said(&output).contains(reason), "{}", said(&output));
@@ -69,11 +96,14 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let port = free_ports(4);
-    let files = files(&json!({
+    let values = json!({
+        "archivers": {"main": {"options": ["--keep=7d"]}},
+        "exporters": {"main": {}},
         "node": {"ports": {"rpc": port, "http": port + 1, "resp": port + 2, "clusterResp": port + 3}},
         "pd": {"ports": {"rpc": port, "http": port + 1}},
         "syncer": {"replicas": 1, "ports": {"rpc": port, "http": port + 1, "link": port + 2}},
-    }));
+    });
+    let (files, manifests) = (files(&values), rendered(&values));
     // Each pod gets a loopback address in place of its DNS name.
     let pods: BTreeMap<&str, String> =
         files.keys().zip(1..).map(|(pod, n)| (&**pod, format!("127.0.0.{n}"))).collect();
@@ -88,7 +118,7 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
         let common = ["cert", "issue", "--authority", &authority, "--cluster", "1", "--out", &tls];
         succeeds(&[&common[..], &["--role", role, "--name", name]].concat()).unwrap();
     };
-    issue("client", "ops");
+    issue("client", "tools");
     let mut processes = Vec::new();
     for (pod, text) in &files {
         let mut text = text.replace("0.0.0.0", &pods[&**pod]).replace("/etc/flotilla/tls", &tls);
@@ -103,10 +133,9 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
         processes.push(Process::start(&[&role(pod), "--config", &config], log.as_ref()));
     }
     assert_eq!(processes.len(), 5);
-    let client = json!({"ca": "ca.pem", "cert": "client-ops.pem", "key": "client-ops.key"});
-    let pd = json!([{"rpc": format!("{}:{port}", pods["db-pd-0"])}]);
-    let state = json!({"clusters": [{"name": "main", "id": 1, "pd": pd, "client": client}]});
-    std::fs::write(path("tls/clusters.json"), state.to_string()).unwrap();
+    let state = values_of::<String>(&manifests, "clusters.json")[0]
+        .replace("db-pd-0.db-pd.default.svc.cluster.local", &pods["db-pd-0"]);
+    std::fs::write(path("tls/clusters.json"), state.replace("/etc/flotilla/tls", &tls)).unwrap();
     eventually("the cluster is healthy", || {
         let logs = || processes.iter().map(Process::output).collect::<String>();
         succeeds(&["status", "--state", &path("tls/clusters.json")]).map_err(|why| why + &logs())
@@ -114,4 +143,18 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
     let redis = |pod: &str| Redis::new(&format!("{}:{}", pods[pod], port + 2));
     redis("db-node-0").becomes(&["MSET", "a", "1", "b", "2"], "OK");
     redis("db-node-2").becomes(&["GET", "b"], "2");
+
+    let state = format!("--state={}", path("tls/clusters.json"));
+    for command in values_of::<Vec<String>>(&manifests, "command") {
+        let volume = path(&command[1]);
+        std::fs::create_dir(&volume).unwrap();
+        let words: Vec<_> =
+            command.iter().map(|it| it.replace("/var/lib/flotilla", &volume)).collect();
+        let args: Vec<_> = words[1..].iter().chain([&state]).map(String::as_str).collect();
+        processes.push(Process::start(&args, format!("{volume}.log").as_ref()));
+    }
+    eventually("the archive is whole", || succeeds(&["backup", "--verify", &path("backup/data")]));
+    eventually("the export has its views", || {
+        std::fs::metadata(path("export/data/view.sql")).map_err(|_| processes[6].output())
+    });
 }

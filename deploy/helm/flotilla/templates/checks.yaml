@@ -11,6 +11,9 @@
 {{- if lt (int .node.replicas) (int .pd.bootstrap.replicas) }}
 {{- fail "node.replicas is below pd.bootstrap.replicas" }}
 {{- end }}
+{{- if and $.Release.IsInstall (lt (int .node.replicas) (int .pd.bootstrap.nodes)) }}
+{{- fail "node.replicas is below pd.bootstrap.nodes, so PD would wait forever" }}
+{{- end }}
 {{- if and .syncer.external.addresses (lt (len .syncer.external.addresses) (int .syncer.replicas)) }}
 {{- fail "syncer.external.addresses needs one address for each syncer" }}
 {{- end }}

@@ -28,23 +28,11 @@ spec:
         {{- else if eq $role "syncer" }}
         checksum/addresses: {{ toJson $values.external.addresses | sha256sum | quote }}
         {{- end }}
+        flotilla/cluster: {{ quote $.Values.cluster.name }}
         prometheus.io/scrape: "true"
         prometheus.io/port: {{ int $values.ports.http | quote }}
     spec:
-      terminationGracePeriodSeconds: 30
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      imagePullSecrets: {{ toJson $.Values.image.pullSecrets }}
-      nodeSelector: {{ toJson $values.nodeSelector }}
-      tolerations: {{ toJson $values.tolerations }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        # Changing the owner at every start would touch each file of a large volume.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      {{- include "flotilla.pod" (dict "root" $ "values" $values) | nindent 6 }}
       {{- with $values.spreadBy }}
       affinity:
         podAntiAffinity:
@@ -55,8 +43,7 @@ spec:
       {{- end }}
       containers:
         - name: {{ $role }}
-          image: {{ printf "%s:%v" $.Values.image.repository (default $.Chart.AppVersion $.Values.image.tag) | quote }}
-          imagePullPolicy: {{ quote $.Values.image.pullPolicy }}
+          {{- include "flotilla.container" (dict "root" $ "values" $values) | nindent 10 }}
           args: [{{ $role }}, --config, "/etc/flotilla/config/$(POD_NAME).toml"]
           env:
             - name: POD_NAME
@@ -79,14 +66,9 @@ spec:
             failureThreshold: 6
           readinessProbe:
             # A syncer is not ready while a peer is down, which must not block its update.
-            httpGet: {path: {{ ternary "/health" "/ready" (eq $role "syncer") }}, port: http}
+            httpGet: {path: {{ $values.readinessPath | default (get (dict "node" "/serving" "pd" "/ready" "syncer" "/health") $role) | quote }}, port: http}
             periodSeconds: 2
             timeoutSeconds: 2
-          resources: {{ toJson $values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/flotilla}
             - {name: config, mountPath: /etc/flotilla/config, readOnly: true}
@@ -105,15 +87,7 @@ spec:
         - name: password
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
         {{- end }}
-  volumeClaimTemplates:
-    - metadata: {name: data}
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with $values.storage.className }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests: {storage: {{ quote $values.storage.size }}}
+  {{- include "flotilla.claim" (dict "root" $ "values" $values) | nindent 2 }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

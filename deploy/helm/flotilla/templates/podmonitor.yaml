@@ -1,0 +1,21 @@
+{{- if (.Values.podMonitor).enabled }}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ .Release.Name | quote }}
+  labels: {{ toJson .Values.podMonitor.labels }}
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: flotilla
+      app.kubernetes.io/instance: {{ .Release.Name | quote }}
+  podMetricsEndpoints:
+    - port: http
+      interval: 15s
+      # The alert rules need `job` and `cluster`.
+      relabelings:
+        - {targetLabel: job, replacement: flotilla}
+        - {targetLabel: cluster, replacement: {{ quote .Values.cluster.name }}}
+        - {targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+        - {targetLabel: process, sourceLabels: [__meta_kubernetes_pod_container_name]}
+{{- end }}
