@@ -1,5 +1,6 @@
 //! Checks of the repository itself: the layering of the code, and the completeness of the manual.
 
+mod checkout;
 mod layers;
 mod manual;
 mod sources;
