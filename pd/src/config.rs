@@ -4,9 +4,11 @@
 //! when two conflict. Checks against the topology file are in [`Config::settings`], because all
 //! clusters share that file.
 
+mod options;
 mod schedule;
 
 pub use crate::store::etcd::access::{EtcdAccess, EtcdTls, Password};
+pub use options::Options;
 pub use schedule::ScheduleConfig;
 
 use crate::state::{Bootstrap, PARTITIONS_MAX, Settings};
@@ -324,9 +326,26 @@ fn default_backlog_budget() -> u64 {
 }
 
 impl Config {
-    /// Reads and validates a file.
+    /// Reads and validates a file. It refuses the keys of [`Options`], which would have no effect.
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
-        let mut config: Config = Source::read(path)?.parse_server()?;
+        Config::from_source(&Source::read(path)?, &[])
+    }
+
+    /// Reads and validates a file with all keys that `flotilla pd` takes.
+    pub fn load_with_options(path: &Path) -> Result<(Config, Options), ConfigError> {
+        let source = Source::read(path)?;
+        let options: Options = source.parse()?;
+        let config = Config::from_source(&source, &Options::KEYS)?;
+        let problems = flotilla_net::hosts::problems("http_hosts", &options.http_hosts);
+        if problems.is_empty() {
+            Ok((config, options))
+        } else {
+            Err(ConfigError::Invalid(problems))
+        }
+    }
+
+    fn from_source(source: &Source, other_keys: &[&str]) -> Result<Config, ConfigError> {
+        let mut config: Config = source.parse_server_without(other_keys)?;
         if let Some(typed) = &mut config.advertise {
             *typed = lenient::completed_address(typed, &config.listen.rpc);
         }

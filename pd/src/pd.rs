@@ -1,6 +1,6 @@
 //! A running PD: wires together the store, the driver, and the RPC and HTTP ports.
 
-use crate::config::{Config, StoreConfig};
+use crate::config::{Config, Options, StoreConfig};
 use crate::driver::{Door, Driver, Fatal};
 use crate::heartbeat::Heartbeat;
 use crate::history::Recorder;
@@ -10,7 +10,7 @@ use crate::state::recover::recovered;
 use crate::store::Store;
 use crate::store::embedded::EmbeddedStore;
 use crate::store::etcd::EtcdStore;
-use crate::web::Web;
+use crate::web::{Web, guard};
 use flotilla_base::config::ConfigError;
 use flotilla_net::http::{Http, install_metrics, ready_route};
 use flotilla_net::tls::{Tls, TlsError};
@@ -83,22 +83,31 @@ pub struct Pd {
 impl Pd {
     /// Starts a PD. With the embedded store it leads when this returns; with etcd it may follow.
     pub async fn start(config: Config) -> Result<Pd, StartError> {
+        Pd::start_with(config, Options::default()).await
+    }
+
+    /// As [`Pd::start`], with the settings that [`Config`] lacks.
+    pub async fn start_with(config: Config, options: Options) -> Result<Pd, StartError> {
         install_metrics();
-        Pd::start_embedded(config, true).await
+        Pd::open_boxed(config, options, true).await
     }
 
     /// As [`Pd::start`], inside another program: installs no metrics recorder, and opens
     /// `listen.http` only `with_http`.
     pub async fn start_embedded(config: Config, with_http: bool) -> Result<Pd, StartError> {
-        Pd::open_boxed(config, with_http).await
+        Pd::open_boxed(config, Options::default(), with_http).await
     }
 
     /// Boxed, so that the future is compiled here and not again in every crate that awaits it.
-    fn open_boxed(config: Config, with_http: bool) -> BoxFuture<'static, Result<Pd, StartError>> {
-        Box::pin(Pd::open(config, with_http))
+    fn open_boxed(
+        config: Config,
+        options: Options,
+        with_http: bool,
+    ) -> BoxFuture<'static, Result<Pd, StartError>> {
+        Box::pin(Pd::open(config, options, with_http))
     }
 
-    async fn open(config: Config, with_http: bool) -> Result<Pd, StartError> {
+    async fn open(config: Config, options: Options, with_http: bool) -> Result<Pd, StartError> {
         config.validate()?;
         let settings = config.settings()?;
         let tls = Tls::load(&config.tls)?;
@@ -134,7 +143,10 @@ impl Pd {
         let shared = config.store != StoreConfig::Embedded;
         let heartbeat = Heartbeat::new(door.clone(), tls.clone(), shared);
         let http = match with_http {
-            true => Some(open_http(&config, &door, &tls, &recorder, Arc::clone(&heartbeat)).await?),
+            true => Some(
+                open_http(&config, &options, &door, &tls, &recorder, Arc::clone(&heartbeat))
+                    .await?,
+            ),
             false => None,
         };
         tokio::spawn(stop.clone().run_until_cancelled_owned(heartbeat.run()));
@@ -254,6 +266,7 @@ fn open_store(config: &Config, me: String) -> Result<Arc<dyn Store>, StartError>
 
 async fn open_http(
     config: &Config,
+    options: &Options,
     door: &Door,
     tls: &Tls,
     recorder: &Arc<Recorder>,
@@ -270,7 +283,8 @@ async fn open_http(
     );
     let well = Arc::clone(&web);
     let address = &config.listen.http;
-    let routes = web.router().merge(ready_route(move || heartbeat.readiness()));
+    let routes = guard::check_hosts(web.router(), config, options);
+    let routes = routes.merge(ready_route(move || heartbeat.readiness()));
     let http = Http::bind_embedded(address, move || well.health(), routes).await;
     http.map_err(|source| StartError::Listen {
         key: "listen.http",

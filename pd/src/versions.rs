@@ -1,5 +1,6 @@
-//! The version of each member, from its heartbeats. No decision depends on it, so it is kept beside
-//! the state machine and added to the status on the way out.
+//! The version of each member, and whether it lacks a password, from its heartbeats. No decision
+//! depends on these, so they are kept beside the state machine and added to the status on the way
+//! out.
 
 use flotilla_topology::api::{ClusterStatus, MemberVersion, PdRequest, VERSION};
 use flotilla_topology::ids::{Identity, Role};
@@ -12,15 +13,17 @@ const MEMBERS_MAX: usize = 512;
 /// Longer versions are cut off.
 const VERSION_CHARS_MAX: usize = 64;
 
-/// What `Versioned` adds to a call.
+/// What a member adds to a call.
 #[derive(Deserialize)]
 struct Caller {
-    release: Option<String>,
+    release: String,
+    #[serde(default)]
+    unprotected: bool,
 }
 
 /// The versions that members have reported to this PD.
 #[derive(Default)]
-pub(crate) struct Versions(Mutex<BTreeMap<(Role, String), String>>);
+pub(crate) struct Versions(Mutex<BTreeMap<(Role, String), Caller>>);
 
 impl Versions {
     /// Notes the version in the `payload` of an authorized request, if that is a heartbeat.
@@ -29,25 +32,36 @@ impl Versions {
         if !matches!(request, NodeHeartbeat { .. } | SyncerHeartbeat { .. } | PdHeartbeat { .. }) {
             return;
         }
-        let version = serde_json::from_slice::<Caller>(payload).ok().and_then(|it| it.release);
+        let caller = serde_json::from_slice::<Caller>(payload).ok();
         let (mut known, key) = (self.0.lock(), (member.role, member.name.clone()));
         known.remove(&key);
-        if let Some(version) = version.filter(|_| known.len() < MEMBERS_MAX) {
-            known.insert(key, version.chars().take(VERSION_CHARS_MAX).collect());
+        if let Some(caller) = caller.filter(|_| known.len() < MEMBERS_MAX) {
+            let release = caller.release.chars().take(VERSION_CHARS_MAX).collect();
+            known.insert(key, Caller { release, ..caller });
         }
     }
 
-    /// Fills in `health.versions` of this PD's own status, and forgets former members.
+    /// Adds what the members have reported to this PD's own status, and forgets former members.
     pub(crate) fn add_to(&self, status: &mut ClusterStatus) {
         let Some(health) = &mut status.health else { return };
         let mut known = self.0.lock();
         let mut before = std::mem::take(&mut *known);
         for member in &health.members {
             let (role, name) = (member.role, member.name.clone());
-            let own = member.leads.then(|| VERSION.to_owned());
-            let Some(version) = own.or(before.remove(&(role, name.clone()))) else { continue };
-            known.insert((role, name.clone()), version.clone());
+            let own =
+                member.leads.then(|| Caller { release: VERSION.to_owned(), unprotected: false });
+            let Some(caller) = own.or(before.remove(&(role, name.clone()))) else { continue };
+            let version = caller.release.clone();
+            known.insert((role, name.clone()), caller);
             health.versions.push(MemberVersion { role, name, version });
+        }
+        let unprotected = known.iter().filter(|(_, caller)| caller.unprotected);
+        let names: Vec<&str> = unprotected.map(|((_, name), _)| name.as_str()).collect();
+        if !names.is_empty() {
+            health.notices.push(format!(
+                "remote clients need no password at {}: set requirepass_file or protected_mode",
+                names.join(", ")
+            ));
         }
     }
 }

@@ -206,6 +206,11 @@ async fn ask(pd: &str) -> Result<ClusterStatus, NoStatus> {
     if answer.status == 503 {
         return Err(follows(pd, &answer.body));
     }
+    if answer.status == 403
+        && let Ok(Refusal { error: Some(error), .. }) = serde_json::from_slice(&answer.body)
+    {
+        return Err(unreachable(error));
+    }
     if !answer.is_ok() {
         return Err(unreachable(format!(
             "returned status {}: is this a PD's HTTP port?",

@@ -64,7 +64,7 @@ pub fn start(args: &LogArgs, kind: Kind) -> anyhow::Result<()> {
         Kind::Server => SERVER_LEVELS,
         Kind::Command => COMMAND_LEVELS,
     });
-    let filter = EnvFilter::try_new(released::with_current_paths(levels))
+    let filter = EnvFilter::try_new(with_quiet_libraries(released::with_current_paths(levels)))
         .map_err(|error| Exit::usage(format!("--log {levels}: {error}")))?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     let repeats = args.log.is_none().then(Repeats::default);
@@ -86,6 +86,17 @@ pub fn start(args: &LogArgs, kind: Kind) -> anyhow::Result<()> {
         SET_FILTER.get_or_init(|| set_filter);
     }
     Ok(())
+}
+
+/// Keeps a general `debug` or `trace` from reaching libraries that `levels` does not name. OpenRaft
+/// alone would log megabytes per second.
+fn with_quiet_libraries(levels: String) -> String {
+    let mut general = levels.split(',').filter_map(|word| word.parse::<LevelFilter>().ok());
+    if general.any(|level| level > LevelFilter::INFO) {
+        format!("{SERVER_LEVELS},{levels}")
+    } else {
+        levels
+    }
 }
 
 fn setter<S: 'static>(handle: Handle<EnvFilter, S>) -> SetFilter {

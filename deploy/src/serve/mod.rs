@@ -22,6 +22,11 @@ pub fn runtime(threads: Option<usize>) -> anyhow::Result<Runtime> {
     builder.enable_all().thread_name("flotilla").build().context("cannot start threads")
 }
 
+/// Makes all files that this process creates private to its user, including those of libraries.
+fn keep_files_private() {
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+}
+
 /// Runs a command that waits for the network.
 pub fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = runtime(None)?;

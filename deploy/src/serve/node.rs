@@ -1,5 +1,6 @@
 //! `flotilla node`: runs a storage node, as a cluster member or standalone.
 
+mod bind;
 mod repair;
 mod security;
 
@@ -47,11 +48,14 @@ pub struct NodeArgs {
     #[arg(long, requires = "standalone", conflicts_with_all = ["api_port", "config"])]
     no_api: bool,
     #[command(flatten)]
+    bind: bind::BindArgs,
+    #[command(flatten)]
     security: security::SecurityArgs,
 }
 
 /// Serves until it is told to end.
 pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
+    serve::keep_files_private();
     if let Some(command) = args.command {
         return repair::run(command);
     }
@@ -60,7 +64,8 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
         (None, Some(dir)) => {
             let config = args.security.apply(Config::standalone(dir, args.port));
             let api = standalone_api(args.port, args.api_port, args.no_api);
-            ((Config { partitions: args.partitions, api, ..config }, Default::default()), true)
+            let config = Config { partitions: args.partitions, api, ..config };
+            (args.bind.apply(config), true)
         }
         (None, None) => return Err(Exit::usage("pass --config, or --standalone and --dir")),
     };
@@ -157,7 +162,8 @@ mod tests {
         // Not `env!`: two checkouts may share what is built.
         let root = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap());
         let file = |name| root.join("examples").join(name);
-        let node = flotilla_node::config::Config::load(&file("node.toml")).unwrap();
+        let (node, options) = super::Config::load_with_options(&file("node.toml")).unwrap();
+        assert!(options.protected_mode);
         let syncer = flotilla_syncer::Config::load(&file("syncer.toml")).unwrap();
         let mut pd = flotilla_pd::Config::load(&file("pd.toml")).unwrap();
         assert_eq!((node.cluster, syncer.cluster), (pd.cluster, pd.cluster));

@@ -24,10 +24,11 @@ pub struct PdArgs {
 
 /// Serves until it is told to end or cannot go on.
 pub fn run(args: PdArgs) -> anyhow::Result<ExitCode> {
-    let config = Config::load(&args.config).map_err(Exit::usage)?;
+    let (config, options) = Config::load_with_options(&args.config).map_err(Exit::usage)?;
+    serve::keep_files_private();
     serve::metric_help::install();
     let reloader = Reloader::new(Some(&args.config))?;
-    report::pd(&config).log(Some(&args.config));
+    report::pd(&config, &options).log(Some(&args.config));
     let runtime = serve::runtime(None)?;
     if let Some(file) = args.recover_from {
         let map = read_map(&file).with_context(|| format!("cannot read {}", file.display()))?;
@@ -40,7 +41,7 @@ pub fn run(args: PdArgs) -> anyhow::Result<ExitCode> {
     runtime.block_on(async {
         let mut stop = Stop::listen()?;
         reloader.spawn()?;
-        let mut pd = Pd::start(config).await.map_err(explain)?;
+        let mut pd = Pd::start_with(config, options).await.map_err(explain)?;
         tokio::select! {
             signal = stop.asked() => tracing::info!(signal, "stopping"),
             reason = pd.failed() => anyhow::bail!("PD cannot continue: {reason}"),

@@ -19,6 +19,7 @@ pub struct SyncerArgs {
 /// Serves until it is told to end.
 pub fn run(args: SyncerArgs) -> anyhow::Result<ExitCode> {
     let config = Config::load(&args.config).map_err(Exit::usage)?;
+    serve::keep_files_private();
     serve::metric_help::install();
     let reloader = Reloader::new(Some(&args.config))?;
     report::syncer(&config).log(Some(&args.config));

@@ -22,6 +22,7 @@ mod expiry;
 mod field_expiry;
 mod frameworks;
 mod full_state;
+mod guards;
 mod handover;
 mod hangup;
 mod harness;

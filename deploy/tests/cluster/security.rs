@@ -108,7 +108,7 @@ fn a_user_of_one_database_cannot_reach_or_watch_the_others() {
     app.call(&["AUTH", "app", "abc"]);
     app.becomes(&["EXISTS", "a"], "0");
     let shared = "CONFIG SET notify-keyspace-events KA";
-    for denied in ["SELECT default", "MOVE a 0", "COPY a a DB 2", "FLUSHALL", "MONITOR", shared] {
+    for denied in ["SELECT default", "MOVE a 2", "COPY a a DB 2", "FLUSHALL", "MONITOR", shared] {
         let error = app.try_call(&denied.split(' ').collect::<Vec<_>>()).unwrap_err();
         assert!(error.starts_with("NOPERM"), "{denied}: {error}");
     }

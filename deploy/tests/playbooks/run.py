@@ -152,7 +152,10 @@ class Scenario:
         commands = re.search(r"```sh\n(.*?)\n```", page, re.DOTALL)[1].splitlines()
         assert len(commands) <= 5, commands
         self.boot_hosts((REPOSITORY / "deploy/examples/two-regions.toml").read_text())
-        outputs = [self.shell(command) for command in commands]
+        outputs = [self.shell(command) for command in commands[:2]]
+        # The manual's choice for a trusted network. The stretched cluster has a password instead.
+        self.shell("sed -i 's/^protected_mode = true/protected_mode = false/' topology.toml")
+        outputs += [self.shell(command) for command in commands[2:]]
         assert len(re.findall(r"link to \w+: live", outputs[-1])) == 2, outputs[-1]
         assert len(self.processes()) == 10
         for (name, _), pid in self.processes().items():

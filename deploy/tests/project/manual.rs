@@ -38,6 +38,8 @@ fn the_configuration_page_lists_every_key() {
         if *folder == "node" {
             // `listen` has one more key than the type that it is read into.
             types.keys("ListenApi", "", &mut keys);
+        }
+        if matches!(*folder, "node" | "pd") {
             types.keys("Options", "", &mut keys);
         }
         assert_same(file, &keys, &listed);

@@ -5,6 +5,7 @@
 
 pub mod dns;
 mod exposition;
+pub mod hosts;
 pub mod http;
 pub mod http_client;
 pub mod pd_client;

@@ -143,8 +143,15 @@ impl BatchBody {
 impl TxnBody {
     pub(super) fn into_txn(self) -> Result<Txn, Failure> {
         let conditions = self.conditions.into_iter().enumerate().map(|(index, item)| {
+            // Clients with one type for all conditions may send an empty value.
+            let has_value = item.value.as_ref().is_some_and(|it| !it.0.is_empty());
             let value = || item.value.map(|it| it.0).ok_or_else(|| no_value("conditions", index));
             let compare = match item.op {
+                CompareOp::Exists | CompareOp::NotExists if has_value => {
+                    return Err(Failure::invalid(&format!(
+                        "conditions[{index}]: `exists` and `not_exists` take no `value`: remove it"
+                    )));
+                }
                 CompareOp::Exists => Compare::Exists,
                 CompareOp::NotExists => Compare::NotExists,
                 CompareOp::Equal => Compare::Equal(value()?),

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use flotilla_net::hosts::is_allowed;
 
 /// Refuses a request that a web page may have caused. `hosts` are the allowed names.
 pub(super) fn check_sender(
@@ -39,17 +39,6 @@ pub(super) fn check_sender(
             ),
         )),
     }
-}
-
-fn is_allowed(host: &str, hosts: &[String]) -> bool {
-    let port = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|b| b.is_ascii_digit()));
-    let name = port.map_or(host, |(name, _)| name);
-    let bracketed = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let is_name = |allowed: &str| allowed == "*" || name.eq_ignore_ascii_case(allowed);
-    name.parse::<Ipv4Addr>().is_ok()
-        || bracketed.is_some_and(|address| address.parse::<Ipv6Addr>().is_ok())
-        || is_name("localhost")
-        || hosts.iter().any(|allowed| is_name(allowed))
 }
 
 /// Refuses a body that is not declared as JSON.

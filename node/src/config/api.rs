@@ -54,10 +54,7 @@ impl ApiConfig {
         if !(1..=CONNECTIONS_MAX).contains(&self.connections_max) {
             problems.push(format!("api.connections_max must be 1 to {CONNECTIONS_MAX}"));
         }
-        let is_name = |host: &str| host.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
-        for host in self.hosts.iter().filter(|host| *host != "*" && !is_name(host)) {
-            problems.push(format!("api.hosts (`{host}`) must be names without a port, or `*`"));
-        }
+        problems.extend(flotilla_net::hosts::problems("api.hosts", &self.hosts));
         problems
     }
 }

@@ -1,6 +1,8 @@
-//! The keys of a node's file that are newer than [`Config`](super::Config). Programs build that
+//! The keys of a node's file that are newer than [`Config`]. Programs build that
 //! struct with literals, so it cannot get more fields.
 
+use super::Config;
+use flotilla_net::hosts::is_loopback;
 use flotilla_topology::lenient;
 use serde::Deserialize;
 
@@ -13,10 +15,30 @@ pub struct Options {
     /// from release 0.1.0, otherwise `Shard`.
     #[serde(deserialize_with = "some_word")]
     pub cluster_port_keys: Option<ClusterPortKeys>,
+    /// Whether only clients on loopback may log in as a user that has no password.
+    #[serde(deserialize_with = "lenient::flag")]
+    pub protected_mode: bool,
 }
 
 impl Options {
-    pub(super) const KEYS: [&str; 1] = ["cluster_port_keys"];
+    pub(super) const KEYS: [&str; 2] = ["cluster_port_keys", "protected_mode"];
+
+    /// The warning for a node whose user `default` has no password. `None` if other machines cannot
+    /// reach its data anyway.
+    pub fn warning_without_password(&self, config: &Config) -> Option<String> {
+        let needs_certificate = config.client_tls.as_ref().is_some_and(|tls| {
+            tls.ca.is_some() && !tls.client_cert_optional && !tls.allow_plaintext
+        });
+        let ports = [&config.listen.resp, &config.listen.cluster_resp];
+        let ports = ports.into_iter().chain(&config.api.listen).map(String::as_str);
+        let open: Vec<_> = ports.filter(|it| !it.is_empty() && !is_loopback(it)).collect();
+        (!open.is_empty() && !self.protected_mode && !needs_certificate).then(|| {
+            format!(
+                "remote clients need no password at {}: set requirepass_file or protected_mode",
+                open.join(", ")
+            )
+        })
+    }
 }
 
 fn some_word<'de, D: serde::Deserializer<'de>>(

@@ -98,7 +98,7 @@ impl Error {
             "CROSSSLOT" => return Error::not_applied(Reason::NotAtomic, NOT_ATOMIC),
             "TRYAGAIN" | "LOADING" => Reason::Unavailable,
             "NOAUTH" | "WRONGPASS" => Reason::Unauthenticated,
-            "NOPERM" => Reason::Forbidden,
+            "NOPERM" | "DENIED" => Reason::Forbidden,
             "WRONGTYPE" => Reason::WrongType,
             "READONLY" => Reason::ReadOnly,
             _ => {

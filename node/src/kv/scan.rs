@@ -35,6 +35,7 @@ async fn page(mut call: Call, parts: Arc<Parts>, scan: Scan) -> Result<Page, Rep
     call.begin(std::slice::from_ref(&command), false).await?;
     let view = call.view()?;
     let _turn = call.wait(parts.scans.acquire()).await?;
+    call.check_rights(&command)?;
     let found = parts.router.clone().scan_strings(view, scan.prefix, scan.after, scan.limit).await;
     call.count(&command, found.as_ref().err().unwrap_or(&Reply::Ok));
     let found = found?;

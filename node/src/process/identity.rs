@@ -13,6 +13,7 @@ use flotilla_base::{checked_json, files};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 /// Newest layout of a data directory that this code writes and opens.
@@ -86,7 +87,7 @@ pub fn open(
     let name = || dir.display().to_string();
     let io = |source| IdentityError::Io { dir: name(), source };
     let foreign = |problem| IdentityError::Foreign { dir: name(), problem };
-    std::fs::create_dir_all(dir).map_err(io)?;
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io)?;
     let path = dir.join(FILE);
     let copy = restore_from_copy(dir).map_err(io)?;
     let text = match std::fs::read(&path) {

@@ -183,7 +183,7 @@ impl Node {
         let client_tls = security::client_tls(&config)?;
         let integrity = open_checked(&config, standalone).await?;
         // The directory is locked by now, so `flotilla user --dir` cannot run concurrently.
-        let users = security::open_users(&config, tls.as_ref()).await?;
+        let users = security::open_users(&config, &options, tls.as_ref()).await?;
         let (engine, logs) = (integrity.engine.clone(), integrity.logs.clone());
         let threads = match embedding {
             Some(embedding) => embedding.threads(),
@@ -263,9 +263,13 @@ impl Node {
             let pd = pd.with_own_process_id();
             cluster_port::start(&config.dir, pd.map().as_deref(), &places, &stop)
                 .map_err(unusable)?;
-            security::follow_users(users, pd.clone(), keeper.clone(), stop.clone());
+            security::follow_users(users.clone(), pd.clone(), keeper.clone(), stop.clone());
             own_pd = Some(pd.clone());
             groups::join(keeper.clone(), pd, info, identity.directory, stop.clone()).await?;
+        }
+        if let Some(warning) = options.warning_without_password(&config) {
+            let warn = security::warn_while_unprotected(users, warning, own_pd.clone());
+            tokio::spawn(stop.clone().run_until_cancelled_owned(warn));
         }
         let access = Access::start(&config, api_port, (&server, &router, &keeper), own_pd);
         report::start(&config, &keeper, &router, server.activity(), &stop);

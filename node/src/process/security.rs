@@ -2,7 +2,7 @@
 
 use super::StartError;
 use super::groups::GroupKeeper;
-use crate::config::Config;
+use crate::config::{Config, Options};
 use crate::users::Users;
 use flotilla_net::pd_client::{PdClient, read_map};
 use flotilla_net::tls::Tls;
@@ -15,23 +15,31 @@ pub(super) fn client_tls(config: &Config) -> Result<Option<ClientTls>, StartErro
     Ok(config.client_tls.as_ref().map(ClientTls::load).transpose()?)
 }
 
-/// Reads the users from the data directory. A cluster member, which has `tls`, also asks PD.
+/// The node's users, under its `protected_mode`.
 pub(super) async fn open_users(
     config: &Config,
+    options: &Options,
     tls: Option<&Tls>,
 ) -> Result<Arc<Users>, StartError> {
+    let mut users = read_users(config, tls).await?;
+    users.protected_mode = options.protected_mode;
+    Ok(Arc::new(users))
+}
+
+/// Reads the users from the data directory. A cluster member, which has `tls`, also asks PD.
+async fn read_users(config: &Config, tls: Option<&Tls>) -> Result<Users, StartError> {
     let (dir, password) = (&config.dir, config.password()?);
     let Some(tls) = tls else {
         let users = Users::standalone(dir, password.as_deref());
         let failed = |source| StartError::Directory { dir: dir.display().to_string(), source };
-        return users.map(Arc::new).map_err(failed);
+        return users.map_err(failed);
     };
     let cached = read_map(&dir.join("map.json")).ok().filter(|map| map.cluster == config.cluster);
     let users = Users::member(dir, password.as_deref(), cached.map(|map| map.users_version));
     if users.accounts().is_known() {
         users.catch_up(&PdClient::new(config.pd.clone(), tls.clone())).await;
     }
-    Ok(Arc::new(users))
+    Ok(users)
 }
 
 /// Keeps a member's users current until `stop`. The node is not ready before it knows them.
@@ -51,4 +59,22 @@ pub(super) fn follow_users(
         };
         tokio::join!(users.follow(pd), note_known);
     }));
+}
+
+/// Logs `warning` whenever clients come to need no login, and reports that state to PD.
+pub(super) async fn warn_while_unprotected(
+    users: Arc<Users>,
+    warning: String,
+    pd: Option<PdClient>,
+) {
+    let (mut accounts, mut was_open) = (users.watch(), false);
+    accounts.mark_changed();
+    while accounts.changed().await.is_ok() {
+        let is_open = accounts.borrow_and_update().admits_anonymous();
+        if is_open && !was_open {
+            tracing::warn!("{warning}");
+        }
+        pd.iter().for_each(|pd| pd.report_unprotected(is_open));
+        was_open = is_open;
+    }
 }

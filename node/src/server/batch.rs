@@ -171,17 +171,20 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let exec = request.first().is_some_and(|name| name.eq_ignore_ascii_case(b"exec"));
         let command = match self.check(request) {
             Ok(command) => command,
-            Err(reply) => {
-                self.session.shared.stats.refused(&self.session.record, &reply);
-                let reply = self.session.transaction.refused(exec, reply);
-                self.session.shared.stats.error(&reply);
-                return self.answer(reply);
-            }
+            Err(reply) => return self.refuse(exec, reply),
         };
         if self.session.pushes.is_some() {
             return Box::pin(self.request_with_pushes(command)).await;
         }
         self.dispatch(command).await
+    }
+
+    /// Answers a request that is not executed. An open transaction fails with it.
+    fn refuse(&mut self, is_exec: bool, reply: Reply) {
+        self.session.shared.stats.refused(&self.session.record, &reply);
+        let reply = self.session.transaction.refused(is_exec, reply);
+        self.session.shared.stats.error(&reply);
+        self.answer(reply)
     }
 
     /// Executes, queues or collects a command that the client may send.
@@ -226,6 +229,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             self.flush().await;
             if self.end.is_some() {
                 return;
+            }
+            if let Err(reply) = self.session.resolve_database(&mut command) {
+                return self.refuse(false, reply);
             }
             self.session.written.note_targets(&command);
             if command.spec.family == Family::Search {
@@ -332,22 +338,29 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let (shared, record) = (self.session.shared.clone(), self.session.record.clone());
         record.update(|state| state.command = command.spec.name);
         let blocked = BlockedClient::begin(shared.clone(), record.clone());
-        let mut served = shared.backend.clone().wait(view, command, blocked);
-        while self.end.is_none() {
+        let mut served = shared.backend.clone().wait(view, command.clone(), blocked);
+        let (mut users, mut denial) = (shared.users.watch(), None);
+        users.mark_changed(); // they may have changed since the command was authorized
+        while self.end.is_none() && denial.is_none() {
             tokio::select! {
-                biased; // a disconnect is noticed before anything is begun for the client
+                biased; // nothing is begun for a client that has disconnected or lost its rights
                 end = self.socket.watch(queued, self.stop) => self.end = Some(end),
+                Ok(()) = users.changed() => denial = self.session.authorize(&command).err(),
                 reply = &mut served => return reply,
                 () = record.mailbox.ready() => self.end = Box::pin(self.write_pushes()).await.err(),
             }
         }
         // A pop that has already started completes, and its reply is still sent.
         record.end_wait(Ended::Gone);
-        served.await
+        let reply = served.await.filter(|_| denial.is_none() || command.spec.is_write());
+        reply.or(denial.filter(|_| !self.session.closing))
     }
 
     /// Queues a command after MULTI.
-    fn queue(&mut self, command: Command) {
+    fn queue(&mut self, mut command: Command) {
+        if let Err(reply) = self.session.resolve_database(&mut command) {
+            return self.refuse(false, reply);
+        }
         let container = command.args.len() > 1 && is_container(command.spec.id);
         let known = subcommand(command.spec.id, &command.args);
         let reply = match known.err().filter(|_| container) {
@@ -454,7 +467,12 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     async fn txn(&mut self, args: &[Bytes]) -> Reply {
         match (Transaction::parse(args), self.session.view()) {
             (Err(reply), _) | (_, Err(reply)) => reply,
-            (Ok(transaction), Ok(view)) => {
+            (Ok(mut transaction), Ok(view)) => {
+                for command in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
+                    if let Err(reply) = self.session.resolve_database(command) {
+                        return reply;
+                    }
+                }
                 match scripting::prepare_all(self.session, transaction).await {
                     Ok(transaction) => self.transact(view, transaction).await,
                     Err(reply) => reply,
@@ -561,6 +579,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             self.session.sub_batch_size.note(commands, bytes);
             if !self.may_gather(GATHERED_BYTES) && !last {
                 self.write_answered().await;
+                // A client can put off the rest of its pipeline by not reading.
+                if self.end.is_none() && self.session.is_revoked(&sub_batch) {
+                    self.end = Some(End::Because("killed"));
+                }
             }
         }
     }

@@ -155,7 +155,7 @@ impl Call {
         match credentials {
             Credentials::Owner => self.session.namespace = DEFAULT_NAMESPACE.to_owned(),
             Credentials::Anonymous if self.session.authenticated => {}
-            Credentials::Anonymous => return Err(Reply::error("NOAUTH Authentication required.")),
+            Credentials::Anonymous => return Err(self.session.login_required()),
             Credentials::Password { user, password } => {
                 self.session.authenticate(user, password)?;
             }
@@ -204,13 +204,19 @@ impl Call {
         let command = Command::parse(words).map_err(|error| error.reply())?;
         let name = display_name(&command);
         self.session.record.update(|state| state.command = name);
-        if !self.is_owner {
-            self.session.authorize(&command).inspect_err(|reply| {
-                self.session.shared.stats.refused(&self.session.record, reply);
-                self.session.shared.stats.error(reply);
-            })?;
-        }
+        self.check_rights(&command)?;
         Ok(command)
+    }
+
+    /// Checks a command against the user's current rights. Repeat it after every wait.
+    pub(crate) fn check_rights(&mut self, command: &Command) -> Result<(), Reply> {
+        if self.is_owner {
+            return Ok(());
+        }
+        self.session.authorize(command).inspect_err(|reply| {
+            self.session.shared.stats.refused(&self.session.record, reply);
+            self.session.shared.stats.error(reply);
+        })
     }
 
     /// The checks that the RESP parser makes for a connection.
@@ -245,7 +251,7 @@ impl Call {
                 backend.clone().execute_within(view, commands.to_vec(), limits).await;
             match replies.pop() {
                 Some(reply) => break reply,
-                None if self.await_memory(until).await => {}
+                None if self.await_memory(until).await => self.check_rights(&command)?,
                 None => break out_of_memory(),
             }
         };
@@ -285,6 +291,7 @@ impl Call {
         let shared = self.session.shared.clone();
         if shared.pause.may_be_on() {
             self.wait(shared.pause.over(writes)).await?;
+            commands.iter().try_for_each(|command| self.check_rights(command))?;
             self.started = Instant::now();
         }
         if shared.monitors.any() {

@@ -8,6 +8,7 @@ use super::listener::Shared;
 use super::session::{DEFAULT_NAMESPACE, Session};
 use crate::users::{Account, Users};
 use flotilla_group::messages::transaction::Transaction;
+use flotilla_net::hosts::is_loopback;
 use flotilla_protocol::acl::{Denied, PasswordHash, User, namespace_named};
 use flotilla_protocol::command::{
     Command, Family, Flags, Id, Place, Spec, is_container, subcommand,
@@ -17,6 +18,8 @@ use flotilla_topology::database::database_number;
 use std::sync::Arc;
 
 const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+const PROTECTED: &str = "DENIED this node is in protected mode, where only clients on loopback may \
+    log in without a password: give the user a password, or turn protected mode off";
 
 /// The user of a connection; `default` until it authenticates.
 pub(super) struct Login {
@@ -72,10 +75,23 @@ impl Session {
     fn settle(&mut self) {
         let Login { account, generation, provisional, .. } = &self.login;
         let user = &account.user;
-        self.authenticated |= user.is_enabled() && user.is_nopass();
+        self.authenticated |= user.is_enabled() && user.is_nopass() && !self.needs_password();
         let is_free = self.authenticated && !provisional && user.rights().is_unrestricted();
         self.record.update(|state| state.account = Some(account.clone()));
         self.login.unrestricted_at = if is_free { *generation } else { 0 };
+    }
+
+    /// Whether protected mode keeps this client from users that have no password.
+    fn needs_password(&self) -> bool {
+        self.shared.users.protected_mode && !is_loopback(&self.record.peer)
+    }
+
+    /// The reply to a client that has not logged in.
+    pub(super) fn login_required(&self) -> Reply {
+        if !self.needs_password() || !self.shared.users.accounts().admits_anonymous() {
+            return Reply::error("NOAUTH Authentication required.");
+        }
+        Reply::error(PROTECTED)
     }
 
     fn enter_home(&mut self) {
@@ -118,6 +134,14 @@ impl Session {
             self.log_denial("auth", b"AUTH", name, Context::TopLevel);
             return Err(Reply::error(WRONGPASS));
         };
+        if account.user.is_nopass() && self.needs_password() {
+            self.log_denial("auth", b"AUTH", name, Context::TopLevel);
+            return Err(if accounts.is_known() {
+                Reply::error(PROTECTED)
+            } else {
+                self.users_unknown()
+            });
+        }
         let (account, provisional) = (account.clone(), !accounts.is_known());
         let login = Login { account, generation, unrestricted_at: 0, provisional };
         // As in Redis, a login keeps the selected namespace, unless a default namespace is
@@ -161,7 +185,7 @@ impl Session {
             return Ok(());
         }
         if !self.authenticated {
-            return Err(Reply::error("NOAUTH Authentication required."));
+            return Err(self.login_required());
         }
         if self.login.provisional && !is_harmless(command, self.shared.backend.map().is_some()) {
             return Err(self.users_unknown());
@@ -181,6 +205,37 @@ impl Session {
         let name = self.login.account.name.as_bytes();
         self.log_denial(denied.reason(), denied.object(), name, context);
         Err(denied.reply())
+    }
+
+    /// Whether a change of the users forbids any of these commands, which were authorized before.
+    pub(super) fn is_revoked<'c>(&self, commands: impl IntoIterator<Item = &'c Command>) -> bool {
+        let accounts = self.shared.users.accounts();
+        let Some(account) = accounts.successor(&self.login.account) else { return true };
+        let is_denied = |command: &Command| {
+            let sent = flotilla_group::messages::script::unsealed(command);
+            self.check(&account.user, &self.namespace, sent.as_ref().unwrap_or(command)).is_err()
+        };
+        !Arc::ptr_eq(account, &self.login.account) && commands.into_iter().any(is_denied)
+    }
+
+    /// Replaces the target database 0 of MOVE or COPY with the one that `SELECT 0` means.
+    pub(super) fn resolve_database(&self, command: &mut Command) -> Result<(), Reply> {
+        let options = match command.spec.id {
+            Id::Move => &mut command.args[2..],
+            Id::Copy => &mut command.args[3..],
+            _ => return Ok(()),
+        };
+        let home = self.login.home();
+        for zero in options.iter_mut().filter(|word| word.as_ref() == b"0") {
+            let number = database_number(home).ok_or_else(|| {
+                Reply::error(format!(
+                    "ERR database 0 is the named namespace '{home}' for this user: to transfer a \
+                     key there, use DUMP and RESTORE"
+                ))
+            })?;
+            *zero = number.to_string().into();
+        }
+        Ok(())
     }
 
     /// Checks a command in the namespace `selected`, with the commands that it contains and all
@@ -220,9 +275,9 @@ impl Session {
 
     fn check_other_namespaces(&self, user: &User, command: &Command) -> Result<(), Denied> {
         let (rights, args) = (user.rights(), &command.args);
-        let check = |given: &[u8]| rights.check_namespace(namespace_named(given));
+        let check = |given: &[u8]| rights.check_namespace(selected_by(user, given));
         match command.spec.id {
-            Id::Select => rights.check_namespace(selected_by(user, &args[1])),
+            Id::Select => check(&args[1]),
             Id::Move => check(&args[2]),
             Id::Copy => {
                 let mut named =

@@ -26,6 +26,16 @@ const TRACE_BELOW: Duration = Duration::from_millis(1);
 const SAMPLES_MAX: usize = 160;
 
 const REDACTED: Bytes = Bytes::from_static(b"(redacted)");
+/// The settings of Redis and Valkey that hold credentials.
+const SECRET_SETTINGS: [&str; 7] = [
+    "requirepass",
+    "masterauth",
+    "masteruser",
+    "primaryauth",
+    "primaryuser",
+    "tls-key-file-pass",
+    "tls-client-key-file-pass",
+];
 
 /// One entry of the slow log.
 pub(super) struct Entry {
@@ -152,12 +162,12 @@ pub(super) fn is_secret(command: &Command, at: usize) -> bool {
     match command.spec.id {
         Id::Auth => at > 0,
         Id::Hello => follows("auth", 2),
-        Id::Config => {
-            let secrets = ["requirepass", "masterauth", "masteruser", "tls-key-file-pass"];
-            is(1, "set") && secrets.into_iter().any(|name| follows(name, 1))
+        Id::Config => is(1, "set") && SECRET_SETTINGS.into_iter().any(|name| follows(name, 1)),
+        Id::Acl if is(1, "dryrun") => {
+            at > 3 && ["auth", "hello", "config", "acl", "migrate"].iter().any(|name| is(3, name))
         }
-        _ if command.spec.name == "acl" => at > 1 && is(1, "setuser"),
-        _ if command.spec.name == "migrate" => follows("auth", 1) || follows("auth2", 2),
+        Id::Acl => at > 1 && is(1, "setuser"),
+        Id::Migrate => follows("auth", 1) || follows("auth2", 2),
         _ => false,
     }
 }

@@ -69,6 +69,12 @@ impl Accounts {
         &self.by_name[DEFAULT_USER]
     }
 
+    /// Whether the users are known, and a client needs no login.
+    pub(crate) fn admits_anonymous(&self) -> bool {
+        let default = &self.default_account().user;
+        self.known && default.is_enabled() && default.is_nopass()
+    }
+
     /// The present state of a user of an earlier version; `None` if it was deleted since.
     pub fn successor(&self, earlier: &Account) -> Option<&Arc<Account>> {
         self.by_name.get(&earlier.name).filter(|now| now.created == earlier.created)

@@ -1,5 +1,5 @@
 //! `users.json` in a node's data directory: the user table with a checksum, readable by its owner
-//! only. A missing file is a table that was never changed.
+//! only. A missing file is a table that was never changed, unless `users.required` exists.
 
 use super::edit::{Edit, EditError};
 use flotilla_base::{checked_json, files};
@@ -10,6 +10,8 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 const NAME: &str = "users.json";
+/// Records that a standalone node has had a `users.json`.
+const MARKER: &str = "users.required";
 /// Indentation makes the file several times larger than the table.
 const FILE_BYTES_MAX: u64 = 8 * USER_TABLE_BYTES_MAX as u64;
 
@@ -18,7 +20,7 @@ pub fn read_directory(dir: &Path) -> io::Result<UserTable> {
     let path = dir.join(NAME);
     let mut bytes = Vec::new();
     match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(UserTable::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return without_file(dir),
         Err(error) => return Err(about(&path, "cannot read", &error)),
         Ok(_) => {}
     }
@@ -29,6 +31,31 @@ pub fn read_directory(dir: &Path) -> io::Result<UserTable> {
             format!("{} is damaged: see docs/operate/security.md on lock-outs", path.display());
         io::Error::new(io::ErrorKind::InvalidData, line)
     })
+}
+
+fn without_file(dir: &Path) -> io::Result<UserTable> {
+    if !dir.join(MARKER).try_exists()? {
+        return Ok(UserTable::default());
+    }
+    Err(io::Error::other(format!(
+        "{NAME} is missing, and it held this node's users and passwords: put it back, or delete \
+         all users with `flotilla user reset --yes --dir {}`",
+        dir.display()
+    )))
+}
+
+/// Makes the loss of the file an error from now on, if it exists.
+pub(super) fn require(dir: &Path) -> io::Result<()> {
+    let marker = dir.join(MARKER);
+    if marker.exists() || !dir.join(NAME).exists() {
+        return Ok(());
+    }
+    files::replace(&marker, b"").map_err(|error| about(&marker, "cannot write", &error))
+}
+
+/// Writes the users of a standalone node.
+pub(super) fn write_only_copy(dir: &Path, table: &UserTable) -> io::Result<()> {
+    write(dir, table).and_then(|()| require(dir))
 }
 
 pub(super) fn write(dir: &Path, table: &UserTable) -> io::Result<()> {
@@ -69,12 +96,12 @@ pub fn edit_directory(dir: &Path, edit: &Edit) -> Result<usize, EditError> {
     let table = read_directory(dir).map_err(|error| EditError::Refused(error.to_string()))?;
     let (table, changed) = edit.apply(&table, None)?;
     if changed > 0 {
-        write(dir, &table).map_err(|error| EditError::Unknown(error.to_string()))?;
+        write_only_copy(dir, &table).map_err(|error| EditError::Unknown(error.to_string()))?;
     }
     Ok(changed)
 }
 
-/// Deletes all users of a standalone node that is stopped, even if its file is damaged.
+/// Deletes all users of a standalone node that is stopped, even if its file is damaged or lost.
 pub fn reset_directory(dir: &Path) -> Result<(), EditError> {
     let _lock = lock_exclusive(dir)?;
     write(dir, &UserTable::default()).map_err(|error| EditError::Unknown(error.to_string()))

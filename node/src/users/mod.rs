@@ -48,6 +48,8 @@ pub struct Users {
     saved: Mutex<u64>,
     /// The file could not be read at start, so there are users, whatever the cached map says.
     is_cache_damaged: bool,
+    /// See [`Options::protected_mode`](crate::config::Options::protected_mode).
+    pub(crate) protected_mode: bool,
 }
 
 impl Users {
@@ -56,9 +58,11 @@ impl Users {
         Users::new(requirepass, UserTable::default(), true)
     }
 
-    /// The users of a standalone node. A damaged file is an error: ignoring it would open the node.
+    /// The users of a standalone node. A damaged or lost file is an error: ignoring it would open
+    /// the node.
     pub fn standalone(dir: &Path, requirepass: Option<&str>) -> io::Result<Users> {
         let users = Users::new(requirepass, read_directory(dir)?, true);
+        file::require(dir)?;
         Ok(Users { dir: Some(dir.to_owned()), ..users })
     }
 
@@ -83,6 +87,7 @@ impl Users {
             accounts: watch::Sender::new(Arc::new(Accounts::new(table.into(), configured, known))),
             generation: AtomicU64::new(1),
             is_cache_damaged: false,
+            protected_mode: false,
         }
     }
 
@@ -145,7 +150,8 @@ impl Users {
 
     async fn save(&self, table: &Arc<UserTable>) -> io::Result<()> {
         let (Some(dir), table) = (self.dir.clone(), table.clone()) else { return Ok(()) };
-        tokio::task::spawn_blocking(move || file::write(&dir, &table)).await?
+        let write = if self.pd.is_some() { file::write } else { file::write_only_copy };
+        tokio::task::spawn_blocking(move || write(&dir, &table)).await?
     }
 
     fn publish(&self, table: Arc<UserTable>, known: bool) {

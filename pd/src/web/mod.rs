@@ -1,6 +1,7 @@
 //! PD's HTTP port: the dashboard and the same data as JSON. Read-only.
 
 mod assets;
+pub(crate) mod guard;
 mod overview;
 mod peers;
 mod stakes;

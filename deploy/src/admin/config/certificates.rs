@@ -43,7 +43,11 @@ impl Report {
     }
 }
 
-pub(super) fn node(report: &mut Report, config: &flotilla_node::config::Config) {
+pub(super) fn node(
+    report: &mut Report,
+    config: &flotilla_node::config::Config,
+    options: &flotilla_node::config::Options,
+) {
     if let Some(files) = &config.tls {
         report.certificate(files, (config.cluster, Role::Node, Some(&config.name)));
     }
@@ -53,7 +57,11 @@ pub(super) fn node(report: &mut Report, config: &flotilla_node::config::Config) 
             Err(error) => report.problems.push(format!("client_tls: {error}")),
         }
     }
-    let error = config.password().err().map(|error| error.to_string());
+    let password = config.password();
+    if let (Ok(None), Some(warning)) = (&password, options.warning_without_password(config)) {
+        report.warnings.push(format!("unless ACL rules protect the user `default`, {warning}"));
+    }
+    let error = password.err().map(|error| error.to_string());
     report.password_source(error, config.requirepass_file.as_deref());
 }
 

@@ -90,11 +90,11 @@ fn check(kind: Kind, file: &Path, text: &str) -> Result<Report, ConfigError> {
         Kind::State => return clusters::state(file),
         Kind::Node => {
             let (config, options) = flotilla_node::Config::load_with_options(file)?;
-            node(&config, &options).with(|report| certificates::node(report, &config))
+            node(&config, &options).with(|report| certificates::node(report, &config, &options))
         }
         Kind::Pd => {
-            let config = flotilla_pd::Config::load(file)?;
-            pd(&config).with(|report| certificates::pd(report, &config))
+            let (config, options) = flotilla_pd::Config::load_with_options(file)?;
+            pd(&config, &options).with(|report| certificates::pd(report, &config))
         }
         Kind::Syncer => {
             let config = flotilla_syncer::Config::load(file)?;

@@ -122,7 +122,8 @@ pub fn problems(deployment: &Deployment) -> Vec<Problem> {
     for host in &deployment.hosts.all {
         for process in &host.processes {
             let load = |path: &Path| match process.role {
-                Role::Pd => flotilla_pd::Config::load(path).map(|config| pds.push((host, config))),
+                Role::Pd => flotilla_pd::Config::load_with_options(path)
+                    .map(|(config, _)| pds.push((host, config))),
                 Role::Syncer => flotilla_syncer::Config::load(path).map(drop),
                 Role::Node | Role::Client => {
                     flotilla_node::Config::load_with_options(path).map(drop)

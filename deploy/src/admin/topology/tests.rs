@@ -76,7 +76,7 @@ fn trusts((bundle, _): &(String, String), (_, pem): &(String, String)) -> bool {
 fn two_regions_get_files_that_their_servers_and_tools_accept() {
     let folder = Folder::with(TWO_REGIONS);
     assert!(folder.render("").changed);
-    let node = Config::load(&folder.path("hosts/virginia-3/node.toml")).unwrap();
+    let (node, _) = Config::load_with_options(&folder.path("hosts/virginia-3/node.toml")).unwrap();
     assert_eq!((node.cluster, node.replica_port), (ClusterId(2), Some(6381)));
     assert_eq!(node.pd, ["10.0.2.11:7400"]);
     assert_eq!(node.advertised().resp, "10.0.2.13:6379");
@@ -107,7 +107,7 @@ fn two_regions_get_files_that_their_servers_and_tools_accept() {
 fn a_stretched_cluster_gets_its_round_trip_time_and_all_its_pds() {
     let folder = Folder::with(STRETCHED);
     folder.render("");
-    let node = Config::load(&folder.path("hosts/amsterdam-1/node.toml")).unwrap();
+    let (node, _) = Config::load_with_options(&folder.path("hosts/amsterdam-1/node.toml")).unwrap();
     assert_eq!((node.raft.rtt_ms, node.threads, node.limits.connections_max), (9.0, Some(2), 5000));
     assert_eq!(node.pd, ["10.0.1.11:7400", "10.0.2.11:7400"]);
     assert_eq!([node.advertised().resp, node.listen.resp], ["10.0.3.11:6390", "0.0.0.0:6390"]);
@@ -212,7 +212,7 @@ fn passwords_and_settings_stay_text() {
     folder.render("");
     assert_eq!(password_from_file(&folder.path("hosts/paris-1/password")).unwrap(), secret);
     assert_eq!(folder.read("hosts/virginia-2/extra.key"), "extra");
-    let node = Config::load(&folder.path("hosts/paris-1/node.toml")).unwrap();
+    let (node, _) = Config::load_with_options(&folder.path("hosts/paris-1/node.toml")).unwrap();
     assert_eq!(node.requirepass_file.unwrap(), Path::new("/etc/flotilla/password"));
     assert_eq!(node.client_tls.unwrap().cert, Path::new(&format!("/{secret}\n[listen]")));
     assert!(!folder.read("inventory.json").contains("{{"));
@@ -223,7 +223,7 @@ fn settings_that_a_server_would_refuse_are_refused_before_anything_is_written() 
     let two_pds = TWO_REGIONS.replacen("[\"node\"]", "[\"node\", \"pd\"]", 1);
     let partitioned = "id = 2\nsettings.pd.bootstrap.partitions = 4";
     for (text, cause) in [
-        (format!("{TWO_REGIONS}[settings.node]\nmemroy = 1"), "unknown field `memroy`"),
+        (format!("{TWO_REGIONS}settings.node.memroy = 1"), "unknown field `memroy`"),
         (format!("{TWO_REGIONS}settings.node.memory = 1"), "virginia-3: memory must be at least"),
         (format!("{TWO_REGIONS}[settings.syncer]\nmemory = 1"), "syncer.toml of host paris-2"),
         (two_pds, "paris-1 and paris-3 do not share one etcd"),

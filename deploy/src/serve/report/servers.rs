@@ -78,6 +78,7 @@ pub fn node(config: &NodeConfig, options: &flotilla_node::config::Options) -> Re
     report.pds(&config.pd);
     config.addresses().iter().for_each(|(key, address)| report.address(key, address));
     report.set("cluster_port_keys", options.cluster_port_keys.map(|keys| keys.word()));
+    report.set("protected_mode", options.protected_mode);
     report.set("replica_port", config.replica_port);
     config.tls.iter().for_each(|files| report.tls(files));
     let (file, env) = (config.requirepass_file.as_deref(), config.requirepass_env.as_deref());
@@ -131,7 +132,7 @@ fn node_resources(report: &mut Report, config: &NodeConfig) {
 }
 
 /// The report on a PD's configuration.
-pub fn pd(config: &flotilla_pd::Config) -> Report {
+pub fn pd(config: &flotilla_pd::Config, options: &flotilla_pd::config::Options) -> Report {
     let mut report = Report::default();
     report.name("name", &config.name);
     report.set("cluster", config.cluster);
@@ -141,6 +142,7 @@ pub fn pd(config: &flotilla_pd::Config) -> Report {
     report.path("topology", config.topology.as_ref());
     report.address("listen.rpc", &config.listen.rpc);
     report.address("listen.http", &config.listen.http);
+    report.set("http_hosts", &options.http_hosts);
     report.address("advertise", config.advertise.as_ref().unwrap_or(&config.listen.rpc));
     report.tls(&config.tls);
     let bootstrap = &config.bootstrap;

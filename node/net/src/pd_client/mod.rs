@@ -15,12 +15,13 @@ use crate::transport::{Class, Client, Expect, RpcError, kinds};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::{checked_json, files};
-use flotilla_topology::api::{ClusterMap, PdCall, PdRequest, PdResponse};
+use flotilla_topology::api::{ClusterMap, PdCall, PdRequest, PdResponse, Versioned};
 use flotilla_topology::ids::{Epoch, GroupId, Role};
 use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -96,12 +97,22 @@ impl Drop for Watcher {
 struct Core {
     tls: Tls,
     process: u64,
+    unprotected: AtomicBool,
     pds: Mutex<Pds>,
     map_file: Option<PathBuf>,
     /// The version of the map in the file. Locked during a write, so that an older map cannot
     /// overwrite a newer one.
     kept: tokio::sync::Mutex<Option<MapVersion>>,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
+}
+
+/// A call with what [`PdClient::report_unprotected`] has set, which earlier releases ignore.
+#[derive(serde::Serialize)]
+struct Envelope<'a> {
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unprotected: bool,
+    #[serde(flatten)]
+    call: Versioned<'a, PdCall<&'a PdRequest>>,
 }
 
 /// Orders saved maps: the epoch, then the next group id.
@@ -127,6 +138,7 @@ impl PdClient {
         let core = Core {
             tls,
             process: *PROCESS,
+            unprotected: AtomicBool::new(false),
             pds: Mutex::new(Pds { configured: addrs, clients }),
             map_file: None,
             kept: tokio::sync::Mutex::default(),
@@ -159,6 +171,11 @@ impl PdClient {
         }
         core.map_file = Some(file);
         self
+    }
+
+    /// Tells PD with every later call whether this node serves remote clients without a password.
+    pub fn report_unprotected(&self, unprotected: bool) {
+        self.core.unprotected.store(unprotected, Ordering::Relaxed);
     }
 
     /// Appears to PD as a process of its own, so that PD can tell apart two nodes that one program
@@ -238,8 +255,10 @@ impl Core {
             level: FormatLevel::CURRENT,
             request,
         };
-        let payload = serde_json::to_vec(&flotilla_topology::api::Versioned::current(&call))
-            .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
+        let unprotected = self.unprotected.load(Ordering::Relaxed);
+        let payload =
+            serde_json::to_vec(&Envelope { unprotected, call: Versioned::current(&call) })
+                .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
         let payload = Bytes::from(payload);
         let end = Instant::now() + deadline;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);

@@ -15,6 +15,7 @@ mod denied;
 #[cfg(feature = "lab")]
 pub mod fuzz;
 mod key_access;
+mod modules;
 mod password;
 mod rights;
 mod rule_error;

@@ -86,6 +86,18 @@ impl Rights {
         if self.selectors.iter().any(allows) { Ok(()) } else { Err(Denied::Key(key.clone())) }
     }
 
+    /// Checks that `command` may write every key that has one of these prefixes.
+    pub fn check_write_prefixes(
+        &self,
+        command: &Command,
+        prefixes: &[Bytes],
+    ) -> Result<(), Denied> {
+        let named = self.selectors.iter().filter(|selector| selector.check_name(command).is_ok());
+        let results =
+            named.map(|one| prefixes.iter().try_for_each(|it| one.check_write_prefix(it)));
+        results.reduce(Result::or).unwrap_or(Err(Denied::Command(command.spec.name)))
+    }
+
     /// Checks the namespace of this name.
     pub fn check_namespace(&self, name: &[u8]) -> Result<(), Denied> {
         let matches = |glob: &String| glob_matches(glob.as_bytes(), name, false);

@@ -162,12 +162,20 @@ impl Selector {
     /// Applies `+name`, `-name`, `+@category` or `-@category`, given in lower case.
     fn add_command_rule(&mut self, rule: String) -> Result<(), Fault> {
         let (allow, name) = (rule.starts_with('+'), &rule[1..]);
-        let entries = match name.strip_prefix('@') {
+        if let Some(commands) = super::modules::commands_for(name) {
+            let mut rules = commands.iter().map(|command| format!("{}{command}", &rule[..1]));
+            return rules.try_for_each(|rule| self.add_command_rule(rule));
+        }
+        let mut entries = match name.strip_prefix('@') {
             Some(category) => {
                 catalog::members_of(category.as_bytes()).ok_or(Fault::UnknownCommand)?.to_vec()
             }
             None => catalog::entries_named(name),
         };
+        // `+@write` does not grant a restore, but a user who may not write must not have it.
+        if rule == "-@write" {
+            entries.extend(catalog::entries_named("flotilla|restore"));
+        }
         // Rules that were written for Redis may name commands that Flotilla refuses anyway.
         if entries.is_empty() && !name.starts_with('@') && refusal_of(name.as_bytes()).is_none() {
             let allowed = first_argument(allow, name)?;
@@ -177,7 +185,9 @@ impl Selector {
         self.first_arguments.retain(|(entry, _)| !entries.contains(entry));
         entries.into_iter().for_each(|entry| self.allowed[entry] = allow);
         // The new rule decides everything that these earlier ones did.
-        self.command_rules.retain(|earlier| !catalog::covers(name, &earlier[1..]));
+        self.command_rules.retain(|earlier| {
+            !catalog::covers(name, &earlier[1..]) || (allow && earlier == "-@write")
+        });
         push_within(&mut self.command_rules, rule, "command rules", RULES_MAX)
     }
 
@@ -277,6 +287,11 @@ impl Selector {
             [word, prefix, ..] if word.eq_ignore_ascii_case(b"PREFIX") => prefix,
             _ => b"",
         };
+        self.check_write_prefix(prefix)
+    }
+
+    /// Checks that one pattern allows writing every key with this prefix.
+    pub(super) fn check_write_prefix(&self, prefix: &[u8]) -> Result<(), Denied> {
         let covers = |KeyPattern { glob, write, .. }: &KeyPattern| {
             *write && (glob == "*" || glob_covers(glob.as_bytes(), prefix))
         };

@@ -49,7 +49,7 @@ impl Subcommand {
     pub fn categories(&self) -> Vec<&'static str> {
         let all = [
             ("@keyspace", self.container == Id::Object || self.full_name == "flotilla|clean"),
-            ("@write", self.flags.has(Flags::WRITE)),
+            ("@write", self.flags.has(Flags::WRITE) && !self.flags.has(Flags::ADMIN)),
             ("@read", self.flags.has(Flags::READONLY)),
             ("@pubsub", self.flags.has(Flags::PUBSUB)),
             ("@stream", matches!(self.container, Id::Xgroup | Id::Xinfo)),

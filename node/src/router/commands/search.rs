@@ -10,6 +10,8 @@ use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outc
 use bytes::Bytes;
 use flotilla_eval::search::gather::{self, Incomplete, Results};
 use flotilla_eval::search::{Call, Request, Search};
+use flotilla_model::index::Definition;
+use flotilla_protocol::acl::Rights;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
@@ -58,8 +60,22 @@ impl Router {
         let session = SessionView { door: ClientPort::Plain, ..session };
         let groups = Groups { router: &self, session, map: &map, ids, deadline: self.deadline() };
         match &request {
-            Request::Create(definition) => groups.change(Call::Create(definition)).await,
+            Request::Create(definition) => {
+                check_change(&rights, &command, &definition.prefixes)?;
+                let reply = groups.change(Call::Create(definition)).await?;
+                if let Some(hint) = gather::prefix_hint(definition).filter(|_| reply == Reply::Ok) {
+                    tracing::warn!(index = %definition.name.escape_ascii(), "{hint}");
+                }
+                Ok(reply)
+            }
             Request::Drop { name, delete_hashes } => {
+                // Only a user who may not write all keys depends on the index's prefixes.
+                if check_change(&rights, &command, &[Bytes::new()]).is_err() {
+                    let found =
+                        groups.definition(name).await?.ok_or_else(|| request.unknown_index())?;
+                    let definition = Definition::from_wire(&found).map_err(unreadable)?;
+                    check_change(&rights, &command, &definition.prefixes)?;
+                }
                 if *delete_hashes {
                     groups.delete_hashes(name).await?;
                 }
@@ -82,6 +98,20 @@ impl Router {
             }
         }
     }
+}
+
+/// Creating or dropping an index needs the right to write all keys that it covers.
+fn check_change(rights: &[u8], command: &Command, prefixes: &[Bytes]) -> Result<(), Reply> {
+    let rights = Rights::from_wire(rights).map_err(unreadable)?;
+    rights.check_write_prefixes(command, prefixes).map_err(|_| {
+        Reply::error(
+            "NOPERM this user has no permissions to write all keys with the index's prefixes",
+        )
+    })
+}
+
+fn unreadable(error: flotilla_base::codec::DecodeError) -> Reply {
+    Reply::error(format!("ERR the rights to the index cannot be checked: {error}"))
 }
 
 impl Groups<'_> {
@@ -131,14 +161,18 @@ impl Groups<'_> {
         replies.into_iter().find(Reply::is_error).map_or(Ok(()), Err)
     }
 
+    /// The encoded definition of an index, if it exists.
+    async fn definition(&self, name: &Bytes) -> Result<Option<Bytes>, Reply> {
+        match gather::definition(self.ask_first(Call::Info(name)).await) {
+            Err(Incomplete::Failed(failure)) => Err(failure),
+            found => Ok(found.ok()),
+        }
+    }
+
     /// Deletes the hashes of an index, if it exists. A step with an unknown outcome is not
     /// repeated, because it could still be applied after the reply.
     async fn delete_hashes(&self, name: &Bytes) -> Result<(), Reply> {
-        let definition = match gather::definition(self.ask_first(Call::Info(name)).await) {
-            Ok(definition) => definition,
-            Err(Incomplete::Failed(failure)) => return Err(failure),
-            Err(_) => return Ok(()),
-        };
+        let Some(definition) = self.definition(name).await? else { return Ok(()) };
         let mut wrote = false;
         for group in &self.ids {
             let mut next = Some(Bytes::new());

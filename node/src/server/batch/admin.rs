@@ -48,7 +48,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
-    /// Waits while a pause holds this command back. False if the connection ends instead.
+    /// Waits while a pause holds this command back. False if the connection ends instead, or if
+    /// the command is refused because its user has lost a right meanwhile.
     pub(super) async fn wait_while_paused(&mut self, command: &Command) -> bool {
         let shared = self.session.shared.clone();
         let writes = match command.spec.id {
@@ -66,7 +67,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         let over = self.while_connected(shared.pause.over(writes)).await;
         self.session.record.update(|state| (state.paused, state.active) = (false, Instant::now()));
         shared.stats.waits(false);
-        over.is_some()
+        if over.is_none() {
+            return false;
+        }
+        let Err(denial) = self.session.authorize(command) else { return true };
+        self.refuse(command.spec.id == Id::Exec, denial);
+        false
     }
 
     /// Sends the replies so far and waits for `work`, unless the connection ends first. The time

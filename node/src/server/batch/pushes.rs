@@ -254,6 +254,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         };
         let options = options.on_top_of(self.session.pushes().tracking())?;
         self.session.may_track(self.session.login.account().user.rights(), &options.prefixes)?;
+        options.redirect.map_or(Ok(()), |client| self.session.may_redirect_to(client))?;
         let space = self.session.space()?;
         self.session.pushes().track(space, options).await
     }

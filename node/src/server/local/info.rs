@@ -8,6 +8,7 @@ use super::process::{Usage, human, os};
 use super::{cluster, replication};
 use bytes::Bytes;
 use flotilla_eval::counters::{EXPIRED_KEYS, KEYSPACE_HITS, KEYSPACE_MISSES};
+use flotilla_protocol::acl::namespace_named;
 use flotilla_protocol::resp::Reply;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
@@ -66,6 +67,12 @@ fn section(session: &Session, name: &str, title: &str, out: &mut String) {
             Some(own) => own.1 = value,
             None => fields.push((field, value)),
         }
+    }
+    if name == "keyspace" {
+        let rights = session.login.account().user.rights();
+        let may_use =
+            |number: &str| rights.check_namespace(namespace_named(number.as_bytes())).is_ok();
+        fields.retain(|(field, _)| field.strip_prefix("db").is_none_or(may_use));
     }
     if !out.is_empty() {
         out.push_str("\r\n");

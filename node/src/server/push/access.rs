@@ -64,6 +64,19 @@ impl Session {
             && pushes.tracking().is_none_or(|all| self.may_track(rights, &all.prefixes).is_ok())
     }
 
+    /// A user that is limited to some namespaces may send invalidations only to its own clients.
+    pub(in crate::server) fn may_redirect_to(&self, client: u64) -> Result<(), Reply> {
+        let own = self.login.account();
+        let target = self.shared.clients.find(client).and_then(|client| client.state().account);
+        if own.user.rights().namespaces().is_none() || target.is_some_and(|it| it.name == own.name)
+        {
+            return Ok(());
+        }
+        Err(Reply::error(
+            "NOPERM this user has no permissions to redirect to another user's client",
+        ))
+    }
+
     /// Broadcast tracking reveals the names of all keys with these prefixes, in every namespace
     /// that shares the selected one's channels.
     pub(in crate::server) fn may_track(

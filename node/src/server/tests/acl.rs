@@ -66,7 +66,7 @@ async fn a_user_starts_in_its_default_namespace_and_cannot_leave_its_namespaces(
     let fake = Fake::new();
     let rules = "~* +@all namespaces=jobs default-namespace=jobs";
     let (_server, plain, mut client) = with_user(fake.clone(), rules).await;
-    step(&mut client, "SELECT default\r\nCOPY a b DB 0", &NO_DEFAULT.repeat(2)).await;
+    step(&mut client, "SELECT default\r\nCOPY a b DB default", &NO_DEFAULT.repeat(2)).await;
     step(&mut client, "SET a 1\r\nSELECT 0\r\nGET a", "+OK\r\n+OK\r\n$1\r\n1\r\n").await;
     assert!(fake.batches.lock().iter().all(|(view, _)| view.namespace == NamespaceId(2)));
     // Commands before AUTH in a pipeline stay in the earlier namespace.
@@ -95,4 +95,29 @@ async fn a_node_that_does_not_know_its_users_serves_no_data() {
     let loading = "-LOADING this node has not received its cluster's ACL users yet, try again\r\n";
     let replies = talk(plain, b"PING\r\nGET a\r\nACL LIST\r\nAUTH app x\r\nCLIENT LIST\r\n").await;
     assert_eq!(replies, format!("+PONG\r\n{}", loading.repeat(4)));
+}
+
+#[tokio::test]
+async fn protected_mode_admits_remote_clients_only_with_a_password() {
+    use crate::server::direct::{Caller, Credentials};
+    let mut users = Users::in_memory(None);
+    users.protected_mode = true;
+    let server = Server::with_users(Fake::new(), ServerConfig::default(), users.into()).unwrap();
+    let plain = server.listen(ClientPort::Plain, "127.0.0.1:0").await.unwrap();
+    administer(plain, "ACL SETUSER app on >secret\r\nACL SETUSER guest on nopass").await;
+    let is_denied = |peer: &str, user: Option<&'static str>| {
+        let login = |user: &'static str| Credentials::Password {
+            user: user.into(),
+            password: "secret".into(),
+        };
+        let credentials = user.map_or(Credentials::Anonymous, login);
+        let caller =
+            Caller { credentials, namespace: None, peer: peer.into(), local: String::new() };
+        matches!(server.direct().open(&caller), Err(Reply::Error(line)) if line.starts_with(b"DENIED "))
+    };
+    let logins = [None, Some("default"), Some("guest"), Some("app")];
+    assert_eq!(logins.map(|user| is_denied("192.0.2.1:9", user)), [true, true, true, false]);
+    for local in ["127.0.0.1:9", "[::1]:9", "[::ffff:127.0.0.1]:9"] {
+        assert_eq!(logins.map(|user| is_denied(local, user)), [false; 4], "{local}");
+    }
 }

@@ -36,7 +36,7 @@ fn a_host_overrides_its_cluster_and_the_cluster_overrides_the_file() {
     let hosts = parsed(&text).hosts.all;
     let node = |host: &Host| host.processes.last().unwrap().settings.clone();
     let table = |text: &str| text.parse::<toml::Table>().unwrap();
-    let shared = "scripts = false\nlimits.connections_max = 5000\n";
+    let shared = "protected_mode = true\nscripts = false\nlimits.connections_max = 5000\n";
     assert_eq!(node(&hosts[0]), table(&format!("{shared}threads = 4")));
     assert_eq!(node(&hosts[2]), table(&format!("{shared}threads = 2\nlimits.arguments_max = 9")));
     assert_eq!((hosts[0].dir.as_str(), hosts[0].ports.resp), ("/srv/flotilla", 6379));

@@ -10,6 +10,7 @@ use super::options::Search;
 use super::words::error;
 use crate::commands::shared::args::{CommandResult, Stop, no_handler};
 use crate::limits::step;
+use crate::notify::Class;
 use crate::txn::secondary::replace_indexes;
 use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
@@ -158,6 +159,7 @@ fn delete_hashes(txn: &mut Txn<'_>, definition: &Definition, from: Bytes) -> Com
         if definition.covers(&key) {
             let key = txn.open(key, slot, Some(txn.read_head(&value)?))?;
             if key.ty == Some(Type::Hash) {
+                txn.notify(Class::GENERIC, "del", &key.name);
                 txn.delete(key);
                 txn.update_indexes()?;
             }

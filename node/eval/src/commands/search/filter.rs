@@ -1,6 +1,7 @@
 //! A query that is bound to the attributes of an index, and its evaluation on a hash's terms.
 
 use super::query::{Query, Tag, Test};
+use super::sigma;
 use super::words::{error, quoted};
 use bytes::Bytes;
 use flotilla_model::index::term::{self, Span};
@@ -87,6 +88,12 @@ impl Filter {
     }
 }
 
+fn spans_of(tag: &Tag, case_sensitive: bool) -> Vec<Span> {
+    let others = if case_sensitive { Vec::new() } else { sigma::spellings(&tag.text) };
+    let texts = others.iter().map(String::as_bytes).chain([&tag.text[..]]);
+    texts.map(|text| Span::of_tag(text, case_sensitive, tag.is_prefix)).collect()
+}
+
 fn condition(
     definition: &Definition,
     name: &Bytes,
@@ -98,8 +105,7 @@ fn condition(
         _ if !attribute.searchable => return Err("is NOINDEX, so it can only be sorted by"),
         (Kind::Numeric, Test::Range(min, max)) => Vec::from_iter(Span::of_numbers(*min, *max)),
         (Kind::Tag { case_sensitive, .. }, Test::Tags(tags)) => {
-            let span = |tag: &Tag| Span::of_tag(&tag.text, case_sensitive, tag.is_prefix);
-            term::disjoint(tags.iter().map(span).collect())
+            term::disjoint(tags.iter().flat_map(|tag| spans_of(tag, case_sensitive)).collect())
         }
         (Kind::Numeric, Test::Tags(_)) => return Err("is NUMERIC: write @field:[min max]"),
         (Kind::Tag { .. }, Test::Range(..)) => return Err("is a TAG: write @field:{tag}"),

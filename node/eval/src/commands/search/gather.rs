@@ -144,12 +144,13 @@ pub fn info(answers: Vec<Reply>, protocol: Protocol) -> Result<Reply, Incomplete
     }
     let definition = Definition::from_wire(&agreement.finish()?).map_err(|_| unreadable())?;
     let attributes = definition.attributes.iter().map(|it| attribute(it, protocol)).collect();
+    let hint = prefix_hint(&definition).map(|hint| ("hint", Reply::bulk(hint)));
     let covers = map([
         ("key_type", Reply::status("HASH")),
         ("prefixes", Reply::bulks(definition.prefixes)),
         ("default_score", Reply::Double(1.0)),
     ]);
-    Ok(map([
+    let fields = [
         ("index_name", Reply::Bulk(definition.name)),
         ("index_options", Reply::Array(Vec::new())),
         ("index_definition", covers),
@@ -160,7 +161,16 @@ pub fn info(answers: Vec<Reply>, protocol: Protocol) -> Result<Reply, Incomplete
         ("hash_indexing_failures", Reply::Int(0)),
         ("indexing", Reply::Int(building.into())),
         ("percent_indexed", Reply::Double(built / groups)),
-    ]))
+    ];
+    Ok(map(fields.into_iter().chain(hint)))
+}
+
+/// A hint for an index with a prefix that was probably meant as a pattern.
+pub fn prefix_hint(definition: &Definition) -> Option<&'static str> {
+    definition.prefixes.iter().any(|prefix| prefix.ends_with(b"*")).then_some(
+        "a prefix is not a pattern, so its * matches only a literal *: create the index without \
+         the *, or without PREFIX for all hashes",
+    )
 }
 
 fn attribute(attribute: &Attribute, protocol: Protocol) -> Reply {

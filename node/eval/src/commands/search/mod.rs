@@ -23,6 +23,7 @@ mod options;
 mod plan;
 mod query;
 mod schema;
+mod sigma;
 #[cfg(test)]
 mod tests;
 mod words;

@@ -1,0 +1,39 @@
+//! The flags that open a standalone node to other machines.
+
+use clap::Args;
+use flotilla_node::config::{Config, Options};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+/// Where a standalone node listens.
+#[derive(Debug, Args)]
+#[group(conflicts_with = "config")]
+pub struct BindArgs {
+    /// IP address of all ports of a standalone node, such as 0.0.0.0 in a container. Remote clients
+    /// need a password. Default: 127.0.0.1.
+    #[arg(long, value_name = "IP")]
+    bind: Option<IpAddr>,
+    /// With --bind, also serve remote clients that have no password.
+    #[arg(long, requires = "bind")]
+    no_protected_mode: bool,
+}
+
+impl BindArgs {
+    /// Moves the ports of a standalone configuration from loopback to the chosen address.
+    pub fn apply(self, mut config: Config) -> (Config, Options) {
+        let mut options = Options::default();
+        options.protected_mode = self.bind.is_some() && !self.no_protected_mode;
+        let ip = self.bind.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        if ip.is_unspecified() {
+            // Redis Cluster clients dial the advertised address, which cannot be a wildcard.
+            config.advertise = Some(config.listen.clone());
+        }
+        let listen = &mut config.listen;
+        let ports = [&mut listen.resp, &mut listen.cluster_resp, &mut listen.http];
+        for address in ports.into_iter().chain(&mut config.api.listen) {
+            if let Ok(local) = address.parse::<SocketAddr>() {
+                *address = SocketAddr::new(ip, local.port()).to_string();
+            }
+        }
+        (config, options)
+    }
+}

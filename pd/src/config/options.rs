@@ -1,0 +1,20 @@
+//! The keys of a PD's file that are newer than [`Config`](super::Config). Programs build that
+//! struct with literals, so it cannot get more fields.
+
+use flotilla_topology::lenient;
+use serde::Deserialize;
+
+/// Further settings of a PD. Field names are top-level keys of its file.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Options {
+    /// Names that requests for the dashboard and its JSON may have in their `Host` header, besides
+    /// IP addresses, `localhost` and the hosts of this PD's own addresses. `*` allows any.
+    #[serde(deserialize_with = "lenient::list")]
+    pub http_hosts: Vec<String>,
+}
+
+impl Options {
+    pub(super) const KEYS: [&str; 1] = ["http_hosts"];
+}
