@@ -33,8 +33,15 @@ const PAYLOAD_IN_MEMORY_MAX: u64 = 128 << 10;
 /// The keys asked for in one SCAN.
 const SCAN_COUNT: &[u8] = b"1000";
 /// Errors after which the same command may succeed.
-const TRANSIENT: [&[u8]; 6] =
-    [b"UNKNOWN ", b"TRYAGAIN ", b"LOADING ", b"BUSY ", b"MASTERDOWN ", b"NOMASTERLINK "];
+const TRANSIENT: [&[u8]; 7] = [
+    b"UNKNOWN ",
+    b"TRYAGAIN ",
+    b"LOADING ",
+    b"BUSY ",
+    b"MASTERDOWN ",
+    b"NOMASTERLINK ",
+    b"CLUSTERDOWN ",
+];
 
 trait Stream: Read + Write + Send {}
 impl<S: Read + Write + Send> Stream for S {}
@@ -167,17 +174,27 @@ impl Connection {
 
     pub(crate) fn refusal(&self, what: &str, line: &[u8]) -> Error {
         let message = format!("{} refused {what}: {}", self.peer, shown(line));
+        if line.starts_with(b"MOVED ") || line.starts_with(b"ASK ") {
+            return Error::Failed(format!(
+                "{message}; the slot has moved during the import: when the cluster is stable, copy \
+                 it again with --restart --flush (with --merge: --restart)"
+            ));
+        }
         if is_transient(line) { Error::Unavailable(message) } else { Error::Failed(message) }
     }
 
-    fn check_history(&mut self, id: &str) -> Result<()> {
+    fn check_history(&mut self, (id, offset): &(String, u64)) -> Result<()> {
         let info = self.call(&[b"INFO", b"replication"])?;
-        let has = |name| resp::info_field(&info, name).as_deref() == Some(id);
-        if has("master_replid") || has("master_replid2") {
+        let field = |name| resp::info_field(&info, name).unwrap_or_default();
+        if field("master_replid") == *id
+            || field("master_replid2") == *id
+                && field("second_repl_offset").parse().is_ok_and(|next: u64| next > *offset)
+        {
             return Ok(());
         }
-        let why = "has restarted or was replaced: run the command again";
-        Err(Error::Failed(format!("{} {why}", self.peer)))
+        // A server learns its ID from the data that it loads, and refuses PING until then.
+        self.call(&[b"PING"])?;
+        Err(history_lost(&self.peer))
     }
 
     pub(crate) fn select(&mut self, database: &str) -> Result<()> {
@@ -243,6 +260,15 @@ impl Connection {
     }
 }
 
+/// The source's data does not continue what the target has copied.
+pub(crate) fn history_lost(peer: &str) -> Error {
+    Error::Failed(format!(
+        "{peer} has restarted or was replaced, and may have lost data. The target keeps its keys, \
+         and may be the only copy: see the differences with --compare-only. If the source is \
+         right, --restart --flush copies it over the target's keys"
+    ))
+}
+
 pub(crate) fn is_transient(line: &[u8]) -> bool {
     TRANSIENT.iter().any(|prefix| line.starts_with(prefix))
 }
@@ -255,9 +281,13 @@ pub(crate) struct Client {
     timeout: Duration,
     /// The name that its connections have in CLIENT LIST.
     name: String,
-    /// The replication ID that a server must have or continue. A source that has restarted empty
-    /// would otherwise report every key as deleted.
-    pub(crate) history: Option<String>,
+    /// The replication ID that a server must have, or continue from this offset or a later one. A
+    /// source that has restarted empty would otherwise report every key as deleted.
+    pub(crate) history: Option<(String, u64)>,
+    /// Checks each new connection before anything else is sent.
+    pub(crate) guard: fn(&mut Connection) -> Result<()>,
+    /// Selected instead of any database.
+    pub(crate) namespace: Option<String>,
     connection: Option<Connection>,
 }
 
@@ -269,7 +299,18 @@ impl Client {
         name: &str,
     ) -> Client {
         let name = name.to_owned();
-        Client { role, endpoints, next: 0, timeout, name, history: None, connection: None }
+        let (history, namespace, connection) = (None, None, None);
+        Client {
+            role,
+            endpoints,
+            next: 0,
+            timeout,
+            name,
+            history,
+            guard: |_| Ok(()),
+            namespace,
+            connection,
+        }
     }
 
     /// Starts at another endpoint, so that several clients spread over them.
@@ -289,13 +330,14 @@ impl Client {
                 let endpoint = &self.endpoints[self.next % self.endpoints.len()];
                 self.next += 1;
                 let mut connection = Connection::open(self.role, endpoint)?;
+                (self.guard)(&mut connection)?;
                 // The name is optional, so a user who may not set it can still import.
                 connection.ask(&[b"CLIENT", b"SETNAME", self.name.as_bytes()])?;
                 self.history.as_ref().map_or(Ok(()), |id| connection.check_history(id))?;
                 connection
             }
         };
-        connection.select(database)?;
+        connection.select(self.namespace.as_deref().unwrap_or(database))?;
         let done = work(&mut connection)?;
         self.connection = Some(connection);
         Ok(done)
@@ -323,24 +365,21 @@ impl Client {
         }
     }
 
-    /// Fails at once if no endpoint answers, since a wrong address is more likely than an outage.
-    pub(crate) fn reach(&mut self) -> Result<()> {
-        let mut outcome = Ok(());
-        for _ in 0..self.endpoints.len() {
-            outcome = self.attempt("0", |connection| connection.call(&[b"PING"]).map(drop));
-            if !matches!(outcome, Err(Error::Unavailable(_))) {
-                break;
-            }
-        }
-        outcome
+    /// Fails unless the server still has the expected history.
+    pub(crate) fn check_history(&mut self) -> Result<()> {
+        let Some(history) = self.history.clone() else { return Ok(()) };
+        let selected = self.connection.as_ref().map_or("0", |open| &open.selected).to_owned();
+        self.retry(&selected, |connection| connection.check_history(&history))
     }
 }
 
 /// The connections of one thread.
 pub(crate) struct Worker {
     pub(crate) target: Client,
-    /// Without endpoints if the source is a file.
-    pub(crate) source: Client,
+    /// One for each shard; none if the source is a file.
+    pub(crate) sources: Vec<Client>,
+    /// The source lacks PEXPIRETIME, so its expiries are computed from PTTL.
+    pub(crate) uses_ttl: bool,
     /// Where large payloads are spooled.
     pub(crate) dir: PathBuf,
 }

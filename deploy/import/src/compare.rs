@@ -5,7 +5,8 @@ use crate::digest::{Digest, hash_of};
 use crate::error::{Result, shown};
 use crate::load::next_round;
 use crate::options::{Event, Existing};
-use crate::rdb::{Position, Rdb, Summary};
+use crate::oversized;
+use crate::rdb::{Keys, Position, Rdb, Summary};
 use crate::state::{Comparison, DIFFERENCES_NAMED_MAX, Difference};
 use crate::target::{Import, libraries};
 use crate::value::Record;
@@ -24,25 +25,28 @@ const PAGED_WEIGHT_PER_MS: u64 = 1 << 10;
 pub(crate) const DUMP_KEYS: usize = 128;
 /// Hashes of key names in memory at once. A larger database takes several passes.
 const KEY_HASHES_MAX: u64 = 8 << 20;
+/// How Flotilla's error for a key that is too large starts.
+const TOO_LARGE_FOR_DUMP: &[u8] = b"ERR 'dump' ";
 
 type Found = Vec<(Bytes, &'static str)>;
 
 /// Reads the value and the expiry of each key.
 fn dump<'k>(
     server: &mut Connection,
-    dir: &Path,
+    (dir, uses_ttl): (&Path, bool),
     keys: impl Iterator<Item = &'k Bytes>,
 ) -> Result<Vec<(Dumped, Option<u64>)>> {
     // The expiry comes first: a key that expires between the two reads is then seen as missing,
     // and not as a key without an expiry.
     let mut pipeline = Pipeline::default();
+    let (command, since_ms) = if uses_ttl { ("PTTL", wall_ms()) } else { ("PEXPIRETIME", 0) };
     for key in keys {
-        pipeline.push(&[b"PEXPIRETIME", key]);
+        pipeline.push(&[command.as_bytes(), key]);
         pipeline.push(&[b"DUMP", key]);
     }
     server.send(&pipeline)?;
     let read = |_| {
-        let expires_ms = server.expiry()?;
+        let expires_ms = server.expiry()?.map(|ms| since_ms + ms);
         Ok((server.dumped(dir)?, expires_ms))
     };
     (0..pipeline.commands() / 2).map(read).collect()
@@ -51,15 +55,23 @@ fn dump<'k>(
 /// Reads keys from the source: those that it has, and the names of the others.
 pub(crate) fn fetch(
     worker: &mut Worker,
-    db: u32,
+    (shard, db): (usize, u32),
     keys: &[Bytes],
 ) -> Result<(Vec<Record>, Vec<Bytes>)> {
-    worker.source.retry(&db.to_string(), |source| {
+    worker.sources[shard].retry(&db.to_string(), |source| {
         let (mut records, mut missing) = (Vec::new(), Vec::new());
-        for (key, dumped) in keys.iter().zip(dump(source, &worker.dir, keys.iter())?) {
+        for (key, dumped) in
+            keys.iter().zip(dump(source, (&worker.dir, worker.uses_ttl), keys.iter())?)
+        {
             match dumped {
                 (Dumped::Value(value), ms) => records.push(Record::new(key.clone(), ms, value)?),
                 (Dumped::Missing, _) => missing.push(key.clone()),
+                (Dumped::Refused(line), ms) if line.starts_with(TOO_LARGE_FOR_DUMP) => {
+                    match oversized::read(source, &worker.dir, key)? {
+                        Some(value) => records.push(Record::new(key.clone(), ms, value)?),
+                        None => missing.push(key.clone()),
+                    }
+                }
                 (Dumped::Refused(line), _) => {
                     return Err(source.refusal(&format!("DUMP \"{}\"", shown(key)), &line));
                 }
@@ -70,23 +82,39 @@ pub(crate) fn fetch(
 }
 
 /// How the target's copy of a key differs, given its digest and expiry.
-fn judge(record: &Record, theirs: (Digest, Option<u64>), horizon_ms: u64) -> Result<Found> {
+fn judge(
+    record: &Record,
+    theirs: (Digest, Option<u64>),
+    horizon_ms: u64,
+    uses_ttl: bool,
+) -> Result<Found> {
     let ours = Digest::of(&record.key, &record.value, horizon_ms)?;
     let expiring = |ms: Option<u64>| ms.is_some_and(|ms| ms <= wall_ms() + CLOCK_SLACK_MS);
     let kind = match theirs {
         (digest, ms) if expiring(record.expires_ms) && (digest.is_empty() || expiring(ms)) => None,
         (digest, _) if digest.is_empty() => (!ours.is_empty()).then_some("missing"),
         (digest, _) if digest != ours => Some("value"),
+        (_, Some(ms))
+            if uses_ttl
+                && record.expires_ms.is_some_and(|own| own.abs_diff(ms) <= CLOCK_SLACK_MS) =>
+        {
+            None
+        }
         (_, ms) => (ms != record.expires_ms).then_some("expiry"),
     };
     Ok(kind.map(|kind| (record.key.clone(), kind)).into_iter().collect())
 }
 
-fn compare_in_pages(target: &mut Connection, record: &Record) -> Result<Found> {
+fn compare_in_pages(target: &mut Connection, record: &Record, uses_ttl: bool) -> Result<Found> {
     let horizon_ms = wall_ms() + CLOCK_SLACK_MS + record.shape.weight / PAGED_WEIGHT_PER_MS;
     target.send(&Pipeline::of(&[b"PEXPIRETIME", &record.key]))?;
     let expires_ms = target.expiry()?;
-    judge(record, (Digest::read(target, &record.key, horizon_ms)?, expires_ms), horizon_ms)
+    judge(
+        record,
+        (Digest::read(target, &record.key, horizon_ms)?, expires_ms),
+        horizon_ms,
+        uses_ttl,
+    )
 }
 
 fn compare_records(worker: &mut Worker, namespace: &str, records: &[Record]) -> Result<Found> {
@@ -94,7 +122,8 @@ fn compare_records(worker: &mut Worker, namespace: &str, records: &[Record]) -> 
     let (target, mut found) = (&mut worker.target, Found::new());
     for some in small.chunks(DUMP_KEYS) {
         let keys = || some.iter().map(|record| &record.key);
-        let dumped = target.retry(namespace, |target| dump(target, &worker.dir, keys()))?;
+        let dumped =
+            target.retry(namespace, |target| dump(target, (&worker.dir, false), keys()))?;
         let horizon_ms = wall_ms() + CLOCK_SLACK_MS;
         for (record, (dumped, expires_ms)) in some.iter().zip(dumped) {
             let digest = match dumped {
@@ -105,11 +134,13 @@ fn compare_records(worker: &mut Worker, namespace: &str, records: &[Record]) -> 
                     continue;
                 }
             };
-            found.extend(judge(record, (digest, expires_ms), horizon_ms)?);
+            found.extend(judge(record, (digest, expires_ms), horizon_ms, worker.uses_ttl)?);
         }
     }
     for record in paged {
-        found.extend(target.retry(namespace, |target| compare_in_pages(target, record))?);
+        found.extend(
+            target.retry(namespace, |target| compare_in_pages(target, record, worker.uses_ttl))?,
+        );
     }
     Ok(found)
 }
@@ -135,11 +166,12 @@ fn filter_by_ttl(
 /// Which side's keys are scanned.
 #[derive(Clone, Copy)]
 pub(crate) enum Side {
-    Source,
+    /// A shard of the source.
+    Source(usize),
     Target,
 }
 
-/// Passes on the pages of a SCAN.
+/// Passes on the pages of a SCAN, without the excluded keys.
 pub(crate) fn scan<'a>(
     import: &mut Import<'a>,
     (side, db): (Side, u32),
@@ -147,11 +179,12 @@ pub(crate) fn scan<'a>(
 ) -> Result<()> {
     let mut cursor = Some(Bytes::from_static(b"0"));
     while let Some(at) = cursor {
-        let keys;
+        let mut keys;
         (cursor, keys) = match side {
-            Side::Source => import.at_source(db, |source| source.scan(&at))?,
+            Side::Source(shard) => import.at_source((shard, db), |source| source.scan(&at))?,
             Side::Target => import.at_target(db, |target| target.scan(&at))?,
         };
+        keys.retain(|key| import.options.includes_key(db, key));
         each(import, keys)?;
     }
     Ok(())
@@ -197,12 +230,13 @@ impl Comparison {
         with_keys: impl IntoIterator<Item = u32>,
         codes: &[Bytes],
     ) -> Result<()> {
-        if codes.is_empty() {
-            return Ok(());
-        }
         let name =
             |code: &Bytes| code.slice_ref(code.split(|byte| *byte == b'\n').next().unwrap_or(&[]));
         for db in import.function_databases(with_keys) {
+            let codes = import.libraries_for(db, codes)?;
+            if codes.is_empty() {
+                continue;
+            }
             let theirs = import.at_target(db, libraries)?;
             let lacking = codes.iter().filter(|code| !theirs.contains(code));
             self.add(db, lacking.map(|code| (name(code), "function")).collect());
@@ -219,12 +253,12 @@ impl Comparison {
 /// Compares with a snapshot or file.
 pub(crate) fn with_rdb(
     import: &mut Import<'_>,
-    rdb: &Rdb,
+    files: &[Rdb],
     summary: &Summary,
 ) -> Result<Comparison> {
     let (options, mut comparison) = (import.options, Comparison::default());
-    let includes = |db| options.includes(db);
-    let mut keys = rdb.keys(Position::START, &includes);
+    let includes = |db, key: &[u8]| options.includes_key(db, key);
+    let mut keys = Keys::new(files, Position::START, &includes);
     loop {
         let round = next_round(&mut keys, import.workers.len())?;
         if round.is_empty() {
@@ -243,8 +277,9 @@ pub(crate) fn with_rdb(
         let passes = count.div_ceil(KEY_HASHES_MAX);
         for pass in 0..passes {
             let in_pass = |key: &Bytes| Some(hash_of(key)).filter(|hash| hash % passes == pass);
-            let (this_db, mut hashes) = (|other| other == db, Vec::new());
-            let mut keys = rdb.keys(Position::START, &this_db);
+            let (this_db, mut hashes) =
+                (|other, key: &[u8]| other == db && includes(db, key), Vec::new());
+            let mut keys = Keys::new(files, Position::START, &this_db);
             while let Some((_, records)) = keys.batch()? {
                 hashes.extend(records.iter().filter_map(|record| in_pass(&record.key)));
             }
@@ -268,29 +303,40 @@ pub(crate) fn with_server<'a>(
     mut check: impl FnMut(&mut Import<'a>) -> Result<()>,
 ) -> Result<Comparison> {
     let (mut comparison, with_keys) = (Comparison::default(), import.source_databases()?);
-    let databases: BTreeSet<u32> = with_keys.iter().chain(&import.state.adopted).copied().collect();
+    let mut databases: BTreeSet<u32> =
+        with_keys.iter().chain(&import.state.adopted).copied().collect();
+    if databases.is_empty() {
+        // A source that has lost everything does not equal a target with keys.
+        databases.extend(import.function_databases([]));
+    }
     for db in databases {
         let namespace = import.namespace(db);
-        scan(import, (Side::Source, db), |import, keys| {
-            let jobs = keys.chunks(DUMP_KEYS).collect();
-            let found = parallel(&mut import.workers, jobs, |worker, keys: &[Bytes]| {
-                let (records, _) = fetch(worker, db, keys)?;
-                Ok((records.len(), compare_records(worker, &namespace, &records)?))
+        for shard in import.shards() {
+            scan(import, (Side::Source(shard), db), |import, keys| {
+                let jobs = keys.chunks(DUMP_KEYS).collect();
+                let found = parallel(&mut import.workers, jobs, |worker, keys: &[Bytes]| {
+                    let (records, _) = fetch(worker, (shard, db), keys)?;
+                    Ok((records.len(), compare_records(worker, &namespace, &records)?))
+                })?;
+                for (compared, found) in found {
+                    comparison.keys += compared as u64;
+                    comparison.add(db, found);
+                }
+                comparison.report_progress(import, None);
+                check(import)
             })?;
-            for (compared, found) in found {
-                comparison.keys += compared as u64;
-                comparison.add(db, found);
-            }
-            comparison.report_progress(import, None);
-            check(import)
-        })?;
+        }
         if import.options.existing == Existing::Merge {
             continue;
         }
         scan(import, (Side::Target, db), |import, keys| {
-            let source = &mut import.workers[0].source;
-            let lacking = filter_by_ttl(source, &db.to_string(), keys, |ms| ms == -2)?;
-            comparison.add_extra(import, db, lacking)?;
+            for shard in import.shards() {
+                let own =
+                    keys.iter().filter(|key| import.layout.owns(shard, key)).cloned().collect();
+                let source = &mut import.workers[0].sources[shard];
+                let lacking = filter_by_ttl(source, &db.to_string(), own, |ms| ms == -2)?;
+                comparison.add_extra(import, db, lacking)?;
+            }
             check(import)
         })?;
     }

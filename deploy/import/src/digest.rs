@@ -70,27 +70,38 @@ impl Digest {
 
     /// Reads a key of the target page by page, because DUMP refuses large ones.
     pub(crate) fn read(target: &mut Connection, key: &[u8], horizon_ms: u64) -> Result<Digest> {
-        let ty = text(&target.call(&[b"TYPE", key])?);
-        let mut pages = Pages { target, key, size: PAGE_ELEMENTS, digest: Digest::new(horizon_ms) };
-        match &ty[..] {
-            b"none" => {}
-            b"string" => pages.string()?,
-            b"list" => pages.list()?,
-            b"set" => pages.scan(b"SSCAN")?,
-            b"zset" => pages.scan(b"ZSCAN")?,
-            b"hash" => pages.scan(b"HSCAN")?,
-            b"stream" => pages.stream()?,
-            _ => return Err(pages.target.unexpected("TYPE")),
-        }
-        Ok(pages.digest)
+        let mut digest = Digest::new(horizon_ms);
+        read_in_pages(target, key, &mut |item| digest.add(item))?;
+        Ok(digest)
     }
+}
+
+/// Passes on the items of a key in Flotilla.
+pub(crate) fn read_in_pages(
+    target: &mut Connection,
+    key: &[u8],
+    each: &mut dyn FnMut(RdbItem),
+) -> Result<()> {
+    let ty = text(&target.call(&[b"TYPE", key])?);
+    let mut pages = Pages { target, key, size: PAGE_ELEMENTS, each };
+    match &ty[..] {
+        b"none" => {}
+        b"string" => pages.string()?,
+        b"list" => pages.list()?,
+        b"set" => pages.scan(b"SSCAN")?,
+        b"zset" => pages.scan(b"ZSCAN")?,
+        b"hash" => pages.scan(b"HSCAN")?,
+        b"stream" => pages.stream()?,
+        _ => return Err(pages.target.unexpected("TYPE")),
+    }
+    Ok(())
 }
 
 struct Pages<'a> {
     target: &'a mut Connection,
     key: &'a [u8],
     size: usize,
-    digest: Digest,
+    each: &'a mut dyn FnMut(RdbItem),
 }
 
 /// The value of a name in a flat array of names and values.
@@ -115,18 +126,19 @@ impl Pages<'_> {
 
     fn string(&mut self) -> Result<()> {
         if let Reply::Bulk(value) = self.target.call(&[b"GET", self.key])? {
-            self.digest.add(RdbItem::String(value));
+            (self.each)(RdbItem::String(value));
         }
         Ok(())
     }
 
     fn list(&mut self) -> Result<()> {
+        let mut start = 0;
         loop {
-            let start = self.digest.items as usize;
             let first = start.to_string();
             let page =
                 self.page(&[b"LRANGE", self.key, first.as_bytes()], |size| start + size - 1)?;
-            items(&page).iter().for_each(|item| self.digest.add(RdbItem::ListElement(text(item))));
+            items(&page).iter().for_each(|item| (self.each)(RdbItem::ListElement(text(item))));
+            start += items(&page).len();
             if items(&page).len() < self.size {
                 return Ok(());
             }
@@ -141,13 +153,13 @@ impl Pages<'_> {
             let words;
             (cursor, words) = self.target.page(&page)?;
             match command {
-                b"SSCAN" => words.into_iter().for_each(|one| self.digest.add(RdbItem::Member(one))),
+                b"SSCAN" => words.into_iter().for_each(|one| (self.each)(RdbItem::Member(one))),
                 b"HSCAN" => self.fields(&words)?,
                 _ => {
                     for pair in words.chunks_exact(2) {
                         let score = String::from_utf8_lossy(&pair[1]).parse();
                         let score = score.map_err(|_| self.target.unexpected("ZSCAN"))?;
-                        self.digest.add(RdbItem::Scored(pair[0].clone(), score));
+                        (self.each)(RdbItem::Scored(pair[0].clone(), score));
                     }
                 }
             }
@@ -170,7 +182,7 @@ impl Pages<'_> {
                 Reply::Int(ms) => Some(u64::try_from(*ms).unwrap_or(0)),
                 _ => return Err(self.target.unexpected("HPEXPIRETIME")),
             };
-            self.digest.add(RdbItem::Field(pair[0].clone(), pair[1].clone(), expires_ms));
+            (self.each)(RdbItem::Field(pair[0].clone(), pair[1].clone(), expires_ms));
         }
         Ok(())
     }
@@ -186,7 +198,7 @@ impl Pages<'_> {
     fn rows(
         &mut self,
         (before, after): (&[&[u8]], &[&[u8]]),
-        mut each: impl FnMut(&mut Digest, (u64, u64), &Reply),
+        mut each: impl FnMut(&mut Self, (u64, u64), &Reply),
     ) -> Result<()> {
         let mut start = "-".to_owned();
         loop {
@@ -197,7 +209,7 @@ impl Pages<'_> {
                     return Err(self.target.unexpected("a stream command"));
                 };
                 let (ms, seq) = self.id(id)?;
-                each(&mut self.digest, (ms, seq), second);
+                each(self, (ms, seq), second);
                 start = format!("({ms}-{seq}");
             }
             if items(&page).len() < self.size {
@@ -208,8 +220,8 @@ impl Pages<'_> {
 
     fn stream(&mut self) -> Result<()> {
         let key = self.key;
-        self.rows((&[b"XRANGE", key], &[b"COUNT"]), |digest, id, words| {
-            digest.add(RdbItem::Entry(id, items(words).iter().map(text).collect()));
+        self.rows((&[b"XRANGE", key], &[b"COUNT"]), |pages, id, words| {
+            (pages.each)(RdbItem::Entry(id, items(words).iter().map(text).collect()));
         })?;
         let mut groups = Vec::new();
         for group in items(&self.target.call(&[b"XINFO", b"GROUPS", key])?) {
@@ -231,7 +243,7 @@ impl Pages<'_> {
             groups,
             groups_payload: Bytes::new(),
         };
-        self.digest.add(RdbItem::StreamEnd(Box::new(end)));
+        (self.each)(RdbItem::StreamEnd(Box::new(end)));
         Ok(())
     }
 }

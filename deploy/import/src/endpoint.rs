@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use flotilla_client::tls;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use rustls::{ClientConfig, RootCertStore};
 use std::fmt;
 use std::path::PathBuf;
@@ -76,6 +76,20 @@ impl Endpoint {
             tls: is_tls.then(|| tls_config(access)).transpose()?,
             database: (!path.is_empty()).then(|| String::from_utf8_lossy(&path).into_owned()),
         })
+    }
+
+    /// The URL's path, if it is a name and not the number of a database.
+    pub fn namespace(&self) -> Option<&str> {
+        self.database.as_deref().filter(|path| path.parse::<u32>().is_err())
+    }
+
+    /// The URL without its password and path.
+    pub(crate) fn url(&self) -> String {
+        let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
+        match &self.user {
+            Some(user) => format!("{scheme}://{}@{self}", percent_encode(user, NON_ALPHANUMERIC)),
+            None => format!("{scheme}://{self}"),
+        }
     }
 }
 

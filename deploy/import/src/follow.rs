@@ -1,4 +1,4 @@
-//! Keeps the target up to date with the source's replication stream, until the cut-over.
+//! Keeps the target up to date with the replication stream of one shard.
 //!
 //! The stream only says *which* keys have changed. Each round reads those keys from the source
 //! again and overwrites them in the target. That can be repeated after any failure, works for any
@@ -12,39 +12,30 @@
 //! * `exact` is not stored. After a restart, the first change of each key copies it whole, which
 //!   overwrites whatever was replayed after the stored offset.
 
-use crate::client::{Connection, Dumped, Worker, parallel};
-use crate::compare::{self, DUMP_KEYS, Side, fetch};
+use crate::client::{Connection, parallel};
+use crate::compare::{self, DUMP_KEYS, Side};
 use crate::error::{Error, Result, shown};
-use crate::options::{Event, Existing};
+use crate::layout::Layout;
+use crate::options::{Existing, Options};
+use crate::refresh::{Exact, Tracking, is_replayable, outlives_lag, refresh};
 use crate::replica::Receiver;
 use crate::state::StreamPosition;
 use crate::target::Import;
 use crate::touched::{Change, change_of, may_be_expiry};
 use crate::value::Record;
-use crate::write::{PIPELINE_BYTES, PIPELINE_COMMANDS, write};
+use crate::write::{PIPELINE_BYTES, PIPELINE_COMMANDS};
 use bytes::{Bytes, BytesMut};
-use flotilla_base::clock::wall_ms;
 use flotilla_client::resp::{self, Pipeline};
 use flotilla_protocol::resp::{Limits, Reply, RequestReader};
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::path::Path;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 /// A round ends when its keys and replayed commands take so much memory.
 const ROUND_BYTES_MAX: usize = 32 << 20;
 /// The memory of a key or argument besides its bytes.
 const ITEM_BYTES: usize = 64;
 const READ_BYTES: usize = 256 << 10;
-/// The shortest round, so that a key that changes all the time is not read all the time.
-const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// The memory for the names of large keys whose commands are replayed.
 const EXACT_BYTES_MAX: usize = 16 << 20;
-/// Commands are replayed only on keys that outlive the lag by far. If the copy expired first, they
-/// would create a partial key.
-const REPLAY_LIFETIME_MIN_MS: u64 = 10 * 60 * 1000;
-/// How long the source must be without writes before the cut-over.
-const QUIET_TIME: Duration = Duration::from_secs(1);
 const UNKNOWN_NAMED_MAX: usize = 64;
 
 /// The limits of one command of the stream.
@@ -53,105 +44,71 @@ pub(crate) fn stream_limits() -> Limits {
     Limits { args, bulk_bytes, request_bytes, ..Limits::default() }
 }
 
-/// A large key whose copy equals the source's value at `offset`, or after all replayed commands.
-#[derive(Clone, Copy)]
-struct Exact {
-    offset: u64,
-    expires_ms: Option<u64>,
+/// A command to execute on the target's copy of `key`.
+struct Replay {
+    key: Bytes,
+    args: Vec<Bytes>,
+    /// For a pop, the command that pushes its element and the list that gets it.
+    then_push: Option<(&'static str, Bytes)>,
+}
+
+/// How the target's copy of a key relates to the command that was just parsed.
+#[derive(PartialEq)]
+enum CopyState {
+    /// It was read after the command.
+    Newer,
+    /// It has all earlier commands, so this one can be replayed.
+    Current,
+    Unknown,
 }
 
 /// The work of one round in one database.
 #[derive(Default)]
 struct Work {
-    /// Keys to copy again, and whether each was large.
-    stale: HashMap<Bytes, bool>,
-    replay: Vec<(Bytes, Vec<Bytes>)>,
+    /// Keys to copy again.
+    stale: HashMap<Bytes, Option<Tracking>>,
+    replay: VecDeque<Replay>,
 }
 
 pub(crate) struct Follower<'r> {
-    receiver: &'r Receiver,
+    shard: usize,
+    pub(crate) receiver: &'r Receiver,
     reader: RequestReader,
     /// The bytes after `position`.
     buffer: BytesMut,
     /// After the last command that was parsed.
-    position: StreamPosition,
+    pub(crate) position: StreamPosition,
     work: BTreeMap<u32, Work>,
     round_bytes: usize,
     exact: HashMap<(u32, Bytes), Exact>,
     exact_bytes: usize,
     libraries_changed: bool,
     /// The offset of the last command that a client of the source has certainly sent.
-    last_write: u64,
+    pub(crate) last_write: u64,
     /// Commands without keys that were reported as not copied.
     unknown: BTreeSet<String>,
 }
 
-fn offset_in(source: &Connection, info: &Reply) -> Result<u64> {
-    let offset = resp::info_field(info, "master_repl_offset").and_then(|text| text.parse().ok());
-    offset.ok_or_else(|| source.unexpected("INFO replication"))
-}
-
-/// Reads a key together with the stream offset that its value belongs to.
-fn fetch_exact(source: &mut Connection, dir: &Path, key: &Bytes) -> Result<(Option<Record>, u64)> {
-    let mut pipeline = Pipeline::of(&[b"MULTI"]);
-    pipeline.push(&[b"INFO", b"replication"]);
-    pipeline.push(&[b"PEXPIRETIME", key]);
-    pipeline.push(&[b"DUMP", key]);
-    for reply in source.exchange(&pipeline)? {
-        source.check(reply, || "a transaction with INFO and DUMP".to_owned())?;
-    }
-    source.send(&Pipeline::of(&[b"EXEC"]))?;
-    match &source.line()?[..] {
-        b"*3" => {}
-        [b'-', line @ ..] => return Err(source.refusal("EXEC", line)),
-        _ => return Err(source.unexpected("EXEC")),
-    }
-    let (info, expires_ms) = (source.reply()?, source.expiry()?);
-    let record = match source.dumped(dir)? {
-        Dumped::Value(value) => Some(Record::new(key.clone(), expires_ms, value)?),
-        Dumped::Missing => None,
-        Dumped::Refused(line) => return Err(source.refusal("DUMP", &line)),
+/// The replies to a pipeline. Popped elements beyond [`ROUND_BYTES_MAX`] are replaced by nulls.
+fn exchange(target: &mut Connection, pipeline: &Pipeline) -> Result<Vec<Reply>> {
+    target.send(pipeline)?;
+    let mut bytes = 0;
+    let read = |_| {
+        let reply = target.reply()?;
+        bytes += resp::text(&reply).len();
+        Ok(if bytes <= ROUND_BYTES_MAX || reply.is_error() { reply } else { Reply::Null })
     };
-    Ok((record, offset_in(source, &info)?))
-}
-
-/// Copies keys from the source again. Returns the large ones, each with the offset of its copy.
-fn refresh(
-    worker: &mut Worker,
-    (db, namespace): (u32, &str),
-    keys: &[(Bytes, bool)],
-) -> Result<Vec<(Bytes, Exact)>> {
-    let names = |large| keys.iter().filter(move |key| key.1 == large).map(|key| key.0.clone());
-    let (mut records, deleted) = fetch(worker, db, &names(false).collect::<Vec<_>>())?;
-    // A key that turns out to be large is read once more, for its offset.
-    let grown = records.extract_if(.., |record| is_replayable(record)).map(|record| record.key);
-    let large: Vec<Bytes> = grown.chain(names(true)).collect();
-    write(&mut worker.target, namespace, &records, &deleted)?;
-    let mut exact = Vec::new();
-    for key in large {
-        let (record, offset) = worker
-            .source
-            .retry(&db.to_string(), |source| fetch_exact(source, &worker.dir, &key))?;
-        let deleted = record.is_none().then(|| key.clone());
-        write(&mut worker.target, namespace, record.as_slice(), deleted.as_slice())?;
-        if let Some(record) = record.filter(is_replayable) {
-            exact.push((key, Exact { offset, expires_ms: record.expires_ms }));
-        }
-    }
-    Ok(exact)
-}
-
-fn outlives_lag(expires_ms: Option<u64>) -> bool {
-    expires_ms.is_none_or(|ms| ms > wall_ms() + REPLAY_LIFETIME_MIN_MS)
-}
-
-fn is_replayable(record: &Record) -> bool {
-    record.shape.is_large() && !record.shape.has_field_expiry && outlives_lag(record.expires_ms)
+    (0..pipeline.commands()).map(read).collect()
 }
 
 impl<'r> Follower<'r> {
-    pub(crate) fn new(receiver: &'r Receiver, position: StreamPosition) -> Follower<'r> {
+    pub(crate) fn new(
+        shard: usize,
+        receiver: &'r Receiver,
+        position: StreamPosition,
+    ) -> Follower<'r> {
         Follower {
+            shard,
             receiver,
             reader: RequestReader::new(stream_limits()),
             buffer: BytesMut::new(),
@@ -166,12 +123,17 @@ impl<'r> Follower<'r> {
         }
     }
 
-    /// Takes note of keys that this process has just copied from the snapshot.
-    pub(crate) fn copied(&mut self, db: u32, records: &[Record]) {
-        for record in records.iter().filter(|record| is_replayable(record)) {
-            let exact = Exact { offset: self.position.offset, expires_ms: record.expires_ms };
+    /// Takes note of keys that this process has just copied from a snapshot. Fails if the stream
+    /// has broken meanwhile.
+    pub(crate) fn copied(&mut self, layout: &Layout, db: u32, records: &[Record]) -> Result<()> {
+        let (shard, offset, tracking) = (self.shard, self.position.offset, Tracking::Large);
+        for record in
+            records.iter().filter(|one| is_replayable(one) && layout.owns(shard, &one.key))
+        {
+            let exact = Exact { offset, expires_ms: record.expires_ms, tracking };
             self.remember(db, record.key.clone(), exact);
         }
+        self.receiver.journal.check()
     }
 
     fn remember(&mut self, db: u32, key: Bytes, exact: Exact) {
@@ -186,16 +148,70 @@ impl<'r> Follower<'r> {
     fn mark_stale(&mut self, db: u32, key: &[u8]) {
         // A copy, so that the name does not keep the command alive.
         let key = Bytes::copy_from_slice(key);
-        let was_large = self.exact.remove(&(db, key.clone())).is_some();
+        let tracking = self.exact.remove(&(db, key.clone())).map(|exact| exact.tracking);
         let bytes = key.len() + ITEM_BYTES;
-        self.exact_bytes -= if was_large { bytes } else { 0 };
+        self.exact_bytes -= if tracking.is_some() { bytes } else { 0 };
         self.work.entry(db).or_default().stale.entry(key).or_insert_with(|| {
             self.round_bytes += bytes;
-            was_large
+            tracking
         });
     }
 
-    /// Empties a namespace, because the source has done so.
+    fn copy_state(&self, key: &Bytes) -> CopyState {
+        match self.exact.get(&(self.position.db, key.clone())) {
+            Some(exact) if self.position.offset <= exact.offset => CopyState::Newer,
+            Some(exact) if outlives_lag(exact.expires_ms) => CopyState::Current,
+            _ => CopyState::Unknown,
+        }
+    }
+
+    /// Plans to replay a command on a key, or else to copy the key.
+    fn change(&mut self, key: &Bytes, args: &[Bytes], then_push: Option<(&'static str, &Bytes)>) {
+        match self.copy_state(key) {
+            CopyState::Newer => {}
+            CopyState::Unknown => self.mark_stale(self.position.db, key),
+            CopyState::Current => {
+                let mut own = |arg: &Bytes| {
+                    self.round_bytes += arg.len() + ITEM_BYTES;
+                    Bytes::copy_from_slice(arg)
+                };
+                let then_push = then_push.map(|(push, list)| (push, own(list)));
+                let replay =
+                    Replay { key: own(key), args: args.iter().map(own).collect(), then_push };
+                self.work.entry(self.position.db).or_default().replay.push_back(replay);
+            }
+        }
+    }
+
+    fn move_element(&mut self, options: &Options, [pop, push]: [&'static str; 2], args: &[Bytes]) {
+        let (db, from, to) = (self.position.db, &args[1], &args[2]);
+        let (origin, destination) = (self.copy_state(from), self.copy_state(to));
+        let is_replayed = origin == CopyState::Current && destination == CopyState::Current;
+        if options.includes_key(db, from) {
+            self.change(from, &[pop.into(), from.clone()], is_replayed.then_some((push, to)));
+        }
+        if is_replayed || destination == CopyState::Newer || !options.includes_key(db, to) {
+            return;
+        }
+        self.mark_stale(db, to);
+        let stale = &mut self.work.entry(db).or_default().stale;
+        if stale.get(to).is_some_and(Option::is_some)
+            && let Some(tracking) = stale.get_mut(from)
+        {
+            *tracking = Some(Tracking::FeedsLarge);
+        }
+    }
+
+    /// Copies this shard's keys among those of one side again.
+    fn refresh_all(&mut self, import: &mut Import<'_>, side: Side, db: u32) -> Result<()> {
+        compare::scan(import, (side, db), |import, mut keys| {
+            keys.retain(|key| import.layout.owns(self.shard, key));
+            keys.iter().for_each(|key| self.mark_stale(db, key));
+            self.apply(import)
+        })
+    }
+
+    /// Removes the shard's keys from a namespace, because the shard has done so.
     fn flush(&mut self, import: &mut Import<'_>, db: u32) -> Result<()> {
         self.work.remove(&db);
         self.exact.retain(|(other, _), _| *other != db);
@@ -209,7 +225,10 @@ impl<'r> Follower<'r> {
                  cannot be told from the target's own: delete them, and run with --restart"
             )));
         }
-        import.flush(db)
+        match import.shards().len() {
+            1 => import.flush(db),
+            _ => self.refresh_all(import, Side::Target, db),
+        }
     }
 
     /// Asks the source for the keys of a command that Flotilla does not know.
@@ -217,7 +236,7 @@ impl<'r> Follower<'r> {
         let mut words: Vec<&[u8]> = vec![b"COMMAND", b"GETKEYS"];
         words.extend(args.iter().map(|arg| &arg[..]));
         let name = shown(&args[0]);
-        let keys = import.at_source(0, |source| match source.ask(&words)? {
+        let keys = import.at_source((self.shard, 0), |source| match source.ask(&words)? {
             Reply::Error(line) if !line.ends_with(b"has no key arguments") => {
                 Err(source.refusal(&format!("COMMAND GETKEYS for {name}"), &line))
             }
@@ -240,7 +259,7 @@ impl<'r> Follower<'r> {
                 return Ok(());
             }
             Change::Keys(mut keys) => {
-                keys.retain(|(other, _)| options.includes(other.unwrap_or(db)));
+                keys.retain(|(other, key)| options.includes_key(other.unwrap_or(db), key));
                 if keys.is_empty() {
                     return Ok(());
                 }
@@ -254,10 +273,7 @@ impl<'r> Follower<'r> {
             Change::Swap(one, other) => {
                 for db in [one, other].into_iter().filter(|db| options.includes(*db)) {
                     self.flush(import, db)?;
-                    compare::scan(import, (Side::Source, db), |import, keys| {
-                        keys.iter().for_each(|key| self.mark_stale(db, key));
-                        self.apply(import)
-                    })?;
+                    self.refresh_all(import, Side::Source(self.shard), db)?;
                 }
             }
             Change::Functions => self.change_libraries(import, &args)?,
@@ -266,19 +282,20 @@ impl<'r> Follower<'r> {
             Change::Unknown => {
                 self.keys_of_unknown(import, &args)?
                     .iter()
+                    .filter(|key| options.includes_key(db, key))
                     .for_each(|key| self.mark_stale(db, key));
             }
-            Change::Replayable(key) => match self.exact.get(&(db, key.clone())) {
-                Some(exact) if offset <= exact.offset => {}
-                Some(exact) if outlives_lag(exact.expires_ms) => {
-                    self.round_bytes +=
-                        args.iter().map(|arg| arg.len() + ITEM_BYTES).sum::<usize>();
-                    let own = |arg: &Bytes| Bytes::copy_from_slice(arg);
-                    let command = (own(&key), args.iter().map(own).collect());
-                    self.work.entry(db).or_default().replay.push(command);
+            Change::Replayable(key) if !options.includes_key(db, &key) => return Ok(()),
+            Change::Replayable(key) => self.change(&key, &args, None),
+            _ if !args[1..3].iter().any(|key| options.includes_key(db, key)) => return Ok(()),
+            Change::ListMove { pop, push } => self.move_element(options, [pop, push], &args),
+            Change::SetMove => {
+                for (name, key) in [("SREM", &args[1]), ("SADD", &args[2])] {
+                    if options.includes_key(db, key) {
+                        self.change(key, &[name.into(), key.clone(), args[3].clone()], None);
+                    }
                 }
-                _ => self.mark_stale(db, &key),
-            },
+            }
         }
         import.state.report.writes_followed += 1;
         if by_client {
@@ -306,29 +323,56 @@ impl<'r> Follower<'r> {
         Ok(())
     }
 
+    /// Takes the commands for one pipeline. It ends before a command on a list that still waits for
+    /// a popped element.
+    fn next_replays(&mut self, db: u32, queue: &mut VecDeque<Replay>) -> (Pipeline, Vec<Replay>) {
+        let (mut pipeline, mut sent, mut waiting) =
+            (Pipeline::default(), Vec::new(), HashSet::new());
+        while pipeline.bytes().len() < PIPELINE_BYTES
+            && pipeline.commands() < PIPELINE_COMMANDS
+            && queue.front().is_some_and(|next| !waiting.contains(&next.key))
+            && let Some(replay) = queue.pop_front()
+        {
+            if self.exact.contains_key(&(db, replay.key.clone())) {
+                pipeline.push_with(&[], &replay.args);
+                waiting.extend(replay.then_push.iter().map(|(_, list)| list.clone()));
+                sent.push(replay);
+            } else {
+                self.abandon(db, &replay);
+            }
+        }
+        (pipeline, sent)
+    }
+
+    fn abandon(&mut self, db: u32, replay: &Replay) {
+        self.mark_stale(db, &replay.key);
+        replay.then_push.iter().for_each(|(_, list)| self.mark_stale(db, list));
+    }
+
     /// Sends commands once. Marks the keys of those that did not certainly succeed as stale.
-    fn replay(&mut self, import: &mut Import<'_>, db: u32, commands: Vec<(Bytes, Vec<Bytes>)>) {
-        let (namespace, mut commands) = (import.namespace(db), commands.into_iter());
-        loop {
-            let (mut pipeline, mut keys) = (Pipeline::default(), Vec::new());
-            while pipeline.bytes().len() < PIPELINE_BYTES && pipeline.commands() < PIPELINE_COMMANDS
-            {
-                let Some((key, args)) = commands.next() else { break };
-                if self.exact.contains_key(&(db, key.clone())) {
-                    pipeline.push_with(&[], &args);
-                    keys.push(key);
+    fn replay(&mut self, import: &mut Import<'_>, db: u32, mut queue: VecDeque<Replay>) {
+        let namespace = import.namespace(db);
+        while !queue.is_empty() {
+            let (pipeline, sent) = self.next_replays(db, &mut queue);
+            let replies =
+                import.workers[0].target.attempt(&namespace, |target| exchange(target, &pipeline));
+            let (mut replies, mut pushes) = (replies.unwrap_or_default().into_iter(), Vec::new());
+            for replay in sent {
+                // After a failed command, a pop on the same list may return another element.
+                let is_exact = self.exact.contains_key(&(db, replay.key.clone()));
+                match (
+                    replies.next().filter(|reply| is_exact && !reply.is_error()),
+                    &replay.then_push,
+                ) {
+                    (Some(_), None) => {}
+                    (Some(Reply::Bulk(element)), Some((push, list))) => {
+                        let args = vec![Bytes::from(*push), list.clone(), element];
+                        pushes.push(Replay { key: list.clone(), args, then_push: None });
+                    }
+                    _ => self.abandon(db, &replay),
                 }
             }
-            if keys.is_empty() {
-                return;
-            }
-            let target = &mut import.workers[0].target;
-            let replies = target.attempt(&namespace, |target| target.exchange(&pipeline));
-            let replies = replies.unwrap_or_default();
-            let failed = |(at, _): &(usize, &Bytes)| replies.get(*at).is_none_or(Reply::is_error);
-            let failed: HashSet<_> =
-                keys.iter().enumerate().filter(failed).map(|one| one.1).collect();
-            failed.into_iter().for_each(|key| self.mark_stale(db, key));
+            pushes.into_iter().rev().for_each(|push| queue.push_front(push));
         }
     }
 
@@ -346,8 +390,8 @@ impl<'r> Follower<'r> {
             let stale: Vec<_> =
                 self.work.remove(&db).unwrap_or_default().stale.into_iter().collect();
             let (namespace, jobs) = (import.namespace(db), stale.chunks(DUMP_KEYS).collect());
-            let exact = parallel(&mut import.workers, jobs, |worker, keys: &[(Bytes, bool)]| {
-                refresh(worker, (db, &namespace), keys)
+            let exact = parallel(&mut import.workers, jobs, |worker, keys: &[_]| {
+                refresh(worker, (self.shard, db, &namespace), keys)
             })?;
             exact.into_iter().flatten().for_each(|(key, exact)| self.remember(db, key, exact));
         }
@@ -362,12 +406,14 @@ impl<'r> Follower<'r> {
     }
 
     /// Applies what the journal holds now, or as much of it as one round may.
-    fn round(&mut self, import: &mut Import<'_>) -> Result<()> {
+    pub(crate) fn round(&mut self, import: &mut Import<'_>) -> Result<()> {
         let journal = &self.receiver.journal;
         journal.check()?;
         let end = journal.end();
         self.position.id.clone_from(&self.receiver.id.lock());
-        import.expect_history(Some(&self.position.id));
+        for worker in &mut import.workers {
+            worker.sources[self.shard].history = Some((self.position.id.clone(), end));
+        }
         while self.round_bytes < ROUND_BYTES_MAX {
             let buffered = self.buffer.len();
             let command = self.reader.next(&mut self.buffer).map_err(|error| {
@@ -384,77 +430,6 @@ impl<'r> Follower<'r> {
                 None => self.buffer.extend_from_slice(&journal.read(read, READ_BYTES)?),
             }
         }
-        self.apply(import)?;
-        self.receiver.applied.store(self.position.offset, Ordering::Relaxed);
-        if import.is_save_due() && import.state.stream.as_ref() != Some(&self.position) {
-            import.state.stream = Some(self.position.clone());
-            import.save()?;
-            journal.trim(self.position.offset)?;
-        }
-        Ok(())
-    }
-
-    /// One round, and a pause if it was short.
-    fn paced_round(&mut self, import: &mut Import<'_>) -> Result<()> {
-        let started = Instant::now();
-        self.round(import)?;
-        let behind = self.receiver.journal.end() - self.position.offset;
-        let (phase, unit, done) = ("following", "writes", import.state.report.writes_followed);
-        let detail = &format!("{behind} bytes behind");
-        (import.observer)(Event::Progress { phase, unit, done, total: None, detail });
-        std::thread::sleep(ROUND_INTERVAL.saturating_sub(started.elapsed()));
-        Ok(())
-    }
-
-    /// Applies everything that the source has executed until now, and returns that offset.
-    fn catch_up(&mut self, import: &mut Import<'_>) -> Result<u64> {
-        let offset = import.at_source(0, |source| {
-            let info = source.call(&[b"INFO", b"replication"])?;
-            offset_in(source, &info)
-        })?;
-        while self.position.offset < offset {
-            self.paced_round(import)?;
-        }
-        Ok(offset)
-    }
-
-    /// Ends the following if clients have stopped writing to the source, and stay so until the
-    /// comparison is done.
-    fn cut_over(&mut self, import: &mut Import<'_>) -> Result<()> {
-        let stopped_at = self.catch_up(import)?;
-        let check = |follower: &Follower<'_>| match follower.last_write > stopped_at {
-            true => Err(Error::StillWritten("the source is still being written to".to_owned())),
-            false => Ok(()),
-        };
-        std::thread::sleep(QUIET_TIME);
-        self.catch_up(import)?;
-        check(self)?;
-        let comparison = import.options.compare.then(|| {
-            compare::with_server(import, |import| self.round(import).and_then(|()| check(self)))
-        });
-        let comparison = comparison.transpose()?;
-        self.catch_up(import)?;
-        check(self)?;
-        import.state.report.comparison = comparison;
-        Ok(())
-    }
-
-    /// Follows until a cut-over succeeds.
-    pub(crate) fn run(&mut self, import: &mut Import<'_>) -> Result<()> {
-        import.note(&format!(
-            "following the source; stop its writers, then run: flotilla import --cutover --dir {:?}",
-            import.dir.0
-        ));
-        loop {
-            self.paced_round(import)?;
-            if !import.dir.is_cutover_requested() {
-                continue;
-            }
-            match self.cut_over(import) {
-                Err(Error::StillWritten(why)) => import.note(&format!("no cut-over: {why}")),
-                outcome => return outcome,
-            }
-            import.dir.withdraw_cutover()?;
-        }
+        self.apply(import)
     }
 }

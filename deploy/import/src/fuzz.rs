@@ -1,8 +1,9 @@
 //! Fuzz targets for what the importer reads from files and servers.
 
+use crate::cluster;
 use crate::digest::Digest;
 use crate::follow::stream_limits;
-use crate::rdb::{Position, Rdb, SAMPLE_BODY, file_of};
+use crate::rdb::{Keys, Position, Rdb, SAMPLE_BODY, file_of};
 use crate::touched::change_of;
 use bytes::{Bytes, BytesMut};
 use flotilla_base::codec::DecodeError;
@@ -18,14 +19,16 @@ fn refused<E>(_: E) -> DecodeError {
 fn read_file(body: &Bytes) -> Result<Bytes, DecodeError> {
     let file = Bytes::from(file_of(body));
     let len = file.len() as u64;
-    let rdb = Rdb::new(String::new(), Arc::new(file), len).map_err(refused)?;
-    let mut keys = rdb.keys(Position::START, &|_| true);
+    let files = [Rdb::new(String::new(), Arc::new(file), len).map_err(refused)?];
+    let skipped = Keys::new(&files, Position::START, &|_, _| false).batch();
+    let mut keys = Keys::new(&files, Position::START, &|_, _| true);
     while let Some((_, records)) = keys.batch().map_err(refused)? {
         for record in records {
             let digest = Digest::of(&record.key, &record.value, 0);
             assert!(digest.is_ok(), "a value that passed the check can be read again");
         }
     }
+    assert!(skipped.is_ok(), "values that can be read can be skipped");
     Ok(body.clone())
 }
 
@@ -38,12 +41,18 @@ fn read_stream(bytes: &Bytes) -> Result<Bytes, DecodeError> {
     Ok(bytes.clone())
 }
 
-/// The targets for RDB files and the replication stream.
+fn read_nodes(bytes: &Bytes) -> Result<Bytes, DecodeError> {
+    let nodes = cluster::parse(&String::from_utf8_lossy(bytes)).ok_or_else(|| refused(()))?;
+    cluster::check_whole(&nodes).map(|()| bytes.clone()).map_err(refused)
+}
+
+/// The targets for RDB files, the replication stream and CLUSTER NODES.
 pub fn targets() -> Vec<Target> {
     let stream =
         vec!["SELECT 1\r\nCOPY a b DB 2\r\nMOVE a 1\r\nSORT a STORE b\r\nSADD s m\r\n".into()];
     vec![
         Target::of_bytes("RDB file", vec![Bytes::from_static(SAMPLE_BODY)], read_file),
         Target::of_bytes("replication stream", stream, read_stream),
+        Target::of_bytes("CLUSTER NODES", vec![cluster::SAMPLE_NODES.into()], read_nodes),
     ]
 }

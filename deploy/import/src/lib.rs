@@ -1,7 +1,8 @@
 //! Imports the data of a running Redis or of an RDB file into Flotilla.
 //!
 //! The importer is a Redis client of the target, with blocking I/O on a few threads:
-//! 1. It gets a snapshot (`replica`) or opens a file, and checks all of it (`rdb`).
+//! 1. It finds the source's servers (`layout`) and gets their snapshots (`snapshot`), or opens a
+//!    file (`input`), and checks all of the data (`rdb`). Without PSYNC it reads each key (`scan`).
 //! 2. It copies the keys (`load`). Every copy overwrites its key, so any part may be repeated.
 //! 3. When it follows, it spools the replication stream to disk (`journal`) and copies the keys
 //!    that the stream names again (`follow`).
@@ -12,29 +13,43 @@
 //! This crate is internal to Flotilla: its API may change in any release.
 
 mod client;
+mod cluster;
 mod compare;
+mod cutover;
 mod digest;
 mod endpoint;
 mod error;
 mod follow;
+mod followers;
 #[cfg(feature = "lab")]
 pub mod fuzz;
+mod input;
 mod journal;
+mod layout;
+mod live;
 mod load;
 mod options;
+mod oversized;
 mod rdb;
+mod refresh;
 mod replica;
+mod resume;
 mod run;
+mod scan;
+mod server;
 mod session;
+mod skip;
+mod snapshot;
 mod state;
 mod target;
 mod touched;
 mod value;
 mod write;
 
+pub use cutover::cut_over;
 pub use endpoint::{Access, Endpoint};
 pub use error::Error;
 pub use options::{Event, Existing, Observer, Options, Source};
-pub use run::{cut_over, run};
+pub use run::run;
 pub use session::Session;
 pub use state::{Comparison, Difference, Report};

@@ -1,9 +1,11 @@
 //! Copies the keys of a snapshot or file into the target.
 
 use crate::client::parallel;
-use crate::error::Result;
-use crate::options::Event;
-use crate::rdb::{Position, Rdb, Summary};
+use crate::error::{Error, Result};
+use crate::input::is_whole_aof;
+use crate::layout::Layout;
+use crate::options::{Event, Source};
+use crate::rdb::{AOF_REMEDY, Keys, Position, Rdb, Summary};
 use crate::state::Phase;
 use crate::target::Import;
 use crate::value::Record;
@@ -14,51 +16,75 @@ use std::time::Instant;
 const BATCHES_PER_WORKER: usize = 4;
 
 /// The next batches for all workers; none at the end of the file.
-pub(crate) fn next_round(
-    keys: &mut crate::rdb::Keys<'_>,
-    workers: usize,
-) -> Result<Vec<(u32, Vec<Record>)>> {
+pub(crate) fn next_round(keys: &mut Keys<'_>, workers: usize) -> Result<Vec<(u32, Vec<Record>)>> {
     std::iter::from_fn(|| keys.batch().transpose()).take(workers * BATCHES_PER_WORKER).collect()
 }
 
-/// Checks all of the file, and that the target can take it. Changes nothing.
-pub(crate) fn check(import: &mut Import<'_>, rdb: &Rdb) -> Result<Summary> {
+/// Checks all of the data, and that the target can take it. Changes nothing.
+pub(crate) fn check(import: &mut Import<'_>, files: &[Rdb]) -> Result<Summary> {
     let (options, observer) = (import.options, import.observer);
-    let summary = rdb.check(&|db| options.includes(db), |done, total| {
+    let summary = Summary::of(files, &|db, key| options.includes_key(db, key), |done, total| {
         let (phase, unit, total) = ("checking", "bytes", Some(total));
         observer(Event::Progress { phase, unit, done, total, detail: "" });
     })?;
-    if !rdb.is_verified {
+    if let Source::File(path) = &options.source
+        && summary.extras.is_aof_base
+        && !is_whole_aof(path)
+    {
+        return Err(Error::Failed(format!(
+            "{} is only the base of an AOF, without the writes since its last rewrite; {AOF_REMEDY}",
+            path.display()
+        )));
+    }
+    if files.iter().any(|rdb| !rdb.is_verified) {
         import.note("warning: the data has no checksum, so only its structure was checked");
     }
     for module in &summary.extras.modules {
         import.note(&format!("warning: the settings or indexes of module {module} are not copied"));
     }
+    check_target(import, &summary).map(|()| summary)
+}
+
+/// Reports what the source holds, and checks that the target can take it. Changes nothing.
+pub(crate) fn check_target(import: &mut Import<'_>, summary: &Summary) -> Result<()> {
+    if summary.keys.is_empty() {
+        import.note("warning: the source has no keys to import");
+    }
     import.state.report.databases.clone_from(&summary.keys);
     import.state.report.libraries = summary.extras.libraries.len();
-    if options.copy {
+    if import.options.copy {
         summary.keys.keys().try_for_each(|db| import.check_namespace(*db))?;
         summary.with_groups.iter().try_for_each(|(db, key)| import.check_groups(*db, key))?;
     }
-    Ok(summary)
+    Ok(())
+}
+
+/// The first writes, once all data has been checked: the libraries, and any flushes.
+pub(crate) fn prepare_target(import: &mut Import<'_>, summary: &Summary) -> Result<()> {
+    // Libraries come first: the target may refuse their code.
+    for db in import.function_databases(summary.keys.keys().copied()) {
+        let codes = import.libraries_for(db, &summary.extras.libraries)?;
+        import.restore_libraries(db, &codes)?;
+    }
+    if import.state.must_flush {
+        import.state.adopted.clone().into_iter().try_for_each(|db| import.flush(db))?;
+        import.state.must_flush = false;
+    }
+    summary.keys.keys().try_for_each(|db| import.adopt(*db))
 }
 
 /// Copies the keys after `from`. `copied` sees each key once the target has it, and may stop the
 /// copy with an error.
 pub(crate) fn copy(
     import: &mut Import<'_>,
-    (rdb, summary): (&Rdb, &Summary),
+    (files, summary): (&[Rdb], &Summary),
     from: Position,
-    mut copied: impl FnMut(u32, &[Record]) -> Result<()>,
+    mut copied: impl FnMut(&Layout, u32, &[Record]) -> Result<()>,
 ) -> Result<()> {
     let (options, started) = (import.options, Instant::now());
-    // Libraries come first: the target may refuse their code.
-    for db in import.function_databases(summary.keys.keys().copied()) {
-        import.restore_libraries(db, &summary.extras.libraries)?;
-    }
-    summary.keys.keys().try_for_each(|db| import.adopt(*db))?;
-    let includes = |db| options.includes(db);
-    let (mut keys, total) = (rdb.keys(from, &includes), Some(summary.keys.values().sum()));
+    prepare_target(import, summary)?;
+    let includes = |db, key: &[u8]| options.includes_key(db, key);
+    let (mut keys, total) = (Keys::new(files, from, &includes), Some(summary.keys.values().sum()));
     loop {
         let round = next_round(&mut keys, import.workers.len())?;
         if round.is_empty() {
@@ -72,7 +98,7 @@ pub(crate) fn copy(
         if import.is_save_due() {
             import.save()?;
         }
-        round.iter().try_for_each(|(db, records)| copied(*db, records))?;
+        round.iter().try_for_each(|(db, records)| copied(&import.layout, *db, records))?;
         let (phase, unit, done) = ("copying", "keys", keys.position.keys);
         (import.observer)(Event::Progress { phase, unit, done, total, detail: "" });
     }

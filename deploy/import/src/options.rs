@@ -1,16 +1,17 @@
 //! What to import, and how progress is reported.
 
 use crate::endpoint::Endpoint;
-use std::collections::BTreeMap;
+use flotilla_protocol::command::glob_matches;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Where the data comes from.
 #[derive(Clone)]
 pub enum Source {
-    /// An RDB file.
+    /// An RDB file, which may be compressed with gzip. `-` is standard input.
     File(PathBuf),
-    /// A running Redis or Valkey.
+    /// A running Redis, Valkey or Flotilla, or any node of a Redis Cluster.
     Server(Endpoint),
 }
 
@@ -34,6 +35,12 @@ pub struct Options {
     pub targets: Vec<Endpoint>,
     /// The source databases to import, each with its namespace. Empty means all, by number.
     pub databases: BTreeMap<u32, String>,
+    /// Glob patterns of keys that are neither copied nor compared.
+    pub exclude: BTreeSet<String>,
+    /// Read the source with SCAN and DUMP instead of PSYNC.
+    pub scan: bool,
+    /// Import a whole Redis Cluster even with [`Existing::Merge`].
+    pub all_masters: bool,
     /// The directory for progress, the snapshot and the replication stream.
     pub dir: PathBuf,
     /// What to do with keys that the target already has.
@@ -61,6 +68,11 @@ impl Options {
             true => Some(db.to_string()),
             false => self.databases.get(&db).cloned(),
         }
+    }
+
+    pub(crate) fn includes_key(&self, db: u32, key: &[u8]) -> bool {
+        let matches = |pattern: &String| glob_matches(pattern.as_bytes(), key, false);
+        self.includes(db) && !self.exclude.iter().any(matches)
     }
 
     pub(crate) fn includes(&self, db: u32) -> bool {

@@ -2,7 +2,8 @@
 //! values are decoded by `flotilla_eval`.
 
 use crate::error::{Error, Result, shown};
-use crate::value::{DiskFile, Record, Shape, Value, module_name};
+use crate::skip::{self, Skipper};
+use crate::value::{DiskFile, EXCLUDE_REMEDY, Record, Shape, Value, module_name};
 use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 use flotilla_eval::{LIBRARIES_MAX, RdbReader, RdbSource};
@@ -28,10 +29,19 @@ const MODULES_NAMED_MAX: usize = 64;
 const BATCH_KEYS: usize = 512;
 const BATCH_WEIGHT: u64 = 1 << 20;
 
+pub(crate) const AOF_REMEDY: &str = "an AOF is not supported: import from the running server, or \
+    start a redis-server on a copy of the whole AOF and import from that";
+const SCAN_REMEDY: &str = "import from the running server with --scan";
+
+/// Whether a key of a database is imported.
+pub(crate) type Filter<'a> = &'a dyn Fn(u32, &[u8]) -> bool;
+
 static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 mod opcode {
-    /// Everything below is the type of a value.
+    /// Redis Enterprise writes this among the types of values.
+    pub(super) const ENTERPRISE: u8 = 107;
+    /// Everything else below is the type of a value.
     pub(super) const FIRST: u8 = 0xF0;
     pub(super) const SLOT_INFO: u8 = 0xF4;
     pub(super) const FUNCTION: u8 = 0xF5;
@@ -46,9 +56,17 @@ mod opcode {
     pub(super) const END: u8 = 0xFF;
 }
 
+/// Stored fields are left out while they have their default.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// A place between two keys, from which reading can resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
+    /// A Redis Cluster has a file for each master.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) file: usize,
     pub(crate) byte: u64,
     pub(crate) db: u32,
     /// How many keys of the imported databases come before it.
@@ -56,7 +74,7 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    pub(crate) const START: Position = Position { byte: HEADER_BYTES, db: 0, keys: 0 };
+    pub(crate) const START: Position = Position { file: 0, byte: HEADER_BYTES, db: 0, keys: 0 };
 }
 
 /// An RDB file whose header and checksum are valid.
@@ -92,6 +110,10 @@ pub(crate) struct Extras {
     pub(crate) modules: BTreeSet<String>,
     /// The database that the replication stream after this snapshot starts in.
     pub(crate) stream_db: u32,
+    /// The file is the first part of an AOF.
+    pub(crate) is_aof_base: bool,
+    /// Commands follow the end mark, as in an AOF with an RDB preamble.
+    has_commands: bool,
 }
 
 impl Rdb {
@@ -119,7 +141,9 @@ impl Rdb {
         let version = digits.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
         let version: u16 = version.ok_or_else(|| refused("is not an RDB file"))?;
         if version > VERSION_MAX {
-            return Err(refused(&format!("has the RDB version {version}, which is not supported")));
+            return Err(refused(&format!(
+                "has the RDB version {version}, which is not supported: {SCAN_REMEDY}"
+            )));
         }
         let footer = if version >= VERSION_WITH_CHECKSUM { CHECKSUM_BYTES } else { 0 };
         let end = len.checked_sub(footer).filter(|end| *end > HEADER_BYTES);
@@ -130,60 +154,61 @@ impl Rdb {
         }
         let (checksum, stored) = (digest.finalize(), read(end, footer)?);
         let is_verified = stored.iter().any(|byte| *byte != 0);
+        let rdb = Rdb { name, source, end, version, checksum, is_verified };
         if is_verified && stored[..] != checksum.to_le_bytes() {
-            return Err(refused("is truncated or altered: its checksum does not match"));
+            return Err(rdb.checksum_error());
         }
-        Ok(Rdb { name, source, end, version, checksum, is_verified })
+        Ok(rdb)
     }
 
-    /// Reads the keys of the databases that `includes` accepts.
-    pub(crate) fn keys<'a>(
-        &'a self,
-        from: Position,
-        includes: &'a dyn Fn(u32) -> bool,
-    ) -> Keys<'a> {
-        let reader = RdbReader::new(self.source.clone(), from.byte.min(self.end)..self.end);
-        let (held, extras) = (None, Extras::default());
-        Keys {
-            rdb: self,
-            reader,
-            includes,
-            db: from.db,
-            position: from,
-            held,
-            extras,
-            ended: false,
+    /// An intact AOF does not end with a checksum either.
+    fn checksum_error(&self) -> Error {
+        let mut keys = Keys::new(std::slice::from_ref(self), Position::START, &|_, _| false);
+        let why = "is truncated or altered: its checksum does not match";
+        match keys.batch() {
+            Err(error) if keys.extras.has_commands => error,
+            _ => Error::Failed(format!("{} {why}", self.name)),
         }
     }
 
-    /// Decodes every value, so that nothing is written from a file that would fail later.
-    pub(crate) fn check(
-        &self,
-        includes: &dyn Fn(u32) -> bool,
+    fn reader(&self, from: u64) -> RdbReader {
+        RdbReader::new(self.source.clone(), from.min(self.end)..self.end)
+    }
+}
+
+impl Summary {
+    /// Decodes every value, so that nothing is written from files that would fail later.
+    pub(crate) fn of(
+        files: &[Rdb],
+        includes: Filter<'_>,
         progress: impl Fn(u64, u64),
     ) -> Result<Summary> {
-        let (mut summary, mut keys) = (Summary::default(), self.keys(Position::START, includes));
+        let bytes = |files: &[Rdb]| files.iter().map(|rdb| rdb.end).sum::<u64>();
+        let (mut summary, mut keys) =
+            (Summary::default(), Keys::new(files, Position::START, includes));
         while let Some((db, records)) = keys.batch()? {
             *summary.keys.entry(db).or_default() += records.len() as u64;
             if summary.keys.len() > DATABASES_MAX {
-                let name = &self.name;
+                let name = &keys.rdb().name;
                 return Err(Error::Failed(format!("{name} has over {DATABASES_MAX} databases")));
             }
             if let Some(record) = records.iter().find(|record| record.shape.has_groups) {
                 summary.with_groups.entry(db).or_insert_with(|| record.key.clone());
             }
-            progress(keys.position.byte, self.end);
+            progress(bytes(&files[..keys.position.file]) + keys.position.byte, bytes(files));
         }
         summary.extras = keys.extras;
         Ok(summary)
     }
 }
 
-/// A reader of a file's keys.
+/// A reader of the keys of one or more files.
 pub(crate) struct Keys<'a> {
-    rdb: &'a Rdb,
+    files: &'a [Rdb],
+    /// The file that `reader` is in.
+    file: usize,
     reader: RdbReader,
-    includes: &'a dyn Fn(u32) -> bool,
+    includes: Filter<'a>,
     db: u32,
     /// After the last key that was returned.
     pub(crate) position: Position,
@@ -193,8 +218,23 @@ pub(crate) struct Keys<'a> {
     ended: bool,
 }
 
-impl Keys<'_> {
-    /// The next keys, all of one database; `None` at the end of the file.
+impl<'a> Keys<'a> {
+    pub(crate) fn new(files: &'a [Rdb], from: Position, includes: Filter<'a>) -> Keys<'a> {
+        let (file, db) = (from.file.min(files.len() - 1), from.db);
+        let (reader, held, extras) = (files[file].reader(from.byte), None, Extras::default());
+        Keys { files, file, reader, includes, db, position: from, held, extras, ended: false }
+    }
+
+    fn rdb(&self) -> &'a Rdb {
+        &self.files[self.file]
+    }
+
+    fn skipper(&mut self) -> Skipper<'_> {
+        let rdb = self.rdb();
+        Skipper { reader: &mut self.reader, source: &rdb.source, end: rdb.end }
+    }
+
+    /// The next keys, all of one database; `None` at the end of the last file.
     pub(crate) fn batch(&mut self) -> Result<Option<(u32, Vec<Record>)>> {
         let (mut records, mut weight) = (Vec::new(), 0);
         while records.len() < BATCH_KEYS && weight < BATCH_WEIGHT {
@@ -210,7 +250,8 @@ impl Keys<'_> {
                 break;
             }
             let keys = self.position.keys + 1;
-            self.position = Position { byte: record.value.body.end, db: self.db, keys };
+            self.position =
+                Position { file: self.file, byte: record.value.body.end, db: self.db, keys };
             weight += record.shape.weight;
             records.push(record);
         }
@@ -218,9 +259,13 @@ impl Keys<'_> {
     }
 
     fn refusal(&self, error: &io::Error) -> Error {
-        let (name, byte) = (&self.rdb.name, self.reader.position());
+        let (name, byte) = (&self.rdb().name, self.reader.position());
         Error::Failed(match error.kind() {
             io::ErrorKind::Unsupported => format!("{name}: {error}"),
+            io::ErrorKind::InvalidData if self.rdb().is_verified => format!(
+                "{name} has a valid checksum, but its encoding near byte {byte} is not supported \
+                 ({error}): {SCAN_REMEDY}"
+            ),
             io::ErrorKind::InvalidData => {
                 format!("{name} is truncated or altered near byte {byte}: {error}")
             }
@@ -237,7 +282,7 @@ impl Keys<'_> {
                 opcode::EXPIRY_SECONDS => {
                     expires_ms = Some(i64::from(i32::from_le_bytes(self.reader.array()?)) * 1000);
                 }
-                opcode::FIRST.. => self.metadata(code)?,
+                opcode::ENTERPRISE | opcode::FIRST.. => self.metadata(code)?,
                 form => {
                     // 0 would mean no expiry in RESTORE.
                     let expires_ms = expires_ms.take().map(|ms| ms.max(1) as u64);
@@ -252,22 +297,31 @@ impl Keys<'_> {
 
     /// Reads a key and its value. Like Redis, it skips an empty collection.
     fn record(&mut self, form: u8, expires_ms: Option<u64>) -> io::Result<Option<Record>> {
+        let (key, version, db) = (self.reader.string(), self.rdb().version, self.db);
+        if form != skip::MODULE && !RdbReader::knows(form, version) {
+            // If it is an opcode, no key follows.
+            let key = key.map(|key| format!(" before \"{}\"", shown(&key))).unwrap_or_default();
+            let why = format!(
+                "the RDB type {form} (RDB version {version}){key} in database {db} is not \
+                 supported: {SCAN_REMEDY}, and leave such keys out with --exclude"
+            );
+            return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+        }
         // A copy, so that the key does not keep the read buffer alive.
-        let key = Bytes::copy_from_slice(&self.reader.string()?);
-        let (start, version, db) = (self.reader.position(), self.rdb.version, self.db);
-        if form == 7 && !(self.includes)(db) {
-            self.reader.length()?;
-            return self.skip_module_data().map(|()| None);
+        let (key, start) = (Bytes::copy_from_slice(&key?), self.reader.position());
+        if !(self.includes)(db, &key) {
+            return self.skipper().value(form, version).map(|()| None);
         }
         let shape = Shape::read(&mut self.reader, (form, version), &key).map_err(|error| {
-            let key = shown(&key);
-            let message = format!("cannot import key \"{key}\" of database {db}: {error}");
-            io::Error::new(error.kind(), message)
+            let (key, kind) = (shown(&key), error.kind());
+            let remedy = if kind == io::ErrorKind::Unsupported { EXCLUDE_REMEDY } else { "" };
+            let message = format!("cannot import key \"{key}\" of database {db}: {error}{remedy}");
+            io::Error::new(kind, message)
         })?;
-        if shape.weight == 0 || !(self.includes)(db) {
+        if shape.weight == 0 {
             return Ok(None);
         }
-        let (source, body) = (self.rdb.source.clone(), start..self.reader.position());
+        let (source, body) = (self.rdb().source.clone(), start..self.reader.position());
         Ok(Some(Record { key, expires_ms, value: Value { source, body, form, version }, shape }))
     }
 
@@ -289,13 +343,17 @@ impl Keys<'_> {
             opcode::FREQUENCY => self.reader.array::<1>().map(drop)?,
             opcode::AUX => {
                 let (name, value) = (self.reader.string()?, self.reader.string()?);
+                self.extras.is_aof_base |= name == "aof-base" && value == "1";
                 if name == "repl-stream-db" {
                     self.extras.stream_db = String::from_utf8_lossy(&value).parse().unwrap_or(0);
                 }
             }
             opcode::FUNCTION => {
                 let libraries = &mut self.extras.libraries;
-                libraries.push(Bytes::copy_from_slice(&self.reader.string()?));
+                let code = self.reader.string()?;
+                if !libraries.contains(&code) {
+                    libraries.push(Bytes::copy_from_slice(&code));
+                }
                 let bytes: usize = libraries.iter().map(Bytes::len).sum();
                 if libraries.len() > LIBRARIES_MAX || bytes > LIBRARY_BYTES_MAX {
                     return unsupported(format!(
@@ -309,27 +367,36 @@ impl Keys<'_> {
                 if self.extras.modules.len() < MODULES_NAMED_MAX {
                     self.extras.modules.insert(name);
                 }
-                self.skip_module_data()?;
+                self.skipper().module_data()?;
             }
-            opcode::END if self.reader.position() == self.rdb.end => self.ended = true,
-            opcode::END => return Err(invalid("data follows the end mark")),
-            _ => return unsupported(format!("the RDB opcode {code} is not supported")),
+            opcode::END => self.end_file()?,
+            _ => {
+                let of = if code == opcode::ENTERPRISE { " of Redis Enterprise" } else { "" };
+                return unsupported(format!(
+                    "the RDB opcode {code}{of} is not supported: {SCAN_REMEDY}"
+                ));
+            }
         }
         Ok(())
     }
 
-    /// Module data is a sequence of tagged numbers and strings, which ends with the tag 0.
-    fn skip_module_data(&mut self) -> io::Result<()> {
-        loop {
-            match self.reader.length()? {
-                0 => return Ok(()),
-                1 | 2 => self.skip_lengths(1)?,
-                3 => self.reader.array::<4>().map(drop)?,
-                4 => self.reader.array::<8>().map(drop)?,
-                5 => self.reader.string().map(drop)?,
-                _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "bad module data")),
-            }
+    fn end_file(&mut self) -> io::Result<()> {
+        if self.reader.position() != self.rdb().end {
+            let next = self.rdb().source.read_at(self.reader.position() + CHECKSUM_BYTES, 1);
+            self.extras.has_commands = next.is_ok_and(|next| next == "*" || next == "#");
+            let aof = format!("it is an AOF with an RDB preamble; {AOF_REMEDY}");
+            return Err(match self.extras.has_commands {
+                true => io::Error::new(io::ErrorKind::Unsupported, aof),
+                false => io::Error::new(io::ErrorKind::InvalidData, "data follows the end mark"),
+            });
         }
+        match self.files.get(self.file + 1) {
+            Some(next) => {
+                (self.file, self.db, self.reader) = (self.file + 1, 0, next.reader(HEADER_BYTES))
+            }
+            None => self.ended = true,
+        }
+        Ok(())
     }
 }
 
@@ -359,11 +426,11 @@ mod tests {
     }
 
     fn check(file: Vec<u8>) -> Result<Summary> {
-        open(file)?.check(&|_| true, |_, _| ())
+        Summary::of(&[open(file)?], &|_, _| true, |_, _| ())
     }
 
-    fn listed(rdb: &Rdb, from: Position) -> Vec<(u32, Bytes, Option<u64>)> {
-        let (mut keys, mut all) = (rdb.keys(from, &|_| true), Vec::new());
+    fn listed(files: &[Rdb], from: Position) -> Vec<(u32, Bytes, Option<u64>)> {
+        let (mut keys, mut all) = (Keys::new(files, from, &|_, _| true), Vec::new());
         while let Some((db, records)) = keys.batch().unwrap() {
             all.extend(records.into_iter().map(|record| (db, record.key, record.expires_ms)));
         }
@@ -372,18 +439,30 @@ mod tests {
 
     #[test]
     fn keys_keep_their_database_and_expiry_and_reading_resumes() {
-        let rdb = open(file_of(SAMPLE_BODY)).unwrap();
+        let rdb = [open(file_of(SAMPLE_BODY)).unwrap()];
         let all = listed(&rdb, Position::START);
         let key = |db, name: &'static str, ms| (db, Bytes::from(name), ms);
         assert_eq!(all, [key(0, "a", Some(0x201)), key(0, "s", None), key(3, "h", Some(2000))]);
-        let mut keys = rdb.keys(Position::START, &|_| true);
+        let mut keys = Keys::new(&rdb, Position::START, &|_, _| true);
         keys.batch().unwrap();
         assert_eq!(keys.position.keys, 2);
         assert_eq!(listed(&rdb, keys.position), all[2..]);
-        let summary = rdb.check(&|db| db == 3, |_, _| ()).unwrap();
+        let summary = Summary::of(&rdb, &|db, _| db == 3, |_, _| ()).unwrap();
         assert_eq!(summary.keys, BTreeMap::from([(3, 1)]));
         assert_eq!((summary.extras.libraries, summary.extras.stream_db), (vec!["lua".into()], 3));
         assert_eq!(summary.extras.modules.len(), 1);
+    }
+
+    #[test]
+    fn reading_resumes_in_any_of_several_files() {
+        let files = [SAMPLE_BODY, b"", SAMPLE_BODY].map(|body| open(file_of(body)).unwrap());
+        let all = listed(&files, Position::START);
+        assert_eq!(all.len(), 6);
+        let mut keys = Keys::new(&files, Position::START, &|_, _| true);
+        while keys.batch().unwrap().is_some() {
+            assert_eq!(listed(&files, keys.position), all[keys.position.keys as usize..]);
+        }
+        assert_eq!(keys.extras.libraries.len(), 1);
     }
 
     #[test]
@@ -391,7 +470,7 @@ mod tests {
         let json = b"\x07\x03doc\x81\x45\xE2\x52\x38\xDF\x91\x2C\x03\x05\x02{}\0";
         let error = check(file_of(json)).unwrap_err().to_string();
         assert!(error.contains("\"doc\"") && error.contains("module type ReJSON-RL"), "{error}");
-        assert!(open(file_of(json)).unwrap().check(&|db| db == 1, |_, _| ()).is_ok());
+        assert!(Summary::of(&[open(file_of(json)).unwrap()], &|db, _| db == 1, |_, _| ()).is_ok());
         let error = check(file_of(b"\x63\x03new")).unwrap_err().to_string();
         assert!(error.contains("\"new\"") && error.contains("RDB type 99"), "{error}");
         let huge = [&b"\0\x03big\x80\x01\0\0\x01"[..], &vec![0; (16 << 20) + 1]].concat();
@@ -404,7 +483,7 @@ mod tests {
         let mut body = b"\x01\x01l\x80\0\x01\0\0".to_vec();
         (0..1 << 16).for_each(|_| body.extend_from_slice(b"\x0Aabcdefghij"));
         body.extend_from_slice(b"\0\x01z\x01v");
-        let all = listed(&open(file_of(&body)).unwrap(), Position::START);
+        let all = listed(&[open(file_of(&body)).unwrap()], Position::START);
         assert_eq!(all, [(0, "l".into(), None), (0, "z".into(), None)]);
     }
 
@@ -413,6 +492,20 @@ mod tests {
             rng_seed: prop::test_runner::RngSeed::Fixed(1),
             ..ProptestConfig::default()
         })]
+
+        #[test]
+        fn skipping_a_value_ends_where_decoding_it_does(
+            form in 0..28_u8,
+            body in prop::collection::vec(0..3_u8, 200),
+        ) {
+            let source: Arc<dyn RdbSource> = Arc::new(Bytes::from(body));
+            let [mut decoded, mut skipped] = [(); 2].map(|()| RdbReader::new(source.clone(), 0..200));
+            let outcome = Skipper { reader: &mut skipped, source: &source, end: 200 }.value(form, 12);
+            if Shape::read(&mut decoded, (form, 12), b"key").is_ok() {
+                prop_assert!(outcome.is_ok());
+                prop_assert_eq!(skipped.position(), decoded.position());
+            }
+        }
 
         #[test]
         fn a_truncated_or_altered_file_is_refused_with_its_name(

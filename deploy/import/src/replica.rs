@@ -1,18 +1,20 @@
 //! The replica's side of Redis replication: the handshake, the snapshot and the stream.
 
-use crate::client::{Connection, REPLY_TIMEOUT, RETRY_PAUSE};
+use crate::client::{Connection, REPLY_TIMEOUT, RETRY_PAUSE, history_lost};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result};
 use crate::journal::Journal;
 use flotilla_client::resp::{self, Pipeline};
 use parking_lot::Mutex;
 use std::io::{self, BufRead, Write};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// A snapshot of unknown length ends with a random mark of this length.
 const MARK_BYTES: usize = 40;
-/// How often the source learns the applied offset. It is also how soon the receiver stops.
+/// How often the source hears from the importer. It is also how soon the receiver stops.
 const ACK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The source's answer to PSYNC.
@@ -53,7 +55,8 @@ pub(crate) fn handshake(
     if let Some(error) = line.strip_prefix(b"-") {
         return Err(match connection.refusal("PSYNC", error) {
             Error::Failed(why) => Error::Failed(format!(
-                "{why}; allow PSYNC and REPLCONF for this user, or import an RDB file"
+                "{why}; allow PSYNC and REPLCONF for this user, or stop the source's writers and \
+                 import with --scan"
             )),
             other => other,
         });
@@ -128,32 +131,74 @@ pub(crate) struct Receiver {
     pub(crate) journal: Journal,
     /// The replication ID of the stream.
     pub(crate) id: Mutex<String>,
-    /// The offset up to which the target has everything; 0 until the snapshot is copied.
-    pub(crate) applied: AtomicU64,
-    /// The source could not continue the stream.
+    /// The source has the same history, but its backlog no longer reaches back far enough.
     pub(crate) has_gap: AtomicBool,
-    pub(crate) stop: AtomicBool,
+    /// The source is shutting down, and waits for its replicas to acknowledge everything.
+    pub(crate) source_stops: AtomicBool,
+    stop: AtomicBool,
+    source: Endpoint,
+    timeout: Duration,
+}
+
+/// A receiver with its thread, which stops when this is dropped.
+pub(crate) struct Receiving {
+    pub(crate) receiver: Arc<Receiver>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Receiving {
+    pub(crate) fn stop(self) -> Arc<Receiver> {
+        self.receiver.clone()
+    }
+}
+
+impl Drop for Receiving {
+    fn drop(&mut self) {
+        self.receiver.stop.store(true, Ordering::Relaxed);
+        // A panic of the thread has been printed already.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
 }
 
 impl Receiver {
-    pub(crate) fn new(journal: Journal, id: String) -> Receiver {
-        let (applied, has_gap, stop) = Default::default();
-        Receiver { journal, id: Mutex::new(id), applied, has_gap, stop }
+    pub(crate) fn new(
+        journal: Journal,
+        id: String,
+        source: Endpoint,
+        timeout: Duration,
+    ) -> Receiver {
+        let (has_gap, source_stops, stop) = Default::default();
+        Receiver { journal, id: Mutex::new(id), has_gap, source_stops, stop, source, timeout }
+    }
+
+    pub(crate) fn start(self, connection: Connection) -> Receiving {
+        let receiver = Arc::new(self);
+        let running = receiver.clone();
+        Receiving { receiver, thread: Some(std::thread::spawn(move || running.run(connection))) }
+    }
+
+    /// The offset to acknowledge. With the true one, FAILOVER could choose the importer as the new
+    /// master, and WAIT would count it as a replica.
+    fn acknowledged(&self) -> u64 {
+        if self.source_stops.load(Ordering::Relaxed) { self.journal.end() } else { 0 }
     }
 
     /// Asks the source for the stream after the journal's end.
-    pub(crate) fn resume(&self, source: &Endpoint) -> Result<Connection> {
+    pub(crate) fn resume(&self) -> Result<Connection> {
         let (id, end) = (self.id.lock().clone(), self.journal.end());
-        match handshake(source, Some((&id, end)), false)? {
+        match handshake(&self.source, Some((&id, end)), false)? {
             (connection, Start::Continue { id: new }) => {
                 *self.id.lock() = new.unwrap_or(id);
                 Ok(connection)
             }
+            (connection, Start::Full { id: new, .. }) if new != id => {
+                Err(history_lost(&connection.peer))
+            }
             (connection, Start::Full { .. }) => {
                 self.has_gap.store(true, Ordering::Relaxed);
                 Err(Error::Failed(format!(
-                    "{} no longer has the writes after offset {end}: it has restarted, or its \
-                     repl-backlog-size is too small",
+                    "{} no longer has the writes after offset {end}: its repl-backlog-size is \
+                     too small",
                     connection.peer
                 )))
             }
@@ -161,10 +206,10 @@ impl Receiver {
     }
 
     /// Runs until `stop` is set, or until it leaves a failure in the journal.
-    pub(crate) fn run(&self, first: Connection, source: &Endpoint, timeout: Duration) {
+    fn run(&self, first: Connection) {
         let (mut first, mut failing_since) = (Some(first), None);
         while !self.stop.load(Ordering::Relaxed) {
-            let connection = first.take().map_or_else(|| self.resume(source), Ok);
+            let connection = first.take().map_or_else(|| self.resume(), Ok);
             let outcome = connection.and_then(|connection| {
                 failing_since = None;
                 self.receive(connection)
@@ -172,7 +217,7 @@ impl Receiver {
             match outcome {
                 Ok(()) => {}
                 Err(Error::Unavailable(_))
-                    if failing_since.get_or_insert_with(Instant::now).elapsed() < timeout =>
+                    if failing_since.get_or_insert_with(Instant::now).elapsed() < self.timeout =>
                 {
                     std::thread::sleep(RETRY_PAUSE);
                 }
@@ -182,12 +227,13 @@ impl Receiver {
     }
 
     fn receive(&self, mut connection: Connection) -> Result<()> {
+        self.source_stops.store(false, Ordering::Relaxed);
         connection.set_read_timeout(ACK_INTERVAL)?;
         let (mut heard, mut acknowledged) = (Instant::now(), None::<Instant>);
         while !self.stop.load(Ordering::Relaxed) {
             if acknowledged.is_none_or(|at| at.elapsed() >= ACK_INTERVAL) {
-                let applied = self.applied.load(Ordering::Relaxed).to_string();
-                connection.send(&Pipeline::of(&[b"REPLCONF", b"ACK", applied.as_bytes()]))?;
+                let offset = self.acknowledged().to_string();
+                connection.send(&Pipeline::of(&[b"REPLCONF", b"ACK", offset.as_bytes()]))?;
                 acknowledged = Some(Instant::now());
             }
             connection.io(|input| match input.fill_buf() {

@@ -1,13 +1,15 @@
 //! The import directory: its lock, the stored progress, and the request to cut over.
 
+use crate::cluster::Slots;
 use crate::error::{Error, Result};
-use crate::rdb::Position;
+use crate::rdb::{Position, is_default};
 use flotilla_base::files;
+use flotilla_base::time::format_time;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -60,6 +62,15 @@ pub struct Report {
     pub copy_seconds: f64,
     /// The source's writes that this run followed.
     pub writes_followed: u64,
+    /// The masters of a Redis Cluster that were read.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub masters: Vec<String>,
+    /// Its other masters.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub masters_left_out: Vec<String>,
+    /// The patterns of the keys that were left out.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub excluded: BTreeSet<String>,
     /// Absent if there was no comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,
@@ -75,10 +86,11 @@ pub(crate) struct StreamPosition {
     pub(crate) db: u32,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
     /// There is no snapshot yet.
+    #[default]
     Starting,
     /// All keys before this position are in the target.
     Copying(Position),
@@ -90,7 +102,7 @@ pub(crate) enum Phase {
 
 /// What a later run needs to resume. It is saved only after the target has acknowledged what it
 /// describes, so a resumed import may repeat work but skips none.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct State {
     version: u32,
     /// The source's address, or the checksum of the file.
@@ -105,7 +117,27 @@ pub(crate) struct State {
     pub(crate) adopted: BTreeSet<u32>,
     pub(crate) phase: Phase,
     /// The target has every write of the source up to here, once the snapshot is copied.
-    pub(crate) stream: Option<StreamPosition>,
+    stream: Option<StreamPosition>,
+    /// The same for the shards after the first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    more_streams: Vec<StreamPosition>,
+    /// The IDs of a Redis Cluster's nodes, any of which may be named as the source.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) nodes: BTreeSet<String>,
+    /// The slots of each of its masters.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) slots: Vec<Slots>,
+    /// The adopted namespaces are emptied once a new snapshot is stored and checked.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) must_flush: bool,
+    /// The shards' URLs, without passwords.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) urls: Vec<String>,
+    /// The shards' write marks for the data that was copied.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) write_marks: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) finished_ms: Option<u64>,
     pub(crate) report: Report,
 }
 
@@ -116,25 +148,37 @@ impl State {
         selection: BTreeMap<u32, String>,
         merge: bool,
     ) -> State {
-        let (client_name, adopted, report) = Default::default();
-        let (version, phase, stream) = (VERSION, Phase::Starting, None);
-        State {
-            version,
-            source,
-            targets,
-            selection,
-            merge,
-            client_name,
-            adopted,
-            phase,
-            stream,
-            report,
-        }
+        State { version: VERSION, source, targets, selection, merge, ..State::default() }
+    }
+
+    /// The position in each shard's stream; none unless the import follows.
+    pub(crate) fn streams(&self) -> Vec<StreamPosition> {
+        self.stream.iter().chain(&self.more_streams).cloned().collect()
+    }
+
+    pub(crate) fn set_streams(&mut self, streams: Vec<StreamPosition>) {
+        let mut streams = streams.into_iter();
+        (self.stream, self.more_streams) = (streams.next(), streams.collect());
+    }
+
+    pub(crate) fn finished_at(&self) -> String {
+        self.finished_ms.map_or_else(|| "an unknown time".to_owned(), format_time)
+    }
+
+    /// The error for a finished import whose result may no longer hold.
+    pub(crate) fn outdated(&self, why: &str) -> Error {
+        let again = if self.merge { "--restart" } else { "--restart --flush" };
+        Error::Failed(format!(
+            "this import finished at {}, and {why}. Nothing was copied or compared now. If that \
+             was a rehearsal, run the import with {again}, which replaces the target's keys",
+            self.finished_at()
+        ))
     }
 
     /// Whether both copy the same data to the same place. Nodes of the target may come and go.
     pub(crate) fn is_same_import(&self, other: &State) -> bool {
-        (&self.source, &self.selection) == (&other.source, &other.selection)
+        (self.source == other.source || !self.nodes.is_disjoint(&other.nodes))
+            && self.selection == other.selection
             && !self.targets.is_disjoint(&other.targets)
     }
 }
@@ -185,7 +229,14 @@ impl Dir {
             text => text.map_err(Error::file(&path))?,
         };
         let why = match serde_json::from_slice::<State>(&text) {
-            Ok(state) if state.version == VERSION => return Ok(Some(state)),
+            Ok(mut state) if state.version == VERSION => {
+                if state.phase == Phase::Finished && state.finished_ms.is_none() {
+                    // Earlier releases did not store the time.
+                    let seconds = path.metadata().ok().map(|file| file.mtime().unsigned_abs());
+                    state.finished_ms = seconds.map(|seconds| seconds.saturating_mul(1000));
+                }
+                return Ok(Some(state));
+            }
             Ok(state) => format!("it has the unknown version {}", state.version),
             Err(error) => error.to_string(),
         };
@@ -198,22 +249,37 @@ impl Dir {
         text.and_then(|text| files::replace(&path, &text)).map_err(Error::file(&path))
     }
 
-    pub(crate) fn snapshot(&self) -> PathBuf {
-        self.0.join(SNAPSHOT_FILE)
+    pub(crate) fn contains(&self, file: &Path) -> bool {
+        let both = file.canonicalize().ok().zip(self.0.canonicalize().ok());
+        both.is_some_and(|(file, dir)| file.starts_with(dir))
     }
 
-    pub(crate) fn journal(&self) -> PathBuf {
-        self.0.join(JOURNAL_DIR)
+    fn of_shard(&self, name: &str, shard: usize) -> PathBuf {
+        if shard == 0 { self.0.join(name) } else { self.0.join(format!("{name}.{shard}")) }
     }
 
-    pub(crate) fn remove_snapshot(&self) -> Result<()> {
-        remove(&self.snapshot(), |path| std::fs::remove_file(path))
+    pub(crate) fn snapshot(&self, shard: usize) -> PathBuf {
+        self.of_shard(SNAPSHOT_FILE, shard)
+    }
+
+    pub(crate) fn journal(&self, shard: usize) -> PathBuf {
+        self.of_shard(JOURNAL_DIR, shard)
+    }
+
+    /// Removes the last shard's first, so that an interruption leaves no gap in the numbers.
+    fn remove_of_shards(&self, name: &str, how: fn(&Path) -> io::Result<()>) -> Result<()> {
+        let count = (0..).take_while(|shard| self.of_shard(name, *shard).exists()).count();
+        (0..count).rev().try_for_each(|shard| remove(&self.of_shard(name, shard), how))
+    }
+
+    pub(crate) fn remove_snapshots(&self) -> Result<()> {
+        self.remove_of_shards(SNAPSHOT_FILE, |path| std::fs::remove_file(path))
     }
 
     /// Removes everything that holds data of the source.
     pub(crate) fn remove_data(&self) -> Result<()> {
-        self.remove_snapshot()?;
-        remove(&self.journal(), |path| std::fs::remove_dir_all(path))
+        self.remove_snapshots()?;
+        self.remove_of_shards(JOURNAL_DIR, |path| std::fs::remove_dir_all(path))
     }
 
     pub(crate) fn request_cutover(&self) -> Result<()> {
@@ -247,7 +313,7 @@ mod tests {
         assert_eq!(dir.read(), Ok(None));
         std::fs::write(temp.path().join(STATE_FILE), GOLDEN).unwrap();
         let mut state = dir.read().unwrap().unwrap();
-        assert_eq!(state.phase, Phase::Copying(Position { byte: 90, db: 3, keys: 2 }));
+        assert_eq!(state.phase, Phase::Copying(Position { file: 0, byte: 90, db: 3, keys: 2 }));
         let compact: String = GOLDEN.split_whitespace().collect();
         assert_eq!(serde_json::to_string(&state).unwrap(), compact);
         state.version += 1;

@@ -1,8 +1,12 @@
 //! Prepares the target's namespaces, and keeps the state of one run.
 
+mod source;
+
 use crate::client::{Client, Connection, RETRY_PAUSE, Worker};
 use crate::error::{Error, Result, shown};
+use crate::layout::Layout;
 use crate::options::{Event, Existing, Observer, Options, Source};
+use crate::server::Info;
 use crate::state::{Dir, State};
 use bytes::Bytes;
 use flotilla_client::resp;
@@ -21,45 +25,91 @@ pub(crate) struct Import<'a> {
     pub(crate) observer: Observer<'a>,
     pub(crate) dir: Dir,
     pub(crate) state: State,
+    pub(crate) layout: Layout,
     /// At least one.
     pub(crate) workers: Vec<Worker>,
     saved_at: Instant,
 }
 
+/// Whether the source is a Flotilla from which a namespace of this name is read. The target's
+/// namespace may then be the same one, or be synced with it.
+fn may_be_source(options: &Options, layout: &Layout, namespace: &str) -> bool {
+    let Source::Server(source) = &options.source else { return false };
+    layout.is_flotilla
+        && match source.namespace().filter(|name| *name != "default") {
+            Some(name) => name == namespace,
+            None => namespace.parse().is_ok_and(|db| options.includes(db)),
+        }
+}
+
+/// Checks each target that answers. Fails at once if none does, since a wrong address is more
+/// likely than an outage.
+fn check_targets(options: &Options, layout: &Layout) -> Result<()> {
+    let overlaps = options.databases.is_empty()
+        || options.databases.values().any(|name| may_be_source(options, layout, name));
+    let is_source = |info: &Info| {
+        layout.shards.iter().flat_map(|shard| &shard.run_id).any(|id| info.is("run_id", id))
+    };
+    let mut outcome = Err(Error::Usage("there is no target".to_owned()));
+    for endpoint in &options.targets {
+        match Connection::open("target", endpoint).and_then(|mut node| Info::of_target(&mut node)) {
+            Ok(info) if overlaps && is_source(&info) => {
+                let why = "is the source: check the host and the port in --to";
+                return Err(Error::Usage(format!("the target {endpoint} {why}")));
+            }
+            Ok(_) => outcome = Ok(()),
+            Err(error @ Error::Unavailable(_)) => outcome = outcome.or(Err(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    outcome
+}
+
+fn new_state(options: &Options, layout: &Layout, checksum: Option<u64>) -> State {
+    let source = match &options.source {
+        Source::File(_) => format!("a file with the checksum {:016x}", checksum.unwrap_or(0)),
+        Source::Server(seed) if layout.shards.len() > 1 => format!("the Redis Cluster of {seed}"),
+        Source::Server(server) => match server.namespace() {
+            Some(name) => format!("{server}/{name}"),
+            None => server.to_string(),
+        },
+    };
+    let targets = options.targets.iter().map(ToString::to_string).collect();
+    let merge = options.existing == Existing::Merge;
+    let mut state = State::new(source, targets, options.databases.clone(), merge);
+    state.client_name =
+        format!("flotilla-import-{}-{}", std::process::id(), flotilla_base::clock::wall_ms());
+    (state.nodes, state.slots) = (layout.nodes.clone(), layout.slots());
+    state.report.excluded.clone_from(&options.exclude);
+    state.report.masters_left_out.clone_from(&layout.left_out);
+    state
+}
+
 impl<'a> Import<'a> {
-    /// Connects to both sides. Its connections are named `state.client_name`.
+    /// Checks whom both sides reach. `checksum` identifies a source that is a file.
     pub(crate) fn connect(
         options: &'a Options,
         observer: Observer<'a>,
-        state: State,
+        checksum: Option<u64>,
     ) -> Result<Import<'a>> {
-        let sources = match &options.source {
-            Source::Server(endpoint) => vec![endpoint.clone()],
-            Source::File(_) => Vec::new(),
+        let layout = match &options.source {
+            Source::Server(seed) => Layout::discover(seed, options)?,
+            Source::File(_) => Layout::default(),
         };
-        let client = |role, endpoints: &[_]| {
-            Client::new(role, endpoints.to_vec(), options.timeout, &state.client_name)
+        check_targets(options, &layout)?;
+        let state = new_state(options, &layout, checksum);
+        let worker = |number| {
+            let (nodes, name) = (options.targets.clone(), &state.client_name);
+            let mut target =
+                Client::new("target", nodes, options.timeout, name).starting_at(number);
+            target.guard = |node| Info::of_target(node).map(drop);
+            Worker { target, sources: Vec::new(), uses_ttl: false, dir: options.dir.clone() }
         };
-        let worker = |number| Worker {
-            target: client("target", &options.targets).starting_at(number),
-            source: client("source", &sources),
-            dir: options.dir.clone(),
-        };
-        let mut workers: Vec<Worker> = (0..options.connections.max(1)).map(worker).collect();
-        workers[0].source.reach()?;
-        workers[0].target.reach()?;
-        workers[0].target.retry("0", |target| {
-            let info = target.ask(&[b"INFO", b"server"])?;
-            match resp::info_field(&info, "redis_mode").as_deref() {
-                Some("cluster") => Err(Error::Usage(format!(
-                    "{} is a cluster port: use the node's plain port",
-                    target.peer
-                ))),
-                _ => Ok(()),
-            }
-        })?;
-        let dir = Dir(options.dir.clone());
-        Ok(Import { options, observer, dir, state, workers, saved_at: Instant::now() })
+        let workers = (0..options.connections.max(1)).map(worker).collect();
+        let (dir, saved_at) = (Dir(options.dir.clone()), Instant::now());
+        let mut import = Import { options, observer, dir, state, layout, workers, saved_at };
+        import.reconnect_source();
+        import.check_mode().map(|()| import)
     }
 
     pub(crate) fn note(&self, text: &str) {
@@ -75,11 +125,6 @@ impl<'a> Import<'a> {
         self.saved_at.elapsed() >= SAVE_INTERVAL
     }
 
-    /// Sets the replication ID that new connections to the source must find.
-    pub(crate) fn expect_history(&mut self, id: Option<&String>) {
-        self.workers.iter_mut().for_each(|worker| worker.source.history = id.cloned());
-    }
-
     pub(crate) fn namespace(&self, db: u32) -> String {
         self.options.namespace(db).unwrap_or_else(|| db.to_string())
     }
@@ -92,28 +137,6 @@ impl<'a> Import<'a> {
     ) -> Result<T> {
         let namespace = self.namespace(db);
         self.workers[0].target.retry(&namespace, work)
-    }
-
-    /// Reads from a database of the source, which must be a server.
-    pub(crate) fn at_source<T>(
-        &mut self,
-        db: u32,
-        work: impl FnMut(&mut Connection) -> Result<T>,
-    ) -> Result<T> {
-        self.workers[0].source.retry(&db.to_string(), work)
-    }
-
-    /// The imported databases in which the source has keys now.
-    pub(crate) fn source_databases(&mut self) -> Result<Vec<u32>> {
-        let info = resp::text(&self.at_source(0, |source| source.call(&[b"INFO", b"keyspace"]))?);
-        let number = |line: &str| line.strip_prefix("db")?.split(':').next()?.parse().ok();
-        let info = String::from_utf8_lossy(&info);
-        Ok(info.lines().filter_map(number).filter(|db| self.options.includes(*db)).collect())
-    }
-
-    /// The code of the source's function libraries.
-    pub(crate) fn source_libraries(&mut self) -> Result<Vec<Bytes>> {
-        self.at_source(0, libraries)
     }
 
     /// A node still executes what a killed importer had sent. Such a write must not land after a
@@ -146,12 +169,38 @@ impl<'a> Import<'a> {
         })
     }
 
+    /// Finds what would stop the import before the source is made to send its data.
+    pub(crate) fn check_namespaces(&mut self) -> Result<()> {
+        let mut all = self.state.adopted.clone();
+        // All keys of a database may be excluded, and it then needs no namespace.
+        if self.options.exclude.is_empty() {
+            all.extend(self.source_databases()?);
+        }
+        all.into_iter().try_for_each(|db| self.check_namespace(db))
+    }
+
+    fn check_writable(&mut self, db: u32) -> Result<()> {
+        let key = self.state.client_name.clone();
+        // A write that changes nothing.
+        self.at_target(db, |target| match target.ask(&[b"LTRIM", key.as_bytes(), b"0", b"-1"])? {
+            Reply::Error(line) if line.starts_with(b"READONLY") => {
+                Err(Error::Failed(format!("{} is read-only: {}", target.peer, shown(&line))))
+            }
+            _ => Ok(()),
+        })
+    }
+
     /// Checks that a database may be imported into its namespace. Changes nothing.
     pub(crate) fn check_namespace(&mut self, db: u32) -> Result<()> {
-        if self.state.adopted.contains(&db) {
-            return Ok(());
+        let keys = if self.state.adopted.contains(&db) { 0 } else { self.count_keys(db)? };
+        let namespace = shown(self.namespace(db).as_bytes());
+        self.check_writable(db)?;
+        if keys > 0 && may_be_source(self.options, &self.layout, &self.namespace(db)) {
+            return Err(Error::Failed(format!(
+                "database {namespace} of the target is not empty, and may be the source's own or be \
+                 synced with it: import into an empty namespace, or one with another name"
+            )));
         }
-        let (keys, namespace) = (self.count_keys(db)?, shown(self.namespace(db).as_bytes()));
         if keys > 0 && self.options.existing == Existing::Refuse {
             return Err(Error::Failed(format!(
                 "database {namespace} of the target is not empty: add --flush to delete its \
@@ -217,6 +266,14 @@ impl<'a> Import<'a> {
 
 /// The code of a server's function libraries.
 pub(crate) fn libraries(server: &mut Connection) -> Result<Vec<Bytes>> {
-    let payload = resp::text(&server.call(&[b"FUNCTION", b"DUMP"])?);
+    let reply = server.ask(&[b"FUNCTION", b"DUMP"])?;
+    if is_unknown_command(&reply) {
+        return Ok(Vec::new());
+    }
+    let payload = resp::text(&server.check(reply, || "FUNCTION DUMP".to_owned())?);
     flotilla_eval::read_libraries(&payload).map_err(|_| server.unexpected("FUNCTION DUMP"))
+}
+
+fn is_unknown_command(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(line) if line.starts_with(b"ERR unknown command"))
 }

@@ -55,6 +55,13 @@ pub(crate) enum Change {
     Select(u32),
     /// One key changes, and executing the command on an equal copy changes that in the same way.
     Replayable(Bytes),
+    /// An element moves from the first list to the second, as by these two commands.
+    ListMove {
+        pop: &'static str,
+        push: &'static str,
+    },
+    /// SMOVE, which Redis replicates only if the first set had the member.
+    SetMove,
     Keys(Vec<Touched>),
     FlushDatabase,
     FlushAll,
@@ -94,12 +101,27 @@ fn change_of_known(command: &Command) -> Option<Change> {
     let (name, first) = (command.spec.name, command.first_key()?.clone());
     Some(if REPLAYABLE.contains(&name) {
         Change::Replayable(first)
+    } else if matches!(name, "rpoplpush" | "lmove" | "smove") {
+        change_of_move(name, &command.args)
     } else if name.ends_with("store") {
         // The other keys are only read, and may be large.
         Change::Keys(vec![(None, command.args[1].clone())])
     } else {
         Change::Keys(command.keys().map(|key| (None, key.clone())).collect())
     })
+}
+
+/// The two keys may be in different partitions of the target, so a move is replayed in two steps.
+fn change_of_move(name: &str, args: &[Bytes]) -> Change {
+    let is = |at: usize, end: &[u8]| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(end));
+    match name {
+        _ if args[1] == args[2] => Change::Replayable(args[1].clone()),
+        "smove" => Change::SetMove,
+        _ => Change::ListMove {
+            pop: if is(3, b"left") { "LPOP" } else { "RPOP" },
+            push: if is(4, b"right") { "RPUSH" } else { "LPUSH" },
+        },
+    }
 }
 
 /// Whether Redis also sends this command by itself, when keys or fields expire.
@@ -122,7 +144,9 @@ mod tests {
             Change::Keys(all.iter().map(|(db, key)| (*db, Bytes::from(*key))).collect())
         };
         assert_eq!(change("MSET a 1 b 2"), keys(&[(None, "a"), (None, "b")]));
-        assert_eq!(change("LMOVE a b LEFT RIGHT"), keys(&[(None, "a"), (None, "b")]));
+        assert_eq!(change("LMOVE a b LEFT RIGHT"), Change::ListMove { pop: "LPOP", push: "RPUSH" });
+        assert_eq!(change("RPOPLPUSH a b"), Change::ListMove { pop: "RPOP", push: "LPUSH" });
+        assert_eq!(change("RPOPLPUSH a a"), Change::Replayable("a".into()));
         assert_eq!(change("ZUNIONSTORE d 2 a b"), keys(&[(None, "d")]));
         assert_eq!(change("SORT a STORE d"), keys(&[(None, "a"), (None, "d")]));
         assert_eq!(change("MOVE a 3"), keys(&[(None, "a"), (Some(3), "a")]));

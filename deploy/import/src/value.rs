@@ -20,6 +20,8 @@ const ROW_OVERHEAD_BYTES: u64 = 64;
 const LARGE_WEIGHT: u64 = 256 << 10;
 /// The version and the checksum at the end of a DUMP payload.
 const FOOTER_BYTES: u64 = 10;
+/// Ends the error for a key that the target cannot hold.
+pub(crate) const EXCLUDE_REMEDY: &str = "; change the key, or leave it out with --exclude";
 
 /// A file as the source of values.
 pub(crate) struct DiskFile(pub(crate) File);
@@ -191,7 +193,10 @@ impl Record {
     pub(crate) fn new(key: Bytes, expires_ms: Option<u64>, value: Value) -> Result<Record> {
         match Shape::read(&mut value.reader(), (value.form, value.version), &key) {
             Ok(shape) => Ok(Record { key, expires_ms, value, shape }),
-            Err(why) => Err(Error::Failed(format!("cannot import key \"{}\": {why}", shown(&key)))),
+            Err(why) => Err(Error::Failed(format!(
+                "cannot import key \"{}\": {why}{EXCLUDE_REMEDY}",
+                shown(&key)
+            ))),
         }
     }
 }

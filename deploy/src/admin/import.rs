@@ -1,4 +1,4 @@
-//! `flotilla import`: copies the data of a running Redis or Valkey, or of an RDB file.
+//! `flotilla import`: copies the data of a running Redis, Valkey or Flotilla, or of an RDB file.
 
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
@@ -15,7 +15,8 @@ use std::time::Duration;
 /// Arguments of `flotilla import`. It has no `Debug` output, because URLs may contain passwords.
 #[derive(Args)]
 pub struct ImportArgs {
-    /// The source: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`, `rediss://...` or an RDB file.
+    /// The source: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`, `rediss://...`, an RDB file
+    /// (plain or gzip), or `-` for standard input. Any node of a Redis Cluster stands for all.
     #[arg(long, value_name = "URL|FILE", required_unless_present = "cutover")]
     from: Option<String>,
     /// The plain port of a node, as a URL. Repeat it to survive the loss of a node.
@@ -24,6 +25,15 @@ pub struct ImportArgs {
     /// Import only this database, optionally into another namespace. May be repeated.
     #[arg(long, value_name = "DB[=NAMESPACE]")]
     db: Vec<String>,
+    /// Leave out the keys that match this glob pattern. May be repeated.
+    #[arg(long, value_name = "PATTERN", conflicts_with = "cutover")]
+    exclude: Vec<String>,
+    /// Read with SCAN and DUMP, for a server that forbids PSYNC. Stop its writers first.
+    #[arg(long, conflicts_with_all = ["follow", "cutover"])]
+    scan: bool,
+    /// With --merge, import all masters of a Redis Cluster, and not only the named one.
+    #[arg(long, conflicts_with = "cutover")]
+    all_masters: bool,
     /// Keep copying the source's writes until `flotilla import --cutover`.
     #[arg(long)]
     follow: bool,
@@ -133,22 +143,34 @@ fn selection(
     Ok(all)
 }
 
+/// Whether `text` looks like `host:port` or `host:port/database`.
+fn is_address(text: &str) -> bool {
+    let port = text.split('/').next().and_then(|address| address.rsplit_once(':'));
+    port.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+}
+
 impl ImportArgs {
+    fn source_access(&self) -> anyhow::Result<Access> {
+        Ok(Access {
+            password: password(self.from_password_file.as_deref(), "FLOTILLA_FROM_PASSWORD")?,
+            ca: self.from_ca.clone(),
+            identity: self.from_cert.clone().zip(self.from_key.clone()),
+        })
+    }
+
     fn source(&self) -> anyhow::Result<Source> {
         let from = self.from.as_deref().unwrap_or_default();
         // A mistyped URL must not be echoed as the name of a missing file.
         let is_url = from.contains("://") || from.contains('@') && !Path::new(from).exists();
-        if !is_url && self.follow {
-            return Err(Exit::usage("--follow needs a running server, not a file"));
+        if !is_url && is_address(from) && !Path::new(from).exists() {
+            return Err(Exit::usage(format!("--from: name a server by its URL: redis://{from}")));
+        } else if !is_url && (self.follow || self.scan) {
+            let flag = if self.follow { "--follow" } else { "--scan" };
+            return Err(Exit::usage(format!("{flag} needs a running server, not a file")));
         } else if !is_url {
             return Ok(Source::File(from.into()));
         }
-        let access = Access {
-            password: password(self.from_password_file.as_deref(), "FLOTILLA_FROM_PASSWORD")?,
-            ca: self.from_ca.clone(),
-            identity: self.from_cert.clone().zip(self.from_key.clone()),
-        };
-        let endpoint = Endpoint::parse(from, &access);
+        let endpoint = Endpoint::parse(from, &self.source_access()?);
         endpoint.map(Source::Server).map_err(|error| Exit::usage(format!("--from: {error}")))
     }
 
@@ -166,14 +188,21 @@ impl ImportArgs {
         if targets.iter().any(|target| target.database.as_deref() != to) {
             return Err(Exit::usage("every --to must name the same namespace"));
         }
-        let from = match &source {
-            Source::Server(endpoint) => endpoint.database.as_deref(),
-            Source::File(_) => None,
+        let (from, to) = match &source {
+            // A named namespace of Flotilla counts as database 0.
+            Source::Server(server) if server.namespace().is_some() => {
+                (Some("0"), to.or(server.namespace()))
+            }
+            Source::Server(server) => (server.database.as_deref(), to),
+            Source::File(_) => (None, to),
         };
         Ok(Options {
             databases: selection(&self.db, from, to).map_err(Exit::usage)?,
             source,
             targets,
+            exclude: self.exclude.iter().cloned().collect(),
+            scan: self.scan,
+            all_masters: self.all_masters,
             dir: self.dir.clone(),
             existing: match (self.flush, self.merge) {
                 (true, _) => Existing::Flush,
@@ -213,6 +242,15 @@ impl Screen {
 }
 
 fn print(report: &Report, args: &ImportArgs) {
+    if !report.masters.is_empty() {
+        println!("masters of the Redis Cluster: {}", report.masters.join(", "));
+    }
+    if !report.masters_left_out.is_empty() {
+        println!("masters that this import leaves out: {}", report.masters_left_out.join(", "));
+    }
+    for pattern in &report.excluded {
+        println!("left out: keys that match {pattern:?}");
+    }
     for (db, keys) in &report.databases {
         println!("database {db}: {keys} keys");
     }
@@ -241,6 +279,9 @@ fn print(report: &Report, args: &ImportArgs) {
         println!("database {}: \"{}\" {what}", difference.database, difference.key);
     }
     match comparison.different {
+        0 if !report.masters_left_out.is_empty() => {
+            println!("equal: compared {} keys, of one master only", comparison.keys)
+        }
         0 => println!("equal: compared {} keys", comparison.keys),
         count => println!("different: {count} differences; compared {} keys", comparison.keys),
     }
@@ -248,16 +289,14 @@ fn print(report: &Report, args: &ImportArgs) {
 
 /// Runs `flotilla import`.
 pub fn run(args: &ImportArgs) -> anyhow::Result<ExitCode> {
-    let outcome = if args.cutover {
-        eprintln!("waiting for the importer to catch up and compare");
-        flotilla_import::cut_over(&args.dir, args.dry_run)
-    } else {
-        let (options, screen) = (args.options()?, Screen::default());
-        if matches!(options.source, Source::Server(_)) && options.copy && !options.follow {
-            eprintln!("this copies one snapshot; add --follow to copy later writes too");
-        }
-        flotilla_import::run(&options, &|event| screen.show(event))
+    let screen = Screen::default();
+    let show = move |event: Event<'_>| screen.show(event);
+    let outcome = match args.cutover {
+        true => flotilla_import::cut_over(&args.dir, args.dry_run, &args.source_access()?, &show),
+        false => flotilla_import::run(&args.options()?, &show),
     };
+    // This ends the progress bar.
+    drop(show);
     let report = outcome.map_err(|error| {
         let code = match error {
             Error::Usage(_) => exit::USAGE,

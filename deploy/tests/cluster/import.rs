@@ -1,6 +1,9 @@
 //! `flotilla import`, from real servers and their RDB files.
 
-mod parts;
+mod inputs;
+pub mod parts;
+mod redis_cluster;
+mod sources;
 
 use crate::harness::{
     Demo, Process, alone, busy, eventually, flotilla, free_ports, light, said, signal,
@@ -218,6 +221,8 @@ fn imports_from(program: &str, newer_commands: &[&str]) {
     let fields = [("k5", "name"), ("mid:hash", "field-20"), ("big:hash", "field-20")];
     pipe(&source.address, fields.map(|(key, field)| expire(key, field)));
     source.run("SAVE");
+    let skipping = ["--from", "dump.rdb", "--to", &target.url, "--db", "5", "--dry-run"];
+    assert_eq!(report(dir, &skipping, 0)["databases"], json!({"5": 1}));
     report(dir, &["--from", "dump.rdb", "--to", &target.url], 0);
     assert_equal(&source, &target, &[0, 5], true);
     assert_eq!(target.run("HPEXPIRETIME big:hash FIELDS 2 field-20 field-21"), format!("{FAR} -1"));

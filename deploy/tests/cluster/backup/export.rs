@@ -1,6 +1,7 @@
 //! Exports, read through their DuckDB views.
 
 mod load;
+mod rdb;
 
 use super::archive::{self, caught_up, moment};
 use super::data::{fill, send};
@@ -210,6 +211,24 @@ fn the_views_equal_a_node_after_exporters_are_killed_under_load() {
     export.equals(&node.address);
     assert_eq!(json(run(&["--release"]))["groups"], 1);
     assert!(!Path::new(&out).join(".work/rows").exists());
+}
+
+#[test]
+fn duckdb_reads_short_lines_in_little_memory_and_long_lines_too() {
+    let _machine = light();
+    let node = Node::ready();
+    let mut exports = [Export::new(&node.dir, "jsonl")];
+    exports[0].follow(&["--node", &node.address, "--interval", "100ms"]);
+    let mut probe = Probe { redis: node.database("0"), written: 0 };
+    probe.wait_for_files(&exports, 10);
+    let sql = "SET threads = 8; SET memory_limit = '1GB'; SELECT key FROM keys";
+    assert_eq!(exports[0].query(sql), json!([["probe"]]));
+
+    // Each quote takes four bytes, so the line exceeds even DuckDB's default buffer of 32 MiB.
+    probe.redis.call(&["XADD", "long", "*", "f", &"\"".repeat(9 << 20)]);
+    exports[0].stop();
+    let sql = "SELECT max(length(value)) >> 20 FROM records";
+    assert_eq!(exports[0].query(sql), json!([[18]]));
 }
 
 #[test]

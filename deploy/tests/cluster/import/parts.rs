@@ -32,7 +32,7 @@ pub fn cached(path: &str) -> PathBuf {
 
 /// A Redis or a standalone node, which ends with the test.
 pub struct Server {
-    _process: Process,
+    process: Process,
     pub address: String,
     pub url: String,
 }
@@ -43,18 +43,52 @@ impl Server {
         eventually("the server listens", || {
             TcpStream::connect(&address).map_err(|error| format!("{error}: {}", process.output()))
         });
-        Server { _process: process, url: format!("redis://{address}"), address }
+        Server { process, url: format!("redis://{address}"), address }
     }
 
     /// Starts a Redis or Valkey whose `dump.rdb` is in `dir`.
     pub fn redis(program: impl AsRef<Path>, dir: &Path, settings: &[&str]) -> Server {
-        let port = free_ports(1);
+        Server::redis_at(free_ports(1), program, dir, settings)
+    }
+
+    /// The same on a port that an earlier server is about to leave.
+    pub fn redis_at(port: u16, program: impl AsRef<Path>, dir: &Path, settings: &[&str]) -> Server {
+        eventually("the port is free", || {
+            TcpStream::connect(("127.0.0.1", port)).err().ok_or_else(String::new)
+        });
         let (number, folder) = (port.to_string(), dir.display().to_string());
         let mut args = vec!["--port", &number, "--bind", "127.0.0.1", "--dir", &folder];
         args.extend(["--save", "", "--repl-diskless-sync-delay", "0"]);
         args.extend(["--repl-backlog-size", "64mb"]);
         args.extend(settings);
         Server::new(Process::start_program(program.as_ref(), &args, &dir.join("redis.log")), port)
+    }
+
+    pub fn replica(&self, dir: &Path) -> Server {
+        Server::redis("redis-server", dir, &["--replicaof", "127.0.0.1", &self.port().to_string()])
+    }
+
+    pub fn sentinel(dir: &Path) -> Server {
+        let (port, file) = (free_ports(1), dir.join("sentinel.conf"));
+        std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n")).unwrap();
+        let (args, log) = ([file.to_str().unwrap(), "--sentinel"], dir.join("sentinel.log"));
+        Server::new(Process::start_program(Path::new("redis-server"), &args, &log), port)
+    }
+
+    pub fn port(&self) -> u16 {
+        self.address.rsplit_once(':').unwrap().1.parse().unwrap()
+    }
+
+    pub fn pid(&self) -> u64 {
+        self.process.pid()
+    }
+
+    /// Waits until the reply to a command contains `text`.
+    pub fn shows(&self, line: &str, text: &str) {
+        eventually(&format!("{line} shows {text}"), || {
+            let reply = self.run(line);
+            if reply.contains(text) { Ok(()) } else { Err(reply) }
+        });
     }
 
     pub fn node(dir: &Path, settings: &[&str]) -> Server {
@@ -73,6 +107,12 @@ impl Server {
     pub fn run(&self, line: &str) -> String {
         self.client(0).call(&line.split(' ').collect::<Vec<_>>())
     }
+}
+
+/// A new directory in `dir`.
+pub fn folder(dir: &Path, name: &str) -> PathBuf {
+    std::fs::create_dir(dir.join(name)).unwrap();
+    dir.join(name)
 }
 
 pub fn client(address: &str, db: u32) -> Redis {
@@ -217,6 +257,15 @@ fn contents(server: &mut Redis, key: &str, field_expiry: bool) -> Vec<String> {
 /// Checks that both have as many keys, and that the source's keys that match are the same.
 pub fn assert_same((source, target): (&mut Redis, &mut Redis), pattern: &str, field_expiry: bool) {
     assert_eq!(source.call(&["DBSIZE"]), target.call(&["DBSIZE"]));
+    assert_same_keys((source, target), pattern, field_expiry);
+}
+
+/// The same for a target that has other keys too.
+pub fn assert_same_keys(
+    (source, target): (&mut Redis, &mut Redis),
+    pattern: &str,
+    field_expiry: bool,
+) {
     let keys = words(source.try_call(&["KEYS", pattern]));
     assert!(!keys.is_empty(), "no key matches {pattern}");
     for key in keys {
@@ -261,7 +310,7 @@ pub fn follower(dir: &Path, args: &[&str]) -> Process {
 }
 
 /// Waits until the snapshot is copied. That may take any time, as long as it makes progress.
-fn wait_for_snapshot(importer: &mut Process) {
+pub fn wait_for_snapshot(importer: &mut Process) {
     let mut output = String::new();
     while !output.contains("following the source") {
         output = eventually("the copy makes progress", || {
@@ -281,6 +330,14 @@ pub fn caught_up(importer: &mut Process, source: &Server, target: &str) {
         let copied = target.try_call(&["GET", "mark"]).is_ok_and(|reply| show(&reply) == mark);
         copied.then_some(()).ok_or_else(|| importer.output())
     });
+}
+
+/// Waits until the importer has exited with `code`, and said `text`.
+pub fn stops(importer: &mut Process, code: i32, text: &str) {
+    let status =
+        eventually("the importer exits", || importer.ended().ok_or_else(|| importer.output()));
+    let output = importer.output();
+    assert!(status.code() == Some(code) && output.contains(text), "{status}: {output}");
 }
 
 /// Cuts over, and checks that both processes found no difference.

@@ -197,7 +197,12 @@ fn io_error(stop: Stop) -> io::Error {
         ),
         (Stop::Reply(Reply::Error(line)), _) => {
             let line = String::from_utf8_lossy(&line);
-            io::Error::new(io::ErrorKind::InvalidData, line.trim_start_matches("ERR ").to_owned())
+            // Every other error names a limit, such as the length of a group's name.
+            let kind = match line.starts_with("ERR Bad data format") {
+                true => io::ErrorKind::InvalidData,
+                false => io::ErrorKind::Unsupported,
+            };
+            io::Error::new(kind, line.trim_start_matches("ERR ").to_owned())
         }
         (Stop::Reply(_), _) => io::ErrorKind::InvalidData.into(),
     }

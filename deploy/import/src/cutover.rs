@@ -1,0 +1,66 @@
+//! `--cutover`: asks the importer in another process to finish, through the import directory.
+
+use crate::client::{Connection, RETRY_PAUSE};
+use crate::endpoint::{Access, Endpoint};
+use crate::error::{Error, Result};
+use crate::options::{Event, Observer};
+use crate::server::Info;
+use crate::state::{Dir, Phase, Report, State};
+use std::path::Path;
+
+/// The result of an earlier cut-over, if the source has certainly not changed since.
+fn earlier_result(state: State, access: &Access, observer: Observer<'_>) -> Result<Report> {
+    if state.urls.is_empty() {
+        return Err(state.outdated("its source cannot be checked for later writes"));
+    }
+    for url in &state.urls {
+        let info = Endpoint::parse(url, access)
+            .and_then(|endpoint| Info::of_source(&mut Connection::open("source", &endpoint)?))
+            .map_err(|why| state.outdated(&format!("later writes cannot be ruled out ({why})")))?;
+        if !info.write_marks().iter().any(|mark| state.write_marks.contains(mark)) {
+            return Err(state.outdated("the source may have changed since"));
+        }
+    }
+    observer(Event::Note(&format!("this import has already finished, at {}", state.finished_at())));
+    Ok(Report { changed: false, ..state.report })
+}
+
+/// Asks the import that follows in `dir` to cut over, and waits for its result. `access` is
+/// for the source, which is asked only if the import has finished before.
+pub fn cut_over(
+    dir: &Path,
+    dry_run: bool,
+    access: &Access,
+    observer: Observer<'_>,
+) -> Result<Report> {
+    let dir = Dir(dir.to_owned());
+    let failed = |why: &str| Error::Failed(format!("{}: {why}", dir.0.display()));
+    let read = || dir.read()?.ok_or_else(|| failed("no import has been started there"));
+    let state = read()?;
+    match (dir.try_lock()?.is_none(), &state.phase) {
+        (_, Phase::Finished) => return earlier_result(state, access, observer),
+        (false, _) => return Err(failed("the importer is not running: repeat its command first")),
+        (true, Phase::Starting) => return Err(failed("the import has no snapshot yet")),
+        (true, _) if state.streams().is_empty() => {
+            return Err(failed("the import does not follow"));
+        }
+        (true, _) if dry_run => return Ok(Report { changed: true, ..state.report }),
+        (true, _) => dir.request_cutover()?,
+    }
+    observer(Event::Note("waiting for the importer to catch up and compare"));
+    while dir.try_lock()?.is_none() {
+        if !dir.is_cutover_requested() {
+            return Err(Error::StillWritten(
+                "the source is still being written to, so the import keeps following: stop the \
+                 writers and try again"
+                    .to_owned(),
+            ));
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+    dir.withdraw_cutover()?;
+    match read()? {
+        State { phase: Phase::Finished, report, .. } => Ok(report),
+        _ => Err(failed("the importer stopped before the cut-over: see its output")),
+    }
+}

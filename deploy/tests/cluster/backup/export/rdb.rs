@@ -1,0 +1,107 @@
+//! `flotilla export --format rdb`, loaded by real servers.
+
+use crate::backup::data::{fill, send};
+use crate::backup::{Node, files, json, path, refused, select};
+use crate::harness::{Demo, Redis, eventually, light, said};
+use crate::import::parts::{FAR, Server, assert_same, cached, every_type, mixed_key, pipe};
+use serde_json::json;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use tempfile::TempDir;
+
+/// Starts a server on the `dump.rdb` of a directory, with its strictest checks.
+fn load(program: impl AsRef<Path>, dir: &TempDir) -> Server {
+    let server = Server::redis(program, dir.path(), &["--sanitize-dump-payload", "yes"]);
+    eventually("the file is loaded", || server.client(0).try_call(&["DBSIZE"]));
+    server
+}
+
+/// A stream's counters, and its first and last entry.
+fn counters(redis: &mut Redis, key: &str) -> String {
+    let info = redis.call(&["XINFO", "STREAM", key]);
+    info.split_once("last-generated-id").unwrap().1.to_owned()
+}
+
+#[test]
+fn redis_loads_the_file_and_is_equal() {
+    let _machine = light();
+    let (node, dir) = (Node::ready(), tempfile::tempdir().unwrap());
+    let (mut redis, out) = (node.database("0"), path(&dir, "dump.rdb"));
+    let run = |out: &str, more: &[&str]| {
+        node.tool(&[&["export", "--format", "rdb", "--out", out], more].concat())
+    };
+    send(&mut redis, "SET expired 1 PX 1");
+    fill(&mut redis, 17_000, true);
+    pipe(&node.address, every_type(250).into_iter().chain((0..100).map(mixed_key)));
+    // More than DUMP can return.
+    (0..17).for_each(|n| drop(send(&mut redis, &format!("RPUSH huge {n}{}", "x".repeat(1 << 20)))));
+
+    assert_eq!(json(run(&out, &["--dry-run"]))["dry_run"], true);
+    refused(run(&out, &["--follow"]), "one snapshot");
+    refused(run(&out, &["--namespace", "missing"]), "has no namespace `missing`");
+    refused(run(&path(&dir, ""), &[]), "names a new file");
+    let clash = "#!lua name=other\nredis.register_function('answer', function() return 1 end)";
+    node.database("5").call(&["FUNCTION", "LOAD", clash]);
+    refused(run(&out, &[]), "database 5 has a function library that database 0 lacks");
+    send(&mut node.database("5"), "FUNCTION FLUSH");
+    assert!(files(dir.path()).is_empty());
+
+    let summary = json(run(&out, &["--drop-field-expiry"]));
+    assert!(summary["rdb_version"] == 10 && summary["libraries"] == 1, "{summary}");
+    refused(run(&out, &[]), "exists");
+    assert_eq!(files(dir.path()), [Path::new(&out)]);
+    assert_eq!(Path::new(&out).metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let server = load("redis-server", &dir);
+    assert_eq!(server.run("DBSIZE"), summary["databases"]["0"].to_string());
+    assert_same((&mut redis, &mut server.client(0)), "*", false);
+    assert_same((&mut node.database("5"), &mut server.client(5)), "*", false);
+    for key in ["stream", "emptied", "idle", "big:stream"] {
+        assert_eq!(counters(&mut server.client(0), key), counters(&mut redis, key));
+    }
+    assert_eq!([server.run("FCALL answer 0"), server.run("PFCOUNT visitors")], ["42", "3"]);
+
+    let plain = path(&dir, "5.rdb");
+    let summary = json(run(&plain, &["--namespace", "5"]));
+    assert!(summary["rdb_version"] == 8 && summary["databases"] == json!({"5": 1}), "{summary}");
+    let checked = said(&Command::new("redis-check-rdb").arg(plain).output().unwrap());
+    assert!(checked.contains("Checksum OK"), "{checked}");
+    let download = ["-u", &format!("redis://{}", node.address), "--rdb", &path(&dir, "cli.rdb")];
+    let refusal = said(&Command::new("redis-cli").args(download).output().unwrap());
+    assert!(refusal.contains("flotilla export --format rdb"), "{refusal}");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn redis_8_and_valkey_load_a_synced_cluster() {
+    let _machine = light();
+    let demo = Demo::start(&["--nodes", "1", "--rtt", "2ms"]);
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    for line in ["XADD s * f v", "INCRBY shared 5", "ZINCRBY scores 1.5 m", "RPUSH both x"] {
+        for redis in [&mut east, &mut west] {
+            eventually(line, || redis.try_call(&line.split(' ').collect::<Vec<_>>()));
+        }
+    }
+    fill(&mut east, 1_000, false);
+    send(&mut east, &format!("HPEXPIREAT hash {FAR} FIELDS 1 f9"));
+    demo.verify_equal();
+    demo.does(&["namespace", "create", "jobs", "--replicas", "1", "--cluster", "east"]);
+    let mut jobs = select(demo.redis("east", 0), "jobs");
+    fill(&mut jobs, 10, true);
+    let export = |more: &[&str]| {
+        let dir = tempfile::tempdir().unwrap();
+        let words = ["export", "--format", "rdb", "--json", "--out", &path(&dir, "dump.rdb")];
+        (json(demo.tool(&[&words, more].concat())), dir)
+    };
+
+    let (summary, dir) = export(&[]);
+    assert_eq!(summary["rdb_version"], 12);
+    assert_eq!(summary["namespaces_left_out"], json!(["jobs"]));
+    let redis = load(cached("redis8/bin/redis-server"), &dir);
+    assert_same((&mut east, &mut redis.client(0)), "*", true);
+
+    let (_, dir) = export(&["--namespace", "jobs", "--drop-field-expiry"]);
+    let valkey = load(cached("valkey/bin/valkey-server"), &dir);
+    assert_same((&mut jobs, &mut valkey.client(0)), "*", false);
+    demo.stop();
+}

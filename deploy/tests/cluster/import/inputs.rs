@@ -1,0 +1,129 @@
+//! The kinds of files and servers that are imported, and those that are refused by name.
+
+use super::parts::{FAR, Server, assert_same, folder, pipe, refused, report};
+use super::{assert_equal, filled};
+use crate::harness::{binary, light, said};
+use std::process::Command;
+
+#[test]
+fn gzip_and_pipes_are_read_and_other_formats_are_named() {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let source = Server::redis("redis-server", dir, &["--appendonly", "yes"]);
+    let target = Server::node(dir, &[]);
+    let base = "appendonlydir/appendonly.aof.1.base.rdb";
+    let tail = "appendonlydir/appendonly.aof.1.incr.aof";
+    refused(dir, &["--from", base, "--to", &target.url, "--dry-run"], 0, "has no keys");
+    source.run("MSET a 1 b 2");
+    source.run("SAVE");
+    let shell = |script: &str| {
+        let mut shell = Command::new("sh");
+        let output = shell.args(["-ec", script, binary(), &target.url]).current_dir(dir).output();
+        let output = output.unwrap();
+        assert!(output.status.success(), "{}", said(&output));
+        said(&output)
+    };
+    shell(&format!("cat dump.rdb {tail} >old.aof; gzip -k dump.rdb; tar czf all.tgz dump.rdb"));
+    shell("head -c -4 dump.rdb.gz >short.gz");
+    let enterprise = b"REDIS0011\xFE\0\x6B\x80\x7F\0\0\0\0\x01k\x01v\xFF\0\0\0\0\0\0\0\0";
+    std::fs::write(dir.join("enterprise.rdb"), enterprise).unwrap();
+    source.run(&format!("XGROUP CREATE s {} $ MKSTREAM", "g".repeat(5000)));
+    for (from, code, text) in [
+        (base, 1, "only the base of an AOF"),
+        (tail, 1, "is an AOF file"),
+        ("appendonlydir", 1, "a copy of the whole AOF"),
+        ("appendonlydir/appendonly.aof.manifest", 1, "is an AOF manifest"),
+        ("old.aof", 1, "an AOF with an RDB preamble"),
+        ("enterprise.rdb", 1, "opcode 107 of Redis Enterprise"),
+        ("all.tgz", 1, "the tar format"),
+        ("short.gz", 1, "short.gz cannot be"),
+        ("-", 1, "it is empty"),
+        (&source.address, 2, &source.url),
+        (&source.url, 1, "at most 4096 bytes; change the key"),
+    ] {
+        let all = refused(dir, &["--from", from, "--to", &target.url], code, text);
+        assert!(!all.contains("altered"), "{all}");
+    }
+    assert_eq!(target.run("DBSIZE"), "0");
+    for script in [
+        r#""$0" import --to "$1" --from dump.rdb.gz"#,
+        r#"cat dump.rdb | "$0" import --to "$1" --from -"#,
+        r#"cat dump.rdb.gz | "$0" import --to "$1" --from /dev/stdin"#,
+    ] {
+        assert!(shell(script).contains("equal: compared 2 keys"));
+        assert_eq!(target.run("DEL a b"), "2");
+    }
+}
+
+#[test]
+fn keys_that_are_left_out_may_exceed_the_limits() {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (source, target) = (filled("redis-server", dir, &[]), Server::node(dir, &[]));
+    source.run("SETBIT bitmap 200000000 1");
+    source.run(&format!("XGROUP CREATE events {} $", "g".repeat(5000)));
+    let args = ["--from", &source.url, "--to", &target.url, "--restart", "--flush"];
+    let with = |more: &[&'static str]| [&args[..], more].concat();
+    refused(dir, &args, 1, "leave it out with --exclude");
+    assert_eq!(report(dir, &with(&["--db", "5"]), 0)["keys_copied"], 1);
+    source.run("CONFIG SET rdbcompression no");
+    refused(dir, &with(&["--exclude", "bi*", "--exclude", "events"]), 0, "left out");
+    assert_eq!(target.run("EXISTS bitmap events big:list number"), "1");
+}
+
+#[test]
+fn scan_copies_a_server_without_psync_and_a_flotilla() {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let source = filled("redis-server", dir, &["--rename-command", "PSYNC", ""]);
+    let (first, second) = (Server::node(dir, &[]), Server::node(dir, &[]));
+    refused(dir, &["--from", &source.url, "--to", &first.url], 1, "--scan");
+    let args = ["--from", &source.url, "--to", &first.url, "--scan"];
+    source.client(5).call(&["XGROUP", "CREATE", "s", &"g".repeat(5000), "$", "MKSTREAM"]);
+    refused(dir, &args, 1, "--exclude");
+    assert_eq!(first.run("DBSIZE"), "0");
+    source.client(5).call(&["DEL", "s"]);
+    report(dir, &args, 0);
+
+    refused(dir, &["--from", &first.url, "--to", &first.url, "--flush"], 2, "is the source");
+    let args = ["--from", &first.url, "--to", &second.url];
+    refused(dir, &[&args[..], &["--follow"]].concat(), 1, "is Flotilla");
+    report(dir, &args, 0);
+    assert_equal(&source, &second, &[0, 5], false);
+    refused(dir, &[&args[..], &["--restart", "--flush"]].concat(), 1, "may be the source's own");
+
+    // Redis before 7.0 lacks these.
+    let settings = ["--rename-command", "PEXPIRETIME", "", "--rename-command", "FUNCTION", ""];
+    let old = Server::redis("redis-server", &folder(dir, "old"), &settings);
+    old.run(&format!("SET old 1 PXAT {FAR}"));
+    report(dir, &["--from", &old.url, "--to", &second.url, "--scan", "--merge"], 0);
+    assert!(second.run("PEXPIRETIME old").parse::<u64>().unwrap().abs_diff(FAR) < 2000);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn collections_too_large_for_dump_are_read_from_a_named_namespace() {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, node) = (temp.path(), Server::node(temp.path(), &[]));
+    let (mut client, filler) = (node.client(0), "x".repeat(32 << 10));
+    client.becomes(&["DEL", "ready"], "0");
+    let mut fill = |words: &[&str]| {
+        (0..700).for_each(|n| drop(client.call(&[words, &[&format!("{n}{filler}")]].concat())));
+    };
+    for words in
+        [&["RPUSH", "l"][..], &["SADD", "s"], &["ZADD", "z", "1.5"], &["XADD", "x", "*", "f"]]
+    {
+        fill(words);
+    }
+    pipe(&node.address, (0..700).map(|n| format!("HSET h f{n} {filler}")));
+    node.run(&format!("HPEXPIREAT h {FAR} FIELDS 1 f7"));
+    let (from, to) = (format!("{}/default", node.url), format!("{}/3", node.url));
+    refused(dir, &["--from", &from, "--to", &to], 1, "a stream that is too large for DUMP");
+    node.run("DEL x");
+    report(dir, &["--from", &from, "--to", &to], 0);
+    assert_same((&mut node.client(0), &mut node.client(3)), "*", true);
+}
