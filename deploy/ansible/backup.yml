@@ -24,5 +24,5 @@
     - name: Run
       ansible.builtin.import_role: { name: flotilla, tasks_from: operate }
       vars:
-        flotilla_argv: [backup, "--cluster={{ cluster }}", "--out={{ location }}"]
+        flotilla_argv: [backup, "--cluster={{ cluster }}", "--out={{ location }}", --if-missing]
         flotilla_checked_clusters: ["{{ cluster }}"]

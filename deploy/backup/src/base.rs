@@ -52,6 +52,7 @@ pub async fn take(
         cluster: map.cluster,
         cluster_name: map.name.clone(),
         standalone: cluster.standalone_directory(),
+        directories: cluster::Directories::of(map),
         incarnation: map.incarnation,
         users: users.ok(),
         namespaces: namespaces.iter().map(describe).collect(),

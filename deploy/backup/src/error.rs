@@ -15,6 +15,9 @@ pub enum Error {
     /// The state of the cluster or of the location does not allow it.
     #[error("{0}")]
     Refused(String),
+    /// The cluster has only a part of a namespace's data. Followers wait for the rest.
+    #[error("{0}")]
+    Incomplete(String),
     /// A file of a backup is missing, truncated or altered.
     #[error("{file} is damaged: {reason}")]
     Damaged {
@@ -36,6 +39,7 @@ impl Error {
             Error::Usage(line) => Error::Usage(text(line)),
             Error::Unreachable(line) => Error::Unreachable(text(line)),
             Error::Refused(line) => Error::Refused(text(line)),
+            Error::Incomplete(line) => Error::Incomplete(text(line)),
             Error::Storage(line) => Error::Storage(text(line)),
             damaged @ Error::Damaged { .. } => damaged,
         }

@@ -65,6 +65,7 @@ fn sample_manifest() -> Manifest {
         groups: vec![Snapshot { group, slots, position, time_ms: 5, rows: 1, files }],
     };
     Manifest {
+        directories: Default::default(),
         format: file::VERSION,
         id: 7,
         cluster: ClusterId(1),

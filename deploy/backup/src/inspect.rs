@@ -9,6 +9,7 @@ use crate::store::Store;
 use flotilla_base::time::format_time;
 use futures::{StreamExt, stream};
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 /// Files that are read at the same time.
 pub(crate) const READS_AT_ONCE: usize = 4;
@@ -41,6 +42,8 @@ pub struct BaseSummary {
     pub last_snapshot: String,
     /// In an archive: the last time that can be restored from it.
     pub restorable_until: Option<String>,
+    /// In an archive: that time for each namespace, if it is restored by itself.
+    pub namespaces_until: BTreeMap<String, String>,
     /// Its namespaces.
     pub namespaces: Vec<String>,
     /// Its rows.
@@ -70,6 +73,7 @@ fn describe_base(manifest: &Manifest, until_ms: Option<u64>) -> BaseSummary {
         first_snapshot: format_time(first_ms),
         last_snapshot: format_time(last_ms),
         restorable_until: until_ms.map(|ms| format_time(ms.max(last_ms))),
+        namespaces_until: BTreeMap::new(),
         namespaces: manifest.namespaces.iter().map(|it| it.name.clone()).collect(),
         rows: manifest.snapshots().map(|snapshot| snapshot.rows).sum(),
         files: manifest.files().count() as u64,
@@ -97,7 +101,13 @@ pub async fn describe(store: &Store, source: &Source) -> Result<Summary> {
             for base in &catalog.bases {
                 let chains = catalog.chains_of(base).filter(|it| it.state != ChainState::Dropped);
                 let until_ms = chains.map(|chain| chain.complete_ms).min().unwrap_or(0);
-                summary.bases.push(describe_base(&base.manifest(store).await?, Some(until_ms)));
+                let ends = catalog.ends_of(base).into_iter();
+                summary.bases.push(BaseSummary {
+                    namespaces_until: ends
+                        .map(|(name, ms)| (name.to_owned(), format_time(ms)))
+                        .collect(),
+                    ..describe_base(&base.manifest(store).await?, Some(until_ms))
+                });
             }
             summary.segments = segments(catalog).end - segments(catalog).start;
             summary.deletions.extend(catalog.deletions.iter().map(|it| it.summary()));

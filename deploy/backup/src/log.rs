@@ -7,12 +7,17 @@ use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
 use crate::error::{Error, Result};
 use flotilla_base::codec::DecodeError;
 use flotilla_group::messages::backup::{
-    Answer, Call, Hold, LABEL_BYTES_MAX, Position, SAVED_KINDS, Step,
+    Answer, Call, Hold, LABEL_BYTES_MAX, Position, Progress, SAVED_KINDS, Step,
 };
+use flotilla_group::sync::home::LocalRow;
+use flotilla_group::sync::incarnation::IncarnationState;
 use flotilla_model::entry::{Entry, RowOp};
+use flotilla_model::keys;
+use flotilla_model::view::{Overlay, View};
 use flotilla_raft::log::{Record, RecordKind};
 use flotilla_topology::ids::{GroupId, LogId};
 use futures::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// A group without a leader holds up a round for about this long.
@@ -40,10 +45,13 @@ pub struct Tail {
     pub bytes: usize,
     /// Whether the group has more.
     pub more: bool,
+    /// For each step of a restore: its time, and whether it left the group incomplete.
+    pub restoring: Vec<(u64, bool)>,
 }
 
 /// Reads the entries after a position, for the follower with this id. `None` is a gap: no replica
-/// has the next entry any more, or the group lacks the follower's hold.
+/// has the next entry any more, the group lacks the follower's hold, or the next entry belongs to
+/// a rewind or a rejoin, whose intermediate states must not be copied.
 pub async fn poll(
     cluster: &Cluster,
     (follower, group): (u64, GroupId),
@@ -57,16 +65,20 @@ pub async fn poll(
         let (records, complete_ms) = match fetched {
             Ok(Some(fetched)) => fetched,
             _ if tail.more => return Ok(Some(tail)),
-            Ok(None) => return Ok(None),
+            // It is no gap if another cluster has answered.
+            Ok(None) => return cluster.confirm().await.map(|()| None),
             Err(error) => return Err(error),
         };
         for record in &records {
             if record.id.index != tail.end.log_id.index + 1 {
                 return Err(unexpected());
             }
-            take(&mut tail, record).map_err(|error| {
+            let is_taken = take(&mut tail, record).map_err(|error| {
                 Error::Refused(format!("entry {} of group {group}: {error}", record.id))
             })?;
+            if !is_taken {
+                return Ok((tail.end != from).then_some(Tail { more: true, ..tail }));
+            }
         }
         tail.end.time_ms = tail.end.time_ms.max(complete_ms);
         tail.more = complete_ms == 0 && !records.is_empty();
@@ -115,16 +127,24 @@ async fn fetch(
     }
 }
 
-/// Adds the next record of the log to a tail, by the same sequence guard as a replica.
-fn take(tail: &mut Tail, record: &Record) -> std::result::Result<(), DecodeError> {
-    let Tail { end, entries, bytes, .. } = tail;
+/// Adds the next record of the log to a tail, by the same sequence guard as a replica. Returns
+/// false, and does not move the tail, if the group is refilled from there on.
+fn take(tail: &mut Tail, record: &Record) -> std::result::Result<bool, DecodeError> {
+    let Tail { end, entries, bytes, restoring, .. } = tail;
     *bytes += record.bytes();
     match record.kind {
         RecordKind::Membership => {}
         RecordKind::Blank => end.guard.blank(record.id.term),
         RecordKind::Normal => {
             let mut entry = Entry::decode(&record.payload)?;
+            let guard = end.guard;
             if end.guard.admit(record.id.term, entry.header.evaluation) {
+                if refills(&entry) {
+                    end.guard = guard;
+                    return Ok(false);
+                }
+                let steps = entry.ops.iter().filter_map(leaves_restoring);
+                restoring.extend(steps.map(|loading| (entry.header.clock.ms(), loading)));
                 // The group's clock never falls, so no later entry has an earlier millisecond.
                 end.time_ms = end.time_ms.max(entry.header.clock.ms().saturating_sub(1));
                 entry.ops.retain(is_saved);
@@ -135,7 +155,34 @@ fn take(tail: &mut Tail, record: &Record) -> std::result::Result<(), DecodeError
         }
     }
     end.log_id = record.id;
-    Ok(())
+    Ok(true)
+}
+
+/// Whether an entry records that its group is rewinding or rejoining.
+fn refills(entry: &Entry) -> bool {
+    entry.ops.iter().any(|op| {
+        let RowOp::Put { key, value, .. } = op else { return false };
+        if !matches!(key[..], [keys::LIFE | keys::HOME_LOCAL]) {
+            return false;
+        }
+        let (rows, mut overlay) = (BTreeMap::from([(key.clone(), value.clone())]), Overlay::new());
+        let view = View::new(&rows, &mut overlay);
+        // Below format level 3 a rewind begins by deleting all keys.
+        let deletes = entry.ops.iter().any(|op| matches!(op, RowOp::DeleteRange { .. }));
+        LocalRow::read(&view).is_ok_and(|row| row.rewinding)
+            || matches!(IncarnationState::read(&view), Ok(Some(it)) if deletes || !it.is_whole())
+    })
+}
+
+/// Whether a restore is unfinished after this operation, if it records a restore's progress.
+fn leaves_restoring(op: &RowOp) -> Option<bool> {
+    match op {
+        RowOp::Put { key, value, .. } if key[..] == Progress::ROW => {
+            Progress::decode(value).ok().map(|progress| progress.loading)
+        }
+        RowOp::Delete { key } if key[..] == Progress::ROW => Some(false),
+        _ => None,
+    }
 }
 
 fn is_saved(op: &RowOp) -> bool {
@@ -167,6 +214,12 @@ pub async fn hold(
     hold: &Hold,
     timeout: Duration,
 ) -> Vec<Result<Position>> {
+    // A hold proves that a cluster is the one that was followed, so no other may get one.
+    if !groups.is_empty()
+        && let Err(error) = cluster.confirm().await
+    {
+        return vec![Err(error); groups.len()];
+    }
     let steps = groups.iter().map(|group| async move {
         match cluster.step(*group, Step::Hold(hold.clone()), timeout).await? {
             Answer::At(position) => Ok(position),
@@ -187,6 +240,21 @@ pub async fn move_holds(cluster: &Cluster, holds: Vec<(GroupId, Hold)>) {
         holds.into_iter().map(|(group, hold)| cluster.step(group, Step::Hold(hold), GROUP_TIMEOUT));
     // A hold that is not moved only retains more of the log, until the next time.
     stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE).count().await;
+}
+
+/// Whether any group has a hold of this follower.
+pub(crate) async fn is_held(cluster: &Cluster, archive: u64) -> Result<bool> {
+    let (map, step) = (cluster.map(), Step::Release { archive, dry_run: true });
+    let steps = map.groups.iter().map(|it| cluster.step(it.id, step.clone(), LEADER_TIMEOUT));
+    let (mut answers, mut held) = (stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE), Ok(false));
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(Answer::Done) => return Ok(true),
+            Ok(_) => {}
+            Err(error) => held = Err(error),
+        }
+    }
+    held
 }
 
 /// Removes a follower's holds from all groups. Returns how many groups had one.

@@ -2,7 +2,7 @@
 //!
 //! The manifest is written last, so a base without one is incomplete and is never read.
 
-use crate::cluster::Users;
+use crate::cluster::{Directories, Users};
 use crate::error::{Result, blocking};
 use crate::file::{self, Kind};
 use crate::store::Store;
@@ -34,6 +34,9 @@ pub struct Manifest {
     /// id and name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standalone: Option<u64>,
+    /// The data directories of its nodes.
+    #[serde(default, skip_serializing_if = "Directories::is_empty")]
+    pub directories: Directories,
     /// Its incarnation then.
     pub incarnation: Incarnation,
     /// The namespaces that were backed up.

@@ -9,6 +9,9 @@ use flotilla_topology::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+/// A namespace that reaches this much further than the restored time is reported.
+const LATER_MS: u64 = 2_000;
+
 /// What a location holds.
 #[derive(Debug, Clone)]
 pub enum Source {
@@ -168,13 +171,73 @@ fn choose<'c>(catalog: &'c Catalog, names: &[String], at: Option<u64>) -> Result
         }
         _ => {}
     }
-    let is_new = |it: &&Chain| names.is_empty() && it.start_ms <= at_ms && it.complete_ms >= at_ms;
-    for Chain { namespace, .. } in catalog.chains.iter().filter(is_new) {
-        if chains.iter().all(|chain| chain.namespace != *namespace) {
-            warnings.insert(format!("namespace `{namespace}` is left out: it had no base yet"));
+    let ends = catalog.ends_of(base);
+    let restoring =
+        chains.iter().filter(|it| it.is_restoring(at_ms)).map(|it| it.namespace.clone());
+    for name in restoring.collect::<BTreeSet<_>>() {
+        let why = format!("a restore into it had not finished at {}", format_time(at_ms));
+        chains.retain(|chain| chain.namespace != name);
+        if !names.is_empty() || chains.is_empty() {
+            return Err(Error::Refused(format!(
+                "namespace `{name}` is incomplete, because {why}: pass another time with --at"
+            )));
+        }
+        warnings.insert(format!("namespace `{name}` is left out: {why}"));
+    }
+    if names.is_empty() {
+        warnings.extend(missing_from(catalog, base, at_ms));
+    }
+    if at.is_none() {
+        let is_chosen = |name: &str| chains.iter().any(|chain| chain.namespace == name);
+        for (name, end_ms) in ends.into_iter().filter(|(name, _)| is_chosen(name)) {
+            warnings.extend(earlier_namesake(catalog, base, name));
+            if end_ms > at_ms.saturating_add(LATER_MS) {
+                warnings.insert(format!(
+                    "namespace `{name}` has later data, up to {}, but another one ends at {until}: \
+                     to get it, restore with --namespace {name} alone, adding --in-place if it has keys",
+                    format_time(end_ms)
+                ));
+            }
         }
     }
     Ok(Choice { base, chains, at_ms, warnings: warnings.into_iter().collect() })
+}
+
+/// A warning for each namespace that existed at a time, and that this base lacks.
+fn missing_from(catalog: &Catalog, base: &Base, at_ms: u64) -> Vec<String> {
+    let started = catalog.chains.iter().filter(|chain| chain.start_ms <= at_ms);
+    let mut newest: BTreeMap<&str, &Chain> = started.map(|it| (&*it.namespace, it)).collect();
+    newest.retain(|name, chain| {
+        let is_current = |it: &Chain| it.state != ChainState::Dropped || it.complete_ms >= at_ms;
+        is_current(chain)
+            && !catalog.chains_of(base).any(|it| it.namespace == *name && is_current(it))
+    });
+    let line = |name: &str| {
+        let mut earlier = catalog.bases.iter().rev().filter(|it| it.time_ms < base.time_ms);
+        match earlier.find_map(|it| catalog.ends_of(it).get(name).copied()) {
+            None => format!("namespace `{name}` is left out: it had no base yet"),
+            Some(end_ms) => format!(
+                "namespace `{name}` is left out because it was down or incomplete: restore it with \
+                 --namespace {name} --at {}",
+                format_time(end_ms.min(at_ms))
+            ),
+        }
+    };
+    newest.into_keys().map(line).collect()
+}
+
+/// A warning if the archive also has a dropped namespace with the name of one in this base.
+fn earlier_namesake(catalog: &Catalog, base: &Base, name: &str) -> Option<String> {
+    let first_group = |base: &Base| {
+        catalog.chains_of(base).filter(|it| it.namespace == name).map(|it| it.group).min()
+    };
+    let group = first_group(base)?;
+    let earlier = catalog.bases.iter().rfind(|it| first_group(it).is_some_and(|it| it < group))?;
+    let end = format_time(*catalog.ends_of(earlier).get(name)?);
+    Some(format!(
+        "namespace `{name}` was dropped and created again, and this is the new one: restore the \
+         earlier one with --namespace {name} --at {end}"
+    ))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! All snapshots are taken before any is read, so their times are close together however long the
 //! reading takes. Nothing is written to the cluster.
 
-use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
+use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, Shortfall, groups_of, unexpected};
 use crate::error::{Error, Result};
 use crate::progress::{Phase, Report};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use flotilla_topology::ids::GroupId;
 use futures::{StreamExt, TryStreamExt, future, stream};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Groups that are copied at the same time.
 const COPIES_AT_ONCE: usize = 4;
@@ -22,6 +22,100 @@ const COPIES_AT_ONCE: usize = 4;
 const SNAPSHOTS_MAX: usize = 4;
 /// A node releases a snapshot that is not renewed for a minute.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a copy waits for a first sync. That of a new, empty namespace ends within this time.
+const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+const FIRST_SYNC_PAUSE: Duration = Duration::from_millis(250);
+/// These words are in a node's refusal to copy a group that is being filled.
+const UNFINISHED: &str = "has not finished";
+
+/// A warning for each peer whose recent writes a namespace lacks.
+pub fn warnings(cluster: &Cluster, namespace: &NamespaceInfo) -> Vec<String> {
+    let line =
+        |it: &Shortfall| format!("namespace `{}` is stale: {}", namespace.spec.name, it.reason());
+    cluster.shortfalls(namespace).iter().map(line).collect()
+}
+
+/// Fails if the cluster was replaced, or if PD shows one of these namespaces to be incomplete.
+/// Logs a warning for those that are stale.
+pub async fn check_source(cluster: &Cluster, namespaces: &[&NamespaceInfo]) -> Result<()> {
+    await_first_syncs(cluster, namespaces).await?;
+    for namespace in namespaces {
+        check_whole(cluster, namespace).map_err(|error| in_namespace(namespace, error))?;
+        warnings(cluster, namespace).iter().for_each(|line| tracing::warn!("{line}"));
+    }
+    Ok(())
+}
+
+async fn await_first_syncs(cluster: &Cluster, namespaces: &[&NamespaceInfo]) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        cluster.check_not_replaced().await?;
+        let mut all = namespaces.iter().flat_map(|it| cluster.shortfalls(it));
+        if began.elapsed() >= FIRST_SYNC_TIMEOUT
+            || !all.any(|it| matches!(it, Shortfall::Filling(_)))
+        {
+            return Ok(());
+        }
+        tokio::time::sleep(FIRST_SYNC_PAUSE).await;
+    }
+}
+
+fn check_whole(cluster: &Cluster, namespace: &NamespaceInfo) -> Result<()> {
+    match cluster.shortfalls(namespace).iter().find(|it| !matches!(it, Shortfall::Stale(_))) {
+        None => Ok(()),
+        Some(shortfall) => Err(Error::Incomplete(format!(
+            "{}: copy that cluster instead, or save what is here with `flotilla backup \
+             --allow-incomplete`",
+            shortfall.reason()
+        ))),
+    }
+}
+
+/// The namespaces that can be copied now, and an error for each one that is incomplete or has a
+/// group without a leader for `timeout`.
+pub async fn available<'n>(
+    cluster: &Cluster,
+    namespaces: &[&'n NamespaceInfo],
+    timeout: Duration,
+) -> Result<(Vec<&'n NamespaceInfo>, Vec<Error>)> {
+    await_first_syncs(cluster, namespaces).await?;
+    let probes = stream::iter(namespaces).map(|namespace| probe(cluster, namespace, timeout));
+    let probed: Vec<_> = probes.buffered(GROUPS_AT_ONCE).collect().await;
+    let (mut whole, mut left_out) = (Vec::new(), Vec::new());
+    for (namespace, probed) in namespaces.iter().zip(probed) {
+        match probed.map_err(|error| in_namespace(namespace, error)) {
+            Ok(()) => whole.push(*namespace),
+            Err(error @ (Error::Incomplete(_) | Error::Unreachable(_))) => left_out.push(error),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok((whole, left_out))
+}
+
+/// Takes and releases a snapshot of each group.
+async fn probe(cluster: &Cluster, namespace: &NamespaceInfo, timeout: Duration) -> Result<()> {
+    let (session, map) = (rand::random(), cluster.map());
+    for info in groups_of(&map, namespace) {
+        let (node, _) = open(cluster, (session, info.id), timeout).await?;
+        // If this fails, the node releases the snapshot by itself.
+        let _ = cluster.call(&node, &Call::Close { session, group: info.id }).await;
+    }
+    check_whole(cluster, namespace)
+}
+
+/// Takes a snapshot at a group's leader. Returns the node too.
+async fn open(
+    cluster: &Cluster,
+    (session, group): (u64, GroupId),
+    timeout: Duration,
+) -> Result<(String, Position)> {
+    match cluster.at_leader(group, &Call::Open { session, group }, timeout).await {
+        Ok((Answer::At(position), node)) => Ok((node, position)),
+        Ok(_) => Err(unexpected()),
+        Err(Error::Refused(why)) if why.contains(UNFINISHED) => Err(Error::Incomplete(why)),
+        Err(error) => Err(error),
+    }
+}
 
 /// Passes a snapshot of each group to `copy`, and returns its results. If a node fails meanwhile,
 /// `copy` is called again with a new snapshot of that group. `id` is a random number.
@@ -31,6 +125,9 @@ pub async fn copy_all<T>(
     report: Report<'_>,
     copy: impl AsyncFn(&GroupInfo, Reader<'_>) -> Result<T>,
 ) -> Result<BTreeMap<GroupId, T>> {
+    let mut namespaces = Vec::from_iter(groups.iter().map(|(namespace, _)| *namespace));
+    namespaces.dedup_by_key(|namespace| namespace.id);
+    check_source(cluster, &namespaces).await?;
     let (open, rows) = Default::default();
     let session = Session { cluster, id, report, open, rows };
     let copied = tokio::select! {
@@ -39,6 +136,13 @@ pub async fn copy_all<T>(
     };
     let left: Vec<GroupId> = session.open.borrow().keys().copied().collect();
     stream::iter(left).for_each_concurrent(GROUPS_AT_ONCE, |group| session.close(group)).await;
+    // A snapshot may have waited for its node, and that may have returned with other data.
+    cluster.check_not_replaced().await?;
+    for namespace in namespaces {
+        if cluster.shortfalls(namespace).iter().any(|it| matches!(it, Shortfall::Lost(_))) {
+            check_whole(cluster, namespace).map_err(|error| in_namespace(namespace, error))?;
+        }
+    }
     copied
 }
 
@@ -103,10 +207,8 @@ impl Session<'_> {
     }
 
     async fn open(&self, group: GroupId) -> Result<()> {
-        let call = Call::Open { session: self.id, group };
-        let (answer, node) = self.cluster.at_leader(group, &call, LEADER_TIMEOUT).await?;
-        let Answer::At(position) = answer else { return Err(unexpected()) };
-        self.open.borrow_mut().insert(group, (node, position));
+        let opened = open(self.cluster, (self.id, group), LEADER_TIMEOUT).await?;
+        self.open.borrow_mut().insert(group, opened);
         Ok(())
     }
 

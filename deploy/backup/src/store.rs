@@ -2,21 +2,20 @@
 //!
 //! A file appears whole or not at all, and is durable when its write returns.
 
+mod directory;
+mod s3;
+
 use crate::error::{Error, Result};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
-use std::os::unix::fs::DirBuilderExt;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// No file of a backup is larger, so a larger one is not read into memory.
 pub(crate) const FILE_BYTES_MAX: usize = 256 << 20;
-/// How long a request to S3 is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest request, which transfers one file.
 const REQUEST_TIMEOUT: &str = "300s";
 
@@ -59,8 +58,7 @@ impl Store {
             Error::Usage(format!("cannot use the directory {path}: {error}"))
         };
         if create {
-            let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-            created.map_err(|error| failed(&error))?;
+            directory::prepare(path.as_ref()).map_err(|error| failed(&error))?;
         }
         let full = std::fs::canonicalize(path).map_err(|error| failed(&error))?;
         let files = LocalFileSystem::new_with_prefix(&full).map_err(|error| failed(&error))?;
@@ -91,6 +89,11 @@ impl Store {
         &self.location
     }
 
+    /// Whether it is in S3, where every write is paid for.
+    pub(crate) fn is_bucket(&self) -> bool {
+        self.location.starts_with("s3://")
+    }
+
     /// The files in a folder of this location.
     pub(crate) fn folder(&self, name: &str) -> Store {
         Store { objects: self.objects.clone(), prefix: self.path(name), location: self.name(name) }
@@ -109,20 +112,26 @@ impl Store {
     }
 
     fn failed(&self, verb: &str, file: &str, error: &object_store::Error) -> Error {
-        Error::Storage(format!("cannot {verb} {}: {error}", self.name(file)))
+        s3::explain(&format!("cannot {verb} {}", self.name(file)), error)
     }
 
     /// The contents of a file, if it exists.
     pub(crate) async fn find(&self, file: &str) -> Result<Option<Bytes>> {
-        let found = match self.objects.get(&self.path(file)).await {
-            Ok(found) => found,
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            Err(error) => return Err(self.failed("read", file, &error)),
+        let get = || async {
+            let found = self.objects.get(&self.path(file)).await?;
+            if found.meta.size > FILE_BYTES_MAX as u64 {
+                return Ok(None);
+            }
+            found.bytes().await.map(Some)
         };
-        if found.meta.size > FILE_BYTES_MAX as u64 {
-            return Err(self.damaged(file, "it is larger than any file of a backup"));
+        match s3::retry(get).await {
+            Ok(Some(bytes)) => Ok(Some(bytes)),
+            Ok(None) => Err(self.damaged(file, "it is larger than any file of a backup")),
+            Err(error @ object_store::Error::NotFound { .. }) if !s3::lacks_bucket(&error) => {
+                Ok(None)
+            }
+            Err(error) => Err(self.failed("read", file, &error)),
         }
-        found.bytes().await.map(Some).map_err(|error| self.failed("read", file, &error))
     }
 
     /// The contents of a file that must exist.
@@ -132,17 +141,21 @@ impl Store {
 
     /// Writes or replaces a file.
     pub(crate) async fn write(&self, file: &str, bytes: Bytes) -> Result<()> {
-        let written = self.objects.put(&self.path(file), bytes.into()).await;
+        let path = self.path(file);
+        let written = s3::retry(|| self.objects.put(&path, bytes.clone().into())).await;
         written.map(drop).map_err(|error| self.failed("write", file, &error))
     }
 
     /// Writes a file unless it exists. Returns false if it exists with other contents.
     pub(crate) async fn create(&self, file: &str, bytes: Bytes) -> Result<bool> {
-        let (path, mode) = (self.path(file), PutMode::Create);
-        match self.objects.put_opts(&path, bytes.clone().into(), mode.into()).await {
+        let path = self.path(file);
+        let put = || self.objects.put_opts(&path, bytes.clone().into(), PutMode::Create.into());
+        match s3::retry(put).await {
             Ok(_) => Ok(true),
             // It may be this very write, if the request was repeated.
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(self.read(file).await? == bytes),
+            Err(error @ object_store::Error::AlreadyExists { .. }) if !s3::is_transient(&error) => {
+                Ok(self.read(file).await? == bytes)
+            }
             Err(error) => Err(self.failed("write", file, &error)),
         }
     }
@@ -154,13 +167,15 @@ impl Store {
         is_garbage: impl Fn(&str) -> bool,
     ) -> Result<()> {
         let prefix = self.path(folder);
-        let listed = self.objects.list(Some(&prefix)).try_filter_map(|found| {
-            let name = found.location.as_ref().get(prefix.as_ref().len() + 1..);
-            std::future::ready(Ok(name.is_some_and(&is_garbage).then_some(found.location)))
-        });
-        let garbage = listed.try_collect::<Vec<_>>().await;
+        let list = || {
+            self.objects.list(Some(&prefix)).try_filter_map(|found| {
+                let name = found.location.as_ref().get(prefix.as_ref().len() + 1..);
+                std::future::ready(Ok(name.is_some_and(&is_garbage).then_some(found.location)))
+            })
+        };
+        let garbage = s3::retry(|| list().try_collect::<Vec<_>>()).await;
         for path in garbage.map_err(|error| self.failed("list", folder, &error))? {
-            match self.objects.delete(&path).await {
+            match s3::retry(|| self.objects.delete(&path)).await {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => return Err(self.failed("delete from", folder, &error)),
             }
@@ -175,10 +190,9 @@ fn s3_settings(
     variables: impl Iterator<Item = (String, String)>,
     cloud_role: bool,
 ) -> Result<AmazonS3Builder> {
-    let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
     let timeout = AmazonS3ConfigKey::Client(object_store::ClientConfigKey::Timeout);
     let mut settings =
-        AmazonS3Builder::new().with_retry(retry).with_config(timeout, REQUEST_TIMEOUT);
+        AmazonS3Builder::new().with_retry(s3::retry_config()).with_config(timeout, REQUEST_TIMEOUT);
     for (name, value) in variables.filter(|(name, it)| name.starts_with("AWS_") && !it.is_empty()) {
         if name.starts_with("AWS_ENDPOINT") && value.starts_with("http://") {
             settings = settings.with_allow_http(true);

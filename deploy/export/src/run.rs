@@ -109,7 +109,7 @@ pub async fn export(
     };
     tokio::select! {
         ended = exporter.run(stop) => ended?,
-        () = cluster.watch_map() => {}
+        replaced = cluster.watch() => return Err(replaced),
     }
     let summary = exporter.summary(first_seq);
     drop(exporter);
@@ -203,6 +203,11 @@ impl Exporter<'_> {
     async fn catch_up(&mut self) -> Result<()> {
         let began_ms = wall_ms();
         let mut behind: Vec<GroupId> = self.state.groups.keys().copied().collect();
+        if !behind.is_empty() {
+            let map = self.cluster.map();
+            let namespace = self.export.namespace_in(&map, Path::new(&self.dir.path))?;
+            snapshots::check_source(self.cluster, &[namespace]).await?;
+        }
         while !behind.is_empty() && !self.compact {
             behind = self.round(&behind).await?;
             // Under a heavy load a group may always have more.
@@ -224,7 +229,7 @@ impl Exporter<'_> {
                     taken = self.snapshot_if_needed() => taken,
                     () = &mut stop => return Ok(false),
                 };
-                if let Err(error @ Error::Unreachable(_)) = &taken {
+                if let Err(error @ (Error::Unreachable(_) | Error::Incomplete(_))) = &taken {
                     tracing::warn!(%error, "a snapshot failed; retrying");
                     snapshot_at = Instant::now() + SNAPSHOT_RETRY_PAUSE;
                 } else {
@@ -338,7 +343,8 @@ impl Exporter<'_> {
                 Ok(None) => {
                     tracing::error!(
                         %group, since = format_time(cursor.complete_ms),
-                        "gap: no replica has the next log entry any more; taking a new snapshot"
+                        "gap: no replica has the next log entry any more, or the group is being \
+                         refilled; taking a new snapshot"
                     );
                     self.update(move |state| {
                         state.groups.remove(&group);

@@ -8,12 +8,11 @@ use crate::serve::{self, Stop};
 use access::{Bars, Common, Pace, S3Args, exit};
 use clap::{ArgGroup, Args};
 use flotilla_backup::archive::{self, Options};
-use flotilla_backup::cluster::{self, Cluster};
+use flotilla_backup::cluster::{self, Cluster, LEADER_TIMEOUT};
 use flotilla_backup::inspect::{self, Summary};
-use flotilla_backup::manifest::Manifest;
 use flotilla_backup::point::Source;
 use flotilla_backup::store::Store;
-use flotilla_backup::{Error, base, log};
+use flotilla_backup::{Error, base, format_time, log, snapshots};
 use flotilla_topology::database::join_names;
 use serde_json::json;
 use std::process::ExitCode;
@@ -29,6 +28,12 @@ pub struct BackupArgs {
     /// Back up only this namespace; repeat for several. Default: all.
     #[arg(long, value_name = "NAME", requires = "out", value_parser = access::namespace)]
     namespace: Vec<String>,
+    /// Succeed without a new backup if --out already holds one of this cluster.
+    #[arg(long, requires = "out", conflicts_with = "follow")]
+    if_missing: bool,
+    /// Back up a namespace, with a warning, although it has lost or never received a peer's data.
+    #[arg(long, requires = "out", conflicts_with = "follow")]
+    allow_incomplete: bool,
     /// Read every file and check it: of the backup that --out writes, or of the one at DIR.
     #[arg(long, value_name = "DIR", num_args = 0..=1, group = "what",
         value_parser = access::location)]
@@ -66,7 +71,7 @@ pub fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
             (Some(out), ..) if args.follow => follow(&args, out).await,
             (Some(out), ..) => access::interruptible(back_up(&args, out), "").await,
             (None, Some(Some(location)), ..) | (None, None, Some(location), _) => {
-                show(&args, &args.s3.open(location, false)?, false).await
+                show(&args, &args.s3.open(location, false)?, &Outcome::default()).await
             }
             (None, None, None, Some(archive)) => release(&args, archive).await,
             _ => Err(Exit::usage("pass --verify DIR, or --out DIR --verify")),
@@ -75,33 +80,37 @@ pub fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Backs up these namespaces, or all, to `store`. Returns the manifest, and false if the location
-/// held that backup already.
-pub async fn take(
-    cluster: &Cluster,
-    store: &Store,
-    namespaces: &[String],
-) -> anyhow::Result<(Manifest, bool)> {
-    if let Some(manifest) = existing(cluster, store, namespaces).await? {
-        return Ok((manifest, false));
-    }
-    let (map, bars) = (cluster.map(), Bars::default());
-    let chosen = cluster::select(&map, namespaces).map_err(exit)?;
-    let report = |phase, done, total| bars.update(phase, done, total);
-    let taken = base::take(cluster, (&map, &chosen), (store, rand::random()), &report).await;
-    Ok((taken.map_err(exit)?, true))
+/// What a run has written.
+#[derive(Default)]
+struct Outcome {
+    changed: bool,
+    /// Why namespaces are missing from the backup.
+    left_out: Vec<Error>,
+    /// Which namespaces are stale.
+    warnings: Vec<String>,
 }
 
-/// The backup that an earlier run of the same command has written. Anything else is refused.
-async fn existing(
-    cluster: &Cluster,
-    store: &Store,
-    namespaces: &[String],
-) -> anyhow::Result<Option<Manifest>> {
+/// Backs up those of these namespaces, or of all, that are whole.
+async fn take(cluster: &Cluster, store: &Store, namespaces: &[String]) -> Result<Outcome, Error> {
+    let (map, bars) = (cluster.map(), Bars::default());
+    let chosen = cluster::select(&map, namespaces)?;
+    let (whole, left_out) = snapshots::available(cluster, &chosen, LEADER_TIMEOUT).await?;
+    if whole.is_empty() {
+        let none = || Error::Refused(format!("`{}` has no namespace to back up", map.name));
+        return Err(left_out.into_iter().next().unwrap_or_else(none));
+    }
+    let warnings = whole.iter().flat_map(|it| snapshots::warnings(cluster, it)).collect();
+    let report = |phase, done, total| bars.update(phase, done, total);
+    base::take(cluster, (&map, &whole), (store, rand::random()), &report).await?;
+    Ok(Outcome { changed: true, left_out, warnings })
+}
+
+/// Whether the location holds a backup that `--if-missing` accepts. Anything else is refused.
+async fn exists(args: &BackupArgs, cluster: &Cluster, store: &Store) -> anyhow::Result<bool> {
     let map = cluster.map();
-    let chosen = cluster::select(&map, namespaces).map_err(exit)?;
+    let chosen = cluster::select(&map, &args.namespace).map_err(exit)?;
     let holds = match Source::find(store).await.map_err(exit)? {
-        None => return Ok(None),
+        None => return Ok(false),
         Some(Source::Archive(_)) => "an archive, which --follow continues",
         Some(Source::Backup(it)) if (it.cluster, &it.cluster_name) != (map.cluster, &map.name) => {
             "a backup of another cluster"
@@ -109,9 +118,19 @@ async fn existing(
         Some(Source::Backup(it)) if it.standalone != cluster.standalone_directory() => {
             "a backup of another node"
         }
+        Some(Source::Backup(it)) if it.directories.continue_in(&map) == Some(false) => {
+            "a backup of an earlier cluster of this name, with another history"
+        }
         Some(Source::Backup(manifest)) => {
             if chosen.iter().all(|wanted| manifest.namespaces.iter().any(|it| it.id == wanted.id)) {
-                return Ok(Some(manifest));
+                anyhow::ensure!(
+                    args.if_missing,
+                    "no new backup was taken, because {} holds one from {}: choose another \
+                     location, or accept that one with --if-missing",
+                    store.location(),
+                    format_time(manifest.times_ms().1)
+                );
+                return Ok(true);
             }
             "a backup of other namespaces"
         }
@@ -120,17 +139,22 @@ async fn existing(
 }
 
 async fn back_up(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
-    let cluster = args.common.open(false).await?;
+    let cluster = args.common.open(false).await?.allowing_incomplete(args.allow_incomplete);
     if args.common.dry_run() {
         return dry_run(args, &cluster, out).await;
     }
     cluster::select(&cluster.map(), &args.namespace).map_err(exit)?;
     let store = args.s3.open(out, true)?;
-    let (_, changed) = take(&cluster, &store, &args.namespace).await?;
-    if !changed {
+    if exists(args, &cluster, &store).await? {
         eprintln!("warning: no new backup was taken, because {out} holds one already");
+        return show(args, &store, &Outcome::default()).await;
     }
-    show(args, &store, changed).await
+    let outcome = take(&cluster, &store, &args.namespace).await.map_err(exit)?;
+    show(args, &store, &outcome).await?;
+    let Some((last, others)) = outcome.left_out.split_last() else { return Ok(()) };
+    eprintln!("warning: the backup lacks the following namespaces, and holds all others");
+    others.iter().for_each(|error| eprintln!("error: {error}"));
+    Err(exit(last.clone()))
 }
 
 async fn dry_run(args: &BackupArgs, cluster: &Cluster, out: &str) -> anyhow::Result<()> {
@@ -139,7 +163,11 @@ async fn dry_run(args: &BackupArgs, cluster: &Cluster, out: &str) -> anyhow::Res
     let mut changed = true;
     if out.contains("://") || std::path::Path::new(out).exists() {
         let store = args.s3.open(out, false)?;
-        changed = args.follow || existing(cluster, &store, &args.namespace).await?.is_none();
+        if args.follow {
+            archive::plan(&store, cluster).await.map_err(exit)?;
+        } else {
+            changed = !exists(args, cluster, &store).await?;
+        }
     }
     let names: Vec<&str> = chosen.iter().map(|it| it.spec.name.as_str()).collect();
     if args.common.json {
@@ -176,7 +204,7 @@ async fn follow(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
         archive::follow(&cluster, &store, &options, async { drop(stopped.await) }).await
     })
     .await?;
-    show(args, &store, true).await
+    show(args, &store, &Outcome { changed: true, ..Outcome::default() }).await
 }
 
 async fn release(args: &BackupArgs, archive: u64) -> anyhow::Result<()> {
@@ -187,7 +215,7 @@ async fn release(args: &BackupArgs, archive: u64) -> anyhow::Result<()> {
 }
 
 /// Prints what a location holds, after verifying it if that was asked for.
-async fn show(args: &BackupArgs, store: &Store, changed: bool) -> anyhow::Result<()> {
+async fn show(args: &BackupArgs, store: &Store, outcome: &Outcome) -> anyhow::Result<()> {
     let inspected = async {
         let source = Source::read(store).await?;
         let (bars, mut verified) = (Bars::default(), None);
@@ -200,7 +228,9 @@ async fn show(args: &BackupArgs, store: &Store, changed: bool) -> anyhow::Result
     let (summary, verified) = inspected.await.map_err(exit)?;
     if args.common.json {
         let mut all = serde_json::to_value(&summary)?;
-        (all["changed"], all["location"]) = (changed.into(), store.location().into());
+        (all["changed"], all["location"]) = (outcome.changed.into(), store.location().into());
+        all["left_out"] = outcome.left_out.iter().map(ToString::to_string).collect();
+        all["warnings"] = json!(outcome.warnings);
         all["verified"] = verified.is_some().into();
         println!("{all:#}");
         return Ok(());
@@ -228,6 +258,8 @@ fn lines(summary: &Summary, location: &str) -> Vec<String> {
             base.files,
             base.bytes
         ));
+        let ends = base.namespaces_until.iter();
+        lines.extend(ends.map(|(name, until)| format!("    `{}` to {until}", name.escape_debug())));
     }
     if summary.bases.is_empty() {
         lines.push("  no base is complete, so nothing can be restored yet".to_owned());

@@ -6,6 +6,8 @@ mod data;
 mod export;
 mod in_place;
 mod s3;
+mod s3_faults;
+mod sources;
 
 use crate::harness::{Demo, Process, Redis, busy, eventually, flotilla, free_ports, said};
 use data::{Writers, contents, fill, send};
@@ -110,7 +112,10 @@ fn a_backup_under_load_restores_into_a_cluster_with_another_partition_count() {
     println!("backup and verification took {:.1?}: {}", began.elapsed(), taken["bases"][0]);
     let after = writers.stop();
     assert!(taken["changed"] == true && taken["verified"] == true, "{taken}");
-    assert_eq!(json(at_east(&["backup", "--out", &out, "--json"]))["changed"], false);
+    assert_eq!(
+        json(at_east(&["backup", "--out", &out, "--if-missing", "--json"]))["changed"],
+        false
+    );
     refused(at_east(&["restore", "--from", &out, "--namespace", "default"]), "it is synced");
     only_an_operators_certificate_is_served(&source, &out);
     source.stop();

@@ -82,7 +82,7 @@ CASES = [
     ),
     Case(
         "backup.yml -l '!virginia-1' -e 'cluster=virginia location=saved'",
-        [READY, "backup --cluster=virginia --out=saved --json"],
+        [READY, "backup --cluster=virginia --out=saved --if-missing --json"],
     ),
     Case(
         "restore.yml -l virginia-2 -e 'cluster=virginia location=saved'",

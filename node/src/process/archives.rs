@@ -39,11 +39,13 @@ pub(super) fn retained_after(group: &Group, backlog: &Backlog, scarce: bool) -> 
     }
 }
 
-/// The archives of the groups that this node leads.
-pub(super) fn statuses(groups: &[Arc<Group>]) -> Vec<ArchiveStatus> {
-    let led = groups.iter().filter(|group| group.leads());
+/// The archives of the groups that this node leads, and of those without a leader, whose lost
+/// writes an archive may have.
+pub(super) fn statuses(groups: &[Arc<Group>], leaderless: &[GroupId]) -> Vec<ArchiveStatus> {
+    let reported =
+        groups.iter().filter(|group| group.leads() || leaderless.contains(&group.context.group));
     // `retained_after` logs a failed read.
-    let holds = led.flat_map(|group| holds(group).unwrap_or_default());
+    let holds = reported.flat_map(|group| holds(group).unwrap_or_default());
     ArchiveStatus::combine(holds.map(|hold| ArchiveStatus {
         id: format!("{:016x}", hold.archive),
         location: hold.label,
@@ -62,7 +64,8 @@ pub(super) fn restoring(groups: &[Arc<Group>]) -> Vec<GroupId> {
 }
 
 pub(super) fn set_gauges(groups: &[Arc<Group>]) {
-    let (exports, all): (Vec<_>, Vec<_>) = statuses(groups).into_iter().partition(|it| it.export);
+    let (exports, all): (Vec<_>, Vec<_>) =
+        statuses(groups, &[]).into_iter().partition(|it| it.export);
     let lag = exports.iter().map(|export| export.lag_seconds).fold(0.0, f64::max);
     let gaps: u64 = exports.iter().map(|export| export.gaps).sum();
     metrics::gauge!("flotilla_exports").set(exports.len() as f64);

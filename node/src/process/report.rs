@@ -168,7 +168,10 @@ impl GroupKeeper {
             failed_requests: observed.failures.recent(),
             lags: observed.lags.as_of(Instant::now()),
             safe_times: observed.safe_times.clone(),
-            archives: super::archives::statuses(&groups),
+            archives: super::archives::statuses(
+                &groups,
+                &observed.groups_where(ReplicaWatch::is_leaderless),
+            ),
             restoring: super::archives::restoring(&groups),
         }
     }

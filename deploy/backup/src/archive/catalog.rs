@@ -2,6 +2,7 @@
 
 use super::deletions::{self, Deletion};
 use super::segment::Part;
+use crate::cluster::Directories;
 use crate::error::Result;
 use crate::file;
 use crate::manifest::{MANIFEST, Manifest};
@@ -11,11 +12,13 @@ use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{ClusterId, GroupId, LogId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const CATALOG: &str = "archive.json";
 /// Gaps that the catalog lists. Older ones are only counted.
 const GAPS_MAX: usize = 256;
+/// Starts and ends of restores that a chain lists. Older ones are dropped.
+const RESTORE_TIMES_MAX: usize = 64;
 
 /// What an archive holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +37,12 @@ pub struct Catalog {
     /// id and name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standalone: Option<u64>,
+    /// The data directories of its nodes.
+    #[serde(default, skip_serializing_if = "Directories::is_empty")]
+    pub directories: Directories,
+    /// A digest of the settings and users in the newest base.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<u64>,
     /// The number of the newest segment; 0 before the first.
     pub last_segment: u64,
     /// The id of the newest chain.
@@ -70,6 +79,9 @@ pub struct Chain {
     pub complete_ms: u64,
     /// Whether it continues.
     pub state: ChainState,
+    /// The times at which a restore into the group began (true) or ended (false).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub restoring: BTreeMap<u64, bool>,
 }
 
 /// Whether a chain continues.
@@ -78,7 +90,7 @@ pub struct Chain {
 pub enum ChainState {
     /// It does.
     Open,
-    /// No replica had the next entry any more.
+    /// No replica had the next entry any more, or the group was refilled from a peer.
     Broken,
     /// Its namespace was dropped, or is no longer archived.
     Dropped,
@@ -111,6 +123,11 @@ pub struct Gap {
 }
 
 impl Chain {
+    /// Whether a restore into the group was unfinished at this time.
+    pub(crate) fn is_restoring(&self, at_ms: u64) -> bool {
+        self.restoring.range(..=at_ms).next_back().is_some_and(|(_, loading)| *loading)
+    }
+
     pub(crate) fn end(&self) -> Position {
         let guard = SequenceGuard { term: self.guard.0, next_seq: self.guard.1 };
         Position { log_id: self.last, guard, time_ms: self.complete_ms }
@@ -148,6 +165,8 @@ impl Catalog {
             cluster: map.cluster,
             cluster_name: map.name.clone(),
             standalone: None,
+            directories: Directories::of(map),
+            settings: None,
             last_segment: 0,
             last_chain: 0,
             chains: Vec::new(),
@@ -170,6 +189,35 @@ impl Catalog {
         self.chains.iter().filter(|chain| base.chains.contains(&chain.id))
     }
 
+    /// For each namespace of a base, the last time that can be restored from that base.
+    pub(crate) fn ends_of<'c>(&'c self, base: &'c Base) -> BTreeMap<&'c str, u64> {
+        let mut ends = BTreeMap::new();
+        for chain in self.chains_of(base) {
+            let chain_ms = match chain.restoring.last_key_value() {
+                Some((began_ms, true)) => chain.complete_ms.min(began_ms.saturating_sub(1)),
+                _ => chain.complete_ms,
+            };
+            let end_ms = ends.entry(chain.namespace.as_str()).or_insert(u64::MAX);
+            *end_ms = chain_ms.max(base.time_ms).min(*end_ms);
+        }
+        ends
+    }
+
+    /// Records the steps of a restore in a chain. Returns whether one began or ended.
+    pub(crate) fn note_restoring(&mut self, id: u64, steps: &[(u64, bool)]) -> bool {
+        let (Some(chain), mut changed) = (self.chain(id), false) else { return false };
+        for &(at_ms, loading) in steps {
+            if chain.is_restoring(at_ms) != loading {
+                chain.restoring.insert(at_ms, loading);
+                changed = true;
+            }
+            if chain.restoring.len() > RESTORE_TIMES_MAX {
+                chain.restoring.pop_first();
+            }
+        }
+        changed
+    }
+
     pub(crate) fn open_chains(&self) -> impl Iterator<Item = &Chain> {
         self.chains.iter().filter(|chain| chain.state == ChainState::Open)
     }
@@ -190,6 +238,7 @@ impl Catalog {
             guard: (at.guard.term, at.guard.next_seq),
             complete_ms: at.time_ms,
             state: ChainState::Open,
+            restoring: BTreeMap::new(),
         });
     }
 
@@ -236,10 +285,18 @@ impl Catalog {
     }
 
     /// Forgets the bases that no time from `from_ms` on needs, and the chains that follow no base.
-    /// Call it only while no base is being taken.
-    pub(crate) fn prune(&mut self, from_ms: u64) {
-        let needed = self.bases.iter().rposition(|base| base.time_ms <= from_ms).unwrap_or(0);
-        self.bases.drain(..needed);
+    /// An older base stays if later ones have left out one of the `archived` groups. Call it only
+    /// while no base is being taken.
+    pub(crate) fn prune(&mut self, from_ms: u64, archived: &BTreeSet<GroupId>) {
+        let is_wanted = |it: &&Chain| archived.contains(&it.group) || it.complete_ms >= from_ms;
+        let old = || self.bases.iter().filter(|base| base.time_ms <= from_ms);
+        let mut newest = BTreeMap::new();
+        for base in old() {
+            newest.extend(self.chains_of(base).filter(is_wanted).map(|it| (it.group, base.id)));
+        }
+        let needed: BTreeSet<u64> =
+            newest.into_values().chain(old().next_back().map(|it| it.id)).collect();
+        self.bases.retain(|base| base.time_ms > from_ms || needed.contains(&base.id));
         let used: BTreeSet<u64> = self.bases.iter().flat_map(|it| &it.chains).copied().collect();
         self.chains.retain(|chain| chain.state == ChainState::Open || used.contains(&chain.id));
     }
@@ -278,6 +335,25 @@ mod tests {
     }
 
     #[test]
+    fn pruning_keeps_the_last_base_of_a_namespace_until_that_is_dropped() {
+        let mut catalog = catalog();
+        catalog.end_chain(1, ChainState::Broken, 200);
+        catalog.start_chain(GroupId(5), "other", Position::default());
+        for id in [6, 7] {
+            catalog.bases.push(Base {
+                id,
+                time_ms: id * 100,
+                first_segment: 4,
+                chains: [2].into(),
+            });
+        }
+        for (archived, left) in [(&[4, 5][..], &[5, 7][..]), (&[5], &[7])] {
+            catalog.prune(1000, &archived.iter().copied().map(GroupId).collect());
+            assert_eq!(Vec::from_iter(catalog.bases.iter().map(|base| base.id)), left);
+        }
+    }
+
+    #[test]
     fn pruning_keeps_the_base_that_the_oldest_wanted_time_needs() {
         let mut catalog = catalog();
         catalog.end_chain(1, ChainState::Broken, 200);
@@ -288,7 +364,7 @@ mod tests {
         );
         catalog.bases.push(Base { id: 6, time_ms: 210, first_segment: 4, chains: [2].into() });
         for (from_ms, left) in [(0, 2), (209, 2), (210, 1), (u64::MAX, 1)] {
-            catalog.prune(from_ms);
+            catalog.prune(from_ms, &[GroupId(4)].into());
             assert_eq!((catalog.bases.len(), catalog.chains.len()), (left, left), "{from_ms}");
         }
     }

@@ -2,10 +2,11 @@
 
 use super::catalog::{Base, CATALOG, Catalog, ChainState};
 use super::segment::{Part, Segment};
-use crate::cluster::{self, Cluster};
+use super::takeover::{adopt_segments, take_over};
+use super::tasks::{self, Copied, LEAVE_OUT_AFTER, Task};
+use crate::cluster::{self, Cluster, Directories, LEADER_TIMEOUT};
 use crate::error::{Error, Result, blocking};
 use crate::log::{self, GROUP_TIMEOUT, POLLS_AT_ONCE, Tail, Warnings};
-use crate::manifest::Manifest;
 use crate::store::Store;
 use crate::{base, file};
 use flotilla_base::clock::wall_ms;
@@ -13,7 +14,7 @@ use flotilla_base::time::format_time;
 use flotilla_group::messages::backup::{Hold, Step};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use futures::{StreamExt, stream};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -22,6 +23,12 @@ use tokio::sync::mpsc;
 const SEGMENT_BYTES: usize = 16 << 20;
 /// The pause after a base that failed.
 const BASE_RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// The pause before a namespace that was left out is tried again.
+const PROBE_PAUSE: Duration = Duration::from_secs(2);
+/// Changed settings start a base no sooner than this after the last one,
+const SETTINGS_PAUSE_MIN: Duration = Duration::from_secs(10);
+/// and no sooner than this many times as long as that one took.
+const SETTINGS_PAUSE_FACTOR: u32 = 20;
 
 /// The settings of an archive's writer.
 #[derive(Debug, Clone)]
@@ -55,59 +62,22 @@ pub async fn follow(
         tasks,
         bases,
         base: BaseState::Idle { not_before: Instant::now() },
+        settings_due: Instant::now(),
+        all_followed: Instant::now(),
+        was_idle: false,
         holds_moved: None,
         warnings: Warnings::default(),
     };
     tokio::select! {
         ended = writer.run(stop) => ended?,
-        () = run_tasks(cluster, store, queued, taken) => {}
-        () = cluster.watch_map() => {}
+        () = tasks::run(cluster, store, queued, taken) => {}
+        replaced = cluster.watch() => return Err(replaced),
     }
     Ok(writer.catalog)
 }
 
-/// Reads or creates the catalog, and makes this process its writer.
-async fn take_over(store: &Store, cluster: &Cluster) -> Result<Catalog> {
-    let (location, map) = (store.location(), cluster.map());
-    let standalone = cluster.standalone_directory();
-    if Manifest::find(store).await?.is_some() {
-        return Err(Error::Refused(format!("{location} holds a backup: choose another location")));
-    }
-    let mut catalog = match Catalog::find(store).await? {
-        Some(catalog) if (catalog.cluster, &catalog.cluster_name) != (map.cluster, &map.name) => {
-            let name = catalog.cluster_name;
-            return Err(Error::Refused(format!("{location} is the archive of cluster {name:?}")));
-        }
-        Some(catalog) if catalog.standalone != standalone => {
-            return Err(Error::Refused(format!("{location} is the archive of another node")));
-        }
-        Some(catalog) => catalog,
-        None => Catalog { standalone, ..Catalog::new(rand::random(), &map) },
-    };
-    catalog.writer = rand::random();
-    adopt_segments(store, &mut catalog).await?;
-    store.write(CATALOG, file::to_json(&catalog)).await?;
-    Ok(catalog)
-}
-
-/// Lists the segments that were stored by a round that then failed.
-async fn adopt_segments(store: &Store, catalog: &mut Catalog) -> Result<()> {
-    while let Some(segment) = Segment::find(store, catalog.id, catalog.last_segment + 1).await? {
-        catalog.advance(&segment.parts);
-        catalog.last_segment = segment.number;
-    }
-    Ok(())
-}
-
 fn archived<'m>(map: &'m ClusterMap, names: &[String]) -> Vec<&'m NamespaceInfo> {
     map.namespaces.iter().filter(|it| names.is_empty() || names.contains(&it.spec.name)).collect()
-}
-
-/// A base to take.
-struct Job {
-    base: Base,
-    map: Arc<ClusterMap>,
-    namespaces: Vec<String>,
 }
 
 enum BaseState {
@@ -116,50 +86,7 @@ enum BaseState {
     },
     Copying,
     /// It waits until its chains have reached its time.
-    Copied(Base),
-}
-
-/// Work for the task beside the rounds, which must not wait for it.
-enum Task {
-    Take(Job),
-    /// Deletes the bases and segments that this catalog does not list.
-    Sweep(Box<Catalog>),
-}
-
-async fn run_tasks(
-    cluster: &Cluster,
-    store: &Store,
-    mut tasks: mpsc::Receiver<Task>,
-    taken: mpsc::Sender<Result<Base>>,
-) {
-    while let Some(task) = tasks.recv().await {
-        match task {
-            Task::Sweep(catalog) => {
-                if let Err(error) = sweep(store, &catalog).await {
-                    tracing::warn!(%error, "cannot delete old files of the archive");
-                }
-            }
-            Task::Take(Job { base, map, namespaces }) => {
-                let (folder, namespaces) =
-                    (Base::folder(store, base.id), archived(&map, &namespaces));
-                let copied =
-                    base::take(cluster, (&map, &namespaces), (&folder, base.id), &|_, _, _| {});
-                let base = copied.await.map(|it| Base { time_ms: it.times_ms().1, ..base });
-                let _ = taken.send(base).await; // the writer has ended
-            }
-        }
-    }
-}
-
-async fn sweep(store: &Store, catalog: &Catalog) -> Result<()> {
-    let is_unlisted = |name: &str| {
-        let id = name.split_once('/').and_then(|(id, _)| u64::from_str_radix(id, 16).ok());
-        id.is_some_and(|id| catalog.bases.iter().all(|base| base.id != id))
-    };
-    store.sweep("bases", is_unlisted).await?;
-    let first = catalog.bases.first().map_or(0, |base| base.first_segment);
-    let number = |name: &str| name.strip_suffix(".log")?.parse::<u64>().ok();
-    store.sweep("log", |name| number(name).is_some_and(|number| number < first)).await
+    Copied(Copied),
 }
 
 struct Writer<'a> {
@@ -168,8 +95,14 @@ struct Writer<'a> {
     options: &'a Options,
     catalog: Catalog,
     tasks: mpsc::Sender<Task>,
-    bases: mpsc::Receiver<Result<Base>>,
+    bases: mpsc::Receiver<Result<Option<Copied>>>,
     base: BaseState,
+    /// From when on changed settings start a base.
+    settings_due: Instant,
+    /// When every archived group last had an open chain, or the process started.
+    all_followed: Instant,
+    /// Whether the last round found nothing to record.
+    was_idle: bool,
     /// When the holds were last moved; `None` if they are to be moved in the next round.
     holds_moved: Option<Instant>,
     warnings: Warnings,
@@ -208,22 +141,36 @@ impl Writer<'_> {
             adopt_segments(self.store, &mut self.catalog).await?;
         }
         let map = self.cluster.map();
+        self.catalog.directories = Directories::of(&map);
         let (started, is_whole) = self.follow_map(&map).await?;
         // A segment may name only chains that the stored catalog has.
         if started || after_failure {
             self.save().await?;
         }
         if is_whole {
+            self.all_followed = Instant::now();
+        }
+        if is_whole || self.all_followed.elapsed() >= LEAVE_OUT_AFTER {
             self.start_base(&map);
         }
+        let last_segment = self.catalog.last_segment;
         let more = self.poll_all().await?;
-        let settled = self.settle_base();
-        self.save().await?;
+        let settled = self.settle_base(&map, more);
+        let interval = log::hold_interval(self.options.lag_max);
+        let moves_holds = self.holds_moved.is_none_or(|at| at.elapsed() >= interval);
+        // Only the round after a write takes all other chains past its time.
+        let is_idle = !more && !settled && last_segment == self.catalog.last_segment;
+        let stays_idle = std::mem::replace(&mut self.was_idle, is_idle) && is_idle;
+        if moves_holds || !stays_idle || !self.store.is_bucket() {
+            self.save().await?;
+        }
         if settled {
             // If the queue is full, the next sweep deletes these files too.
-            let _ = self.tasks.try_send(Task::Sweep(Box::new(self.catalog.clone())));
+            let _ = self.tasks.try_send(Task::Sweep(self.catalog.clone()));
         }
-        self.move_holds().await;
+        if moves_holds {
+            self.move_holds().await;
+        }
         Ok(more)
     }
 
@@ -289,30 +236,30 @@ impl Writer<'_> {
         Ok((started, is_whole))
     }
 
-    /// Starts a base if one is due. Every archived group of `map` has an open chain.
+    /// Starts a base if one is due.
     fn start_base(&mut self, map: &Arc<ClusterMap>) {
         let BaseState::Idle { not_before } = self.base else { return };
         let catalog = &self.catalog;
         let age = |base: &Base| Duration::from_millis(wall_ms().saturating_sub(base.time_ms));
         let is_due = catalog.bases.last().is_none_or(|base| age(base) >= self.options.base_every)
-            || catalog.open_chains().any(|chain| !catalog.has_base_for(chain));
-        let chains: BTreeSet<u64> = catalog.open_chains().map(|chain| chain.id).collect();
-        if !is_due || chains.is_empty() || Instant::now() < not_before {
+            || (Instant::now() >= self.settings_due
+                && catalog.settings != Some(base::settings_digest(map)));
+        let is_wanted = catalog.open_chains().any(|chain| is_due || !catalog.has_base_for(chain));
+        if !is_wanted || Instant::now() < not_before {
             return;
         }
-        let first_segment = catalog.last_segment + 1;
-        let base = Base { id: rand::random(), time_ms: 0, first_segment, chains };
-        let job = Job { base, map: map.clone(), namespaces: self.options.namespaces.clone() };
-        if self.tasks.try_send(Task::Take(job)).is_ok() {
+        let task = Task::Take { catalog: catalog.clone(), map: map.clone(), is_due };
+        if self.tasks.try_send(task).is_ok() {
             self.base = BaseState::Copying;
         }
     }
 
     /// Lists or drops the base that has been copied. Returns whether it did either.
-    fn settle_base(&mut self) -> bool {
+    fn settle_base(&mut self, map: &ClusterMap, catching_up: bool) -> bool {
         let mut not_before = Instant::now();
         match self.bases.try_recv() {
-            Ok(Ok(base)) => self.base = BaseState::Copied(base),
+            Ok(Ok(Some(copied))) => self.base = BaseState::Copied(copied),
+            Ok(Ok(None)) => self.base = BaseState::Idle { not_before: not_before + PROBE_PAUSE },
             Ok(Err(error)) => {
                 tracing::warn!(%error, "a base failed; retrying");
                 self.base = BaseState::Idle { not_before: not_before + BASE_RETRY_PAUSE };
@@ -320,18 +267,30 @@ impl Writer<'_> {
             }
             Err(_) => {}
         }
-        let BaseState::Copied(base) = &self.base else { return false };
+        let BaseState::Copied(Copied { base, settings, took }) = &self.base else { return false };
+        let waited = Duration::from_millis(wall_ms().saturating_sub(base.time_ms));
         match self.catalog.reaches(base) {
-            Some(false) => return false,
+            Some(false)
+                if catching_up || waited < *took + LEADER_TIMEOUT + self.options.interval =>
+            {
+                return false;
+            }
             Some(true) => {
                 tracing::info!(time = format_time(base.time_ms), "a base is complete");
                 self.catalog.bases.push(base.clone());
+                self.catalog.settings = Some(*settings);
+                self.settings_due =
+                    not_before + SETTINGS_PAUSE_MIN.max(*took * SETTINGS_PAUSE_FACTOR);
                 self.holds_moved = None;
             }
-            None => not_before += BASE_RETRY_PAUSE,
+            // A chain has broken, or its group has been down since its snapshot.
+            Some(false) | None => not_before += BASE_RETRY_PAUSE,
         }
         let keep_ms = self.options.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok());
-        self.catalog.prune(wall_ms().saturating_sub(keep_ms.unwrap_or(u64::MAX)));
+        let namespaces = archived(map, &self.options.namespaces).into_iter();
+        let groups = namespaces.flat_map(|it| cluster::groups_of(map, it)).map(|group| group.id);
+        self.catalog
+            .prune(wall_ms().saturating_sub(keep_ms.unwrap_or(u64::MAX)), &groups.collect());
         self.base = BaseState::Idle { not_before };
         true
     }
@@ -346,7 +305,11 @@ impl Writer<'_> {
         let (mut parts, mut pending_bytes, mut any_more) = (Vec::new(), 0, false);
         while let Some((chain, polled)) = polls.next().await {
             match polled {
-                Ok(Some(Tail { end, entries, bytes, more })) => {
+                Ok(Some(Tail { end, entries, bytes, more, restoring })) => {
+                    // Segments do not record this, so it is stored before them.
+                    if self.catalog.note_restoring(chain.id, &restoring) {
+                        self.save().await?;
+                    }
                     parts.push(Part { chain: chain.id, end, entries });
                     (pending_bytes, any_more) = (pending_bytes + bytes, any_more || more);
                 }
@@ -354,7 +317,8 @@ impl Writer<'_> {
                     tracing::error!(
                         group = %chain.group, namespace = chain.namespace,
                         since = format_time(chain.complete_ms),
-                        "no replica has the next log entry: recording a gap, and taking a new base"
+                        "no replica has the next log entry, or the group is being refilled: \
+                         recording a gap, and taking a new base"
                     );
                     self.catalog.end_chain(chain.id, ChainState::Broken, wall_ms());
                     any_more = true;
@@ -392,10 +356,6 @@ impl Writer<'_> {
 
     /// Lets the groups purge what the stored catalog lists, and reports the lag to them.
     async fn move_holds(&mut self) {
-        let interval = log::hold_interval(self.options.lag_max);
-        if self.holds_moved.is_some_and(|at| at.elapsed() < interval) {
-            return;
-        }
         let holds = self.catalog.open_chains().map(|chain| {
             let (index, complete_ms) = (chain.last.index, chain.complete_ms);
             let needs_base = !self.catalog.has_base_for(chain);

@@ -11,13 +11,17 @@
 //! * A chain is an unbroken part of one group's log. A gap ends it, and another chain starts.
 //! * A base is listed only once its chains reach its time, so every time from then to the end of
 //!   those chains can be restored.
+//! * A base holds only whole namespaces, and pruning keeps the last base of each that exists.
 
 mod catalog;
 mod deletions;
 mod follow;
 mod segment;
+mod takeover;
+mod tasks;
 
 pub use catalog::{Base, Catalog, Chain, ChainState, Gap};
 pub use deletions::{Deletion, DeletionSummary};
 pub use follow::{Options, follow};
 pub use segment::{Part, Segment};
+pub use takeover::plan;

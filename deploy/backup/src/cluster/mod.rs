@@ -1,20 +1,26 @@
 //! The cluster or standalone node that is backed up or restored: its map, and requests to the
 //! leaders of its groups.
 
+mod condition;
+mod identity;
 mod standalone;
 mod users;
 
+pub(crate) use condition::Shortfall;
+pub use identity::Directories;
 pub use standalone::{Login, NodeTls};
 pub use users::Users;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, blocking};
 use bytes::Bytes;
 use flotilla_client::leader::{LeaderSearch, NodeClients, candidates};
 use flotilla_group::messages::backup::{Answer, Call, Step};
 use flotilla_net::pd_client::{PdClient, PdError};
-use flotilla_net::tls::Tls;
+use flotilla_net::tls::{Tls, reload_certificates};
 use flotilla_net::transport::{Class, RpcError, kinds};
-use flotilla_topology::api::{ClusterMap, GroupInfo, NamespaceInfo, PdRequest, PdResponse};
+use flotilla_topology::api::{
+    ClusterMap, ClusterStatus, GroupInfo, NamespaceInfo, PdRequest, PdResponse,
+};
 use flotilla_topology::ids::GroupId;
 use parking_lot::Mutex;
 use standalone::Standalone;
@@ -45,6 +51,10 @@ enum Route {
 pub struct Cluster {
     route: Route,
     map: Mutex<Arc<ClusterMap>>,
+    /// The status that came with the map. A standalone node has none.
+    status: Mutex<Option<ClusterStatus>>,
+    /// Whether a copy that PD shows to be incomplete counts as stale.
+    allows_incomplete: bool,
     /// The last successful search for the leader of each group.
     leaders: Mutex<BTreeMap<GroupId, LeaderSearch>>,
 }
@@ -68,14 +78,16 @@ fn decode(answer: &Bytes) -> Result<Answer> {
 }
 
 impl Route {
-    async fn fetch_map(&self) -> Result<ClusterMap> {
+    async fn fetch_map(&self) -> Result<(ClusterMap, Option<ClusterStatus>)> {
         match self {
             Route::Members { pd, .. } => match pd.call(PdRequest::Status).await.map_err(from_pd)? {
-                PdResponse::Status { status } => Ok(status.map),
+                PdResponse::Status { status } => Ok((status.map.clone(), Some(*status))),
                 _ => Err(unexpected()),
             },
             Route::Standalone(node) => match decode(&node.call(&Call::Map).await?)? {
-                Answer::Map(json) => serde_json::from_slice(&json).map_err(|_| unexpected()),
+                Answer::Map(json) => {
+                    Ok((serde_json::from_slice(&json).map_err(|_| unexpected())?, None))
+                }
                 Answer::Retry { .. } => Err(Error::Unreachable("the node is starting".to_owned())),
                 _ => Err(unexpected()),
             },
@@ -96,8 +108,22 @@ impl Cluster {
     }
 
     async fn over(route: Route) -> Result<Cluster> {
-        let map = Mutex::new(Arc::new(route.fetch_map().await?));
-        Ok(Cluster { route, map, leaders: Mutex::default() })
+        let (map, status) = route.fetch_map().await?;
+        let (map, status) = (Mutex::new(Arc::new(map)), Mutex::new(status));
+        Ok(Cluster { route, map, status, allows_incomplete: false, leaders: Mutex::default() })
+    }
+
+    /// Whether to copy a namespace that lacks a peer's data, with a warning.
+    pub fn allowing_incomplete(self, allows_incomplete: bool) -> Cluster {
+        Cluster { allows_incomplete, ..self }
+    }
+
+    /// What a namespace lacked when the map was last fetched.
+    pub(crate) fn shortfalls(&self, namespace: &NamespaceInfo) -> Vec<Shortfall> {
+        let (status, now_ms) = (self.status.lock(), flotilla_base::clock::wall_ms());
+        let all = status.iter().flat_map(|status| condition::shortfalls(status, namespace, now_ms));
+        let excuse = |it: Shortfall| Shortfall::Stale(it.reason().to_owned());
+        if self.allows_incomplete { all.map(excuse).collect() } else { all.collect() }
     }
 
     /// The map as it was last fetched.
@@ -107,16 +133,49 @@ impl Cluster {
 
     /// Fetches the map again, and keeps the old one if that fails.
     pub async fn refresh(&self) {
-        if let Ok(Ok(map)) = tokio::time::timeout(MAP_TIMEOUT, self.route.fetch_map()).await {
-            *self.map.lock() = Arc::new(map);
+        let _ = self.confirm().await;
+    }
+
+    /// Fetches the map again. The error is a refusal only if another cluster has taken the place
+    /// of this one, and its map is then not adopted.
+    pub(crate) async fn confirm(&self) -> Result<()> {
+        let (map, status) = match tokio::time::timeout(MAP_TIMEOUT, self.route.fetch_map()).await {
+            Ok(fetched) => fetched.map_err(|error| Error::Unreachable(error.to_string()))?,
+            Err(_) => return Err(Error::Unreachable("the map did not arrive in time".to_owned())),
+        };
+        let known = self.map();
+        let directories = Directories::of(&known);
+        let continues = directories.continue_in(&map);
+        if continues == Some(false) || (known.cluster, &known.name) != (map.cluster, &map.name) {
+            return Err(Error::Refused(format!(
+                "{:?} was replaced by a cluster or node with another history: keep what was \
+                 written so far, and start again with another location",
+                known.name
+            )));
+        } else if continues.is_none() && !directories.is_empty() {
+            return Err(Error::Unreachable("PD knows no node yet".to_owned()));
+        }
+        *self.map.lock() = Arc::new(map);
+        *self.status.lock() = status;
+        Ok(())
+    }
+
+    /// As [`Cluster::confirm`], for work that goes on while PD is down.
+    pub(crate) async fn check_not_replaced(&self) -> Result<()> {
+        match self.confirm().await {
+            Err(Error::Unreachable(_)) => Ok(()),
+            confirmed => confirmed,
         }
     }
 
-    /// Keeps the map current. It never returns.
-    pub async fn watch_map(&self) {
+    /// Keeps the map and the certificates current. It returns only if the cluster is replaced.
+    pub async fn watch(&self) -> Error {
         loop {
             tokio::time::sleep(MAP_INTERVAL).await;
-            self.refresh().await;
+            blocking(reload_certificates).await;
+            if let Err(error) = self.check_not_replaced().await {
+                return error;
+            }
         }
     }
 
@@ -137,7 +196,7 @@ impl Cluster {
     /// Has PD make a change, and fetches the map that has it.
     pub(crate) async fn change(&self, request: PdRequest) -> Result<PdResponse> {
         let response = self.ask_pd(request).await?;
-        let map = self.route.fetch_map().await?;
+        let (map, _) = self.route.fetch_map().await?;
         *self.map.lock() = Arc::new(map);
         Ok(response)
     }

@@ -119,6 +119,9 @@ impl Standalone {
         let socket = TcpStream::connect(address.as_str()).await?;
         socket.set_nodelay(true)?;
         let Some(tls) = &self.tls else { return Ok(BufReader::new(Box::new(socket))) };
+        // The files may have been renewed since the start, or be half written.
+        let renewed = self.login.tls.as_ref().and_then(|files| connector(files).ok());
+        let tls = renewed.as_ref().unwrap_or(tls);
         let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
         let socket = tls.connect(name.map_err(io::Error::other)?, socket).await?;

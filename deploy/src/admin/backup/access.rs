@@ -157,7 +157,9 @@ pub fn exit(error: Error) -> anyhow::Error {
     let code = match error {
         Error::Usage(_) => exit::USAGE,
         Error::Unreachable(_) => exit::CANNOT_CONNECT,
-        Error::Refused(_) | Error::Damaged { .. } | Error::Storage(_) => exit::FAILED,
+        Error::Refused(_) | Error::Incomplete(_) | Error::Damaged { .. } | Error::Storage(_) => {
+            exit::FAILED
+        }
     };
     Exit::error(code, error.to_string())
 }

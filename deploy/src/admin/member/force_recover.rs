@@ -10,13 +10,16 @@ use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;
 use clap::Args;
+use flotilla_backup::point::Source;
+use flotilla_backup::store::{Access, Store};
 use flotilla_net::transport::kinds;
 use flotilla_topology::api::{
-    ClusterMap, GroupRecovery, NodeInfo, PdRequest, PdResponse, RecoveryPlan, RecoveryRequest,
-    ReplicaLog,
+    ArchiveStatus, ClusterMap, GroupRecovery, NodeInfo, PdRequest, PdResponse, RecoveryPlan,
+    RecoveryRequest, ReplicaLog,
 };
 use flotilla_topology::units::parse_duration;
 use futures::future::try_join_all;
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
@@ -25,6 +28,8 @@ use tokio::time::timeout;
 
 /// How long a lost node's port may take to accept a connection, and then to close it.
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
+/// How long the plan waits for an archive's catalog.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
@@ -51,8 +56,9 @@ pub(super) struct ForceRecoverArgs {
 pub(super) fn run(args: &ForceRecoverArgs) -> anyhow::Result<ExitCode> {
     let (addresses, files, hints) = args.operator.find(None)?;
     let pd = (addresses, files);
-    let (map, plan) = serve::block_on(recover(args, &pd)).map_err(|e| hints.complete_error(e))?;
-    let lines = hints.complete_all(&describe(args, &map, &plan));
+    let (map, plan, archives) =
+        serve::block_on(recover(args, &pd)).map_err(|e| hints.complete_error(e))?;
+    let lines = hints.complete_all(&describe(args, &map, &plan, archives));
     if args.json {
         let json = serde_json::json!({
             "changed": !plan.groups.is_empty(), "dry_run": !args.yes, "groups": plan.groups,
@@ -78,8 +84,13 @@ async fn ask(pd: &Pds, recovery: RecoveryRequest) -> anyhow::Result<RecoveryPlan
     }
 }
 
-async fn recover(args: &ForceRecoverArgs, pd: &Pds) -> anyhow::Result<(ClusterMap, RecoveryPlan)> {
-    let map = link::status(pd.0.clone(), pd.1.clone()).await?.map;
+/// Returns the plan, and the advice about archives.
+async fn recover(
+    args: &ForceRecoverArgs,
+    pd: &Pds,
+) -> anyhow::Result<(ClusterMap, RecoveryPlan, Vec<String>)> {
+    let status = link::status(pd.0.clone(), pd.1.clone()).await?;
+    let map = status.map;
     let tls = nodes::load_tls(&pd.1)?;
     let alive = map.nodes.iter().filter(|node| node.alive);
     let asked = alive.map(|node| nodes::call(&tls, (&map, node), kinds::REPLICA_LOGS, &()));
@@ -88,10 +99,15 @@ async fn recover(args: &ForceRecoverArgs, pd: &Pds) -> anyhow::Result<(ClusterMa
     let request = RecoveryRequest { lost, logs: logs.concat(), recreate_empty, dry_run: true };
     let mut plan = ask(pd, request.clone()).await?;
     if plan.groups.is_empty() {
-        return Ok((map, plan));
+        return Ok((map, plan, Vec::new()));
     }
     let lost = map.nodes.iter().filter(|node| args.lost.contains(&node.name));
     try_join_all(lost.map(|node| check_not_listening(&map, node))).await?;
+    // After the recovery an archive moves on, without the lost writes.
+    let mut advice = Vec::new();
+    for archive in status.health.iter().flat_map(|it| &it.archives).filter(|it| !it.export) {
+        advice.extend(archive_advice(archive, &plan).await);
+    }
     if args.yes {
         plan = RecoveryPlan { more: true, ..RecoveryPlan::default() };
     }
@@ -99,7 +115,33 @@ async fn recover(args: &ForceRecoverArgs, pd: &Pds) -> anyhow::Result<(ClusterMa
         let step = ask(pd, RecoveryRequest { dry_run: false, ..request.clone() }).await?;
         plan = RecoveryPlan { groups: [plan.groups, step.groups].concat(), ..step };
     }
-    Ok((map, plan))
+    Ok((map, plan, advice))
+}
+
+/// How to get the lost writes back from an archive. Only its catalog has the exact time.
+async fn archive_advice(archive: &ArchiveStatus, plan: &RecoveryPlan) -> Vec<String> {
+    let ArchiveStatus { id, location, .. } = archive;
+    let names: BTreeSet<&String> = plan.groups.iter().map(|group| &group.namespace).collect();
+    let line = |name: &str, time: &str| {
+        format!(
+            "archive {id} may have the lost writes: after the recovery, and before its --keep has \
+             passed, run `flotilla restore --from {location:?} --namespace {name} --at {time} --in-place`"
+        )
+    };
+    let read = async {
+        let store = Store::open(location, Access::default()).ok()?;
+        let (source, mut lines) = (Source::read(&store).await.ok()?, Vec::new());
+        for name in names {
+            let point = source.point(&store, std::slice::from_ref(name), None).await.ok();
+            let point = point.filter(|point| format!("{:016x}", point.id) == *id);
+            lines.extend(point.map(|it| line(name, &flotilla_backup::format_time(it.at_ms))));
+        }
+        Some(lines).filter(|lines| !lines.is_empty())
+    };
+    timeout(ARCHIVE_TIMEOUT, read).await.ok().flatten().unwrap_or_else(|| {
+        let list = format!("`flotilla backup --list {location:?}`");
+        vec![format!("{}; TIME is where {list} ends NAME before the gap", line("NAME", "TIME"))]
+    })
 }
 
 /// A suspended process answers nothing, but its kernel still accepts connections. It would wake up
@@ -160,7 +202,12 @@ fn group_line(recovery: &GroupRecovery) -> String {
     format!("{name} continues on `{node}` from entry {kept_index}{time}: {loss}")
 }
 
-fn describe(args: &ForceRecoverArgs, map: &ClusterMap, plan: &RecoveryPlan) -> Vec<String> {
+fn describe(
+    args: &ForceRecoverArgs,
+    map: &ClusterMap,
+    plan: &RecoveryPlan,
+    archives: Vec<String>,
+) -> Vec<String> {
     let unknown = args.lost.iter().filter(|name| map.nodes.iter().all(|node| node.name != **name));
     let unknown = unknown.map(|name| format!("`{name}` is not a node of cluster `{}`", map.name));
     let mut lines: Vec<String> = unknown.chain(plan.groups.iter().map(group_line)).collect();
@@ -193,6 +240,7 @@ fn describe(args: &ForceRecoverArgs, map: &ClusterMap, plan: &RecoveryPlan) -> V
             map.name
         ));
     }
+    lines.extend(archives);
     if !args.yes {
         lines.push("make sure that the lost nodes cannot start again, and pass --yes".to_owned());
     }

@@ -37,7 +37,7 @@ fn relay(node: &str, bytes: usize) -> (String, Arc<AtomicUsize>) {
 }
 
 /// Starts a restore, and kills it when it has loaded a part.
-fn interrupt_restore(node: &Node, backup: &str, into: &str) {
+pub(super) fn interrupt_restore(node: &Node, backup: &str, into: &str) {
     let (address, left) = relay(&node.address, 60_000);
     let scratch = node.dir.path().display().to_string();
     let args =

@@ -102,7 +102,7 @@ fn backups_and_archives_are_kept_in_s3() {
     fill(&mut source, 2_500, true);
     let backup = "s3://backups/nightly/a b";
     assert_eq!(json(run(&["backup", "--out", backup, "--verify"]))["verified"], true);
-    assert_eq!(json(run(&["backup", "--out", backup]))["changed"], false);
+    assert_eq!(json(run(&["backup", "--out", backup, "--if-missing"]))["changed"], false);
     refused(run_with("wrong", &["restore", "--from", backup, "--into", "1"]), backup);
     refused(run(&["restore", "--from", "s3://backups/nightly"]), "no complete backup");
     json(run(&["restore", "--from", backup, "--into", "1"]));

@@ -4,12 +4,14 @@
 //! or queued here. A cluster member serves these requests on its RPC port, to operators'
 //! certificates only. A standalone node has no such port, and serves them as Redis commands.
 
+mod unfinished;
+
 use crate::router::Places;
 use bytes::Bytes;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_group::messages::backup::{
-    Answer, Call, Hold, InPlaceStep, Position, Progress, SAVED_KINDS, Step,
+    Answer, Call, Hold, InPlaceStep, Position, SAVED_KINDS, Step,
 };
 use flotilla_group::messages::exec::Outcome;
 use flotilla_group::messages::transaction::Ask;
@@ -78,8 +80,8 @@ impl Backups {
         };
         let (engine, id) = (self.store(|stores| &stores.engine)?, group.context.group);
         let (rows, meta) = blocking(move || FrozenRows::of_group(&engine, id)).await?;
-        if Progress::read(&rows)?.is_some_and(|progress| progress.loading) {
-            return Ok(Answer::Refused("a restore into it has not finished".to_owned()));
+        if let Some(reason) = unfinished::reason(group, &rows)? {
+            return Ok(Answer::Refused(reason));
         }
         let mut snapshots = self.snapshots.lock();
         if snapshots.len() >= SNAPSHOTS_MAX {
@@ -115,10 +117,14 @@ impl Backups {
         };
         let applied = group.applied().log_id.index;
         // Without the hold this is another group with the same number, or the archive was released.
-        let is_held = Hold::read(&group.rows())?.iter().any(|hold| hold.archive == archive);
+        let hold = Hold::read(&group.rows())?.into_iter().find(|hold| hold.archive == archive);
+        // An archive reads on, and records which times a restore had left incomplete.
+        if hold.as_ref().is_some_and(|hold| hold.export) && group.applied().backup.loading {
+            return Ok(Answer::Refused(unfinished::RESTORE.to_owned()));
+        }
         let log = self.store(|stores| &stores.logs)?.group(group.context.group);
         let log = log.map_err(io::Error::other)?;
-        if !is_held || after.index > applied || !contains(&log, after).await? {
+        if hold.is_none() || after.index > applied || !contains(&log, after).await? {
             return Ok(Answer::Gone);
         }
         let mut records = Vec::new();
