@@ -163,7 +163,12 @@ async fn write_in_place(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
     let (store, request) = (args.s3.open(from, false)?, args.request());
     let cluster = args.common.open(true).await?;
     let prefix = args.prefix.clone().unwrap_or_default().into_vec().into();
-    let options = in_place::Options { prefix, only_missing: args.only_missing, force: args.force };
+    let options = in_place::Options {
+        prefix,
+        only_missing: args.only_missing,
+        force: args.force,
+        rebuilds: false,
+    };
     let bars = Bars::default();
     let report = |phase, done, total| bars.update(phase, done, total);
     let restored = in_place::restore(&cluster, &store, (&request, &options), &report).await;

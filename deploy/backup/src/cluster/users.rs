@@ -15,10 +15,9 @@ fn listed_user(line: &Reply) -> Option<(String, UserRules)> {
     let Reply::Bulk(line) = line else { return None };
     let mut words = std::str::from_utf8(line).ok()?.split(' ').skip(1).map(str::to_owned);
     let (name, rules) = (words.next()?, Vec::from_iter(words));
-    let is_open = |rule: &String| {
-        ["on", "nopass", "sanitize-payload", "~*", "&*", "+@all"].contains(&rule.as_str())
-    };
-    (name != DEFAULT_USER || !rules.iter().all(is_open)).then_some((name, UserRules(rules)))
+    let stated = rules.iter().filter(|rule| *rule != "sanitize-payload");
+    let is_open = stated.eq(["on", "nopass", "~*", "&*", "+@all"]);
+    (name != DEFAULT_USER || !is_open).then_some((name, UserRules(rules)))
 }
 
 impl Cluster {

@@ -56,6 +56,18 @@ impl Batch {
     }
 }
 
+/// How many of these keys a group has.
+pub(super) async fn count_existing(
+    cluster: &Cluster,
+    group: GroupId,
+    keys: Vec<Bytes>,
+) -> Result<u64> {
+    match cluster.step(group, Step::InPlace(InPlaceStep::Count(keys)), LEADER_TIMEOUT).await? {
+        Answer::Count(found) => Ok(found),
+        _ => Err(unexpected()),
+    }
+}
+
 /// How many of a backup's keys the target has.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Census {
@@ -65,10 +77,7 @@ pub(super) struct Census {
 
 impl Census {
     pub(super) async fn add(&mut self, cluster: &Cluster, batch: &Batch) -> Result<()> {
-        let count = Step::InPlace(InPlaceStep::Count(batch.keys().cloned().collect()));
-        let Answer::Count(found) = cluster.step(batch.group, count, LEADER_TIMEOUT).await? else {
-            return Err(unexpected());
-        };
+        let found = count_existing(cluster, batch.group, batch.keys().cloned().collect()).await?;
         self.existing += found;
         self.missing += (batch.keys().count() as u64).saturating_sub(found);
         Ok(())

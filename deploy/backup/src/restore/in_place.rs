@@ -4,7 +4,7 @@
 //! and nothing is written before every target and every file has been checked. Each group records
 //! how far it has come, so a repeated command resumes.
 
-use super::batches::{Batch, Batches, Census};
+use super::batches::{Batch, Batches, Census, count_existing};
 use super::{each_group, in_target, settings};
 use crate::cluster::{self, Cluster, LEADER_TIMEOUT, unexpected};
 use crate::error::{Error, Result};
@@ -34,6 +34,8 @@ pub struct Options {
     pub only_missing: bool,
     /// Accept a foreign backup, replace an unfinished restore, and do not wait for linked clusters.
     pub force: bool,
+    /// The restore is part of a rebuild, and is never taken for one that is not.
+    pub rebuilds: bool,
 }
 
 /// What an in-place restore has done, or would do.
@@ -62,6 +64,21 @@ pub struct Counts {
     pub gone: u64,
     /// An earlier run was continued.
     pub resumed: bool,
+    /// What an interrupted run has left incomplete, with the remedy.
+    #[serde(skip)]
+    defects: Vec<String>,
+}
+
+impl Counts {
+    /// Fails if the restore has ended, but its result is not whole.
+    pub fn check_whole(&self) -> Result<()> {
+        match self.defects.is_empty() {
+            true => Ok(()),
+            false => {
+                Err(Error::Refused(format!("in `{}`, {}", self.into, self.defects.join("; "))))
+            }
+        }
+    }
 }
 
 /// A live namespace, and the restore that is to be made into it.
@@ -85,6 +102,12 @@ async fn step(cluster: &Cluster, group: GroupId, step: InPlaceStep) -> Result<In
     }
 }
 
+/// `run` as a part of the same attempt as `other`.
+fn continuing(run: &InPlaceRun, other: &InPlaceRun) -> InPlaceRun {
+    let progress = Progress { attempt: other.progress.attempt, ..run.progress };
+    InPlaceRun { progress, begun_ms: other.begun_ms, ..run.clone() }
+}
+
 impl<'a> Target<'a> {
     /// Reads the state of the namespace `name`, which is to get the keys of `source`.
     pub async fn inspect(
@@ -104,7 +127,9 @@ impl<'a> Target<'a> {
             Vec::from_iter(cluster::groups_of(&map, info).iter().map(|it| (it.id, it.slots)));
         let earlier = each_group(groups.iter().map(|it| step(cluster, it.0, InPlaceStep::Inspect)));
         let earlier = earlier.await.map_err(|error| in_target(name, error, ""))?;
-        let selection = u64::from(crc32c::crc32c(&options.prefix)) << 32 | u64::from(source.id.0);
+        let selection = u64::from(crc32c::crc32c_append(options.rebuilds.into(), &options.prefix))
+            << 32
+            | u64::from(source.id.0);
         let (id, at_ms, attempt) = (point.id ^ selection, point.at_ms, rand::random());
         let new = InPlaceRun {
             progress: Progress { source: id, at_ms, attempt, loading: true, ..Progress::default() },
@@ -157,6 +182,38 @@ impl<'a> Target<'a> {
         Err(in_target(&self.name, Error::Refused(reason), ""))
     }
 
+    fn resumed(&self) -> Option<&InPlaceRun> {
+        self.unfinished().find(|run| self.is_same(run))
+    }
+
+    /// What the groups begin with. One that has this attempt already keeps its progress.
+    fn run(&self) -> InPlaceRun {
+        continuing(&self.new, self.resumed().unwrap_or(&self.new))
+    }
+
+    async fn in_all_groups(&self, asked: InPlaceStep) -> Result<Vec<InPlaceRun>> {
+        each_group(self.groups.iter().map(|it| step(self.cluster, it.0, asked.clone()))).await
+    }
+
+    /// Describes the partly written keys of interrupted runs that this one will not make whole.
+    async fn fragments(&self) -> Result<Vec<String>> {
+        let mut lines = Vec::new();
+        for ((group, _), run) in self.groups.iter().zip(&self.earlier) {
+            let Some(key) = &run.tally.partial else { continue };
+            let exists = count_existing(self.cluster, *group, vec![key.clone()]).await? > 0;
+            let is_replaced = !self.options.only_missing && key.starts_with(&self.options.prefix);
+            let is_fragment = if self.is_same(run) { !exists } else { exists && !is_replaced };
+            if is_fragment {
+                lines.push(format!(
+                    "the key \"{}\" lacks elements: restore it with --in-place and its name as \
+                     --prefix, without --only-missing",
+                    key.escape_ascii()
+                ));
+            }
+        }
+        Ok(lines)
+    }
+
     /// Writes the keys, or with `dry_run` only counts them.
     pub async fn write(
         &self,
@@ -164,11 +221,7 @@ impl<'a> Target<'a> {
         dry_run: bool,
         report: Report<'_>,
     ) -> Result<Counts> {
-        let resumed = self.unfinished().find(|run| self.is_same(run));
-        let mut run = self.new.clone();
-        if let Some(earlier) = resumed {
-            (run.progress.attempt, run.begun_ms) = (earlier.progress.attempt, earlier.begun_ms);
-        }
+        let (run, mut defects) = (self.run(), self.fragments().await?);
         let batches = Batches {
             replay: replay.clone(),
             source: self.source.clone(),
@@ -195,16 +248,24 @@ impl<'a> Target<'a> {
             (found, skipped) = sent.map_err(|error| in_target(&self.name, error, advice))?;
         }
         if skipped.is_mostly_missing() {
-            return Err(Error::Refused(format!(
-                "{} keys that the interrupted run had written to `{}` are gone again: repeat the \
-                 command with --only-missing to bring them back",
-                skipped.missing, self.name
-            )));
+            defects.push(format!(
+                "{} keys that the interrupted run had written are gone again: --in-place \
+                 --only-missing brings them back",
+                skipped.missing
+            ));
         }
         let (replaced, kept) =
             if run.only_missing { (0, found.existing) } else { (found.existing, 0) };
-        let (into, resumed) = (self.name.clone(), resumed.is_some());
-        Ok(Counts { into, created: found.missing, replaced, kept, gone: skipped.missing, resumed })
+        let (into, resumed) = (self.name.clone(), self.resumed().is_some());
+        Ok(Counts {
+            into,
+            created: found.missing,
+            replaced,
+            kept,
+            gone: skipped.missing,
+            resumed,
+            defects,
+        })
     }
 
     /// Returns what the groups found when they wrote, and what is left of the skipped batches.
@@ -215,11 +276,8 @@ impl<'a> Target<'a> {
         advance: &mut dyn FnMut(&Batch),
     ) -> Result<(Census, Census)> {
         let (cluster, attempt) = (self.cluster, run.progress.attempt);
-        let in_all = |asked: InPlaceStep| {
-            each_group(self.groups.iter().map(move |it| step(cluster, it.0, asked.clone())))
-        };
         let (begun, mut skipped) =
-            (in_all(InPlaceStep::Begin(run.clone())).await?, Census::default());
+            (self.in_all_groups(InPlaceStep::Begin(run.clone())).await?, Census::default());
         let catches_up = run.only_missing && !self.options.force;
         let send = async |batch: Batch| {
             advance(&batch);
@@ -236,7 +294,7 @@ impl<'a> Target<'a> {
             super::check_checksum(has, number, checksum)
         };
         batches.each(send).await?;
-        let ended = in_all(InPlaceStep::Finish { attempt }).await?;
+        let ended = self.in_all_groups(InPlaceStep::Finish { attempt }).await?;
         let existing = ended.iter().map(|run| run.tally.existing).sum();
         Ok((Census { existing, missing: ended.iter().map(|run| run.tally.missing).sum() }, skipped))
     }
@@ -323,17 +381,23 @@ pub async fn restore(
         all = targets(cluster, &point, request, options).await?;
     }
     all.iter().try_for_each(Target::check)?;
-    if interrupted.is_some() {
-        all.retain(|target| !target.has_finished());
-    }
     let (replay, mut namespaces) =
         (Replay::to(&point, &request.scratch, report).await?, Vec::new());
+    // All targets begin one attempt before any is written, so that a resumed run knows which of
+    // them belong to it.
+    let first = all.iter().find_map(Target::resumed).or(all.first().map(|it| &it.new));
+    let first = first.cloned().unwrap_or_default();
+    for target in all.iter_mut().filter(|_| !request.dry_run) {
+        target.new = continuing(&target.new, &first);
+        let begun = target.in_all_groups(InPlaceStep::Begin(target.run())).await;
+        begun.map_err(|error| in_target(&target.name, error, ""))?;
+    }
     for target in &all {
         namespaces.push(target.write(&replay, request.dry_run, report).await?);
     }
+    namespaces.iter().try_for_each(Counts::check_whole)?;
     let (at, deletion) = (format_time(point.at_ms), last_deletion(&source, &names, point.at_ms));
-    if interrupted.is_none() && namespaces.iter().all(|it| it.created + it.replaced + it.kept == 0)
-    {
+    if namespaces.iter().all(|it| it.created + it.replaced + it.kept == 0) {
         let hint = deletion.unwrap_or_else(|| "check --namespace, --at and --prefix".to_owned());
         let names = names.join("`, `");
         return Err(Error::Refused(format!("`{names}` had no such key at {at}; {hint}")));

@@ -42,7 +42,7 @@ pub(super) async fn run(
     point.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
     let clusters = connect(listed, &backup).await?;
     // Clients that have come back early keep their writes. The links may still be starting.
-    let options = Options { only_missing: true, force: true, ..Options::default() };
+    let options = Options { only_missing: true, force: true, rebuilds: true, ..Options::default() };
     let rebuild = Rebuild { listed, clusters, point, options };
     for namespace in rebuild.point.namespaces.iter().filter(|_| !force) {
         rebuild.check_unused(namespace).await?;
@@ -199,6 +199,7 @@ impl Rebuild<'_> {
         }
         let target = self.target(self.writer(namespace), namespace).await?;
         let counts = target.write(replay, has_finished, report).await.map_err(exit)?;
+        counts.check_whole().map_err(exit)?;
         let (name, missing, kept) = (&namespace.name, counts.created, counts.kept);
         if has_finished && missing > kept {
             bail!(

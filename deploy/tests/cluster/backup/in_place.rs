@@ -126,6 +126,17 @@ fn a_flush_of_a_hundred_thousand_keys_is_undone() {
     undo_a_flush(100_000);
 }
 
+/// Kills a restore into the empty database 0 once it has written something.
+fn interrupt(node: &Node, words: &[&str]) {
+    let mut redis = node.database("0");
+    let log = node.dir.path().join("restore.log");
+    let mut first = Process::start(&[words, &["--node", &node.address]].concat(), &log);
+    while send(&mut redis, "DBSIZE") == "0" {
+        assert!(first.ended().is_none(), "{}", first.output());
+    }
+    first.kill();
+}
+
 #[test]
 fn an_in_place_restore_selects_counts_and_resumes() {
     let _machine = light();
@@ -150,12 +161,7 @@ fn an_in_place_restore_selects_counts_and_resumes() {
     refused(restore(&["--prefix", "s:*"]), "had no such key");
 
     send(&mut redis, "FLUSHDB");
-    let log = node.dir.path().join("restore.log");
-    let mut first = Process::start(&[&words[..], &["--node", &node.address]].concat(), &log);
-    while send(&mut redis, "DBSIZE") == "0" {
-        assert!(first.ended().is_none(), "{}", first.output());
-    }
-    first.kill();
+    interrupt(&node, &words);
     refused(restore(&["--only-missing"]), "has not finished");
     assert_eq!(counts(&[]), [30_000, 0, 0]);
     assert_eq!(send(&mut redis, "LRANGE l:7 0 -1"), "a 7");
@@ -169,6 +175,30 @@ fn an_in_place_restore_selects_counts_and_resumes() {
     send(&mut restored, "FLUSHDB");
     send(&mut restored, "SET one 1");
     refused(other.tool(&words[..3]), "it is not empty");
+}
+
+#[test]
+fn a_resumed_restore_names_a_large_key_that_lost_its_start_and_skips_no_namespace() {
+    let _machine = light();
+    let node = Node::ready();
+    let (backup, mut redis) = (path(&node.dir, "backup"), node.database("0"));
+    for _ in 0..60 {
+        send(&mut redis, &format!("RPUSH queue{}", " job".repeat(1000)));
+    }
+    send(&mut node.database("1"), "SET one 1");
+    json(node.tool(&["backup", "--out", &backup]));
+    let words =
+        ["restore", "--from", &backup, "--in-place", "--namespace", "0", "--namespace", "1"];
+    json(node.tool(&words));
+    send(&mut redis, "FLUSHALL");
+    interrupt(&node, &words);
+    // A batch that was on its way may still arrive, and the dry run is answered after it.
+    node.tool(&[&words[..], &["--dry-run"]].concat());
+    send(&mut redis, "DEL queue");
+    refused(node.tool(&words), "\"queue\" lacks elements");
+    assert_eq!(send(&mut node.database("1"), "GET one"), "1");
+    json(node.tool(&[&words[..4], &["--prefix", "queue"]].concat()));
+    assert_eq!(send(&mut redis, "LLEN queue"), "60000");
 }
 
 #[test]
