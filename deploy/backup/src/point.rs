@@ -34,6 +34,8 @@ pub struct Point {
     pub base: Store,
     /// What follows the base, in an archive.
     pub log: Option<Log>,
+    /// A namespace that existed at that time is left out, and the warnings name it.
+    pub is_partial: bool,
     /// What the operator may expect in this state and will not find, one line each.
     pub warnings: Vec<String>,
 }
@@ -87,8 +89,9 @@ impl Source {
                     segments: base.first_segment..=catalog.last_segment,
                     chains: chains.iter().map(|chain| (chain.id, chain.group)).collect(),
                 };
+                let is_partial = names.is_empty() && !missing_from(catalog, base, at_ms).is_empty();
                 let (id, base) = (catalog.id, Base::folder(store, base.id));
-                Ok(Point { id, at_ms, namespaces, base, log: Some(log), warnings })
+                Ok(Point { id, at_ms, namespaces, base, log: Some(log), is_partial, warnings })
             }
         }
     }
@@ -114,7 +117,7 @@ fn of_backup(
     }
     namespaces.retain(|namespace| names.is_empty() || names.contains(&namespace.name));
     let (id, base) = (manifest.id, store.clone());
-    Ok(Point { id, at_ms, namespaces, base, log: None, warnings: Vec::new() })
+    Ok(Point { id, at_ms, namespaces, base, log: None, is_partial: false, warnings: Vec::new() })
 }
 
 #[derive(Debug)]

@@ -38,6 +38,7 @@ mod run;
 mod scan;
 mod server;
 mod session;
+mod shards;
 mod skip;
 mod snapshot;
 mod state;

@@ -2,7 +2,8 @@
 
 use crate::error::{Error, Result};
 use crate::layout::resharded;
-use crate::state::{Phase, Report};
+use crate::options::{Existing, Source};
+use crate::state::{Phase, Report, State};
 use crate::target::Import;
 
 pub(crate) fn mismatch(import: &Import<'_>, how: &str) -> Error {
@@ -11,6 +12,22 @@ pub(crate) fn mismatch(import: &Import<'_>, how: &str) -> Error {
          --restart, or choose another --dir",
         import.dir.0.display()
     ))
+}
+
+/// Whether `--restart --flush` must also empty the databases that the source has emptied since the
+/// stored run. A source without any key may have lost its data, and deletes nothing.
+fn flushes_again(import: &mut Import<'_>, stored: &State) -> Result<bool> {
+    Ok(import.options.restart
+        && import.options.existing == Existing::Flush
+        && !stored.merge
+        && !import.layout.is_flotilla
+        && !import.source_databases()?.is_empty())
+}
+
+/// Whether the stored run read only the named master of what is now read as a whole Redis Cluster.
+fn read_one_master(import: &Import<'_>, stored: &State) -> bool {
+    let Source::Server(seed) = &import.options.source else { return false };
+    import.layout.shards.len() > 1 && stored.source == seed.to_string()
 }
 
 /// Takes over the stored progress if it belongs to this import. Returns the name of the
@@ -24,8 +41,18 @@ pub(crate) fn resume(import: &mut Import<'_>) -> Result<Option<String>> {
     let (is_same, is_finished) =
         (stored.is_same_import(&import.state), stored.phase == Phase::Finished);
     let interrupted = (!is_finished).then(|| stored.client_name.clone());
+    if is_same && flushes_again(import, &stored)? {
+        (import.state.adopted, import.state.must_flush) = (stored.adopted.clone(), true);
+    }
     if import.options.restart || stored.adopted.is_empty() && !is_finished {
         return Ok(interrupted);
+    }
+    if read_one_master(import, &stored) {
+        return Err(Error::Failed(format!(
+            "{} holds an import of only one master of this Redis Cluster: add --restart to import \
+             all of them",
+            import.dir.0.display()
+        )));
     }
     if is_finished {
         // A repeat must not overwrite what clients have written since, but an emptied target has
@@ -61,6 +88,12 @@ pub(crate) fn resume(import: &mut Import<'_>) -> Result<Option<String>> {
     } else if !stored.slots.is_empty() && stored.slots != import.state.slots {
         return Err(resharded());
     } else {
+        for pattern in import.options.exclude.difference(&stored.report.excluded) {
+            import.note(&format!(
+                "warning: the target keeps what was copied of {pattern:?}, which may be stale or \
+                 partial: delete those keys there"
+            ));
+        }
         stored.report.excluded.clone_from(&import.options.exclude);
         import.note("resuming the import");
     }

@@ -114,9 +114,11 @@ fn copy_once(import: &mut Import<'_>) -> Result<()> {
     import.note("this copies key by key with SCAN and DUMP; the source's writers must be stopped");
     import.check_namespaces()?;
     import.mark_source()?;
+    // Only the comparison finds keys that the source has deleted since an interrupted scan.
+    let compares = import.options.compare || !import.state.adopted.is_empty();
     let summary = scan::check(import)?;
     scan::copy(import, &summary)?;
-    if import.options.compare { compare_with_server(import) } else { Ok(()) }
+    if compares { compare_with_server(import) } else { Ok(()) }
 }
 
 fn copy_and_compare(import: &mut Import<'_>, files: &[Rdb]) -> Result<()> {

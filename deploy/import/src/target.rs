@@ -1,7 +1,5 @@
 //! Prepares the target's namespaces, and keeps the state of one run.
 
-mod source;
-
 use crate::client::{Client, Connection, RETRY_PAUSE, Worker};
 use crate::error::{Error, Result, shown};
 use crate::layout::Layout;
@@ -46,6 +44,7 @@ fn may_be_source(options: &Options, layout: &Layout, namespace: &str) -> bool {
 /// likely than an outage.
 fn check_targets(options: &Options, layout: &Layout) -> Result<()> {
     let overlaps = options.databases.is_empty()
+        || options.existing == Existing::Flush
         || options.databases.values().any(|name| may_be_source(options, layout, name));
     let is_source = |info: &Info| {
         layout.shards.iter().flat_map(|shard| &shard.run_id).any(|id| info.is("run_id", id))
@@ -198,7 +197,8 @@ impl<'a> Import<'a> {
         if keys > 0 && may_be_source(self.options, &self.layout, &self.namespace(db)) {
             return Err(Error::Failed(format!(
                 "database {namespace} of the target is not empty, and may be the source's own or be \
-                 synced with it: import into an empty namespace, or one with another name"
+                 synced with it: if it is neither, empty it with FLUSHDB; otherwise import into \
+                 another namespace"
             )));
         }
         if keys > 0 && self.options.existing == Existing::Refuse {
@@ -274,6 +274,6 @@ pub(crate) fn libraries(server: &mut Connection) -> Result<Vec<Bytes>> {
     flotilla_eval::read_libraries(&payload).map_err(|_| server.unexpected("FUNCTION DUMP"))
 }
 
-fn is_unknown_command(reply: &Reply) -> bool {
+pub(crate) fn is_unknown_command(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(line) if line.starts_with(b"ERR unknown command"))
 }

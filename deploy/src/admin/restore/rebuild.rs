@@ -68,6 +68,9 @@ pub(super) async fn run(
     for namespace in &rebuild.point.namespaces {
         rebuild.fill(namespace, &replay, (steps, report)).await?;
     }
+    if rebuild.point.is_partial {
+        bail!("not every namespace was rebuilt: {}", rebuild.point.warnings.join("; "));
+    }
     steps.say(format!("rebuilt the state at {at}"));
     Ok(())
 }
