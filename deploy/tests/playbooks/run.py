@@ -216,7 +216,8 @@ class Scenario:
     def followers(self) -> None:
         archiver = {"out": ARCHIVE, "options": ["--keep", "7d 1h"], "environment": {"NOTE": "TEXT"}}
         self.set_followers({"main": archiver}, {"all": {"options": ["--format=xml"]}})
-        assert "xml" in self.play("deploy.yml", "--limit=paris-3", fails=True)
+        output = self.play("deploy.yml", "--limit=paris-3", fails=True)
+        assert "invalid value 'xml'" in output, output
         self.set_followers({"main": archiver}, {"all": {"options": ["--format=jsonl"]}})
         self.play_twice("deploy.yml")
         assert f"NOTE={TRICKY}\0" in (self.follower(FOLLOWERS[0]) / "environ").read_text()

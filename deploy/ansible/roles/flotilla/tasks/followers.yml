@@ -29,9 +29,12 @@
     - name: Give them time to refuse their options or location
       ansible.builtin.wait_for: { timeout: 8 }
 
-    # Unlike the module, the command shows the last lines of the log.
-    - name: Check that they still run # noqa: command-instead-of-module
+    - name: Check that they still run, or show their log
       ansible.builtin.command:
-        argv: [systemctl, status, --full, "{{ item }}"]
+        argv:
+          - sh
+          - -c
+          - systemctl is-active "$0" || { journalctl --unit="$0" --lines=20 --output=cat; exit 1; }
+          - "{{ item }}"
       changed_when: false
       loop: "{{ flotilla_following.restart }}"
