@@ -107,13 +107,13 @@ fn a_clean_by_write_time_spares_what_another_region_has_rewritten() {
     east.becomes(&["HSET", "s:hash", "old", "v"], "1");
     west.becomes(&["DBSIZE"], "3");
     let line = format!("FLOTILLA CLEAN PREFIX s: WRITTEN -inf {}", flotilla_base::clock::wall_ms());
-    demo.ctl(&["cut", "east", "west"]);
+    demo.ctl(&["cut", "west", "east"]);
     west.call(&["SET", "s:string", "new"]);
     west.call(&["HSET", "s:hash", "new", "v"]);
     let refusal = ask(&mut east, &line);
     assert!(refusal.contains("needs the latest writes of cluster west"), "{refusal}");
     assert_eq!(ask(&mut east, &format!("{line} DRYRUN")), "3");
-    demo.ctl(&["heal", "east", "west"]);
+    demo.ctl(&["heal"]);
     east.becomes(&line.split(' ').collect::<Vec<_>>(), "0");
     for redis in [&mut east, &mut west] {
         redis.becomes(&["EXISTS", "s:stale"], "0");

@@ -160,12 +160,12 @@ fn a_node_that_is_cut_off_leaves_the_load_balancer_until_it_is_back() {
         Demo::start(&["--mode", "stretched", "--datacenters", "east,west,north", "--rtt", "10ms"]);
     demo.wait_healthy();
     let nodes = &demo.cluster("demo")["nodes"];
-    for (action, code) in [("cut", 503), ("heal", 200)] {
-        demo.ctl(&[action, "north", "east"]);
-        demo.ctl(&[action, "north", "west"]);
-        eventually("north's check follows", || route(&nodes[2], "/serving", code));
-        eventually("east serves", || route(&nodes[0], "/serving", 200));
-    }
+    demo.ctl(&["cut", "north", "east"]);
+    demo.ctl(&["cut", "north", "west"]);
+    eventually("north gives way", || route(&nodes[2], "/serving", 503));
+    eventually("east serves", || route(&nodes[0], "/serving", 200));
+    demo.ctl(&["heal"]);
+    eventually("north serves again", || route(&nodes[2], "/serving", 200));
     demo.stop();
 }
 
