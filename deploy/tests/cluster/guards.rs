@@ -273,6 +273,7 @@ fn an_open_node_is_reported_and_pd_refuses_foreign_hosts() {
     assert_eq!(get("/metrics", "pd.example"), 200);
     let text = std::fs::read_to_string(demo.config("east-pd")).unwrap();
     std::fs::write(demo.config("east-pd"), format!("http_hosts = ['pd.example']\n{text}")).unwrap();
+    demo.ctl(&["kill", "east-pd"]);
     demo.ctl(&["restart", "east-pd"]);
 
     let file = demo.config("east-n1");
@@ -288,6 +289,7 @@ fn an_open_node_is_reported_and_pd_refuses_foreign_hosts() {
         assert!(check.status.success(), "{}", said(&check));
         assert_eq!(said(&check).contains(WARNING), !is_protected);
     }
+    demo.ctl(&["kill", "east-n1"]);
     demo.ctl(&["restart", "east-n1"]);
     let status = || said(&demo.tool(&["status"]));
     eventually("status warns", || contains(status(), WARNING));
