@@ -4,6 +4,7 @@
 use super::groups_of;
 use flotilla_base::time::format_time;
 use flotilla_topology::api::{ClusterStatus, LinkReason, LinkStatus, NamespaceInfo, PeerCluster};
+use flotilla_topology::refusal::RefusalKind;
 
 /// A copy that is further behind a peer than this is stale.
 const STALE_MS: u64 = 10_000;
@@ -51,7 +52,8 @@ fn compare(
         |it: &&LinkStatus| it.peer == peer.id && groups.iter().any(|group| group.id == it.group);
     let links = || status.links.iter().filter(is_ours);
     let stopped = |reason| links().any(|link| link.reason == Some(reason));
-    let is_fenced = stopped(LinkReason::SenderFenced);
+    let is_fenced = stopped(LinkReason::SenderFenced)
+        || links().any(|link| RefusalKind::of(&link.detail) == Some(RefusalKind::Fenced));
     let peer_is_home = map.home_of(namespace.id).map(|it| it.home.cluster == peer.id);
     Some(match received_ms {
         _ if stopped(LinkReason::SenderRolledBack) => Shortfall::Lost(format!(

@@ -334,7 +334,7 @@ fn followers_go_on_after_the_authority_is_replaced() {
     let [authority, out] = ["authority", "issued"].map(|name| path(&tools.dir, name));
     assert!(flotilla(&["cert", "authority", "--out", &authority]).status.success());
     demo.ctl(&words("kill west"));
-    for (role, name) in [("pd", "west-pd"), ("node", "west-n1"), ("client", "operator")] {
+    for (role, name) in [("pd", "west-pd"), ("node", "west-n1"), ("client", "demo")] {
         let line = format!("cert issue --cluster {} --role {role} --name {name}", west["id"]);
         let output =
             flotilla(&[&words(&line)[..], &["--authority", &authority, "--out", &out]].concat());
