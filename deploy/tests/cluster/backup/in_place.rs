@@ -133,6 +133,7 @@ fn interrupt(node: &Node, words: &[&str]) {
     let mut first = Process::start(&[words, &["--node", &node.address]].concat(), &log);
     while send(&mut redis, "DBSIZE") == "0" {
         assert!(first.ended().is_none(), "{}", first.output());
+        std::thread::sleep(std::time::Duration::from_millis(2));
     }
     first.kill();
 }

@@ -6,9 +6,10 @@ use super::{Engine, EngineError};
 use crate::meta::GroupMeta;
 use crate::tablet::{Change, TabletId};
 use crate::write_behind::{Kinds, Version};
+use flotilla_base::threads::may_block;
 use flotilla_model::entry::RowOp;
 use flotilla_topology::ids::GroupId;
-use rocksdb::WriteBatch;
+use rocksdb::{FlushOptions, WriteBatch};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
@@ -60,6 +61,8 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let (tablet, data) = (meta.tablet, self.data());
         let (mut batch, mut changes, mut ranges) = (WriteBatch::default(), Vec::new(), Vec::new());
+        let deletes_kind =
+            ops.iter().any(|op| matches!(op, RowOp::DeleteRange { from, .. } if from.len() == 1));
         for op in ops {
             match op {
                 RowOp::Put { key, value, .. } => {
@@ -87,7 +90,24 @@ impl Engine {
         self.account_rows(&rows);
         self.account_ranges(&ranges);
         let puts = rows.iter().filter(|(_, value)| value.is_some()).map(|(key, _)| *key);
-        self.write_behind.bypass(tablet, || self.rows.write_ranges_with(puts, || self.write(batch)))
+        self.write_behind
+            .bypass(tablet, || self.rows.write_ranges_with(puts, || self.write(batch)))?;
+        if deletes_kind {
+            self.start_flush();
+        }
+        Ok(())
+    }
+
+    /// Lets RocksDB drop the rows that a range tombstone covers in its own memtable. Until then
+    /// every seek steps over all of them, even beyond the bounds of its iterator.
+    fn start_flush(&self) {
+        let mut options = FlushOptions::default();
+        options.set_wait(false);
+        if let Err(error) =
+            may_block(|| self.db.flush_cfs_opt(&[self.data(), self.meta()], &options))
+        {
+            tracing::warn!(%error, "cannot flush the memtable after a mass delete");
+        }
     }
 
     /// A token that shows later whether the tablet was written in the meantime.
