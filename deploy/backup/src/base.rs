@@ -46,6 +46,7 @@ pub async fn take(
     // The keys are worth having even while PD is down, or to a user that may not list the others.
     let users = cluster.users().await;
     let users = users.inspect_err(|error| tracing::warn!(%error, "the backup lacks the ACL users"));
+    let others = map.namespaces.iter().filter(|info| !namespaces.contains(info));
     let manifest = Manifest {
         format: file::VERSION,
         id,
@@ -54,6 +55,7 @@ pub async fn take(
         standalone: cluster.standalone_directory(),
         directories: cluster::Directories::of(map),
         incarnation: map.incarnation,
+        left_out: others.map(|info| info.spec.name.clone()).collect(),
         users: users.ok(),
         namespaces: namespaces.iter().map(describe).collect(),
     };

@@ -73,6 +73,7 @@ fn sample_manifest() -> Manifest {
         standalone: Some(1 << 50),
         incarnation: Incarnation(1),
         namespaces: vec![namespace],
+        left_out: vec!["cache".into()],
         users: Some(Default::default()),
     }
 }

@@ -41,6 +41,9 @@ pub struct Manifest {
     pub incarnation: Incarnation,
     /// The namespaces that were backed up.
     pub namespaces: Vec<Namespace>,
+    /// The other namespaces that the cluster had.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
     /// The ACL users, unless they could not be read or release 0.2.0 wrote the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Users>,

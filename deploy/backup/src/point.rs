@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::manifest::{Manifest, Namespace};
 use crate::store::Store;
 use flotilla_base::time::format_time;
+use flotilla_topology::database::join_names;
 use flotilla_topology::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -34,7 +35,7 @@ pub struct Point {
     pub base: Store,
     /// What follows the base, in an archive.
     pub log: Option<Log>,
-    /// A namespace that existed at that time is left out, and the warnings name it.
+    /// A namespace that was being archived at that time is left out, and the warnings name it.
     pub is_partial: bool,
     /// What the operator may expect in this state and will not find, one line each.
     pub warnings: Vec<String>,
@@ -117,7 +118,12 @@ fn of_backup(
     }
     namespaces.retain(|namespace| names.is_empty() || names.contains(&namespace.name));
     let (id, base) = (manifest.id, store.clone());
-    Ok(Point { id, at_ms, namespaces, base, log: None, is_partial: false, warnings: Vec::new() })
+    let left_out = join_names(manifest.left_out.iter().map(String::as_str));
+    let warns = names.is_empty() && !manifest.left_out.is_empty();
+    let warnings = Vec::from_iter(
+        warns.then(|| format!("the backup was taken without the namespaces {left_out}")),
+    );
+    Ok(Point { id, at_ms, namespaces, base, log: None, is_partial: false, warnings })
 }
 
 #[derive(Debug)]
@@ -248,6 +254,7 @@ mod tests {
     use super::*;
     use flotilla_group::messages::backup::Position;
     use flotilla_topology::api::ClusterMap;
+    use flotilla_topology::database::join_names;
     use flotilla_topology::ids::ClusterId;
 
     /// `a` has a gap from 200 to 300 and ends at 500; `b` is dropped at 400; `c` starts at 450.

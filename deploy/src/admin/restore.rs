@@ -215,6 +215,11 @@ async fn roll_back(args: &RestoreArgs) -> anyhow::Result<()> {
     let names = if args.into.is_some() { args.into.as_slice() } else { &args.namespace };
     let dry_run = args.common.dry_run();
     let undone = restore::roll_back(&cluster, names, dry_run).await.map_err(exit)?;
+    let abandoned = in_place::abandon_rebuilds(&cluster, names, dry_run).await.map_err(exit)?;
+    for name in &abandoned {
+        eprintln!("warning: abandoning the rebuild of `{name}`, which keeps the keys that it has");
+    }
+    let changed = !undone.is_empty() || !abandoned.is_empty();
     for it in undone.iter().filter(|it| it.finished_groups > 0) {
         eprintln!(
             "warning: {} groups of `{}` had finished and keep their keys: FLUSHDB deletes them",
@@ -222,9 +227,8 @@ async fn roll_back(args: &RestoreArgs) -> anyhow::Result<()> {
         );
     }
     if args.common.json {
-        let changed = !undone.is_empty();
         println!("{:#}", json!({ "changed": changed, "dry_run": dry_run, "namespaces": undone }));
-    } else if undone.is_empty() {
+    } else if !changed {
         println!("no restore is unfinished: nothing changes");
     } else {
         let line = |name| format!("namespace {name}: deleting the keys of the unfinished restore");

@@ -4,7 +4,7 @@
 
 use crate::process::backlog::Backlog;
 use flotilla_base::clock;
-use flotilla_group::messages::backup::Hold;
+use flotilla_group::messages::backup::{Hold, InPlaceRun};
 use flotilla_group::replica::Group;
 use flotilla_topology::api::{ArchiveStatus, BacklogBudget};
 use flotilla_topology::ids::GroupId;
@@ -57,9 +57,12 @@ pub(super) fn statuses(groups: &[Arc<Group>], leaderless: &[GroupId]) -> Vec<Arc
     }))
 }
 
-/// The groups that this node leads and into which a restore is loading.
+/// The groups that this node leads and into which a restore or a rebuild is loading.
 pub(super) fn restoring(groups: &[Arc<Group>]) -> Vec<GroupId> {
-    let loading = groups.iter().filter(|group| group.applied().backup.loading && group.leads());
+    let loading = groups.iter().filter(|group| group.leads()).filter(|group| {
+        group.applied().backup.loading
+            || InPlaceRun::read(&group.rows()).is_ok_and(|run| run.is_rebuilding())
+    });
     loading.map(|group| group.context.group).collect()
 }
 

@@ -46,7 +46,8 @@ impl Cluster {
             // A change of `default` may take this connection's rights away.
             users.sort_by_key(|(name, _)| name == DEFAULT_USER);
             for (name, UserRules(rules)) in &users {
-                let mut words = vec!["ACL", "SETUSER", name, "reset"];
+                let mut words = vec!["ACL", "SETUSER", name];
+                words.extend((name == DEFAULT_USER).then_some("reset"));
                 words.extend(rules.iter().map(String::as_str));
                 node.send(&words).await?;
             }

@@ -135,6 +135,7 @@ impl<'a> Target<'a> {
             progress: Progress { source: id, at_ms, attempt, loading: true, ..Progress::default() },
             begun_ms: wall_ms(),
             only_missing: options.only_missing,
+            rebuilds: options.rebuilds,
             ..InPlaceRun::default()
         };
         let (source, name, routing) = (source.clone(), name.to_owned(), info.options.routing);
@@ -193,6 +194,12 @@ impl<'a> Target<'a> {
 
     async fn in_all_groups(&self, asked: InPlaceStep) -> Result<Vec<InPlaceRun>> {
         each_group(self.groups.iter().map(|it| step(self.cluster, it.0, asked.clone()))).await
+    }
+
+    /// Records in all groups that the restore is under way.
+    pub async fn begin(&self) -> Result<()> {
+        let begun = self.in_all_groups(InPlaceStep::Begin(self.run())).await;
+        begun.map(drop).map_err(|error| in_target(&self.name, error, ""))
     }
 
     /// Describes the partly written keys of interrupted runs that this one will not make whole.
@@ -311,6 +318,34 @@ impl<'a> Target<'a> {
     }
 }
 
+/// Ends the unfinished rebuilds in these namespaces, or in any. Their keys
+/// stay, because linked clusters have them too. Returns the names of the namespaces.
+pub async fn abandon_rebuilds(
+    cluster: &Cluster,
+    names: &[String],
+    dry_run: bool,
+) -> Result<Vec<String>> {
+    let (map, mut ended) = (cluster.map(), Vec::new());
+    if map.level < FormatLevel::THREE {
+        return Ok(ended);
+    }
+    for namespace in cluster::select(&map, names)? {
+        for group in cluster::groups_of(&map, namespace) {
+            let run = match step(cluster, group.id, InPlaceStep::Inspect).await {
+                // Another restore has locked the group.
+                Err(Error::Refused(_)) => continue,
+                run => run?,
+            };
+            ended.extend(run.is_rebuilding().then(|| namespace.spec.name.clone()));
+            if run.is_rebuilding() && !dry_run {
+                step(cluster, group.id, InPlaceStep::Begin(InPlaceRun::default())).await?;
+            }
+        }
+    }
+    ended.dedup();
+    Ok(ended)
+}
+
 /// Refuses the backup of a deployment that the cluster is not part of.
 async fn check_origin(cluster: &Cluster, point: &Point) -> Result<()> {
     let (backup, map) = (super::manifest_of(point).await?, cluster.map());
@@ -389,8 +424,7 @@ pub async fn restore(
     let first = first.cloned().unwrap_or_default();
     for target in all.iter_mut().filter(|_| !request.dry_run) {
         target.new = continuing(&target.new, &first);
-        let begun = target.in_all_groups(InPlaceStep::Begin(target.run())).await;
-        begun.map_err(|error| in_target(&target.name, error, ""))?;
+        target.begin().await?;
     }
     for target in &all {
         namespaces.push(target.write(&replay, request.dry_run, report).await?);

@@ -65,6 +65,13 @@ pub(super) async fn run(
         }
     }
     rebuild.assign_homes().await?;
+    // From here on, the status reports each namespace that has not been filled.
+    for namespace in &rebuild.point.namespaces {
+        if !rebuild.has_finished(namespace).await? {
+            let target = rebuild.target(rebuild.writer(namespace), namespace).await?;
+            target.begin().await.map_err(exit)?;
+        }
+    }
     for namespace in &rebuild.point.namespaces {
         rebuild.fill(namespace, &replay, (steps, report)).await?;
     }
@@ -188,17 +195,25 @@ impl Rebuild<'_> {
         Ok(())
     }
 
+    /// Asks every cluster, because the home may have moved since.
+    async fn has_finished(&self, namespace: &Namespace) -> anyhow::Result<bool> {
+        for cluster in self.holders(namespace) {
+            if self.target(cluster, namespace).await?.has_finished() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     async fn fill(
         &self,
         namespace: &Namespace,
         replay: &Replay,
         (steps, report): (&mut Steps, Report<'_>),
     ) -> anyhow::Result<()> {
-        let mut has_finished = false;
+        let has_finished = self.has_finished(namespace).await?;
         for cluster in self.holders(namespace) {
-            let target = self.target(cluster, namespace).await?;
-            has_finished |= target.has_finished();
-            target.define(replay).await.map_err(exit)?;
+            self.target(cluster, namespace).await?.define(replay).await.map_err(exit)?;
         }
         let target = self.target(self.writer(namespace), namespace).await?;
         let counts = target.write(replay, has_finished, report).await.map_err(exit)?;

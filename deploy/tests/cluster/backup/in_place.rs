@@ -128,10 +128,13 @@ fn a_flush_of_a_hundred_thousand_keys_is_undone() {
 
 /// Kills a restore into the empty database 0 once it has written something.
 fn interrupt(node: &Node, words: &[&str]) {
-    let mut redis = node.database("0");
-    let log = node.dir.path().join("restore.log");
-    let mut first = Process::start(&[words, &["--node", &node.address]].concat(), &log);
-    while send(&mut redis, "DBSIZE") == "0" {
+    kill_once_it_writes(&[words, &["--node", &node.address]].concat(), &mut node.database("0"));
+}
+
+fn kill_once_it_writes(words: &[&str], redis: &mut Redis) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut first = Process::start(words, &dir.path().join("log"));
+    while send(redis, "DBSIZE") == "0" {
         assert!(first.ended().is_none(), "{}", first.output());
         std::thread::sleep(std::time::Duration::from_millis(2));
     }
@@ -287,4 +290,31 @@ fn all_regions_are_rebuilt_from_a_directory() {
     let _machine = light();
     let dir = tempfile::tempdir().unwrap();
     rebuild_all_regions(&Shell { variables: Vec::new(), archive: path(&dir, "archive") });
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn an_interrupted_rebuild_is_a_problem_until_it_is_resumed_or_abandoned() {
+    let _machine = busy();
+    let dir = tempfile::tempdir().unwrap();
+    let (backup, partial) = (path(&dir, "backup"), path(&dir, "partial"));
+    let demo = Demo::start_colocated(&["--datacenters", "paris", "--nodes", "1"]);
+    let mut redis = demo.redis("paris", 0);
+    fill_mixed(&mut redis, 30_000);
+    demo.does(&["backup", "--out", &backup]);
+    let rebuild = ["restore", "--from", &backup, "--rebuild"];
+    for ending in [&["restore", "--rollback"][..], &rebuild] {
+        send(&mut redis, "FLUSHDB");
+        let words = [&rebuild[..], &["--state", &demo.state]].concat();
+        kill_once_it_writes(&words, &mut redis);
+        eventually("the status reports it", || {
+            let status = said(&demo.tool(&["status"]));
+            if status.contains("has not finished") { Ok(()) } else { Err(status) }
+        });
+        refused(demo.tool(&["backup", "--namespace", "0", "--out", &partial]), "has not finished");
+        demo.does(ending);
+        demo.does(&["status", "--wait"]);
+    }
+    assert_eq!(send(&mut redis, "DBSIZE"), "30000");
+    demo.stop();
 }

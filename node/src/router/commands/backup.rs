@@ -241,8 +241,8 @@ impl Places {
                         self.catch_up(&map, group, Instant::now() + CATCH_UP_MAX).await
                 {
                     return Ok(Some(Answer::Refused(format!(
-                        "--only-missing needs {missing}: repair the link, or pass --force to \
-                         replace keys that only that cluster has"
+                        "--only-missing needs {missing}: try again once `flotilla lag` shows a \
+                         current link; if that cluster is lost, fence it first"
                     ))));
                 }
                 let Some(group) = self.group(group) else { return Ok(None) };

@@ -25,9 +25,9 @@ impl State {
         let namespaces = groups.filter_map(|group| self.durable.namespaces.get(&group.namespace));
         for name in namespaces.map(|it| &it.info.spec.name).collect::<BTreeSet<_>>() {
             lines.push(format!(
-                "namespace `{name}` answers LOADING because a restore into it has not finished: if \
-                 `flotilla restore` has stopped, repeat it, or undo it with `flotilla restore \
-                 --rollback`"
+                "namespace `{name}` is incomplete or answers LOADING because a restore into it has \
+                 not finished: if `flotilla restore` has stopped, repeat it, or end it with \
+                 `flotilla restore --rollback`"
             ));
         }
     }

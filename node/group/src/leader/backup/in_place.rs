@@ -28,7 +28,10 @@ impl Leader {
             return refused("another restore has locked it: finish that one, or roll it back");
         }
         let before = InPlaceRun::read(&View::new(rows, &mut self.run.overlay))?;
-        let writes_keys = matches!(step, InPlaceStep::Begin(_) | InPlaceStep::Write { .. });
+        let writes_keys = match step {
+            InPlaceStep::Begin(new) => new.progress.loading,
+            step => matches!(step, InPlaceStep::Write { .. }),
+        };
         if writes_keys && let Some(answer) = self.closed_to_restore(rows, &before)? {
             return Ok(answer);
         }

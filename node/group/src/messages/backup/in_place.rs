@@ -21,6 +21,8 @@ pub struct InPlaceRun {
     pub begun_ms: u64,
     /// Keys that exist are left as they are.
     pub only_missing: bool,
+    /// It fills a new cluster, whose data is incomplete until it has finished.
+    pub rebuilds: bool,
     /// What it has done so far.
     pub tally: Tally,
 }
@@ -32,7 +34,8 @@ pub enum InPlaceStep {
     Inspect,
     /// Counts how many of these keys exist.
     Count(Vec<Bytes>),
-    /// Starts a restore in place of any other one, unless it has started already.
+    /// Starts a restore in place of any other one, unless it has started already. The default
+    /// run only abandons the other one, also outside the home.
     Begin(InPlaceRun),
     /// Writes the batch with this number, unless the group has it. With `catches_up`, the node
     /// first waits for the writes that linked clusters have accepted so far.
@@ -54,6 +57,7 @@ impl InPlaceRun {
         self.progress.put(&mut out);
         out.put_varint(self.begun_ms);
         out.put_bool(self.only_missing);
+        out.put_bool(self.rebuilds);
         let Tally { missing, existing, partial } = &self.tally;
         out.put_varint(*missing);
         out.put_varint(*existing);
@@ -68,6 +72,7 @@ impl InPlaceRun {
             progress: Progress::take(&mut input)?,
             begun_ms: input.varint()?,
             only_missing: input.bool()?,
+            rebuilds: input.bool()?,
             tally: Tally {
                 missing: input.varint()?,
                 existing: input.varint()?,
@@ -76,6 +81,11 @@ impl InPlaceRun {
         };
         input.finish()?;
         Ok(run)
+    }
+
+    /// Whether it is a rebuild that has not finished.
+    pub fn is_rebuilding(&self) -> bool {
+        self.rebuilds && self.progress.loading
     }
 
     /// The row of a group.
@@ -148,9 +158,10 @@ mod tests {
             progress: Progress { batches: 2, loading: true, ..Progress::default() },
             begun_ms: 3,
             only_missing: true,
+            rebuilds: false,
             tally: Tally { missing: 4, existing: 5, partial: Some("k".into()) },
         };
-        let golden = [&[1][..], &[0; 17], &[2, 0, 0, 0, 0, 1, 3, 1, 4, 5, 1, 1, b'k']].concat();
+        let golden = [&[1][..], &[0; 17], &[2, 0, 0, 0, 0, 1, 3, 1, 0, 4, 5, 1, 1, b'k']].concat();
         assert_eq!(run.encode(), golden);
         assert_eq!(InPlaceRun::decode(&golden.into()), Ok(run));
     }

@@ -2,7 +2,7 @@
 //!
 //! Callers recognise these refusals by the words "has not finished".
 
-use flotilla_group::messages::backup::Progress;
+use flotilla_group::messages::backup::{InPlaceRun, Progress};
 use flotilla_group::replica::Group;
 use flotilla_group::sync::cursor;
 use flotilla_group::sync::home::{HomeRow, LocalRow};
@@ -18,7 +18,9 @@ pub(super) const RESTORE: &str = "a restore into it has not finished: repeat `fl
 
 /// Why these rows of a group are incomplete, if they are.
 pub(super) fn reason(group: &Group, rows: &dyn Rows) -> io::Result<Option<String>> {
-    if Progress::read(rows)?.is_some_and(|progress| progress.loading) {
+    if Progress::read(rows)?.is_some_and(|progress| progress.loading)
+        || InPlaceRun::read(rows)?.is_rebuilding()
+    {
         return Ok(Some(RESTORE.to_owned()));
     }
     let mut overlay = Overlay::new();
