@@ -48,8 +48,7 @@ pd:
   tlsSecret: ""
   config: ""
   # What PD creates once `nodes` nodes are up. These apply only to a new cluster.
-  # `nodes` defaults to node.replicas, but to at most 3 unless `replicas` needs more.
-  bootstrap: {replicas: 3, partitions: 1, databases: 16}
+  bootstrap: {nodes: 3, replicas: 3, partitions: 1, databases: 16}
   ports: {rpc: 7400, http: 7401}
   storage: {size: 1Gi, className: ""}
   resources:

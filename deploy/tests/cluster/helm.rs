@@ -58,7 +58,7 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     let with_api: toml::Table = with_api["db-node-0"].parse().unwrap();
     assert_eq!(with_api["listen"]["api"].as_str(), Some("0.0.0.0:8001"));
     assert!(with_api["advertise"].get("api").is_none());
-    let bootstrap = json!({"replicas": 1, "colocated": true, "route_prefix": ":"});
+    let bootstrap = json!({"nodes": 1, "replicas": 1, "colocated": true, "route_prefix": ":"});
     let single = files(&json!({"node": {"replicas": 1}, "pd": {"bootstrap": bootstrap}}));
     for line in ["nodes = 1\n", "colocated = true\n", "route_prefix = \":\"\n"] {
         assert!(single["db-pd-0"].contains(line), "{}", single["db-pd-0"]);

@@ -35,7 +35,6 @@ app.kubernetes.io/component: {{ .role }}
   {{- $_ := set $config "cluster_name" (toString $all.cluster.name) }}
   {{- $_ := set $config "advertise" $advertise.rpc }}
   {{- $bootstrap := dict "colocated" (eq (int $values.bootstrap.partitions) 1) }}
-  {{- $_ := set $bootstrap "nodes" (max (min 3 (int $all.node.replicas)) (int $values.bootstrap.replicas) | int) }}
   {{- range $key, $value := $values.bootstrap }}
     {{- /* Helm reads every number of a values file as a float. */}}
     {{- $_ := set $bootstrap $key (ternary (int $value) $value (kindIs "float64" $value)) }}
