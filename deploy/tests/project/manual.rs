@@ -49,9 +49,8 @@ fn the_configuration_page_lists_every_key() {
 #[test]
 fn the_metrics_page_lists_every_metric() {
     let mut names = MetricNames::default();
-    for folder in
-        sources::crates().iter().filter(|folder| !["chaos", "deploy"].contains(&&***folder))
-    {
+    let tools = ["chaos", "deploy", "deploy/import"];
+    for folder in sources::crates().iter().filter(|folder| !tools.contains(&&***folder)) {
         // The fields of INFO have the same prefix.
         let info = ["server", "local", "info"];
         for module in sources::modules(folder).iter().filter(|module| module.path != info) {

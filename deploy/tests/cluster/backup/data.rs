@@ -63,7 +63,11 @@ pub fn fill(redis: &mut Redis, elements: usize, groups: bool) {
 
 /// Everything that clients can read of a namespace: by key, and its functions and settings.
 pub fn contents(redis: &mut Redis) -> BTreeMap<String, String> {
-    let Ok(Value::Array(keys)) = redis.try_call(&["KEYS", "*"]) else { panic!("KEYS failed") };
+    contents_matching(redis, "*")
+}
+
+pub fn contents_matching(redis: &mut Redis, pattern: &str) -> BTreeMap<String, String> {
+    let Ok(Value::Array(keys)) = redis.try_call(&["KEYS", pattern]) else { panic!("KEYS failed") };
     let mut all = BTreeMap::new();
     for key in keys.iter().map(show) {
         let ty = redis.call(&["TYPE", &key]);

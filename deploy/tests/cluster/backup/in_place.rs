@@ -1,10 +1,11 @@
 //! Restores into live namespaces, and the rebuild of all regions, by the commands of the manual.
 
 use super::archive::{caught_up, follow, moment, wait_until_restorable};
-use super::data::{Writers, assert_same, contents, fill, send};
+use super::data::{Writers, assert_same, contents, contents_matching, fill, send};
 use super::{Node, json, path, refused, select};
 use crate::harness::{Demo, Process, Redis, binary, busy, eventually, light, said};
 use serde_json::Value as Json;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -61,6 +62,25 @@ fn fill_mixed(redis: &mut Redis, count: usize) {
     }
 }
 
+/// The values of the keys that `fill_mixed` writes.
+fn read_mixed(redis: &mut Redis, count: usize) -> Vec<String> {
+    const SCRIPT: &str = "local all = {} for n = ARGV[1], ARGV[1] + 99 do all[#all + 1] = {
+        redis.call('GET', 's:' .. n), redis.call('HGETALL', 'h:' .. n),
+        redis.call('LRANGE', 'l:' .. n, 0, -1), redis.call('SMEMBERS', 'm:' .. n),
+        redis.call('ZRANGE', 'z:' .. n, 0, -1, 'WITHSCORES') } end return all";
+    let read = |first: usize| redis.call(&["EVAL_RO", SCRIPT, "0", &first.to_string()]);
+    (0..count / 5).step_by(100).map(read).collect()
+}
+
+/// A flush of a synced namespace deletes key by key, which can outlast the timeout of `Redis`.
+fn flush_as_cron(demo: &Demo, cluster: &str) {
+    let address = demo.cluster(cluster)["nodes"][0]["resp"].as_str().unwrap().to_owned();
+    let (mut socket, mut replies) = (std::net::TcpStream::connect(address).unwrap(), String::new());
+    socket.write_all(b"CLIENT SETNAME cron\r\nFLUSHDB\r\nQUIT\r\n").unwrap();
+    socket.read_to_string(&mut replies).unwrap();
+    assert_eq!(replies, "+OK\r\n".repeat(3));
+}
+
 fn undo_a_flush(keys: usize) {
     let _machine = busy();
     let dir = tempfile::tempdir().unwrap();
@@ -74,14 +94,14 @@ fn undo_a_flush(keys: usize) {
     fill(&mut paris, 2_500, false);
     fill_mixed(&mut paris, keys);
     paris.becomes(&["WAITDC", "1", "1000"], "1");
-    let mut expected = contents(&mut virginia);
+    let others = |redis: &mut Redis| contents_matching(redis, "[^{][^:]*");
+    let (mut expected, mixed) = (others(&mut virginia), read_mixed(&mut virginia, keys));
     let connections = [&mut paris, &mut virginia].map(|redis| send(redis, "CLIENT ID"));
 
-    send(&mut paris, "CLIENT SETNAME cron");
-    send(&mut paris, "FLUSHDB");
+    flush_as_cron(&demo, "paris");
     virginia.becomes(&["DBSIZE"], "0");
-    send(&mut virginia, "SET s:1 later");
-    send(&mut paris, "RPUSH l:2 later");
+    send(&mut virginia, "SET string:1 later");
+    send(&mut paris, "SADD set later");
     virginia.becomes(&["DBSIZE"], "2");
     expected.extend(contents(&mut virginia));
     let writers = Writers::start(|| demo.redis("virginia", 0));
@@ -94,14 +114,13 @@ fn undo_a_flush(keys: usize) {
     let acknowledged = writers.stop();
     demo.verify_equal();
     assert_eq!(Writers::check(&mut paris), acknowledged);
-    let mut found = contents(&mut virginia);
-    found.retain(|key, _| !key.starts_with("{writer"));
-    assert_same(&found, &expected);
+    assert_same(&others(&mut virginia), &expected);
+    assert!(read_mixed(&mut virginia, keys) == mixed);
     assert_eq!([&mut paris, &mut virginia].map(|redis| send(redis, "CLIENT ID")), connections);
 
     // The archive also finds a flush in the other region.
     let size = send(&mut paris, "DBSIZE");
-    send(&mut virginia, "FLUSHDB");
+    flush_as_cron(&demo, "virginia");
     paris.becomes(&["DBSIZE"], "0");
     let at = caught_up(&shell.archive)["deletions"][1]["before"].as_str().unwrap().to_owned();
     let restore = |cluster: &str| {
