@@ -254,7 +254,6 @@ mod tests {
     use super::*;
     use flotilla_group::messages::backup::Position;
     use flotilla_topology::api::ClusterMap;
-    use flotilla_topology::database::join_names;
     use flotilla_topology::ids::ClusterId;
 
     /// `a` has a gap from 200 to 300 and ends at 500; `b` is dropped at 400; `c` starts at 450.
