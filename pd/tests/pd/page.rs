@@ -13,7 +13,7 @@ const POLL: std::time::Duration = std::time::Duration::from_millis(100);
 
 async fn get(pd: &Pd, path: &str) -> String {
     let mut tcp = TcpStream::connect(pd.http_addr()).await.unwrap();
-    let request = format!("GET {path} HTTP/1.0\r\nHost: pd\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
     tcp.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
     within(path, tcp.read_to_string(&mut answer)).await.unwrap();
