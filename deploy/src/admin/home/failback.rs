@@ -67,13 +67,17 @@ pub fn run(args: FailbackArgs) -> anyhow::Result<ExitCode> {
             return Err(Exit::error(exit::CANNOT_CONNECT, line));
         }
         let Some(cluster) = returning else {
-            report.say(match named.map(|id| clusters.name(id)) {
-                Some(name) if !matches!(self::returning(&all, None), Ok(None)) => format!(
+            if let Some(name) = named.map(|id| clusters.name(id))
+                && !matches!(self::returning(&all, None), Ok(None))
+            {
+                report.say(format!(
                     "not `{name}` but another cluster is waiting for a failback (see `flotilla \
                      status`): nothing changes"
-                ),
-                _ => "no cluster is waiting for a failback: nothing changes".to_owned(),
-            });
+                ));
+                // The homes may not settle until that failback has run.
+                return Ok(());
+            }
+            report.say("no cluster is waiting for a failback: nothing changes");
             return wait_for_homes(&clusters, &all, deadline, report.dry_run).await;
         };
         let out = args.out.as_deref();
