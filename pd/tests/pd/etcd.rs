@@ -212,6 +212,19 @@ async fn the_loss_of_one_etcd_member_costs_neither_the_lead_nor_a_call() {
         held.kvs().first().map(etcd_client::KeyValue::create_revision)
     };
     let first = term().await.expect("a leader key");
+    // Two members are enough to elect PD, so the third may not have started yet.
+    for endpoint in &endpoints {
+        let serves = async || {
+            let mut member = etcd_client::Client::connect([endpoint], None).await?;
+            member.get("any", None).await
+        };
+        within("each member serves", async {
+            while serves().await.is_err() {
+                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            }
+        })
+        .await;
+    }
     let mut created = 0;
     let mut create_six = async || {
         for _ in 0..6 {
