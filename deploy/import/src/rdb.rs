@@ -39,7 +39,7 @@ pub(crate) type Filter<'a> = &'a dyn Fn(u32, &[u8]) -> bool;
 static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 mod opcode {
-    /// Redis Enterprise writes this among the types of values.
+    /// Redis Enterprise writes this among the types of values: `RDB_OPCODE_RAM_LRU` in librdb.
     pub(super) const ENTERPRISE: u8 = 107;
     /// Everything else below is the type of a value.
     pub(super) const FIRST: u8 = 0xF0;

@@ -4,9 +4,9 @@ use crate::output::Activity;
 use bytes::Bytes;
 use flotilla_backup::replay::Replay;
 use flotilla_backup::visible::{self, Key, Visible};
-use flotilla_base::codec::{DecodeError, Decoder};
 use flotilla_eval::load::Item;
 use flotilla_eval::{RdbElements, RdbWriter};
+use flotilla_group::leader::library_code;
 use flotilla_model::Type;
 use flotilla_topology::ids::GroupId;
 use serde::Serialize;
@@ -15,9 +15,6 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-
-/// The version of the rows in which a group stores its function libraries.
-const LIBRARY_ROW_VERSION: u8 = 1;
 
 /// A database of the file.
 pub(super) struct Database {
@@ -97,14 +94,6 @@ impl Contents {
             Ok(())
         }
     }
-}
-
-/// The code in a library's row. It follows the version and the name.
-fn library_code(row: &Bytes) -> Result<Bytes, DecodeError> {
-    let mut input = Decoder::shared(row);
-    input.version(LIBRARY_ROW_VERSION)?;
-    input.text(usize::MAX)?;
-    input.bytes(usize::MAX)
 }
 
 /// Redis has one set of libraries for all databases, and does not start if names in it clash. They

@@ -25,6 +25,8 @@ pub(crate) mod script;
 pub(crate) mod transaction;
 mod write_and_watch;
 
+pub use script::libraries::library_code;
+
 use crate::context::{GroupContext, eval_context};
 use crate::leader::blocking::{Wait, WaitQueue, WaitResult};
 use crate::leader::home::{Admission, WriteGate};

@@ -33,6 +33,11 @@ fn corrupt(error: DecodeError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
+/// The code in the value of a library's row.
+pub fn library_code(row: &Bytes) -> Result<Bytes, DecodeError> {
+    StoredLibrary::decode(row).map(|stored| stored.code)
+}
+
 /// A library with its code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoredLibrary {
