@@ -13,6 +13,7 @@ use flotilla_backup::cluster::{self, Cluster, groups_of};
 use flotilla_backup::replay::Replay;
 use flotilla_backup::snapshots::{self, Reader};
 use flotilla_backup::{Error, Phase, Report, Result, blocking, format_time};
+pub use flotilla_eval::StreamEncoding;
 use flotilla_topology::api::{ClusterMap, GroupInfo, NamespaceInfo};
 use flotilla_topology::database::database_number;
 use serde::Serialize;
@@ -30,6 +31,8 @@ pub struct Request {
     pub namespace: Option<String>,
     /// Write hash fields without their expiries, which need RDB version 12.
     pub drop_field_expiry: bool,
+    /// Needed only if a stream has a field or value at one of the two sizes where it matters.
+    pub stream_encoding: Option<StreamEncoding>,
 }
 
 /// A finished file.
@@ -95,8 +98,14 @@ pub async fn export(cluster: &Cluster, request: &Request, report: Report<'_>) ->
     let complete_until = format_time(times_ms.min().unwrap_or(0));
 
     let (activity, request) = (CancelOnDrop::default(), request.clone());
-    let drop_field_expiry = request.drop_field_expiry;
-    let contents = Contents { rows, databases, drop_field_expiry, activity: activity.0.clone() };
+    let Request { drop_field_expiry, stream_encoding, .. } = request;
+    let contents = Contents {
+        rows,
+        databases,
+        drop_field_expiry,
+        stream_encoding,
+        activity: activity.0.clone(),
+    };
     let mut writing = std::pin::pin!(blocking(move || publish(&request, &contents)));
     loop {
         match tokio::time::timeout(REPORT_INTERVAL, &mut writing).await {

@@ -10,6 +10,7 @@ use crate::serve::Stop;
 use clap::Args;
 use flotilla_backup::cluster::Cluster;
 use flotilla_backup::log;
+use flotilla_export::rdb::StreamEncoding;
 use flotilla_export::{Export, Format, Options, Request, Summary};
 use serde_json::json;
 use std::process::ExitCode;
@@ -33,6 +34,10 @@ pub struct ExportArgs {
     /// With --format rdb: write hash fields without their expiries, which need Redis 7.4.
     #[arg(long)]
     drop_field_expiry: bool,
+    /// With --format rdb, if the export asks for it: `old` for Redis 7.0, `new` for Redis 8.8 and
+    /// Valkey 9.1.
+    #[arg(long, value_name = "old|new", value_parser = stream_encoding)]
+    stream_encoding: Option<StreamEncoding>,
     /// The namespace to export. Default: that of DIR, or else `default`; with --format rdb, all
     /// numbered databases.
     #[arg(long, value_name = "NAME", value_parser = access::namespace)]
@@ -73,12 +78,23 @@ fn output_format(name: &str) -> Result<OutputFormat, &'static str> {
     }
 }
 
+fn stream_encoding(name: &str) -> Result<StreamEncoding, &'static str> {
+    match name {
+        "old" => Ok(StreamEncoding::Old),
+        "new" => Ok(StreamEncoding::New),
+        _ => Err("expected old or new"),
+    }
+}
+
 /// Runs `flotilla export`.
 pub fn run(mut args: ExportArgs) -> anyhow::Result<ExitCode> {
     let format = match args.format {
         Some(OutputFormat::Rdb) => return run_rdb(args),
         _ if args.drop_field_expiry => {
             return Err(Exit::usage("--drop-field-expiry needs --format rdb"));
+        }
+        _ if args.stream_encoding.is_some() => {
+            return Err(Exit::usage("--stream-encoding needs --format rdb"));
         }
         Some(OutputFormat::Records(format)) => Some(format),
         None => None,
@@ -123,11 +139,16 @@ fn run_rdb(args: ExportArgs) -> anyhow::Result<ExitCode> {
              --release",
         ));
     }
-    let ExportArgs { out, namespace, drop_field_expiry, mut common, .. } = args;
+    let ExportArgs { out, namespace, drop_field_expiry, stream_encoding, mut common, .. } = args;
     let Some(out) = out.filter(|out| !out.contains("://") && !["", "-"].contains(&&**out)) else {
         return Err(Exit::usage("--out must be a file on this machine"));
     };
-    let request = flotilla_export::rdb::Request { file: out.into(), namespace, drop_field_expiry };
+    let request = flotilla_export::rdb::Request {
+        file: out.into(),
+        namespace,
+        drop_field_expiry,
+        stream_encoding,
+    };
     common.operator.prefer(None);
     access::run_with_rows(access::interruptible(rdb::run(&common, &request), ""))
 }

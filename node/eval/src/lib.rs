@@ -37,7 +37,7 @@ pub use commands::keys::bulk_clean::options::fuzz_target as clean_fuzz_target;
 pub use commands::keys::bulk_clean::options::{BulkClean, CleanCursor};
 pub use commands::keys::conflicts::{CONFLICTS_MAX, ConflictOptions, LoserRow, newest_conflicts};
 pub use commands::keys::count::{KeyTally, count_keys};
-pub use commands::keys::dump::file::{RdbElements, RdbWriter};
+pub use commands::keys::dump::file::{RdbElements, RdbWriter, StreamEncoding};
 #[cfg(feature = "lab")]
 pub use commands::keys::dump::fuzz::target as fuzz_target;
 #[cfg(feature = "lab")]

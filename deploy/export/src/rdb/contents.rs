@@ -5,7 +5,7 @@ use bytes::Bytes;
 use flotilla_backup::replay::Replay;
 use flotilla_backup::visible::{self, Key, Visible};
 use flotilla_eval::load::Item;
-use flotilla_eval::{RdbElements, RdbWriter};
+use flotilla_eval::{RdbElements, RdbWriter, StreamEncoding};
 use flotilla_group::leader::library_code;
 use flotilla_model::Type;
 use flotilla_topology::ids::GroupId;
@@ -15,6 +15,9 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+
+const ENCODING_REMEDY: &str = ": pass --stream-encoding old for Redis 7.0, or --stream-encoding \
+    new for Redis 8.8 and Valkey 9.1";
 
 /// A database of the file.
 pub(super) struct Database {
@@ -28,6 +31,7 @@ pub(super) struct Contents {
     pub(super) rows: Replay,
     pub(super) databases: Vec<Database>,
     pub(super) drop_field_expiry: bool,
+    pub(super) stream_encoding: Option<StreamEncoding>,
     pub(super) activity: Arc<Activity>,
 }
 
@@ -46,7 +50,8 @@ pub struct Written {
 
 impl Contents {
     pub(super) fn write(&self, file: &File) -> io::Result<Written> {
-        let (mut out, mut written) = (RdbWriter::new(file)?, Written::default());
+        let (mut out, mut written) =
+            (RdbWriter::new(file, self.stream_encoding)?, Written::default());
         let mut libraries = Vec::new();
         for Database { number, groups } in &self.databases {
             let Some((first, _)) = groups.first() else { continue };
@@ -79,7 +84,9 @@ impl Contents {
             let source = KeySource { contents: self, visible: &visible, key: key? };
             let exists = source.write(out).map_err(|error| {
                 let key = String::from_utf8_lossy(&source.key.name);
-                io::Error::other(format!("at the key {key:?}: {error}"))
+                let is_ambiguous = error.kind() == io::ErrorKind::InvalidInput;
+                let remedy = if is_ambiguous { ENCODING_REMEDY } else { "" };
+                io::Error::other(format!("at the key {key:?}: {error}{remedy}"))
             })?;
             keys += u64::from(exists);
             self.activity.records.fetch_add(exists.into(), Relaxed);

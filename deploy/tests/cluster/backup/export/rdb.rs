@@ -23,6 +23,13 @@ fn counters(redis: &mut Redis, key: &str) -> String {
     info.split_once("last-generated-id").unwrap().1.to_owned()
 }
 
+/// Stream values of the sizes that versions of Redis encode differently, and of those next to them.
+fn add_values_at_bounds(redis: &mut Redis) {
+    for bytes in [16_378, 2_097_146].into_iter().flat_map(|bytes| bytes - 1..=bytes + 1) {
+        redis.call(&["XADD", "bounds", "*", "f", &"x".repeat(bytes), "g", "y"]);
+    }
+}
+
 #[test]
 fn redis_loads_the_file_and_is_equal() {
     let _machine = light();
@@ -66,6 +73,12 @@ fn redis_loads_the_file_and_is_equal() {
     assert!(summary["rdb_version"] == 8 && summary["databases"] == json!({"5": 1}), "{summary}");
     let checked = said(&Command::new("redis-check-rdb").arg(plain).output().unwrap());
     assert!(checked.contains("Checksum OK"), "{checked}");
+    let other = tempfile::tempdir().unwrap();
+    add_values_at_bounds(&mut node.database("5"));
+    let (out, only) = (path(&other, "dump.rdb"), ["--namespace", "5"]);
+    refused(run(&out, &only), "exactly 16378 bytes");
+    json(run(&out, &[&only[..], &["--stream-encoding", "old"]].concat()));
+    assert_same((&mut node.database("5"), &mut load("redis-server", &other).client(5)), "*", false);
     let download = ["-u", &format!("redis://{}", node.address), "--rdb", &path(&dir, "cli.rdb")];
     let refusal = said(&Command::new("redis-cli").args(download).output().unwrap());
     assert!(refusal.contains("flotilla export --format rdb"), "{refusal}");
@@ -88,10 +101,11 @@ fn redis_8_and_valkey_load_a_synced_cluster() {
     demo.does(&["namespace", "create", "jobs", "--replicas", "1", "--cluster", "east"]);
     let mut jobs = select(demo.redis("east", 0), "jobs");
     fill(&mut jobs, 10, true);
+    [&mut east, &mut jobs].into_iter().for_each(add_values_at_bounds);
     let export = |more: &[&str]| {
         let dir = tempfile::tempdir().unwrap();
         let words = ["export", "--format", "rdb", "--json", "--out", &path(&dir, "dump.rdb")];
-        (json(demo.tool(&[&words, more].concat())), dir)
+        (json(demo.tool(&[&words, more, &["--stream-encoding", "new"]].concat())), dir)
     };
 
     let (summary, dir) = export(&[]);

@@ -7,6 +7,7 @@ mod stream;
 
 use super::decode::form;
 use super::encode::{form_of, put_element, put_number, put_text};
+pub use super::packed::StreamEncoding;
 use super::{CHECKSUM, VERSION_OF_STREAMS, VERSION_WRITTEN, expiring, libraries};
 use crate::commands::keys::load::Item;
 use bytes::Bytes;
@@ -35,6 +36,7 @@ pub struct RdbWriter<W> {
     file: W,
     buffer: Vec<u8>,
     version: u16,
+    stream_encoding: Option<StreamEncoding>,
     /// One for each of `VERSIONS`: the checksum covers the header, which is written last.
     checksums: [Digest<'static, u64, Table<16>>; VERSIONS.len()],
 }
@@ -49,14 +51,21 @@ fn expiry_of(item: &Item) -> Option<u64> {
 
 impl<W: Write + Seek> RdbWriter<W> {
     /// Starts in an empty file. Until [`RdbWriter::finish`] it has version 0, which Redis refuses.
-    pub fn new(mut file: W) -> io::Result<RdbWriter<W>> {
+    /// Without a `stream_encoding`, a stream that depends on it fails with `InvalidInput`.
+    pub fn new(mut file: W, stream_encoding: Option<StreamEncoding>) -> io::Result<RdbWriter<W>> {
         file.write_all(&header(0))?;
         let checksums = VERSIONS.map(|version| {
             let mut checksum = CHECKSUM.digest();
             checksum.update(&header(version));
             checksum
         });
-        Ok(RdbWriter { file, buffer: Vec::new(), version: VERSION_WRITTEN, checksums })
+        Ok(RdbWriter {
+            file,
+            buffer: Vec::new(),
+            version: VERSION_WRITTEN,
+            stream_encoding,
+            checksums,
+        })
     }
 
     /// Adds the function libraries with this code.

@@ -175,14 +175,37 @@ pub(super) fn intset(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
+/// How the length after a listpack item is written at the bounds of its size. A server misreads the
+/// form that is not its own.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StreamEncoding {
+    /// With a leading zero, as in Redis 7.0.
+    #[default]
+    Old,
+    /// Without it, as in Redis 8.8 and Valkey 9.1.
+    New,
+}
+
+/// Whether the two forms of [`StreamEncoding`] differ for a text of this length.
+pub(super) fn depends_on_encoding(text_bytes: usize) -> bool {
+    // The header of a long text has five bytes.
+    back_length(5 + text_bytes).0[0] == 0
+}
+
 /// Builds a listpack.
 #[derive(Debug, Default)]
 pub(super) struct ListpackWriter {
+    encoding: StreamEncoding,
     items: Vec<u8>,
     count: usize,
 }
 
 impl ListpackWriter {
+    pub(super) fn new(encoding: StreamEncoding) -> ListpackWriter {
+        ListpackWriter { encoding, ..ListpackWriter::default() }
+    }
+
     pub(super) fn int(&mut self, value: i64) {
         match (u8::try_from(value), i16::try_from(value)) {
             (Ok(small @ 0..=0x7F), _) => self.item(&[small], &[]),
@@ -201,8 +224,10 @@ impl ListpackWriter {
     }
 
     fn item(&mut self, header: &[u8], body: &[u8]) {
-        let (length, used) = back_length(header.len() + body.len());
-        for part in [header, body, &length[..used]] {
+        let (mut length, used) = back_length(header.len() + body.len());
+        let skipped = usize::from(self.encoding == StreamEncoding::New && length[0] == 0);
+        length[skipped] &= 0x7F;
+        for part in [header, body, &length[skipped..used]] {
             self.items.extend_from_slice(part);
         }
         self.count += 1;

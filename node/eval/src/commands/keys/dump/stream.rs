@@ -46,7 +46,7 @@ pub(super) fn encode(out: &mut Vec<u8>, image: &StreamImage) {
         rest = after;
     }
     put_number(out, nodes.len() as u64);
-    nodes.into_iter().for_each(|node| put_node(out, node));
+    nodes.into_iter().for_each(|node| put_node(out, node, packed::StreamEncoding::Old));
     let first_id = image.entries.first().map(|(id, _)| *id);
     put_counters(out, image.entries.len() as u64, first_id, image.totals);
     put_number(out, image.groups.len() as u64);
@@ -56,9 +56,13 @@ pub(super) fn encode(out: &mut Vec<u8>, image: &StreamImage) {
     }
 }
 
-pub(super) fn put_node(out: &mut Vec<u8>, entries: &[(StreamId, Fields)]) {
+pub(super) fn put_node(
+    out: &mut Vec<u8>,
+    entries: &[(StreamId, Fields)],
+    encoding: packed::StreamEncoding,
+) {
     put_text(out, &entries[0].0.to_bytes());
-    put_text(out, &encode_node(entries));
+    put_text(out, &encode_node(entries, encoding));
 }
 
 pub(super) fn put_counters(
@@ -91,9 +95,9 @@ fn put_id(out: &mut Vec<u8>, id: StreamId) {
     put_number(out, id.seq);
 }
 
-fn encode_node(entries: &[(StreamId, Fields)]) -> Vec<u8> {
+fn encode_node(entries: &[(StreamId, Fields)], encoding: packed::StreamEncoding) -> Vec<u8> {
     let (base, Fields(first)) = &entries[0];
-    let mut pack = packed::ListpackWriter::default();
+    let mut pack = packed::ListpackWriter::new(encoding);
     for number in [entries.len(), 0, first.len() / 2] {
         pack.int(number as i64);
     }

@@ -4,6 +4,7 @@ use super::{RdbElements, RdbWriter};
 use crate::commands::keys::dump::VERSION_OF_STREAMS;
 use crate::commands::keys::dump::decode::form;
 use crate::commands::keys::dump::encode::{put_number, put_text};
+use crate::commands::keys::dump::packed::depends_on_encoding;
 use crate::commands::keys::dump::stream::{put_counters, put_node, put_pending, put_progress};
 use crate::commands::streams::id::StreamId;
 use crate::commands::streams::image::{BLOCK_BYTES, BLOCK_ENTRIES_MAX};
@@ -90,6 +91,16 @@ impl<W: Write + Seek> RdbWriter<W> {
         }
         let (mut nodes, mut length, mut first_id) = (0, 0, None);
         each_node(elements, |node| {
+            let mut lengths = node.iter().flat_map(|(_, fields)| &fields.0).map(Bytes::len);
+            if self.stream_encoding.is_none()
+                && let Some(bytes) = lengths.find(|bytes| depends_on_encoding(*bytes))
+            {
+                let why = format!(
+                    "it has a field or value of exactly {bytes} bytes, which versions of Redis \
+                     encode in two ways"
+                );
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+            }
             (nodes, length) = (nodes + 1, length + node.len() as u64);
             first_id.get_or_insert(node[0].0);
             // A synced stream can have entries that no counter includes: see `Stream::shares`.
@@ -98,7 +109,8 @@ impl<W: Write + Seek> RdbWriter<W> {
         })?;
         totals.entries_added = totals.entries_added.max(length as i64);
         put_number(&mut self.buffer, nodes);
-        each_node(elements, |node| self.put(|out| put_node(out, node)))?;
+        let encoding = self.stream_encoding.unwrap_or_default();
+        each_node(elements, |node| self.put(|out| put_node(out, node, encoding)))?;
         self.put(|out| put_counters(out, length, first_id, totals))
     }
 
