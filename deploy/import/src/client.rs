@@ -1,13 +1,13 @@
 //! A blocking Redis client that reconnects and repeats idempotent work.
 
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, SilenceCheck};
 use crate::error::{Error, Result, shown};
 use crate::value::{DiskFile, Value};
 use bytes::Bytes;
 use flotilla_client::resp::{self, Pipeline, ReplyLimits};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use rustls::pki_types::ServerName;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -16,9 +16,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than a node waits for a slow leader, so that the importer does not repeat a write that is
 /// still in flight.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
+/// How often a [`SilenceCheck`] runs while a reply is awaited.
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// One attempt to copy a large key may take longer than the whole timeout.
 const ATTEMPTS_MIN: usize = 5;
+/// The attempts of an impatient client. The first may only find that an idle connection was closed.
+const IMPATIENT_ATTEMPTS: usize = 2;
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The memory of one reply. The target refuses to send much more.
 const REPLY_BYTES_MAX: usize = 2 * COMMAND_REPLY_BYTES_MAX;
@@ -53,6 +57,36 @@ pub(crate) struct Connection {
     /// The server, as in "the source host:6379".
     pub(crate) peer: String,
     selected: String,
+    silence_check: Option<SilenceCheck>,
+}
+
+/// Waits for input up to [`REPLY_TIMEOUT`], unless the check fails first.
+struct CheckedInput<'a>(&'a mut BufReader<Box<dyn Stream>>, &'a SilenceCheck);
+
+impl BufRead for CheckedInput<'_> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        let mut waited = Duration::ZERO;
+        while let Err(error) = self.0.fill_buf() {
+            waited += SILENCE_CHECK_INTERVAL;
+            if error.kind() != io::ErrorKind::WouldBlock || waited >= REPLY_TIMEOUT {
+                return Err(error);
+            }
+            (self.1)().map_err(io::Error::other)?;
+        }
+        Ok(self.0.buffer())
+    }
+
+    fn consume(&mut self, bytes: usize) {
+        self.0.consume(bytes);
+    }
+}
+
+impl Read for CheckedInput<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.fill_buf()?.read(out)?;
+        self.consume(bytes);
+        Ok(bytes)
+    }
 }
 
 /// The reply to DUMP.
@@ -82,11 +116,19 @@ fn connect(endpoint: &Endpoint) -> io::Result<(TcpStream, Box<dyn Stream>)> {
             Box::new(rustls::StreamOwned::new(tls, socket))
         }
     };
-    handle.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    let is_checked = endpoint.silence_check.is_some();
+    handle.set_read_timeout(Some(if is_checked {
+        SILENCE_CHECK_INTERVAL
+    } else {
+        REPLY_TIMEOUT
+    }))?;
     Ok((handle, stream))
 }
 
 fn broken(peer: &str, error: &io::Error) -> Error {
+    if let Some(of_check) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        return of_check.clone();
+    }
     match error.kind() {
         // A refused certificate, another protocol or a full local disk does not get better.
         io::ErrorKind::InvalidData | io::ErrorKind::StorageFull => {
@@ -101,9 +143,14 @@ impl Connection {
     /// Connects and logs in. `role` is "source" or "target".
     pub(crate) fn open(role: &str, endpoint: &Endpoint) -> Result<Connection> {
         let peer = format!("the {role} {endpoint}");
-        let (socket, stream) = connect(endpoint).map_err(|error| broken(&peer, &error))?;
+        let silence_check = endpoint.silence_check.clone();
+        let (socket, stream) = connect(endpoint).map_err(|error| {
+            let of_check = silence_check.as_ref().and_then(|check| check().err());
+            of_check.unwrap_or_else(|| broken(&peer, &error))
+        })?;
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
-        let mut connection = Connection { stream, socket, peer, selected: "0".to_owned() };
+        let mut connection =
+            Connection { stream, socket, peer, selected: "0".to_owned(), silence_check };
         let Some(password) = &endpoint.password else { return Ok(connection) };
         connection.send(&Pipeline::login(endpoint.user.as_deref(), password))?;
         match connection.reply()? {
@@ -120,13 +167,18 @@ impl Connection {
     /// Does I/O on the connection, and names the server in its error.
     pub(crate) fn io<T>(
         &mut self,
-        work: impl FnOnce(&mut &mut dyn io::BufRead) -> io::Result<T>,
+        work: impl FnOnce(&mut &mut dyn BufRead) -> io::Result<T>,
     ) -> Result<T> {
-        let mut input: &mut dyn io::BufRead = &mut self.stream;
+        let mut input: &mut dyn BufRead = match &self.silence_check {
+            Some(check) => &mut CheckedInput(&mut self.stream, check),
+            None => &mut self.stream,
+        };
         work(&mut input).map_err(|error| broken(&self.peer, &error))
     }
 
-    pub(crate) fn set_read_timeout(&self, timeout: Duration) -> Result<()> {
+    /// From now on, a read fails after this much silence.
+    pub(crate) fn set_read_timeout(&mut self, timeout: Duration) -> Result<()> {
+        self.silence_check = None;
         self.socket.set_read_timeout(Some(timeout)).map_err(|error| broken(&self.peer, &error))
     }
 
@@ -273,6 +325,17 @@ pub(crate) fn is_transient(line: &[u8]) -> bool {
     TRANSIENT.iter().any(|prefix| line.starts_with(prefix))
 }
 
+/// What [`Client::retry`] does about a server that is unavailable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// It waits up to the timeout.
+    Waits,
+    /// It fails at once, because the caller has other work.
+    GivesUp,
+    /// The same, and it has done so.
+    GaveUp,
+}
+
 /// A connection to any of some equivalent servers, which is opened when it is needed.
 pub(crate) struct Client {
     role: &'static str,
@@ -288,6 +351,7 @@ pub(crate) struct Client {
     pub(crate) guard: fn(&mut Connection) -> Result<()>,
     /// Selected instead of any database.
     pub(crate) namespace: Option<String>,
+    pub(crate) patience: Patience,
     connection: Option<Connection>,
 }
 
@@ -309,6 +373,7 @@ impl Client {
             history,
             guard: |_| Ok(()),
             namespace,
+            patience: Patience::Waits,
             connection,
         }
     }
@@ -354,6 +419,12 @@ impl Client {
         loop {
             attempts += 1;
             match self.attempt(database, &mut work) {
+                Err(error @ Error::Unavailable(_)) if self.patience != Patience::Waits => {
+                    if attempts >= IMPATIENT_ATTEMPTS {
+                        self.patience = Patience::GaveUp;
+                        return Err(error);
+                    }
+                }
                 Err(Error::Unavailable(_))
                     if failing_since.get_or_insert_with(Instant::now).elapsed() < self.timeout
                         || attempts < ATTEMPTS_MIN =>

@@ -21,7 +21,7 @@ pub(crate) struct Node {
     pub(crate) master: String,
     pub(crate) is_myself: bool,
     pub(crate) slots: Slots,
-    has_failed: bool,
+    pub(crate) has_failed: bool,
     /// A slot that is migrating or importing. A node lists only its own.
     moving: Option<u16>,
 }

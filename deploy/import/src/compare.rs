@@ -2,7 +2,7 @@
 
 use crate::client::{Client, Connection, Dumped, Worker, parallel};
 use crate::digest::{Digest, hash_of};
-use crate::error::{Result, shown};
+use crate::error::{Error, Result, shown};
 use crate::load::next_round;
 use crate::options::{Event, Existing};
 use crate::oversized;
@@ -146,7 +146,7 @@ fn compare_records(worker: &mut Worker, namespace: &str, records: &[Record]) -> 
 }
 
 /// The keys whose PTTL is wanted. It is -1 without an expiry, and -2 for a missing key.
-fn filter_by_ttl(
+pub(crate) fn filter_by_ttl(
     server: &mut Client,
     database: &str,
     keys: Vec<Bytes>,
@@ -177,14 +177,25 @@ pub(crate) fn scan<'a>(
     (side, db): (Side, u32),
     mut each: impl FnMut(&mut Import<'a>, Vec<Bytes>) -> Result<()>,
 ) -> Result<()> {
+    scan_all(import, (side, db), |import, mut keys| {
+        keys.retain(|key| import.options.includes_key(db, key));
+        each(import, keys)
+    })
+}
+
+/// Passes on the pages of a SCAN.
+pub(crate) fn scan_all<'a>(
+    import: &mut Import<'a>,
+    (side, db): (Side, u32),
+    mut each: impl FnMut(&mut Import<'a>, Vec<Bytes>) -> Result<()>,
+) -> Result<()> {
     let mut cursor = Some(Bytes::from_static(b"0"));
     while let Some(at) = cursor {
-        let mut keys;
+        let keys;
         (cursor, keys) = match side {
             Side::Source(shard) => import.at_source((shard, db), |source| source.scan(&at))?,
             Side::Target => import.at_target(db, |target| target.scan(&at))?,
         };
-        keys.retain(|key| import.options.includes_key(db, key));
         each(import, keys)?;
     }
     Ok(())
@@ -250,6 +261,24 @@ impl Comparison {
     }
 }
 
+/// The databases to compare: those with keys in the source, and those that the import has filled.
+fn databases(
+    import: &mut Import<'_>,
+    with_keys: impl IntoIterator<Item = u32>,
+) -> Result<BTreeSet<u32>> {
+    let mut all: BTreeSet<u32> = import.state.adopted.iter().copied().chain(with_keys).collect();
+    if all.is_empty() {
+        // A source that has lost everything does not equal a target with keys.
+        for db in import.function_databases([]) {
+            match import.count_keys(db) {
+                Err(Error::SelectRefused(_)) => {}
+                keys => all.extend((keys? > 0).then_some(db)),
+            }
+        }
+    }
+    Ok(all)
+}
+
 /// Compares with a snapshot or file.
 pub(crate) fn with_rdb(
     import: &mut Import<'_>,
@@ -273,8 +302,9 @@ pub(crate) fn with_rdb(
         comparison.keys = keys.position.keys;
         comparison.report_progress(import, Some(summary.keys.values().sum()));
     }
-    for (&db, count) in summary.keys.iter().filter(|_| options.existing != Existing::Merge) {
-        let passes = count.div_ceil(KEY_HASHES_MAX);
+    let databases = databases(import, summary.keys.keys().copied())?;
+    for db in databases.into_iter().filter(|_| options.existing != Existing::Merge) {
+        let passes = summary.keys.get(&db).map_or(1, |count| count.div_ceil(KEY_HASHES_MAX));
         for pass in 0..passes {
             let in_pass = |key: &Bytes| Some(hash_of(key)).filter(|hash| hash % passes == pass);
             let (this_db, mut hashes) =
@@ -303,13 +333,7 @@ pub(crate) fn with_server<'a>(
     mut check: impl FnMut(&mut Import<'a>) -> Result<()>,
 ) -> Result<Comparison> {
     let (mut comparison, with_keys) = (Comparison::default(), import.source_databases()?);
-    let mut databases: BTreeSet<u32> =
-        with_keys.iter().chain(&import.state.adopted).copied().collect();
-    if databases.is_empty() {
-        // A source that has lost everything does not equal a target with keys.
-        databases.extend(import.function_databases([]));
-    }
-    for db in databases {
+    for db in databases(import, with_keys.clone())? {
         let namespace = import.namespace(db);
         for shard in import.shards() {
             scan(import, (Side::Source(shard), db), |import, keys| {

@@ -1,36 +1,57 @@
 //! `--cutover`: asks the importer in another process to finish, through the import directory.
 
-use crate::client::{Connection, RETRY_PAUSE};
+use crate::client::{Client, Connection, RETRY_PAUSE};
 use crate::endpoint::{Access, Endpoint};
 use crate::error::{Error, Result};
 use crate::options::{Event, Observer};
+use crate::samples;
 use crate::server::Info;
 use crate::state::{Dir, Phase, Report, State};
 use std::path::Path;
+use std::time::Duration;
 
-/// The result of an earlier cut-over, if the source has certainly not changed since.
-fn earlier_result(state: State, access: &Access, observer: Observer<'_>) -> Result<Report> {
+/// Says how the target has lost what was copied, if it has.
+fn emptied(state: &State, access: &Access) -> Result<Option<String>> {
+    let nodes = state.target_urls.iter().map(|url| Endpoint::parse(url, access));
+    let nodes = nodes.collect::<Result<Vec<_>>>()?;
+    if nodes.is_empty() {
+        return Ok(None);
+    }
+    samples::emptied(state, &mut Client::new("target", nodes, Duration::ZERO, &state.client_name))
+}
+
+/// The result of an earlier cut-over, if the source has certainly not changed since, and the target
+/// has not been emptied.
+fn earlier_result(
+    state: State,
+    [source, target]: &[Access; 2],
+    observer: Observer<'_>,
+) -> Result<Report> {
     if state.urls.is_empty() {
         return Err(state.outdated("its source cannot be checked for later writes"));
     }
     for url in &state.urls {
-        let info = Endpoint::parse(url, access)
+        let info = Endpoint::parse(url, source)
             .and_then(|endpoint| Info::of_source(&mut Connection::open("source", &endpoint)?))
             .map_err(|why| state.outdated(&format!("later writes cannot be ruled out ({why})")))?;
         if !info.write_marks().iter().any(|mark| state.write_marks.contains(mark)) {
             return Err(state.outdated("the source may have changed since"));
         }
     }
+    let unchecked = |why| Some(format!("its target cannot be checked ({why})"));
+    if let Some(why) = emptied(&state, target).unwrap_or_else(unchecked) {
+        return Err(state.outdated(&why));
+    }
     observer(Event::Note(&format!("this import has already finished, at {}", state.finished_at())));
     Ok(Report { changed: false, ..state.report })
 }
 
 /// Asks the import that follows in `dir` to cut over, and waits for its result. `access` is
-/// for the source, which is asked only if the import has finished before.
+/// for the source and the target, which are asked only if the import has finished before.
 pub fn cut_over(
     dir: &Path,
     dry_run: bool,
-    access: &Access,
+    access: &[Access; 2],
     observer: Observer<'_>,
 ) -> Result<Report> {
     let dir = Dir(dir.to_owned());

@@ -22,6 +22,9 @@ pub struct Access {
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
+/// Asks other servers about one that does not answer. An error ends the wait for it.
+pub(crate) type SilenceCheck = Arc<dyn Fn() -> Result<()> + Send + Sync>;
+
 /// A server. It is displayed without its credentials.
 #[derive(Clone)]
 pub struct Endpoint {
@@ -30,6 +33,7 @@ pub struct Endpoint {
     pub(crate) user: Option<Vec<u8>>,
     pub(crate) password: Option<Vec<u8>>,
     pub(crate) tls: Option<Arc<ClientConfig>>,
+    pub(crate) silence_check: Option<SilenceCheck>,
     /// The URL's path: a database or a namespace.
     pub database: Option<String>,
 }
@@ -74,6 +78,7 @@ impl Endpoint {
             user,
             password,
             tls: is_tls.then(|| tls_config(access)).transpose()?,
+            silence_check: None,
             database: (!path.is_empty()).then(|| String::from_utf8_lossy(&path).into_owned()),
         })
     }

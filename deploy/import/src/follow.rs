@@ -123,6 +123,13 @@ impl<'r> Follower<'r> {
         }
     }
 
+    /// Goes back to the position before a round that has failed, as a restart would.
+    pub(crate) fn rewind(&mut self, position: StreamPosition) {
+        let (last_write, unknown) = (self.last_write, std::mem::take(&mut self.unknown));
+        *self =
+            Follower { last_write, unknown, ..Follower::new(self.shard, self.receiver, position) };
+    }
+
     /// Takes note of keys that this process has just copied from a snapshot. Fails if the stream
     /// has broken meanwhile.
     pub(crate) fn copied(&mut self, layout: &Layout, db: u32, records: &[Record]) -> Result<()> {

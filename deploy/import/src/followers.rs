@@ -1,10 +1,12 @@
 //! Follows all shards of the source in turn, watches their state, and cuts over once for all.
 
+use crate::client::Patience;
 use crate::compare;
 use crate::error::{Error, Result};
 use crate::follow::Follower;
 use crate::options::Event;
 use crate::refresh::offset_in;
+use crate::samples;
 use crate::target::Import;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -15,16 +17,25 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 const QUIET_TIME: Duration = Duration::from_secs(1);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A shard whose keys cannot be read.
+#[derive(Clone, Copy)]
+struct Outage {
+    since: Instant,
+    tried_at: Instant,
+}
+
 pub(crate) struct Followers<'r> {
     /// One for each shard.
     all: Vec<Follower<'r>>,
+    outages: Vec<Option<Outage>>,
     watched_at: Instant,
     unavailable_since: Option<Instant>,
 }
 
 impl<'r> Followers<'r> {
     pub(crate) fn new(all: Vec<Follower<'r>>) -> Followers<'r> {
-        Followers { all, watched_at: Instant::now(), unavailable_since: None }
+        let outages = vec![None; all.len()];
+        Followers { all, outages, watched_at: Instant::now(), unavailable_since: None }
     }
 
     /// Checks the shards, because the stream of a stale or replaced one is merely silent.
@@ -54,8 +65,37 @@ impl<'r> Followers<'r> {
         Ok(())
     }
 
+    /// A round of one shard among several. If that shard is unavailable, the round is repeated
+    /// later, so that the others go on.
+    fn round_or_skip(&mut self, import: &mut Import<'_>, shard: usize) -> Result<()> {
+        let (follower, outage) = (&mut self.all[shard], &mut self.outages[shard]);
+        if outage.is_some_and(|outage| outage.tried_at.elapsed() < WATCH_INTERVAL) {
+            return Ok(());
+        }
+        let (position, writes) = (follower.position.clone(), import.state.report.writes_followed);
+        import.workers.iter_mut().for_each(|one| one.sources[shard].patience = Patience::GivesUp);
+        let (outcome, mut gave_up) = (follower.round(import), false);
+        for worker in &mut import.workers {
+            let patience = std::mem::replace(&mut worker.sources[shard].patience, Patience::Waits);
+            gave_up |= patience == Patience::GaveUp;
+        }
+        let since = outage.take().map_or_else(Instant::now, |outage| outage.since);
+        match outcome {
+            Err(Error::Unavailable(_)) if gave_up && since.elapsed() <= import.options.timeout => {
+                follower.rewind(position);
+                import.state.report.writes_followed = writes;
+                *outage = Some(Outage { since, tried_at: Instant::now() });
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
     fn round(&mut self, import: &mut Import<'_>) -> Result<()> {
-        self.all.iter_mut().try_for_each(|follower| follower.round(import))?;
+        match &mut self.all[..] {
+            [only] => only.round(import)?,
+            _ => import.shards().try_for_each(|shard| self.round_or_skip(import, shard))?,
+        }
         let positions: Vec<_> = self.all.iter().map(|one| one.position.clone()).collect();
         if import.is_save_due() && import.state.streams() != positions {
             import.state.set_streams(positions);
@@ -135,10 +175,14 @@ impl<'r> Followers<'r> {
             })
         });
         let comparison = comparison.transpose()?;
+        let lacking = samples::renew(import)?;
         import.mark_source()?;
         self.catch_up(import)?;
         self.check_quiet(&stopped_at)?;
         import.workers[0].sources.iter_mut().try_for_each(|source| source.check_history())?;
+        if let Some(lacking) = lacking.filter(|_| comparison.is_none()) {
+            return Err(lacking);
+        }
         import.state.report.comparison = comparison;
         Ok(())
     }

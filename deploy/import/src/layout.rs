@@ -2,16 +2,19 @@
 
 use crate::client::Connection;
 use crate::cluster::{self, Node, Slots};
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, SilenceCheck};
 use crate::error::{Error, Result};
 use crate::options::{Existing, Options};
 use crate::server::Info;
 use flotilla_client::resp;
 use flotilla_topology::slot::Slot;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Each master takes a thread, a few files, and a connection for each worker.
 const MASTERS_MAX: usize = 512;
+/// The nodes that may be asked about a master that does not answer.
+const NODES_ASKED_MAX: usize = 3;
 
 /// A server with a part of the keys, or with all.
 pub(crate) struct Shard {
@@ -50,13 +53,48 @@ fn read_nodes(source: &mut Connection) -> Result<Vec<Node>> {
         .ok_or_else(|| source.unexpected("CLUSTER NODES"))
 }
 
-fn shard_of(node: &Node, seed: &Endpoint) -> Shard {
+fn failed_over(master: &str) -> Error {
+    Error::Failed(format!(
+        "the master {master} has failed over: run the command again, with a working node in --from"
+    ))
+}
+
+fn endpoint_of(node: &Node, seed: &Endpoint) -> Endpoint {
     let mut endpoint = seed.clone();
     if !node.is_myself {
         // A certificate is issued for the name.
         let name = node.hostname.as_ref().filter(|_| seed.tls.is_some());
         (endpoint.host, endpoint.port) = (name.unwrap_or(&node.ip).clone(), node.port);
     }
+    endpoint
+}
+
+/// Ends the wait for a master once another node says that it has failed or was replaced.
+fn silence_check(master: &Node, nodes: &[Node], seed: &Endpoint) -> SilenceCheck {
+    let no_wait: SilenceCheck = Arc::new(|| Err(Error::Unavailable("no answer".to_owned())));
+    // Replicas come first in `nodes`, but only the masters must be reachable.
+    let others = nodes.iter().rev().filter(|node| node.id != master.id && !node.has_failed);
+    let others: Vec<_> = others
+        .take(NODES_ASKED_MAX)
+        .map(|node| Endpoint { silence_check: Some(no_wait.clone()), ..endpoint_of(node, seed) })
+        .collect();
+    let (id, name) = (master.id.clone(), endpoint_of(master, seed).to_string());
+    Arc::new(move || {
+        let ask = |other| read_nodes(&mut Connection::open("source", other).ok()?).ok();
+        let Some(nodes) = others.iter().find_map(ask) else { return Ok(()) };
+        match nodes.iter().find(|node| node.id == id && !node.slots.is_empty()) {
+            None => Err(failed_over(&name)),
+            Some(node) if node.has_failed => Err(Error::Unavailable(format!(
+                "the master {name} has failed, and no replica has taken over"
+            ))),
+            Some(_) => Ok(()),
+        }
+    })
+}
+
+fn shard_of(node: &Node, nodes: &[Node], seed: &Endpoint) -> Shard {
+    let silence_check = Some(silence_check(node, nodes, seed));
+    let endpoint = Endpoint { silence_check, ..endpoint_of(node, seed) };
     Shard { endpoint, id: node.id.clone(), slots: node.slots.clone(), run_id: None }
 }
 
@@ -88,7 +126,7 @@ impl Layout {
         cluster::check_whole(nodes)?;
         let (mut layout, myself) = (Layout::default(), nodes.iter().find(|node| node.is_myself));
         for node in nodes.iter().filter(|node| !node.slots.is_empty()) {
-            let shard = shard_of(node, seed);
+            let shard = shard_of(node, nodes, seed);
             match !only_one || node.is_myself || myself.is_some_and(|me| me.master == node.id) {
                 true => layout.shards.push(shard),
                 false => layout.left_out.push(shard.endpoint.to_string()),
@@ -119,10 +157,7 @@ impl Layout {
             for shard in &self.shards {
                 let owner = nodes.iter().find(|node| node.slots == shard.slots);
                 if owner.ok_or_else(resharded)?.id != shard.id {
-                    return Err(Error::Failed(format!(
-                        "the master {} has failed over: run the command again",
-                        shard.endpoint
-                    )));
+                    return Err(failed_over(&shard.endpoint.to_string()));
                 }
             }
         }

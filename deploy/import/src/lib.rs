@@ -35,6 +35,7 @@ mod refresh;
 mod replica;
 mod resume;
 mod run;
+mod samples;
 mod scan;
 mod server;
 mod session;

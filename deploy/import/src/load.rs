@@ -6,6 +6,7 @@ use crate::input::is_whole_aof;
 use crate::layout::Layout;
 use crate::options::{Event, Source};
 use crate::rdb::{AOF_REMEDY, Keys, Position, Rdb, Summary};
+use crate::samples;
 use crate::state::Phase;
 use crate::target::Import;
 use crate::value::Record;
@@ -69,8 +70,22 @@ pub(crate) fn prepare_target(import: &mut Import<'_>, summary: &Summary) -> Resu
     if import.state.must_flush {
         import.state.adopted.clone().into_iter().try_for_each(|db| import.flush(db))?;
         import.state.must_flush = false;
+        import.save()?;
     }
     summary.keys.keys().try_for_each(|db| import.adopt(*db))
+}
+
+/// Ends the copy of a snapshot or file. If the target has lost keys meanwhile, the next run starts
+/// at the first key.
+pub(crate) fn confirm(import: &mut Import<'_>, summary: &Summary) -> Result<()> {
+    import.state.samples.clone_from(&summary.samples);
+    let checked = samples::check_copy(import);
+    match checked {
+        Ok(()) => import.state.phase = Phase::Copied,
+        Err(Error::Failed(_)) => import.state.phase = Phase::Copying(Position::START),
+        Err(_) => {}
+    }
+    import.save().and(checked)
 }
 
 /// Copies the keys after `from`. `copied` sees each key once the target has it, and may stop the
@@ -104,6 +119,5 @@ pub(crate) fn copy(
     }
     import.state.report.keys_copied = keys.position.keys - from.keys;
     import.state.report.copy_seconds = started.elapsed().as_secs_f64();
-    import.state.phase = Phase::Copied;
-    import.save()
+    confirm(import, summary)
 }

@@ -61,6 +61,11 @@ pub struct Options {
     pub timeout: Duration,
 }
 
+/// Whether a pattern of `--exclude` matches a key.
+pub(crate) fn matches(pattern: &str, key: &[u8]) -> bool {
+    glob_matches(pattern.as_bytes(), key, false)
+}
+
 impl Options {
     /// The namespace of a source database, unless it is left out.
     pub(crate) fn namespace(&self, db: u32) -> Option<String> {
@@ -71,8 +76,7 @@ impl Options {
     }
 
     pub(crate) fn includes_key(&self, db: u32, key: &[u8]) -> bool {
-        let matches = |pattern: &String| glob_matches(pattern.as_bytes(), key, false);
-        self.includes(db) && !self.exclude.iter().any(matches)
+        self.includes(db) && !self.exclude.iter().any(|pattern| matches(pattern, key))
     }
 
     pub(crate) fn includes(&self, db: u32) -> bool {

@@ -2,6 +2,7 @@
 //! values are decoded by `flotilla_eval`.
 
 use crate::error::{Error, Result, shown};
+use crate::samples::Samples;
 use crate::skip::{self, Skipper};
 use crate::value::{DiskFile, EXCLUDE_REMEDY, Record, Shape, Value, module_name};
 use bytes::Bytes;
@@ -98,6 +99,7 @@ pub(crate) struct Summary {
     pub(crate) keys: BTreeMap<u32, u64>,
     /// For each database with consumer groups, the first stream that has some.
     pub(crate) with_groups: BTreeMap<u32, Bytes>,
+    pub(crate) samples: Samples,
     pub(crate) extras: Extras,
 }
 
@@ -192,6 +194,7 @@ impl Summary {
                 let name = &keys.rdb().name;
                 return Err(Error::Failed(format!("{name} has over {DATABASES_MAX} databases")));
             }
+            summary.samples.add(db, &records);
             if let Some(record) = records.iter().find(|record| record.shape.has_groups) {
                 summary.with_groups.entry(db).or_insert_with(|| record.key.clone());
             }

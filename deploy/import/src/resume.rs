@@ -1,8 +1,10 @@
 //! Decides what the stored state of an earlier run means for this one.
 
-use crate::error::{Error, Result};
+use crate::compare::{Side, scan_all};
+use crate::error::{Error, Result, shown};
 use crate::layout::resharded;
-use crate::options::{Existing, Source};
+use crate::options::{Existing, Source, matches};
+use crate::samples;
 use crate::state::{Phase, Report, State};
 use crate::target::Import;
 
@@ -28,6 +30,47 @@ fn flushes_again(import: &mut Import<'_>, stored: &State) -> Result<bool> {
 fn read_one_master(import: &Import<'_>, stored: &State) -> bool {
     let Source::Server(seed) = &import.options.source else { return false };
     import.layout.shards.len() > 1 && stored.source == seed.to_string()
+}
+
+/// Fails while the target has a key that a new pattern of `--exclude` would leave stale or partial.
+/// The importer does not delete it: the pattern may be mistyped, or match the target's own keys.
+fn check_new_patterns(import: &mut Import<'_>, stored: &State) -> Result<()> {
+    let options = import.options;
+    let patterns: Vec<_> = options.exclude.difference(&stored.report.excluded).collect();
+    if patterns.is_empty() {
+        return Ok(());
+    }
+    import.wait_for_previous_run(&stored.client_name);
+    stored.adopted.iter().try_for_each(|db| {
+        scan_all(import, (Side::Target, *db), |import, keys| {
+            let mut pairs = keys.iter().flat_map(|key| patterns.iter().map(move |it| (key, it)));
+            match pairs.find(|(key, pattern)| matches(pattern, key)) {
+                None => Ok(()),
+                Some((key, pattern)) => Err(Error::Failed(format!(
+                    "database {} of the target has the key \"{}\", which the new --exclude \
+                     {pattern:?} would leave stale or partial: delete the keys that match in the \
+                     target, and run the command again",
+                    shown(import.namespace(*db).as_bytes()),
+                    shown(key)
+                ))),
+            }
+        })
+    })
+}
+
+/// Fails unless the result of a finished import still answers this run.
+fn check_result(import: &mut Import<'_>, stored: &State) -> Result<()> {
+    if !stored.report.excluded.is_subset(&import.options.exclude) {
+        return Err(stored.outdated("it left keys out with --exclude"));
+    }
+    if stored.merge && import.options.existing == Existing::Flush {
+        return Err(stored.outdated("it kept the target's own keys with --merge"));
+    }
+    if !import.is_source_unchanged(&stored.write_marks)? {
+        return Err(stored.outdated("the source may have changed since"));
+    }
+    let emptied = samples::emptied(stored, &mut import.workers[0].target)?;
+    emptied.map_or(Ok(()), |why| Err(stored.outdated(&why)))
 }
 
 /// Takes over the stored progress if it belongs to this import. Returns the name of the
@@ -64,12 +107,7 @@ pub(crate) fn resume(import: &mut Import<'_>) -> Result<Option<String>> {
         if !is_same || is_emptied {
             return Ok(None);
         }
-        if !stored.report.excluded.is_subset(&import.options.exclude) {
-            return Err(stored.outdated("it left keys out with --exclude"));
-        }
-        if !import.is_source_unchanged(&stored.write_marks)? {
-            return Err(stored.outdated("the source may have changed since"));
-        }
+        check_result(import, &stored)?;
         import.note(&format!(
             "this import has already finished, at {}; --restart would run it again",
             stored.finished_at()
@@ -88,21 +126,27 @@ pub(crate) fn resume(import: &mut Import<'_>) -> Result<Option<String>> {
     } else if !stored.slots.is_empty() && stored.slots != import.state.slots {
         return Err(resharded());
     } else {
-        for pattern in import.options.exclude.difference(&stored.report.excluded) {
-            import.note(&format!(
-                "warning: the target keeps what was copied of {pattern:?}, which may be stale or \
-                 partial: delete those keys there"
-            ));
+        check_new_patterns(import, &stored)?;
+        if stored.must_flush && stored.phase == Phase::Starting && stored.streams().is_empty() {
+            // The source may have lost its data since `--restart --flush` was interrupted.
+            stored.must_flush = !import.source_databases()?.is_empty();
         }
         stored.report.excluded.clone_from(&import.options.exclude);
         import.note("resuming the import");
     }
     stored.client_name.clone_from(&import.state.client_name);
     stored.targets.clone_from(&import.state.targets);
-    let Report { databases, libraries, comparison, excluded, .. } =
+    stored.target_urls.clone_from(&import.state.target_urls);
+    let Report { databases, libraries, comparison, excluded, stale_snapshot_at, .. } =
         std::mem::take(&mut stored.report);
-    stored.report =
-        Report { databases, libraries, comparison, excluded, ..import.state.report.clone() };
+    stored.report = Report {
+        databases,
+        libraries,
+        comparison,
+        excluded,
+        stale_snapshot_at,
+        ..import.state.report.clone()
+    };
     import.state = stored;
     Ok(interrupted)
 }

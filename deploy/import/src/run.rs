@@ -2,11 +2,11 @@
 
 use crate::error::Result;
 use crate::options::{Observer, Options, Source};
-use crate::rdb::{Position, Rdb};
+use crate::rdb::{Position, Rdb, Summary};
 use crate::resume::{mismatch, resume};
 use crate::state::{Dir, Phase, Report};
 use crate::target::Import;
-use crate::{compare, input, live, load, scan, snapshot};
+use crate::{compare, input, live, load, samples, scan, snapshot};
 use flotilla_base::clock::wall_ms;
 
 /// Runs or resumes an import. Differences are in the report, and are no error.
@@ -50,7 +50,9 @@ fn copy(import: &mut Import<'_>, file: Option<Rdb>) -> Result<()> {
     }
     match file {
         Some(rdb) => copy_and_compare(import, &[rdb])?,
-        None if import.options.follow => live::follow(import)?,
+        None if import.options.follow => {
+            live::follow(import).inspect_err(|_| note_stored_snapshot(import))?
+        }
         None => copy_once(import)?,
     }
     (import.state.phase, import.state.finished_ms) = (Phase::Finished, Some(wall_ms()));
@@ -59,6 +61,17 @@ fn copy(import: &mut Import<'_>, file: Option<Rdb>) -> Result<()> {
         // The source may be the snapshot that an earlier import has left.
         Source::File(path) if import.dir.contains(path) => Ok(()),
         _ => import.dir.remove_data(),
+    }
+}
+
+/// If the source has lost its data, the stored snapshot is the only whole copy.
+fn note_stored_snapshot(import: &Import<'_>) {
+    if matches!(import.state.phase, Phase::Copying(_)) {
+        import.note(&format!(
+            "the target has only a part of the snapshot. If the source has lost its data, do not \
+             use --restart: import each file {}* with --merge and another --dir",
+            import.dir.snapshot(0).display()
+        ));
     }
 }
 
@@ -73,6 +86,11 @@ fn inspect(import: &mut Import<'_>, file: Option<Rdb>) -> Result<()> {
             Phase::Starting => import.check_namespaces()?,
             Phase::Copying(_) | Phase::Copied => return import.check_namespaces(),
         }
+    } else if let Ok(Some(stored)) = import.dir.read()
+        && stored.is_same_import(&import.state)
+    {
+        // The source may have lost a whole database, which `--restart --flush` would empty too.
+        import.state.adopted = stored.adopted;
     }
     let files = match file {
         Some(rdb) => vec![rdb],
@@ -81,10 +99,7 @@ fn inspect(import: &mut Import<'_>, file: Option<Rdb>) -> Result<()> {
         None => snapshot::temporary(import)?,
     };
     let summary = load::check(import, &files)?;
-    if !options.copy {
-        import.state.report.comparison = Some(compare::with_rdb(import, &files, &summary)?);
-    }
-    Ok(())
+    if options.copy { Ok(()) } else { compare_with_files(import, &files, &summary) }
 }
 
 fn compare_with_server(import: &mut Import<'_>) -> Result<()> {
@@ -103,7 +118,7 @@ fn copy_once(import: &mut Import<'_>) -> Result<()> {
         if is_starting {
             snapshot::take(import)?;
         } else if !import.is_source_unchanged(&import.state.write_marks.clone())? {
-            import.note("warning: the source may have changed since the snapshot of the first run");
+            return copy_stale_snapshot(import);
         }
         let files = snapshot::open(import)?;
         return copy_and_compare(import, &files);
@@ -118,20 +133,51 @@ fn copy_once(import: &mut Import<'_>) -> Result<()> {
     let compares = import.options.compare || !import.state.adopted.is_empty();
     let summary = scan::check(import)?;
     scan::copy(import, &summary)?;
-    if compares { compare_with_server(import) } else { Ok(()) }
+    let marks = import.state.write_marks.clone();
+    // A scan can miss a key that is renamed meanwhile.
+    if !marks.is_empty() && !import.is_source_unchanged(&marks)? {
+        import.note("the source may have been written to during the scan, so it is compared");
+    } else if !compares {
+        return samples::check_copy(import);
+    }
+    compare_with_server(import)
+}
+
+/// Finishes the snapshot of an earlier run, which may be the only copy by now. If the source's
+/// writers have stopped since, the operator expects its final state, so that is compared.
+fn copy_stale_snapshot(import: &mut Import<'_>) -> Result<()> {
+    let (at, marks) = (import.state.snapshot_at(), import.write_marks()?);
+    import.note(&format!("warning: the source may have changed since the snapshot of {at}"));
+    let files = snapshot::open(import)?;
+    let summary = copy_files(import, &files)?;
+    if import.is_source_unchanged(&marks)? {
+        import.note("the source is idle now, so the target is compared with it");
+        return compare_with_server(import);
+    }
+    import.state.report.stale_snapshot_at = Some(at);
+    compare_with_files(import, &files, &summary)
 }
 
 fn copy_and_compare(import: &mut Import<'_>, files: &[Rdb]) -> Result<()> {
+    let summary = copy_files(import, files)?;
+    compare_with_files(import, files, &summary)
+}
+
+fn copy_files(import: &mut Import<'_>, files: &[Rdb]) -> Result<Summary> {
     let summary = load::check(import, files)?;
     match import.state.phase {
         Phase::Starting => {
             load::copy(import, (files, &summary), Position::START, |_, _, _| Ok(()))?
         }
         Phase::Copying(from) => load::copy(import, (files, &summary), from, |_, _, _| Ok(()))?,
-        Phase::Copied | Phase::Finished => {}
+        Phase::Copied | Phase::Finished => load::confirm(import, &summary)?,
     }
+    Ok(summary)
+}
+
+fn compare_with_files(import: &mut Import<'_>, files: &[Rdb], summary: &Summary) -> Result<()> {
     if import.options.compare {
-        import.state.report.comparison = Some(compare::with_rdb(import, files, &summary)?);
+        import.state.report.comparison = Some(compare::with_rdb(import, files, summary)?);
     }
     Ok(())
 }

@@ -7,10 +7,12 @@ use crate::error::Result;
 use crate::load;
 use crate::options::Event;
 use crate::rdb::Summary;
+use crate::samples::Samples;
 use crate::target::Import;
 use crate::value::Record;
 use crate::write::write;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::time::Instant;
 
 /// Reads all keys, and passes them to `each` with their namespace.
@@ -21,6 +23,7 @@ fn read_all(
     each: impl Fn(&mut Worker, &str, &[Record]) -> Result<()> + Sync,
 ) -> Result<Summary> {
     let (mut summary, shards) = (Summary::default(), import.shards());
+    let samples = Mutex::new(Samples::default());
     for (shard, db) in shards.flat_map(|shard| databases.iter().map(move |db| (shard, *db))) {
         let namespace = import.namespace(db);
         compare::scan(import, (Side::Source(shard), db), |import, keys| {
@@ -28,6 +31,7 @@ fn read_all(
             let read = parallel(&mut import.workers, jobs, |worker, keys: &[Bytes]| {
                 let (records, _) = fetch(worker, (shard, db), keys)?;
                 each(worker, &namespace, &records)?;
+                samples.lock().add(db, &records);
                 let with_groups = records.iter().find(|record| record.shape.has_groups);
                 Ok((records.len() as u64, with_groups.map(|record| record.key.clone())))
             })?;
@@ -40,7 +44,7 @@ fn read_all(
             Ok(())
         })?;
     }
-    import.check_source().map(|_| summary)
+    import.check_source().map(|_| Summary { samples: samples.into_inner(), ..summary })
 }
 
 /// Checks every value, and that the target can take it. Changes nothing.
@@ -58,6 +62,7 @@ pub(crate) fn copy(import: &mut Import<'_>, summary: &Summary) -> Result<()> {
     let copied = read_all(import, ("copying", total), databases, |worker, namespace, records| {
         write(&mut worker.target, namespace, records, &[])
     })?;
+    import.state.samples = copied.samples;
     import.state.report.keys_copied = copied.keys.values().sum();
     import.state.report.copy_seconds = started.elapsed().as_secs_f64();
     Ok(())

@@ -32,7 +32,7 @@ impl Info {
 
     /// Fails unless the server is the plain port of a Flotilla node.
     pub(crate) fn of_target(target: &mut Connection) -> Result<Info> {
-        let info = Info(target.ask(&[b"INFO", b"server"])?);
+        let info = Info(target.ask(&[b"INFO", b"server", b"flotilla"])?);
         let is_flotilla = match &info.0 {
             Reply::Error(line) if line.starts_with(b"NOAUTH") => {
                 return Err(target.refusal("INFO", line));
@@ -73,6 +73,18 @@ impl Info {
 
     pub(crate) fn is_flotilla(&self) -> bool {
         self.field("flotilla_version").is_some()
+    }
+
+    /// Whether two nodes of Flotilla certainly hold different data. Standalone nodes all have the
+    /// same cluster and the same name.
+    pub(crate) fn is_unrelated_to(&self, other: &Info) -> bool {
+        let is_same = |name| {
+            let [own, theirs] = [self, other].map(|it| it.field(name).filter(|it| !it.is_empty()));
+            Some(own? == theirs?)
+        };
+        is_same("cluster_id") == Some(false)
+            || is_same("flotilla_cluster") == Some(false)
+            || is_same("flotilla_node") == Some(true) && is_same("run_id") == Some(false)
     }
 
     /// Texts that each change with every write, so one that is unchanged proves that there was

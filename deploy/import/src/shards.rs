@@ -80,9 +80,13 @@ impl Import<'_> {
         Ok(infos)
     }
 
+    pub(crate) fn write_marks(&mut self) -> Result<BTreeSet<String>> {
+        Ok(self.check_source()?.iter().flat_map(Info::write_marks).collect())
+    }
+
     /// Records what a later run needs to tell whether the source was written to after now.
     pub(crate) fn mark_source(&mut self) -> Result<()> {
-        self.state.write_marks = self.check_source()?.iter().flat_map(Info::write_marks).collect();
+        self.state.write_marks = self.write_marks()?;
         self.state.urls = self.layout.shards.iter().map(|shard| shard.endpoint.url()).collect();
         Ok(())
     }

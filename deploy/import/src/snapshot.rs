@@ -9,6 +9,7 @@ use crate::replica::{self, Receiver, Receiving, Start};
 use crate::state::{Phase, StreamPosition};
 use crate::target::Import;
 use crate::value::DiskFile;
+use flotilla_base::clock::wall_ms;
 use std::fs::File;
 
 /// Writes a new snapshot to `out`. Returns the connection, on which the stream follows.
@@ -47,6 +48,7 @@ pub(crate) fn temporary(import: &Import<'_>) -> Result<Vec<Rdb>> {
 pub(crate) fn take(import: &mut Import<'_>) -> Result<Vec<Receiving>> {
     import.check_namespaces()?;
     import.mark_source()?;
+    import.state.snapshot_ms = Some(wall_ms());
     // The stored state must not describe the old data while it is being replaced.
     import.save()?;
     import.dir.remove_data()?;

@@ -3,6 +3,7 @@
 use crate::cluster::Slots;
 use crate::error::{Error, Result};
 use crate::rdb::{Position, is_default};
+use crate::samples::Samples;
 use flotilla_base::files;
 use flotilla_base::time::format_time;
 use serde::{Deserialize, Serialize};
@@ -71,6 +72,9 @@ pub struct Report {
     /// The patterns of the keys that were left out.
     #[serde(default, skip_serializing_if = "is_default")]
     pub excluded: BTreeSet<String>,
+    /// When the snapshot was taken, if that was in an earlier run and the source has changed since.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stale_snapshot_at: Option<String>,
     /// Absent if there was no comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,
@@ -133,12 +137,24 @@ pub(crate) struct State {
     /// The shards' URLs, without passwords.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) urls: Vec<String>,
+    /// The same for the target's nodes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) target_urls: Vec<String>,
+    /// Keys that the target must have once they are copied.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) samples: Samples,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) snapshot_ms: Option<u64>,
     /// The shards' write marks for the data that was copied.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) write_marks: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) finished_ms: Option<u64>,
     pub(crate) report: Report,
+}
+
+fn shown_time(ms: Option<u64>) -> String {
+    ms.map_or_else(|| "an unknown time".to_owned(), format_time)
 }
 
 impl State {
@@ -162,12 +178,21 @@ impl State {
     }
 
     pub(crate) fn finished_at(&self) -> String {
-        self.finished_ms.map_or_else(|| "an unknown time".to_owned(), format_time)
+        shown_time(self.finished_ms)
+    }
+
+    pub(crate) fn snapshot_at(&self) -> String {
+        shown_time(self.snapshot_ms)
+    }
+
+    /// The flags that copy everything again.
+    pub(crate) fn restart_flags(&self) -> &'static str {
+        if self.merge { "--restart" } else { "--restart --flush" }
     }
 
     /// The error for a finished import whose result may no longer hold.
     pub(crate) fn outdated(&self, why: &str) -> Error {
-        let again = if self.merge { "--restart" } else { "--restart --flush" };
+        let again = self.restart_flags();
         Error::Failed(format!(
             "this import finished at {}, and {why}. Nothing was copied or compared now. If that \
              was a rehearsal, run the import with {again}, which replaces the target's keys",

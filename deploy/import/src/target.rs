@@ -1,6 +1,7 @@
 //! Prepares the target's namespaces, and keeps the state of one run.
 
 use crate::client::{Client, Connection, RETRY_PAUSE, Worker};
+use crate::endpoint::Endpoint;
 use crate::error::{Error, Result, shown};
 use crate::layout::Layout;
 use crate::options::{Event, Existing, Observer, Options, Source};
@@ -50,13 +51,23 @@ fn check_targets(options: &Options, layout: &Layout) -> Result<()> {
         layout.shards.iter().flat_map(|shard| &shard.run_id).any(|id| info.is("run_id", id))
     };
     let mut outcome = Err(Error::Usage("there is no target".to_owned()));
+    let mut answered: Vec<(&Endpoint, Info)> = Vec::new();
     for endpoint in &options.targets {
         match Connection::open("target", endpoint).and_then(|mut node| Info::of_target(&mut node)) {
             Ok(info) if overlaps && is_source(&info) => {
                 let why = "is the source: check the host and the port in --to";
                 return Err(Error::Usage(format!("the target {endpoint} {why}")));
             }
-            Ok(_) => outcome = Ok(()),
+            Ok(info) => {
+                if let Some((other, _)) = answered.iter().find(|it| it.1.is_unrelated_to(&info)) {
+                    return Err(Error::Usage(format!(
+                        "the targets {other} and {endpoint} are not nodes of one cluster, so each \
+                         would get a part of the keys: check --to"
+                    )));
+                }
+                answered.push((endpoint, info));
+                outcome = Ok(());
+            }
             Err(error @ Error::Unavailable(_)) => outcome = outcome.or(Err(error)),
             Err(error) => return Err(error),
         }
@@ -78,6 +89,7 @@ fn new_state(options: &Options, layout: &Layout, checksum: Option<u64>) -> State
     let mut state = State::new(source, targets, options.databases.clone(), merge);
     state.client_name =
         format!("flotilla-import-{}-{}", std::process::id(), flotilla_base::clock::wall_ms());
+    state.target_urls = options.targets.iter().map(Endpoint::url).collect();
     (state.nodes, state.slots) = (layout.nodes.clone(), layout.slots());
     state.report.excluded.clone_from(&options.exclude);
     state.report.masters_left_out.clone_from(&layout.left_out);

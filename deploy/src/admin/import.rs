@@ -158,6 +158,14 @@ impl ImportArgs {
         })
     }
 
+    fn target_access(&self) -> anyhow::Result<Access> {
+        Ok(Access {
+            password: password(self.to_password_file.as_deref(), "FLOTILLA_TO_PASSWORD")?,
+            ca: self.to_ca.clone(),
+            identity: self.to_cert.clone().zip(self.to_key.clone()),
+        })
+    }
+
     fn source(&self) -> anyhow::Result<Source> {
         let from = self.from.as_deref().unwrap_or_default();
         // A mistyped URL must not be echoed as the name of a missing file.
@@ -175,12 +183,7 @@ impl ImportArgs {
     }
 
     fn options(&self) -> anyhow::Result<Options> {
-        let source = self.source()?;
-        let access = Access {
-            password: password(self.to_password_file.as_deref(), "FLOTILLA_TO_PASSWORD")?,
-            ca: self.to_ca.clone(),
-            identity: self.to_cert.clone().zip(self.to_key.clone()),
-        };
+        let (source, access) = (self.source()?, self.target_access()?);
         let targets: Result<Vec<_>, _> =
             self.to.iter().map(|url| Endpoint::parse(url, &access)).collect();
         let targets = targets.map_err(|error| Exit::usage(format!("--to: {error}")))?;
@@ -251,6 +254,9 @@ fn print(report: &Report, args: &ImportArgs) {
     for pattern in &report.excluded {
         println!("left out: keys that match {pattern:?}");
     }
+    if let Some(at) = &report.stale_snapshot_at {
+        println!("this is the snapshot of {at}, without the source's later writes");
+    }
     for (db, keys) in &report.databases {
         println!("database {db}: {keys} keys");
     }
@@ -292,7 +298,10 @@ pub fn run(args: &ImportArgs) -> anyhow::Result<ExitCode> {
     let screen = Screen::default();
     let show = move |event: Event<'_>| screen.show(event);
     let outcome = match args.cutover {
-        true => flotilla_import::cut_over(&args.dir, args.dry_run, &args.source_access()?, &show),
+        true => {
+            let access = [args.source_access()?, args.target_access()?];
+            flotilla_import::cut_over(&args.dir, args.dry_run, &access, &show)
+        }
         false => flotilla_import::run(&args.options()?, &show),
     };
     // This ends the progress bar.

@@ -3,6 +3,7 @@
 mod inputs;
 pub mod parts;
 mod redis_cluster;
+mod resume;
 mod sources;
 
 use crate::harness::{

@@ -106,6 +106,9 @@ fn every_mode_reads_all_slots_or_refuses() {
     }
     assert_equal(masters, &target);
 
+    let last = ["--from", &masters[2].url, "--to", &target.url];
+    refused(dir, &last, 1, "an import of only one master");
+
     let args = [&args[..], &["--flush"]].concat();
     let mut importer = follower(dir, &args);
     caught_up(&mut importer, masters, &target);
@@ -157,4 +160,50 @@ fn following_continues_after_a_planned_failover_and_a_lost_master() {
     cut_over(dir, &mut importer);
     assert_equal(masters(0), &target);
     assert!(nodes[1].run("INFO stats").contains("sync_full:1\r"));
+}
+
+/// The first master fails while the importer has keys to read from it.
+fn a_failed_master_delays_no_other(failure: &str) {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, nodes) = (temp.path(), cluster(temp.path()));
+    let target = Server::node(dir, &[]);
+    let masters = |first: usize| [first, 1, 2].map(|n| &nodes[n]);
+    masters(0).iter().for_each(|master| master.shows("CLUSTER NODES", "slave"));
+    nodes[3].run("CONFIG SET cluster-replica-no-failover yes");
+    // No wait of the importer's may end by its timeout.
+    let args = ["--from", &nodes[0].url, "--to", &target.url, "--timeout", "1h"];
+    let mut importer = follower(dir, &args);
+    caught_up(&mut importer, masters(0), &target);
+    signal("-STOP", importer.pid());
+    nodes[0].run("SET {b}pending 1");
+    let mut replica = nodes[3].client(0);
+    replica.call(&["READONLY"]);
+    replica.becomes(&["EXISTS", "{b}pending"], "1");
+    signal(failure, nodes[0].pid());
+    signal("-CONT", importer.pid());
+    if failure == "-STOP" {
+        // Only the cluster can tell a frozen master from a slow one.
+        nodes[1..].iter().for_each(|node| drop(node.run("CONFIG SET cluster-node-timeout 2000")));
+    }
+    for round in ["1", "2"] {
+        nodes[1].run(&format!("SET {{c}}meanwhile {round}"));
+        target.client(0).becomes(&["GET", "{c}meanwhile"], round);
+    }
+    nodes[3].run("CLUSTER FAILOVER TAKEOVER");
+    caught_up(&mut importer, masters(3), &target);
+    cut_over(dir, &mut importer);
+    assert_equal(masters(3), &target);
+    assert_eq!(target.run("GET {b}pending"), "1");
+}
+
+#[test]
+fn a_crashed_master_delays_no_other() {
+    a_failed_master_delays_no_other("-KILL");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_frozen_master_delays_no_other_once_the_cluster_has_noticed() {
+    a_failed_master_delays_no_other("-STOP");
 }
