@@ -12,12 +12,14 @@ use crate::serve;
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use flotilla_base::time::{NANOS_PER_MS, Nanos, format_time};
+use flotilla_client::resp::info_field;
 use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
 use flotilla_import::{Endpoint, Error, Session};
+use flotilla_topology::api::{ClusterStatus, LinkState};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
-use flotilla_topology::duration::DurationError;
 use flotilla_topology::slot::SLOT_COUNT;
 use std::ffi::OsString;
+use std::fmt;
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
@@ -61,7 +63,8 @@ pub struct CleanArgs {
     /// Use the time of a key's last write instead of a time in its name. Synced namespaces only.
     #[arg(long, requires = "times", conflicts_with_all = ["field", "separator"])]
     written: bool,
-    /// Do not ask on a terminal before deleting all keys, or with an age in `m` or `M`.
+    /// Do not ask on a terminal before deleting all keys, with an age in `m` or `M`, or with a
+    /// cut-off that is not in the past.
     #[arg(long)]
     yes: bool,
     /// Print the result as JSON.
@@ -80,18 +83,59 @@ pub struct CleanArgs {
 #[derive(Debug, Clone, Copy)]
 struct Age {
     duration: Duration,
-    /// Its only unit is `m` (minutes) or `M` (months).
+    /// It has the unit `m` (minutes) or `M` (months), and no hours or seconds that show which.
     is_ambiguous: bool,
 }
 
-fn parse_age(text: &str) -> Result<Age, DurationError> {
+fn parse_age(text: &str) -> Result<Age, String> {
     let duration = parse_period(text)?;
-    let unit: String = text.chars().filter(|it| it.is_alphabetic()).collect();
-    if unit == "m" {
-        let (minutes, months) = (text.replace('m', "min"), text.replace('m', "months"));
-        eprintln!("warning: `{text}` means minutes: write `{minutes}` or `{months}`");
+    let units = || text.split(|it: char| !it.is_alphabetic());
+    let is_clock_time = units().any(|unit| unit.starts_with(['h', 'H', 's', 'S']));
+    let has_unit = |name| !is_clock_time && units().any(|unit| unit == name);
+    if has_unit("m") {
+        eprintln!("warning: in `{text}`, m means minutes: write `min` or `months`");
     }
-    Ok(Age { duration, is_ambiguous: unit.eq_ignore_ascii_case("m") })
+    Ok(Age { duration, is_ambiguous: has_unit("m") || has_unit("M") })
+}
+
+/// A node's plain port.
+struct Target {
+    address: String,
+    /// The names of the cluster and the node that PD has at this address.
+    expected: Option<[String; 2]>,
+}
+
+impl Target {
+    /// An address that is right for the cluster's clients may lead to another server from here.
+    fn check(&self, session: &mut Session) -> Result<(), Error> {
+        let Some(expected) = &self.expected else { return Ok(()) };
+        let info = match session.call(&["INFO", "flotilla"], &[]) {
+            Err(Error::Failed(why)) if why.contains("NOPERM") => {
+                eprintln!("warning: without INFO, this user cannot check that it reached {self}");
+                return Ok(());
+            }
+            info => info?,
+        };
+        let found = ["flotilla_cluster", "flotilla_node"]
+            .map(|field| info_field(&info, field).unwrap_or_default());
+        if found == *expected {
+            return Ok(());
+        }
+        let [cluster, node] = found;
+        Err(Error::Unavailable(format!(
+            "expected {self}, but node `{node}` of cluster `{cluster}` answers there: nothing was \
+             deleted; pass --node with an address that reaches the cluster from this machine"
+        )))
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some([cluster, node]) = &self.expected {
+            write!(out, "node `{node}` of cluster `{cluster}` at ")?;
+        }
+        out.write_str(&self.address)
+    }
 }
 
 impl CleanArgs {
@@ -126,16 +170,18 @@ impl CleanArgs {
     }
 
     /// Asks a person at a terminal before a clean that is easy to start by mistake.
-    fn confirm(&self, clean: &BulkClean) -> anyhow::Result<()> {
+    fn confirm(&self, clean: &BulkClean, target: &Target, now_ms: u64) -> anyhow::Result<()> {
         let has_range = self.from.is_some() || self.to.is_some() || clean.time_ranges().count() > 0;
         let is_everything = self.all_keys && !has_range;
-        let is_risky = is_everything || self.older_than.is_some_and(|age| age.is_ambiguous);
+        let is_risky = is_everything
+            || self.older_than.is_some_and(|age| age.is_ambiguous)
+            || clean.reaches_the_present(now_ms);
         let is_attended = io::stdin().is_terminal() && io::stderr().is_terminal();
         if !is_risky || !is_attended || self.yes || self.json || clean.dry_run {
             return Ok(());
         }
         let which = if is_everything { "ALL" } else { "these" };
-        eprint!("Delete {which} keys of namespace `{}`? [y/N] ", self.namespace);
+        eprint!("Delete {which} keys of namespace `{}` through {target}? [y/N] ", self.namespace);
         let mut answer = String::new();
         io::stdin().read_line(&mut answer)?;
         match answer.trim().to_lowercase().as_str() {
@@ -144,35 +190,66 @@ impl CleanArgs {
         }
     }
 
-    /// The plain ports to try: that of --node, or those of the cluster's live nodes.
-    fn addresses(&self) -> anyhow::Result<Vec<String>> {
-        if let Some(node) = &self.node {
-            return Ok(vec![node.clone()]);
-        }
-        let (pds, files, _) = self.operator.find(None)?;
-        let nodes = serve::block_on(link::status(pds, files))?.map.nodes;
-        Ok(nodes.into_iter().filter(|node| node.alive).map(|node| node.addresses.resp).collect())
+    /// Never `0`, which means the user's default namespace and so may be another one.
+    fn namespace_name(&self) -> &str {
+        if self.namespace == "0" { DEFAULT_NAMESPACE } else { &self.namespace }
     }
 
-    fn connect(&self) -> anyhow::Result<Session> {
+    /// The plain ports to try: that of --node, or those of the cluster's live nodes.
+    fn targets(&self) -> anyhow::Result<Vec<Target>> {
+        if let Some(node) = &self.node {
+            return Ok(vec![Target { address: node.clone(), expected: None }]);
+        }
+        let (pds, files, _) = self.operator.find(None)?;
+        let status = serve::block_on(link::status(pds, files))?;
+        warn_of_stopped_links(&status, self.namespace_name());
+        let map = status.map;
+        let targets = map.nodes.into_iter().filter(|node| node.alive).map(|node| Target {
+            address: node.addresses.resp,
+            expected: Some([map.name.clone(), node.name]),
+        });
+        Ok(targets.collect())
+    }
+
+    fn connect(&self) -> anyhow::Result<(Session, Target)> {
         let access = self.login.access()?;
         let scheme = if access.ca.is_some() { "rediss" } else { "redis" };
-        // By name, because `0` means the user's default namespace, which may be another one.
-        let namespace = if self.namespace == "0" { DEFAULT_NAMESPACE } else { &self.namespace };
         let mut failure = Error::Unavailable("the cluster has no live node".to_owned());
-        for address in self.addresses()? {
+        for target in self.targets()? {
+            let address = &target.address;
             // A path would look as if it chose the database, and the clean would run in another.
             if address.contains(['/', '@']) {
                 return Err(Exit::usage("--node takes host:port; use --namespace and --user"));
             }
             let endpoint = Endpoint::parse(&format!("{scheme}://{address}"), &access);
-            match endpoint.and_then(|it| Session::open(it, self.login.user.as_deref(), namespace)) {
-                Ok(session) => return Ok(session),
+            let user = self.login.user.as_deref();
+            let session = endpoint.and_then(|it| Session::open(it, user, self.namespace_name()));
+            match session.and_then(|mut it| target.check(&mut it).map(|()| it)) {
+                Ok(session) => return Ok((session, target)),
                 Err(error @ Error::Unavailable(_)) => failure = error,
                 Err(error) => return Err(exit_of(&error, "")),
             }
         }
         Err(exit_of(&failure, ""))
+    }
+}
+
+/// A clean sees only this cluster's keys, so it cannot finish the job for a peer that is cut off.
+fn warn_of_stopped_links(status: &ClusterStatus, namespace: &str) {
+    let map = &status.map;
+    let id = map.namespaces.iter().find(|info| info.spec.name == namespace).map(|info| info.id);
+    let is_own = |group| map.groups.iter().any(|it| it.id == group && Some(it.namespace) == id);
+    for peer in map.peers.iter().filter(|peer| peer.counts()) {
+        let mut links = status.links.iter().filter(|it| it.peer == peer.id && is_own(it.group));
+        let stopped = links.find(|it| !matches!(it.state, LinkState::Live | LinkState::CatchingUp));
+        if let Some(link) = stopped {
+            eprintln!(
+                "warning: the link with cluster `{}` is {}, so keys that only it has will stay: \
+                 repeat the clean when `flotilla lag` shows the link as live",
+                peer.name,
+                link.state.word()
+            );
+        }
     }
 }
 
@@ -224,12 +301,17 @@ fn print_cut_offs(clean: &BulkClean) {
 
 /// Runs `flotilla clean`.
 pub fn run(args: &CleanArgs) -> anyhow::Result<ExitCode> {
-    let clean = args.selection(flotilla_base::clock::wall_ms()).map_err(Exit::usage)?;
+    let now_ms = flotilla_base::clock::wall_ms();
+    let clean = args.selection(now_ms).map_err(Exit::usage)?;
     if !args.json {
         print_cut_offs(&clean);
     }
-    args.confirm(&clean)?;
-    let CleanStep { matched, untimed, .. } = walk(&mut args.connect()?, &clean)?;
+    if clean.reaches_the_present(now_ms) {
+        eprintln!("warning: the cut-off is not in the past, so it spares no recent key");
+    }
+    let (mut session, target) = args.connect()?;
+    args.confirm(&clean, &target, now_ms)?;
+    let CleanStep { matched, untimed, .. } = walk(&mut session, &clean)?;
     if args.json {
         let report = serde_json::json!({
             "namespace": args.namespace,
@@ -269,6 +351,16 @@ mod tests {
     fn selection(line: &str) -> Option<String> {
         let line = Line::try_parse_from(["clean"].into_iter().chain(line.split(' '))).ok()?;
         Some(line.args.selection(1_700_000_000_000).ok()?.to_string().replace('\'', ""))
+    }
+
+    #[test]
+    fn an_m_is_ambiguous_unless_hours_or_seconds_stand_beside_it() {
+        for text in ["6m", "6M", "1y6m", "1y 6M", "6m15d"] {
+            assert!(parse_age(text).unwrap().is_ambiguous, "{text}");
+        }
+        for text in ["1h30m", "5m 30s", "6min", "6months", "500ms", "30d"] {
+            assert!(!parse_age(text).unwrap().is_ambiguous, "{text}");
+        }
     }
 
     #[test]

@@ -77,12 +77,17 @@ fn risky_cleans_ask_only_on_a_terminal(address: &str) {
     let on_terminal =
         r#"echo "$ANSWER" | script -qec '"$BIN" clean --node $NODE $FLAGS' /dev/null"#;
     let in_script = r#""$BIN" clean --node $NODE $FLAGS"#;
+    let future = format!("--prefix t: --before {}", flotilla_base::clock::wall_ms() + 86_400_000);
     for (shell, flags, answer, shown, left) in [
         (on_terminal, "--all-keys", "", "Delete ALL keys", "1"),
         (on_terminal, "--all-keys", "y", "deleted 1 keys", "0"),
         (on_terminal, "--all-keys --yes", "n", "deleted 1 keys", "0"),
         (on_terminal, "--prefix t: --older-than 6M", "n", "with a time before 20", "1"),
-        (in_script, "--prefix t: --older-than 6m", "", "`6m` means minutes", "0"),
+        (on_terminal, "--prefix t: --older-than 1y6m", "n", "m means minutes", "1"),
+        (on_terminal, &future, "n", "the cut-off is not in the past", "1"),
+        (on_terminal, "--prefix t: --older-than 0d", "n", "the cut-off is not in the past", "1"),
+        (in_script, "--prefix t: --older-than 30", "", "30d or 6months", "1"),
+        (in_script, "--prefix t: --older-than 6m", "", "in `6m`, m means minutes", "0"),
         (in_script, "--prefix t: --since 2020-01-01 --to 2020-03-01", "", "--before", "1"),
         (in_script, "--all-keys", "", "deleted 1 keys", "0"),
     ] {
@@ -113,13 +118,39 @@ fn a_clean_by_write_time_spares_what_another_region_has_rewritten() {
     let refusal = ask(&mut east, &line);
     assert!(refusal.contains("needs the latest writes of cluster west"), "{refusal}");
     assert_eq!(ask(&mut east, &format!("{line} DRYRUN")), "3");
+    eventually("a clean by name warns that it may miss keys", || {
+        let text = said(&demo.tool(&["clean", "--cluster", "east", "--prefix", "other:"]));
+        if text.contains("keys that only it has will stay") { Ok(()) } else { Err(text) }
+    });
     demo.ctl(&["heal"]);
     east.becomes(&line.split(' ').collect::<Vec<_>>(), "0");
     for redis in [&mut east, &mut west] {
         redis.becomes(&["EXISTS", "s:stale"], "0");
         assert_eq!([ask(redis, "GET s:string"), ask(redis, "HLEN s:hash")], ["new", "2"]);
     }
+    another_server_at_the_nodes_address_is_not_cleaned(&demo);
     demo.stop();
+}
+
+/// From the operator's machine, an advertised address may lead somewhere else.
+fn another_server_at_the_nodes_address_is_not_cleaned(demo: &Demo) {
+    let file = demo.config("east-n1");
+    let mut config: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
+    let mut advertise = config.get("advertise").unwrap_or(&config["listen"]).clone();
+    advertise["resp"] = demo.cluster("west")["nodes"][0]["resp"].as_str().unwrap().into();
+    advertise.as_table_mut().unwrap().remove("api");
+    config.insert("advertise".into(), advertise);
+    std::fs::write(&file, config.to_string()).unwrap();
+    demo.ctl(&["kill", "east-n1"]);
+    demo.ctl(&["restart", "east-n1"]);
+    let clean = |more: &[&str]| {
+        let output = demo.tool(&[&["clean", "--cluster", "east", "--all-keys"], more].concat());
+        let is_refused = said(&output).contains("node `west-n1` of cluster `west` answers there");
+        if is_refused { Ok(output.status.code()) } else { Err(said(&output)) }
+    };
+    eventually("PD has the new address", || clean(&["--dry-run"]));
+    assert_eq!(clean(&[]), Ok(Some(3)));
+    assert_eq!(ask(&mut demo.redis("west", 0), "DBSIZE"), "2");
 }
 
 fn watches_and_subscribers_see_the_deletes(address: &str) {

@@ -1,6 +1,6 @@
 //! Selections that are well formed, but almost certainly select more than was meant.
 
-use super::options::{BulkClean, quoted};
+use super::options::{BulkClean, KeyTime, quoted};
 use flotilla_base::time::{self, NANOS_PER_DAY, NANOS_PER_MS, Nanos};
 
 /// How far in the future a range that starts in the past may end.
@@ -22,13 +22,39 @@ impl BulkClean {
                 ));
             }
             if range.start <= 0 {
-                check_not_a_date("FROM", &self.from, "start (--since)")?;
+                self.check_not_a_date("FROM", &self.from, "start (--since)")?;
             }
             if range.end == Nanos::MAX {
-                check_not_a_date("TO", to, "end (--before)")?;
+                self.check_not_a_date("TO", to, "end (--before)")?;
             }
         }
         Ok(())
+    }
+
+    /// Whether a time range starts in the past and has an end that is not in the past.
+    pub fn reaches_the_present(&self, now_ms: u64) -> bool {
+        let now = Nanos::from(now_ms) * NANOS_PER_MS;
+        let mut ranges = self.time_ranges();
+        ranges.any(|range| range.start <= now && (now..Nanos::MAX).contains(&range.end))
+    }
+
+    fn check_not_a_date(&self, option: &str, bound: &[u8], side: &str) -> Result<(), String> {
+        let is_date = match time::bound(bound) {
+            Some(_) => bound.get(4) == Some(&b'-'),
+            // `20260301`, `2026/03/01` and `now` sort after every Unix time.
+            None => {
+                self.time.as_ref().is_some_and(KeyTime::starts_the_name)
+                    && matches!(bound, [b'2', b'0', ..] | [b'A'..=b'Z' | b'a'..=b'z', ..])
+            }
+        };
+        if !is_date {
+            return Ok(());
+        }
+        Err(format!(
+            "{option} compares names byte by byte, not times: give {} as the time range's {side}, \
+             in the form 2026-03-01",
+            quoted(bound)
+        ))
     }
 
     /// A bound can start with a prefix of one byte by chance.
@@ -41,15 +67,5 @@ impl BulkClean {
             )),
             None => Ok(()),
         }
-    }
-}
-
-fn check_not_a_date(option: &str, bound: &[u8], side: &str) -> Result<(), String> {
-    match bound.get(4) == Some(&b'-') && time::bound(bound).is_some() {
-        true => Err(format!(
-            "{option} compares names byte by byte, not times: give {} as the time range's {side}",
-            quoted(bound)
-        )),
-        false => Ok(()),
     }
 }

@@ -52,6 +52,11 @@ pub(super) struct KeyTime {
 }
 
 impl KeyTime {
+    /// Whether the time follows the prefix directly.
+    pub(super) fn starts_the_name(&self) -> bool {
+        self.skipped == 0
+    }
+
     /// Whether the time in a name, given without its prefix, is in the range. `None` if it has no
     /// time, or if only some readings of it are in the range.
     pub(super) fn selects(&self, name: &[u8]) -> Option<bool> {

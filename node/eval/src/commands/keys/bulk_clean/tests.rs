@@ -132,6 +132,10 @@ fn likely_mistakes_are_refused_and_similar_selections_are_not() {
         ("PREFIX cpu: TO cpu:1772373900", "write '1772373900'"),
         ("PREFIX cpu: FROM cpu:web", "FROM repeats the prefix"),
         ("PREFIX cpu: TO 2026-03-01 TIME 2026-01-01 +inf", "--before"),
+        ("PREFIX cpu: TO 20260301 TIME 2026-01-01 +inf", "--before"),
+        ("PREFIX cpu: TO 2026-03 TIME 2026-01-01 +inf", "--before"),
+        ("PREFIX cpu: TO 2026/03/01 TIME 2026-01-01 +inf", "--before"),
+        ("PREFIX cpu: TO yesterday TIME 2026-01-01 +inf", "--before"),
         ("PREFIX cpu: FROM 2026-01-01 TIME -inf 2026-03-01", "--since"),
     ] {
         assert!(check(line).unwrap_err().contains(cause), "{line}");
@@ -140,6 +144,9 @@ fn likely_mistakes_are_refused_and_similar_selections_are_not() {
         "PREFIX cpu: TIME -inf +inf",
         "PREFIX booking: TIME 2030-01-01 2031-01-01",
         "PREFIX a TO ab",
+        "PREFIX cpu: TO 1772373900 TIME 2026-01-01 +inf",
+        "PREFIX cpu: TO web2 TIME 2026-01-01 +inf FIELD 2",
+        "PREFIX day: TO 20260301 WRITTEN 2026-01-01 +inf",
         "PREFIX cpu: TO 2026-03-01",
         "PREFIX cpu: TO 2026-03-02 TIME -inf 2026-03-01",
     ] {
