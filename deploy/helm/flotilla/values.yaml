@@ -47,6 +47,9 @@ pd:
   etcdEndpoints: []
   tlsSecret: ""
   config: ""
+  # The dashboard's host names, besides those of its Service. Empty: it answers to any name, which
+  # allows DNS rebinding. [localhost] is enough for `kubectl port-forward`.
+  httpHosts: []
   # What PD creates once `nodes` nodes are up. These apply only to a new cluster.
   bootstrap: {nodes: 3, replicas: 3, partitions: 1, databases: 16}
   ports: {rpc: 7400, http: 7401}

@@ -58,6 +58,9 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     let with_api: toml::Table = with_api["db-node-0"].parse().unwrap();
     assert_eq!(with_api["listen"]["api"].as_str(), Some("0.0.0.0:8001"));
     assert!(with_api["advertise"].get("api").is_none());
+    let named = files(&json!({"pd": {"httpHosts": ["pd.example"]}}));
+    let hosts = named["db-pd-0"].parse::<toml::Table>().unwrap()["http_hosts"].to_string();
+    assert!(hosts.contains("\"db-pd.default.svc\"") && hosts.contains("\"pd.example\""), "{hosts}");
     let bootstrap = json!({"nodes": 1, "replicas": 1, "colocated": true, "route_prefix": ":"});
     let single = files(&json!({"node": {"replicas": 1}, "pd": {"bootstrap": bootstrap}}));
     for line in ["nodes = 1\n", "colocated = true\n", "route_prefix = \":\"\n"] {
@@ -65,7 +68,14 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     }
     let text = rendered(&linked);
     assert_eq!(values_of::<Vec<String>>(&text, "command")[0][3], "--out=s3://b/$$(HOME) {{ x }}");
-    for part in ["path: \"/serving\"", "name: db-tools", "cluster, replacement: \"main\""] {
+    for part in [
+        "path: \"/serving\"",
+        "name: db-tools",
+        "{name: scratch, mountPath: /tmp}",
+        "secretName: \"db-client-tls\"",
+        "job, replacement: flotilla",
+        "cluster, replacement: \"main\"",
+    ] {
         assert!(text.contains(part), "{part}");
     }
     let files = files(&linked);
@@ -80,7 +90,10 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
         (json!({"pd": {"replicas": 3}}), "several PDs need pd.etcdEndpoints"),
         (json!({"node": {"config": "threads = "}}), "node.config is not TOML"),
         (json!({"node": {"replicas": 2}}), "below pd.bootstrap.replicas"),
-        (json!({"pd": {"bootstrap": {"nodes": 4}}}), "below pd.bootstrap.nodes"),
+        (
+            json!({"node": {"replicas": 1}, "pd": {"bootstrap": {"replicas": 1}}}),
+            "below pd.bootstrap.nodes",
+        ),
         (json!({"archivers": {"a": {"out": "/tmp/a"}}}), "must be below /var/lib/flotilla/"),
         (json!({"archivers": {"a": {"output": "s3://b"}}}), "unknown key output"),
     ] {
@@ -100,7 +113,7 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
         "archivers": {"main": {"options": ["--keep=7d"]}},
         "exporters": {"main": {}},
         "node": {"ports": {"rpc": port, "http": port + 1, "resp": port + 2, "clusterResp": port + 3}},
-        "pd": {"ports": {"rpc": port, "http": port + 1}},
+        "pd": {"ports": {"rpc": port, "http": port + 1}, "httpHosts": ["localhost"]},
         "syncer": {"replicas": 1, "ports": {"rpc": port, "http": port + 1, "link": port + 2}},
     });
     let (files, manifests) = (files(&values), rendered(&values));

@@ -1,6 +1,8 @@
-//! The keys of a PD's file that are newer than [`Config`](super::Config). Programs build that
-//! struct with literals, so it cannot get more fields.
+//! The keys of a PD's file that are newer than [`Config`]. Programs build that struct with
+//! literals, so it cannot get more fields.
 
+use super::Config;
+use flotilla_net::hosts::is_loopback;
 use flotilla_topology::lenient;
 use serde::Deserialize;
 
@@ -17,4 +19,10 @@ pub struct Options {
 
 impl Options {
     pub(super) const KEYS: [&str; 1] = ["http_hosts"];
+
+    /// Whether the dashboard refuses foreign host names. Other machines may know a port by any
+    /// name, so a port that is not on loopback is checked only if `http_hosts` lists the names.
+    pub fn checks_hosts(&self, config: &Config) -> bool {
+        !self.http_hosts.is_empty() || is_loopback(&config.listen.http)
+    }
 }

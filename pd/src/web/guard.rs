@@ -6,14 +6,13 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Json, Response};
-use flotilla_net::hosts::{is_allowed, is_loopback};
+use flotilla_net::hosts::is_allowed;
 use flotilla_topology::lenient::split_address;
 use std::sync::Arc;
 
-/// Makes `routes` refuse foreign hosts. Other machines may know a port by any name, so a port that
-/// is not on loopback is checked only if `http_hosts` lists the names.
+/// Makes `routes` refuse foreign hosts, if [`Options::checks_hosts`] says so.
 pub(crate) fn check_hosts(routes: Router, config: &Config, options: &Options) -> Router {
-    if options.http_hosts.is_empty() && !is_loopback(&config.listen.http) {
+    if !options.checks_hosts(config) {
         return routes;
     }
     let own = [&config.listen.http, &config.listen.rpc].into_iter().chain(&config.advertise);

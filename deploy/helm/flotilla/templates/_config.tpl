@@ -40,6 +40,12 @@ app.kubernetes.io/component: {{ .role }}
     {{- $_ := set $bootstrap $key (ternary (int $value) $value (kindIs "float64" $value)) }}
   {{- end }}
   {{- $_ := set $config "bootstrap" $bootstrap }}
+  {{- if $values.httpHosts }}
+    {{- $set := include "flotilla.name" . }}
+    {{- $short := print $set "." .root.Release.Namespace }}
+    {{- $own := list $set $short (print $short ".svc") (print $short ".svc." $all.clusterDomain) }}
+    {{- $_ := set $config "http_hosts" (concat $own (toStrings $values.httpHosts)) }}
+  {{- end }}
   {{- if $values.etcdEndpoints }}
     {{- $_ := set $config "store" (dict "etcd" (dict "endpoints" $values.etcdEndpoints)) }}
   {{- end }}

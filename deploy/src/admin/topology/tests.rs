@@ -80,7 +80,11 @@ fn two_regions_get_files_that_their_servers_and_tools_accept() {
     assert_eq!((node.cluster, node.replica_port), (ClusterId(2), Some(6381)));
     assert_eq!(node.pd, ["10.0.2.11:7400"]);
     assert_eq!(node.advertised().resp, "10.0.2.13:6379");
-    let pd = flotilla_pd::Config::load(&folder.path("hosts/paris-1/pd.toml")).unwrap();
+    let file = folder.path("hosts/paris-1/pd.toml");
+    let (pd, options) = flotilla_pd::Config::load_with_options(&file).unwrap();
+    let warns = |options| crate::serve::report::pd(&pd, options).text().contains("DNS rebinding");
+    let unset = Default::default();
+    assert_eq!([warns(&options), warns(&unset)], [false, true]);
     assert_eq!((pd.bootstrap.nodes, pd.bootstrap.colocated, pd.bootstrap.databases), (3, true, 16));
     let topology = Topology::parse(&folder.read("hosts/paris-1/topology.toml")).unwrap();
     assert_eq!(topology.peers_of(ClusterId(1))[0].syncers, ["10.0.2.12:7601"]);
@@ -111,7 +115,9 @@ fn a_stretched_cluster_gets_its_round_trip_time_and_all_its_pds() {
     assert_eq!((node.raft.rtt_ms, node.threads, node.limits.connections_max), (9.0, Some(2), 5000));
     assert_eq!(node.pd, ["10.0.1.11:7400", "10.0.2.11:7400"]);
     assert_eq!([node.advertised().resp, node.listen.resp], ["10.0.3.11:6390", "0.0.0.0:6390"]);
-    let pd = flotilla_pd::Config::load(&folder.path("hosts/frankfurt-1/pd.toml")).unwrap();
+    let file = folder.path("hosts/frankfurt-1/pd.toml");
+    let (pd, options) = flotilla_pd::Config::load_with_options(&file).unwrap();
+    assert!(options.checks_hosts(&pd));
     assert_eq!((pd.bootstrap.colocated, pd.bootstrap.partitions), (false, 8));
     assert!(folder.read("hosts/paris-1/pd.conf").contains("ReadWritePaths=/srv/flotilla/pd\n"));
     assert!(!folder.path("hosts/amsterdam-1/node.conf").exists());

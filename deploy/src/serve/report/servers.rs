@@ -143,6 +143,11 @@ pub fn pd(config: &flotilla_pd::Config, options: &flotilla_pd::config::Options) 
     report.address("listen.rpc", &config.listen.rpc);
     report.address("listen.http", &config.listen.http);
     report.set("http_hosts", &options.http_hosts);
+    if !options.checks_hosts(config) {
+        let line = "the dashboard answers to any host name, which allows DNS rebinding: list its \
+                    names in http_hosts, or only \"localhost\" if it is opened by IP address";
+        report.warnings.push(line.to_owned());
+    }
     report.address("advertise", config.advertise.as_ref().unwrap_or(&config.listen.rpc));
     report.tls(&config.tls);
     let bootstrap = &config.bootstrap;
