@@ -218,6 +218,11 @@ fn a_limited_user_stays_within_its_databases_and_categories() {
         node.user(&format!("~* {rules}"));
         assert_eq!(node.call("ACL DRYRUN u FLOTILLA RESTORE x") == "OK", may, "{rules}");
     }
+    // The migration guide warns of this.
+    node.user("~* +@all -flushdb -flushall");
+    assert_eq!(node.call("ACL DRYRUN u FLOTILLA CLEAN ALLKEYS"), "OK");
+    node.user("~* +@all -flushdb -flushall -flotilla|clean");
+    assert_ne!(node.call("ACL DRYRUN u FLOTILLA CLEAN ALLKEYS"), "OK");
     node.call(ALL_RIGHTS);
     for (value, status) in [("\"false\"", 400), ("null", 200)] {
         let body = format!(
@@ -232,11 +237,16 @@ fn files_and_logs_keep_secrets_and_a_node_without_its_users_does_not_start() {
     let _machine = light();
     let mut node = Standalone::start(&["--log", "debug"]);
     node.call("CONFIG SET slowlog-log-slower-than 0");
-    for line in ["CONFIG SET tls-client-key-file-pass s3cret", "ACL DRYRUN default AUTH s3cret"] {
+    for line in [
+        "CONFIG SET tls-client-key-file-pass s3cret",
+        "ACL DRYRUN default AUTH s3cret",
+        "ACL SETUSR >s3cret",
+        "COMMAND GETKEYS AUTH s3cret",
+    ] {
         reply(&mut node.admin, line);
     }
     let slow = node.call("SLOWLOG GET");
-    assert_eq!((slow.matches("(redacted)").count(), slow.contains("s3cret")), (2, false), "{slow}");
+    assert_eq!((slow.matches("(redacted)").count(), slow.contains("s3cret")), (4, false), "{slow}");
     (0..100).for_each(|_| drop(node.call("INCR n")));
     node.call("ACL SETUSER default >s3cret");
     node.process.kill();
@@ -256,6 +266,33 @@ fn files_and_logs_keep_secrets_and_a_node_without_its_users_does_not_start() {
     assert!(flotilla(&["user", "reset", "--yes", "--dir", dir]).status.success());
     let _started = start();
     Redis::new(&format!("127.0.0.1:{port}")).becomes(&["GET", "n"], "100");
+}
+
+/// The steps of the manual's Kubernetes page.
+#[test]
+fn clients_are_admitted_throughout_a_change_of_the_password_file() {
+    let _machine = light();
+    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3).to_string());
+    let [dir, file] = ["data", "secret"].map(|name| temp.path().join(name).display().to_string());
+    let address = format!("127.0.0.1:{port}");
+    let start = |password: &str| {
+        std::fs::write(&file, password).unwrap();
+        let args = ["node", "--standalone", "--dir", &dir, "--port", &port];
+        let args = [&args[..], &["--requirepass-file", &file]].concat();
+        let (process, mut admin) =
+            (Process::start(&args, &temp.path().join("log")), Redis::new(&address));
+        admin.becomes(&["AUTH", password], "OK");
+        (process, admin)
+    };
+    let admitted = || ["OLD", "NEW"].map(|it| Redis::new(&address).try_call(&["AUTH", it]).is_ok());
+    let (mut node, mut admin) = start("OLD");
+    assert_eq!(reply(&mut admin, "ACL SETUSER default >OLD >NEW"), "OK");
+    assert_eq!(admitted(), [true, true]);
+    node.kill();
+    let (_node, mut admin) = start("NEW");
+    assert_eq!(admitted(), [true, true]);
+    assert_eq!(reply(&mut admin, "ACL SETUSER default resetpass requirepass"), "OK");
+    assert_eq!(admitted(), [false, true]);
 }
 
 #[test]

@@ -1,8 +1,19 @@
-//! `.ci/checkout`, which keeps Cargo from reusing what it built of another checkout.
+//! What a build takes from a checkout: never stale outputs of another one, and never a key.
 
 use std::fs::{self, File};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
+
+#[test]
+fn the_manuals_keys_are_written_outside_the_checkout_and_stray_ones_are_ignored() {
+    let page = crate::sources::read("docs/operate/kubernetes.md");
+    let commands = Vec::from_iter(page.lines().filter(|line| line.contains("flotilla cert ")));
+    assert!(page.contains("keys=~/") && !commands.is_empty());
+    assert!(commands.iter().all(|line| line.contains("--out \"$keys/")), "{commands:?}");
+    for (file, rule) in [(".gitignore", "*.key"), ("deploy/Dockerfile.dockerignore", "**/*.key")] {
+        assert!(crate::sources::read(file).lines().any(|line| line == rule), "{file}");
+    }
+}
 
 #[test]
 fn other_contents_at_the_same_path_are_newer_than_the_last_build() {

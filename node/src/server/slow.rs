@@ -7,7 +7,7 @@ use super::clients::ClientRecord;
 use super::listener::Shared;
 use bytes::Bytes;
 use flotilla_group::messages::script::unsealed;
-use flotilla_protocol::command::{Command, Flags, Id};
+use flotilla_protocol::command::{Command, Flags, Id, named_subcommand};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -159,13 +159,18 @@ pub(super) fn is_secret(command: &Command, at: usize) -> bool {
         command.args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     };
     let follows = |word, arguments: usize| (at.saturating_sub(arguments)..at).any(|i| is(i, word));
+    // Whether the arguments from `name` on are a command that may have credentials.
+    let in_quoted_command = |name: usize| {
+        at > name && ["auth", "hello", "config", "acl", "migrate"].iter().any(|it| is(name, it))
+    };
+    let is_misspelt = || named_subcommand(command.spec.id, &command.args[1]).is_none();
     match command.spec.id {
+        Id::Acl | Id::Config if at > 1 && is_misspelt() => true,
+        Id::Command => in_quoted_command(2),
         Id::Auth => at > 0,
         Id::Hello => follows("auth", 2),
         Id::Config => is(1, "set") && SECRET_SETTINGS.into_iter().any(|name| follows(name, 1)),
-        Id::Acl if is(1, "dryrun") => {
-            at > 3 && ["auth", "hello", "config", "acl", "migrate"].iter().any(|name| is(3, name))
-        }
+        Id::Acl if is(1, "dryrun") => in_quoted_command(3),
         Id::Acl => at > 1 && is(1, "setuser"),
         Id::Migrate => follows("auth", 1) || follows("auth2", 2),
         _ => false,

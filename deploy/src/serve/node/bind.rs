@@ -37,3 +37,24 @@ impl BindArgs {
         (config, options)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_opens_the_ports_in_protected_mode_and_is_not_advertised() {
+        let apply = |bind: Option<&str>, no_protected_mode| {
+            let args = BindArgs { bind: bind.map(|ip| ip.parse().unwrap()), no_protected_mode };
+            args.apply(Config::standalone("data".into(), 7379))
+        };
+        let (config, options) = apply(Some("0.0.0.0"), false);
+        assert_eq!([&config.listen.resp, &config.listen.http], ["0.0.0.0:7379", "0.0.0.0:7381"]);
+        assert_eq!(config.advertised().cluster_resp, "127.0.0.1:7380");
+        assert!(options.protected_mode);
+        for (bind, warns) in [(Some("::"), true), (None, false)] {
+            let (config, options) = apply(bind, bind.is_some());
+            assert_eq!(options.warning_without_password(&config).is_some(), warns, "{bind:?}");
+        }
+    }
+}
