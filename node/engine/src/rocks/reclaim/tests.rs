@@ -235,9 +235,13 @@ fn stopping_abandons_the_compaction_and_the_next_start_resumes_it() {
     let mut store = Store::new();
     store.write(HEAD, 0..100_000, Some(40));
     store.age();
-    store.write(HEAD, 0..50_000, Some(0));
-    store.engine.pacing.set(200);
     let engine = store.engine.clone();
+    // RocksDB may still count the compaction that has just returned.
+    while engine.property("rocksdb.num-running-compactions") > 0 {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    store.write(HEAD, 0..50_000, Some(0));
+    engine.pacing.set(200);
     std::thread::scope(|scope| {
         let steps = scope.spawn(|| store.pass(15, ROOMY));
         while engine.property("rocksdb.num-running-compactions") == 0 {
