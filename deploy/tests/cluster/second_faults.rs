@@ -40,14 +40,14 @@ impl Demo {
     }
 
     /// Kills west, and copies its directories.
-    fn copy_west(&self) {
+    pub fn copy_west(&self) {
         for dir in self.kill_west() {
             crate::rejoin::copy(&dir, &self.copy_of(&dir));
         }
     }
 
     /// Kills west, and puts those copies back.
-    fn restore_west(&self) {
+    pub fn restore_west(&self) {
         for dir in self.kill_west() {
             std::fs::remove_dir_all(&dir).unwrap();
             std::fs::rename(self.copy_of(&dir), dir).unwrap();
@@ -133,8 +133,9 @@ fn a_failback_saves_what_a_restored_survivor_has_lost() {
     demo.redis("west", 0).becomes(&["SET", "later", "1"], "OK");
     demo.ctl(&["restart", "east"]);
     demo.advises("one-copy", &["failback", "--to", "east"]);
-    let mistaken = said(&demo.tool(&["failback", "--to", "west"]));
-    assert!(mistaken.contains("another cluster is waiting"), "{mistaken}");
+    let mistaken = demo.tool(&["failback", "--to", "west"]);
+    let (code, text) = (mistaken.status.code(), said(&mistaken));
+    assert!(code == Some(1) && text.contains("another cluster is waiting"), "{code:?} {text}");
     let folder = demo.tool(&["failback", "--out", demo.file("").to_str().unwrap()]);
     assert!(!folder.status.success() && said(&folder).contains("directory"), "{}", said(&folder));
     let saved = demo.brings_back(&["failback"]);

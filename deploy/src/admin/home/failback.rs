@@ -70,12 +70,10 @@ pub fn run(args: FailbackArgs) -> anyhow::Result<ExitCode> {
             if let Some(name) = named.map(|id| clusters.name(id))
                 && !matches!(self::returning(&all, None), Ok(None))
             {
-                report.say(format!(
-                    "not `{name}` but another cluster is waiting for a failback (see `flotilla \
-                     status`): nothing changes"
-                ));
-                // The homes may not settle until that failback has run.
-                return Ok(());
+                bail!(
+                    "not `{name}` but another cluster is waiting for a failback, so nothing was \
+                     changed: `flotilla status` names it"
+                );
             }
             report.say("no cluster is waiting for a failback: nothing changes");
             return wait_for_homes(&clusters, &all, deadline, report.dry_run).await;
