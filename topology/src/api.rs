@@ -19,7 +19,9 @@ mod users;
 
 pub use archives::ArchiveStatus;
 pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
-pub use health::{ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport};
+pub use health::{
+    ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport, RESTORE_PROBLEM_PREFIX,
+};
 pub use homes::{
     CutOff, Discard, GroupHome, HOME_PROBLEM_PREFIX, Home, HomeState, HomeStatus, NamespaceHome,
 };

@@ -28,11 +28,13 @@ pub enum RefusalKind {
     NeedsFullSync,
     /// One side may hold writes that the namespace's home must not get.
     CutOff,
+    /// A group has only a part of its data, and must not be copied yet.
+    Unfinished,
 }
 
 use RefusalKind::{
     Busy, CutOff, Fenced, MissingPatchBase, NeedsFullSync, NoNamespace, NodeTooOld, NotSynced,
-    PdTooOld,
+    PdTooOld, Unfinished,
 };
 
 impl RefusalKind {
@@ -48,11 +50,13 @@ impl RefusalKind {
             Busy,
             NeedsFullSync,
             CutOff,
+            Unfinished,
         ];
         all.into_iter().find(|kind| match kind {
             PdTooOld => reason.starts_with(kind.marker()),
             NodeTooOld => reason == kind.marker(),
             Busy => reason.ends_with(kind.marker()),
+            Unfinished => reason.contains(kind.marker()),
             // These cross a link, and gain context on the way.
             NoNamespace | NotSynced | Fenced | MissingPatchBase | NeedsFullSync | CutOff => {
                 reason.contains(kind.marker())
@@ -77,6 +81,7 @@ impl RefusalKind {
             Busy => "ask again later",
             NeedsFullSync => "the receiver needs a full sync before the log",
             CutOff => "may hold writes that were cut off",
+            Unfinished => " has not finished: ",
         }
     }
 }
@@ -143,6 +148,11 @@ pub fn too_many_snapshots(limit: usize) -> String {
     format!("{limit} sync snapshots are already being read here: {}", Busy.marker())
 }
 
+/// The line for [`RefusalKind::Unfinished`]. `what` names the work that is filling the group.
+pub fn unfinished(what: &str, remedy: &str) -> String {
+    format!("{what}{}{remedy}", Unfinished.marker())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -160,6 +170,7 @@ mod tests {
             (fenced(), Fenced, "this cluster has fenced yours"),
             (missing_patch_base(), MissingPatchBase, "lacks the value that a patch changes"),
             (too_many_snapshots(16), Busy, "ask again later"),
+            (unfinished("a restore into it", "repeat"), Unfinished, "it has not finished: repeat"),
         ] {
             assert!(line.contains(released), "{line}");
             assert_eq!([RefusalKind::of(&line), RefusalKind::of(released)], [Some(kind); 2]);

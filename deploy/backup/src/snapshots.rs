@@ -11,6 +11,7 @@ use flotilla_group::messages::backup::{Answer, Call, Position};
 use flotilla_model::view::Row;
 use flotilla_topology::api::{GroupInfo, NamespaceInfo};
 use flotilla_topology::ids::GroupId;
+use flotilla_topology::refusal::RefusalKind;
 use futures::{StreamExt, TryStreamExt, future, stream};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,8 +26,6 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a copy waits for a first sync. That of a new, empty namespace ends within this time.
 const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_SYNC_PAUSE: Duration = Duration::from_millis(250);
-/// These words are in a node's refusal to copy a group that is being filled.
-const UNFINISHED: &str = "has not finished";
 
 /// A warning for each peer whose recent writes a namespace lacks.
 pub fn warnings(cluster: &Cluster, namespace: &NamespaceInfo) -> Vec<String> {
@@ -39,8 +38,13 @@ pub fn warnings(cluster: &Cluster, namespace: &NamespaceInfo) -> Vec<String> {
 /// Logs a warning for those that are stale.
 pub async fn check_source(cluster: &Cluster, namespaces: &[&NamespaceInfo]) -> Result<()> {
     await_first_syncs(cluster, namespaces).await?;
+    cluster.probe_idle_links(namespaces).await;
     for namespace in namespaces {
-        check_whole(cluster, namespace).map_err(|error| in_namespace(namespace, error))?;
+        if check_whole(cluster, namespace).is_err() {
+            // The nodes name the cause better: to PD a rewind looks like a first sync.
+            let probed = probe(cluster, namespace, LEADER_TIMEOUT).await;
+            probed.map_err(|error| in_namespace(namespace, error))?;
+        }
         warnings(cluster, namespace).iter().for_each(|line| tracing::warn!("{line}"));
     }
     Ok(())
@@ -89,6 +93,7 @@ pub async fn available<'n>(
             Err(error) => return Err(error),
         }
     }
+    cluster.probe_idle_links(&whole).await;
     Ok((whole, left_out))
 }
 
@@ -112,7 +117,9 @@ async fn open(
     match cluster.at_leader(group, &Call::Open { session, group }, timeout).await {
         Ok((Answer::At(position), node)) => Ok((node, position)),
         Ok(_) => Err(unexpected()),
-        Err(Error::Refused(why)) if why.contains(UNFINISHED) => Err(Error::Incomplete(why)),
+        Err(Error::Refused(why)) if RefusalKind::of(&why) == Some(RefusalKind::Unfinished) => {
+            Err(Error::Incomplete(why))
+        }
         Err(error) => Err(error),
     }
 }

@@ -8,9 +8,11 @@ use crate::admin::backup::access::{self, Bars, Common, S3Args, exit};
 use crate::admin::home::{self, clusters::Clusters};
 use crate::admin::link::print_plan;
 use clap::Args;
+use flotilla_backup::cluster::Cluster;
 use flotilla_backup::restore::in_place::{self, Counts};
 use flotilla_backup::restore::{self, Action, Request, RestoredNamespace};
 use flotilla_base::time::parse_time;
+use flotilla_topology::ids::ClusterId;
 use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -68,7 +70,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
     /// Delete what an unfinished restore has loaded, and serve clients again: in the namespaces
-    /// given by --into or --namespace, or in all.
+    /// given by --into or --namespace, or in all. One with --in-place or --rebuild only ends.
     #[arg(long, conflicts_with_all = ["at", "partitions"])]
     rollback: bool,
     #[command(flatten)]
@@ -103,6 +105,13 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             None => roll_back(&args).await,
         }
     })
+}
+
+/// Connects to a cluster of the state file, after checking that its PD is that cluster's.
+async fn connect_to(listed: &Clusters, id: ClusterId) -> anyhow::Result<Cluster> {
+    listed.status(id).await?;
+    let (pds, files) = listed.access(id)?;
+    access::connect(pds, files).await
 }
 
 async fn load(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
@@ -215,9 +224,9 @@ async fn roll_back(args: &RestoreArgs) -> anyhow::Result<()> {
     let names = if args.into.is_some() { args.into.as_slice() } else { &args.namespace };
     let dry_run = args.common.dry_run();
     let undone = restore::roll_back(&cluster, names, dry_run).await.map_err(exit)?;
-    let abandoned = in_place::abandon_rebuilds(&cluster, names, dry_run).await.map_err(exit)?;
+    let abandoned = in_place::abandon(&cluster, names, dry_run).await.map_err(exit)?;
     for name in &abandoned {
-        eprintln!("warning: abandoning the rebuild of `{name}`, which keeps the keys that it has");
+        eprintln!("warning: abandoning the restore into `{name}`, which keeps its whole keys");
     }
     let changed = !undone.is_empty() || !abandoned.is_empty();
     for it in undone.iter().filter(|it| it.finished_groups > 0) {

@@ -4,7 +4,7 @@
 
 use crate::process::backlog::Backlog;
 use flotilla_base::clock;
-use flotilla_group::messages::backup::{Hold, InPlaceRun};
+use flotilla_group::messages::backup::Hold;
 use flotilla_group::replica::Group;
 use flotilla_topology::api::{ArchiveStatus, BacklogBudget};
 use flotilla_topology::ids::GroupId;
@@ -57,11 +57,11 @@ pub(super) fn statuses(groups: &[Arc<Group>], leaderless: &[GroupId]) -> Vec<Arc
     }))
 }
 
-/// The groups that this node leads and into which a restore or a rebuild is loading.
+/// The groups that this node leads and in which a restore of any kind has not finished.
 pub(super) fn restoring(groups: &[Arc<Group>]) -> Vec<GroupId> {
     let loading = groups.iter().filter(|group| group.leads()).filter(|group| {
-        group.applied().backup.loading
-            || InPlaceRun::read(&group.rows()).is_ok_and(|run| run.is_rebuilding())
+        let flags = group.applied().backup;
+        flags.loading || flags.restoring_in_place
     });
     loading.map(|group| group.context.group).collect()
 }
@@ -81,5 +81,7 @@ pub(super) fn set_gauges(groups: &[Arc<Group>]) {
     metrics::gauge!("flotilla_archive_lag_seconds").set(lag);
     metrics::gauge!("flotilla_archive_gaps").set(gaps as f64);
     metrics::gauge!("flotilla_archives_without_base").set(without_base as f64);
-    metrics::gauge!("flotilla_groups_restoring").set(restoring(groups).len() as f64);
+    let led = groups.iter().filter(|group| group.leads()).map(|group| group.applied().backup);
+    let incomplete = led.filter(|flags| flags.loading || flags.rebuilding);
+    metrics::gauge!("flotilla_groups_restoring").set(incomplete.count() as f64);
 }

@@ -8,6 +8,9 @@ use super::{ClusterStatus, GroupSafeTime, SafeTime};
 use crate::ids::{ClusterId, GroupId, ReplicaId, Role};
 use serde::{Deserialize, Serialize};
 
+/// How the problem of an unfinished restore begins in a cluster's status.
+pub const RESTORE_PROBLEM_PREFIX: &str = "a restore into namespace ";
+
 /// What a node observes about itself, sent with each heartbeat.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -37,7 +40,7 @@ pub struct NodeReport {
     /// The archives of the groups that the node leads.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub archives: Vec<super::ArchiveStatus>,
-    /// Groups that the node leads, and into which a restore is loading.
+    /// Groups that the node leads, and in which a restore of any kind has not finished.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restoring: Vec<GroupId>,
     /// The lag of each peer in each synced group that the node leads. Unknown lags are left out.

@@ -14,12 +14,16 @@ const RECOVERY_TIME_MAX: Duration = Duration::from_secs(120);
 /// How long status must say the same before the operator acts on it.
 const STEADY: Duration = Duration::from_secs(2);
 const POLL_PERIOD: Duration = Duration::from_millis(500);
+/// The command that status names for an unfinished restore.
+const ROLLBACK: &str = "restore --rollback";
 
 #[derive(Debug, Clone, PartialEq)]
 enum Advice {
     Healthy,
     /// Unhealthy without a crisis.
     Repair,
+    /// This region has an unfinished restore, and there is no crisis.
+    EndRestore(String),
     Follow(Crisis),
 }
 
@@ -57,11 +61,14 @@ impl Drill<'_> {
                     followed += 1;
                     self.follow(crisis.remedy).await?;
                 }
-                Advice::Healthy | Advice::Repair if is_broken => {
+                Advice::Healthy | Advice::Repair | Advice::EndRestore(_) if is_broken => {
                     self.log("restart and heal everything");
                     for region in self.plan.regions {
                         self.start(region).await?;
                     }
+                }
+                Advice::EndRestore(region) => {
+                    self.undisturbed(&format!("{ROLLBACK} --cluster {region}")).await?;
                 }
                 Advice::Healthy => return Ok(()),
                 Advice::Follow(_) | Advice::Repair => continue,
@@ -80,7 +87,12 @@ impl Drill<'_> {
         Ok(match status["crises"].get(0) {
             Some(first) => (Advice::Follow(Crisis::deserialize(first)?), first["text"].to_string()),
             None if status["healthy"] == true => (Advice::Healthy, String::new()),
-            None => (Advice::Repair, String::new()),
+            None => {
+                let mut clusters = status["clusters"].as_array().into_iter().flatten();
+                let restoring = clusters.find(|it| it["problems"].to_string().contains(ROLLBACK));
+                let region = restoring.and_then(|it| it["map"]["name"].as_str());
+                (region.map_or(Advice::Repair, |it| Advice::EndRestore(it.into())), String::new())
+            }
         })
     }
 

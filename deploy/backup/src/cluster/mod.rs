@@ -13,6 +13,7 @@ pub use users::Users;
 
 use crate::error::{Error, Result, blocking};
 use bytes::Bytes;
+use flotilla_base::clock::wall_ms;
 use flotilla_client::leader::{LeaderSearch, NodeClients, candidates};
 use flotilla_group::messages::backup::{Answer, Call, Step};
 use flotilla_net::pd_client::{PdClient, PdError};
@@ -22,6 +23,7 @@ use flotilla_topology::api::{
     ClusterMap, ClusterStatus, GroupInfo, NamespaceInfo, PdRequest, PdResponse,
 };
 use flotilla_topology::ids::GroupId;
+use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use standalone::Standalone;
 use std::collections::BTreeMap;
@@ -41,6 +43,8 @@ const ATTEMPTS_PER_MAP: usize = 10;
 const MAP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a follower fetches the map, to find moved replicas and new or dropped namespaces.
 const MAP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the probe of an idle link may take. A node gives up before that.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 enum Route {
     Members { pd: PdClient, nodes: NodeClients },
@@ -53,6 +57,8 @@ pub struct Cluster {
     map: Mutex<Arc<ClusterMap>>,
     /// The status that came with the map. A standalone node has none.
     status: Mutex<Option<ClusterStatus>>,
+    /// What the last probes of idle links have found.
+    probed: Mutex<condition::Probed>,
     /// Whether a copy that PD shows to be incomplete counts as stale.
     allows_incomplete: bool,
     /// The last successful search for the leader of each group.
@@ -110,7 +116,8 @@ impl Cluster {
     async fn over(route: Route) -> Result<Cluster> {
         let (map, status) = route.fetch_map().await?;
         let (map, status) = (Mutex::new(Arc::new(map)), Mutex::new(status));
-        Ok(Cluster { route, map, status, allows_incomplete: false, leaders: Mutex::default() })
+        let (probed, leaders) = Default::default();
+        Ok(Cluster { route, map, status, probed, allows_incomplete: false, leaders })
     }
 
     /// Whether to copy a namespace that lacks a peer's data, with a warning.
@@ -120,10 +127,34 @@ impl Cluster {
 
     /// What a namespace lacked when the map was last fetched.
     pub(crate) fn shortfalls(&self, namespace: &NamespaceInfo) -> Vec<Shortfall> {
-        let (status, now_ms) = (self.status.lock(), flotilla_base::clock::wall_ms());
-        let all = status.iter().flat_map(|status| condition::shortfalls(status, namespace, now_ms));
+        let (status, probed) = (self.status.lock(), self.probed.lock());
+        let all =
+            status.iter().flat_map(|it| condition::shortfalls(it, namespace, &probed, wall_ms()));
         let excuse = |it: Shortfall| Shortfall::Stale(it.reason().to_owned());
         if self.allows_incomplete { all.map(excuse).collect() } else { all.collect() }
+    }
+
+    /// Asks the peers whose safe time is old for their last writes, so that an idle link does not
+    /// count as a lagging one. After a failed probe the safe time stands.
+    pub(crate) async fn probe_idle_links(&self, namespaces: &[&NamespaceInfo]) {
+        let (asked_ms, mut links) = (wall_ms(), Vec::new());
+        if let Some(status) = &*self.status.lock() {
+            for namespace in namespaces {
+                let Some(group) = groups_of(&status.map, namespace).first().map(|it| it.id) else {
+                    continue;
+                };
+                let peers = condition::peers_to_probe(status, namespace, asked_ms);
+                links.extend(peers.into_iter().map(|peer| (namespace.id, group, peer)));
+            }
+        }
+        let probe = |(namespace, group, peer)| async move {
+            let (call, asked_ms) = (Call::CatchUp { group, peer }, wall_ms());
+            let asked = self.at_leader(group, &call, PROBE_TIMEOUT);
+            if let Ok(Ok((Answer::Done, _))) = tokio::time::timeout(PROBE_TIMEOUT, asked).await {
+                self.probed.lock().insert((namespace, peer), asked_ms);
+            }
+        };
+        stream::iter(links).for_each_concurrent(GROUPS_AT_ONCE, probe).await;
     }
 
     /// The map as it was last fetched.

@@ -9,7 +9,7 @@ use crate::manifest::Namespace;
 use crate::replay::Replay;
 use crate::visible::{self, Key, Visible, WEIGHT_MAX};
 use bytes::Bytes;
-use flotilla_eval::load::Piece;
+use flotilla_eval::load::{PARTIAL_KEY_EXPIRY_MS, Piece};
 use flotilla_group::messages::backup::{Answer, InPlaceStep, Step};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::routing::Routing;
@@ -56,18 +56,6 @@ impl Batch {
     }
 }
 
-/// How many of these keys a group has.
-pub(super) async fn count_existing(
-    cluster: &Cluster,
-    group: GroupId,
-    keys: Vec<Bytes>,
-) -> Result<u64> {
-    match cluster.step(group, Step::InPlace(InPlaceStep::Count(keys)), LEADER_TIMEOUT).await? {
-        Answer::Count(found) => Ok(found),
-        _ => Err(unexpected()),
-    }
-}
-
 /// How many of a backup's keys the target has.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Census {
@@ -77,7 +65,10 @@ pub(super) struct Census {
 
 impl Census {
     pub(super) async fn add(&mut self, cluster: &Cluster, batch: &Batch) -> Result<()> {
-        let found = count_existing(cluster, batch.group, batch.keys().cloned().collect()).await?;
+        let count = Step::InPlace(InPlaceStep::Count(batch.keys().cloned().collect()));
+        let Answer::Count(found) = cluster.step(batch.group, count, LEADER_TIMEOUT).await? else {
+            return Err(unexpected());
+        };
         self.existing += found;
         self.missing += (batch.keys().count() as u64).saturating_sub(found);
         Ok(())
@@ -90,9 +81,13 @@ impl Census {
 }
 
 impl Batches {
+    /// A key that an in-place restore was writing at the time of the backup is left out.
     fn selects(&self, key: &Key) -> bool {
+        let expiry = key.head.deadline(self.at_ms);
+        let is_partial = key.ty.has_elements() && expiry == Some(PARTIAL_KEY_EXPIRY_MS);
         key.name.starts_with(&self.prefix)
-            && key.head.deadline(self.at_ms).is_none_or(|ms| ms > self.expired_ms)
+            && !is_partial
+            && expiry.is_none_or(|ms| ms > self.expired_ms)
     }
 
     /// The number of keys, including those that have no visible element.

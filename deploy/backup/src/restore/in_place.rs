@@ -1,10 +1,10 @@
 //! Writes a past state into namespaces that keep serving clients.
 //!
-//! The keys become new writes of the target cluster, so linked clusters follow. No key is deleted,
-//! and nothing is written before every target and every file has been checked. Each group records
-//! how far it has come, so a repeated command resumes.
+//! The keys become new writes of the target cluster, so linked clusters follow. No whole key is
+//! deleted, and nothing is written before every target and every file has been checked. Each group
+//! records how far it has come, so a repeated command resumes.
 
-use super::batches::{Batch, Batches, Census, count_existing};
+use super::batches::{Batch, Batches, Census};
 use super::{each_group, in_target, settings};
 use crate::cluster::{self, Cluster, LEADER_TIMEOUT, unexpected};
 use crate::error::{Error, Result};
@@ -169,8 +169,8 @@ impl<'a> Target<'a> {
             format!("only its home accepts writes: pass --cluster {}", home.name)
         } else if let Some(other) = others.next() {
             let partial = self.unfinished().filter_map(|run| run.tally.partial.as_ref());
-            let partial =
-                partial.map(|key| format!("; \"{}\" is partly written", key.escape_ascii()));
+            let partial = partial
+                .map(|key| format!("; that deletes the partial key \"{}\"", key.escape_ascii()));
             format!(
                 "another in-place restore, of the state at {}, has not finished: repeat that one, \
                  or abandon it with --force{}",
@@ -202,25 +202,6 @@ impl<'a> Target<'a> {
         begun.map(drop).map_err(|error| in_target(&self.name, error, ""))
     }
 
-    /// Describes the partly written keys of interrupted runs that this one will not make whole.
-    async fn fragments(&self) -> Result<Vec<String>> {
-        let mut lines = Vec::new();
-        for ((group, _), run) in self.groups.iter().zip(&self.earlier) {
-            let Some(key) = &run.tally.partial else { continue };
-            let exists = count_existing(self.cluster, *group, vec![key.clone()]).await? > 0;
-            let is_replaced = !self.options.only_missing && key.starts_with(&self.options.prefix);
-            let is_fragment = if self.is_same(run) { !exists } else { exists && !is_replaced };
-            if is_fragment {
-                lines.push(format!(
-                    "the key \"{}\" lacks elements: restore it with --in-place and its name as \
-                     --prefix, without --only-missing",
-                    key.escape_ascii()
-                ));
-            }
-        }
-        Ok(lines)
-    }
-
     /// Writes the keys, or with `dry_run` only counts them.
     pub async fn write(
         &self,
@@ -228,7 +209,7 @@ impl<'a> Target<'a> {
         dry_run: bool,
         report: Report<'_>,
     ) -> Result<Counts> {
-        let (run, mut defects) = (self.run(), self.fragments().await?);
+        let (run, mut defects) = (self.run(), Vec::new());
         let batches = Batches {
             replay: replay.clone(),
             source: self.source.clone(),
@@ -252,7 +233,19 @@ impl<'a> Target<'a> {
         } else {
             let sent = self.send(&batches, &run, &mut advance).await;
             let advice = "; the keys that were written stay, and the same command resumes";
-            (found, skipped) = sent.map_err(|error| in_target(&self.name, error, advice))?;
+            let ended;
+            (ended, skipped) = sent.map_err(|error| in_target(&self.name, error, advice))?;
+            for tally in ended.into_iter().map(|run| run.tally) {
+                found.existing += tally.existing;
+                found.missing += tally.missing;
+                defects.extend(tally.cut_short.map(|key| {
+                    format!(
+                        "the key \"{}\" was deleted or changed while it was being written, and \
+                         lacks elements: restore it with --in-place and its name as --prefix",
+                        key.escape_ascii()
+                    )
+                }));
+            }
         }
         if skipped.is_mostly_missing() {
             defects.push(format!(
@@ -275,13 +268,13 @@ impl<'a> Target<'a> {
         })
     }
 
-    /// Returns what the groups found when they wrote, and what is left of the skipped batches.
+    /// Returns the groups' final states, and what is left of the skipped batches.
     async fn send(
         &self,
         batches: &Batches,
         run: &InPlaceRun,
         advance: &mut dyn FnMut(&Batch),
-    ) -> Result<(Census, Census)> {
+    ) -> Result<(Vec<InPlaceRun>, Census)> {
         let (cluster, attempt) = (self.cluster, run.progress.attempt);
         let (begun, mut skipped) =
             (self.in_all_groups(InPlaceStep::Begin(run.clone())).await?, Census::default());
@@ -301,9 +294,7 @@ impl<'a> Target<'a> {
             super::check_checksum(has, number, checksum)
         };
         batches.each(send).await?;
-        let ended = self.in_all_groups(InPlaceStep::Finish { attempt }).await?;
-        let existing = ended.iter().map(|run| run.tally.existing).sum();
-        Ok((Census { existing, missing: ended.iter().map(|run| run.tally.missing).sum() }, skipped))
+        Ok((self.in_all_groups(InPlaceStep::Finish { attempt }).await?, skipped))
     }
 
     /// Adds the backup's functions, indexes and `notify-keyspace-events`, each if there are none.
@@ -318,13 +309,9 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Ends the unfinished rebuilds in these namespaces, or in any. Their keys
-/// stay, because linked clusters have them too. Returns the names of the namespaces.
-pub async fn abandon_rebuilds(
-    cluster: &Cluster,
-    names: &[String],
-    dry_run: bool,
-) -> Result<Vec<String>> {
+/// Ends the unfinished in-place restores and rebuilds in these namespaces, or in any. Their whole
+/// keys stay, because linked clusters have them too. Returns the names of the namespaces.
+pub async fn abandon(cluster: &Cluster, names: &[String], dry_run: bool) -> Result<Vec<String>> {
     let (map, mut ended) = (cluster.map(), Vec::new());
     if map.level < FormatLevel::THREE {
         return Ok(ended);
@@ -336,8 +323,8 @@ pub async fn abandon_rebuilds(
                 Err(Error::Refused(_)) => continue,
                 run => run?,
             };
-            ended.extend(run.is_rebuilding().then(|| namespace.spec.name.clone()));
-            if run.is_rebuilding() && !dry_run {
+            ended.extend(run.progress.loading.then(|| namespace.spec.name.clone()));
+            if run.progress.loading && !dry_run {
                 step(cluster, group.id, InPlaceStep::Begin(InPlaceRun::default())).await?;
             }
         }

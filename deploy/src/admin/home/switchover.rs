@@ -8,7 +8,9 @@ use super::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, link_fault, nam
 use super::{Common, Moved, Report};
 use crate::serve;
 use clap::Args;
-use flotilla_topology::api::{ClusterStatus, HOME_PROBLEM_PREFIX, Home, HomeState, PdRequest};
+use flotilla_topology::api::{
+    ClusterStatus, HOME_PROBLEM_PREFIX, Home, HomeState, PdRequest, RESTORE_PROBLEM_PREFIX,
+};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Defect;
 use flotilla_topology::units::parse_duration;
@@ -240,12 +242,14 @@ fn check_links(
     Ok(())
 }
 
-/// Problems with homes and fenced peers do not count: they may be why the operator switches.
+/// Problems with homes and fenced peers do not count: they may be why the operator switches. Nor
+/// does a restore that a failover has interrupted, which only the home can resume.
 fn check_health(own: &ClusterStatus) -> Result<(), String> {
     let fenced = own.map.peers.iter().filter(|peer| !peer.counts());
     let fenced: Vec<String> = fenced.map(|peer| format!("`{}`", peer.name)).collect();
     let is_expected = |problem: &&String| {
-        problem.starts_with(HOME_PROBLEM_PREFIX) || fenced.iter().any(|it| problem.contains(it))
+        [HOME_PROBLEM_PREFIX, RESTORE_PROBLEM_PREFIX].iter().any(|it| problem.starts_with(it))
+            || fenced.iter().any(|it| problem.contains(it))
     };
     match own.problems.iter().find(|problem| !is_expected(problem)) {
         Some(problem) => Err(format!("`{}` is unhealthy: {problem}", own.map.name)),

@@ -1,11 +1,13 @@
 //! `flotilla restore --rebuild`: gives newly deployed clusters everything that a backup holds.
 //!
 //! Users and homes come before the keys, so that no client finds the data unguarded. Every step
-//! checks what is there already, so the command can be interrupted and repeated.
+//! checks what is there already, so the command can be interrupted and repeated. A namespace whose
+//! rebuild has finished is never changed again.
 
-use crate::admin::backup::access::{self, exit};
+use super::connect_to;
+use crate::admin::backup::access::exit;
 use crate::admin::home::Report as Steps;
-use crate::admin::home::clusters::Clusters;
+use crate::admin::home::clusters::{Clusters, POLL_INTERVAL, link_fault, timed_out};
 use crate::exit::Exit;
 use anyhow::{Context, bail};
 use flotilla_backup::Report;
@@ -19,8 +21,16 @@ use flotilla_backup::store::Store;
 use flotilla_topology::api::{Home, PdRequest};
 use std::time::{Duration, Instant};
 
-/// How long a home may take to accept writes.
-const HOME_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a home may take to accept writes, and the links of a namespace to start.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How far earlier runs of the same rebuild have come in a namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    New,
+    Begun,
+    Finished,
+}
 
 struct Rebuild<'a> {
     listed: &'a Clusters,
@@ -41,39 +51,46 @@ pub(super) async fn run(
     let backup = restore::manifest_of(&point).await.map_err(exit)?;
     point.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
     let clusters = connect(listed, &backup).await?;
-    // Clients that have come back early keep their writes. The links may still be starting.
-    let options = Options { only_missing: true, force: true, rebuilds: true, ..Options::default() };
+    // Clients that have come back early keep their writes, in any cluster.
+    let options = Options { only_missing: true, rebuilds: true, ..Options::default() };
     let rebuild = Rebuild { listed, clusters, point, options };
-    for namespace in rebuild.point.namespaces.iter().filter(|_| !force) {
-        rebuild.check_unused(namespace).await?;
+    let (mut stages, mut unfinished) = (Vec::new(), Vec::new());
+    for namespace in &rebuild.point.namespaces {
+        let stage = rebuild.stage(namespace).await?;
+        if stage == Stage::New && !force {
+            rebuild.check_unused(namespace).await?;
+        }
+        if stage != Stage::Finished {
+            rebuild.check_home(namespace)?;
+            unfinished.push(namespace);
+        }
+        stages.push((namespace, stage));
     }
     let replay = Replay::to(&rebuild.point, &request.scratch, report).await.map_err(exit)?;
     let at = flotilla_backup::format_time(rebuild.point.at_ms);
     steps.say(format!("the files for the state of `{}` at {at} are intact", backup.cluster_name));
-    if request.namespaces.is_empty() || request.users {
+    // A user that is missing after the first run has been deleted.
+    let has_new = stages.iter().any(|(_, stage)| *stage == Stage::New);
+    if request.users || (request.namespaces.is_empty() && has_new) {
         rebuild.add_users(&backup, steps).await?;
     }
+    if !request.dry_run {
+        rebuild.prepare(&unfinished).await?;
+    }
+    for (namespace, stage) in stages {
+        let outcome = if stage == Stage::Finished {
+            rebuild.check_still_filled(namespace, &replay, report).await?;
+            "rebuilt already".to_owned()
+        } else if request.dry_run {
+            "would be rebuilt".to_owned()
+        } else {
+            steps.changed = true;
+            rebuild.fill(namespace, &replay, report).await?
+        };
+        steps.say(format!("namespace {}: {outcome}", rebuild.describe(namespace)));
+    }
     if request.dry_run {
-        for namespace in &rebuild.point.namespaces {
-            steps.say(format!("namespace {}: would be rebuilt", rebuild.describe(namespace)));
-        }
         return Ok(());
-    }
-    for namespace in &rebuild.point.namespaces {
-        for cluster in rebuild.holders(namespace) {
-            settings::apply(cluster, namespace).await.map_err(exit)?;
-        }
-    }
-    rebuild.assign_homes().await?;
-    // From here on, the status reports each namespace that has not been filled.
-    for namespace in &rebuild.point.namespaces {
-        if !rebuild.has_finished(namespace).await? {
-            let target = rebuild.target(rebuild.writer(namespace), namespace).await?;
-            target.begin().await.map_err(exit)?;
-        }
-    }
-    for namespace in &rebuild.point.namespaces {
-        rebuild.fill(namespace, &replay, (steps, report)).await?;
     }
     if rebuild.point.is_partial {
         bail!("not every namespace was rebuilt: {}", rebuild.point.warnings.join("; "));
@@ -86,16 +103,11 @@ async fn connect(listed: &Clusters, backup: &Manifest) -> anyhow::Result<Vec<Clu
     if backup.standalone.is_some() {
         return Err(Exit::usage("this is the backup of a standalone node: use --users instead"));
     }
-    let own = listed.find(&backup.cluster_name)?;
-    let peers = listed.status(own).await?.map.peers;
-    let mut clusters = Vec::new();
-    for id in [own].into_iter().chain(peers.iter().filter(|it| it.counts()).map(|it| it.id)) {
-        listed
-            .status(id)
-            .await
-            .with_context(|| format!("deploy or fence `{}`", listed.name(id)))?;
-        let (pds, files) = listed.access(id)?;
-        clusters.push(access::connect(pds, files).await?);
+    let own = connect_to(listed, listed.find(&backup.cluster_name)?).await?;
+    let (map, mut clusters) = (own.map(), vec![own]);
+    for peer in map.peers.iter().filter(|it| it.counts()) {
+        let connected = connect_to(listed, peer.id).await;
+        clusters.push(connected.with_context(|| format!("deploy or fence `{}`", peer.name))?);
     }
     Ok(clusters)
 }
@@ -106,13 +118,41 @@ impl Rebuild<'_> {
         if namespace.synced { &self.clusters } else { &self.clusters[..1] }
     }
 
-    /// The cluster that takes a namespace's writes: its present home, or else that of the backup.
-    fn writer(&self, namespace: &Namespace) -> &Cluster {
+    /// The name of the home that the new clusters have given a namespace.
+    fn present_home(&self, namespace: &Namespace) -> Option<String> {
         let homes =
             self.clusters.iter().filter_map(|it| it.map().home_named(&namespace.name).cloned());
-        let home = homes.max_by_key(|it| it.home).map(|it| it.name).or(namespace.home.clone());
-        let found = self.clusters.iter().find(|it| Some(&it.map().name) == home.as_ref());
-        found.unwrap_or(&self.clusters[0])
+        homes.max_by_key(|it| it.home).map(|it| it.name)
+    }
+
+    fn named(&self, name: &str) -> Option<&Cluster> {
+        self.clusters.iter().find(|it| it.map().name == name)
+    }
+
+    /// The cluster that takes a namespace's writes: its present home, or else that of the backup,
+    /// or else the cluster that was backed up.
+    fn writer(&self, namespace: &Namespace) -> &Cluster {
+        let home = self.present_home(namespace).or(namespace.home.clone());
+        home.and_then(|home| self.named(&home)).unwrap_or(&self.clusters[0])
+    }
+
+    /// Warns if the backup's home takes no part in the rebuild, and refuses if the present one
+    /// takes none.
+    fn check_home(&self, namespace: &Namespace) -> anyhow::Result<()> {
+        let (name, own) = (&namespace.name, self.clusters[0].map().name.clone());
+        match (self.present_home(namespace), &namespace.home) {
+            (Some(home), _) if self.named(&home).is_none() => bail!(
+                "the home of `{name}` is `{home}`, which is fenced or not linked with `{own}`, so \
+                 nothing was changed: first run `flotilla failover --to {own}`"
+            ),
+            (None, Some(home)) if self.named(home).is_none() => eprintln!(
+                "warning: the home of `{name}` was `{home}`, which is fenced or not linked with \
+                 `{own}`, so `{own}` becomes the home: once `{home}` has joined, `flotilla \
+                 switchover --to {home} --namespace {name}` moves it there"
+            ),
+            _ => {}
+        }
+        Ok(())
     }
 
     fn describe(&self, namespace: &Namespace) -> String {
@@ -132,15 +172,30 @@ impl Rebuild<'_> {
         Target::inspect(cluster, (&self.point, of), &of.name, &self.options).await.map_err(exit)
     }
 
-    /// Refuses a namespace with keys, unless an earlier run of this rebuild has begun to fill it.
+    /// Asks every cluster, because the home may have moved since.
+    async fn stage(&self, namespace: &Namespace) -> anyhow::Result<Stage> {
+        let mut stage = Stage::New;
+        for cluster in self.holders(namespace) {
+            if settings::find(&cluster.map(), &namespace.name).is_none() {
+                continue;
+            }
+            let target = self.target(cluster, namespace).await?;
+            if target.has_finished() {
+                return Ok(Stage::Finished);
+            } else if target.has_begun() {
+                stage = Stage::Begun;
+            }
+        }
+        Ok(stage)
+    }
+
+    /// Refuses a namespace with keys.
     async fn check_unused(&self, namespace: &Namespace) -> anyhow::Result<()> {
         let (name, mut used) = (&namespace.name, None);
         for cluster in self.holders(namespace) {
             let map = cluster.map();
             let Some(info) = settings::find(&map, name) else { continue };
-            if self.target(cluster, namespace).await?.has_begun() {
-                return Ok(());
-            } else if restore::contents(cluster, info).await.map_err(exit)?.has_keys {
+            if restore::contents(cluster, info).await.map_err(exit)?.has_keys {
                 used = Some(map.name.clone());
             }
         }
@@ -167,10 +222,25 @@ impl Rebuild<'_> {
         Ok(())
     }
 
-    async fn assign_homes(&self) -> anyhow::Result<()> {
+    /// Gives namespaces their settings and homes, and marks them as unfinished.
+    async fn prepare(&self, namespaces: &[&Namespace]) -> anyhow::Result<()> {
+        for namespace in namespaces {
+            for cluster in self.holders(namespace) {
+                settings::apply(cluster, namespace).await.map_err(exit)?;
+            }
+        }
+        self.assign_homes(namespaces).await?;
+        for namespace in namespaces {
+            let target = self.target(self.writer(namespace), namespace).await?;
+            target.begin().await.map_err(exit)?;
+        }
+        Ok(())
+    }
+
+    async fn assign_homes(&self, namespaces: &[&Namespace]) -> anyhow::Result<()> {
         for cluster in &self.clusters {
             let (map, mut homes) = (cluster.map(), Vec::new());
-            let homed = self.point.namespaces.iter().filter(|it| it.home.is_some());
+            let homed = namespaces.iter().filter(|it| it.home.is_some());
             for Namespace { name, .. } in
                 homed.filter(|it| self.writer(it).map().cluster == map.cluster)
             {
@@ -185,7 +255,7 @@ impl Rebuild<'_> {
             }
             if !homes.is_empty() {
                 self.listed
-                    .wait_until_open(map.cluster, &homes, Instant::now() + HOME_TIMEOUT)
+                    .wait_until_open(map.cluster, &homes, Instant::now() + READY_TIMEOUT)
                     .await?;
             }
         }
@@ -195,44 +265,65 @@ impl Rebuild<'_> {
         Ok(())
     }
 
-    /// Asks every cluster, because the home may have moved since.
-    async fn has_finished(&self, namespace: &Namespace) -> anyhow::Result<bool> {
-        for cluster in self.holders(namespace) {
-            if self.target(cluster, namespace).await?.has_finished() {
-                return Ok(true);
+    /// Waits for the links of a namespace without a home. Only through them can the writer tell
+    /// which keys the other clusters have.
+    async fn await_links(&self, namespace: &Namespace) -> anyhow::Result<()> {
+        if self.present_home(namespace).is_some() {
+            return Ok(());
+        }
+        let writer = self.writer(namespace).map().cluster;
+        let deadline = Instant::now() + READY_TIMEOUT;
+        let peers = self.holders(namespace).iter().map(|it| it.map().cluster);
+        for (from, to) in
+            peers.filter(|id| *id != writer).flat_map(|id| [(id, writer), (writer, id)])
+        {
+            while let Some(fault) =
+                link_fault(&self.listed.status(from).await?, to, &namespace.name)
+            {
+                if Instant::now() >= deadline {
+                    return Err(timed_out(&fault));
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
-        Ok(false)
+        Ok(())
     }
 
+    /// Writes the definitions and the keys. Returns what was written, in words.
     async fn fill(
         &self,
         namespace: &Namespace,
         replay: &Replay,
-        (steps, report): (&mut Steps, Report<'_>),
-    ) -> anyhow::Result<()> {
-        let has_finished = self.has_finished(namespace).await?;
+        report: Report<'_>,
+    ) -> anyhow::Result<String> {
         for cluster in self.holders(namespace) {
             self.target(cluster, namespace).await?.define(replay).await.map_err(exit)?;
         }
+        self.await_links(namespace).await?;
         let target = self.target(self.writer(namespace), namespace).await?;
-        let counts = target.write(replay, has_finished, report).await.map_err(exit)?;
+        let counts = target.write(replay, false, report).await.map_err(exit)?;
         counts.check_whole().map_err(exit)?;
-        let (name, missing, kept) = (&namespace.name, counts.created, counts.kept);
-        if has_finished && missing > kept {
+        for line in settings::differences(&self.clusters[0].map(), namespace, &namespace.name) {
+            eprintln!("warning: {line}");
+        }
+        Ok(super::counts_in_words(&counts, false))
+    }
+
+    /// Refuses to call a namespace rebuilt that has lost most of its keys since.
+    async fn check_still_filled(
+        &self,
+        namespace: &Namespace,
+        replay: &Replay,
+        report: Report<'_>,
+    ) -> anyhow::Result<()> {
+        let target = self.target(self.writer(namespace), namespace).await?;
+        let counts = target.write(replay, true, report).await.map_err(exit)?;
+        let (name, missing) = (&namespace.name, counts.created);
+        if missing > counts.kept {
             bail!(
                 "`{name}` was rebuilt before, and {missing} of its keys are gone again: restore \
                  them with --in-place --only-missing --namespace {name}"
             );
-        }
-        steps.changed |= !has_finished;
-        let outcome = match has_finished {
-            true => "rebuilt already".to_owned(),
-            false => super::counts_in_words(&counts, false),
-        };
-        steps.say(format!("namespace {}: {outcome}", self.describe(namespace)));
-        for line in settings::differences(&self.clusters[0].map(), namespace, name) {
-            eprintln!("warning: {line}");
         }
         Ok(())
     }

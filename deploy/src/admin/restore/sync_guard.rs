@@ -22,9 +22,7 @@ async fn contents(cluster: &Cluster, name: &str, synced: bool) -> anyhow::Result
 }
 
 async fn of_peer(listed: &Clusters, peer: ClusterId, name: &str) -> anyhow::Result<Contents> {
-    listed.status(peer).await?;
-    let (pds, files) = listed.access(peer)?;
-    contents(&access::connect(pds, files).await?, name, true).await
+    contents(&super::connect_to(listed, peer).await?, name, true).await
 }
 
 /// Refuses if both sides have keys, and one of them has them from a restore.
@@ -40,6 +38,7 @@ pub async fn check(operator: &Operator, name: &str) -> anyhow::Result<()> {
         Contents::default()
     });
     let Ok(listed) = Clusters::load(operator.state()) else {
+        // No refusal: release 0.2.0 advised this command after a restore, also with --pd-rpc.
         if own.was_restored {
             eprintln!(
                 "warning: `{name}` comes from a restore, and is merged with any older copy in a \
@@ -51,12 +50,17 @@ pub async fn check(operator: &Operator, name: &str) -> anyhow::Result<()> {
     for peer in map.peers.iter().filter(|_| own.has_keys) {
         let other = &peer.name;
         match of_peer(&listed, peer.id, name).await {
-            Ok(theirs) if theirs.has_keys && (own.was_restored || theirs.was_restored) => bail!(
-                "`{name}` has keys here and in `{other}`, and one copy comes from a restore. \
-                 Merging them would repeat list items and bring undone writes back. Drop the \
-                 restored copy, create it again with --synced, and use `flotilla restore \
-                 --in-place`. --force merges them all the same"
-            ),
+            Ok(theirs) if theirs.has_keys && (own.was_restored || theirs.was_restored) => {
+                let restored = if own.was_restored { &map.name } else { other };
+                bail!(
+                    "`{name}` has keys here and in `{other}`, and one copy comes from a restore. \
+                     Merging them would repeat list items and bring undone writes back. That copy \
+                     may have newer writes, so stop its clients and save it first: `flotilla \
+                     backup --cluster {restored} --namespace {name} --out DIR`. Then drop it in \
+                     `{restored}`, create it again with --synced, and run `flotilla restore --from \
+                     DIR --namespace {name} --in-place`. --force merges them all the same"
+                )
+            }
             Err(error) if own.was_restored => bail!(
                 "`{name}` comes from a restore, and `{other}` cannot be asked whether it has an \
                  older copy ({error}): pass --force if it has none"

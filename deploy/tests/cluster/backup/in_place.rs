@@ -200,14 +200,74 @@ fn an_in_place_restore_selects_counts_and_resumes() {
     refused(other.tool(&words[..3]), "it is not empty");
 }
 
+/// Writes a list that a restore sends in 30 pieces.
+fn fill_queue(redis: &mut Redis) {
+    for _ in 0..60 {
+        send(redis, &format!("RPUSH queue{}", " job".repeat(1000)));
+    }
+}
+
+fn is_loading(redis: &mut Redis, key: &str) -> bool {
+    redis.try_call(&["EXISTS", key]).is_err_and(|error| error.starts_with("LOADING"))
+}
+
+fn status_names_an_unfinished_restore(demo: &Demo) {
+    eventually("the status reports the restore", || {
+        let status = said(&demo.tool(&["status"]));
+        let line = "a restore into namespace `default` has not finished";
+        if status.contains(line) { Ok(()) } else { Err(status) }
+    });
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_large_key_is_made_whole_after_a_failover_during_its_restore() {
+    let _machine = busy();
+    let dir = tempfile::tempdir().unwrap();
+    let backup = path(&dir, "backup");
+    let demo = Demo::start_colocated(&TWO_REGIONS);
+    demo.moves_home(&["namespace", "home", "0", "paris"]);
+    let (mut paris, mut virginia) = (demo.redis("paris", 0), demo.redis("virginia", 0));
+    fill_queue(&mut paris);
+    demo.does(&["backup", "--cluster", "paris", "--namespace", "0", "--out", &backup]);
+    send(&mut paris, "DEL queue");
+    demo.verify_equal();
+    let words = ["restore", "--from", &backup, "--in-place", "--only-missing", "--cluster"];
+    kill_once_it_writes(&[&words[..], &["paris", "--state", &demo.state]].concat(), &mut paris);
+    status_names_an_unfinished_restore(&demo);
+    demo.verify_equal();
+    assert!(is_loading(&mut paris, "queue") && is_loading(&mut virginia, "queue"));
+
+    demo.ctl(&["kill", "paris"]);
+    demo.moves_home(&["failover", "--to", "virginia", "--force"]);
+    demo.does(&[&words[..], &["virginia"]].concat());
+    virginia.becomes(&["LLEN", "queue"], "60000");
+    demo.ctl(&["restart", "paris"]);
+    eventually("the failback succeeds", || {
+        let output = demo.tool(&["failback", "--timeout", "60s", "--out", &path(&dir, "cut-off")]);
+        output.status.success().then_some(()).ok_or_else(|| said(&output))
+    });
+    // The first run must not add its remaining pieces to the whole key.
+    demo.does(&[&words[..], &["paris"]].concat());
+    demo.does(&["status", "--wait"]);
+    demo.redis("paris", 0).becomes(&["LLEN", "queue"], "60000");
+
+    let mut paris = demo.redis("paris", 0);
+    send(&mut paris, "DEL queue");
+    kill_once_it_writes(&[&words[..], &["paris", "--state", &demo.state]].concat(), &mut paris);
+    status_names_an_unfinished_restore(&demo);
+    demo.does(&["restore", "--rollback", "--cluster", "paris"]);
+    demo.does(&["status", "--wait"]);
+    demo.redis("virginia", 0).becomes(&["EXISTS", "queue"], "0");
+    demo.stop();
+}
+
 #[test]
 fn a_resumed_restore_names_a_large_key_that_lost_its_start_and_skips_no_namespace() {
     let _machine = light();
     let node = Node::ready();
     let (backup, mut redis) = (path(&node.dir, "backup"), node.database("0"));
-    for _ in 0..60 {
-        send(&mut redis, &format!("RPUSH queue{}", " job".repeat(1000)));
-    }
+    fill_queue(&mut redis);
     send(&mut node.database("1"), "SET one 1");
     json(node.tool(&["backup", "--out", &backup]));
     let words =
@@ -217,8 +277,13 @@ fn a_resumed_restore_names_a_large_key_that_lost_its_start_and_skips_no_namespac
     interrupt(&node, &words);
     // A batch that was on its way may still arrive, and the dry run is answered after it.
     node.tool(&[&words[..], &["--dry-run"]].concat());
+    assert!(is_loading(&mut redis, "queue"));
+    let (during, other) = (path(&node.dir, "during"), Node::ready());
+    json(node.tool(&["backup", "--out", &during]));
+    json(other.tool(&["restore", "--from", &during]));
+    assert_eq!(send(&mut other.database("0"), "EXISTS queue"), "0");
     send(&mut redis, "DEL queue");
-    refused(node.tool(&words), "\"queue\" lacks elements");
+    refused(node.tool(&words), "\"queue\" was deleted or changed");
     assert_eq!(send(&mut node.database("1"), "GET one"), "1");
     json(node.tool(&[&words[..4], &["--prefix", "queue"]].concat()));
     assert_eq!(send(&mut redis, "LLEN queue"), "60000");
@@ -244,7 +309,10 @@ fn a_restored_copy_gets_its_replicas_and_is_not_merged_with_a_peers_old_one() {
     assert!(warnings.contains("flotilla namespace home default east"), "{warnings}");
     let listed = &json(demo.tool(&["namespace", "list", "--json"]))[0]["namespaces"][1];
     assert!(listed["name"] == "default" && listed["replicas"] == 3, "{listed}");
-    refused(at_east(&["namespace", "sync", "default"]), "one copy comes from a restore");
+    refused(
+        at_east(&["namespace", "sync", "default"]),
+        "save it first: `flotilla backup --cluster east --namespace default",
+    );
     assert!(at_east(&["namespace", "sync", "default", "--force", "--dry-run"]).status.success());
     demo.stop();
 }
@@ -300,7 +368,12 @@ pub fn rebuild_all_regions(shell: &Shell) {
     assert_eq!(everything(&new, "virginia", &synced), expected[1]);
     let pop = |cluster| select(new.redis(cluster, 0), "jobs").try_call(&["LPOP", "list"]);
     assert!(pop("paris").unwrap_err().starts_with("READONLY") && pop("virginia").is_ok());
+    send(&mut new.redis("paris", 0), "ACL DELUSER app");
+    send(&mut new.redis("paris", 0), "FT.DROPINDEX i");
+    new.does(&["namespace", "publish", "default", "local", "--cluster", "paris"]);
+    let changed = everything(&new, "paris", &["default"]);
     assert_eq!(json(shell.run(&new, rebuild))["changed"], false);
+    assert_eq!(everything(&new, "paris", &["default"]), changed);
     new.stop();
 }
 
@@ -326,14 +399,52 @@ fn an_interrupted_rebuild_is_a_problem_until_it_is_resumed_or_abandoned() {
         send(&mut redis, "FLUSHDB");
         let words = [&rebuild[..], &["--state", &demo.state]].concat();
         kill_once_it_writes(&words, &mut redis);
-        eventually("the status reports it", || {
-            let status = said(&demo.tool(&["status"]));
-            if status.contains("has not finished") { Ok(()) } else { Err(status) }
-        });
+        status_names_an_unfinished_restore(&demo);
         refused(demo.tool(&["backup", "--namespace", "0", "--out", &partial]), "has not finished");
         demo.does(ending);
         demo.does(&["status", "--wait"]);
     }
     assert_eq!(send(&mut redis, "DBSIZE"), "30000");
     demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_forced_rebuild_keeps_a_key_that_only_a_peer_has_and_warns_of_a_missing_home() {
+    let _machine = light();
+    let dir = tempfile::tempdir().unwrap();
+    let (plain, homed) = (path(&dir, "plain"), path(&dir, "homed"));
+    let demo = Demo::start_colocated(&TWO_REGIONS);
+    let (mut paris, mut virginia) = (demo.redis("paris", 0), demo.redis("virginia", 0));
+    let back_up =
+        |out| demo.does(&["backup", "--cluster", "paris", "--namespace", "0", "--out", out]);
+    send(&mut paris, "MSET k old other old");
+    demo.verify_equal();
+    back_up(&plain);
+    send(&mut paris, "FLUSHDB");
+    demo.verify_equal();
+    demo.ctl(&["cut", "virginia", "paris"]);
+    send(&mut virginia, "SET k new");
+    let words = ["restore", "--from", &plain, "--rebuild", "--force", "--state", &demo.state];
+    let mut rebuild = Process::start(&words, &dir.path().join("log"));
+    status_names_an_unfinished_restore(&demo);
+    assert_eq!(send(&mut paris, "DBSIZE"), "0");
+    demo.ctl(&["heal"]);
+    eventually("the rebuild ends", || rebuild.ended().ok_or_else(|| rebuild.output()));
+    // It fails if it has asked the peer before the cut was reported.
+    eventually("the rebuild is finished", || {
+        let output = demo.tool(&words[..5]);
+        output.status.success().then_some(()).ok_or_else(|| said(&output))
+    });
+    demo.verify_equal();
+    assert_eq!(send(&mut virginia, "MGET k other"), "new old");
+
+    demo.moves_home(&["namespace", "home", "0", "virginia"]);
+    back_up(&homed);
+    demo.stop();
+    let alone = Demo::start_colocated(&["--datacenters", "paris", "--nodes", "1"]);
+    let output = alone.tool(&["restore", "--from", &homed, "--rebuild"]);
+    let warning = "was `virginia`, which is fenced or not linked with `paris`, so `paris` becomes";
+    assert!(output.status.success() && said(&output).contains(warning), "{}", said(&output));
+    alone.stop();
 }

@@ -6,6 +6,7 @@ use super::data::{fill, send};
 use super::{Node, json, path, refused, select};
 use crate::harness::{Demo, Process, Redis, eventually, flotilla, light, said};
 use flotilla_backup::archive::Catalog;
+use flotilla_base::clock::wall_ms;
 use serde_json::Value as Json;
 use std::path::Path;
 use std::process::Output;
@@ -229,6 +230,41 @@ fn a_stale_region_is_copied_with_a_warning_and_a_rewinding_one_is_not() {
     caught_up(&archive);
     assert_eq!(restored_keys(&archive), "3000");
     logs(&followers[1], "records=3");
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn an_idle_region_is_not_stale_and_one_from_an_older_copy_is_not_copied() {
+    let _machine = light();
+    let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 10ms"));
+    let tools = Tools::of_west(&demo);
+    set_keys(&mut demo.redis("east", 0), 10);
+    demo.verify_equal();
+    eventually("the safe time is older than a stale copy's", || {
+        let status = demo.tool(&words("status --json"));
+        let status: Json = serde_json::from_slice(&status.stdout).map_err(|_| said(&status))?;
+        let mut clusters = status["clusters"].as_array().into_iter().flatten();
+        let west = clusters.find(|it| it["map"]["name"] == "west").ok_or("west is silent")?;
+        let times = &west["health"]["safe_times"];
+        let age_ms = times[0]["received_ms"].as_u64().map(|ms| wall_ms().saturating_sub(ms));
+        (age_ms > Some(11_000)).then_some(()).ok_or(times.to_string())
+    });
+    assert!(json(tools.run("backup --json", "idle"))["warnings"][0].is_null());
+    let archiver = tools.start("backup", "archive");
+    caught_up(&path(&tools.dir, "archive"));
+    assert!(!archiver.output().contains("stale"), "{}", archiver.output());
+    drop(archiver);
+
+    demo.copy_west();
+    set_keys(&mut demo.restart_west(), 100);
+    demo.verify_equal();
+    demo.restore_west();
+    demo.restart_west();
+    tools.all_say(1, "restored from an older copy");
+    demo.does(&words("link rejoin west --timeout 90s"));
+    json(tools.run("backup --json", "whole"));
+    assert_eq!(restored_keys(&path(&tools.dir, "whole")), "100");
     demo.stop();
 }
 

@@ -128,7 +128,22 @@ fn check_size(command: &Command) -> Result<(), Stop> {
     Ok(())
 }
 
+/// Executes a command. One that meets a partly restored key is refused, unless it only deletes.
 fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
+    txn.found_partial.set(false);
+    let outcome = dispatch_to_family(txn, command);
+    let deletes =
+        || matches!(command.spec.id, Id::Del | Id::Unlink | Id::FlushDb) || command.is_clean();
+    if !txn.found_partial.get() || deletes() || matches!(outcome, Err(Stop::Io(_))) {
+        return outcome;
+    }
+    Err(Stop::Reply(Reply::error(
+        "LOADING a key is being restored: if `flotilla restore` has stopped, repeat it or delete \
+         the key",
+    )))
+}
+
+fn dispatch_to_family(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     match command.spec.family {
         Family::String => strings::dispatch(txn, command),
         Family::Keyspace => keys::dispatch(txn, command),

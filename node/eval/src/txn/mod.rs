@@ -48,6 +48,9 @@ use std::ops::Range;
 const FEW_ELEMENTS: u64 = 64;
 /// ...provided that its rows take at most this many bytes and the entry is not large.
 const ERASED_BYTES_MAX: usize = 64 << 10;
+/// The expiry, in the year 9955, that marks a key of which a restore has written only some pieces.
+/// An expiry is replicated with its key, and a delete voids it, so every cluster knows such keys.
+pub const PARTIAL_KEY_EXPIRY_MS: u64 = 251_987_654_321_013;
 
 /// When, where and how a command is evaluated.
 #[derive(Debug, Clone, Copy)]
@@ -84,6 +87,8 @@ pub struct Txn<'a> {
     touched: Vec<(Slot, Bytes)>,
     /// How often [`Txn::load`] missed a key, and found one.
     pub(crate) lookups: Cell<[u64; 2]>,
+    /// Whether [`Txn::load`] has found a partial key.
+    pub(crate) found_partial: Cell<bool>,
 }
 
 /// A key as a command sees it.
@@ -116,6 +121,12 @@ pub(crate) struct Key {
 }
 
 impl Key {
+    /// Whether a restore has written only some of its pieces.
+    pub(crate) fn is_partial(&self) -> bool {
+        self.ty.is_some_and(Type::has_elements)
+            && self.head.standing_expiry().is_some_and(|it| it.at == PARTIAL_KEY_EXPIRY_MS)
+    }
+
     /// Lowers the key's GC horizon to `earliest`, the oldest timestamp in a visible element of type
     /// `ty`. No collected expiry can have hidden that element, and no later one may.
     pub(crate) fn lower_gc_horizon(&mut self, ty: Type, earliest: Option<Stamp>) {
@@ -143,6 +154,7 @@ impl<'a> Txn<'a> {
             wrote: false,
             touched: Vec::new(),
             lookups: Cell::default(),
+            found_partial: Cell::new(false),
         }
     }
 
@@ -230,6 +242,9 @@ impl<'a> Txn<'a> {
         let mut lookups = self.lookups.get();
         lookups[usize::from(key.ty.is_some())] += 1;
         self.lookups.set(lookups);
+        if key.is_partial() {
+            self.found_partial.set(true);
+        }
         Ok(key)
     }
 

@@ -6,7 +6,7 @@ use flotilla_base::fuzz::Target;
 use flotilla_eval::load::{Item, Piece};
 use flotilla_model::Type;
 use flotilla_raft::log::{Record, RecordKind};
-use flotilla_topology::ids::{GroupId, LogId};
+use flotilla_topology::ids::{ClusterId, GroupId, LogId};
 
 pub(super) fn targets() -> Vec<Target> {
     let (session, group, after) = (7, GroupId(3), LogId { term: 2, index: 900 });
@@ -49,6 +49,7 @@ pub(super) fn targets() -> Vec<Target> {
         Call::Renew { session },
         Call::Close { session, group },
         Call::Log { archive: 5, group, after, offset: 1 << 22, any_replica: true },
+        Call::CatchUp { group, peer: ClusterId(2) },
     ];
     calls.extend(steps.map(|step| Call::Step { group, step }));
     calls.extend(in_place.map(|step| Call::Step { group, step: Step::InPlace(step) }));

@@ -269,9 +269,12 @@ impl Leader {
         let at = self.next_context(rows, clock, false)?;
         let txn = Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
         // An expired key needs no tick here, because the woken client's command reads it again.
-        let key_type = flotilla_eval::type_of_key(&txn, &key)?;
+        let mut key_type = flotilla_eval::type_of_key(&txn, &key)?;
         let mut readable = None;
-        if let Some(groups) = self.wait_queue.awaited_groups(name) {
+        if key_type.is_some() && flotilla_eval::load::is_partial(&txn, &key)? {
+            // Its clients wait on for the last piece.
+            key_type = None;
+        } else if let Some(groups) = self.wait_queue.awaited_groups(name) {
             let tail = StreamTail::of(&txn, &key)?;
             let mut served = Vec::new();
             for group in groups {

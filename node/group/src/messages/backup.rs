@@ -20,7 +20,7 @@ use flotilla_model::entry::SequenceGuard;
 use flotilla_model::keys;
 use flotilla_model::view::Row;
 use flotilla_raft::log::{Record, RecordKind};
-use flotilla_topology::ids::{GroupId, LogId};
+use flotilla_topology::ids::{ClusterId, GroupId, LogId};
 
 const VERSION: u8 = 1;
 /// The longest reason of a refusal.
@@ -75,6 +75,9 @@ pub enum Call {
     Log { archive: u64, group: GroupId, after: LogId, offset: u64, any_replica: bool },
     /// Has the leader evaluate a step.
     Step { group: GroupId, step: Step },
+    /// Waits briefly until the group's namespace has every write that a peer has acknowledged so
+    /// far. Any node answers, and one of release 0.2.0 refuses.
+    CatchUp { group: GroupId, peer: ClusterId },
 }
 
 /// A node's answer.
@@ -138,6 +141,10 @@ impl Call {
                 start(6, 0, *group);
                 step.put(&mut out);
             }
+            Call::CatchUp { group, peer } => {
+                start(7, 0, *group);
+                out.put_cluster(*peer);
+            }
         }
         out.into_bytes()
     }
@@ -145,7 +152,7 @@ impl Call {
     pub fn decode(payload: &Bytes) -> Result<Call, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;
-        let unknown = input.error("a backup request (0 to 6)");
+        let unknown = input.error("a backup request (0 to 7)");
         let (tag, session, group) = (input.u8()?, input.u64()?, input.group()?);
         let call = match tag {
             0 => Call::Map,
@@ -158,6 +165,7 @@ impl Call {
                 Call::Log { archive: session, group, after, offset, any_replica: input.bool()? }
             }
             6 => Call::Step { group, step: Step::take(&mut input)? },
+            7 => Call::CatchUp { group, peer: input.cluster()? },
             _ => return Err(unknown),
         };
         input.finish()?;
@@ -245,7 +253,7 @@ impl Answer {
     pub fn decode(payload: &Bytes) -> Result<Answer, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;
-        let unknown = input.error("an answer to a backup request (0 to 8)");
+        let unknown = input.error("an answer to a backup request (0 to 8, 16 or 17)");
         let answer = match input.u8()? {
             0 => Answer::Done,
             1 => Answer::Map(input.bytes(usize::MAX)?),

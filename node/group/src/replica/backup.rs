@@ -1,24 +1,31 @@
 //! What a replica's applied state says about archives and restores.
 
-use crate::messages::backup::{Hold, Progress};
+use crate::messages::backup::{Hold, InPlaceRun, Progress};
 use bytes::Bytes;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::Rows;
 use std::io;
 
-/// A summary of the rows 0x73 and 0x74, so that neither is read while the feature is unused.
+/// A summary of the rows 0x73, 0x74 and 0x78, so that none is read while the feature is unused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BackupFlags {
     /// An archive holds the group's log.
     pub archived: bool,
     /// A restore is loading, so reads are refused.
     pub loading: bool,
+    /// A restore in place has not finished.
+    pub restoring_in_place: bool,
+    /// That restore is a rebuild.
+    pub rebuilding: bool,
 }
 
 impl BackupFlags {
     pub(super) fn read(rows: &dyn Rows) -> io::Result<BackupFlags> {
-        let loading = Progress::read(rows)?.is_some_and(|progress| progress.loading);
-        Ok(BackupFlags { archived: rows.get(&Hold::ROW)?.is_some(), loading })
+        let mut flags = BackupFlags::default();
+        for row in [Hold::ROW, Progress::ROW, InPlaceRun::ROW] {
+            flags.set(&row, rows.get(&row)?.as_ref())?;
+        }
+        Ok(flags)
     }
 
     /// Follows the operations of an entry. Its rows are sorted, so only the last ones matter.
@@ -44,6 +51,11 @@ impl BackupFlags {
         } else if row == Progress::ROW {
             let progress = value.map(Progress::decode).transpose().map_err(io::Error::other)?;
             self.loading = progress.is_some_and(|progress| progress.loading);
+        } else if row == InPlaceRun::ROW {
+            let run = value.map(InPlaceRun::decode).transpose().map_err(io::Error::other)?;
+            let run = run.unwrap_or_default();
+            (self.restoring_in_place, self.rebuilding) =
+                (run.progress.loading, run.is_rebuilding());
         }
         Ok(())
     }

@@ -35,6 +35,8 @@ const SNAPSHOTS_MAX: usize = 4096;
 const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(60);
 /// How long a batch of an in-place restore waits for the writes of other clusters.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
+/// How long a backup's check of an idle link waits for the peer's last writes.
+const IDLE_CHECK_MAX: Duration = Duration::from_secs(3);
 /// The bytes of rows or entries at which a response is full.
 const ANSWER_BYTES: usize = 1 << 20;
 /// A larger entry is sent in parts of this size, which fit a reply to a Redis client.
@@ -120,7 +122,7 @@ impl Backups {
         let hold = Hold::read(&group.rows())?.into_iter().find(|hold| hold.archive == archive);
         // An archive reads on, and records which times a restore had left incomplete.
         if hold.as_ref().is_some_and(|hold| hold.export) && group.applied().backup.loading {
-            return Ok(Answer::Refused(unfinished::RESTORE.to_owned()));
+            return Ok(Answer::Refused(unfinished::restore()));
         }
         let log = self.store(|stores| &stores.logs)?.group(group.context.group);
         let log = log.map_err(io::Error::other)?;
@@ -241,12 +243,25 @@ impl Places {
                         self.catch_up(&map, group, Instant::now() + CATCH_UP_MAX).await
                 {
                     return Ok(Some(Answer::Refused(format!(
-                        "--only-missing needs {missing}: try again once `flotilla lag` shows a \
-                         current link; if that cluster is lost, fence it first"
+                        "keeping existing keys needs {missing}: try again once `flotilla lag` shows \
+                         a current link; if that cluster is lost, fence it first"
                     ))));
                 }
                 let Some(group) = self.group(group) else { return Ok(None) };
                 step(&group, asked).await?
+            }
+            Call::CatchUp { group, peer } => {
+                let Some(map) = self.map() else { return Ok(None) };
+                let id = map.groups.iter().find(|info| info.id == group).map(|it| it.namespace);
+                let Some(namespace) = map.namespaces.iter().find(|it| Some(it.id) == id) else {
+                    return Ok(None);
+                };
+                let caught_up = self.catch_up_with(&map, peer, namespace, None);
+                match tokio::time::timeout(IDLE_CHECK_MAX, caught_up).await {
+                    Ok(Ok(())) => Answer::Done,
+                    Ok(Err(why)) => Answer::Refused(why),
+                    Err(_) => Answer::Refused("the writes did not arrive in time".to_owned()),
+                }
             }
         }))
     }

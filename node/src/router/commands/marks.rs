@@ -236,7 +236,7 @@ impl Places {
         let mut waits = Vec::new();
         for peer in map.peers.iter().filter(|peer| peer.counts()) {
             waits.push(async move {
-                let caught_up = self.catch_up_with(map, peer.id, info, group);
+                let caught_up = self.catch_up_with(map, peer.id, info, Some(group));
                 let result = tokio::time::timeout_at(end.into(), caught_up).await;
                 result
                     .unwrap_or_else(|_| Err("they did not arrive in time".into()))
@@ -246,12 +246,13 @@ impl Places {
         try_join_all(waits).await.map(drop)
     }
 
-    async fn catch_up_with(
+    /// Waits until one group of a namespace, or each, has all that a peer has written so far.
+    pub(super) async fn catch_up_with(
         &self,
         map: &ClusterMap,
         peer: ClusterId,
         namespace: &NamespaceInfo,
-        group: GroupId,
+        group: Option<GroupId>,
     ) -> Result<(), String> {
         let request = ProbeRequest { peer, namespace: namespace.spec.name.clone() };
         let mut requests = match self.probe_peer(map, request).await {
@@ -259,7 +260,7 @@ impl Places {
             Probe::Unreachable(why) => return Err(why),
             Probe::Fenced => return Err("it has fenced this cluster".to_owned()),
         };
-        requests.retain(|request| request.group == group);
+        requests.retain(|request| group.is_none_or(|group| request.group == group));
         for request in requests {
             let arrived = self.await_arrival(ArrivalRequest { any_history: true, ..request }).await;
             if !matches!(arrived, Ok(true)) {

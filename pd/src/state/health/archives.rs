@@ -2,7 +2,7 @@
 //! report them.
 
 use crate::state::State;
-use flotilla_topology::api::{ArchiveStatus, NodeReport};
+use flotilla_topology::api::{ArchiveStatus, NodeReport, RESTORE_PROBLEM_PREFIX};
 use std::collections::BTreeSet;
 
 impl State {
@@ -25,9 +25,9 @@ impl State {
         let namespaces = groups.filter_map(|group| self.durable.namespaces.get(&group.namespace));
         for name in namespaces.map(|it| &it.info.spec.name).collect::<BTreeSet<_>>() {
             lines.push(format!(
-                "namespace `{name}` is incomplete or answers LOADING because a restore into it has \
-                 not finished: if `flotilla restore` has stopped, repeat it, or end it with \
-                 `flotilla restore --rollback`"
+                "{RESTORE_PROBLEM_PREFIX}`{name}` has not finished, so keys are missing or answer \
+                 LOADING: if `flotilla restore` has stopped, repeat it with the same options, or \
+                 end it in this cluster with `flotilla restore --rollback`"
             ));
         }
     }

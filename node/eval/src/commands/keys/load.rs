@@ -1,13 +1,20 @@
 //! Writes the keys of a restore into a locked or a live group. A large key arrives in several
 //! pieces, so no limit on the size of a command applies.
+//!
+//! In a live group such a key is *partial* until its last piece: it has the expiry
+//! [`PARTIAL_KEY_EXPIRY_MS`], and clients can only delete it. So it holds no write that a client
+//! has made since, and any later restore, in any cluster, may replace it.
 
 use crate::commands::lists;
 use crate::commands::streams::load as stream;
+use crate::merge::CONFLICT_WINDOW_MS;
 use crate::notify::{Class, KeyState};
-use crate::txn::Txn;
+pub use crate::txn::PARTIAL_KEY_EXPIRY_MS;
 use crate::txn::field_expiry::FieldExpiry;
+use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::{Type, keys};
+use flotilla_topology::stamp::Stamp;
 use std::io;
 
 /// A synced group with more deleted keys than this does not count as empty until they are collected.
@@ -49,6 +56,10 @@ pub struct Tally {
     pub existing: u64,
     /// The key of which only the first pieces have been written.
     pub partial: Option<Bytes>,
+    /// The timestamp of that key's mark. `None` if all its elements so far had expired.
+    pub marked: Option<Stamp>,
+    /// A key that was deleted or changed between two of its pieces, and did not get the rest.
+    pub cut_short: Option<Bytes>,
 }
 
 /// Why a piece cannot be written to this group, if it cannot.
@@ -101,7 +112,7 @@ pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
             key = stream::write(txn, key, elements)?;
         }
         ty => {
-            // In a live group, clients may have written to the key since its first piece.
+            // Another cluster may have written to the key before the first piece arrived there.
             let continues = piece.offset > 0;
             let mut last = match ty {
                 Type::List if continues => txn.edge_under(&key, b"", true)?.map(|(name, _)| name),
@@ -133,7 +144,8 @@ pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
 }
 
 /// Writes a piece that [`refusal`] accepts while clients use the group. A key that exists is
-/// replaced, or with `only_missing` kept. A restored key that has expired replaces nothing.
+/// replaced, or with `only_missing` kept unless it is partial. A restored key that has expired
+/// replaces nothing.
 pub fn write_live(
     txn: &mut Txn<'_>,
     piece: &Piece,
@@ -141,17 +153,23 @@ pub fn write_live(
     tally: &mut Tally,
 ) -> io::Result<()> {
     let (mut key, partial) = (txn.load(&piece.key)?, tally.partial.take());
+    let marked = tally.marked.take();
     let now_ms = txn.context.now_ms;
     let has_expired = |ms: u64| (1..=now_ms).contains(&ms);
     let is_over =
         |end: u64| has_expired(end) || piece.items.iter().all(|it| has_expired(it.expires_ms));
     if piece.offset > 0 {
-        // A key that is gone is continued: consumers may have drained a queue's first pieces.
-        if partial.as_ref() != Some(&piece.key) || key.ty.is_some_and(|ty| ty != piece.ty) {
+        if partial.as_ref() != Some(&piece.key) {
+            return Ok(());
+        } else if !has_earlier_pieces(txn, &key, piece.ty, marked) {
+            tally.cut_short = partial;
             return Ok(());
         }
     } else if piece.end.is_some_and(is_over) {
         return Ok(());
+    } else if key.is_partial() {
+        tally.missing += 1;
+        txn.delete(key);
     } else if key.ty.is_some() {
         tally.existing += 1;
         if only_missing {
@@ -171,6 +189,9 @@ pub fn write_live(
         }
     }
     write(txn, piece)?;
+    if piece.offset > 0 || piece.end.is_none() {
+        tally.marked = mark(txn, piece)?;
+    }
     match piece.end {
         Some(_) => txn.notify(Class::GENERIC, "restore", &piece.key),
         None => tally.partial = Some(piece.key.clone()),
@@ -178,9 +199,58 @@ pub fn write_live(
     Ok(())
 }
 
-/// How many of these keys exist.
+/// Whether a key is as the piece that got the mark `marked` has left it.
+fn has_earlier_pieces(txn: &Txn<'_>, key: &Key, ty: Type, marked: Option<Stamp>) -> bool {
+    let Some(marked) = marked else { return key.ty.is_none() };
+    let Some(expiry) = key.head.standing_expiry().filter(|_| key.ty == Some(ty)) else {
+        return false;
+    };
+    if key.is_partial() {
+        return expiry.stamp == marked;
+    }
+    // Another cluster may have changed the expiry before the mark arrived there. After a longer
+    // time, the tombstone of a delete in between may have been collected.
+    let is_recent = txn.context.now_ms <= marked.hlc.ms() + CONFLICT_WINDOW_MS;
+    txn.is_synced()
+        && expiry.stamp.cluster != marked.cluster
+        && is_recent
+        && !key.floor.hides(marked)
+}
+
+/// Marks the key of a piece as partial, or after its last piece as whole. Returns the timestamp of
+/// the mark.
+fn mark(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<Option<Stamp>> {
+    let mut key = txn.load(&piece.key)?;
+    let expiry_ms = match piece.end {
+        None if key.ty.is_some() => PARTIAL_KEY_EXPIRY_MS,
+        Some(_) if key.is_partial() => 0,
+        _ => return Ok(None),
+    };
+    txn.set_expiry(&mut key, expiry_ms);
+    txn.save(key);
+    txn.update_indexes()?;
+    Ok(piece.end.is_none().then(|| txn.stamp()))
+}
+
+/// Whether a restore has written only some pieces of a key.
+pub fn is_partial(txn: &Txn<'_>, key: &Bytes) -> io::Result<bool> {
+    Ok(txn.load(key)?.is_partial())
+}
+
+/// Deletes the key that a restore was writing, if it is still partial.
+pub fn delete_partial(txn: &mut Txn<'_>, name: &Bytes) -> io::Result<()> {
+    let key = txn.load(name)?;
+    if key.is_partial() {
+        txn.delete(key);
+        txn.notify(Class::GENERIC, "del", name);
+    }
+    txn.update_indexes()
+}
+
+/// How many of these keys exist and are whole.
 pub fn count_existing(txn: &Txn<'_>, keys: &[Bytes]) -> io::Result<u64> {
-    keys.iter().map(|name| Ok(u64::from(txn.load(name)?.ty.is_some()))).sum()
+    let is_whole = |key: Key| key.ty.is_some() && !key.is_partial();
+    keys.iter().map(|name| Ok(u64::from(is_whole(txn.load(name)?)))).sum()
 }
 
 /// Whether a synced group may have a visible key, or an unsynced one stores any key other than an

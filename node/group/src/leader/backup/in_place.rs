@@ -3,7 +3,7 @@
 //! The keys are new writes of this cluster, so they pass the home's gate and are shipped like any
 //! others. Each batch is written once and in order: its rows and the count share an entry.
 
-use super::{quote, refused};
+use super::refused;
 use crate::leader::Leader;
 use crate::leader::script::libraries::StoredLibrary;
 use crate::messages::backup::{Answer, Definitions, InPlaceRun, InPlaceStep};
@@ -32,22 +32,39 @@ impl Leader {
             InPlaceStep::Begin(new) => new.progress.loading,
             step => matches!(step, InPlaceStep::Write { .. }),
         };
-        if writes_keys && let Some(answer) = self.closed_to_restore(rows, &before)? {
+        if writes_keys && let Some(answer) = self.closed_to_restore(rows)? {
             return Ok(answer);
         }
-        let mut run = before.clone();
+        let (mut run, incarnation) = (before.clone(), self.context.origin.incarnation);
         match step {
             InPlaceStep::Count(keys) => {
                 return load::count_existing(&self.txn(rows, at), keys).map(Answer::Count);
             }
             InPlaceStep::Define(new) => return self.define_missing(rows, at, new),
-            InPlaceStep::Begin(new) if new.progress.attempt != run.progress.attempt => {
-                run = new.clone();
+            InPlaceStep::Begin(new)
+                if (new.progress.attempt, incarnation)
+                    != (run.progress.attempt, run.incarnation) =>
+            {
+                // Outside the home the key stays locked, until a restore or a client replaces it.
+                if let Some(key) = &run.tally.partial {
+                    match self.closed_to_restore(rows)? {
+                        None => load::delete_partial(&mut self.txn(rows, at), key)?,
+                        Some(retry @ Answer::Retry { .. }) => return Ok(retry),
+                        Some(_) => {}
+                    }
+                    self.maintenance.moved = true;
+                }
+                run = InPlaceRun { incarnation, ..new.clone() };
             }
             InPlaceStep::Write { attempt, .. } | InPlaceStep::Finish { attempt }
                 if *attempt != run.progress.attempt =>
             {
-                return refused("another restore has replaced this one");
+                return refused("another restore or a rollback has replaced this one");
+            }
+            InPlaceStep::Write { .. } | InPlaceStep::Finish { .. }
+                if run.incarnation != incarnation =>
+            {
+                return refused("this cluster has rejoined meanwhile");
             }
             InPlaceStep::Write { batch, checksum, pieces, .. } if *batch > run.progress.batches => {
                 if !run.progress.loading || *batch != run.progress.batches + 1 {
@@ -72,17 +89,9 @@ impl Leader {
         Ok(Answer::InPlace(run))
     }
 
-    fn closed_to_restore(
-        &mut self,
-        rows: &dyn Rows,
-        run: &InPlaceRun,
-    ) -> io::Result<Option<Answer>> {
+    fn closed_to_restore(&mut self, rows: &dyn Rows) -> io::Result<Option<Answer>> {
         if self.gate.is_elsewhere() {
-            let partial = run.tally.partial.as_ref();
-            let first =
-                partial.map(|key| format!("delete the partly written key {}, and ", quote(key)));
-            let first = first.unwrap_or_default();
-            return refused(format!("its home has moved: {first}run the command there")).map(Some);
+            return refused("its home has moved: run the command there").map(Some);
         }
         if !incarnation::has_rejoined(&View::new(rows, &mut self.run.overlay))? {
             return refused("this cluster is rejoining, and does not have all keys yet").map(Some);

@@ -1,9 +1,13 @@
 use super::*;
+use crate::leader::blocking::{WAIT_MAX, Wait, WaitResult};
 use crate::messages::backup::{InPlaceRun, InPlaceStep};
 use crate::proposer::EntryOutcome;
 use crate::testing::Solo;
+use flotilla_eval::StreamWait;
 use flotilla_eval::load::Item;
 use flotilla_model::Type;
+use flotilla_topology::ids::Incarnation;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 fn step(solo: &mut Solo, step: Step) -> Answer {
@@ -136,33 +140,128 @@ fn assert_list(solo: &mut Solo, items: &str) {
     }
 }
 
+fn first_piece() -> Piece {
+    piece(Type::List, 0, &["a", "b"], None)
+}
+
+fn last_piece() -> Piece {
+    piece(Type::List, 2, &["c"], Some(0))
+}
+
+fn run_of(answer: Answer) -> InPlaceRun {
+    let Answer::InPlace(run) = answer else { panic!("{answer:?}") };
+    run
+}
+
 #[test]
-fn a_list_is_restored_in_place_once_and_keeps_what_clients_push_between_its_pieces() {
+fn a_list_is_restored_in_place_once_and_is_locked_between_its_pieces() {
     for synced in [false, true] {
         let solo = &mut Solo::new(synced);
         solo.line("SET k bad EX 100");
         begin_in_place(solo, 1, false);
         write(solo, (1, 1), piece(Type::List, 0, &["a"], None));
-        solo.line("LPOP k");
         for _ in 0..2 {
             write(solo, (1, 2), piece(Type::List, 1, &["b"], None));
         }
-        solo.line("RPUSH k client");
+        solo.line("RPUSH other x");
+        for line in ["LPOP k", "RPUSH k x", "TTL k", "PERSIST k", "SET k v", "RENAME k j", "LLEN k"]
+        {
+            assert!(solo.line(line).starts_with("-LOADING"), "{line}");
+        }
+        assert!(solo.line("RPOPLPUSH other k").starts_with("-LOADING"));
+        assert_eq!(solo.line("LLEN other"), ":1");
         solo.restart();
         begin_in_place(solo, 1, false);
-        let last = || piece(Type::List, 2, &["c"], Some(0));
-        assert!(is_refused(write(solo, (1, 4), last()), "out of order"));
-        write(solo, (1, 3), last());
-        assert_list(solo, "b client c");
+        assert!(is_refused(write(solo, (1, 4), last_piece()), "out of order"));
+        write(solo, (1, 3), last_piece());
+        assert_list(solo, "a b c");
 
+        solo.line("LPOP k");
         begin_in_place(solo, 2, true);
-        assert!(is_refused(write(solo, (1, 4), last()), "has replaced this one"));
-        write(solo, (2, 1), piece(Type::List, 0, &["a", "b"], None));
-        let Answer::InPlace(run) = write(solo, (2, 2), last()) else { panic!("it was refused") };
-        assert_eq!((run.tally.missing, run.tally.existing), (0, 1));
+        assert!(is_refused(write(solo, (1, 4), last_piece()), "has replaced this one"));
+        write(solo, (2, 1), first_piece());
+        let tally = run_of(write(solo, (2, 2), last_piece())).tally;
+        assert_eq!((tally.missing, tally.existing, tally.cut_short), (0, 1, None));
         begin_in_place(solo, 3, false);
         solo.wall_ms += 5_000;
         write(solo, (3, 1), piece(Type::List, 0, &["expired"], Some(4_000)));
-        assert_list(solo, "b client c");
+        assert_list(solo, "b c");
     }
+}
+
+#[test]
+fn a_partial_key_is_not_continued_after_a_delete_and_goes_with_an_abandoned_restore() {
+    for synced in [false, true] {
+        let solo = &mut Solo::new(synced);
+        begin_in_place(solo, 1, false);
+        write(solo, (1, 1), first_piece());
+        assert_eq!(solo.line("DEL k"), ":1");
+        solo.line("RPUSH k client");
+        assert_eq!(run_of(write(solo, (1, 2), last_piece())).tally.cut_short, Some("k".into()));
+        assert_list(solo, "client");
+
+        begin_in_place(solo, 2, false);
+        write(solo, (2, 1), first_piece());
+        step(solo, Step::InPlace(InPlaceStep::Begin(InPlaceRun::default())));
+        assert_eq!(solo.line("EXISTS k"), ":0");
+    }
+}
+
+#[test]
+fn another_cluster_knows_a_partial_key_and_replaces_it_with_only_missing() {
+    let (home, peer) = (&mut Solo::new(true), &mut Solo::new(true));
+    begin_in_place(home, 1, true);
+    write(home, (1, 1), first_piece());
+    peer.merge(0, &home.shipped(home.log.last().unwrap()));
+    assert!(peer.line("LLEN k").starts_with("-LOADING"));
+    assert_eq!(step(peer, Step::InPlace(InPlaceStep::Count(vec!["k".into()]))), Answer::Count(0));
+    begin_in_place(peer, 2, true);
+    write(peer, (2, 1), first_piece());
+    assert_eq!(run_of(write(peer, (2, 2), last_piece())).tally.missing, 1);
+    assert_list(peer, "a b c");
+}
+
+#[test]
+fn a_restore_starts_again_after_a_rejoin() {
+    let solo = &mut Solo::new(true);
+    begin_in_place(solo, 1, true);
+    let run = run_of(write(solo, (1, 1), first_piece()));
+    let earlier = InPlaceRun { incarnation: Incarnation(0), ..run };
+    solo.rows.insert(Bytes::from_static(&InPlaceRun::ROW), earlier.encode());
+    solo.restart();
+    assert!(is_refused(write(solo, (1, 2), last_piece()), "rejoined"));
+    begin_in_place(solo, 1, true);
+    assert!(is_refused(write(solo, (1, 2), last_piece()), "out of order"));
+    write(solo, (1, 1), first_piece());
+    write(solo, (1, 2), last_piece());
+    assert_list(solo, "a b c");
+}
+
+#[test]
+fn consumers_get_no_entry_of_a_stream_before_its_last_piece() {
+    let item = |name: Vec<u8>, value: &'static [u8]| Item {
+        name: name.into(),
+        value: value.into(),
+        expires_ms: 0,
+    };
+    let entry = |ms: u64| item([&[6][..], &ms.to_be_bytes(), &[0; 8]].concat(), b"\x06\x01f\x01v");
+    let group = item(b"\x02g".to_vec(), b"\x02\0\0\0\0\0");
+    let of_stream =
+        |offset, items, end| Piece { key: "k".into(), ty: Type::Stream, offset, items, end };
+    let solo = &mut Solo::new(false);
+    let keys = vec!["k".into(), StreamWait::After([0; 16]).encode()];
+    let mut blocked =
+        solo.wait(Wait { keys, ty: Type::Stream, waited: Duration::ZERO, max: WAIT_MAX });
+    begin_in_place(solo, 1, false);
+    run_of(write(solo, (1, 1), of_stream(0, vec![group, entry(1)], None)));
+    let read = "XREADGROUP GROUP g c STREAMS k >";
+    for line in ["XADD k * f v", "XREAD STREAMS k 0", "XAUTOCLAIM k g c 0 0", read] {
+        assert!(solo.line(line).starts_with("-LOADING"), "{line}");
+    }
+    assert!(blocked.try_recv().is_err());
+    write(solo, (1, 2), of_stream(2, vec![entry(2)], Some(0)));
+    assert_eq!(blocked.try_recv(), Ok(WaitResult::Ready("k".into())));
+    solo.line("XADD k 3-0 f v");
+    let delivered = solo.line(read);
+    assert!(["1-0", "2-0", "3-0"].iter().all(|id| delivered.contains(id)), "{delivered}");
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_eval::load::{Piece, Tally};
 use flotilla_model::view::Rows;
+use flotilla_topology::ids::Incarnation;
 use std::io;
 
 const VERSION: u8 = 1;
@@ -23,6 +24,9 @@ pub struct InPlaceRun {
     pub only_missing: bool,
     /// It fills a new cluster, whose data is incomplete until it has finished.
     pub rebuilds: bool,
+    /// The cluster's incarnation when the group began it, which the leader fills in. A rejoin may
+    /// have undone batches, so the progress counts only in that incarnation.
+    pub incarnation: Incarnation,
     /// What it has done so far.
     pub tally: Tally,
 }
@@ -34,8 +38,8 @@ pub enum InPlaceStep {
     Inspect,
     /// Counts how many of these keys exist.
     Count(Vec<Bytes>),
-    /// Starts a restore in place of any other one, unless it has started already. The default
-    /// run only abandons the other one, also outside the home.
+    /// Starts a restore in place of any other one, whose partial key is deleted, unless it has
+    /// started already. The default run only abandons the other one, also outside the home.
     Begin(InPlaceRun),
     /// Writes the batch with this number, unless the group has it. With `catches_up`, the node
     /// first waits for the writes that linked clusters have accepted so far.
@@ -58,10 +62,13 @@ impl InPlaceRun {
         out.put_varint(self.begun_ms);
         out.put_bool(self.only_missing);
         out.put_bool(self.rebuilds);
-        let Tally { missing, existing, partial } = &self.tally;
+        out.put_u32(self.incarnation.0);
+        let Tally { missing, existing, partial, marked, cut_short } = &self.tally;
         out.put_varint(*missing);
         out.put_varint(*existing);
         out.put_option(partial.as_ref(), |out, key| out.put_bytes(key));
+        out.put_option(*marked, Encoder::put_stamp);
+        out.put_option(cut_short.as_ref(), |out, key| out.put_bytes(key));
         out.into_bytes()
     }
 
@@ -73,10 +80,13 @@ impl InPlaceRun {
             begun_ms: input.varint()?,
             only_missing: input.bool()?,
             rebuilds: input.bool()?,
+            incarnation: Incarnation(input.u32()?),
             tally: Tally {
                 missing: input.varint()?,
                 existing: input.varint()?,
                 partial: input.option(|input| input.bytes(usize::MAX))?,
+                marked: input.option(|input| input.stamp())?,
+                cut_short: input.option(|input| input.bytes(usize::MAX))?,
             },
         };
         input.finish()?;
@@ -159,9 +169,18 @@ mod tests {
             begun_ms: 3,
             only_missing: true,
             rebuilds: false,
-            tally: Tally { missing: 4, existing: 5, partial: Some("k".into()) },
+            incarnation: Incarnation(6),
+            tally: Tally {
+                missing: 4,
+                existing: 5,
+                partial: Some("k".into()),
+                marked: None,
+                cut_short: Some("c".into()),
+            },
         };
-        let golden = [&[1][..], &[0; 17], &[2, 0, 0, 0, 0, 1, 3, 1, 0, 4, 5, 1, 1, b'k']].concat();
+        let tally = [4, 5, 1, 1, b'k', 0, 1, 1, b'c'];
+        let golden =
+            [&[1][..], &[0; 17], &[2, 0, 0, 0, 0, 1, 3, 1, 0, 0, 0, 0, 6], &tally].concat();
         assert_eq!(run.encode(), golden);
         assert_eq!(InPlaceRun::decode(&golden.into()), Ok(run));
     }

@@ -1,6 +1,4 @@
 //! The states in which a group's rows are only a part of its data, and must not be copied.
-//!
-//! Callers recognise these refusals by the words "has not finished".
 
 use flotilla_group::messages::backup::{InPlaceRun, Progress};
 use flotilla_group::replica::Group;
@@ -10,18 +8,22 @@ use flotilla_group::sync::incarnation::IncarnationState;
 use flotilla_group::sync::live_set::LiveSet;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Overlay, Rows, View};
+use flotilla_topology::refusal;
 use flotilla_topology::slot::SlotRange;
 use std::io;
 
-pub(super) const RESTORE: &str = "a restore into it has not finished: repeat `flotilla restore`, \
-                                  or undo it with `flotilla restore --rollback`";
+/// The refusal during a restore or a rebuild.
+pub(super) fn restore() -> String {
+    let remedy = "repeat `flotilla restore`, or undo it with `flotilla restore --rollback`";
+    refusal::unfinished("a restore into it", remedy)
+}
 
 /// Why these rows of a group are incomplete, if they are.
 pub(super) fn reason(group: &Group, rows: &dyn Rows) -> io::Result<Option<String>> {
     if Progress::read(rows)?.is_some_and(|progress| progress.loading)
         || InPlaceRun::read(rows)?.is_rebuilding()
     {
-        return Ok(Some(RESTORE.to_owned()));
+        return Ok(Some(restore()));
     }
     let mut overlay = Overlay::new();
     let view = View::new(rows, &mut overlay);
@@ -38,10 +40,9 @@ pub(super) fn reason(group: &Group, rows: &dyn Rows) -> io::Result<Option<String
     } else {
         return Ok(None);
     };
-    Ok(Some(format!(
-        "{what} has not finished: wait, or copy the peer instead; if the peer is lost, follow the \
-         advice of `flotilla status` first"
-    )))
+    let remedy = "wait, or copy the peer instead; if the peer is lost, follow the advice of \
+                  `flotilla status` first";
+    Ok(Some(refusal::unfinished(what, remedy)))
 }
 
 /// Whether a full sync is open from a live cluster whose data the group has never had whole.
