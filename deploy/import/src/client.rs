@@ -455,6 +455,24 @@ pub(crate) struct Worker {
     pub(crate) dir: PathBuf,
 }
 
+/// The keys whose PTTL is wanted. It is -1 without an expiry, and -2 for a missing key.
+pub(crate) fn filter_by_ttl(
+    server: &mut Client,
+    database: &str,
+    keys: Vec<Bytes>,
+    wanted: impl Fn(i64) -> bool,
+) -> Result<Vec<Bytes>> {
+    let mut pipeline = Pipeline::default();
+    keys.iter().for_each(|key| pipeline.push(&[b"PTTL", key]));
+    let ttls = server.retry(database, |server| {
+        let replies = server.exchange(&pipeline)?.into_iter();
+        replies.map(|reply| server.check(reply, || "PTTL".to_owned())).collect::<Result<Vec<_>>>()
+    })?;
+    let kept =
+        keys.into_iter().zip(ttls).filter(|(_, ttl)| matches!(ttl, Reply::Int(ms) if wanted(*ms)));
+    Ok(kept.map(|(key, _)| key).collect())
+}
+
 /// Does the jobs on a thread for each worker, in no particular order.
 pub(crate) fn parallel<J: Send, T: Send>(
     workers: &mut [Worker],

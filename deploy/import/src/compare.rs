@@ -1,6 +1,6 @@
 //! Compares the target with a snapshot, a file or the running source.
 
-use crate::client::{Client, Connection, Dumped, Worker, parallel};
+use crate::client::{Connection, Dumped, Worker, filter_by_ttl, parallel};
 use crate::digest::{Digest, hash_of};
 use crate::error::{Error, Result, shown};
 use crate::load::next_round;
@@ -13,7 +13,6 @@ use crate::value::Record;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
 use flotilla_client::resp::Pipeline;
-use flotilla_protocol::resp::Reply;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -143,24 +142,6 @@ fn compare_records(worker: &mut Worker, namespace: &str, records: &[Record]) -> 
         );
     }
     Ok(found)
-}
-
-/// The keys whose PTTL is wanted. It is -1 without an expiry, and -2 for a missing key.
-pub(crate) fn filter_by_ttl(
-    server: &mut Client,
-    database: &str,
-    keys: Vec<Bytes>,
-    wanted: impl Fn(i64) -> bool,
-) -> Result<Vec<Bytes>> {
-    let mut pipeline = Pipeline::default();
-    keys.iter().for_each(|key| pipeline.push(&[b"PTTL", key]));
-    let ttls = server.retry(database, |server| {
-        let replies = server.exchange(&pipeline)?.into_iter();
-        replies.map(|reply| server.check(reply, || "PTTL".to_owned())).collect::<Result<Vec<_>>>()
-    })?;
-    let kept =
-        keys.into_iter().zip(ttls).filter(|(_, ttl)| matches!(ttl, Reply::Int(ms) if wanted(*ms)));
-    Ok(kept.map(|(key, _)| key).collect())
 }
 
 /// Which side's keys are scanned.

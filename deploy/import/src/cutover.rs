@@ -4,8 +4,8 @@ use crate::client::{Client, Connection, RETRY_PAUSE};
 use crate::endpoint::{Access, Endpoint};
 use crate::error::{Error, Result};
 use crate::options::{Event, Observer};
-use crate::samples;
 use crate::server::Info;
+use crate::spot_check;
 use crate::state::{Dir, Phase, Report, State};
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +17,10 @@ fn emptied(state: &State, access: &Access) -> Result<Option<String>> {
     if nodes.is_empty() {
         return Ok(None);
     }
-    samples::emptied(state, &mut Client::new("target", nodes, Duration::ZERO, &state.client_name))
+    spot_check::emptied(
+        state,
+        &mut Client::new("target", nodes, Duration::ZERO, &state.client_name),
+    )
 }
 
 /// The result of an earlier cut-over, if the source has certainly not changed since, and the target

@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use crate::follow::Follower;
 use crate::options::Event;
 use crate::refresh::offset_in;
-use crate::samples;
+use crate::spot_check;
 use crate::target::Import;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -175,7 +175,7 @@ impl<'r> Followers<'r> {
             })
         });
         let comparison = comparison.transpose()?;
-        let lacking = samples::renew(import)?;
+        let lacking = spot_check::renew(import)?;
         import.mark_source()?;
         self.catch_up(import)?;
         self.check_quiet(&stopped_at)?;

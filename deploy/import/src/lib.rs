@@ -42,6 +42,7 @@ mod session;
 mod shards;
 mod skip;
 mod snapshot;
+mod spot_check;
 mod state;
 mod target;
 mod touched;

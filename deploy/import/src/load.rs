@@ -6,7 +6,7 @@ use crate::input::is_whole_aof;
 use crate::layout::Layout;
 use crate::options::{Event, Source};
 use crate::rdb::{AOF_REMEDY, Keys, Position, Rdb, Summary};
-use crate::samples;
+use crate::spot_check;
 use crate::state::Phase;
 use crate::target::Import;
 use crate::value::Record;
@@ -79,7 +79,7 @@ pub(crate) fn prepare_target(import: &mut Import<'_>, summary: &Summary) -> Resu
 /// at the first key.
 pub(crate) fn confirm(import: &mut Import<'_>, summary: &Summary) -> Result<()> {
     import.state.samples.clone_from(&summary.samples);
-    let checked = samples::check_copy(import);
+    let checked = spot_check::check_copy(import);
     match checked {
         Ok(()) => import.state.phase = Phase::Copied,
         Err(Error::Failed(_)) => import.state.phase = Phase::Copying(Position::START),

@@ -4,7 +4,7 @@ use crate::compare::{Side, scan_all};
 use crate::error::{Error, Result, shown};
 use crate::layout::resharded;
 use crate::options::{Existing, Source, matches};
-use crate::samples;
+use crate::spot_check;
 use crate::state::{Phase, Report, State};
 use crate::target::Import;
 
@@ -69,7 +69,7 @@ fn check_result(import: &mut Import<'_>, stored: &State) -> Result<()> {
     if !import.is_source_unchanged(&stored.write_marks)? {
         return Err(stored.outdated("the source may have changed since"));
     }
-    let emptied = samples::emptied(stored, &mut import.workers[0].target)?;
+    let emptied = spot_check::emptied(stored, &mut import.workers[0].target)?;
     emptied.map_or(Ok(()), |why| Err(stored.outdated(&why)))
 }
 

@@ -6,7 +6,7 @@ use crate::rdb::{Position, Rdb, Summary};
 use crate::resume::{mismatch, resume};
 use crate::state::{Dir, Phase, Report};
 use crate::target::Import;
-use crate::{compare, input, live, load, samples, scan, snapshot};
+use crate::{compare, input, live, load, scan, snapshot, spot_check};
 use flotilla_base::clock::wall_ms;
 
 /// Runs or resumes an import. Differences are in the report, and are no error.
@@ -138,7 +138,7 @@ fn copy_once(import: &mut Import<'_>) -> Result<()> {
     if !marks.is_empty() && !import.is_source_unchanged(&marks)? {
         import.note("the source may have been written to during the scan, so it is compared");
     } else if !compares {
-        return samples::check_copy(import);
+        return spot_check::check_copy(import);
     }
     compare_with_server(import)
 }
