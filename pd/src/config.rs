@@ -16,6 +16,7 @@ use flotilla_base::config::{ConfigError, Source, path, read_text};
 use flotilla_net::tls::TlsFiles;
 use flotilla_topology::Topology;
 use flotilla_topology::database::DATABASES;
+use flotilla_topology::file::witness::Witness;
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::lenient;
 use flotilla_topology::policy::Expiration;
@@ -496,6 +497,13 @@ impl Config {
         Ok(others.map(|cluster| (cluster.id, cluster.pd)).collect())
     }
 
+    /// The name and the RPC address of each witness in the topology file.
+    pub fn witnesses(&self) -> Result<BTreeMap<ClusterId, (String, String)>, ConfigError> {
+        let Some(path) = &self.topology else { return Ok(BTreeMap::new()) };
+        let (_, witnesses) = read_topology_with_witnesses(path)?;
+        Ok(witnesses.into_iter().map(|it| (it.id, (it.name, it.rpc))).collect())
+    }
+
     /// The `rpo` of the topology file, in seconds: the dashboard compares the lag with it.
     pub(crate) fn rpo_seconds(&self) -> Result<Option<f64>, ConfigError> {
         let Some(path) = &self.topology else { return Ok(None) };
@@ -527,7 +535,11 @@ impl Config {
 }
 
 fn read_topology(path: &Path) -> Result<Topology, ConfigError> {
-    Topology::parse(&read_text(path)?).map_err(|problems| ConfigError::Parse {
+    read_topology_with_witnesses(path).map(|(topology, _)| topology)
+}
+
+fn read_topology_with_witnesses(path: &Path) -> Result<(Topology, Vec<Witness>), ConfigError> {
+    Topology::parse_with_witnesses(&read_text(path)?).map_err(|problems| ConfigError::Parse {
         path: path.to_owned(),
         message: problems.to_string(),
     })

@@ -31,6 +31,8 @@ pub(crate) struct RawFile {
     pub rtts: Vec<Spanned<RawRtt>>,
     #[serde(default, rename = "cluster")]
     pub clusters: Vec<Spanned<RawCluster>>,
+    #[serde(default, rename = "witness")]
+    pub witnesses: Vec<Spanned<RawWitness>>,
     #[serde(default, rename = "link")]
     pub links: Vec<Spanned<RawLink>>,
     #[serde(default)]
@@ -84,6 +86,16 @@ pub(crate) struct RawCluster {
     pub replicas: Option<Spanned<i64>>,
     #[serde(default)]
     pub settings: RawSettings,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawWitness {
+    #[serde(default, deserialize_with = "typed::integer")]
+    pub id: Option<Spanned<i64>>,
+    pub name: Option<Spanned<String>>,
+    pub datacenter: Option<Spanned<String>>,
+    pub rpc: Option<Spanned<String>>,
 }
 
 #[derive(Deserialize)]

@@ -16,6 +16,7 @@ mod latency;
 mod survival;
 
 mod wants;
+mod witnesses;
 
 pub use deployment::Deployment;
 

@@ -27,7 +27,9 @@ pub(super) fn clusters(
         raw.clusters.iter().map(|table| cluster(checker, &mut seen, &known, raw, table)).collect();
     // A datacenter that only a broken cluster mentions is not left over.
     let mentioned = |name: &str| {
-        raw.clusters.iter().flat_map(|c| &c.get_ref().datacenters).any(|d| d.get_ref() == name)
+        let of_clusters = raw.clusters.iter().flat_map(|c| &c.get_ref().datacenters);
+        let of_witnesses = raw.witnesses.iter().flat_map(|w| &w.get_ref().datacenter);
+        of_clusters.chain(of_witnesses).any(|d| d.get_ref() == name)
     };
     for datacenter in datacenters {
         if !raw.clusters.is_empty() && !mentioned(&datacenter.value.name) {
@@ -134,7 +136,7 @@ fn stands_in(
     names
 }
 
-fn addresses(
+pub(super) fn addresses(
     checker: &mut Checker<'_>,
     seen: &mut BTreeMap<String, usize>,
     what: &str,

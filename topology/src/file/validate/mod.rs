@@ -9,10 +9,12 @@ mod links;
 mod places;
 mod settings;
 pub(crate) mod wants;
+mod witnesses;
 
 use super::deployment::Hosts;
 use super::problem::Problem;
 use super::raw::{self, At, Lines, RawFile};
+use super::witness::Witness;
 use super::{Mode, TopologyFile};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -32,6 +34,8 @@ pub(crate) struct Draft {
     pub times_known: bool,
     /// The machines and what they run.
     pub hosts: Hosts,
+    /// The voters that are not clusters.
+    pub witnesses: Vec<Witness>,
 }
 
 /// Reads and checks a file. `Err` is what ends the reading, the rest goes to `problems`.
@@ -52,6 +56,7 @@ fn draft(raw: &RawFile, lines: &Lines, problems: &mut Vec<Problem>) -> Draft {
     let rtts = places::rtts(&mut checker, raw, &datacenters);
     let times_known = checker.problems.len() == checker.aside;
 
+    let witnesses = witnesses::witnesses(&mut checker, raw, &datacenters, &clusters);
     let links = links::links(&mut checker, raw, &clusters);
     let (wants, want_lines) = wants::wants(&mut checker, raw, &regions, &datacenters);
     let hosts = hosts::hosts(&mut checker, raw, &mut clusters, shape_known);
@@ -64,7 +69,8 @@ fn draft(raw: &RawFile, lines: &Lines, problems: &mut Vec<Problem>) -> Draft {
         clusters: clusters.into_iter().map(|cluster| cluster.value).collect(),
         links,
     };
-    Draft { file, mode_line, wants: want_lines, shape_known, times_known, hosts }
+    let witnesses = witnesses.into_iter().map(|witness| witness.value).collect();
+    Draft { file, mode_line, wants: want_lines, shape_known, times_known, hosts, witnesses }
 }
 
 fn mode(checker: &mut Checker<'_>, raw: &RawFile) -> (Option<Mode>, usize) {
