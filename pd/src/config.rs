@@ -11,6 +11,7 @@ pub use crate::store::etcd::access::{EtcdAccess, EtcdTls, Password};
 pub use options::Options;
 pub use schedule::ScheduleConfig;
 
+use crate::state::failover::Voters;
 use crate::state::{Bootstrap, PARTITIONS_MAX, Settings};
 use flotilla_base::config::{ConfigError, Source, path, read_text};
 use flotilla_net::tls::TlsFiles;
@@ -485,6 +486,7 @@ impl Config {
             backlog_budget_bytes: self.backlog_budget_bytes,
             backlog_budget_seconds: self.backlog_budget_seconds,
             fence_after_seconds: self.fence_after_seconds,
+            voters: Voters::new(self.other_pds()?, self.witnesses()?),
         })
     }
 

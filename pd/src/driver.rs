@@ -7,13 +7,18 @@
 //!   `PdResponse::NotLeader`.
 
 mod crises;
+mod failover;
 mod safe_time;
 
 use crate::state::durable::LoadError;
 use crate::state::{Assigned, Input, Settings, State};
 use crate::store::{Reign, Store, StoreError};
 use bytes::Bytes;
+use flotilla_failover::clock::Listened;
+use flotilla_failover::messages::{Reply, Request};
+use flotilla_failover::status::FailoverStatus;
 use flotilla_topology::api::{ClusterMap, PdRequest, PdResponse};
+use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -27,10 +32,6 @@ const REQUESTS_MAX: usize = 1_024;
 
 /// How often time is noticed: a small part of the silence that counts.
 const TICK: Duration = Duration::from_millis(100);
-
-/// While PD waits for its disk or does not run at all it hears nobody: between two steps no more
-/// time than this passes for the state, so that PD's own silence is not taken for others'.
-const STEP_MAX: Duration = Duration::from_millis(250);
 
 /// After a reign that ended in trouble, before the next campaign: a store that is reachable and yet
 /// cannot be used must not be asked in a tight loop.
@@ -81,7 +82,9 @@ pub fn encode(answer: &PdResponse) -> Bytes {
     Bytes::from(serde_json::to_vec(answer).expect("answers are always valid JSON"))
 }
 
-type Asked = (Input, oneshot::Sender<PdResponse>);
+/// What the state answers, and the reply of its voter.
+type Answered = (Option<PdResponse>, Option<Reply>);
+type Asked = (Input, oneshot::Sender<Answered>);
 
 /// Where requests are handed in and views are seen. Cheap to clone.
 #[derive(Clone)]
@@ -89,6 +92,8 @@ pub struct Door {
     requests: mpsc::Sender<Asked>,
     view: watch::Receiver<Option<Arc<View>>>,
     store: Arc<dyn Store>,
+    /// What this cluster's voter tells the others; empty while this PD does not lead.
+    pub outbox: watch::Receiver<failover::Outbox>,
 }
 
 impl Door {
@@ -116,12 +121,34 @@ impl Door {
 
     /// The same with what others ask, and with what is no request, but answered.
     pub async fn tell(&self, input: Input) -> Option<PdResponse> {
+        Some(self.submit(input).await?.0.unwrap_or_else(|| self.not_leader()))
+    }
+
+    /// Asks this cluster's voter on behalf of the cluster `from`. `None` when too many wait.
+    pub async fn ask_voter(&self, from: ClusterId, request: Request) -> Option<Reply> {
+        Some(match self.submit(Input::Failover { from, request }).await? {
+            (_, Some(reply)) => reply,
+            (Some(PdResponse::Refused { reason }), _) => Reply::Refused(reason),
+            _ => Reply::NotLeader(self.store.leader()),
+        })
+    }
+
+    /// The state of automatic failover; `None` while this PD does not lead.
+    pub async fn failover_status(&self) -> Option<FailoverStatus> {
+        match self.ask_voter(self.view()?.map.cluster, Request::Status).await? {
+            Reply::Status(status) => Some(status),
+            _ => None,
+        }
+    }
+
+    /// Both answers are missing if this PD does not lead.
+    async fn submit(&self, input: Input) -> Option<Answered> {
         if self.view.borrow().is_none() {
-            return Some(self.not_leader());
+            return Some((None, None));
         }
         let (reply, answer) = oneshot::channel();
         self.requests.try_send((input, reply)).ok()?;
-        Some(answer.await.unwrap_or_else(|_| self.not_leader()))
+        Some(answer.await.unwrap_or_default())
     }
 }
 
@@ -135,25 +162,8 @@ pub struct Driver {
     lag_gauges: LagGauges,
     safe_gauges: safe_time::SafeTimeGauges,
     crisis_gauges: crises::CrisisGauges,
+    failover: failover::Publisher,
     stop: CancellationToken,
-}
-
-/// The time for which PD has listened, see [`STEP_MAX`].
-struct Listened {
-    at: Instant,
-    total: Duration,
-}
-
-impl Listened {
-    fn new(now: Instant) -> Listened {
-        Listened { at: now, total: Duration::ZERO }
-    }
-
-    fn ms(&mut self, now: Instant) -> u64 {
-        self.total += now.saturating_duration_since(self.at).min(STEP_MAX);
-        self.at = now;
-        u64::try_from(self.total.as_millis()).unwrap_or(u64::MAX)
-    }
 }
 
 impl Driver {
@@ -165,7 +175,8 @@ impl Driver {
     ) -> (Driver, Door) {
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
         let (view, watched) = watch::channel(None);
-        let door = Door { requests: sender, view: watched, store: Arc::clone(&store) };
+        let (failover, outbox) = failover::Publisher::new();
+        let door = Door { requests: sender, view: watched, store: Arc::clone(&store), outbox };
         let listened = Listened::new(Instant::now());
         let lag_gauges = LagGauges::default();
         let (safe_gauges, crisis_gauges) = Default::default();
@@ -178,6 +189,7 @@ impl Driver {
             lag_gauges,
             safe_gauges,
             crisis_gauges,
+            failover,
             stop,
         };
         (driver, door)
@@ -194,6 +206,7 @@ impl Driver {
             self.lag_gauges.set(BTreeMap::new());
             self.safe_gauges.set(Vec::new());
             self.crisis_gauges.set(None);
+            self.failover.resign();
             self.store.resign(reign).await;
             match end {
                 Ok(()) => return Ok(()),
@@ -246,6 +259,7 @@ impl Driver {
                 self.safe_gauges.set(state.named_safe_times());
                 let is_linked = !state.map().peers.is_empty();
                 self.crisis_gauges.set(is_linked.then(|| state.status()).as_ref());
+                self.failover.measure(&state.failover_status());
             }
             let (input, reply) = tokio::select! {
                 biased;
@@ -254,6 +268,10 @@ impl Driver {
                 _ = tick.tick() => (Input::Tick, None),
                 Some((input, reply)) = self.requests.recv() => (input, Some(reply)),
             };
+            // After a pause, a successor may have voted already.
+            if matches!(input, Input::Failover { .. }) && reign.may_have_expired() {
+                continue;
+            }
             let step = state.step(self.now_ms(), input);
             if let (None, Some(reason)) = (state.behind(), step.state.behind()) {
                 tracing::error!("{reason}");
@@ -268,12 +286,14 @@ impl Driver {
                 metrics::histogram!("flotilla_pd_commit_seconds")
                     .record(began.elapsed().as_secs_f64());
                 log_operations(&state, &step.state);
+                failover::log_takeovers(&state, &step.state);
             }
             state = step.state;
             self.publish(&state);
-            if let (Some(reply), Some(answer)) = (reply, step.answer) {
+            self.failover.publish(&state, changed);
+            if let Some(reply) = reply {
                 // Whoever asked may have gone; the change stands.
-                let _ = reply.send(answer);
+                let _ = reply.send((step.answer, step.vote));
             }
             if changed {
                 // A step does a bounded part of what is due; the rest follows at once.
@@ -357,7 +377,7 @@ mod tests {
     use crate::state::Bootstrap;
     use crate::state::durable::{Change, Records};
     use crate::store::embedded::EmbeddedStore;
-    use flotilla_topology::ids::{ClusterId, Incarnation};
+    use flotilla_topology::ids::Incarnation;
     use futures::future::{BoxFuture, FutureExt, pending};
     use parking_lot::Mutex;
 
@@ -419,6 +439,7 @@ mod tests {
             backlog_budget_bytes: 1 << 30,
             backlog_budget_seconds: 86_400,
             fence_after_seconds: None,
+            voters: Default::default(),
         }
     }
 
@@ -449,17 +470,5 @@ mod tests {
         }
         stop.cancel();
         running.await.unwrap().unwrap();
-    }
-
-    #[test]
-    fn time_in_which_pd_was_deaf_does_not_count() {
-        let start = Instant::now();
-        let mut listened = Listened::new(start);
-        let steps = [100, 200, 300].map(|ms| listened.ms(start + Duration::from_millis(ms)));
-        assert_eq!(steps, [100, 200, 300]);
-        let woken = start + Duration::from_secs(60);
-        assert_eq!(listened.ms(woken), 300 + 250);
-        assert_eq!(listened.ms(woken + Duration::from_millis(100)), 650);
-        assert_eq!(listened.ms(woken), 650, "never back");
     }
 }

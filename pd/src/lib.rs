@@ -12,6 +12,8 @@ mod heartbeat;
 
 mod server;
 
+mod voting;
+
 mod web;
 
 mod history;

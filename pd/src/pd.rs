@@ -133,7 +133,9 @@ impl Pd {
         };
         let store = open_store(&config, me)?;
         let stop = CancellationToken::new();
+        let directory = settings.voters.directory.clone();
         let (driver, door) = Driver::new(settings, store, stop.clone());
+        crate::voting::start_gossip(&directory, &door, &tls, &stop);
         let recorder = Recorder::start(&config, door.clone(), &tls, &stop)?;
         let service = PdService::new(config.cluster, door.clone(), recorder.clone(), stop.clone());
         let service = Arc::new(service);

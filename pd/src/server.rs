@@ -1,5 +1,5 @@
-//! PD's RPC port: JSON requests and responses over mutual TLS. One RPC kind carries all calls, and
-//! another lets PDs copy each other's dashboard history.
+//! PD's RPC port: JSON requests and responses over mutual TLS. One RPC kind carries all calls,
+//! another lets PDs copy each other's dashboard history, and a third reaches the voter (`voting`).
 //!
 //! The peer's certificate determines what it may do: a node or syncer acts only for itself, and an
 //! operator's CLI for the whole cluster. Watches (long polls) are served here from the published
@@ -8,6 +8,7 @@
 use crate::driver::{Door, encode};
 use crate::history::Recorder;
 use crate::state::Input;
+use crate::voting;
 use bytes::Bytes;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
 use flotilla_topology::api::{PdCall, PdRequest, PdResponse, ScheduleRequest};
@@ -60,6 +61,22 @@ impl PdService {
 
 impl Service for PdService {
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
+        if kind == kinds::FAILOVER {
+            let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() else {
+                return reply.send(Err(busy()));
+            };
+            let (own, peer, door) = (self.cluster, peer.clone(), self.door.clone());
+            tokio::spawn(async move {
+                let answer = voting::serve(own, &peer, &payload, &door).await;
+                reply.send(answer.and_then(|answer| answer.ok_or_else(busy)));
+                drop(permit);
+            });
+            return;
+        }
+        if peer.cluster != self.cluster && peer.role != Role::Pd {
+            let message = format!("{peer} belongs to another cluster: it may only ask for votes");
+            return reply.send(Err(RpcRefused::new(RpcRefused::UNKNOWN_KIND, message)));
+        }
         if kind == kinds::PD_HISTORY {
             let answer = self.recorder.serve(&payload);
             return reply.send(answer.map_err(|reason| RpcRefused::new(NO_HISTORY, reason)));
@@ -208,9 +225,9 @@ async fn wait(door: &Door, is_so: impl Fn(&Door) -> bool, stop: CancellationToke
     }
 }
 
-/// Who may connect: this cluster, and the PDs of others, whose dashboards show all clusters.
+/// Who may connect: this cluster, and the PDs and nodes of others, which ask for status and votes.
 pub(crate) fn is_welcome(cluster: ClusterId, peer: &Identity) -> bool {
-    peer.cluster == cluster || peer.role == Role::Pd
+    peer.cluster == cluster || matches!(peer.role, Role::Pd | Role::Node)
 }
 
 /// Whether a process of another cluster may make this request.

@@ -2,15 +2,18 @@
 //! or 5 when `--wait` has timed out.
 
 use crate::admin::find::{self, Answers, Told, Where};
+use crate::admin::home::automatic;
 use crate::admin::{fresh, link_summary, namespace, safe_time};
 use crate::{exit, serve};
 use clap::Args;
+use flotilla_failover::status::FailoverStatus;
 use flotilla_topology::api::{ClusterStatus, NodeInfo};
 use flotilla_topology::ids::Role;
 use flotilla_topology::regions::{Crisis, Regions};
 use flotilla_topology::units::parse_duration;
+use futures::future::join_all;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -34,21 +37,27 @@ pub struct StatusArgs {
 /// Runs `flotilla status`.
 pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
-    let answers = serve::block_on(async {
-        Ok(match args.wait {
+    let (answers, failover) = serve::block_on(async {
+        let answers = match args.wait {
             true => fresh::wait_until(&known, args.timeout, is_healthy).await,
             false => find::ask_all(known).await,
-        })
+        };
+        let failover = join_all(answers.told.iter().map(automatic::status_of)).await;
+        Ok((answers, failover))
     })?;
     let (told, healthy) = (&answers.told, is_healthy(&answers));
     if args.json {
         let clusters: Vec<&ClusterStatus> = told.iter().map(|one| &one.status).collect();
         let (crises, silent) = (crises(told), &answers.silent);
-        let value =
-            json!({ "healthy": healthy, "crises": crises, "clusters": clusters, "silent": silent });
+        let names = told.iter().map(|one| &one.status.map.name);
+        let failover: BTreeMap<_, _> = names.zip(&failover).collect();
+        let value = json!({
+            "healthy": healthy, "crises": crises, "clusters": clusters, "silent": silent,
+            "failover": failover,
+        });
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {
-        print!("{}", text(told)?);
+        print!("{}", text(told, &failover)?);
     }
     if args.wait && !healthy && answers.silent.is_empty() {
         eprintln!("flotilla: not healthy after {:?}", args.timeout);
@@ -67,10 +76,10 @@ fn crises(told: &[Told]) -> Vec<Crisis> {
     Regions::new(told.iter().map(|one| &one.status)).crises()
 }
 
-fn text(told: &[Told]) -> Result<String, std::fmt::Error> {
+fn text(told: &[Told], failover: &[Option<FailoverStatus>]) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
-    for one in told {
-        cluster(&mut out, &one.status)?;
+    for (one, failover) in told.iter().zip(failover) {
+        cluster(&mut out, &one.status, failover.as_ref())?;
     }
     for crisis in crises(told) {
         writeln!(out, "crisis: {}", crisis.text)?;
@@ -79,7 +88,11 @@ fn text(told: &[Told]) -> Result<String, std::fmt::Error> {
 }
 
 /// One cluster, for people.
-pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
+pub fn cluster(
+    out: &mut String,
+    status: &ClusterStatus,
+    failover: Option<&FailoverStatus>,
+) -> std::fmt::Result {
     let map = &status.map;
     writeln!(
         out,
@@ -104,6 +117,9 @@ pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
         writeln!(out, "  pd {}: {}, {role}", pd.name, up(pd.alive))?;
     }
     for line in [namespace::status_lines(map), super::home::status_lines(status)].concat() {
+        writeln!(out, "  {line}")?;
+    }
+    for line in failover.into_iter().flat_map(automatic::status_lines) {
         writeln!(out, "  {line}")?;
     }
     for link in link_summary::outgoing(status) {

@@ -175,7 +175,7 @@ fn write_overview(out: &mut String, fleet: &Fleet, statuses: &[ClusterStatus]) -
         )?;
     }
     for one in statuses {
-        status::cluster(out, one)?;
+        status::cluster(out, one, None)?;
     }
     let silent = fleet.layout.clusters.len().saturating_sub(statuses.len());
     if silent > 0 {

@@ -113,6 +113,28 @@ pub enum Flaw {
     FailoverUnchecked,
     /// A cluster ignores the homes that its peers name.
     PeerHomesIgnored,
+    /// A voter that restarts assumes that its earlier grants have expired.
+    GrantsForgotten,
+    /// A lease is timed from the voter's reply instead of the request.
+    LeaseFromReply,
+    /// The lease is checked when a write is admitted, but not before its reply.
+    ReplyUnchecked,
+    /// A voter grants a new home's lease before the old home's has expired.
+    LeaseNotAwaited,
+    /// A voter keeps granting the old home after it has promised a takeover.
+    PromiseIgnored,
+    /// A voter that has lost its store votes at once.
+    WipedVoterVotes,
+    /// A voter assumes that the home obeys the policy.
+    GuardAssumed,
+    /// A group adopts a policy that only some voter holds.
+    GuardDroppedEarly,
+    /// A group acknowledges writes without a peer before a majority has recorded that.
+    AloneUnrecorded,
+    /// A group clears its mark before a peer has the writes that it acknowledged alone.
+    MarkClearedEarly,
+    /// A delayed message clears a newer mark.
+    MarksUnordered,
 }
 
 #[cfg(feature = "lab")]

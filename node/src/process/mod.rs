@@ -10,6 +10,7 @@ mod drain;
 mod embedding;
 mod group_metrics;
 mod groups;
+mod home_lease;
 mod host;
 mod identity;
 mod integrity;
@@ -266,6 +267,7 @@ impl Node {
             security::follow_users(users.clone(), pd.clone(), keeper.clone(), stop.clone());
             own_pd = Some(pd.clone());
             groups::join(keeper.clone(), pd, info, identity.directory, stop.clone()).await?;
+            home_lease::start(&config, places.clone(), tls.clone(), &stop);
         }
         if let Some(warning) = options.warning_without_password(&config) {
             let warn = security::warn_while_unprotected(users, warning, own_pd.clone());

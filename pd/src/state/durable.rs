@@ -259,6 +259,8 @@ pub struct Durable {
     pub peers: BTreeMap<ClusterId, PeerRecord>,
     /// The ACL users.
     pub users: UsersRecord,
+    /// This cluster's votes in automatic failover. Empty below format level 3.
+    pub votes: flotilla_failover::record::Records,
 }
 
 impl Durable {
@@ -284,6 +286,7 @@ impl Durable {
             None if key == "meta" => {}
             None if key == "counters" => self.counters = decode(key, bytes)?,
             None if key == "schedule" => self.schedule = decode(key, bytes)?,
+            None if key == "votes" => self.votes = decode(key, bytes)?,
             None if key == "users" => {
                 // The parser's error may quote a password hash.
                 self.users = decode(key, bytes).map_err(|_| damaged(key, "not a user table"))?;
@@ -343,6 +346,7 @@ impl Durable {
         let peers = |durable: &Durable| durable.peers.values().cloned().collect::<Vec<_>>();
         put_if_changed(&mut changes, "peers", &peers(self), &peers(next));
         put_if_changed(&mut changes, "users", &self.users, &next.users);
+        put_if_changed(&mut changes, "votes", &self.votes, &next.votes);
         compare(&mut changes, &self.nodes, &next.nodes, |name| format!("node/{name}"));
         compare(&mut changes, &self.syncers, &next.syncers, |name| format!("syncer/{name}"));
         compare(&mut changes, &self.namespaces, &next.namespaces, |id| namespace_key(*id));

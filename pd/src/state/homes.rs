@@ -267,7 +267,7 @@ impl State {
     }
 
     /// The names of this cluster and its peers.
-    fn clusters(&self) -> BTreeMap<ClusterId, String> {
+    pub(super) fn clusters(&self) -> BTreeMap<ClusterId, String> {
         let peers = self.durable.present_peers().map(|peer| (peer.id, peer.name.clone()));
         peers.chain([(self.settings.cluster, self.settings.name.clone())]).collect()
     }

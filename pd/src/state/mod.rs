@@ -27,6 +27,8 @@ mod namespaces;
 
 mod homes;
 
+pub mod failover;
+
 mod speakers;
 
 mod links;
@@ -111,6 +113,8 @@ pub struct Settings {
     pub backlog_budget_seconds: u64,
     /// A peer that is away beyond its backlog budget for so many seconds may be fenced.
     pub fence_after_seconds: Option<u64>,
+    /// The other voters of automatic failover, by the topology file.
+    pub voters: failover::Voters,
 }
 
 impl Settings {
@@ -152,6 +156,13 @@ pub enum Input {
         /// The epoch of that map.
         epoch: Epoch,
     },
+    /// A request to this cluster's voter, or the gossip with which another voter has replied.
+    Failover {
+        /// The cluster of the sender.
+        from: ClusterId,
+        /// What it has sent.
+        request: flotilla_failover::messages::Request,
+    },
     /// Time passed.
     Tick,
 }
@@ -165,6 +176,8 @@ pub struct Step {
     pub changes: Vec<Change>,
     /// To be sent afterwards; `None` for a tick.
     pub answer: Option<PdResponse>,
+    /// In its place, for an [`Input::Failover`] that was not refused.
+    pub vote: Option<flotilla_failover::messages::Reply>,
 }
 
 /// The assignments of one syncer.
@@ -182,6 +195,8 @@ pub struct State {
     settings: Arc<Settings>,
     durable: Arc<Durable>,
     live: Live,
+    /// Its records are copied to `durable` in every step.
+    voter: Arc<flotilla_failover::voter::Voter>,
     /// Rises with every change of the map or of an assignment.
     revision: u64,
     map: Arc<ClusterMap>,
@@ -212,6 +227,7 @@ enum Done {
         verdict: flotilla_topology::api::StorageVerdict,
         generation: u64,
     },
+    Vote(failover::VoterAnswer),
     /// Try again in a moment.
     NotYet,
 }
@@ -266,6 +282,7 @@ impl State {
         let live = Live::after_load(&durable, now_ms);
         let map = Arc::new(build_map(&settings, &durable, &live, revision));
         let mut state = State {
+            voter: Arc::new(failover::start_voter(&settings, &durable, now_ms)),
             settings: Arc::new(settings),
             durable: Arc::new(durable),
             live,
@@ -293,6 +310,7 @@ impl State {
         next.live.now_ms = next.live.now_ms.max(now_ms);
         let outcome = match input {
             Input::Tick => Ok(None),
+            Input::Failover { from, request } => next.ask_voter(from, request).map(Some),
             Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
             Input::OwnHeartbeat { name, certificate_seconds_left, shared } => {
                 Ok(Some(next.own_heartbeat(name, certificate_seconds_left, shared)))
@@ -313,11 +331,16 @@ impl State {
             next.advance_operations();
         }
         let changes = next.publish(self);
+        let mut vote = None;
         let answer = match outcome {
+            Ok(Some(Done::Vote(answer))) => {
+                vote = Some(next.voter_reply(answer));
+                None
+            }
             Ok(done) => done.map(|done| next.answer(done)),
             Err(Refusal(reason)) => Some(PdResponse::Refused { reason }),
         };
-        Step { state: next, changes, answer }
+        Step { state: next, changes, answer, vote }
     }
 
     /// How many groups have no leader, and how many problems there are.
@@ -462,6 +485,7 @@ impl State {
         self.raise_level();
         self.follow_peer_levels();
         self.follow_homes();
+        self.follow_votes();
         if !self.listens() {
             self.bootstrap();
         }
@@ -526,7 +550,7 @@ impl State {
                 let next_replica = flotilla_topology::ids::ReplicaId(self.durable.counters.replica);
                 PdResponse::Storage { verdict, generation, next_replica }
             }
-            Done::NotYet => PdResponse::NotLeader { leader: None },
+            Done::NotYet | Done::Vote(_) => PdResponse::NotLeader { leader: None },
         }
     }
 

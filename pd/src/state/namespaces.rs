@@ -348,6 +348,13 @@ impl State {
         check_name("namespace", name)?;
         let found = self.durable.namespaces.values().find(|ns| ns.info.spec.name == name);
         let Some(id) = found.map(|record| record.info.id) else { return Ok(Done::Plain) };
+        // Every voter must know first, or a namespace of the same name would inherit the votes.
+        if self.is_automatic(name) {
+            refuse!(
+                "namespace `{name}` fails over automatically: first turn that off with `flotilla \
+                 namespace home {name} CLUSTER --manual`"
+            );
+        }
         let durable = self.durable_mut();
         durable.namespaces.remove(&id);
         durable.groups.retain(|_, group| group.namespace != id);

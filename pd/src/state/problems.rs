@@ -42,6 +42,7 @@ impl State {
         self.stuck_problems(&mut lines);
         self.peer_problems(&mut lines);
         self.home_problems(&mut lines);
+        self.failover_problems(&mut lines);
         self.level_problems(&mut lines);
         self.link_problems(&mut lines);
         self.lag_problems(&mut lines);

@@ -54,6 +54,7 @@ pub fn recovered(
         groups: map.groups.iter().map(|info| (info.id, group(info, map))).collect(),
         peers: peers(map, settings),
         users: UsersRecord { lost_version: map.users_version, ..UsersRecord::default() },
+        votes: Default::default(),
     };
     durable.check().map_err(|error| LoadError::Map(error.to_string()))?;
     let lines = vec![

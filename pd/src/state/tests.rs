@@ -75,6 +75,7 @@ fn settings(nodes: usize, replicas: u8) -> Settings {
         backlog_budget_bytes: 1 << 30,
         backlog_budget_seconds: 86_400,
         fence_after_seconds: None,
+        voters: Default::default(),
     }
 }
 

@@ -7,7 +7,10 @@
 
 use crate::state::durable::{Change, Records};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
+use std::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub mod embedded;
@@ -37,6 +40,8 @@ pub struct Reign {
     lease: i64,
     /// The number of commits in this reign, for a store that repeats them.
     commits: AtomicI64,
+    /// When the reign expires unless it is renewed, for a store that other PDs share.
+    expires: Arc<Mutex<Option<Instant>>>,
     /// Cancelled when the reign has ended or may have.
     pub ended: CancellationToken,
     _guard: DropGuard,
@@ -49,9 +54,15 @@ impl Reign {
             token,
             lease,
             commits: AtomicI64::new(0),
+            expires: Arc::default(),
             _guard: ended.clone().drop_guard(),
             ended,
         }
+    }
+
+    /// Whether another PD may lead by now. After a pause this is true before `ended` is cancelled.
+    pub fn may_have_expired(&self) -> bool {
+        self.expires.lock().is_some_and(|expires| Instant::now() >= expires)
     }
 }
 

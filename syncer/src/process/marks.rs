@@ -17,7 +17,7 @@ use flotilla_group::messages::marks::{
 use flotilla_group::messages::sync::{Answer, LeaderIs};
 use flotilla_group::messages::token::WriteMark;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
-use flotilla_topology::ids::{ClusterId, Identity, Origin};
+use flotilla_topology::ids::{ClusterId, GroupId, Identity, Origin};
 use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
@@ -44,7 +44,7 @@ pub(super) struct RpcService {
 
 impl Service for RpcService {
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
-        if !matches!(kind, kinds::DELIVERY | kinds::PROBE_PEER) {
+        if !matches!(kind, kinds::DELIVERY | kinds::DELIVERED | kinds::PROBE_PEER) {
             return self.raft.call(peer, kind, payload, reply);
         }
         let refused = |why: String| RpcRefused::new(RpcRefused::FIRST_FREE, why);
@@ -56,6 +56,9 @@ impl Service for RpcService {
                 Ok::<_, flotilla_base::codec::DecodeError>(match kind {
                     kinds::DELIVERY => {
                         shared.delivery(DeliveryRequest::decode(&payload)?).await.encode()
+                    }
+                    kinds::DELIVERED => {
+                        shared.delivered(DeliveryRequest::decode(&payload)?).await.encode()
                     }
                     _ => Answer::Done(shared.probe(ProbeRequest::decode(&payload)?).await).encode(),
                 })
@@ -69,15 +72,28 @@ impl Service for RpcService {
 type Delivered = (ClusterId, watch::Receiver<Option<Hlc>>);
 
 impl Shared {
-    async fn delivery(&self, request: DeliveryRequest) -> Answer<Peers> {
-        let link_views =
-            self.assignments.lock().get(&request.group).map(|it| Arc::clone(&it.link_views));
+    fn deliveries(&self, group: GroupId) -> Vec<Delivered> {
+        let link_views = self.assignments.lock().get(&group).map(|it| Arc::clone(&it.link_views));
         let mut links: Vec<Delivered> = Vec::new();
         if let Some(link_views) = link_views {
             links.extend(link_views.lock().iter().map(|it| (it.peer, it.delivered.clone())));
         }
-        let answered = peers_with_writes(links, &request).await;
+        links
+    }
+
+    async fn delivery(&self, request: DeliveryRequest) -> Answer<Peers> {
+        let answered = peers_with_writes(self.deliveries(request.group), &request).await;
         answered.map_or(Answer::NotLeader(LeaderIs::default()), Answer::Done)
+    }
+
+    /// Waits as [`Shared::delivery`] does, and says how far the most advanced of the others is.
+    async fn delivered(&self, request: DeliveryRequest) -> Answer<Option<Hlc>> {
+        let mut links = self.deliveries(request.group);
+        links.retain(|(peer, _)| request.wait_beyond.as_ref().is_none_or(|it| !it.contains(peer)));
+        match peers_with_writes(links.clone(), &request).await {
+            Some(_) => Answer::Done(links.iter().filter_map(|(_, link)| *link.borrow()).max()),
+            None => Answer::NotLeader(LeaderIs::default()),
+        }
     }
 
     async fn probe(&self, request: ProbeRequest) -> Probe {
@@ -162,7 +178,6 @@ pub(super) async fn serve(asked: AskedMarks, leaders: Leaders, map: MapWatch) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_topology::ids::GroupId;
     use futures::FutureExt;
 
     #[tokio::test]

@@ -136,7 +136,8 @@ impl Clusters {
                     let (open, reason) = count_open(&status, homes)?;
                     if open == homes.len() {
                         self.announce(&status, homes).await;
-                        return Ok(());
+                        return super::automatic::wait_for_leases(self, &status, homes, deadline)
+                            .await;
                     }
                     (open, reason)
                 }

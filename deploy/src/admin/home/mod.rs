@@ -5,6 +5,8 @@
 //! long pause or a needless loss: that two homes are never open at once is up to the groups
 //! (`sync::home` in the group crate).
 
+mod assign;
+pub(super) mod automatic;
 pub(super) mod clusters;
 pub mod cut_off;
 mod failback;
@@ -12,9 +14,10 @@ mod failover;
 pub(super) mod rewind;
 mod switchover;
 
+pub use assign::{AssignArgs, run as assign};
 pub use failback::{FailbackArgs, run as failback};
 pub use failover::{FailoverArgs, run as failover};
-pub use switchover::{AssignArgs, SwitchoverArgs, assign, run as switchover};
+pub use switchover::{SwitchoverArgs, run as switchover};
 
 use clap::Args;
 use flotilla_topology::api::ClusterStatus;

@@ -35,19 +35,6 @@ pub struct SwitchoverArgs {
     common: Common,
 }
 
-/// Arguments of `flotilla namespace home`.
-#[derive(Debug, Args)]
-pub struct AssignArgs {
-    /// Name of a synced namespace, or the numbers of databases: `0`, or `0-15` for all.
-    name: String,
-    /// Name or id of the only cluster that shall accept writes.
-    cluster: String,
-    #[command(flatten)]
-    checks: Checks,
-    #[command(flatten)]
-    common: Common,
-}
-
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct Checks {
     /// Refuse while a link lags by more than this, since writes would pause for as long.
@@ -72,37 +59,33 @@ pub struct Move {
 /// Runs `flotilla switchover`.
 pub fn run(args: SwitchoverArgs) -> anyhow::Result<ExitCode> {
     let SwitchoverArgs { to, namespace, checks, common } = args;
-    command(&to, &common, checks, |snapshot| snapshot.select(&namespace))
-}
-
-/// Runs `flotilla namespace home`.
-pub fn assign(args: AssignArgs) -> anyhow::Result<ExitCode> {
-    let AssignArgs { name, cluster, checks, common } = args;
-    command(&cluster, &common, checks, |snapshot| Ok(snapshot.expand(&name)))
-}
-
-fn command(
-    to: &str,
-    common: &Common,
-    checks: Checks,
-    select: impl Fn(&Snapshot) -> anyhow::Result<Vec<String>>,
-) -> anyhow::Result<ExitCode> {
     let clusters = Clusters::load(common.state.as_ref())?;
-    let (target, mut report) = (clusters.find(to)?, Report::new(common));
-    let began = Instant::now();
-    let patience = if common.dry_run { Duration::ZERO } else { OBSTACLE_WAIT };
-    serve::block_on(async {
-        let moves = loop {
-            let snapshot = clusters.around(target).await?;
-            match plan(&snapshot, target, &select(&snapshot)?, checks) {
-                Ok(moves) => break moves,
-                Err(reason) if began.elapsed() >= patience => anyhow::bail!("refused: {reason}"),
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        };
-        execute(&clusters, target, moves, began + common.timeout, &mut report).await
-    })?;
+    let (target, mut report) = (clusters.find(&to)?, Report::new(&common));
+    let (select, deadline) =
+        (|it: &Snapshot| it.select(&namespace), Instant::now() + common.timeout);
+    serve::block_on(switch(&clusters, target, (checks, deadline), select, &mut report))?;
     report.finish()
+}
+
+/// Moves the selected namespaces to `target`, unless an obstacle lasts.
+pub(super) async fn switch(
+    clusters: &Clusters,
+    target: ClusterId,
+    (checks, deadline): (Checks, Instant),
+    select: impl Fn(&Snapshot) -> anyhow::Result<Vec<String>>,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let began = Instant::now();
+    let patience = if report.dry_run { Duration::ZERO } else { OBSTACLE_WAIT };
+    let moves = loop {
+        let snapshot = clusters.around(target).await?;
+        match plan(&snapshot, target, &select(&snapshot)?, checks) {
+            Ok(moves) => break moves,
+            Err(reason) if began.elapsed() >= patience => anyhow::bail!("refused: {reason}"),
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    };
+    execute(clusters, target, moves, deadline, report).await
 }
 
 /// Sends the assignments to the target, and waits until it accepts writes.

@@ -17,7 +17,11 @@ pub(super) fn targets() -> Vec<Target> {
     row.judged.insert(ClusterId(4));
     let SyncSnapshotMeta { origin, group, .. } = sample::cut();
     let histories = vec![((origin, group), Hlc(7))];
+    let voters = [1, 2, 9].map(ClusterId).into();
+    let guard =
+        flotilla_failover::policy::Guard { version: 257, automatic: true, waits: true, voters };
     let local = LocalRow {
+        guard: guard.clone(),
         successors: Some([ClusterId(2)].into()),
         source: Some(ClusterId(3)),
         undone: vec![Gap { after: Hlc(4), before: Hlc(9) }],
@@ -28,6 +32,7 @@ pub(super) fn targets() -> Vec<Target> {
         Notice::Assignment(statement.clone()),
         Notice::RolledBack,
         Notice::CutOff,
+        Notice::Guard(guard),
         Notice::Dependency(dependency),
     ];
     let notices =

@@ -3,14 +3,16 @@
 //!
 //! Elsewhere than in the home, a write gets `-READONLY`. In a home that is not open yet it is left
 //! not applied, so that the router retries it. Reads, messages, indexes and function libraries are
-//! allowed everywhere, and so is a script up to its first write.
+//! allowed everywhere, and so is a script up to its first write. An automatic home without its
+//! lease is like one that is not open yet, and answers `-TRYAGAIN` once the lease counts as lost.
 
 use super::blocking::{WAIT_MAX, Wait, WaitResult};
-use super::{Leader, LeaderClock};
+use super::{Leader, LeaderClock, Work};
 use crate::messages::transaction::Ask;
 use crate::proposer::{EntryOutcome, JobId};
+use crate::sync::home::guard::{self, Guarded};
 use crate::sync::home::notice::{Notice, NoticeRequest};
-use crate::sync::home::{self, HomeRow, Moment, Statement};
+use crate::sync::home::{self, HomeRow, LocalRow, Moment, Statement};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::StreamWait;
 use flotilla_eval::admission::read_only;
@@ -22,6 +24,7 @@ use flotilla_topology::api::{Home, NamespaceHome};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Hlc;
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -32,13 +35,28 @@ const COLD_START_HOLD: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct WriteGate {
     /// The group has a home and is not open.
-    pub(super) closed: bool,
+    closed: bool,
     /// The reply to a write, if another cluster is the home.
     refusal: Option<Reply>,
     home: Option<Home>,
     discarded_ms: u64,
     /// Set while only a cold start keeps the group closed.
     held_until: Option<Instant>,
+    /// Set in an open home that needs a lease.
+    guarded: Option<Arc<Guarded>>,
+    lease: LeaseState,
+}
+
+/// Whether the node holds the lease that an automatic home needs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum LeaseState {
+    /// It holds the lease, or needs none.
+    #[default]
+    Held,
+    /// It may get the lease in a moment.
+    Awaited,
+    /// It has asked in vain for a while.
+    Lost,
 }
 
 /// What a closed group does with a request.
@@ -61,7 +79,34 @@ fn may_write_keys(command: &Command) -> bool {
     writes_keys(command) || (is_script && !spec.flags.has(Flags::READONLY))
 }
 
+/// Whether work may change keys, so that its reply is an acknowledgement.
+pub(crate) fn may_write(work: &Work) -> bool {
+    fn in_ask(ask: &Ask) -> bool {
+        match ask {
+            Ask::Transact(transaction) => transaction.commands().any(may_write_keys),
+            Ask::Transfer(_, ask) => in_ask(ask),
+            Ask::WriteAndWatch(_) => true,
+            Ask::Backup(step) => step.restores(),
+            Ask::Watch(_) | Ask::Events(_) | Ask::Deletion(_) => false,
+        }
+    }
+    match work {
+        Work::Exec { commands, .. } => commands.iter().any(may_write_keys),
+        Work::Ask { ask, .. } => in_ask(ask),
+        _ => false,
+    }
+}
+
 impl WriteGate {
+    /// Whether writes are not evaluated now.
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed || self.lease != LeaseState::Held
+    }
+
+    fn refuses(&self) -> bool {
+        self.refusal.is_some() || self.lease == LeaseState::Lost
+    }
+
     /// Holds the writes of an open home, which may have been replaced or restored while it was down.
     pub(super) fn hold(&mut self, clock: LeaderClock, cold_start: Hlc) {
         let age = Duration::from_millis(clock.wall_ms.saturating_sub(cold_start.ms()));
@@ -82,20 +127,26 @@ impl WriteGate {
         self.refusal.is_some()
     }
 
-    /// The error for a command of a script, if it is a write and another cluster is the home.
+    /// The error for a write, if another cluster is the home or the lease is lost.
     pub(super) fn refusal_of(&self, command: &Command) -> Option<Reply> {
-        let refusal = self.refusal.as_ref().filter(|_| writes_keys(command))?;
+        if !self.refuses() || !writes_keys(command) {
+            return None;
+        }
         metrics::counter!("flotilla_home_refused_writes_total").increment(1);
-        Some(refusal.clone())
+        Some(self.refusal.clone().unwrap_or_else(|| {
+            Reply::error(
+                "TRYAGAIN not applied: a majority of the voters does not renew the lease of this \
+                 home, and another cluster may take over (see flotilla status)",
+            )
+        }))
     }
 }
 
 impl Leader {
     /// Reads the home row. Call it before a new leader evaluates anything, and after any change.
     pub fn load_home(&mut self, rows: &dyn Rows) -> io::Result<()> {
-        let Some(row) = HomeRow::read(&View::new(rows, &mut self.run.overlay))? else {
-            return Ok(());
-        };
+        let view = View::new(rows, &mut self.run.overlay);
+        let Some(row) = HomeRow::read(&view)? else { return Ok(()) };
         let (own, home) = (self.context.origin, row.statement.home);
         let is_here = home.cluster == own.cluster;
         let opens_early = is_here && flaws::has(Flaw::HomeOpensEarly);
@@ -107,7 +158,10 @@ impl Leader {
             tracing::info!(%group, home = %name, epoch, open = !closed, "following the home");
         }
         let refusal = (!is_here).then(|| read_only(&row.statement.name));
+        let guarded = Some(Guarded::of(&row, LocalRow::read(&view)?.guard));
         self.gate = WriteGate {
+            guarded: guarded.filter(|it| is_open && it.guard.automatic).map(Arc::new),
+            lease: LeaseState::Held,
             closed,
             refusal,
             home: Some(home),
@@ -116,6 +170,16 @@ impl Leader {
         };
         self.policy.has_home = true;
         Ok(())
+    }
+
+    /// What the group needs a lease for, if it is an open automatic home.
+    pub(crate) fn guarded(&self) -> Option<&Arc<Guarded>> {
+        self.gate.guarded.as_ref()
+    }
+
+    /// Call it before each piece of work while the group is [`guarded`](Leader::guarded).
+    pub(crate) fn set_lease(&mut self, lease: LeaseState) {
+        self.gate.lease = lease;
     }
 
     /// As [`Leader::load_home`], after a change that may have closed the group.
@@ -183,6 +247,7 @@ impl Leader {
                 Notice::Assignment(seen) => home::settle(view, &context, moment, Some(seen)),
                 Notice::RolledBack => home::rolled_back(view, moment),
                 Notice::CutOff => home::cut_off(view, moment),
+                Notice::Guard(guard) => guard::adopt(view, guard),
                 Notice::Dependency(dependency) => {
                     view.put(keys::single(keys::DEPENDENCY), dependency.encode(), Parts::NONE);
                     Ok(())
@@ -201,7 +266,7 @@ impl Leader {
         commands: impl IntoIterator<Item = &'c Command>,
     ) -> Admission {
         let mut commands = commands.into_iter();
-        if self.gate.refusal.is_none() {
+        if !self.gate.refuses() {
             let waits = commands.any(may_write_keys);
             return if waits { Admission::NotApplied } else { Admission::Evaluate };
         }
@@ -226,7 +291,7 @@ impl Leader {
     /// Turns away a client that waits in order to write, if the group is closed. Outside the home
     /// it is woken, and so gets the error. In a home that is not open yet it polls again later.
     pub(super) fn refuse_wait(&self, wait: &Wait) -> Option<WaitResult> {
-        if !self.gate.closed {
+        if !self.gate.is_closed() {
             return None;
         }
         let first_condition = || StreamWait::decode(wait.keys.get(wait.keys.len() / 2)?);

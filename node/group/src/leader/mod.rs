@@ -13,7 +13,7 @@
 pub(crate) mod backup;
 pub mod blocking;
 mod history;
-mod home;
+pub(crate) mod home;
 mod indexes;
 #[cfg(test)]
 mod local_expiry_tests;
@@ -335,7 +335,7 @@ impl Leader {
             if self.run.is_stopped() || bytes > REPLY_BYTES_MAX {
                 break; // the remaining commands are not applied, and will be retried
             }
-            if self.gate.closed {
+            if self.gate.is_closed() {
                 match self.admit_closed((job, index), [command]) {
                     Admission::Evaluate => {}
                     Admission::Refused => continue,

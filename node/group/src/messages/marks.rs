@@ -1,10 +1,11 @@
-//! Requests about marks (RPC kinds 135 to 138). Each is answered with an `Answer`.
+//! Requests about marks (RPC kinds 135 to 139). Each is answered with an `Answer`.
 //!
 //! | request | sent to | answer |
 //! |---|---|---|
 //! | [`MarkRequest`] | a group's leader | its [`WriteMark`] |
 //! | [`ArrivalRequest`] | a group's leader | whether it has the writes of a mark: [`Arrival`] |
 //! | [`DeliveryRequest`] | a group's syncer | the peers that have committed them |
+//! | the same, as kind 139 | a group's syncer | the greatest timestamp that a peer has committed |
 //! | [`ProbeRequest`] | any syncer | the present marks of a peer: [`Probe`] |
 
 use crate::messages::sync::{TEXT_BYTES_MAX, VECTOR_MAX, WireValue, clip};
@@ -137,6 +138,7 @@ pub struct DeliveryRequest {
     /// The timestamp.
     pub written: Hlc,
     /// Hold the answer back for up to [`POLL_MAX`], until it names a peer that is not among these.
+    /// Kind 139 ignores these peers.
     pub wait_beyond: Option<Peers>,
 }
 
@@ -160,6 +162,16 @@ impl DeliveryRequest {
                 wait_beyond: from.option(<Peers as WireValue>::take)?,
             })
         })
+    }
+}
+
+impl WireValue for Option<Hlc> {
+    fn put(&self, out: &mut Encoder) {
+        out.put_option(*self, Encoder::put_hlc);
+    }
+
+    fn take(from: &mut Decoder<'_>) -> Decoded<Option<Hlc>> {
+        from.option(Decoder::hlc)
     }
 }
 

@@ -13,6 +13,7 @@ use crate::proposer::{EntryOutcome, Proposer, Unproposed};
 use crate::replica::apply::AppliedState;
 use crate::replica::feed::Messaging;
 use crate::replica::history::Opened;
+use crate::replica::lease::LeaseSlot;
 use crate::replica::queue::{Queued, pause_after};
 use crate::replica::skew::{Clocks, SkewLimit, voters_clocks};
 use crate::replica::stall::{self, UNKNOWN_AFTER};
@@ -77,6 +78,7 @@ pub(crate) struct Evaluator {
     opened: Opened,
     pub(super) messaging: Arc<Messaging>,
     pub(super) home: Arc<Mutex<Option<NamespaceHome>>>,
+    pub(super) lease: Arc<LeaseSlot>,
 }
 
 impl Evaluator {
@@ -118,6 +120,7 @@ impl Evaluator {
             opened,
             messaging: Arc::default(),
             home: Arc::default(),
+            lease: Arc::default(),
         }
     }
 
@@ -409,9 +412,12 @@ impl Evaluator {
         LeaderClock { wall_ms: self.skew.lock().limited_ms(clock::wall_ms(), now), applied, now }
     }
 
-    async fn evaluate(&mut self, work: Work) {
+    async fn evaluate(&mut self, mut work: Work) {
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };
+        if leader.guarded().is_some() {
+            self.lease.admit(leader, &mut work, &self.applied);
+        }
         let evaluated = leader.evaluate(&self.rows, clock, work);
         self.stop_on_error(evaluated);
         self.propose().await;

@@ -3,6 +3,7 @@
 use super::Group;
 use crate::leader::Work;
 use crate::messages::sync::Answer;
+use crate::sync::home::guard::{self, GuardReport};
 use crate::sync::home::notice::NoticeRequest;
 use crate::sync::home::{self, HomeRow};
 use flotilla_model::Synced;
@@ -36,6 +37,11 @@ impl Group {
         }
         let (applied, rows, mut overlay) = (self.applied(), self.rows(), Overlay::new());
         home::report(&View::new(&rows, &mut overlay), &self.context, applied.log_id.index)
+    }
+
+    /// What this replica has applied, as far as the voters need it; `None` if it has no home.
+    pub fn guard_report(&self) -> io::Result<Option<GuardReport>> {
+        guard::report(&View::new(&self.rows(), &mut Overlay::new()), &self.context)
     }
 
     /// Since when the log may be shipped: since sync was enabled, or the data was last discarded.

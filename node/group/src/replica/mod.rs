@@ -14,6 +14,8 @@ mod history;
 
 mod home;
 
+pub mod lease;
+
 mod driver;
 
 pub mod transfer;
@@ -105,6 +107,8 @@ pub struct Group {
     transfers: mpsc::Sender<LeaderTransfer>,
     /// What the map says about the home; shared with the evaluator.
     home: Arc<Mutex<Option<NamespaceHome>>>,
+    /// The lease of an automatic home, which the node keeps current.
+    pub lease: Arc<lease::LeaseSlot>,
     scans: ScanCache,
     /// Until this time reads do not wait for this replica to catch up, because one has timed out.
     lags_until: Mutex<Option<Instant>>,
@@ -153,7 +157,7 @@ impl Group {
             (clocks, skew.clone()),
         );
         let messaging = evaluator.messaging.clone();
-        let home = evaluator.home.clone();
+        let (home, lease) = (evaluator.home.clone(), evaluator.lease.clone());
         workers.spawn(evaluator.drive());
         let status = raft.watch();
         let scans = ScanCache::default();
@@ -169,6 +173,7 @@ impl Group {
             work,
             transfers,
             home,
+            lease,
             scans,
             lags_until: Mutex::default(),
             readers: Mutex::default(),

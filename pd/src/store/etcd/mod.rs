@@ -140,7 +140,9 @@ impl EtcdStore {
         let reign = Reign::new(mine.create_revision(), lease.id());
         *self.leader.lock() = Some(self.me.clone());
         let ttl = Duration::from_secs(lease.ttl().unsigned_abs());
-        let renew = keep_alive(self.members.clone(), lease.id(), ttl, asked, reign.ended.clone());
+        *reign.expires.lock() = Some(asked + ttl);
+        let of_reign = (reign.ended.clone(), reign.expires.clone());
+        let renew = keep_alive(self.members.clone(), lease.id(), ttl, asked, of_reign);
         tokio::spawn(reign.ended.clone().run_until_cancelled_owned(renew));
         Ok(Some(reign))
     }
@@ -251,7 +253,7 @@ async fn keep_alive(
     lease: i64,
     ttl: Duration,
     mut renewed: Instant,
-    ended: CancellationToken,
+    (ended, expires): (CancellationToken, Arc<Mutex<Option<Instant>>>),
 ) {
     // Opening the stream is one renewal with its response.
     let renew = |mut client: etcd_client::Client| async move {
@@ -261,7 +263,7 @@ async fn keep_alive(
     loop {
         tokio::time::sleep_until((renewed + ttl / RENEWALS_PER_LEASE).into()).await;
         match members.call(ttl.saturating_sub(renewed.elapsed()), renew).await {
-            Ok(sent) => renewed = sent,
+            Ok(sent) => (renewed, *expires.lock()) = (sent, Some(sent + ttl)),
             Err(error) => {
                 tracing::warn!(%error, "cannot renew the etcd lease: this PD is no longer the leader");
                 return ended.cancel();

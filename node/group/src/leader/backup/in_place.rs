@@ -96,7 +96,7 @@ impl Leader {
         if !incarnation::has_rejoined(&View::new(rows, &mut self.run.overlay))? {
             return refused("this cluster is rejoining, and does not have all keys yet").map(Some);
         }
-        Ok(self.gate.closed.then_some(Answer::Retry { leader: None }))
+        Ok(self.gate.is_closed().then_some(Answer::Retry { leader: None }))
     }
 
     fn define_missing(

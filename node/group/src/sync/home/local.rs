@@ -3,6 +3,7 @@
 use crate::sync::history::{Gap, put_gaps, take_gaps};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
+use flotilla_failover::policy::Guard;
 use flotilla_model::view::View;
 use flotilla_model::{Parts, keys};
 use flotilla_topology::ids::ClusterId;
@@ -30,6 +31,22 @@ pub struct LocalRow {
     pub source: Option<ClusterId>,
     /// The intervals of the group's own writes that rewinds have undone, oldest first.
     pub undone: Vec<Gap>,
+    /// The policy of automatic failover that the group obeys.
+    pub guard: Guard,
+}
+
+pub(super) fn put_guard(out: &mut Encoder, guard: &Guard) {
+    out.put_varint(guard.version);
+    out.put_bool(guard.automatic);
+    out.put_bool(guard.waits);
+    out.put_varint(guard.voters.len() as u64);
+    guard.voters.iter().for_each(|voter| out.put_cluster(*voter));
+}
+
+pub(super) fn take_guard(from: &mut Decoder<'_>) -> Result<Guard, DecodeError> {
+    let (version, automatic, waits) = (from.varint()?, from.bool()?, from.bool()?);
+    let voters = (0..from.count(CLUSTERS_MAX + 1, 1)?).map(|_| from.cluster());
+    Ok(Guard { version, automatic, waits, voters: voters.collect::<Result<_, _>>()? })
 }
 
 impl LocalRow {
@@ -45,6 +62,7 @@ impl LocalRow {
         out.put_bool(self.rewinding);
         out.put_option(self.source, Encoder::put_cluster);
         put_gaps(&mut out, &self.undone);
+        put_guard(&mut out, &self.guard);
         out.seal(0);
         out.into_bytes()
     }
@@ -61,6 +79,7 @@ impl LocalRow {
             rewinding: from.bool()?,
             source: from.option(Decoder::cluster)?,
             undone: take_gaps(&mut from)?,
+            guard: take_guard(&mut from)?,
         };
         from.finish()?;
         Ok(row)
@@ -96,9 +115,16 @@ mod tests {
             rewinding: true,
             source: Some(ClusterId(3)),
             undone: Vec::new(),
+            guard: Guard {
+                version: 7,
+                automatic: true,
+                waits: false,
+                voters: [ClusterId(4)].into(),
+            },
         };
         let bytes = row.encode();
-        assert_eq!(unseal(&bytes).unwrap(), [1, 1, 1, 2, 9, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 3, 0]);
+        let fields = [1, 1, 1, 2, 9, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 3, 0, 7, 1, 0, 1, 4];
+        assert_eq!(unseal(&bytes).unwrap(), fields);
         assert_eq!(LocalRow::decode(&bytes).unwrap(), row);
         assert!((0..bytes.len()).all(|end| LocalRow::decode(&bytes[..end]).is_err()));
     }

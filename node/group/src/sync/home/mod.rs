@@ -29,6 +29,7 @@
 //! 8. An open group answers a rival first assignment with a greater one of its own.
 
 mod admission;
+pub mod guard;
 mod local;
 pub mod notice;
 mod record;

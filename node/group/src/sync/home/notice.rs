@@ -1,10 +1,12 @@
 //! Notices to the leader of a group with a home: the payload of RPC kind 41. Needs format level 3.
 
 use super::Statement;
+use super::local::{put_guard, take_guard};
 use crate::messages::sync::WireValue;
 use crate::messages::token::WriteMark;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_failover::policy::Guard;
 use flotilla_topology::ids::{GroupId, Incarnation};
 
 const NOTICE_VERSION: u8 = 1;
@@ -24,6 +26,8 @@ pub enum Notice {
     CutOff,
     /// The next entries depend on writes of another group.
     Dependency(Dependency),
+    /// The voters allow the group to obey this policy of automatic failover.
+    Guard(Guard),
 }
 
 /// A notice for one group. It is not applied in any other incarnation of the cluster.
@@ -55,6 +59,10 @@ impl NoticeRequest {
                 out.put_u8(4);
                 mark.put(&mut out);
             }
+            Notice::Guard(guard) => {
+                out.put_u8(5);
+                put_guard(&mut out, guard);
+            }
         }
         out.into_bytes()
     }
@@ -64,12 +72,13 @@ impl NoticeRequest {
         let mut from = Decoder::new(payload);
         from.version(NOTICE_VERSION)?;
         let (group, incarnation) = (from.group()?, Incarnation(from.u32()?));
-        let unknown = from.error("a notice (1 to 4)");
+        let unknown = from.error("a notice (1 to 5)");
         let notice = match from.u8()? {
             1 => Notice::Assignment(Statement::take(&mut from)?),
             2 => Notice::RolledBack,
             3 => Notice::CutOff,
             4 => Notice::Dependency(Dependency(WriteMark::take(&mut from)?)),
+            5 => Notice::Guard(take_guard(&mut from)?),
             _ => return Err(unknown),
         };
         from.finish()?;

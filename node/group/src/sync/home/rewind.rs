@@ -41,13 +41,13 @@ pub(crate) fn begin(
         row.discarded_by = context.stamp(moment.now);
     }
     if moment.level >= FormatLevel::THREE {
-        let mut undone = LocalRow::read(view)?.undone;
+        let LocalRow { mut undone, guard, .. } = LocalRow::read(view)?;
         if undone.len() == GAPS_MAX {
             let oldest = undone.remove(0);
             undone[0].after = undone[0].after.min(oldest.after);
         }
         undone.push(Gap { after: moment.now, before: moment.now });
-        LocalRow { trusted_at: moment.now, rewinding: true, undone, ..LocalRow::default() }
+        LocalRow { trusted_at: moment.now, rewinding: true, undone, guard, ..LocalRow::default() }
             .write(view);
     }
     delete_kinds(view, [keys::MERGE, keys::LEVELLED, keys::LEVELS])?;

@@ -1,0 +1,116 @@
+//! A node's side of a namespace's lease: the grants that it holds, and what follows from them.
+
+use crate::messages::{Claim, Grant, Mark, Terms};
+use crate::policy::{Guard, Policy};
+use crate::timing::{LEASE_USED_MS, RECENT_MS};
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_topology::api::Home;
+use flotilla_topology::ids::{ClusterId, GroupId};
+use std::collections::BTreeMap;
+
+/// The grants that a node holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Lease(Vec<Held>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Held {
+    voter: ClusterId,
+    terms: Terms,
+    until_ms: u64,
+}
+
+impl Lease {
+    /// Whether a group with this guard may admit and acknowledge writes under these terms.
+    pub fn permits(&self, guard: &Guard, terms: &Terms, now_ms: u64) -> bool {
+        let in_force = |held: &&Held| now_ms < held.until_ms && held.terms.covers(terms);
+        !guard.automatic
+            || guard.has_majority(|id| self.0.iter().filter(in_force).any(|held| held.voter == id))
+    }
+}
+
+/// A voter's answer to the latest claim that it has answered.
+#[derive(Debug, Clone)]
+struct Answer {
+    asked_ms: u64,
+    version: u64,
+    /// The assignment of the claim, if it was granted.
+    granted: Option<Home>,
+    marks: BTreeMap<GroupId, Mark>,
+}
+
+/// What a node has heard from the voters about one namespace.
+#[derive(Debug, Clone, Default)]
+pub struct Holder {
+    lease: Lease,
+    policy: Option<Policy>,
+    answers: BTreeMap<ClusterId, Answer>,
+}
+
+impl Holder {
+    /// The grants.
+    pub fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// The greatest policy that a voter has named.
+    pub fn policy(&self) -> Option<&Policy> {
+        self.policy.as_ref()
+    }
+
+    /// Takes a voter's answer to a claim that was sent at `asked_ms`.
+    pub fn take(
+        &mut self,
+        voter: ClusterId,
+        (claim, asked_ms): (&Claim, u64),
+        grant: Grant,
+        now_ms: u64,
+    ) {
+        if self.answers.get(&voter).is_some_and(|later| later.asked_ms > asked_ms) {
+            return;
+        }
+        let (version, terms) = (grant.policy.guard.version, &claim.terms);
+        if grant.granted {
+            let from_ms = if flaws::has(Flaw::LeaseFromReply) { now_ms } else { asked_ms };
+            let is_replaced = |held: &Held| held.voter == voter && terms.covers(&held.terms);
+            self.lease.0.retain(|held| now_ms < held.until_ms && !is_replaced(held));
+            let until_ms = from_ms + LEASE_USED_MS;
+            self.lease.0.push(Held { voter, terms: terms.clone(), until_ms });
+        }
+        let marks = claim.led.iter().filter_map(|led| Some((led.group, led.mark?))).collect();
+        let granted = grant.granted.then_some(terms.home);
+        self.answers.insert(voter, Answer { asked_ms, version, granted, marks });
+        if self.policy.as_ref().is_none_or(|known| known.guard.version < version) {
+            self.policy = Some(grant.policy);
+        }
+    }
+
+    /// Whether a majority has answered recently, of a group's voters or of the latest policy's.
+    pub fn hears(&self, guard: &Guard, now_ms: u64) -> bool {
+        let has_answered =
+            |id| self.answers.get(&id).is_some_and(|it| now_ms < it.asked_ms + RECENT_MS);
+        let latest = self.policy.iter().map(|policy| &policy.guard);
+        latest.chain([guard]).any(|guard| guard.has_majority(has_answered))
+    }
+
+    /// The guard that a group under the assignment `home` shall adopt now (rule 6).
+    pub fn next_guard(&self, guard: &Guard, home: Home) -> Option<&Guard> {
+        let policy = self.policy.as_ref().filter(|it| it.guard.version > guard.version)?;
+        let next = &policy.guard;
+        let agrees = |id| {
+            let answer = self.answers.get(&id);
+            answer.is_some_and(|it| it.version == next.version && it.granted == Some(home))
+        };
+        let allows = |guard: &Guard| !guard.automatic || guard.has_majority(agrees);
+        let is_forced =
+            policy.forced.is_some_and(|from| home >= from) || flaws::has(Flaw::GuardDroppedEarly);
+        (is_forced || (allows(guard) && allows(next))).then_some(next)
+    }
+
+    /// Whether a majority has recorded a group's mark under the assignment `home`.
+    pub fn has_recorded(&self, guard: &Guard, home: Home, group: GroupId, mark: Mark) -> bool {
+        guard.has_majority(|id| {
+            let answer = self.answers.get(&id).filter(|it| it.granted == Some(home));
+            answer.is_some_and(|it| it.marks.get(&group) == Some(&mark))
+        })
+    }
+}

@@ -1,0 +1,33 @@
+//! Automatic failover of home namespaces. See `docs/internals/automatic-failover.md`.
+//!
+//! The *voters* are the PD leaders of the linked clusters, and any witnesses. The rules:
+//!
+//! 1. Every node *claims* its cluster's part in a namespace at all voters. A group of the home
+//!    admits and acknowledges writes only while a majority has granted a recent claim: the *lease*.
+//! 2. A voter grants nothing below the greatest assignment that it knows or has promised.
+//! 3. A voter grants a home that has fenced a cluster only once its last grant to that cluster has
+//!    expired. Two majorities share a voter, so the old home has stopped before the new one begins.
+//! 4. A standby takes over with the promises of a majority. A voter promises only if the home is
+//!    lost, is known to obey rule 1, and has acknowledged nothing that the standby must not lack.
+//! 5. Under `--wait-regions`, a group acknowledges a write that no peer has only after a majority
+//!    has recorded that the group is *alone*.
+//! 6. A group changes its policy only once a majority of both the old and the new voters hold the
+//!    new one. Until then it obeys the old one.
+//! 7. A voter without a record does not vote until it has learned the records of enough others.
+//!
+//! Everything but `client`, `clock` and `witness` decides without I/O, and takes the time as
+//! milliseconds of a monotonic clock.
+
+pub mod client;
+pub mod clock;
+pub mod confirmation;
+pub mod lease;
+pub mod messages;
+pub mod policy;
+pub mod record;
+#[cfg(feature = "lab")]
+pub mod simulate;
+pub mod status;
+pub mod timing;
+pub mod voter;
+pub mod witness;

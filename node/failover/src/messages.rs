@@ -1,0 +1,194 @@
+//! The requests and replies of RPC kind 141, as JSON.
+
+use crate::policy::{Clusters, Policy};
+use crate::record::{MarkOrder, Record};
+use crate::status::{FailoverStatus, Obstacle};
+use bytes::Bytes;
+use flotilla_net::transport::RpcRefused;
+use flotilla_topology::api::Home;
+use flotilla_topology::ids::{ClusterId, GroupId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The largest request that is read. Claims for 4,096 groups take a quarter of it.
+pub const REQUEST_BYTES_MAX: usize = 4 << 20;
+
+/// One value for each namespace, by its name.
+pub type ByNamespace<T> = BTreeMap<String, T>;
+
+/// The RPC addresses of each voter.
+pub type Directory = BTreeMap<ClusterId, Vec<String>>;
+
+/// A request to a voter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Request {
+    /// From a node of any cluster.
+    Claims(ByNamespace<Claim>),
+    /// From a PD.
+    Gossip(Gossip),
+    /// From an operator, to the PD of the home.
+    Change(Change),
+    /// From a member or an operator, to the PD of its cluster.
+    Status,
+}
+
+/// A voter's reply.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reply {
+    /// The answer to claims.
+    Grants {
+        /// A namespace without a policy is left out.
+        grants: ByNamespace<Grant>,
+        /// Where the other voters are. A PD tells only the nodes of its own cluster.
+        directory: Option<Directory>,
+    },
+    /// The answer to gossip.
+    Gossip(Gossip),
+    /// The answer to a change, or to a request for the status.
+    Status(FailoverStatus),
+    /// This PD does not lead. The address of the one that does, if it is known.
+    NotLeader(Option<String>),
+    /// Why the request was refused.
+    Refused(String),
+}
+
+/// What a node says about its cluster's copy of a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// What the node's replicas have adopted. If it names the node's cluster, the claim asks for
+    /// the lease.
+    pub terms: Terms,
+    /// A majority has answered the node recently. A node that hears nobody cannot serve, so its
+    /// claim is no sign of life.
+    pub hears: bool,
+    /// The node holds the lease.
+    pub leased: bool,
+    /// How many groups the namespace has in the node's cluster.
+    pub partitions: u32,
+    /// The groups that the node leads under that assignment.
+    pub led: Vec<LedGroup>,
+}
+
+/// What a lease is for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// The assignment.
+    pub home: Home,
+    /// The clusters that are fenced or cut off, whose statement the home may therefore lack.
+    pub without: Clusters,
+}
+
+impl Terms {
+    /// Whether a lease for these terms is good for `other` too.
+    pub fn covers(&self, other: &Terms) -> bool {
+        self.home == other.home && self.without.is_superset(&other.without)
+    }
+}
+
+/// A group with a working leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LedGroup {
+    /// The group.
+    pub group: GroupId,
+    /// The version of the policy that it obeys.
+    pub version: u64,
+    /// It is open for writes, given a lease.
+    pub open: bool,
+    /// Its copy is neither cut off nor rejoining.
+    pub whole: bool,
+    /// In a standby: the age of its safe time with the home, if that is known.
+    pub safe_age_ms: Option<u64>,
+    /// In a home that waits for peers: what the voters shall record.
+    pub mark: Option<Mark>,
+}
+
+/// Whether a group may acknowledge writes that no peer has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    /// `false` says that a peer has every write that the group has acknowledged.
+    pub alone: bool,
+    /// A mark cannot clear one of a greater order.
+    pub order: MarkOrder,
+}
+
+/// A voter's answer to one claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The voter's policy.
+    pub policy: Policy,
+    /// To a home: the lease is renewed, and the marks are recorded. To a standby: the voter votes.
+    pub granted: bool,
+}
+
+/// What two voters tell each other. It is complete each time, so it may be lost or repeated.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gossip {
+    /// A random number for the sender's run, once every grant of an earlier run has expired.
+    pub run: Option<u64>,
+    /// The receiver's `run`, as the sender last heard it. It shows that this message is newer.
+    pub echo: Option<u64>,
+    /// The namespaces that have a policy.
+    pub entries: ByNamespace<Entry>,
+}
+
+/// The gossip about one namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// The sender's record.
+    pub record: Record,
+    /// The takeover that the sender considers. Without an epoch it is a trial vote.
+    pub intent: Option<Intent>,
+    /// The answer to the receiver's last intent.
+    pub verdict: Option<Verdict>,
+}
+
+/// A takeover that a cluster considers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Intent {
+    /// The cluster that it would fence.
+    pub replaces: ClusterId,
+    /// Set when it asks for a promise.
+    pub epoch: Option<u64>,
+}
+
+/// A voter's opinion of an intent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verdict {
+    /// As in the intent.
+    pub replaces: ClusterId,
+    /// `None` if the voter agrees.
+    pub obstacle: Option<Obstacle>,
+}
+
+/// An operator's change of the policy of a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// Its name.
+    pub namespace: String,
+    /// `false` turns automatic failover off.
+    pub automatic: bool,
+    /// See [`Guard::waits`](crate::policy::Guard::waits).
+    pub waits: bool,
+    /// See [`Policy::max_loss_ms`].
+    pub max_loss_ms: u64,
+    /// See [`Policy::forced`].
+    pub forced: bool,
+    /// Check the change, and do not make it.
+    pub dry_run: bool,
+}
+
+/// The payload of a request or a reply.
+pub fn encode(message: &impl Serialize) -> Bytes {
+    serde_json::to_vec(message).expect("messages have only text and integer keys").into()
+}
+
+/// Reads the payload of a request.
+pub fn decode_request(payload: &[u8]) -> Result<Request, RpcRefused> {
+    let refused = |why: String| RpcRefused::new(RpcRefused::FIRST_FREE + 1, why);
+    if payload.len() > REQUEST_BYTES_MAX {
+        return Err(refused(format!("a request to a voter may have {REQUEST_BYTES_MAX} bytes")));
+    }
+    serde_json::from_slice(payload).map_err(|error| refused(format!("malformed request: {error}")))
+}

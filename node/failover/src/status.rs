@@ -1,0 +1,133 @@
+//! The state of automatic failover, as one PD sees it.
+
+use flotilla_topology::ids::ClusterId;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Why a voter would not let a cluster take over now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// The namespace is not automatic, or the voter or the candidate is not among its voters.
+    NoVote,
+    /// The voter has yet to learn the records of the others.
+    Learning,
+    /// The home has not been seen to obey the policy.
+    Unguarded,
+    /// Some groups of the candidate have no leader, or do not obey the policy yet.
+    Unready,
+    /// The candidate is fenced or rejoining.
+    CutOff,
+    /// The candidate has fenced a cluster that may have writes of the home.
+    Fenced,
+    /// The candidate has not received all data of the home.
+    Incomplete,
+    /// The candidate may lack this many milliseconds of writes, which is above the limit.
+    Behind(u64),
+    /// The home has acknowledged writes without a peer.
+    Alone,
+    /// Another takeover is in progress.
+    Contested,
+    /// Nothing but that the home is working.
+    HomeWorks,
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Obstacle::NoVote => "it is not a voter",
+            Obstacle::Learning => "a new or wiped voter has not heard enough of the others yet",
+            Obstacle::Unguarded => "the home has not adopted the policy yet",
+            Obstacle::Unready => "not all of its groups have reported a leader and the policy",
+            Obstacle::CutOff => "it is fenced, or has not finished its rejoin",
+            Obstacle::Fenced => "it has fenced a cluster that the home still replicates to",
+            Obstacle::Incomplete => "it has not received all data of the home",
+            Obstacle::Behind(ms) => {
+                let seconds = ms.div_ceil(1000);
+                return write!(out, "it may lack {seconds} s of writes, which is above --max-loss");
+            }
+            Obstacle::Alone => "the home has acknowledged writes that no peer has confirmed",
+            Obstacle::Contested => "another takeover is in progress",
+            Obstacle::HomeWorks => "the home is working",
+        })
+    }
+}
+
+/// The namespaces that have, or once had, a policy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FailoverStatus {
+    /// In the order of their names.
+    pub namespaces: Vec<NamespaceStatus>,
+}
+
+impl FailoverStatus {
+    /// The namespaces with automatic failover.
+    pub fn automatic(&self) -> impl Iterator<Item = &NamespaceStatus> {
+        self.namespaces.iter().filter(|status| status.automatic)
+    }
+
+    /// The status of one namespace.
+    pub fn namespace(&self, name: &str) -> Option<&NamespaceStatus> {
+        self.namespaces.iter().find(|status| status.namespace == name)
+    }
+}
+
+/// The state of one namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NamespaceStatus {
+    /// Its name.
+    pub namespace: String,
+    /// `false` once automatic failover has been turned off.
+    pub automatic: bool,
+    /// The version of its policy.
+    pub version: u64,
+    /// The value of `--max-loss`.
+    pub max_loss_ms: u64,
+    /// The value of `--wait-regions`.
+    pub wait_regions: u8,
+    /// The name of its home.
+    pub home: String,
+    /// All groups of the home obey this version of the policy.
+    pub adopted: bool,
+    /// A node of the home has recently said that it holds the lease.
+    pub leased: bool,
+    /// The home acknowledges writes without waiting for a peer, despite `wait_regions`.
+    pub alone: bool,
+    /// The home and the policy have been the same for long enough that all should be settled.
+    pub settled: bool,
+    /// Its voters.
+    pub voters: Vec<VoterStatus>,
+    /// The clusters that could take over.
+    pub standbys: Vec<StandbyStatus>,
+    /// Why no failover could happen if the home were lost now; `None` if one could.
+    pub obstacle: Option<String>,
+}
+
+/// One voter of a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct VoterStatus {
+    /// Its id.
+    pub id: ClusterId,
+    /// Its name.
+    pub name: String,
+    /// It is a witness, not a cluster.
+    pub witness: bool,
+    /// It has answered recently.
+    pub reachable: bool,
+    /// It is reachable, holds the policy and has finished learning.
+    pub voting: bool,
+}
+
+/// One cluster that is not the home.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StandbyStatus {
+    /// Its name.
+    pub name: String,
+    /// Why it could not take over; `None` if it could.
+    pub obstacle: Option<String>,
+}

@@ -1,0 +1,141 @@
+//! A cluster's bid to take over: a trial vote, then promises, then its own vote and the takeover.
+//!
+//! The own vote comes last, and is stored together with the assignment and the fence. A bid that
+//! does not win is withdrawn in the same store, so no promise is both used and released.
+
+use super::{Heard, Voter};
+use crate::messages::{Intent, Verdict};
+use crate::timing::{BID_MS, BID_STAGGER_MS, RECENT_MS};
+use flotilla_topology::api::Home;
+use flotilla_topology::ids::ClusterId;
+
+/// A change that the voter's cluster must store together with the voter's records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Takeover {
+    /// The namespace.
+    pub namespace: String,
+    /// Its new assignment.
+    pub home: Home,
+    /// The cluster to fence.
+    pub replaces: ClusterId,
+}
+
+/// How far a cluster has come in a takeover.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) enum Bid {
+    #[default]
+    None,
+    /// The others are asked for their opinion. A majority has agreed since `agreed_ms`.
+    Trial { replaces: ClusterId, agreed_ms: Option<u64> },
+    /// The others are asked for promises.
+    Open { replaces: ClusterId, epoch: u64, until_ms: u64 },
+}
+
+impl Bid {
+    pub(super) fn intent(self) -> Option<Intent> {
+        match self {
+            Bid::None => None,
+            Bid::Trial { replaces, .. } => Some(Intent { replaces, epoch: None }),
+            Bid::Open { replaces, epoch, .. } => Some(Intent { replaces, epoch: Some(epoch) }),
+        }
+    }
+}
+
+impl Voter {
+    /// Advances the bids of the voter's cluster, and returns those that have won. A witness never
+    /// calls it.
+    pub fn campaign(&mut self, now_ms: u64) -> Vec<Takeover> {
+        let (me, mut won) = (self.me, Vec::new());
+        for namespace in self.records.keys().cloned().collect::<Vec<_>>() {
+            let (bid, takeover) = self.next_bid(&namespace, now_ms);
+            let Some((record, watch)) = self.parts(&namespace) else { continue };
+            if let Some((home, replaces)) = takeover {
+                record.learn(home, Some(replaces));
+                watch.follow(record, now_ms);
+                won.push(Takeover { namespace, home, replaces });
+            }
+            // This also releases the promises that an earlier PD leader has collected.
+            let open = bid.intent().and_then(|intent| intent.epoch);
+            let records = watch.heard.values().map(|heard| &heard.entry.record);
+            let promised = records.chain([&*record]).filter_map(|it| it.promises.get(&me).copied());
+            let epochs = promised.chain(watch.bid.intent().and_then(|intent| intent.epoch));
+            let unused = epochs.filter(|epoch| Some(*epoch) != open);
+            record.withdrawn = unused.fold(record.withdrawn, u64::max);
+            let withdrawn = record.withdrawn;
+            record.promises.retain(|&cluster, &mut epoch| cluster != me || epoch > withdrawn);
+            watch.bid = bid;
+        }
+        won
+    }
+
+    /// Whether a bid asks for promises, which should not wait for the next regular gossip.
+    pub fn is_bidding(&self) -> bool {
+        self.watches.values().any(|watch| matches!(watch.bid, Bid::Open { .. }))
+    }
+
+    fn next_bid(&self, namespace: &str, now_ms: u64) -> (Bid, Option<(Home, ClusterId)>) {
+        let (me, record, watch) = (self.me, &self.records[namespace], &self.watches[namespace]);
+        let guard = &record.policy.guard;
+        let recent = |id: ClusterId| {
+            let heard = watch.heard.get(&id).filter(|it| now_ms < it.at_ms + RECENT_MS);
+            heard.filter(|it| it.entry.record.policy.guard.version == guard.version)
+        };
+        let records = || {
+            let others = guard.voters.iter().filter_map(|id| recent(*id));
+            others.map(|heard| &heard.entry.record).chain([record])
+        };
+        // A home bids only to outbid a candidate that holds promises and has fallen silent.
+        let mut promised = records().flat_map(|it| it.promised()).filter(|it| *it > record.known);
+        let blocker = promised.find(|it| self.is_mute(watch, it.cluster, now_ms));
+        let rival = Some(record.known).filter(|home| home.cluster != me).or(blocker);
+        let Some(Home { cluster: replaces, .. }) = rival.filter(|_| guard.automatic) else {
+            return (Bid::None, None);
+        };
+        let trial = |agreed_ms| (Bid::Trial { replaces, agreed_ms }, None);
+        let agreed = Some(Verdict { replaces, obstacle: None });
+        let wins = |test: &dyn Fn(&Heard) -> bool| {
+            let agrees = |heard: &Heard| heard.entry.verdict == agreed && test(heard);
+            self.obstacle(record, watch, me, replaces, now_ms).is_none()
+                && guard.has_majority(|id| id == me || recent(id).is_some_and(agrees))
+        };
+        match watch.bid {
+            Bid::Open { replaces: asked, epoch, until_ms } => {
+                let home = Home { epoch, cluster: me };
+                let is_void = home <= record.floor() || epoch <= record.withdrawn;
+                if asked != replaces || is_void || now_ms >= until_ms {
+                    trial(None)
+                } else if wins(&|heard| heard.entry.record.promises.get(&me) == Some(&epoch)) {
+                    (Bid::None, Some((home, replaces)))
+                } else {
+                    (watch.bid, None)
+                }
+            }
+            Bid::Trial { replaces: asked, agreed_ms } if asked == replaces && wins(&|_| true) => {
+                // Standbys that could win too go first if their id is lower.
+                let could_win = |id: &&ClusterId| {
+                    **id < me && self.obstacle(record, watch, **id, replaces, now_ms).is_none()
+                };
+                let rank = guard.voters.iter().filter(could_win).count() as u64;
+                let agreed_ms = agreed_ms.unwrap_or(now_ms);
+                if now_ms < agreed_ms + rank * BID_STAGGER_MS {
+                    return trial(Some(agreed_ms));
+                }
+                let used = records().map(|it| it.floor().epoch).fold(record.withdrawn, u64::max);
+                (Bid::Open { replaces, epoch: used + 1, until_ms: now_ms + BID_MS }, None)
+            }
+            _ => trial(None),
+        }
+    }
+
+    /// The takeovers of other clusters whose new home has not opened yet.
+    /// It opens only once every survivor has fenced the old one.
+    pub fn takeovers_to_follow(&self) -> impl Iterator<Item = Takeover> {
+        self.records.iter().filter_map(|(namespace, record)| {
+            let (home, replaces) = (record.known, record.replaced?);
+            let has_opened = record.served.as_ref().is_some_and(|it| it.home == home && it.opened);
+            let is_third = ![home.cluster, replaces].contains(&self.me);
+            let takeover = Takeover { namespace: namespace.clone(), home, replaces };
+            (is_third && !has_opened && !record.learning).then_some(takeover)
+        })
+    }
+}

@@ -1,0 +1,112 @@
+//! A voter's answers to the claims of nodes.
+
+use super::{Activity, Sighting, Voter};
+use crate::messages::{ByNamespace, Claim, Grant};
+use crate::policy::Clusters;
+use crate::record::{Record, Served};
+use crate::timing::RECENT_MS;
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_topology::ids::ClusterId;
+use std::collections::BTreeMap;
+
+impl Activity {
+    /// The recent sightings of the cluster's groups, if there is one of each.
+    pub(super) fn all_groups(&self, now_ms: u64) -> Option<Vec<&Sighting>> {
+        let recent = self.groups.values().filter(|seen| now_ms < seen.at_ms + RECENT_MS);
+        let recent: Vec<&Sighting> = recent.collect();
+        (!recent.is_empty() && recent.len() >= self.partitions as usize).then_some(recent)
+    }
+
+    fn note(&mut self, claim: &Claim, now_ms: u64) {
+        (self.claimed_ms, self.partitions) = (now_ms, claim.partitions);
+        if claim.leased {
+            self.leased_ms = Some(now_ms);
+        }
+        for group in claim.led.iter().cloned() {
+            let seen = Sighting { at_ms: now_ms, terms: claim.terms.clone(), group };
+            self.groups.insert(seen.group.group, seen);
+        }
+    }
+}
+
+impl Voter {
+    /// Answers the claims of a node of the cluster `from`.
+    pub fn claim(
+        &mut self,
+        from: ClusterId,
+        claims: &ByNamespace<Claim>,
+        now_ms: u64,
+    ) -> ByNamespace<Grant> {
+        self.tick(now_ms);
+        let mut grants = ByNamespace::new();
+        for (namespace, claim) in claims {
+            let Some((record, watch)) = self.parts(namespace) else { continue };
+            let is_home = claim.terms.home.cluster == from;
+            record.learn(claim.terms.home, None);
+            watch.follow(record, now_ms);
+            let granted = !record.learning && (!is_home || may_serve(record, claim));
+            if claim.hears {
+                let activity = watch.clusters.entry(from).or_default();
+                activity.note(claim, now_ms);
+                if is_home && granted {
+                    activity.granted_ms = Some(now_ms);
+                    record_grant(record, from, claim);
+                }
+                survey(record, from, activity, now_ms);
+            }
+            grants.insert(namespace.clone(), Grant { policy: record.policy.clone(), granted });
+        }
+        grants
+    }
+}
+
+/// Applies rules 2 and 3.
+fn may_serve(record: &Record, claim: &Claim) -> bool {
+    let floor = if flaws::has(Flaw::PromiseIgnored) { record.known } else { record.floor() };
+    claim.hears
+        && claim.terms.home >= floor
+        && (record.leased.is_disjoint(&claim.terms.without) || flaws::has(Flaw::LeaseNotAwaited))
+}
+
+fn record_grant(record: &mut Record, from: ClusterId, claim: &Claim) {
+    let home = claim.terms.home;
+    record.leased.insert(from);
+    let served = record.served.take().filter(|served| served.home == home);
+    let served = record.served.insert(served.unwrap_or_else(|| Served {
+        home,
+        opened: false,
+        without: Clusters::new(),
+        alone: BTreeMap::new(),
+    }));
+    served.without.extend(&claim.terms.without);
+    for (group, mark) in claim.led.iter().filter_map(|led| Some((led.group, led.mark?))) {
+        let is_later = served.alone.get(&group).is_none_or(|order| *order < mark.order);
+        if mark.alone && is_later {
+            served.alone.insert(group, mark.order);
+        } else if !mark.alone && (is_later || flaws::has(Flaw::MarksUnordered)) {
+            served.alone.remove(&group);
+        }
+    }
+}
+
+/// Draws the conclusions that need a sighting of every group of a cluster.
+fn survey(record: &mut Record, from: ClusterId, activity: &mut Activity, now_ms: u64) {
+    let Some(groups) = activity.all_groups(now_ms) else { return };
+    if groups.iter().all(|seen| seen.group.version == record.policy.guard.version) {
+        record.enforcing.insert(from);
+    }
+    let home = record.known;
+    if home.cluster != from || groups.iter().any(|it| it.terms.home != home || !it.group.whole) {
+        return;
+    }
+    let is_open = groups.iter().all(|seen| seen.group.open);
+    let mut served = record.served.as_mut().filter(|served| served.home == home);
+    if let Some(served) = &mut served {
+        served.opened |= is_open;
+        served.without.retain(|it| groups.iter().any(|seen| seen.terms.without.contains(it)));
+    }
+    // A new home may take long to open. One that has closed again was wiped or restored.
+    if is_open || served.is_none_or(|served| !served.opened) {
+        activity.healthy_ms = now_ms;
+    }
+}

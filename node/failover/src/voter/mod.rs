@@ -1,0 +1,203 @@
+//! A voter: grants leases, exchanges records with the others, and promises takeovers.
+//!
+//! The caller stores [`Voter::records`] whenever they have changed, before it sends anything.
+
+mod candidate;
+mod describe;
+mod grants;
+mod judge;
+#[cfg(test)]
+mod tests;
+
+pub use candidate::Takeover;
+pub use describe::Names;
+
+use crate::messages::{Entry, Gossip, Intent, LedGroup, Terms, Verdict};
+use crate::policy::{Clusters, Policy};
+use crate::record::{NAMESPACES_MAX, Record, Records};
+use crate::timing::{IMPAIRED_MS, LEASE_MS};
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_topology::api::Home;
+use flotilla_topology::ids::{ClusterId, GroupId};
+use std::collections::BTreeMap;
+
+/// The state of one voter.
+#[derive(Debug, Clone)]
+pub struct Voter {
+    me: ClusterId,
+    /// Identifies this run of the process, or this term of a PD leader.
+    run: u64,
+    started_ms: u64,
+    records: Records,
+    /// What is not stored, for each record.
+    watches: BTreeMap<String, Watch>,
+    /// The last `run` of each other voter.
+    runs: BTreeMap<ClusterId, u64>,
+}
+
+/// What a voter has observed about a namespace in this run.
+#[derive(Debug, Clone, Default)]
+struct Watch {
+    /// The assignment and the policy's version, and since when both have been the same.
+    current: Option<(Home, u64)>,
+    since_ms: u64,
+    clusters: BTreeMap<ClusterId, Activity>,
+    /// The last gossip of each other voter.
+    heard: BTreeMap<ClusterId, Heard>,
+    /// The voters whose records have been merged while learning.
+    learned: Clusters,
+    bid: candidate::Bid,
+}
+
+/// What the nodes of one cluster have claimed.
+#[derive(Debug, Clone, Default)]
+struct Activity {
+    claimed_ms: u64,
+    granted_ms: Option<u64>,
+    leased_ms: Option<u64>,
+    /// When all its groups last served the current assignment.
+    healthy_ms: u64,
+    partitions: u32,
+    groups: BTreeMap<GroupId, Sighting>,
+}
+
+/// The last claim that named a group.
+#[derive(Debug, Clone)]
+struct Sighting {
+    at_ms: u64,
+    terms: Terms,
+    group: LedGroup,
+}
+
+#[derive(Debug, Clone)]
+struct Heard {
+    at_ms: u64,
+    entry: Entry,
+}
+
+impl Watch {
+    fn follow(&mut self, record: &Record, now_ms: u64) {
+        let current = Some((record.known, record.policy.guard.version));
+        if self.current != current {
+            (self.current, self.since_ms) = (current, now_ms);
+        }
+    }
+}
+
+impl Voter {
+    /// A voter that starts with these stored records. `run` is a random number.
+    pub fn new(me: ClusterId, run: u64, records: Records, now_ms: u64) -> Voter {
+        let watches = records.keys().map(|name| (name.clone(), Watch::default())).collect();
+        let mut voter =
+            Voter { me, run, started_ms: now_ms, records, watches, runs: BTreeMap::new() };
+        voter.tick(now_ms);
+        voter
+    }
+
+    /// What must be stored.
+    pub fn records(&self) -> &Records {
+        &self.records
+    }
+
+    /// Notices the time. Call it several times a second.
+    pub fn tick(&mut self, now_ms: u64) {
+        for (record, watch) in self.records.values_mut().zip(self.watches.values_mut()) {
+            watch.follow(record, now_ms);
+            // A grant of an earlier run may have been made just before this one began.
+            let unknown = (!flaws::has(Flaw::GrantsForgotten)).then_some(self.started_ms);
+            record.leased.retain(|cluster| {
+                let granted_ms = watch.clusters.get(cluster).and_then(|it| it.granted_ms);
+                granted_ms.or(unknown).is_some_and(|at_ms| now_ms < at_ms + LEASE_MS)
+            });
+            for activity in watch.clusters.values_mut() {
+                activity.groups.retain(|_, seen| now_ms < seen.at_ms + IMPAIRED_MS);
+            }
+        }
+    }
+
+    /// Adopts a policy if it is newer. Returns `false` if there is no room for another namespace.
+    pub fn adopt(&mut self, namespace: &str, policy: &Policy, now_ms: u64) -> bool {
+        if !self.records.contains_key(namespace) {
+            if self.records.len() >= NAMESPACES_MAX {
+                return false;
+            }
+            let learning = !flaws::has(Flaw::WipedVoterVotes);
+            let record = Record { learning, ..Record::new(policy.clone()) };
+            self.records.insert(namespace.to_owned(), record);
+            self.watches.insert(namespace.to_owned(), Watch::default());
+        }
+        if let Some((record, watch)) = self.parts(namespace) {
+            record.adopt(policy);
+            watch.follow(record, now_ms);
+        }
+        true
+    }
+
+    /// Takes note of an assignment in the map of the voter's own cluster.
+    pub fn learn(&mut self, namespace: &str, home: Home, now_ms: u64) {
+        if let Some((record, watch)) = self.parts(namespace) {
+            record.learn(home, None);
+            watch.follow(record, now_ms);
+        }
+    }
+
+    /// What to tell another voter, as a request or as the reply to its gossip.
+    pub fn gossip(&self, to: ClusterId, now_ms: u64) -> Gossip {
+        let entry = |((name, record), watch): ((&String, &Record), &Watch)| {
+            let asked = watch.heard.get(&to).and_then(|heard| heard.entry.intent);
+            let verdict = asked.map(|Intent { replaces, .. }| Verdict {
+                replaces,
+                obstacle: self.obstacle(record, watch, to, replaces, now_ms),
+            });
+            (name.clone(), Entry { record: record.clone(), intent: watch.bid.intent(), verdict })
+        };
+        Gossip {
+            run: (now_ms >= self.started_ms + LEASE_MS).then_some(self.run),
+            echo: self.runs.get(&to).copied(),
+            entries: self.records.iter().zip(self.watches.values()).map(entry).collect(),
+        }
+    }
+
+    /// Takes the gossip of another voter.
+    pub fn hear(&mut self, from: ClusterId, gossip: &Gossip, now_ms: u64) {
+        self.runs.extend(gossip.run.map(|run| (from, run)));
+        let (me, is_new) = (self.me, gossip.echo == Some(self.run));
+        for (namespace, entry) in &gossip.entries {
+            self.adopt(namespace, &entry.record.policy, now_ms);
+            let Some((record, watch)) = self.parts(namespace) else { continue };
+            if record.policy.since != entry.record.policy.since {
+                continue;
+            }
+            record.merge(from, &entry.record);
+            watch.follow(record, now_ms);
+            watch.heard.insert(from, Heard { at_ms: now_ms, entry: entry.clone() });
+            if record.learning && is_new {
+                watch.learned.insert(from);
+                // Enough to meet every majority that this voter was part of.
+                let guard = &record.policy.guard;
+                let others = watch.learned.iter().filter(|it| **it != me);
+                let learned = others.filter(|it| guard.voters.contains(it)).count();
+                record.learning = learned + guard.majority() <= guard.voters.len();
+            }
+            if let Some(Intent { replaces, epoch: Some(epoch) }) = entry.intent
+                && entry.record.policy.guard.version == record.policy.guard.version
+            {
+                self.promise(namespace, Home { epoch, cluster: from }, replaces, now_ms);
+            }
+        }
+    }
+
+    fn promise(&mut self, namespace: &str, bid: Home, replaces: ClusterId, now_ms: u64) {
+        let (record, watch) = (&self.records[namespace], &self.watches[namespace]);
+        if bid > record.floor()
+            && self.obstacle(record, watch, bid.cluster, replaces, now_ms).is_none()
+            && let Some(record) = self.records.get_mut(namespace)
+        {
+            record.promises.insert(bid.cluster, bid.epoch);
+        }
+    }
+
+    fn parts(&mut self, namespace: &str) -> Option<(&mut Record, &mut Watch)> {
+        self.records.get_mut(namespace).zip(self.watches.get_mut(namespace))
+    }
+}

@@ -1,0 +1,66 @@
+//! A group's part in automatic failover: the policy that it obeys, and what it tells the voters.
+//!
+//! The policy is stored in the group's log, so every later leader obeys it, also without PD.
+
+use super::{HomeRow, LocalRow};
+use crate::context::GroupContext;
+use crate::sync::{incarnation, receipts};
+use flotilla_failover::messages::Terms;
+use flotilla_failover::policy::Guard;
+use flotilla_model::view::View;
+use std::io;
+
+/// A group's policy, and what it needs a lease for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Guarded {
+    /// The policy.
+    pub guard: Guard,
+    /// The assignment, and the clusters that the group goes on without.
+    pub terms: Terms,
+}
+
+impl Guarded {
+    pub(crate) fn of(row: &HomeRow, guard: Guard) -> Guarded {
+        let without = row.judged.iter().chain(row.cut_off.keys()).copied().collect();
+        Guarded { guard, terms: Terms { home: row.statement.home, without } }
+    }
+}
+
+/// What a replica has applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GuardReport {
+    /// Its policy and terms.
+    pub guarded: Guarded,
+    /// The group accepts writes, given a lease.
+    pub open: bool,
+    /// Its copy is neither cut off nor rejoining.
+    pub whole: bool,
+    /// In a standby: the time before which it has every write of the home.
+    pub safe_ms: Option<u64>,
+}
+
+/// Stores a policy, unless the group has a newer one.
+pub(crate) fn adopt(view: &mut View<'_>, guard: &Guard) -> io::Result<()> {
+    let local = LocalRow::read(view)?;
+    if local.guard.version < guard.version {
+        LocalRow { guard: guard.clone(), ..local }.write(view);
+    }
+    Ok(())
+}
+
+/// `None` if the group has no home.
+pub(crate) fn report(view: &View<'_>, context: &GroupContext) -> io::Result<Option<GuardReport>> {
+    let Some(row) = HomeRow::read(view)? else { return Ok(None) };
+    let (local, home) = (LocalRow::read(view)?, row.statement.home.cluster);
+    let has_rejoined = incarnation::is_current(view, context)? && incarnation::has_rejoined(view)?;
+    let safe_ms = match local.guard.automatic && home != context.origin.cluster {
+        true => receipts::safe_times(view, context)?.get(&home).copied(),
+        false => None,
+    };
+    Ok(Some(GuardReport {
+        open: row.is_open(context.origin.incarnation),
+        whole: has_rejoined && !local.is_cut_off() && !local.rewinding,
+        safe_ms,
+        guarded: Guarded::of(&row, local.guard),
+    }))
+}

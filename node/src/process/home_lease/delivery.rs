@@ -1,0 +1,150 @@
+//! `--wait-regions` for one group: follows how far a peer has confirmed its writes, and decides
+//! when the group continues alone. All replies of the group share one long poll of its syncer.
+
+use crate::router::Places;
+use flotilla_failover::confirmation::{Confirmation, Observed};
+use flotilla_failover::lease::Holder;
+use flotilla_failover::messages::Mark;
+use flotilla_failover::record::MarkOrder;
+use flotilla_group::messages::marks::{DeliveryRequest, POLL_MAX, Peers};
+use flotilla_group::messages::sync::Answer;
+use flotilla_group::replica::Group;
+use flotilla_group::sync::home::guard::{GuardReport, Guarded};
+use flotilla_net::transport::{Class, kinds};
+use flotilla_topology::api::{ClusterMap, Home, Standing};
+use flotilla_topology::ids::Role;
+use flotilla_topology::stamp::Hlc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The pause after a failed poll.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How often a write that no peer has confirmed is followed by an entry that is shipped at once.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
+/// How long replies may still wait after their leader has stopped leading an open home.
+const LINGER_MS: u64 = 3_000;
+
+/// Separates the marks of this process's successive leaders of a group within one term.
+static LEADERS: AtomicU64 = AtomicU64::new(1);
+
+pub(super) struct Delivery {
+    /// The assignment and the term, and the state for them. `None` since `ended_ms`.
+    leader: Option<((Home, u64), Confirmation)>,
+    ended_ms: u64,
+    /// The peers whose confirmation does not count.
+    ignored: watch::Sender<Peers>,
+    _task: AbortOnDropHandle<((), ())>,
+}
+
+impl Delivery {
+    pub(super) fn mark(&self) -> Option<Mark> {
+        self.leader.as_ref()?.1.mark()
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.leader.as_ref().is_some_and(|(_, state)| state.is_leaving())
+    }
+
+    /// Starts, advances or ends the delivery of a replica.
+    pub(super) fn follow(
+        slot: &mut Option<Delivery>,
+        (places, map): (&Arc<Places>, &ClusterMap),
+        (group, report): (&Arc<Group>, &GuardReport),
+        holder: &Holder,
+        now_ms: u64,
+    ) {
+        let Guarded { guard, terms } = &report.guarded;
+        if !(guard.automatic && guard.waits && report.open && group.leads()) {
+            let Some(delivery) = slot else { return };
+            if delivery.leader.take().is_some() {
+                delivery.ended_ms = now_ms;
+                group.lease.update(|permission| permission.alone = None);
+            }
+            slot.take_if(|delivery| now_ms >= delivery.ended_ms + LINGER_MS);
+            return;
+        }
+        let peers = map.peers.iter();
+        let ignored =
+            peers.filter(|it| it.standing != Standing::Live || terms.without.contains(&it.id));
+        let ignored: Peers = ignored.map(|peer| peer.id).collect();
+        let has_peer = ignored.len() < map.peers.len();
+        let delivery = slot.get_or_insert_with(|| Delivery::start(places, group, &ignored));
+        delivery.ignored.send_replace(ignored);
+        let (id, tenure) = (group.context.group, (terms.home, group.term()));
+        delivery.leader.take_if(|(known, _)| *known != tenure);
+        group.lease.update(|permission| {
+            // Read while no reply is released, so that it covers all that were released alone.
+            let (written, delivered) = (group.applied().own.hlc, permission.delivered);
+            let (_, state) = delivery.leader.get_or_insert_with(|| {
+                let seq = LEADERS.fetch_add(1, Ordering::Relaxed) << 24;
+                let incarnation = group.context.origin.incarnation.0;
+                let order = MarkOrder { incarnation, term: tenure.1, seq };
+                (tenure, Confirmation::new(order, written, now_ms))
+            });
+            let recorded =
+                state.mark().is_some_and(|it| holder.has_recorded(guard, terms.home, id, it));
+            state.step(Observed { written, delivered, has_peer, recorded }, now_ms);
+            match (permission.alone.is_some(), state.is_alone()) {
+                (false, true) => tracing::warn!(group = %id, "acknowledging writes without a peer"),
+                (true, false) => tracing::info!(group = %id, "writes wait for a peer again"),
+                _ => {}
+            }
+            permission.alone = state.is_alone().then_some(terms.home);
+        });
+    }
+
+    fn start(places: &Arc<Places>, group: &Arc<Group>, ignored: &Peers) -> Delivery {
+        let (ignored, watched) = watch::channel(ignored.clone());
+        let polls = poll(places.clone(), group.clone(), watched);
+        let task = tokio::spawn(futures::future::join(polls, announce(group.clone())));
+        Delivery { leader: None, ended_ms: 0, ignored, _task: AbortOnDropHandle::new(task) }
+    }
+}
+
+async fn poll(places: Arc<Places>, group: Arc<Group>, ignored: watch::Receiver<Peers>) {
+    let mut turn = 0;
+    loop {
+        let written = group.lease.get().delivered.map_or(Hlc::ZERO, |known| Hlc(known.0 + 1));
+        let wait_beyond = Some(ignored.borrow().clone());
+        let request = DeliveryRequest { group: group.context.group, written, wait_beyond };
+        match ask_syncer(&places, &request, turn).await {
+            Some(delivered) => group.lease.update(|it| it.delivered = it.delivered.max(delivered)),
+            None => {
+                turn += 1;
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn ask_syncer(
+    places: &Places,
+    request: &DeliveryRequest,
+    turn: usize,
+) -> Option<Option<Hlc>> {
+    let map = places.map()?;
+    let learners = &map.groups.iter().find(|info| info.id == request.group)?.learners;
+    let syncer =
+        places.client(Role::Syncer, &learners.get(turn % learners.len().max(1))?.syncer)?;
+    let answer = syncer.call(Class::Wait, kinds::DELIVERED, request.encode(), 2 * POLL_MAX).await;
+    match Answer::decode(&answer.ok()?).ok()? {
+        Answer::Done(delivered) => Some(delivered),
+        _ => None,
+    }
+}
+
+/// The last write may be one that ships nothing, and would then be confirmed only by the next tick.
+async fn announce(group: Arc<Group>) {
+    loop {
+        let written = group.applied().own.hlc;
+        sleep(ANNOUNCE_INTERVAL).await;
+        if group.lease.get().delivered < Some(written) && group.applied().own.hlc == written {
+            // It commits one entry for each such write at most, and is tried again if it fails.
+            let _ = group.mark().await;
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! What a node claims for one namespace, and what it makes of the voters' answers.
+
+use super::delivery::Delivery;
+use crate::router::Places;
+use flotilla_base::clock::wall_ms;
+use flotilla_failover::lease::Holder;
+use flotilla_failover::messages::{Claim, LedGroup, Terms};
+use flotilla_failover::policy::Guard;
+use flotilla_group::replica::Group;
+use flotilla_group::sync::home::guard::{GuardReport, Guarded};
+use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
+use flotilla_topology::api::{ClusterMap, NamespaceInfo};
+use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// A home that has lacked its lease for this long refuses writes at once, and sends clients away.
+const LOST_AFTER_MS: u64 = 1_000;
+/// A leader works if a majority has answered it within one Raft lease and this much longer.
+const CONTACT_WINDOW: Duration = Duration::from_secs(1);
+
+pub(super) struct Namespace {
+    pub id: NamespaceId,
+    name: String,
+    partitions: u32,
+    pub holder: Holder,
+    replicas: BTreeMap<GroupId, Replica>,
+    /// The terms for which the lease has been missing, and since when.
+    missing: Option<(Terms, u64)>,
+    is_lost: bool,
+}
+
+struct Replica {
+    group: Arc<Group>,
+    report: GuardReport,
+    delivery: Option<Delivery>,
+    /// Commits a new policy.
+    adoption: Option<JoinHandle<()>>,
+}
+
+impl Namespace {
+    pub(super) fn new(info: &NamespaceInfo) -> Namespace {
+        Namespace {
+            id: info.id,
+            name: info.spec.name.clone(),
+            partitions: info.spec.partitions,
+            holder: Holder::default(),
+            replicas: BTreeMap::new(),
+            missing: None,
+            is_lost: false,
+        }
+    }
+
+    fn guards(&self) -> impl Iterator<Item = &Guard> {
+        let stored = self.replicas.values().map(|replica| &replica.report.guarded.guard);
+        stored.chain(self.holder.policy().map(|policy| &policy.guard))
+    }
+
+    /// Whether some group obeys automatic failover, or is about to.
+    pub(super) fn is_active(&self) -> bool {
+        self.guards().any(|guard| guard.automatic)
+    }
+
+    pub(super) fn voters(&self) -> impl Iterator<Item = ClusterId> {
+        self.guards().filter(|guard| guard.automatic).flat_map(|guard| guard.voters.iter().copied())
+    }
+
+    /// Whether writes wait for the voters.
+    pub(super) fn is_urgent(&self) -> bool {
+        let mut deliveries = self.replicas.values().filter_map(|it| it.delivery.as_ref());
+        self.missing.is_some() || deliveries.any(Delivery::is_leaving)
+    }
+
+    /// Whether the namespace is moving here, so that its replicas change from moment to moment.
+    pub(super) fn may_be_stale(&self, map: &ClusterMap) -> bool {
+        let home = map.home_of(self.id).map(|it| it.home).filter(|it| it.cluster == map.cluster);
+        let is_moving =
+            |it: &Replica| !it.report.open || Some(it.report.guarded.terms.home) != home;
+        self.is_active() && home.is_some() && self.replicas.values().any(is_moving)
+    }
+
+    /// Reads what the local replicas have applied.
+    pub(super) fn read(&mut self, places: &Places, map: &ClusterMap) {
+        let mut before = std::mem::take(&mut self.replicas);
+        let ids = map.groups.iter().filter(|info| info.namespace == self.id).map(|info| info.id);
+        for group in ids.filter_map(|id| places.group(id)) {
+            // A replica that cannot be read claims nothing. Its reads and writes report the error.
+            let Ok(Some(report)) = group.guard_report() else { continue };
+            let id = group.context.group;
+            let known = before.remove(&id).filter(|known| Arc::ptr_eq(&known.group, &group));
+            let (delivery, adoption) = known.map_or((None, None), |it| (it.delivery, it.adoption));
+            self.replicas.insert(id, Replica { group, report, delivery, adoption });
+        }
+    }
+
+    /// The greatest assignment of the replicas, with every cluster that one of them does without.
+    fn terms(&self) -> Option<Terms> {
+        let all = || self.replicas.values().map(|replica| &replica.report.guarded.terms);
+        let home = all().map(|terms| terms.home).max()?;
+        let without = all().filter(|terms| terms.home == home).flat_map(|terms| &terms.without);
+        Some(Terms { home, without: without.copied().collect() })
+    }
+
+    pub(super) fn claim(&self, map: &ClusterMap, now_ms: u64) -> Option<Claim> {
+        let terms = self.terms()?;
+        let current =
+            self.replicas.values().filter(|it| it.report.guarded.terms.home == terms.home);
+        Some(Claim {
+            hears: self.guards().any(|guard| self.holder.hears(guard, now_ms)),
+            leased: terms.home.cluster == map.cluster && self.missing.is_none(),
+            partitions: self.partitions,
+            led: current.filter_map(Replica::as_led).collect(),
+            terms,
+        })
+    }
+
+    /// Passes the voters' answers on to the groups.
+    pub(super) fn publish(&mut self, places: &Arc<Places>, map: &ClusterMap, now_ms: u64) {
+        let lease = Arc::new(self.holder.lease().clone());
+        let terms = self.terms().filter(|terms| terms.home.cluster == map.cluster);
+        let lacks = |terms: &Terms| {
+            let mut guards = self.replicas.values().map(|it| &it.report.guarded.guard);
+            guards.any(|guard| !lease.permits(guard, terms, now_ms))
+        };
+        self.missing = terms.filter(lacks).map(|terms| {
+            let same = self.missing.take().filter(|(before, _)| *before == terms);
+            same.unwrap_or((terms, now_ms))
+        });
+        let is_lost =
+            self.missing.as_ref().is_some_and(|(_, since)| now_ms >= since + LOST_AFTER_MS);
+        if is_lost != std::mem::replace(&mut self.is_lost, is_lost) {
+            match is_lost {
+                true => tracing::warn!(namespace = self.name, "the home has no lease: writes stop"),
+                false => tracing::info!(namespace = self.name, "no longer waiting for the lease"),
+            }
+        }
+        for replica in self.replicas.values_mut() {
+            replica.group.lease.update(|it| (it.lease, it.is_lost) = (lease.clone(), is_lost));
+            replica.adopt(&self.holder);
+            let Replica { group, report, delivery, .. } = replica;
+            Delivery::follow(delivery, (places, map), (group, report), &self.holder, now_ms);
+        }
+    }
+}
+
+impl Replica {
+    fn as_led(&self) -> Option<LedGroup> {
+        let (group, report) = (&self.group, &self.report);
+        let window = group.raft.settings().lease() + CONTACT_WINDOW;
+        (group.leads() && group.raft.has_working_leader(window)).then(|| LedGroup {
+            group: group.context.group,
+            version: report.guarded.guard.version,
+            open: report.open,
+            whole: report.whole,
+            safe_age_ms: report.safe_ms.map(|safe_ms| wall_ms().saturating_sub(safe_ms)),
+            mark: self.delivery.as_ref().and_then(Delivery::mark),
+        })
+    }
+
+    /// Has the group commit a new policy, if this replica leads and the voters allow it.
+    fn adopt(&mut self, holder: &Holder) {
+        let Guarded { guard, terms } = &self.report.guarded;
+        let is_free = self.adoption.as_ref().is_none_or(JoinHandle::is_finished);
+        let next = holder.next_guard(guard, terms.home).filter(|_| is_free && self.group.leads());
+        let Some(notice) = next.cloned().map(Notice::Guard) else { return };
+        let group = self.group.clone();
+        self.adoption = Some(tokio::spawn(async move {
+            let (id, incarnation) = (group.context.group, group.context.origin.incarnation);
+            // A failure is retried while the report shows the old policy.
+            group.notify(NoticeRequest { group: id, incarnation, notice }).await;
+        }));
+    }
+}

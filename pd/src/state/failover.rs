@@ -1,0 +1,301 @@
+//! This cluster's voter in automatic failover. The rules are in the failover crate. Here its records
+//! become part of PD's store, and its takeovers become assignments and fences in the same step.
+
+use super::durable::Durable;
+use super::{Done, Refusal, Settings, State, refuse};
+use flotilla_failover::messages::{ByNamespace, Change, Directory, Gossip, Grant, Reply, Request};
+use flotilla_failover::policy::{
+    Clusters, Guard, MAX_LOSS_MIN_MS, Policy, VOTERS_MIN, next_version,
+};
+use flotilla_failover::record::{NAMESPACES_MAX, Records};
+use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
+use flotilla_failover::voter::{Names, Takeover, Voter};
+use flotilla_topology::api::{HOME_PROBLEM_PREFIX, Home};
+use flotilla_topology::database::join_names;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::FormatLevel;
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+/// The other voters, by the topology file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Voters {
+    /// Their RPC addresses.
+    pub directory: Directory,
+    /// The names of those that are witnesses.
+    pub witnesses: BTreeMap<ClusterId, String>,
+}
+
+impl Voters {
+    /// Joins the PDs of the other clusters, and the name and address of each witness.
+    pub fn new(mut directory: Directory, listed: BTreeMap<ClusterId, (String, String)>) -> Voters {
+        let mut witnesses = BTreeMap::new();
+        for (id, (name, address)) in listed {
+            directory.insert(id, vec![address]);
+            witnesses.insert(id, name);
+        }
+        Voters { directory, witnesses }
+    }
+}
+
+/// What the voter replies, once the step is complete.
+pub(super) enum VoterAnswer {
+    Grants { grants: ByNamespace<Grant>, is_member: bool },
+    Gossip(ClusterId),
+    Status,
+}
+
+pub(super) fn start_voter(settings: &Settings, durable: &Durable, now_ms: u64) -> Voter {
+    // The number must differ from that of an earlier run, even if the store was wiped since.
+    let run = RandomState::new().hash_one(durable.counters.life);
+    Voter::new(settings.cluster, run, durable.votes.clone(), now_ms)
+}
+
+impl State {
+    /// Whether a namespace fails over automatically.
+    pub fn is_automatic(&self, namespace: &str) -> bool {
+        self.durable.votes.get(namespace).is_some_and(|record| record.policy.guard.automatic)
+    }
+
+    /// The voter's records.
+    pub fn votes(&self) -> &Records {
+        &self.durable.votes
+    }
+
+    /// Whether this cluster is asking the others for promises.
+    pub fn is_bidding(&self) -> bool {
+        self.voter.is_bidding()
+    }
+
+    /// What to tell each other voter; nothing while this PD must not vote.
+    pub fn gossip(&self) -> BTreeMap<ClusterId, Gossip> {
+        let others = self.settings.voters.directory.keys();
+        let others = others.filter(|_| self.may_vote() && !self.durable.votes.is_empty());
+        others.map(|id| (*id, self.voter.gossip(*id, self.live.now_ms))).collect()
+    }
+
+    /// The state of automatic failover.
+    pub fn failover_status(&self) -> FailoverStatus {
+        let witnesses = &self.settings.voters.witnesses;
+        let names = self.clusters().into_iter().chain(witnesses.clone()).collect();
+        let names = Names { names, witnesses: witnesses.keys().copied().collect() };
+        self.voter.status(&names, self.live.now_ms)
+    }
+
+    /// An old copy of the store may lack promises.
+    fn may_vote(&self) -> bool {
+        self.map.level >= FormatLevel::THREE && self.behind().is_none()
+    }
+
+    pub(super) fn ask_voter(&mut self, from: ClusterId, request: Request) -> Result<Done, Refusal> {
+        let (now_ms, is_member) = (self.live.now_ms, from == self.settings.cluster);
+        if !self.clusters().contains_key(&from)
+            && !self.settings.voters.witnesses.contains_key(&from)
+        {
+            refuse!("cluster {from} is not a peer of `{}`", self.settings.name);
+        }
+        Ok(Done::Vote(match request {
+            Request::Status => VoterAnswer::Status,
+            _ if !self.may_vote() => refuse!(
+                "automatic failover needs format level 3 and a current PD store in `{}`: see \
+                 `flotilla status`",
+                self.settings.name
+            ),
+            Request::Claims(claims) => {
+                let grants = Arc::make_mut(&mut self.voter).claim(from, &claims, now_ms);
+                VoterAnswer::Grants { grants, is_member }
+            }
+            Request::Gossip(gossip) => {
+                Arc::make_mut(&mut self.voter).hear(from, &gossip, now_ms);
+                VoterAnswer::Gossip(from)
+            }
+            Request::Change(change) => {
+                self.change_policy(&change)?;
+                VoterAnswer::Status
+            }
+        }))
+    }
+
+    pub(super) fn voter_reply(&self, answer: VoterAnswer) -> Reply {
+        match answer {
+            VoterAnswer::Grants { grants, is_member } => {
+                let is_needed = is_member && !grants.is_empty();
+                let directory = is_needed.then(|| self.settings.voters.directory.clone());
+                Reply::Grants { grants, directory }
+            }
+            VoterAnswer::Gossip(to) => Reply::Gossip(self.voter.gossip(to, self.live.now_ms)),
+            VoterAnswer::Status => Reply::Status(self.failover_status()),
+        }
+    }
+
+    fn change_policy(&mut self, change: &Change) -> Result<(), Refusal> {
+        let Some(policy) = self.changed_policy(&change.namespace, change)? else { return Ok(()) };
+        let mut voter = (*self.voter).clone();
+        if !voter.adopt(&change.namespace, &policy, self.live.now_ms) {
+            refuse!("at most {NAMESPACES_MAX} namespaces can ever have failed over automatically");
+        }
+        if !change.dry_run {
+            self.voter = Arc::new(voter);
+        }
+        Ok(())
+    }
+
+    /// The next policy of a namespace; `None` if it stays the same.
+    fn changed_policy(&self, namespace: &str, change: &Change) -> Result<Option<Policy>, Refusal> {
+        let home = self.map.home_of(self.find_namespace(namespace)?.id).map(|known| known.home);
+        let known = self.durable.votes.get(namespace).map(|record| &record.policy);
+        let before = known.map_or(0, |policy| policy.guard.version);
+        let mut next = match known {
+            None if !change.automatic => return Ok(None),
+            Some(known) if !change.automatic => {
+                let guard = Guard { automatic: false, waits: false, ..known.guard.clone() };
+                let forced = home.filter(|_| change.forced).or(known.forced);
+                Policy { guard, forced, ..known.clone() }
+            }
+            _ => self.automatic_policy(namespace, change, known, home)?,
+        };
+        if Some(&next) == known {
+            return Ok(None);
+        }
+        next.guard.version = next_version(before, self.settings.cluster);
+        Ok(Some(next))
+    }
+
+    fn automatic_policy(
+        &self,
+        namespace: &str,
+        change: &Change,
+        known: Option<&Policy>,
+        home: Option<Home>,
+    ) -> Result<Policy, Refusal> {
+        if change.max_loss_ms < MAX_LOSS_MIN_MS {
+            refuse!(
+                "--max-loss must be at least {} s, or no standby would ever qualify; to lose \
+                 nothing, pass --wait-regions 1",
+                MAX_LOSS_MIN_MS / 1000
+            );
+        }
+        let voters = self.available_voters()?;
+        // A dry run precedes the assignment.
+        let first =
+            Some(Home { epoch: 1, cluster: self.settings.cluster }).filter(|_| change.dry_run);
+        let Some(home) = home.or(first) else { refuse!("namespace `{namespace}` has no home") };
+        let version = known.map_or(0, |policy| policy.guard.version);
+        let (since, first_home) = match known.filter(|policy| policy.guard.automatic) {
+            Some(policy) => (policy.since, policy.first_home),
+            None => (next_version(version, self.settings.cluster), home),
+        };
+        let guard = Guard { version, automatic: true, waits: change.waits, voters };
+        Ok(Policy { guard, max_loss_ms: change.max_loss_ms, since, first_home, forced: None })
+    }
+
+    /// This cluster, its peers and the witnesses.
+    fn available_voters(&self) -> Result<Clusters, Refusal> {
+        let (Voters { directory, witnesses }, clusters) = (&self.settings.voters, self.clusters());
+        let own = &self.settings.name;
+        for peer in self.durable.present_peers() {
+            let name = &peer.name;
+            if directory.get(&peer.id).is_none_or(Vec::is_empty) {
+                refuse!(
+                    "the topology file of `{own}` does not list the PDs of `{name}`, which vote"
+                );
+            }
+            if self.map.peer_levels.get(&peer.id).is_none_or(|level| *level < FormatLevel::THREE) {
+                refuse!("`{name}` is not known to be at format level 3: upgrade all its members");
+            }
+        }
+        let voters: Clusters = clusters.keys().chain(witnesses.keys()).copied().collect();
+        if voters.len() < VOTERS_MIN || clusters.len() < 2 {
+            refuse!(
+                "automatic failover needs {VOTERS_MIN} voters, two of them clusters, and `{own}` \
+                 knows {} clusters and {} witnesses: add a [[witness]] to the topology file and \
+                 restart the PDs",
+                clusters.len(),
+                witnesses.len()
+            );
+        }
+        if witnesses.len() > clusters.len() {
+            refuse!(
+                "there may be no more witnesses than clusters: a wiped one learns from the PDs"
+            );
+        }
+        Ok(voters)
+    }
+
+    /// Lets the voter act, and brings the map and the store in line with it.
+    pub(super) fn follow_votes(&mut self) {
+        if self.voter.records().is_empty() || !self.may_vote() {
+            return;
+        }
+        let (now_ms, own) = (self.live.now_ms, self.settings.cluster);
+        let mut voter = (*self.voter).clone();
+        voter.tick(now_ms);
+        for record in self.durable.namespaces.values() {
+            if let Some(known) = &record.home {
+                voter.learn(&record.info.spec.name, known.home, now_ms);
+            }
+        }
+        let mut takeovers = voter.campaign(now_ms);
+        takeovers.extend(voter.takeovers_to_follow());
+        let records = voter.records().iter().filter(|(_, record)| record.policy.guard.automatic);
+        for (namespace, record) in records {
+            let won = takeovers.iter().any(|it: &Takeover| it.namespace == *namespace);
+            let is_news = self.map.home_named(namespace).is_some_and(|it| it.home < record.known);
+            // An assignment of another cluster closes this one, even while their link is down. A
+            // refusal leaves the map as it is, and the lease still keeps a replaced home closed.
+            if won || (is_news && record.known.cluster != own) {
+                let _ = self.set_home(namespace, record.known, record.replaced);
+            }
+        }
+        for Takeover { namespace, replaces, .. } in takeovers {
+            let counts = self.durable.counting_peers().any(|peer| peer.id == replaces);
+            if counts && voter.records()[&namespace].policy.guard.automatic {
+                self.give_up(replaces);
+            }
+        }
+        if self.durable.votes != *voter.records() {
+            self.durable_mut().votes = voter.records().clone();
+        }
+        self.voter = Arc::new(voter);
+    }
+
+    pub(super) fn failover_problems(&self, lines: &mut Vec<String>) {
+        if self.durable.votes.is_empty() {
+            return;
+        }
+        let status = self.failover_status();
+        let mut namespaces: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for status in status.automatic().filter(|status| status.settled) {
+            for what in problems(status) {
+                namespaces.entry(what).or_default().push(&status.namespace);
+            }
+        }
+        let line = |(what, names)| format!("{HOME_PROBLEM_PREFIX}`{}` {what}", join_names(names));
+        lines.extend(namespaces.into_iter().map(line));
+    }
+}
+
+fn problems(status: &NamespaceStatus) -> Vec<String> {
+    let (home, mut lines) = (&status.home, Vec::new());
+    let absent = status.voters.iter().filter(|voter| !voter.voting);
+    let absent: Vec<&str> = absent.map(|voter| voter.name.as_str()).collect();
+    if !status.leased && status.adopted && 2 * absent.len() >= status.voters.len() {
+        lines.push(format!(
+            "has no lease, as far as this cluster can tell: `{}` do not vote; bring them back, or \
+             if they are down for good, run `flotilla namespace home NAME CLUSTER --manual --force`",
+            absent.join("`, `")
+        ));
+    } else if let Some(obstacle) = &status.obstacle {
+        lines.push(match status.leased || !status.adopted {
+            true => format!("could not fail over from `{home}` now: {obstacle}"),
+            false => format!("has lost its home `{home}`, and does not fail over: {obstacle}"),
+        });
+    } else if !absent.is_empty() {
+        lines.push(format!("lacks the vote of `{}`", absent.join("`, `")));
+    }
+    if status.alone {
+        lines.push("acknowledges writes without waiting for another cluster".to_owned());
+    }
+    lines
+}

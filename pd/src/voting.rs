@@ -1,0 +1,90 @@
+//! Connects this cluster's voter to the network: serves RPC kind 141, and exchanges gossip with the
+//! other voters.
+
+use crate::driver::Door;
+use bytes::Bytes;
+use flotilla_failover::client::VoterClient;
+use flotilla_failover::messages::{Directory, Reply, Request, decode_request, encode};
+use flotilla_failover::timing::RECENT_MS;
+use flotilla_net::tls::Tls;
+use flotilla_net::transport::RpcRefused;
+use flotilla_topology::ids::{ClusterId, Identity, Role};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Answers a request to the voter of the cluster `own`. `None` if PD is overloaded.
+pub(crate) async fn serve(
+    own: ClusterId,
+    peer: &Identity,
+    payload: &[u8],
+    door: &Door,
+) -> Result<Option<Bytes>, RpcRefused> {
+    let request = decode_request(payload)?;
+    let reply = match is_allowed(own, peer, &request) {
+        true => door.ask_voter(peer.cluster, request).await,
+        false => Some(Reply::Refused(format!("{peer} may not send this request to a voter"))),
+    };
+    Ok(reply.as_ref().map(encode))
+}
+
+fn is_allowed(own: ClusterId, peer: &Identity, request: &Request) -> bool {
+    match request {
+        Request::Claims(_) => peer.role == Role::Node,
+        Request::Gossip(_) => peer.role == Role::Pd && peer.cluster != own,
+        Request::Change(_) => peer.role == Role::Client && peer.cluster == own,
+        Request::Status => peer.cluster == own || peer.role == Role::Pd,
+    }
+}
+
+/// Sends the driver's gossip to each other voter, and passes the replies back, until `stop`.
+pub(crate) fn start_gossip(voters: &Directory, door: &Door, tls: &Tls, stop: &CancellationToken) {
+    for (id, addresses) in voters {
+        let exchange = exchange(*id, VoterClient::new(*id, addresses, tls), door.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(exchange));
+    }
+}
+
+async fn exchange(id: ClusterId, voter: VoterClient, mut door: Door) {
+    let mut failing = false;
+    while door.outbox.changed().await.is_ok() {
+        let Some(gossip) = door.outbox.borrow_and_update().get(&id).cloned() else { continue };
+        let reply = voter.call(&Request::Gossip(gossip), Duration::from_millis(RECENT_MS)).await;
+        match (std::mem::replace(&mut failing, reply.is_err()), &reply) {
+            (false, Err(why)) => tracing::warn!(voter = %id, %why, "a voter does not answer"),
+            (true, Ok(_)) => tracing::info!(voter = %id, "a voter answers again"),
+            _ => {}
+        }
+        if let Ok(Reply::Gossip(gossip)) = reply {
+            // If PD is overloaded, the next exchange says the same.
+            door.ask_voter(id, Request::Gossip(gossip)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_failover::messages::Change;
+
+    #[test]
+    fn only_nodes_claim_only_other_pds_gossip_and_only_the_own_operator_changes_a_policy() {
+        let allowed = |request: Request| {
+            let peers = ["1/node", "2/node", "1/pd", "2/pd", "1/client", "2/client", "1/syncer"];
+            let peer = |text: &str| format!("flotilla://{text}/a").parse::<Identity>().unwrap();
+            Vec::from_iter(
+                peers.into_iter().filter(|it| is_allowed(ClusterId(1), &peer(it), &request)),
+            )
+        };
+        let change = Change {
+            namespace: String::new(),
+            automatic: false,
+            waits: false,
+            max_loss_ms: 0,
+            forced: true,
+            dry_run: false,
+        };
+        assert_eq!(allowed(Request::Claims(Default::default())), ["1/node", "2/node"]);
+        assert_eq!(allowed(Request::Gossip(Default::default())), ["2/pd"]);
+        assert_eq!(allowed(Request::Change(change)), ["1/client"]);
+    }
+}
