@@ -4,6 +4,7 @@
 use crate::exit;
 use clap::Args;
 use flotilla_base::flaws::Flaw;
+use flotilla_failover::simulate as failover;
 use flotilla_syncer::simulate::{self, calibrate, homes};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,6 +29,9 @@ pub struct SimulateArgs {
     /// Simulate a home namespace in three clusters: switchovers, failovers and failbacks.
     #[arg(long, conflicts_with = "calibrate")]
     home: bool,
+    /// Simulate automatic failover: voters, leases and --wait-regions, with faults in time.
+    #[arg(long, conflicts_with_all = ["home", "only"])]
+    auto: bool,
     /// Inject each bug in turn, and print how many histories it took to detect it.
     #[arg(long)]
     calibrate: bool,
@@ -41,7 +45,12 @@ pub struct SimulateArgs {
 
 /// Runs `flotilla simulate`.
 pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
-    let flaw = args.flaw.as_deref().map(flaw_named).transpose()?;
+    let flaw = args.flaw.as_deref().map(|name| flaw_named(name, flaws(&args))).transpose()?;
+    if args.trace && args.auto {
+        let (log, end) = failover::run(args.first, flaw);
+        println!("{}\n{end:?}", log.join("\n"));
+        return Ok(code(end.is_ok()));
+    }
     if args.trace {
         let (story, end) = if args.home {
             homes::trace(args.first, flaw)
@@ -59,7 +68,13 @@ pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
     println!("{done} histories from seed {}", args.first);
     let Some((seed, broken)) = broken else { return Ok(ExitCode::SUCCESS) };
     println!("seed {seed}: {}: {}", broken.invariant, broken.what);
-    let home = if args.home { " --home" } else { "" };
+    let home = if args.home {
+        " --home"
+    } else if args.auto {
+        " --auto"
+    } else {
+        ""
+    };
     println!("for the event log, run: flotilla simulate{home} --trace --first {seed}");
     Ok(ExitCode::from(exit::FAILED))
 }
@@ -68,10 +83,14 @@ fn code(passed: bool) -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::from(exit::FAILED) }
 }
 
-fn flaw_named(name: &str) -> anyhow::Result<Flaw> {
-    let found = calibrate::FLAWS.iter().find(|flaw| format!("{flaw:?}") == name);
+fn flaws(args: &SimulateArgs) -> &'static [Flaw] {
+    if args.auto { failover::FLAWS } else { calibrate::FLAWS }
+}
+
+fn flaw_named(name: &str, flaws: &[Flaw]) -> anyhow::Result<Flaw> {
+    let found = flaws.iter().find(|flaw| format!("{flaw:?}") == name);
     found.copied().ok_or_else(|| {
-        let names: Vec<String> = calibrate::FLAWS.iter().map(|flaw| format!("{flaw:?}")).collect();
+        let names: Vec<String> = flaws.iter().map(|flaw| format!("{flaw:?}")).collect();
         exit::Exit::usage(format!("unknown --flaw `{name}`; valid names: {}", names.join(", ")))
     })
 }
@@ -84,6 +103,11 @@ fn search(args: &SimulateArgs, flaw: Option<Flaw>) -> (u64, Option<(u64, simulat
         if lines.fetch_max(due, Ordering::Relaxed) < due {
             eprintln!("{} histories in {:.0?}", seed - args.first, began.elapsed());
         }
+        if args.auto {
+            let broken =
+                |failover::Violation { invariant, what }| simulate::Broken { invariant, what };
+            return failover::run(seed, flaw).1.map(drop).map_err(broken);
+        }
         if args.home {
             return homes::run(seed, flaw, args.only.as_deref()).map(drop);
         }
@@ -95,7 +119,7 @@ fn search(args: &SimulateArgs, flaw: Option<Flaw>) -> (u64, Option<(u64, simulat
 fn calibrated(args: &SimulateArgs) -> ExitCode {
     let mut all = true;
     println!("{:<20} {:>10} {:>12}  invariant", "injected bug", "histories", "seed");
-    for flaw in calibrate::FLAWS {
+    for flaw in flaws(args) {
         let (done, broken) = search(args, Some(*flaw));
         let name = format!("{flaw:?}");
         match broken {

@@ -1,1 +1,66 @@
-//! The simulator.
+//! Simulates automatic failover in virtual time: the real voters, lease holders and confirmations,
+//! on a model of groups and links that follows the rules of homes.
+//!
+//! Messages are delayed, reordered and lost, clocks drift, and processes are paused, restarted and
+//! wiped. An operator switches over, fails over and changes the policy meanwhile. The invariants:
+//!
+//! | name | statement |
+//! |---|---|
+//! | `one_writer` | A fenced home acknowledges nothing after its successor has. |
+//! | `acked_survives` | A takeover loses no write that was acknowledged under `--wait-regions 1`. |
+//! | `loss_is_bounded` | Any other takeover loses at most `--max-loss`. |
+//! | `home_stays` | The loss of one process or one link moves no home. |
+//! | `writes_resume` | Writes resume within 10 s of the loss of the home, and once all faults end. |
+
+mod cluster;
+mod faults;
+mod history;
+mod network;
+mod world;
+
+use flotilla_base::flaws::{self, Flaw};
+
+/// The injected bugs that the simulator must detect.
+pub const FLAWS: &[Flaw] = &[
+    Flaw::GrantsForgotten,
+    Flaw::LeaseFromReply,
+    Flaw::ReplyUnchecked,
+    Flaw::LeaseNotAwaited,
+    Flaw::PromiseIgnored,
+    Flaw::WipedVoterVotes,
+    Flaw::GuardAssumed,
+    Flaw::GuardDroppedEarly,
+    Flaw::AloneUnrecorded,
+    Flaw::MarkClearedEarly,
+    Flaw::MarksUnordered,
+];
+
+/// A violated invariant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    /// The invariant's name.
+    pub invariant: &'static str,
+    /// What happened.
+    pub what: String,
+}
+
+/// Runs one history. Returns its event log, and how many takeovers it had.
+pub fn run(seed: u64, flaw: Option<Flaw>) -> (Vec<String>, Result<usize, Violation>) {
+    flaws::with(flaw, || {
+        let mut world = world::World::new(seed);
+        let end = world.run().map(|()| world.history.takeovers);
+        (world.history.log, end)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn histories_keep_the_invariants_and_have_takeovers() {
+        let run = |seed| run(seed, None).1.unwrap_or_else(|end| panic!("seed {seed}: {end:?}"));
+        let takeovers: usize = (1..=100).map(run).sum();
+        assert!(takeovers > 30, "{takeovers}");
+    }
+}

@@ -1,0 +1,153 @@
+//! The model of a site: its voter, and in a cluster the map, the nodes and the groups.
+
+use super::history::Writes;
+use crate::confirmation::Confirmation;
+use crate::lease::Holder;
+use crate::messages::Terms;
+use crate::policy::{Clusters, Guard};
+use crate::record::Records;
+use crate::voter::Voter;
+use flotilla_topology::api::Home;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::stamp::Hlc;
+use std::collections::BTreeMap;
+
+pub(super) const NAMESPACE: &str = "default";
+pub(super) const NODES: usize = 2;
+
+pub(super) fn id(site: usize) -> ClusterId {
+    ClusterId(site as u8 + 1)
+}
+
+pub(super) fn site(id: ClusterId) -> usize {
+    usize::from(id.0) - 1
+}
+
+/// What a process of a site is doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Life {
+    Running,
+    /// It keeps its memory, and its messages wait.
+    Paused,
+    Dead,
+}
+
+/// A PD or a witness.
+pub(super) struct VoterProcess {
+    pub life: Life,
+    pub voter: Voter,
+    /// The time for which it has run, and when that was last updated.
+    listened: (u64, u64),
+    /// The speed of its clock, in thousandths.
+    rate: u64,
+}
+
+impl VoterProcess {
+    pub(super) fn start(id: ClusterId, records: Records, now_ms: u64, rate: u64) -> VoterProcess {
+        let voter = Voter::new(id, now_ms, records, 0);
+        VoterProcess { life: Life::Running, voter, listened: (0, now_ms), rate }
+    }
+
+    pub(super) fn clock(&mut self, now_ms: u64) -> u64 {
+        self.listened = (self.listened.0 + (now_ms - self.listened.1).min(250), now_ms);
+        self.listened.0 * self.rate / 1000
+    }
+}
+
+pub(super) struct Node {
+    pub life: Life,
+    /// When the process started. Replies to an earlier one are dropped.
+    pub started_ms: u64,
+    pub holder: Holder,
+    pub claimed_ms: u64,
+    rate: u64,
+}
+
+impl Node {
+    pub(super) fn start(now_ms: u64, rate: u64) -> Node {
+        let holder = Holder::default();
+        Node { life: Life::Running, started_ms: now_ms, holder, claimed_ms: 0, rate }
+    }
+
+    pub(super) fn clock(&self, now_ms: u64) -> u64 {
+        now_ms * self.rate / 1000
+    }
+}
+
+/// A write that has been committed, and waits for its reply.
+#[derive(Debug, Clone)]
+pub(super) struct Pending {
+    pub number: usize,
+    pub node: usize,
+    pub written: Hlc,
+    pub guard: Guard,
+    pub terms: Terms,
+    /// A slow disk delays the reply until then.
+    pub ready_ms: u64,
+}
+
+/// A cluster's copy of a group.
+pub(super) struct Group {
+    pub terms: Terms,
+    pub guard: Guard,
+    pub open: bool,
+    pub has: Writes,
+    pub written: Hlc,
+    /// The node that leads, unless the group has lost its quorum.
+    pub leader: Option<usize>,
+    pub term: u64,
+    pub confirmation: Option<Confirmation>,
+    pub delivered: Option<Hlc>,
+    pub pending: Vec<Pending>,
+    /// The last shipment of each peer: its terms, and when it was sent.
+    pub received: BTreeMap<ClusterId, (Terms, u64)>,
+}
+
+impl Group {
+    pub(super) fn new(home: Home) -> Group {
+        Group {
+            terms: Terms { home, without: Clusters::new() },
+            guard: Guard::default(),
+            open: false,
+            has: Writes::default(),
+            written: Hlc::ZERO,
+            leader: Some(0),
+            term: 1,
+            confirmation: None,
+            delivered: None,
+            pending: Vec::new(),
+            received: BTreeMap::new(),
+        }
+    }
+
+    /// Adopts a greater assignment, which closes the group.
+    pub(super) fn adopt(&mut self, home: Home) {
+        if home > self.terms.home {
+            (self.terms.home, self.open, self.confirmation) = (home, false, None);
+        }
+    }
+
+    /// Opens once every peer that counts has stated the assignment and made the same fences.
+    pub(super) fn try_open(&mut self, own: ClusterId, peers: impl Iterator<Item = ClusterId>) {
+        let has_stated = |peer| {
+            let stated = self.received.get(&peer);
+            stated.is_some_and(|(theirs, _)| theirs.covers(&self.terms))
+        };
+        let mut counting = peers.filter(|peer| *peer != own && !self.terms.without.contains(peer));
+        self.open |= self.terms.home.cluster == own && counting.all(has_stated);
+    }
+
+    pub(super) fn elect(&mut self, leader: Option<usize>) {
+        (self.leader, self.term, self.confirmation) = (leader, self.term + 1, None);
+    }
+}
+
+/// What a cluster has beside its voter.
+pub(super) struct Cluster {
+    /// The assignment and the fences in PD's map.
+    pub map: Terms,
+    pub nodes: Vec<Node>,
+    pub groups: Vec<Group>,
+    /// Until then each commit takes seconds.
+    pub slow_until_ms: u64,
+}

@@ -1,0 +1,371 @@
+//! The processes of a history, and what they do on a timer or a message.
+
+use super::Violation;
+use super::cluster::{
+    Cluster, Group, Life, NAMESPACE, NODES, Node, Pending, VoterProcess, id, site,
+};
+use super::history::{Acked, History, WRITES_MAX, Writes};
+use super::network::{Network, Traffic};
+use crate::confirmation::{Confirmation, Observed, Released};
+use crate::messages::{ByNamespace, Claim, Gossip, Grant, LedGroup, Terms};
+use crate::policy::Clusters;
+use crate::record::{MarkOrder, Records};
+use crate::timing::{CLAIM_INTERVAL_MS, CLAIM_RETRY_MS, GOSSIP_INTERVAL_MS, LEASE_USED_MS};
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_topology::api::Home;
+use flotilla_topology::ids::GroupId;
+use flotilla_topology::stamp::Hlc;
+use rand::Rng;
+use std::rc::Rc;
+
+/// The interval between two shipments of a group, and between two writes to it.
+const DATA_INTERVAL_MS: u64 = 200;
+/// How long a reply is held at most.
+const HOLD_MS: u64 = 6_000;
+
+/// A claim, and who sent it when.
+pub(super) struct Asked {
+    cluster: usize,
+    node: usize,
+    sent_ms: u64,
+    claims: ByNamespace<Claim>,
+}
+
+pub(super) enum Event {
+    VoterTick(usize),
+    NodeTick(usize, usize),
+    DataTick(usize),
+    Claim { to: usize, asked: Rc<Asked> },
+    Grant { from: usize, asked: Rc<Asked>, grant: Grant },
+    Gossip { from: usize, to: usize, gossip: Box<Gossip>, is_reply: bool },
+    Shipment { from: usize, to: usize, group: usize, body: Box<(Terms, Writes, Hlc, u64)> },
+    Receipt { from: usize, to: usize, group: usize, written: Hlc },
+}
+
+pub(super) struct World {
+    pub net: Network<Event>,
+    /// The clusters come first, then the witnesses.
+    pub voters: Vec<VoterProcess>,
+    pub clusters: Vec<Cluster>,
+    pub history: History,
+    /// The version of the operator's last policy.
+    pub version: u64,
+    /// When the last cluster rejoined. It refuses what its earlier incarnation sent.
+    pub rejoined_ms: u64,
+    numbers: Vec<usize>,
+}
+
+impl World {
+    pub(super) fn new(seed: u64) -> World {
+        let mut net = Network::new(seed);
+        let (clusters, witnesses) = [(2, 1), (2, 1), (2, 1), (3, 0), (3, 2)][seed as usize % 5];
+        let (groups, home) = (net.rng.random_range(1..=2), Home { epoch: 1, cluster: id(0) });
+        let mut world = World {
+            net,
+            voters: Vec::new(),
+            clusters: Vec::new(),
+            history: History::default(),
+            version: 0,
+            rejoined_ms: 0,
+            numbers: vec![0; groups],
+        };
+        for at in 0..clusters + witnesses {
+            let rate = world.clock_rate();
+            world.voters.push(VoterProcess::start(id(at), Records::new(), 0, rate));
+            world.net.after(37 * at as u64, Event::VoterTick(at));
+        }
+        for at in 0..clusters {
+            let nodes = (0..NODES).map(|_| Node::start(0, world.clock_rate())).collect();
+            let map = Terms { home, without: Clusters::new() };
+            let groups = (0..groups).map(|_| Group::new(home)).collect();
+            world.clusters.push(Cluster { map, nodes, groups, slow_until_ms: 0 });
+            (0..NODES)
+                .for_each(|node| world.net.after(29 * node as u64, Event::NodeTick(at, node)));
+            world.net.after(53 * at as u64, Event::DataTick(at));
+        }
+        world
+    }
+
+    /// Up to the 8 % by which a clock may be slewed.
+    pub(super) fn clock_rate(&mut self) -> u64 {
+        [920, 1000, 1000, 1080][self.net.rng.random_range(0..4)]
+    }
+
+    pub(super) fn advance(&mut self, by_ms: u64) -> Result<(), Violation> {
+        let until_ms = self.net.now_ms + by_ms;
+        while let Some(event) = self.net.next(until_ms) {
+            match (self.life(&event), &event) {
+                (Life::Running, _) => self.handle(event)?,
+                (Life::Paused, _)
+                | (_, Event::VoterTick(_) | Event::NodeTick(..) | Event::DataTick(_)) => {
+                    self.net.after(GOSSIP_INTERVAL_MS, event);
+                }
+                (Life::Dead, _) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The state of the process that handles an event.
+    fn life(&self, event: &Event) -> Life {
+        let node = |cluster: usize, node: usize| self.clusters[cluster].nodes[node].life;
+        match event {
+            Event::VoterTick(to) | Event::Claim { to, .. } | Event::Gossip { to, .. } => {
+                self.voters[*to].life
+            }
+            Event::NodeTick(cluster, index) => node(*cluster, *index),
+            Event::Grant { asked, .. } => node(asked.cluster, asked.node),
+            Event::DataTick(_) => Life::Running,
+            Event::Shipment { to, group, .. } | Event::Receipt { to, group, .. } => {
+                self.clusters[*to].groups[*group].leader.map_or(Life::Dead, |it| node(*to, it))
+            }
+        }
+    }
+
+    fn handle(&mut self, event: Event) -> Result<(), Violation> {
+        let now_ms = self.net.now_ms;
+        match event {
+            Event::VoterTick(at) => {
+                self.net.after(GOSSIP_INTERVAL_MS, event);
+                self.follow_votes(at);
+                self.gossip(at);
+            }
+            Event::NodeTick(cluster, node) => {
+                self.net.after(CLAIM_RETRY_MS, event);
+                self.claim(cluster, node);
+                return self.serve(cluster, node);
+            }
+            Event::DataTick(cluster) => {
+                self.net.after(DATA_INTERVAL_MS, event);
+                (0..self.numbers.len()).for_each(|group| self.write_and_ship(cluster, group));
+            }
+            Event::Claim { to, asked } => {
+                let clock = self.voters[to].clock(now_ms);
+                let grants = self.voters[to].voter.claim(id(asked.cluster), &asked.claims, clock);
+                if let Some(grant) = grants.into_values().next() {
+                    let path = (to, asked.cluster, Traffic::Votes);
+                    self.net.send(path, Event::Grant { from: to, asked, grant });
+                }
+            }
+            Event::Grant { from, asked, grant } => {
+                let node = &mut self.clusters[asked.cluster].nodes[asked.node];
+                let (asked_ms, clock) = (node.clock(asked.sent_ms), node.clock(now_ms));
+                if node.started_ms <= asked.sent_ms && clock < asked_ms + LEASE_USED_MS {
+                    node.holder.take(id(from), (&asked.claims[NAMESPACE], asked_ms), grant, clock);
+                    return self.serve(asked.cluster, asked.node);
+                }
+            }
+            Event::Gossip { from, to, gossip, is_reply } => {
+                let clock = self.voters[to].clock(now_ms);
+                self.voters[to].voter.hear(id(from), &gossip, clock);
+                self.follow_votes(to);
+                if !is_reply {
+                    self.send_gossip(to, from, true);
+                }
+            }
+            Event::Shipment { from, to, group, body } => self.receive(from, to, group, *body),
+            Event::Receipt { from, to, group, written } => {
+                let group = &mut self.clusters[to].groups[group];
+                if !group.terms.without.contains(&id(from)) {
+                    group.delivered = group.delivered.max(Some(written));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn gossip(&mut self, from: usize) {
+        if from < self.clusters.len() {
+            (0..self.voters.len())
+                .filter(|to| *to != from)
+                .for_each(|to| self.send_gossip(from, to, false));
+        }
+    }
+
+    fn send_gossip(&mut self, from: usize, to: usize, is_reply: bool) {
+        let clock = self.voters[from].clock(self.net.now_ms);
+        let gossip = Box::new(self.voters[from].voter.gossip(id(to), clock));
+        self.net.send((from, to, Traffic::Votes), Event::Gossip { from, to, gossip, is_reply });
+    }
+
+    /// What PD does in each step.
+    fn follow_votes(&mut self, at: usize) {
+        let now_ms = self.net.now_ms;
+        let clock = self.voters[at].clock(now_ms);
+        let voter = &mut self.voters[at].voter;
+        voter.tick(clock);
+        let Some(Cluster { map, groups, .. }) = self.clusters.get_mut(at) else { return };
+        map.home = groups.iter().map(|group| group.terms.home).fold(map.home, Home::max);
+        voter.learn(NAMESPACE, map.home, clock);
+        let mut takeovers = voter.campaign(clock);
+        for takeover in &takeovers {
+            self.history.takeovers += 1;
+            self.history.note(now_ms, format!("{takeover:?}"));
+        }
+        takeovers.extend(voter.takeovers_to_follow());
+        let Some(record) = voter.records().get(NAMESPACE).filter(|it| it.policy.guard.automatic)
+        else {
+            return;
+        };
+        let is_news =
+            record.known.cluster != id(at) && !map.without.contains(&record.known.cluster);
+        if is_news || !takeovers.is_empty() {
+            map.home = map.home.max(record.known);
+        }
+        map.without.extend(takeovers.iter().map(|takeover| takeover.replaces));
+    }
+
+    fn claim(&mut self, at: usize, index: usize) {
+        let (now_ms, Cluster { nodes, groups, .. }) = (self.net.now_ms, &mut self.clusters[at]);
+        let node = &mut nodes[index];
+        let clock = node.clock(now_ms);
+        let Some(home) = groups.iter().map(|group| group.terms.home).max() else { return };
+        let current = || groups.iter().enumerate().filter(|(_, group)| group.terms.home == home);
+        let without = current().flat_map(|(_, group)| &group.terms.without).copied().collect();
+        let terms = Terms { home, without };
+        let permits = |group: &Group| node.holder.lease().permits(&group.guard, &terms, clock);
+        let (is_home, leased) = (home.cluster == id(at), groups.iter().all(permits));
+        let mut states = groups.iter().filter_map(|group| group.confirmation.as_ref());
+        let is_urgent = is_home && (!leased || states.any(Confirmation::is_leaving));
+        if !is_urgent && clock < node.claimed_ms + CLAIM_INTERVAL_MS {
+            return;
+        }
+        node.claimed_ms = clock;
+        let led =
+            current().filter(|(_, it)| it.leader == Some(index)).map(|(number, it)| LedGroup {
+                group: GroupId(number as u32),
+                version: it.guard.version,
+                open: it.open,
+                whole: true,
+                safe_age_ms: it.received.get(&home.cluster).map(|(_, sent_ms)| now_ms - sent_ms),
+                mark: it.confirmation.as_ref().and_then(Confirmation::mark),
+            });
+        let claim = Claim {
+            hears: groups.iter().any(|group| node.holder.hears(&group.guard, clock)),
+            leased: is_home && leased,
+            partitions: groups.len() as u32,
+            led: led.collect(),
+            terms,
+        };
+        let claims = [(NAMESPACE.to_owned(), claim)].into();
+        let asked = Rc::new(Asked { cluster: at, node: index, sent_ms: now_ms, claims });
+        for to in 0..self.voters.len() {
+            self.net.send((at, to, Traffic::Votes), Event::Claim { to, asked: asked.clone() });
+        }
+    }
+
+    /// Has a node's leaders follow the voters, and sends the replies that may be sent.
+    fn serve(&mut self, at: usize, index: usize) -> Result<(), Violation> {
+        let (now_ms, count) = (self.net.now_ms, self.clusters.len());
+        let Cluster { nodes, groups, .. } = &mut self.clusters[at];
+        let (holder, clock) = (&nodes[index].holder, nodes[index].clock(now_ms));
+        for (number, group) in groups.iter_mut().enumerate() {
+            let leads = group.leader == Some(index);
+            if leads {
+                lead(group, GroupId(number as u32), holder, count, clock);
+            }
+            let alone = leads && group.confirmation.as_ref().is_some_and(Confirmation::is_alone);
+            for write in std::mem::take(&mut group.pending) {
+                let Pending { guard, terms, .. } = &write;
+                let alone = alone && terms.home == group.terms.home;
+                let released = Released { delivered: group.delivered, alone };
+                let may_reply = write.node == index
+                    && now_ms >= write.ready_ms
+                    && (holder.lease().permits(guard, terms, clock)
+                        || flaws::has(Flaw::ReplyUnchecked))
+                    && (!guard.waits || released.includes(write.written));
+                if may_reply {
+                    let (home, waited) = (terms.home, guard.waits);
+                    let acked =
+                        Acked { group: number, number: write.number, at_ms: now_ms, home, waited };
+                    let is_promised = guard.automatic && guard.version == self.version;
+                    self.history.acknowledge(acked, (terms, &group.has), is_promised)?;
+                } else if now_ms < write.ready_ms + HOLD_MS {
+                    group.pending.push(write);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write_and_ship(&mut self, at: usize, number: usize) {
+        let (now_ms, count) = (self.net.now_ms, self.clusters.len());
+        let Cluster { map, nodes, groups, slow_until_ms } = &mut self.clusters[at];
+        let group = &mut groups[number];
+        let Some(leader) = group.leader.filter(|it| nodes[*it].life == Life::Running) else {
+            return;
+        };
+        group.adopt(map.home);
+        group.terms.without.extend(&map.without);
+        group.try_open(id(at), (0..count).map(id));
+        let (node, guard, terms) = (&nodes[leader], &group.guard, &group.terms);
+        let may_write = group.open && node.holder.lease().permits(guard, terms, node.clock(now_ms));
+        if may_write && self.numbers[number] < WRITES_MAX {
+            let (guard, terms, written) = (guard.clone(), terms.clone(), Hlc(group.written.0 + 1));
+            // Without a guard no reply is held, so none is outstanding when a guard is adopted.
+            let is_slow = now_ms < *slow_until_ms && guard.automatic;
+            let ready_ms = now_ms + if is_slow { self.net.rng.random_range(0..5_000) } else { 0 };
+            let write = Pending {
+                number: self.numbers[number],
+                node: leader,
+                written,
+                guard,
+                terms,
+                ready_ms,
+            };
+            self.numbers[number] += 1;
+            group.has.insert(write.number);
+            group.written = written;
+            group.pending.push(write);
+        }
+        for to in (0..count).filter(|to| *to != at && !group.terms.without.contains(&id(*to))) {
+            let body = Box::new((group.terms.clone(), group.has, group.written, now_ms));
+            self.net.send(
+                (at, to, Traffic::Data),
+                Event::Shipment { from: at, to, group: number, body },
+            );
+        }
+    }
+
+    fn receive(&mut self, from: usize, to: usize, number: usize, body: (Terms, Writes, Hlc, u64)) {
+        let ((terms, has, written, sent_ms), group) = (body, &mut self.clusters[to].groups[number]);
+        let is_old = group.received.get(&id(from)).is_some_and(|(_, later)| *later > sent_ms);
+        if is_old || sent_ms <= self.rejoined_ms || group.terms.without.contains(&id(from)) {
+            return;
+        }
+        group.adopt(terms.home);
+        group.has.merge(&has);
+        group.received.insert(id(from), (terms, sent_ms));
+        let receipt = Event::Receipt { from: to, to: from, group: number, written };
+        self.net.send((to, from, Traffic::Data), receipt);
+    }
+
+    /// The cluster with the greatest assignment in any map.
+    pub(super) fn home(&self) -> usize {
+        self.clusters.iter().map(|it| it.map.home).max().map_or(0, |home| site(home.cluster))
+    }
+}
+
+fn lead(
+    group: &mut Group,
+    id: GroupId,
+    holder: &crate::lease::Holder,
+    clusters: usize,
+    clock: u64,
+) {
+    let (home, written) = (group.terms.home, group.written);
+    if let Some(next) = holder.next_guard(&group.guard, home) {
+        // The replies of earlier entries are sent before a later entry is applied.
+        group.pending.retain(|write| write.guard.automatic);
+        group.guard = next.clone();
+    }
+    if !(group.open && group.guard.waits) {
+        group.confirmation = None;
+        return;
+    }
+    let order = MarkOrder { incarnation: 1, term: group.term, seq: clock << 24 };
+    let state = group.confirmation.get_or_insert_with(|| Confirmation::new(order, written, clock));
+    let recorded = state.mark().is_some_and(|it| holder.has_recorded(&group.guard, home, id, it));
+    let has_peer = group.terms.without.len() + 1 < clusters;
+    state.step(Observed { written, delivered: group.delivered, has_peer, recorded }, clock);
+}
