@@ -162,9 +162,11 @@ large: build ## builds, queries and deletes a set, hash, sorted set and list of 
 simulate: build ## runs SEEDS histories in the deterministic simulator
 	@$(BINARY) simulate --seeds $(SEEDS) --first $(or $(SEED),1)
 	@$(BINARY) simulate --home --seeds $(SEEDS) --first $(or $(SEED),1)
+	@$(BINARY) simulate --auto --seeds $(SEEDS) --first $(or $(SEED),1)
 
 calibrate: build ## injects one bug at a time, and counts the histories needed to find it
 	@$(BINARY) simulate --calibrate --seeds $(SEEDS)
+	@$(BINARY) simulate --auto --calibrate --seeds $(SEEDS)
 
 fuzz: build ## feeds corrupted input to every decoder for FUZZ_SECONDS, from SEED
 	@$(BINARY) fuzz --seconds $(FUZZ_SECONDS) $(if $(SEED),--seed $(SEED))

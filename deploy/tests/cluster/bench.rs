@@ -36,12 +36,12 @@ fn median(section: &Json, id: &str, column: &str) -> f64 {
 fn every_benchmark_section_has_its_controls_and_targets() {
     let _machine = alone();
     let (report, sections) = bench("all", "pair");
-    let [peers, linked, lag, link_bytes, catch_up, stretched] = &sections[..] else {
+    let [peers, linked, lag, link_bytes, catch_up, stretched, waiting] = &sections[..] else {
         panic!("{sections:?}")
     };
     let all = sections.iter().flat_map(figures);
     let with_target: Vec<&Json> = all.filter(|figure| !figure["target"].is_null()).collect();
-    assert_eq!(with_target.len(), 14);
+    assert_eq!(with_target.len(), 15);
     // Only the lag may be missing, on a machine that is too slow for its load.
     for figure in with_target.iter().filter(|figure| figure["target"]["at_most"].is_null()) {
         assert!(figure["ratio"][0].as_f64().is_some_and(|ratio| ratio > 0.0), "{figure}");
@@ -57,6 +57,8 @@ fn every_benchmark_section_has_its_controls_and_targets() {
     assert!(median(catch_up, "catch_up", "measured") < 35.0, "1 MiB takes 30 ms at least");
     assert!(median(stretched, "east_c1_p50", "measured") >= 20.0);
     assert!(median(stretched, "north_c1_p50", "measured") >= 60.0);
+    assert!(median(waiting, "latency_p50", "measured") >= 60.0);
+    assert!(median(waiting, "set_p128", "control") > 0.0);
     assert!(report.contains("### catch-up, pair") && report.contains("| ratio >= 0.42 |"));
 }
 

@@ -3,6 +3,7 @@
 
 mod admin_tools;
 mod audit;
+mod automatic;
 mod backup;
 mod bench;
 mod blocking;

@@ -9,6 +9,7 @@
 //! | `link_bytes` | link bytes for JSON written one key at a time | the same, pipelined |
 //! | `catch_up` | the rate at which a backlog arrives | a cluster alone that takes the data |
 //! | `stretched` | write latency | an `echo` to the nearest majority |
+//! | `wait_regions` | writes that wait for a peer | an `echo` to it; writes that do not wait |
 //!
 //! Apart from `stages` and `link_bytes`, which read the syncers' metrics, they use only client
 //! commands, so they can compare any two builds. A load that gets an error fails its section.
@@ -24,6 +25,7 @@ mod peers;
 mod stages;
 mod stretched;
 mod valkey;
+mod wait_regions;
 
 pub use catch_up::catch_up;
 pub use clusters::{Linked, Region, Syncer};
@@ -33,6 +35,7 @@ pub use link_bytes::link_bytes;
 pub use linked::linked;
 pub use peers::peers;
 pub use stretched::{Leading, stretched};
+pub use wait_regions::wait_regions;
 
 use super::Config;
 use super::case::{Case, Command};

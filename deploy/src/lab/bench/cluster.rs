@@ -1,6 +1,7 @@
 //! The clusters under benchmark, which are demos without a prompt.
 
-use crate::demo::layout::{self, Make, Mode, Wish};
+use crate::admin::state::StateFile;
+use crate::demo::layout::{self, Make, Wish};
 use crate::lab::world::DemoWorld;
 use anyhow::Context;
 use flotilla_chaos::bench::sections::{Leading, Linked, Region, Syncer};
@@ -97,17 +98,8 @@ pub(super) struct Clusters {
 impl Clusters {
     /// Waits until every group is led where PD prefers, so that a cluster and its control forward
     /// the same share of commands.
-    pub(super) async fn start(
-        program: &Path,
-        (mode, datacenters): (Mode, &[&str]),
-        make: Make,
-        rtt: Duration,
-        dir: &Path,
-    ) -> anyhow::Result<Clusters> {
+    pub(super) async fn start(wish: Wish, rtt: Duration, dir: &Path) -> anyhow::Result<Clusters> {
         empty_dir(dir.to_owned())?;
-        let datacenters = datacenters.iter().map(|name| (*name).to_owned()).collect();
-        let program = Some(program.to_owned());
-        let wish = Wish { mode, datacenters, make, program, ..Wish::default() };
         let world = DemoWorld::start(wish, rtt, dir).await?;
         let deadline = Instant::now() + SPREAD_PATIENCE;
         for cluster in &world.fleet.layout.clusters {
@@ -120,6 +112,22 @@ impl Clusters {
             }
         }
         Ok(Clusters { world })
+    }
+
+    /// Runs an operator's command on the clusters, with their state file at `state`.
+    pub(super) async fn run(
+        &self,
+        program: &Path,
+        words: &[&str],
+        state: &Path,
+    ) -> anyhow::Result<()> {
+        StateFile { demo: None, ..self.world.fleet.state(Path::new("")) }.save(state)?;
+        let mut command = tokio::process::Command::new(program);
+        let output =
+            command.args(words).arg("--state").arg(state).kill_on_drop(true).output().await?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        anyhow::ensure!(output.status.success(), "flotilla {}: {}", words.join(" "), error.trim());
+        Ok(())
     }
 
     pub(super) fn relay(&self) -> &Relay {

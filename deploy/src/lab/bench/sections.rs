@@ -2,7 +2,7 @@
 
 use super::BenchArgs;
 use super::cluster::Clusters;
-use crate::demo::layout::{Make, Mode};
+use crate::demo::layout::{Make, Mode, Wish};
 use clap::ValueEnum;
 use flotilla_chaos::bench::Config;
 use flotilla_chaos::bench::sections::{self, Figure, Method, Section};
@@ -33,6 +33,8 @@ pub(super) enum Name {
     CatchUp,
     /// Write latency over three datacenters, beside the round trip to the nearest majority.
     Stretched,
+    /// SET with --wait-regions 1, beside the round trip and beside plain async.
+    WaitRegions,
     /// All of these.
     All,
 }
@@ -68,6 +70,10 @@ pub(super) async fn run(args: &BenchArgs, config: &Config, dir: &Path) -> Vec<Se
     if run.wants(Name::Stretched) {
         let failed = |error| Section::failed(&word(Name::Stretched), "", &error);
         done.push(run.stretched().await.unwrap_or_else(failed));
+    }
+    if run.wants(Name::WaitRegions) {
+        let failed = |error| Section::failed(&word(Name::WaitRegions), "", &error);
+        done.push(run.wait_regions().await.unwrap_or_else(failed));
     }
     done
 }
@@ -119,10 +125,16 @@ impl<'a> Run<'a> {
     }
 
     async fn start(&self, mode: Mode, datacenters: &[&str]) -> anyhow::Result<Clusters> {
+        self.start_with(Wish { mode, ..Wish::default() }, datacenters).await
+    }
+
+    async fn start_with(&self, wish: Wish, datacenters: &[&str]) -> anyhow::Result<Clusters> {
         let make = Make { memory: Some(self.memory << 20), ..Make::default() };
         let dir = self.dir.join(datacenters.join("-"));
         eprintln!("starting clusters in {}", datacenters.join(", "));
-        Clusters::start(&self.method.config.flotilla, (mode, datacenters), make, RTT, &dir).await
+        let datacenters = datacenters.iter().map(|name| (*name).to_owned()).collect();
+        let program = Some(self.method.config.flotilla.clone());
+        Clusters::start(Wish { datacenters, make, program, ..wish }, RTT, &dir).await
     }
 
     /// The control stays up beside the linked clusters, so that rounds can alternate between them.
@@ -192,6 +204,32 @@ impl<'a> Run<'a> {
         let (name, setup) = (word(name), word(self.setup));
         let section = Section::measure(config, [&name, &setup, &description], figures).await?;
         Ok(if self.setup == Setup::Pair { section } else { section.without_targets() })
+    }
+
+    async fn wait_regions(&self) -> anyhow::Result<Section> {
+        let wish = Wish { mode: Mode::Async, witness: true, ..Wish::default() };
+        let clusters = self.start_with(wish, &DATACENTERS[..2]).await?;
+        let (program, state) = (&self.method.config.flotilla, self.dir.join("wait-regions.json"));
+        let home = async |options: &[&str]| {
+            let words = [&["namespace", "home", "default", DATACENTERS[0]], options].concat();
+            clusters.run(program, &words, &state).await
+        };
+        let set_waiting = async |waits| match waits {
+            true => home(&["--auto", "--wait-regions", "1"]).await,
+            false => home(&["--manual"]).await,
+        };
+        let figures = async {
+            home(&[]).await?;
+            sections::wait_regions(&self.method, &clusters.linked().await?, set_waiting).await
+        };
+        let description = format!(
+            "Two clusters of 3 nodes and a witness, with round trips of {RTT:?}. The first is the home."
+        );
+        let name = word(Name::WaitRegions);
+        let section =
+            Section::measure(&self.method.config, [&name, "", &description], figures).await;
+        clusters.stop().await;
+        section
     }
 
     async fn stretched(&self) -> anyhow::Result<Section> {

@@ -1,0 +1,330 @@
+//! Automatic failover and `--wait-regions`, with real clusters and a witness.
+
+use crate::harness::{Demo, Redis, alone, busy, eventually, said, show};
+use serde_json::Value as Json;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// Longer than any voter waits before it promises a takeover for silence, and a bid then takes.
+const TAKEOVER: Duration = Duration::from_secs(6);
+
+impl Demo {
+    /// Gives `default` an automatic home in east.
+    pub fn automate(&self, options: &[&str]) {
+        self.moves_home(&[&["namespace", "home", "default", "east", "--auto"], options].concat());
+    }
+
+    /// What a cluster's PD says about the automatic failover of `default`.
+    fn failover(&self, cluster: &str) -> Json {
+        let status: Json =
+            serde_json::from_slice(&self.tool(&["status", "--json"]).stdout).unwrap();
+        status["failover"][cluster]["namespaces"][0].clone()
+    }
+
+    /// Waits until every voter votes, and the standby could take over from `home`.
+    pub fn is_protected(&self, home: &str) {
+        eventually(&format!("a failover from {home} could happen"), || {
+            let status = self.failover(home);
+            let voters = status["voters"].as_array().ok_or("no status")?;
+            let is_so =
+                status["home"] == home && status["obstacle"].is_null() && status["leased"] == true;
+            let all_vote = voters.iter().all(|voter| voter["voting"] == true);
+            if is_so && all_vote { Ok(()) } else { Err(status.to_string()) }
+        });
+    }
+
+    fn epoch(&self, cluster: &str) -> u64 {
+        let status: Json =
+            serde_json::from_slice(&self.tool(&["status", "--json"]).stdout).unwrap();
+        let mut all = status["clusters"].as_array().unwrap().iter();
+        let map = &all.find(|it| it["map"]["name"] == cluster).expect("its PD answers")["map"];
+        map["homes"][0]["home"]["epoch"].as_u64().unwrap()
+    }
+}
+
+/// An acknowledged increment.
+#[derive(Debug, Clone, Copy)]
+struct Ack {
+    cluster: &'static str,
+    value: u64,
+    sent: Instant,
+    at: Instant,
+}
+
+/// Clients that increment one counter in every cluster, whether it is the home or not.
+struct Writers {
+    acks: Arc<Mutex<Vec<Ack>>>,
+    stop: Arc<AtomicBool>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Writers {
+    fn start(demo: &Demo, clusters: &[&'static str]) -> Writers {
+        let mut writers =
+            Writers { acks: Arc::default(), stop: Arc::default(), threads: Vec::new() };
+        for &cluster in clusters.iter().chain(clusters) {
+            let (redis, acks, stop) =
+                (demo.redis(cluster, 0), writers.acks.clone(), writers.stop.clone());
+            writers
+                .threads
+                .push(std::thread::spawn(move || increment(redis, cluster, &acks, &stop)));
+        }
+        writers
+    }
+
+    fn acks(&self) -> Vec<Ack> {
+        self.acks.lock().unwrap().clone()
+    }
+
+    /// The first write that a cluster which `is_meant` acknowledges after `since`.
+    fn next(&self, since: Instant, is_meant: impl Fn(&str) -> bool) -> Ack {
+        eventually("a write is acknowledged", || {
+            let found = self.acks().into_iter().find(|it| it.at > since && is_meant(it.cluster));
+            found.ok_or("none".into())
+        })
+    }
+
+    /// Waits while writes must go on.
+    fn continue_for(&self, time: Duration, home: &str) {
+        self.next(Instant::now() + time, |cluster| cluster == home);
+    }
+
+    /// A lost write, or two writers at once, would return some value twice.
+    fn assert_no_value_repeats(&self) {
+        let mut acks = self.acks();
+        acks.sort_by_key(|ack| ack.value);
+        for pair in acks.windows(2) {
+            assert!(pair[0].value < pair[1].value, "{pair:?}");
+        }
+    }
+}
+
+impl Drop for Writers {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        if !std::thread::panicking() {
+            self.threads.drain(..).for_each(|thread| thread.join().unwrap());
+        }
+    }
+}
+
+fn increment(mut redis: Redis, cluster: &'static str, acks: &Mutex<Vec<Ack>>, stop: &AtomicBool) {
+    while !stop.load(Ordering::Relaxed) {
+        let sent = Instant::now();
+        if let Ok(value) = redis.try_call(&["INCR", "n"]) {
+            let value = show(&value).parse().unwrap();
+            acks.lock().unwrap().push(Ack { cluster, value, sent, at: Instant::now() });
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// The ways to lose a region, and to get it back.
+const LOSSES: [(&[&str], &str); 5] = [
+    (&["isolate"], "heal"),
+    (&["kill"], "restart"),
+    (&["isolate", "--only", "outgoing"], "heal"),
+    (&["pause"], "resume"),
+    (&["isolate", "--only", "incoming"], "heal"),
+];
+
+/// Loses the home and brings it back. Returns the new home, and how long no client could write.
+fn lose(demo: &Demo, writers: &Writers, home: &str, way: usize) -> (&'static str, Duration) {
+    let (fault, repair) = LOSSES[way % LOSSES.len()];
+    demo.is_protected(home);
+    writers.continue_for(Duration::from_millis(300), home);
+    let lost = Instant::now();
+    demo.ctl(&[fault, &[home]].concat());
+    let first = writers.next(lost, |cluster| cluster != home);
+    writers.continue_for(Duration::from_millis(500), first.cluster);
+    demo.ctl(&[repair, home][..if repair == "heal" { 1 } else { 2 }]);
+    demo.is_protected(first.cluster);
+    // A reply that was decided before a pause leaves the machine after it.
+    let is_late = |ack: &&Ack| (if fault == ["pause"] { ack.sent } else { ack.at }) >= first.at;
+    let acks = writers.acks();
+    let late: Vec<&Ack> = acks.iter().filter(|ack| ack.cluster == home).filter(is_late).collect();
+    assert!(late.is_empty(), "{fault:?}: {late:?} came after {first:?}");
+    (first.cluster, first.at - lost)
+}
+
+#[test]
+fn a_cut_off_home_stops_before_its_standby_takes_over_and_no_write_is_lost() {
+    let _machine = alone();
+    let demo = Demo::start_colocated(&["--witness", "--nodes", "1"]);
+    let refused =
+        demo.tool(&["namespace", "home", "default", "east", "--auto", "--max-loss", "1s"]);
+    assert!(said(&refused).contains("at least 10 s"), "{}", said(&refused));
+    demo.redis("west", 0).call(&["SET", "no home", "yet"]);
+    demo.automate(&["--wait-regions", "1"]);
+    assert!(said(&demo.tool(&["status"])).contains("a failover could happen now"));
+    demo.redis("east", 0).call(&["SET", "k", "v"]);
+    assert_eq!(demo.redis("west", 0).call(&["GET", "k"]), "v", "the reply has waited for west");
+
+    let writers = Writers::start(&demo, &["east", "west"]);
+    assert_eq!(lose(&demo, &writers, "east", 0).0, "west");
+    writers.assert_no_value_repeats();
+    drop(writers);
+    demo.verify_equal();
+    demo.stop();
+}
+
+fn lose_regions(options: &[&str], rounds: usize) {
+    let _machine = alone();
+    let demo = Demo::start(&["--witness", "--nodes", "1"]);
+    demo.automate(options);
+    let (writers, mut home, mut pauses) =
+        (Writers::start(&demo, &["east", "west"]), "east", Vec::new());
+    for round in 0..rounds {
+        let (next, pause) = lose(&demo, &writers, home, round);
+        println!("{:?} {home}: writes again after {pause:.1?}", LOSSES[round % LOSSES.len()].0);
+        home = next;
+        pauses.push(pause);
+    }
+    if !options.is_empty() {
+        writers.assert_no_value_repeats();
+    }
+    pauses.sort();
+    let (median, longest, writes) = (pauses[rounds / 2], pauses[rounds - 1], writers.acks().len());
+    println!("{rounds} losses, {writes} writes: median {median:.1?}, longest {longest:.1?}");
+    assert!(longest < Duration::from_secs(10), "{pauses:?}");
+    assert_eq!(demo.epoch(home), rounds as u64 + 1, "each loss has moved the home once");
+    drop(writers);
+    demo.verify_equal();
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn twenty_region_losses_never_have_two_writers_and_lose_no_write() {
+    lose_regions(&["--wait-regions", "1"], 20);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn region_losses_without_waiting_never_have_two_writers() {
+    lose_regions(&[], LOSSES.len());
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_loss_of_any_one_process_or_link_moves_no_home() {
+    let _machine = alone();
+    let demo = Demo::start_colocated(&["--witness"]);
+    demo.automate(&["--wait-regions", "1"]);
+    let writers = Writers::start(&demo, &["east", "west"]);
+    for (name, _) in demo.pids().iter().filter(|(name, _)| !name.starts_with("west-n")) {
+        demo.ctl(&["kill", name]);
+        // The clients are connected to the first node.
+        let mut other =
+            demo.redis("east", usize::from(demo.cluster("east")["nodes"][0]["name"] == *name));
+        let until = Instant::now() + TAKEOVER;
+        eventually(&format!("writes go on without {name}"), || {
+            other.try_call(&["SET", "k", name])?;
+            if Instant::now() > until { Ok(()) } else { Err("too early to tell".into()) }
+        });
+        if name == "witness" {
+            let data = std::path::Path::new(&demo.state).with_file_name("data/witness");
+            std::fs::remove_dir_all(data).expect("the witness has a directory");
+        }
+        demo.ctl(&["restart", name]);
+        demo.is_protected("east");
+    }
+    for other in ["west", "witness"] {
+        demo.ctl(&["cut", "east", other]);
+        writers.continue_for(TAKEOVER, "east");
+        demo.ctl(&["heal"]);
+        demo.is_protected("east");
+    }
+    assert_eq!([demo.epoch("east"), demo.epoch("west")], [1, 1]);
+    writers.assert_no_value_repeats();
+    drop(writers);
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_standby_that_is_behind_does_not_take_over_and_the_operator_has_a_way_out() {
+    let _machine = busy();
+    let demo = Demo::start_colocated(&["--witness", "--nodes", "1"]);
+    let says = |words: &str| {
+        eventually(&format!("the status says {words}"), || {
+            let text = said(&demo.tool(&["status"]));
+            if text.contains(words) { Ok(()) } else { Err(text) }
+        });
+    };
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    demo.automate(&["--max-loss", "10s"]);
+    assert!(
+        said(&demo.tool(&["namespace", "drop", "default", "--cluster", "east", "--yes"]))
+            .contains("--manual")
+    );
+    demo.does(&["link", "pause", "west", "--cluster", "east"]);
+    says("which is above --max-loss");
+    demo.does(&["link", "resume", "west", "--cluster", "east"]);
+    demo.automate(&["--wait-regions", "1"]);
+    assert_eq!(demo.failover("west")["max_loss_ms"], 10_000, "an option that is left out stays");
+
+    demo.does(&["link", "pause", "west", "--cluster", "east"]);
+    east.call(&["SET", "k", "alone"]);
+    says("acknowledges writes without waiting");
+    demo.ctl(&["kill", "east"]);
+    says("has lost its home `east`, and does not fail over: `west` cannot take over");
+    let refusal = west.try_call(&["SET", "k", "west"]).unwrap_err();
+    assert!(refusal.starts_with("READONLY"), "{refusal}");
+
+    demo.ctl(&["kill", "witness"]);
+    let stuck = demo.tool(&["failover", "--to", "west", "--force", "--timeout", "8s"]);
+    assert!(said(&stuck).contains("default west --manual --force"), "{}", said(&stuck));
+    let refusal = west.try_call(&["SET", "k", "west"]).unwrap_err();
+    assert!(refusal.starts_with("TRYAGAIN"), "{refusal}");
+    demo.does(&["namespace", "home", "default", "west", "--manual", "--force", "--timeout", "60s"]);
+    west.becomes(&["SET", "k", "west"], "OK");
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_flapping_uplink_moves_the_home_once() {
+    let _machine = alone();
+    let demo = Demo::start_colocated(&["--witness", "--nodes", "1"]);
+    demo.automate(&["--wait-regions", "1"]);
+    let writers = Writers::start(&demo, &["east", "west"]);
+    for down_ms in [500, 2_000, 2_800, 3_200, 3_600, 6_000, 1_000, 5_000] {
+        demo.ctl(&["isolate", "east"]);
+        std::thread::sleep(Duration::from_millis(down_ms));
+        demo.ctl(&["heal"]);
+        std::thread::sleep(Duration::from_secs(4));
+    }
+    demo.is_protected("west");
+    let acks = writers.acks();
+    assert_eq!(acks.windows(2).filter(|pair| pair[0].cluster != pair[1].cluster).count(), 1);
+    writers.assert_no_value_repeats();
+    drop(writers);
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn three_clusters_need_no_witness_and_two_are_refused() {
+    let _machine = alone();
+    let two = Demo::start_colocated(&["--nodes", "1"]);
+    let refused = two.tool(&["namespace", "home", "default", "east", "--auto"]);
+    assert!(said(&refused).contains("needs 3 voters"), "{}", said(&refused));
+    two.redis("west", 0).call(&["SET", "no home", "was assigned"]);
+    two.stop();
+
+    let names = ["east", "west", "north"];
+    let demo = Demo::start_colocated(&["--nodes", "1", "--datacenters", &names.join(",")]);
+    demo.automate(&["--wait-regions", "1"]);
+    let writers = Writers::start(&demo, &names);
+    let (home, pause) = lose(&demo, &writers, "east", 1);
+    println!("{home} writes after {pause:.1?}");
+    demo.moves_home(&["switchover", "--to", "east"]);
+    writers.continue_for(Duration::ZERO, "east");
+    writers.assert_no_value_repeats();
+    drop(writers);
+    demo.verify_equal();
+    demo.stop();
+}
