@@ -34,6 +34,8 @@ pub struct Record {
     pub known: Home,
     /// The cluster that was fenced for it, if it is a takeover.
     pub replaced: Option<ClusterId>,
+    /// The voter's own cluster has made that fence too.
+    pub followed: bool,
     /// The epoch that was promised to each candidate, as far as it is above `known`.
     pub promises: BTreeMap<ClusterId, u64>,
     /// The voter's own cluster will not take over with an epoch up to this one.
@@ -66,6 +68,7 @@ impl Record {
             learning: true,
             known: policy.first_home,
             replaced: None,
+            followed: false,
             promises: BTreeMap::new(),
             withdrawn: 0,
             leased: Clusters::new(),
@@ -91,7 +94,7 @@ impl Record {
     /// Takes note of an assignment that some cluster has made.
     pub(crate) fn learn(&mut self, home: Home, replaced: Option<ClusterId>) {
         if home > self.known {
-            (self.known, self.replaced) = (home, replaced);
+            (self.known, self.replaced, self.followed) = (home, replaced, false);
             self.promises.retain(|&cluster, &mut epoch| Home { epoch, cluster } > home);
         } else if home == self.known {
             self.replaced = self.replaced.or(replaced);

@@ -233,25 +233,23 @@ impl State {
         voter.tick(now_ms);
         for record in self.durable.namespaces.values() {
             if let Some(known) = &record.home {
-                voter.learn(&record.info.spec.name, known.home, now_ms);
+                let is_fenced = |id: &ClusterId| known.home.cluster == own && self.is_fenced(*id);
+                let fenced = known.failed_over_from.filter(is_fenced);
+                voter.learn(&record.info.spec.name, known.home, fenced, now_ms);
             }
         }
-        let mut takeovers = voter.campaign(now_ms);
-        takeovers.extend(voter.takeovers_to_follow());
-        let records = voter.records().iter().filter(|(_, record)| record.policy.guard.automatic);
-        for (namespace, record) in records {
-            let won = takeovers.iter().any(|it: &Takeover| it.namespace == *namespace);
-            let is_news = self.map.home_named(namespace).is_some_and(|it| it.home < record.known);
-            // An assignment of another cluster closes this one, even while their link is down. A
-            // refusal leaves the map as it is, and the lease still keeps a replaced home closed.
-            if won || (is_news && record.known.cluster != own) {
-                let _ = self.set_home(namespace, record.known, record.replaced);
-            }
-        }
-        for Takeover { namespace, replaces, .. } in takeovers {
-            let counts = self.durable.counting_peers().any(|peer| peer.id == replaces);
-            if counts && voter.records()[&namespace].policy.guard.automatic {
+        // A refused assignment leaves the map as it is. The lease still keeps the old home closed.
+        for Takeover { namespace, home, replaces } in voter.campaign(now_ms) {
+            let _ = self.set_home(&namespace, home, Some(replaces));
+            if self.durable.counting_peers().any(|peer| peer.id == replaces) {
                 self.give_up(replaces);
+            }
+        }
+        // An assignment of another cluster closes this one, even while their link is down.
+        for (namespace, record) in voter.records() {
+            let is_news = self.map.home_named(namespace).is_some_and(|it| it.home < record.known);
+            if is_news && record.policy.guard.automatic && record.known.cluster != own {
+                let _ = self.set_home(namespace, record.known, record.replaced);
             }
         }
         if self.durable.votes != *voter.records() {

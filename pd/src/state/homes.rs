@@ -272,7 +272,7 @@ impl State {
         peers.chain([(self.settings.cluster, self.settings.name.clone())]).collect()
     }
 
-    fn is_fenced(&self, cluster: ClusterId) -> bool {
+    pub(super) fn is_fenced(&self, cluster: ClusterId) -> bool {
         let mut peers = self.durable.present_peers();
         peers.any(|peer| peer.id == cluster && peer.standing == Standing::Fenced)
     }

@@ -302,7 +302,7 @@ impl World {
         }
     }
 
-    /// An operator has to resolve fences that leave no cluster able to open.
+    /// If two failovers have crossed, a third cluster may have fenced the home. That needs an operator.
     fn recover(&mut self) -> Result<(), Violation> {
         self.heal();
         let healed_ms = self.net.now_ms;
@@ -319,7 +319,8 @@ impl World {
             !self.clusters[self.home()].map.without.contains(&id(at))
                 && self.clusters[at].map.without.contains(&home)
         };
-        if self.history.accepts_loss && (0..self.clusters.len()).any(is_fenced) {
+        let is_contested = self.history.accepts_loss || self.history.takeovers > 1;
+        if is_contested && (0..self.clusters.len()).any(is_fenced) {
             return Ok(());
         }
         let maps: Vec<_> = self.clusters.iter().map(|cluster| &cluster.map).collect();

@@ -196,23 +196,19 @@ impl World {
         voter.tick(clock);
         let Some(Cluster { map, groups, .. }) = self.clusters.get_mut(at) else { return };
         map.home = groups.iter().map(|group| group.terms.home).fold(map.home, Home::max);
-        voter.learn(NAMESPACE, map.home, clock);
-        let mut takeovers = voter.campaign(clock);
-        for takeover in &takeovers {
-            self.history.takeovers += 1;
-            self.history.note(now_ms, format!("{takeover:?}"));
+        let fenced = map.without.first().copied().filter(|_| map.home.cluster == id(at));
+        voter.learn(NAMESPACE, map.home, fenced, clock);
+        for takeover in voter.campaign(clock) {
+            self.history.takeovers += usize::from(takeover.home.cluster == id(at));
+            self.history.note(now_ms, format!("{} makes {takeover:?}", id(at)));
+            map.home = map.home.max(takeover.home);
+            map.without.insert(takeover.replaces);
         }
-        takeovers.extend(voter.takeovers_to_follow());
-        let Some(record) = voter.records().get(NAMESPACE).filter(|it| it.policy.guard.automatic)
-        else {
-            return;
-        };
-        let is_news =
-            record.known.cluster != id(at) && !map.without.contains(&record.known.cluster);
-        if is_news || !takeovers.is_empty() {
-            map.home = map.home.max(record.known);
+        let record = voter.records().get(NAMESPACE).filter(|it| it.policy.guard.automatic);
+        let known = record.map(|record| record.known).filter(|it| it.cluster != id(at));
+        if let Some(known) = known.filter(|it| !map.without.contains(&it.cluster)) {
+            map.home = map.home.max(known);
         }
-        map.without.extend(takeovers.iter().map(|takeover| takeover.replaces));
     }
 
     fn claim(&mut self, at: usize, index: usize) {

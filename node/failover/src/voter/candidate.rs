@@ -42,10 +42,10 @@ impl Bid {
 }
 
 impl Voter {
-    /// Advances the bids of the voter's cluster, and returns those that have won. A witness never
-    /// calls it.
+    /// Advances the bids of the voter's cluster, and returns those that have won, and the takeovers
+    /// of others that the cluster must follow. A witness never calls it.
     pub fn campaign(&mut self, now_ms: u64) -> Vec<Takeover> {
-        let (me, mut won) = (self.me, Vec::new());
+        let (me, mut won) = (self.me, self.follow());
         for namespace in self.records.keys().cloned().collect::<Vec<_>>() {
             let (bid, takeover) = self.next_bid(&namespace, now_ms);
             let Some((record, watch)) = self.parts(&namespace) else { continue };
@@ -127,15 +127,19 @@ impl Voter {
         }
     }
 
-    /// The takeovers of other clusters whose new home has not opened yet.
-    /// It opens only once every survivor has fenced the old one.
-    pub fn takeovers_to_follow(&self) -> impl Iterator<Item = Takeover> {
-        self.records.iter().filter_map(|(namespace, record)| {
-            let (home, replaces) = (record.known, record.replaced?);
+    /// Returns each takeover of another cluster once, unless its home has opened already. That home
+    /// opens only when every survivor has fenced the old one.
+    fn follow(&mut self) -> Vec<Takeover> {
+        let mut all = Vec::new();
+        for (namespace, record) in &mut self.records {
+            let (home, Some(replaces)) = (record.known, record.replaced) else { continue };
             let has_opened = record.served.as_ref().is_some_and(|it| it.home == home && it.opened);
             let is_third = ![home.cluster, replaces].contains(&self.me);
-            let takeover = Takeover { namespace: namespace.clone(), home, replaces };
-            (is_third && !has_opened && !record.learning).then_some(takeover)
-        })
+            if is_third && !has_opened && !record.learning && !record.followed {
+                record.followed = true;
+                all.push(Takeover { namespace: namespace.clone(), home, replaces });
+            }
+        }
+        all
     }
 }

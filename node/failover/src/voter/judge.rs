@@ -56,7 +56,9 @@ impl Voter {
     ) -> Option<Obstacle> {
         let (policy, served) = (&record.policy, record.served.as_ref());
         let left_out = |id: &ClusterId| served.is_some_and(|served| served.without.contains(id));
-        if left_out(&candidate) {
+        // A third cluster follows a takeover at once, and would keep its fence of the old home.
+        let is_fenced = record.replaced == Some(candidate) && record.enforcing.len() > 2;
+        if left_out(&candidate) || (is_fenced && served.is_none_or(|it| it.home < record.known)) {
             return Some(Obstacle::CutOff);
         }
         let obeys = |seen: &&Sighting| seen.group.version == policy.guard.version;

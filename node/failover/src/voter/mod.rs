@@ -131,10 +131,11 @@ impl Voter {
         true
     }
 
-    /// Takes note of an assignment in the map of the voter's own cluster.
-    pub fn learn(&mut self, namespace: &str, home: Home, now_ms: u64) {
+    /// Takes note of an assignment in the map of the voter's own cluster, and of the cluster that
+    /// has been fenced for it.
+    pub fn learn(&mut self, namespace: &str, home: Home, fenced: Option<ClusterId>, now_ms: u64) {
         if let Some((record, watch)) = self.parts(namespace) {
-            record.learn(home, None);
+            record.learn(home, fenced);
             watch.follow(record, now_ms);
         }
     }
