@@ -61,7 +61,7 @@ struct IssueArgs {
     /// Directory with ca.pem and ca.key.
     #[arg(long)]
     authority: PathBuf,
-    /// Cluster id, 1 to 255.
+    /// Id of the cluster or the witness, 1 to 255.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     cluster: u8,
     /// Role of the process.
@@ -89,6 +89,8 @@ enum RoleArg {
     Node,
     Syncer,
     Pd,
+    /// The same as `pd`: a witness votes as a PD does.
+    Witness,
     Client,
 }
 
@@ -97,7 +99,7 @@ impl From<RoleArg> for Role {
         match role {
             RoleArg::Node => Role::Node,
             RoleArg::Syncer => Role::Syncer,
-            RoleArg::Pd => Role::Pd,
+            RoleArg::Pd | RoleArg::Witness => Role::Pd,
             RoleArg::Client => Role::Client,
         }
     }

@@ -78,7 +78,7 @@ pub struct NodeState {
     pub log: PathBuf,
 }
 
-/// A placement driver.
+/// A placement driver or a witness.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PdState {
@@ -126,6 +126,9 @@ pub struct DemoState {
     pub dir: PathBuf,
     /// The socket on which it takes commands.
     pub control: PathBuf,
+    /// Its witness, if it runs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witness: Option<PdState>,
 }
 
 impl StateFile {

@@ -10,7 +10,7 @@ use crate::admin::{census, cert, lag, link, member, namespace, status, topology,
 #[cfg(feature = "lab")]
 use crate::lab::{bench, chaos, fuzz, simulate};
 use crate::logging::{Kind, LogArgs};
-use crate::serve::{node, pd, syncer};
+use crate::serve::{node, pd, syncer, witness};
 use crate::{demo, exit};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::ExitCode;
@@ -45,6 +45,8 @@ pub enum Command {
     Pd(pd::PdArgs),
     /// Run a syncer, which replicates to and from other clusters.
     Syncer(syncer::SyncerArgs),
+    /// Run a witness, which votes in automatic failovers and holds no data.
+    Witness(witness::WitnessArgs),
     /// Show the members, namespaces, links and problems of clusters.
     Status(status::StatusArgs),
     /// Show the replication lag of each link.
@@ -136,7 +138,7 @@ pub struct Ignored {
 impl Command {
     pub fn kind(&self) -> Kind {
         match self {
-            Command::Node(_) | Command::Pd(_) | Command::Syncer(_) => Kind::Server,
+            Command::Node(_) | Command::Pd(_) | Command::Syncer(_) | Command::Witness(_) => Kind::Server,
             Command::Backup(args) if args.follow => Kind::Server,
             Command::Export(args) if args.follow => Kind::Server,
             _ => Kind::Command,
@@ -148,6 +150,7 @@ impl Command {
             Command::Node(args) => node::run(args),
             Command::Pd(args) => pd::run(args),
             Command::Syncer(args) => syncer::run(args),
+            Command::Witness(args) => witness::run(args),
             Command::Status(args) => status::run(args),
             Command::Lag(args) => lag::run(args),
             Command::Link(args) => link::run(args),

@@ -44,6 +44,14 @@ pub enum Verb {
         /// Destination datacenter.
         to: String,
     },
+    /// Drop all traffic between a datacenter and all others.
+    Isolate {
+        /// Name of the datacenter, or `witness`.
+        datacenter: String,
+        /// Drop only what it sends, or only what it receives.
+        #[arg(long)]
+        only: Option<Direction>,
+    },
     /// Remove all network cuts.
     Heal,
     /// Kill a process, or every process in a datacenter (SIGKILL).
@@ -86,6 +94,12 @@ pub enum Verb {
     /// Stop all processes and exit the demo.
     #[command(visible_aliases = ["quit", "exit"])]
     Stop,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Direction {
+    Outgoing,
+    Incoming,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -11,6 +11,7 @@
 
 use super::layout::{Cluster, Layout, Make, Node, PARTITIONS, Pd, Syncer};
 use super::roads::Roads;
+use super::witness::{self, Witness};
 use crate::admin::state::ClientFiles;
 use crate::exit::Exit;
 use anyhow::Context;
@@ -196,6 +197,9 @@ pub fn write(
         let TlsFiles { ca, cert, key } = writer.tls(cluster.id, Role::Client, CLIENT)?;
         clients.insert(cluster.id, ClientFiles { ca, cert, key });
     }
+    if let Some(witness) = &layout.witness {
+        writer.toml(witness::NAME, &writer.witness(witness)?)?;
+    }
     Ok((clients, authority))
 }
 
@@ -217,7 +221,7 @@ impl Writer<'_> {
 
     fn cluster(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let topology = self.dir.join("config").join(format!("{}-topology.toml", cluster.name));
-        std::fs::write(&topology, self.topology(cluster).to_toml())?;
+        std::fs::write(&topology, self.topology(cluster))?;
         self.toml(&cluster.pd.name, &self.pd(cluster, &cluster.pd, &topology)?)?;
         for node in &cluster.nodes {
             self.write_node(cluster, node)?;
@@ -332,8 +336,18 @@ impl Writer<'_> {
         }))
     }
 
-    /// The topology as one cluster's PD is told: peers behind the relay.
-    fn topology(&self, viewer: &Cluster) -> TopologyFile {
+    fn witness(&self, witness: &Witness) -> anyhow::Result<Value> {
+        Ok(json!({
+            "name": witness::NAME,
+            "id": witness.id,
+            "dir": self.data(witness::NAME),
+            "listen": { "rpc": witness.rpc, "http": witness.http },
+            "tls": tls_table(&self.tls(witness.id, Role::Pd, witness::NAME)?),
+        }))
+    }
+
+    /// The topology file of one cluster's PD, in which peers and the witness are behind the relay.
+    fn topology(&self, viewer: &Cluster) -> String {
         let here = &viewer.pd.datacenter;
         let known = self.layout.clusters.iter().filter(|other| self.layout.knows(viewer, other));
         let known: Vec<&Cluster> = known.collect();
@@ -344,7 +358,12 @@ impl Writer<'_> {
         };
         // Each name, with the real datacenter that it is in.
         let real = self.layout.datacenters.iter().filter(stands).map(|dc| (dc.clone(), dc.clone()));
-        let places: Vec<_> = real.chain(known.iter().flat_map(|one| zones(one))).collect();
+        let mut places: Vec<_> = real.chain(known.iter().flat_map(|one| zones(one))).collect();
+        let witness = self.layout.witness.as_ref().filter(|_| known.len() > 1).map(|it| {
+            let rpc = self.roads.seen_from(here, &it.rpc);
+            file::witness::Witness::new(it.id, witness::NAME, witness::NAME, &rpc)
+        });
+        places.extend(witness.iter().map(|it| (it.datacenter.clone(), it.datacenter.clone())));
         let pairs = places.iter().enumerate();
         let pairs = pairs.flat_map(|(n, a)| places[n + 1..].iter().map(move |b| (a, b)));
         let rtts = pairs.map(|((a, a_real), (b, b_real))| {
@@ -366,7 +385,7 @@ impl Writer<'_> {
                 .collect(),
             replicas: self.layout.make.replicas(cluster.nodes.len()),
         };
-        TopologyFile {
+        let file = TopologyFile {
             mode: match self.layout.mode {
                 // With zones, the mode that the file implies is another one.
                 _ if self.layout.make.zones => None,
@@ -387,7 +406,8 @@ impl Writer<'_> {
             },
             clusters: known.iter().map(|one| cluster(one)).collect(),
             ..TopologyFile::default()
-        }
+        };
+        file.to_toml() + &witness.map(|it| it.to_toml()).unwrap_or_default()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::layout::{Cluster, Layout, Process};
 use super::roads::Roads;
-use super::{added, files};
+use super::{added, files, witness};
 use crate::admin::state::{
     ClientFiles, ClusterState, DemoState, NodeState, PdState, StateFile, SyncerState,
 };
@@ -71,8 +71,9 @@ impl Fleet {
         files::prepare(dir, &original)?;
         let disks = files::mount_disks(dir, &layout)?;
         let relay = Relay::new(0)?;
-        for (n, a) in layout.datacenters.iter().enumerate() {
-            for b in &layout.datacenters[n + 1..] {
+        let sites = layout.sites();
+        for (n, a) in sites.iter().enumerate() {
+            for b in &sites[n + 1..] {
                 relay.set_rtt(a, b, rtt);
             }
         }
@@ -200,7 +201,7 @@ impl Fleet {
             }
         }
         for process in layout.processes() {
-            if missing.is_empty() && process.role == Role::Node {
+            if missing.is_empty() && (process.role == Role::Node || process.is_witness()) {
                 let ready = self.runner.ready(&process.name, Duration::ZERO).await;
                 missing.extend(ready.err().map(|error| error.to_string()));
             }
@@ -234,11 +235,26 @@ impl Fleet {
 
     /// Refuses names that are no datacenters.
     pub fn check_datacenter(&self, name: &str) -> anyhow::Result<()> {
-        if self.layout.datacenters.iter().any(|known| known == name) {
+        if self.layout.sites().contains(&name) {
             return Ok(());
         }
-        let known = self.layout.datacenters.join(", ");
+        let known = self.layout.sites().join(", ");
         Err(Exit::usage(format!("unknown datacenter `{name}`; known datacenters: {known}")))
+    }
+
+    /// Drops the traffic between a datacenter and all others: what it sends if `outgoing`, and what
+    /// it receives if `incoming`.
+    pub fn isolate(&self, datacenter: &str, outgoing: bool, incoming: bool) -> anyhow::Result<()> {
+        self.check_datacenter(datacenter)?;
+        for other in self.layout.sites().into_iter().filter(|other| *other != datacenter) {
+            if outgoing {
+                self.relay.cut(datacenter, other);
+            }
+            if incoming {
+                self.relay.cut(other, datacenter);
+            }
+        }
+        Ok(())
     }
 
     /// kill -9 of one process; returns when it is gone.
@@ -420,6 +436,14 @@ impl Fleet {
                 mode: self.layout.mode.to_owned(),
                 dir: self.dir.clone(),
                 control: control.to_owned(),
+                witness: layout.witness.as_ref().map(|it| PdState {
+                    name: witness::NAME.to_owned(),
+                    datacenter: witness::NAME.to_owned(),
+                    pid: self.pid(witness::NAME),
+                    http: it.http.clone(),
+                    rpc: it.rpc.clone(),
+                    log: files::log(&self.dir, witness::NAME),
+                }),
             }),
         }
     }
@@ -458,7 +482,8 @@ pub fn program(layout: &Layout) -> std::io::Result<PathBuf> {
 
 fn plan(process: &Process, dir: &Path, program: &Path) -> Plan {
     let config = files::config(dir, &process.name).into_os_string();
-    let args: [OsString; 3] = [process.role.as_str().into(), "--config".into(), config];
+    let command = if process.is_witness() { "witness" } else { process.role.as_str() };
+    let args: [OsString; 3] = [command.into(), "--config".into(), config];
     Plan {
         name: process.name.clone(),
         program: program.to_owned(),

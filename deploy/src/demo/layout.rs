@@ -13,7 +13,10 @@
 //! | + 81, + 82, + 83 | the syncer: internal port, link (UDP), metrics and health |
 //! | + 84 .. 86, + 87 .. 89 | the second and third syncer, likewise |
 //! | + 91 .. 93, + 94 .. 96, + 97 .. 99 | the fourth, fifth and sixth |
+//!
+//! A witness uses + 80 and + 90 of the next 100 ports.
 
+use super::witness::Witness;
 use crate::exit::Exit;
 use flotilla_topology::api::{BacklogBudget, NodeAddresses};
 use flotilla_topology::ids::{ClusterId, Role};
@@ -53,6 +56,8 @@ pub struct Wish {
     pub nodes: Option<usize>,
     /// Syncers of each cluster that has peers.
     pub syncers: usize,
+    /// Whether a witness runs.
+    pub witness: bool,
     /// First port.
     pub port: u16,
     /// Clusters that no other one is told of at first.
@@ -113,6 +118,7 @@ impl Default for Wish {
             datacenters,
             nodes: None,
             syncers: 1,
+            witness: false,
             port: 7000,
             apart: vec![],
             backlog: None,
@@ -132,6 +138,8 @@ pub struct Layout {
     pub datacenters: Vec<String>,
     /// All clusters.
     pub clusters: Vec<Cluster>,
+    /// The voter without data, if there is one.
+    pub witness: Option<Witness>,
     /// Copied from `Wish`.
     pub apart: Vec<String>,
     /// Copied from `Wish`.
@@ -258,7 +266,8 @@ impl Layout {
         let (datacenters, apart) = (wish.datacenters.clone(), wish.apart.clone());
         let Wish { backlog, fence_after, make, .. } = *wish;
         let program = wish.program.clone();
-        Ok(Layout { mode, datacenters, clusters, apart, backlog, fence_after, make, program })
+        let witness = Witness::of(wish)?;
+        Ok(Layout { mode, datacenters, clusters, witness, apart, backlog, fence_after, make, program })
     }
 
     /// A cluster by its name.
@@ -327,6 +336,7 @@ impl Layout {
                 add(&syncer.name, Role::Syncer, &syncer.datacenter, &syncer.http, None);
             }
         }
+        all.extend(self.witness.iter().map(Witness::process));
         all
     }
 
@@ -343,6 +353,7 @@ impl Layout {
                 addresses.extend([rpc, link, http]);
             }
         }
+        addresses.extend(self.witness.iter().flat_map(|witness| [&witness.rpc, &witness.http]));
         let port = |address: &String| address.rsplit_once(':').and_then(|(_, p)| p.parse().ok());
         addresses.into_iter().filter_map(port).collect()
     }
@@ -418,7 +429,7 @@ fn check(wish: &Wish) -> anyhow::Result<()> {
         let line = "--syncers applies only to linked clusters; omit it";
         return Err(Exit::usage(line));
     }
-    let last = usize::from(wish.port) + names.len() * PORTS;
+    let last = usize::from(wish.port) + (names.len() + usize::from(wish.witness)) * PORTS;
     if wish.port < 1024 || last > 65_535 {
         return Err(Exit::usage(format!(
             "--port ({}): each datacenter needs {PORTS} consecutive ports between 1024 and 65535",

@@ -13,6 +13,7 @@ mod roads;
 mod run;
 mod screen;
 mod show;
+mod witness;
 
 use crate::admin::state::StateFile;
 use crate::exit::{self, Exit};
@@ -54,6 +55,9 @@ pub struct DemoArgs {
     /// Syncers per linked cluster.
     #[arg(long, default_value_t = 1)]
     syncers: usize,
+    /// Run a witness in a datacenter of its own, so that two clusters can fail over automatically.
+    #[arg(long)]
+    witness: bool,
     /// Split the namespace `default` across this many Raft groups, 1 to 64. Default: what the
     /// directory has; a new one gets the colocated databases 0 to 15.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
@@ -89,8 +93,8 @@ pub struct CtlArgs {
     /// State file of the demo. Defaults to FLOTILLA_STATE.
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// The command, as at the demo's prompt: wan, cut, heal, kill, restart, add-node, wipe, pause,
-    /// resume, load, status, stop, help.
+    /// The command, as at the demo's prompt: wan, cut, isolate, heal, kill, restart, add-node,
+    /// wipe, pause, resume, load, status, stop, help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     words: Vec<String>,
 }
@@ -127,6 +131,7 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         datacenters: args.datacenters.clone(),
         nodes: args.nodes,
         syncers: args.syncers,
+        witness: args.witness,
         port: args.port,
         make: Make { replace_after, api: true, ..files::make_for(&place.dir, args.partitions)? },
         ..Wish::default()

@@ -2,6 +2,7 @@
 //! across datacenters it is the relay's address for the target.
 
 use super::layout::{Cluster, Layout, Node};
+use super::witness;
 use anyhow::Context;
 use flotilla_chaos::wan::Relay;
 use flotilla_topology::api::NodeAddresses;
@@ -28,6 +29,11 @@ impl Roads {
                 roads.open_tcp(relay, &b_zone, &a_zone, &a.at.rpc).await?;
             }
         }
+        if let Some(witness) = &layout.witness {
+            for from in &layout.datacenters {
+                roads.open_tcp(relay, from, witness::NAME, &witness.rpc).await?;
+            }
+        }
         Ok(roads)
     }
 
@@ -37,7 +43,7 @@ impl Roads {
         cluster: &Cluster,
         from: &str,
     ) -> anyhow::Result<()> {
-        // PDs ask each other, for the page; nodes and syncers dial their own PD.
+        // Nodes and PDs dial the PDs of all clusters, and syncers their own.
         self.open_tcp(relay, from, &cluster.pd.datacenter, &cluster.pd.rpc).await?;
         if cluster.datacenters.iter().any(|own| own == from) {
             for node in &cluster.nodes {

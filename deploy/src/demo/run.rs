@@ -1,6 +1,6 @@
 //! A running demo: executes commands, reports process deaths and maintains the state file.
 
-use super::control::{self, Answer, Change, Order, Switch, Verb};
+use super::control::{self, Answer, Change, Direction, Order, Switch, Verb};
 use super::fleet::Fleet;
 use super::layout::Process;
 use super::load::Load;
@@ -86,6 +86,7 @@ impl Demo {
         let done = match verb {
             Verb::Wan { a, b, change } => self.wan(&a, &b, &change),
             Verb::Cut { from, to } => self.cut(&from, &to),
+            Verb::Isolate { datacenter, only } => self.isolate(&datacenter, only),
             Verb::Heal => {
                 self.fleet.relay.heal();
                 Ok("healed: all network cuts removed".to_owned())
@@ -127,6 +128,16 @@ impl Demo {
         self.fleet.check_datacenter(to)?;
         self.fleet.relay.cut(from, to);
         Ok(format!("cut: traffic from {from} to {to} is blocked until `heal`"))
+    }
+
+    fn isolate(&self, datacenter: &str, only: Option<Direction>) -> anyhow::Result<String> {
+        let (outgoing, incoming, which) = match only {
+            None => (true, true, "to and from"),
+            Some(Direction::Outgoing) => (true, false, "from"),
+            Some(Direction::Incoming) => (false, true, "to"),
+        };
+        self.fleet.isolate(datacenter, outgoing, incoming)?;
+        Ok(format!("isolated: all traffic {which} {datacenter} is blocked until `heal`"))
     }
 
     async fn kill(&self, name: &str) -> anyhow::Result<String> {

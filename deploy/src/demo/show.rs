@@ -58,6 +58,9 @@ fn write_welcome(
             writeln!(out, "  {:<10} HTTP API at {}", "", apis.join(", "))?;
         }
     }
+    if let Some(witness) = &layout.witness {
+        writeln!(out, "  {:<10} votes in automatic failovers, at {}", "witness", witness.rpc)?;
+    }
     writeln!(out, "\nTry, in another terminal:")?;
     let places = places(layout);
     let (first, last) = (&places[0].1, &places[places.len() - 1].1);
@@ -75,9 +78,16 @@ fn write_welcome(
         writeln!(out, "  {me} lag --watch --state {state}")?;
         writeln!(out, "  {me} verify --state {state}")?;
     }
+    let home = &layout.clusters[0].name;
+    if layout.witness.is_some() {
+        writeln!(out, "  {me} namespace home default {home} --auto --state {state}")?;
+    }
     writeln!(out, "Then inject faults, here or with `{me} demo-ctl --state {state} ...`:")?;
     if let [a, .., b] = layout.datacenters.as_slice() {
         writeln!(out, "  cut {a} {b}     heal     wan {a} {b} --rtt 150ms --loss 1%")?;
+    }
+    if layout.witness.is_some() {
+        writeln!(out, "  kill {home}     restart {home}     isolate {home}     kill witness")?;
     }
     let victim = &layout.clusters[0].nodes[0].name;
     writeln!(out, "  kill {victim}     restart {victim}     status     help")?;

@@ -107,7 +107,7 @@ pub fn members_of(layout: &Layout) -> Vec<Member> {
         datacenter: process.datacenter,
         resp: process.resp,
     };
-    layout.processes().into_iter().map(member).collect()
+    layout.processes().into_iter().filter(|it| !it.is_witness()).map(member).collect()
 }
 
 impl World for DemoWorld {

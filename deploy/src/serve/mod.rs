@@ -7,6 +7,7 @@ pub(crate) mod pd;
 mod reload;
 pub(crate) mod report;
 pub(crate) mod syncer;
+pub(crate) mod witness;
 
 use anyhow::Context;
 use tokio::runtime::{Builder, Runtime};

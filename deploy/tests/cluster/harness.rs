@@ -170,7 +170,7 @@ impl Demo {
     pub fn start_program(program: &Path, dir: TempDir, args: &[&str]) -> Demo {
         let path = |name: &str| dir.path().join(name).display().to_string();
         let (demo_dir, state) = (path("demo"), path("state.json"));
-        let port = free_ports(300).to_string();
+        let port = free_ports(if args.contains(&"--witness") { 400 } else { 300 }).to_string();
         let mut all = vec!["demo", "--no-prompt", "--port", &port, "--dir", &demo_dir];
         all.extend(["--state", &state]);
         all.extend(args);
@@ -210,6 +210,7 @@ impl Demo {
                 }
             }
         }
+        found.extend(state["demo"]["witness"]["pid"].as_u64().map(|pid| ("witness".into(), pid)));
         found
     }
 

@@ -11,6 +11,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("node.toml", "node", "Config"),
     ("pd.toml", "pd", "Config"),
     ("syncer.toml", "syncer", "Config"),
+    ("witness.toml", "deploy", "WitnessConfig"),
     ("topology.toml", "topology", "RawFile"),
     ("clusters.json", "deploy", "StateFile"),
 ];

@@ -4,9 +4,11 @@ mod certificates;
 mod clusters;
 
 use crate::exit::{self, Exit};
-use crate::serve::report::{Report, node, pd, syncer};
+use crate::serve::report::{Report, node, pd, syncer, witness};
+use crate::serve::witness::WitnessConfig;
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_base::config::{ConfigError, Source, absolute, read_text};
+use flotilla_topology::ids::Role;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,8 +22,8 @@ pub struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Validate a node, PD, syncer, topology or state file and the certificates that it names.
-    /// Prints the values in effect, without passwords. Exit code 1 if the file is invalid.
+    /// Validate a node, PD, syncer, witness, topology or state file and the certificates that it
+    /// names. Prints the values in effect, without passwords. Exit code 1 if the file is invalid.
     Check {
         /// Path of the file. Relative paths in a server's file start at the working directory.
         file: PathBuf,
@@ -40,6 +42,7 @@ enum Kind {
     Node,
     Pd,
     Syncer,
+    Witness,
     Topology,
     State,
 }
@@ -100,6 +103,11 @@ fn check(kind: Kind, file: &Path, text: &str) -> Result<Report, ConfigError> {
             let config = flotilla_syncer::Config::load(file)?;
             syncer(&config).with(|report| certificates::syncer(report, &config))
         }
+        Kind::Witness => {
+            let config = WitnessConfig::load(file)?;
+            let owner = (config.id, Role::Pd, Some(config.name.as_str()));
+            witness(&config).with(|report| report.certificate(&config.tls, owner))
+        }
     };
     let source = Source::read(file)?;
     let levels = source.log_levels()?;
@@ -115,7 +123,7 @@ fn detect(file: &Path, text: &str) -> Result<Kind, String> {
     }
     let table = flotilla_base::config::read_toml(file).map_err(|error| error.to_string())?;
     kind_of(&table).ok_or_else(|| {
-        "its keys are not those of a node, PD, syncer or topology file: pass --kind".to_owned()
+        "its keys are not those of a node, PD, syncer, witness or topology file: pass --kind".to_owned()
     })
 }
 
@@ -132,6 +140,8 @@ fn kind_of(table: &toml::Table) -> Option<Kind> {
         Some(Kind::Topology)
     } else if has(&["cluster_name", "store", "bootstrap", "topology"]) {
         Some(Kind::Pd)
+    } else if has(&["id"]) {
+        Some(Kind::Witness)
     } else {
         has(&["limits", "storage", "raft", "requirepass", "threads"]).then_some(Kind::Node)
     }
@@ -147,6 +157,7 @@ mod tests {
             ("node.toml", Kind::Node),
             ("pd.toml", Kind::Pd),
             ("syncer.toml", Kind::Syncer),
+            ("witness.toml", Kind::Witness),
             ("topology.toml", Kind::Topology),
             ("clusters.json", Kind::State),
         ] {

@@ -3,7 +3,7 @@
 
 mod servers;
 
-pub use servers::{node, pd, syncer};
+pub use servers::{node, pd, syncer, witness};
 
 use flotilla_base::config::{ConfigError, absolute, hide_credentials};
 use serde::Serialize;

@@ -1,6 +1,7 @@
 //! The values in effect for each kind of server, and the warnings that need no other file.
 
 use super::Report;
+use crate::serve::witness::WitnessConfig;
 use flotilla_base::config::{hide_credentials, placeholder_warning};
 use flotilla_net::tls::TlsFiles;
 use flotilla_node::config::{Config as NodeConfig, Scheduling};
@@ -205,5 +206,17 @@ pub fn syncer(config: &flotilla_syncer::Config) -> Report {
     report.tls(&config.tls);
     report.size("memory", config.memory);
     report.set("audit_every", format!("{:?}", config.audit_every));
+    report
+}
+
+/// The report on a witness' configuration.
+pub fn witness(config: &WitnessConfig) -> Report {
+    let mut report = Report::default();
+    report.set("name", &config.name);
+    report.set("id", config.id);
+    report.dir(Some(&config.dir));
+    report.address("listen.rpc", &config.listen.rpc);
+    report.address("listen.http", &config.listen.http);
+    report.tls(&config.tls);
     report
 }
