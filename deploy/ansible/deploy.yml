@@ -28,6 +28,18 @@
     - name: Install
       ansible.builtin.import_role: { name: flotilla, tasks_from: install }
 
+- name: Restart outdated witnesses
+  hosts: flotilla
+  gather_facts: false
+  become: true
+  serial: 1
+  any_errors_fatal: true
+  tasks:
+    - name: Restart
+      ansible.builtin.include_role: { name: flotilla, tasks_from: restart }
+      vars: { flotilla_role: witness }
+      when: "'witness' in flotilla_plan.restart"
+
 - name: Restart outdated PDs
   hosts: flotilla
   gather_facts: false

@@ -1,6 +1,6 @@
 ---
 # Install the new release on this machine first, or name it with -e flotilla_binary=PATH. This
-# checks it on all hosts, and then upgrades one process at a time: PDs, then nodes, then syncers.
+# checks it on all hosts, and then upgrades one process at a time: witnesses, PDs, nodes, syncers.
 #
 #   ansible-playbook -i site/inventory.json upgrade.yml
 

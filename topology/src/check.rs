@@ -1,5 +1,9 @@
 //! The output of `flotilla topology check FILE`, as text and as JSON.
 
+mod comparison;
+
+pub use comparison::Comparison;
+
 use crate::election::Timing;
 use crate::file::{Cluster, Link, Mode, Problem, Problems};
 use crate::plan::{LOCAL_RTT_MS, Outcome, Range, SHIP_MS, SYNC_MS, Topology};
@@ -161,27 +165,34 @@ impl Plan {
 
 fn row(outcome: &Outcome) -> [String; 6] {
     let over = |of: fn(&crate::plan::ClusterFate) -> Option<Range>| {
-        let range = outcome.clusters.iter().map(of).fold(None, Range::cover);
-        match range {
-            None => "-".to_owned(),
-            Some(r) if format!("{:.1}", r.min_ms) == format!("{:.1}", r.max_ms) => {
-                format!("{:.1} ms", r.max_ms)
-            }
-            Some(r) => format!("{:.1}-{:.1} ms", r.min_ms, r.max_ms),
-        }
+        latency(outcome.clusters.iter().map(of).fold(None, Range::cover))
     };
     [
         outcome.loss.to_string(),
         if outcome.survived { "yes" } else { "NO" }.to_owned(),
         over(|cluster| cluster.write),
         over(|cluster| cluster.read),
-        match outcome.rpo_ms {
-            Some(0.0) => "none".to_owned(),
-            Some(ms) => format!("{ms:.0} ms"),
-            None => "until it is back".to_owned(),
-        },
+        lost_writes(outcome.rpo_ms),
         outcome.summary.clone(),
     ]
+}
+
+fn latency(range: Option<Range>) -> String {
+    match range {
+        None => "-".to_owned(),
+        Some(r) if format!("{:.1}", r.min_ms) == format!("{:.1}", r.max_ms) => {
+            format!("{:.1} ms", r.max_ms)
+        }
+        Some(r) => format!("{:.1}-{:.1} ms", r.min_ms, r.max_ms),
+    }
+}
+
+fn lost_writes(rpo_ms: Option<f64>) -> String {
+    match rpo_ms {
+        Some(0.0) => "none".to_owned(),
+        Some(ms) => format!("{ms:.0} ms"),
+        None => "until it is back".to_owned(),
+    }
 }
 
 /// Columns as wide as their widest cell; the last one ends where it ends.

@@ -79,3 +79,9 @@ prop_compose! {
         file
     }
 }
+
+/// The example of two regions, with the example of a witness.
+pub(crate) fn with_witness() -> String {
+    let regions = include_str!("../../deploy/examples/two-regions.toml");
+    regions.to_owned() + include_str!("../../deploy/examples/witness-site.toml")
+}

@@ -1,4 +1,4 @@
-# One release is one cluster. docs/operate/kubernetes.md explains the steps.
+# One release is one cluster, or one witness. docs/operate/kubernetes.md explains the steps.
 
 image:
   repository: flotilla # built from deploy/Dockerfile
@@ -75,6 +75,22 @@ syncer:
   tolerations: []
   # `addresses` are the host:port pairs of these Services, by pod ordinal.
   external: {type: "", annotations: {}, addresses: []}
+
+# With `enabled`, the release is a witness for automatic failover and has no cluster.
+witness:
+  enabled: false
+  id: 0                # as in the topology file: 1 to 255, and no cluster's id
+  name: witness        # likewise. The Secret holds ca.pem, pd-<name>.pem and pd-<name>.key.
+  tlsSecret: ""
+  config: ""
+  ports: {rpc: 7700, http: 7701}
+  storage: {size: 1Gi, className: ""}
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+  nodeSelector: {}
+  tolerations: []
+  # The Service at which the nodes and PDs of all clusters reach it. Empty type: none.
+  external: {type: "", annotations: {}}
 
 # A pod with `flotilla backup --follow` for each name. Without `out`, it writes to its own volume.
 #   main: {out: s3://backups/main, options: [--keep=7d], envSecret: s3-keys}

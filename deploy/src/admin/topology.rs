@@ -7,11 +7,13 @@ mod render;
 mod site;
 #[cfg(test)]
 mod tests;
+mod witnesses;
 
 use crate::exit::{self, Exit};
 use clap::{Args, Subcommand};
-use flotilla_topology::check::Check;
+use flotilla_topology::check::{Check, Comparison};
 use flotilla_topology::plan::Deployment;
+use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -24,8 +26,8 @@ pub struct TopologyArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Validate a topology file. Prints its mode and the reason for it, its clusters and links, and
-    /// the effect of each possible failure. Exit code 1 if the file is invalid.
+    /// Validate a topology file. Prints its mode and the reason for it, its clusters and links, the
+    /// effect of each possible failure, and a comparison of setups. Exit code 1 if the file is invalid.
     Check {
         /// Path of the TOML topology file.
         file: PathBuf,
@@ -42,7 +44,11 @@ enum Command {
 /// Runs `flotilla topology`.
 pub fn run(args: TopologyArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::Check { file, json } => report(&check(&read(&file)?), &file, json),
+        Command::Check { file, json } => {
+            let text = read(&file)?;
+            let check = check(&text);
+            report(&check, check.ok.then(|| Comparison::of(&text)), &file, json)
+        }
         Command::Render(args) => render::run(&args),
     }
 }
@@ -57,12 +63,26 @@ pub fn check(text: &str) -> Check {
     if problems.is_empty() { Check::of(text) } else { Check { ok: false, problems, plan: None } }
 }
 
-fn report(check: &Check, file: &Path, json: bool) -> anyhow::Result<ExitCode> {
+/// What `--json` prints.
+#[derive(Serialize)]
+struct Checked<'a> {
+    #[serde(flatten)]
+    check: &'a Check,
+    #[serde(flatten)]
+    comparison: Option<Comparison>,
+}
+
+fn report(
+    check: &Check,
+    comparison: Option<Comparison>,
+    file: &Path,
+    json: bool,
+) -> anyhow::Result<ExitCode> {
     let shown = file.display().to_string();
     if json {
-        println!("{}", serde_json::to_string_pretty(check)?);
+        println!("{}", serde_json::to_string_pretty(&Checked { check, comparison })?);
     } else {
-        print!("{}", check.text(&shown));
+        print!("{}{}", check.text(&shown), comparison.unwrap_or_default());
     }
     Ok(if check.ok { ExitCode::SUCCESS } else { ExitCode::from(exit::FAILED) })
 }

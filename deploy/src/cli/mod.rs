@@ -138,7 +138,9 @@ pub struct Ignored {
 impl Command {
     pub fn kind(&self) -> Kind {
         match self {
-            Command::Node(_) | Command::Pd(_) | Command::Syncer(_) | Command::Witness(_) => Kind::Server,
+            Command::Node(_) | Command::Pd(_) | Command::Syncer(_) | Command::Witness(_) => {
+                Kind::Server
+            }
             Command::Backup(args) if args.follow => Kind::Server,
             Command::Export(args) if args.follow => Kind::Server,
             _ => Kind::Command,

@@ -267,7 +267,17 @@ impl Layout {
         let Wish { backlog, fence_after, make, .. } = *wish;
         let program = wish.program.clone();
         let witness = Witness::of(wish)?;
-        Ok(Layout { mode, datacenters, clusters, witness, apart, backlog, fence_after, make, program })
+        Ok(Layout {
+            mode,
+            datacenters,
+            clusters,
+            witness,
+            apart,
+            backlog,
+            fence_after,
+            make,
+            program,
+        })
     }
 
     /// A cluster by its name.

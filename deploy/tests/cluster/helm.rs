@@ -171,3 +171,41 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
         std::fs::metadata(path("export/data/view.sql")).map_err(|_| processes[6].output())
     });
 }
+
+#[test]
+#[ignore = "needs Helm: run by make test-extra"]
+fn the_release_of_a_witness_has_one_pod_whose_configuration_starts() {
+    let _machine = light();
+    let port = free_ports(2);
+    let values = json!({"witness": {
+        "enabled": true, "id": 100, "name": "london",
+        "ports": {"rpc": port, "http": port + 1}, "external": {"type": "LoadBalancer"},
+    }});
+    let output = helm(&["lint", "--strict"], &values);
+    assert!(output.status.success(), "{}", said(&output));
+    let (files, manifests) = (files(&values), rendered(&values));
+    assert_eq!(files.keys().collect::<Vec<_>>(), ["db-witness-0"]);
+    assert!(manifests.contains("db-witness-0-external") && !manifests.contains("component: node"));
+    let output = helm(&["template", "db"], &json!({"witness": {"enabled": true}}));
+    assert!(said(&output).contains("witness.id must be 1 to 255"), "{}", said(&output));
+
+    let dir = tempfile::tempdir().unwrap();
+    let here = dir.path().display().to_string();
+    let issue = "--cluster 100 --role witness --name london";
+    for line in [
+        format!("cert authority --out {here}/ca"),
+        format!("cert issue --authority {here}/ca --out {here}/tls {issue}"),
+    ] {
+        let output = flotilla(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{}", said(&output));
+    }
+    let text = files["db-witness-0"].replace("0.0.0.0", "127.0.0.1");
+    let config = format!("{here}/witness.toml");
+    let text = text.replace("/etc/flotilla", &here).replace("/var/lib/flotilla", &here);
+    std::fs::write(&config, text).unwrap();
+    let witness = Process::start(&["witness", "--config", &config], &dir.path().join("log"));
+    eventually("the witness is up", || {
+        let log = witness.output();
+        if log.contains("witness is up") { Ok(()) } else { Err(log) }
+    });
+}

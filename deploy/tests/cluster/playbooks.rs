@@ -42,6 +42,12 @@ fn an_archiver_and_an_exporter_outlive_an_upgrade_and_a_new_ca() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_deployed_witness_lets_the_home_move_by_itself() {
+    run(&["deploy", "witness"]);
+}
+
+#[test]
 fn rendering_reports_changes_and_invalid_files_in_json() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("site").display().to_string();

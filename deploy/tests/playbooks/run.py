@@ -21,7 +21,7 @@ from load import Client, Refused, Writer, missing
 from machines import CONTROL_ADDRESS, REPOSITORY, Network, isolate, run, wait_for
 
 PLAYBOOKS = "/usr/share/flotilla/ansible"
-ROLES = ("pd", "node", "syncer")
+ROLES = ("witness", "pd", "node", "syncer")
 BINARY = "/usr/local/bin/flotilla"
 ARCHIVE = "/srv/archives/paris"
 FOLLOWERS = ("flotilla-archiver@main", "flotilla-exporter@all")
@@ -189,6 +189,27 @@ class Scenario:
         client = self.client("tokyo-1")
         assert (client.call("SELECT", "jobs"), client.call("GET", "job")) == ("OK", "queued")
         self.start_writing("tokyo")
+
+    def witness(self) -> None:
+        """A witness joins, and lets the home move by itself. Must be the last phase."""
+        site = (REPOSITORY / "deploy/examples/witness-site.toml").read_text()
+        self.boot_hosts(site)
+        self.edit(lambda text: text + site)
+        before = self.processes()
+        self.play_twice("deploy.yml")
+        restarted = self.restarted_since(before)
+        assert restarted == {("paris-1", "pd"), ("virginia-1", "pd"), ("london-1", "witness")}
+        self.check_writes()
+        self.flotilla("namespace", "home", "default", "paris", "--auto")
+        self.rotate()
+        self.edit(lambda text: text + "ports.witness_http = 7702\n")
+        before = self.processes()
+        self.play("deploy.yml")
+        assert self.restarted_since(before) == {("london-1", "witness")}
+        assert succeeds(self.client("paris-3"), "INCR", "writes")
+        for name in ("paris-1", "paris-2", "paris-3"):
+            self.hosts[name].run("ip", "link", "set", "eth0", "down")
+        wait_for("virginia is the home", lambda: succeeds(self.client("virginia-3"), "INCR", "a"))
 
     def upgrade(self) -> None:
         """The new release is the same program with some bytes appended."""

@@ -13,13 +13,17 @@ pub const DIR_DEFAULT: &str = "/var/lib/flotilla";
 pub const CERTIFICATE_DAYS_DEFAULT: u32 = 365;
 /// The roles that a host can have, in the order in which an upgrade restarts them.
 pub const ROLES: [Role; 3] = [Role::Pd, Role::Node, Role::Syncer];
+/// The role of a host that runs a witness, and the name of that process' files.
+pub const WITNESS_ROLE: &str = "witness";
 
 /// The `[deploy]` and `[[host]]` tables.
 #[derive(Debug, Clone, PartialEq, Default)]
 #[non_exhaustive]
 pub struct Hosts {
-    /// All machines, in the order of the file.
+    /// The machines of all clusters, in the order of the file.
     pub all: Vec<Host>,
+    /// The machines that run a witness. Each has its id as `cluster`, and no `processes`.
+    pub witnesses: Vec<Host>,
     /// The file with the password of the user `default`.
     pub password_file: Option<LocalFile>,
     /// Validity of newly issued process certificates.
@@ -112,6 +116,10 @@ pub struct Ports {
     pub link: u16,
     /// A syncer's HTTP port.
     pub syncer_http: u16,
+    /// A witness' RPC port.
+    pub witness_rpc: u16,
+    /// A witness' HTTP port.
+    pub witness_http: u16,
 }
 
 impl Default for Ports {
@@ -127,6 +135,8 @@ impl Default for Ports {
             syncer_rpc: 7600,
             link: 7601,
             syncer_http: 7602,
+            witness_rpc: 7700,
+            witness_http: 7701,
         }
     }
 }
@@ -150,19 +160,21 @@ impl Ports {
         }
     }
 
-    /// Each port with its key in the file and the role that binds it.
-    pub(super) fn keyed(&mut self) -> [(&'static str, Role, &mut u16); 10] {
+    /// Each port with its key in the file and the role that binds it; `None` for a witness.
+    pub(super) fn keyed(&mut self) -> [(&'static str, Option<Role>, &mut u16); 12] {
         [
-            ("resp", Role::Node, &mut self.resp),
-            ("cluster_resp", Role::Node, &mut self.cluster_resp),
-            ("replica", Role::Node, &mut self.replica),
-            ("node_rpc", Role::Node, &mut self.node_rpc),
-            ("node_http", Role::Node, &mut self.node_http),
-            ("pd_rpc", Role::Pd, &mut self.pd_rpc),
-            ("pd_http", Role::Pd, &mut self.pd_http),
-            ("syncer_rpc", Role::Syncer, &mut self.syncer_rpc),
-            ("link", Role::Syncer, &mut self.link),
-            ("syncer_http", Role::Syncer, &mut self.syncer_http),
+            ("resp", Some(Role::Node), &mut self.resp),
+            ("cluster_resp", Some(Role::Node), &mut self.cluster_resp),
+            ("replica", Some(Role::Node), &mut self.replica),
+            ("node_rpc", Some(Role::Node), &mut self.node_rpc),
+            ("node_http", Some(Role::Node), &mut self.node_http),
+            ("pd_rpc", Some(Role::Pd), &mut self.pd_rpc),
+            ("pd_http", Some(Role::Pd), &mut self.pd_http),
+            ("syncer_rpc", Some(Role::Syncer), &mut self.syncer_rpc),
+            ("link", Some(Role::Syncer), &mut self.link),
+            ("syncer_http", Some(Role::Syncer), &mut self.syncer_http),
+            ("witness_rpc", None, &mut self.witness_rpc),
+            ("witness_http", None, &mut self.witness_http),
         ]
     }
 }

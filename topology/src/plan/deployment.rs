@@ -2,6 +2,7 @@
 
 use super::Topology;
 use crate::file::deployment::Hosts;
+use crate::file::witness::Witness;
 use crate::file::{Problem, Problems, validate};
 
 /// A validated topology file with hosts.
@@ -12,6 +13,8 @@ pub struct Deployment {
     pub topology: Topology,
     /// The machines and what they share.
     pub hosts: Hosts,
+    /// The witnesses. An address that the file leaves out is that of the host.
+    pub witnesses: Vec<Witness>,
 }
 
 impl Deployment {
@@ -21,7 +24,8 @@ impl Deployment {
     /// Everything that is wrong, each with its line and remedy.
     pub fn parse(text: &str) -> Result<Deployment, Problems> {
         let topology = Topology::parse(text)?;
-        let hosts = validate::read(text, &mut Vec::new()).map_err(Problems::one)?.hosts;
+        let validate::Draft { hosts, witnesses, .. } =
+            validate::read(text, &mut Vec::new()).map_err(Problems::one)?;
         if hosts.all.is_empty() {
             return Err(Problems::one(Problem {
                 line: 1,
@@ -30,6 +34,6 @@ impl Deployment {
                     .to_owned(),
             }));
         }
-        Ok(Deployment { topology, hosts })
+        Ok(Deployment { topology, hosts, witnesses })
     }
 }

@@ -4,12 +4,14 @@
 //! reason recorded. PD, the demo and `flotilla topology check` work with it.
 //!
 //! Invariants of a [`Topology`]:
-//! * names and ids are unique, every datacenter has its cluster and every pair its round trip time;
+//! * names and ids are unique, every datacenter has a cluster or a witness, and every pair its
+//!   round trip time;
 //! * every cluster is linked to every other, in both directions;
 //! * the mode matches the shape of the clusters, and the plan meets every requirement in `[wants]`.
 
 mod deployment;
 mod select;
+mod setups;
 
 mod latency;
 
@@ -21,6 +23,7 @@ mod witnesses;
 pub use deployment::Deployment;
 
 pub use latency::{Distances, LOCAL_RTT_MS, Range, SHIP_MS, SYNC_MS};
+pub use setups::{Setup, SetupKind};
 pub use survival::{ClusterFate, Fate, Loss, Outcome, Report};
 
 use crate::api::PeerCluster;

@@ -182,7 +182,7 @@ fn weigh(file: &TopologyFile, distances: &Distances) -> (Mode, String) {
 }
 
 /// The clusters of a mode over all datacenters.
-fn clusters(file: &TopologyFile, mode: Mode) -> Vec<Cluster> {
+pub(super) fn clusters(file: &TopologyFile, mode: Mode) -> Vec<Cluster> {
     let cluster = |id: u8, name: &str, datacenters: Vec<String>| Cluster {
         id: ClusterId(id),
         name: name.to_owned(),

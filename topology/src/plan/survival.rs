@@ -214,6 +214,11 @@ fn summary(
     ] {
         parts.extend(named(fate).iter().map(|name| format!("{name} {text}")));
     }
+    // A datacenter without a cluster is that of a witness.
+    if matches!(loss, Loss::Datacenter(it) if clusters.iter().all(|c| !c.datacenters.contains(it)))
+    {
+        parts.push("the witness is gone".to_owned());
+    }
     if let Loss::Link(a, b) = loss {
         let held = |place: &String| -> BTreeSet<&str> {
             clusters
@@ -222,7 +227,9 @@ fn summary(
                 .map(|c| c.name.as_str())
                 .collect()
         };
-        if held(a).intersection(&held(b)).next().is_none() {
+        if held(a).is_empty() || held(b).is_empty() {
+            parts.push("votes across it are lost".to_owned());
+        } else if held(a).intersection(&held(b)).next().is_none() {
             parts.push("replication across it pauses and lag grows until it heals".to_owned());
         }
     }

@@ -4,6 +4,18 @@
 {{ .root.Release.Name }}-{{ .role }}
 {{- end }}
 
+{{/* The number of pods. A release runs either one witness or a cluster. */}}
+{{- define "flotilla.replicas" -}}
+{{- if (.root.Values.witness).enabled }}{{ ternary 1 0 (eq .role "witness") }}
+{{- else if ne .role "witness" }}{{ int (get .root.Values .role).replicas }}
+{{- else }}0{{ end }}
+{{- end }}
+
+{{/* The label `cluster` of the metrics. Takes the root. */}}
+{{- define "flotilla.cluster" -}}
+{{ if (.Values.witness).enabled }}{{ .Values.witness.name }}{{ else }}{{ .Values.cluster.name }}{{ end }}
+{{- end }}
+
 {{- define "flotilla.selector" -}}
 app.kubernetes.io/name: flotilla
 app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
@@ -28,10 +40,17 @@ app.kubernetes.io/component: {{ .role }}
   {{- $_ := set $advertise (snakecase $name) (printf "%s:%d" $host (int $port)) }}
 {{- end }}
 {{- $own := printf "/etc/flotilla/tls/%s-%s" .role $pod }}
+{{- if eq .role "witness" }}
+  {{- $own = print "/etc/flotilla/tls/pd-" $values.name }}
+{{- end }}
 {{- $tls := dict "ca" "/etc/flotilla/tls/ca.pem" "cert" (print $own ".pem") "key" (print $own ".key") }}
 {{- /* The volume's root may hold lost+found, and a data directory must start empty. */}}
 {{- $config := dict "name" $pod "cluster" (int $all.cluster.id) "dir" "/var/lib/flotilla/data" "listen" $listen "tls" $tls }}
-{{- if eq .role "pd" }}
+{{- if eq .role "witness" }}
+  {{- $config = omit $config "cluster" }}
+  {{- $_ := set $config "id" (int $values.id) }}
+  {{- $_ := set $config "name" (toString $values.name) }}
+{{- else if eq .role "pd" }}
   {{- $_ := set $config "cluster_name" (toString $all.cluster.name) }}
   {{- $_ := set $config "advertise" $advertise.rpc }}
   {{- $bootstrap := dict "colocated" (eq (int $values.bootstrap.partitions) 1) }}

@@ -2,6 +2,14 @@
 {{- if or (lt (int .cluster.id) 1) (gt (int .cluster.id) 255) }}
 {{- fail "cluster.id must be 1 to 255" }}
 {{- end }}
+{{- if (.witness).enabled }}
+{{- if or (lt (int .witness.id) 1) (gt (int .witness.id) 255) }}
+{{- fail "witness.id must be 1 to 255" }}
+{{- end }}
+{{- if or .archivers .exporters (.tools).enabled .topology }}
+{{- fail "a witness is a release of its own, without topology, archivers, exporters or tools" }}
+{{- end }}
+{{- end }}
 {{- if lt (int .pd.replicas) 1 }}
 {{- fail "pd.replicas must be at least 1" }}
 {{- end }}

@@ -1,6 +1,6 @@
-{{- range $role := list "pd" "node" "syncer" }}
+{{- range $role := list "pd" "node" "syncer" "witness" }}
 {{- $of := dict "root" $ "role" $role }}
-{{- with int (get $.Values $role).replicas }}
+{{- with int (include "flotilla.replicas" $of) }}
 ---
 apiVersion: v1
 kind: ConfigMap

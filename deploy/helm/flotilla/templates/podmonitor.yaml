@@ -15,7 +15,7 @@ spec:
       # The alert rules need `job` and `cluster`.
       relabelings:
         - {targetLabel: job, replacement: flotilla}
-        - {targetLabel: cluster, replacement: {{ quote .Values.cluster.name }}}
+        - {targetLabel: cluster, replacement: {{ include "flotilla.cluster" . | quote }}}
         - {targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
         - {targetLabel: process, sourceLabels: [__meta_kubernetes_pod_container_name]}
 {{- end }}

@@ -1,4 +1,5 @@
 {{- $nodes := dict "root" $ "role" "node" }}
+{{- if not (.Values.witness).enabled }}
 # The plain port of any ready node.
 apiVersion: v1
 kind: Service
@@ -15,11 +16,13 @@ spec:
     {{- with .Values.node.ports.api }}
     - {name: api, port: {{ int . }}}
     {{- end }}
-{{- range $role := list "pd" "node" "syncer" }}
+{{- end }}
+{{- range $role := list "pd" "node" "syncer" "witness" }}
 {{- $of := dict "root" $ "role" $role }}
 {{- $values := get $.Values $role }}
 {{- $name := include "flotilla.name" $of }}
-{{- if int $values.replicas }}
+{{- $replicas := int (include "flotilla.replicas" $of) }}
+{{- if $replicas }}
 ---
 # A DNS name for each pod. Pods must find each other before they can become ready.
 apiVersion: v1
@@ -35,8 +38,8 @@ spec:
     - {name: rpc, port: {{ int $values.ports.rpc }}}
     - {name: http, port: {{ int $values.ports.http }}}
 {{- end }}
-{{- if ($values.external).type }}
-{{- range $ordinal := until (int $values.replicas) }}
+{{- if and $replicas ($values.external).type }}
+{{- range $ordinal := until $replicas }}
 ---
 # Other clusters dial each pod by itself.
 apiVersion: v1
@@ -51,7 +54,7 @@ spec:
   selector:
     statefulset.kubernetes.io/pod-name: {{ $name }}-{{ $ordinal }}
   ports:
-    {{- if eq $role "pd" }}
+    {{- if ne $role "syncer" }}
     - {name: rpc, port: {{ int $values.ports.rpc }}}
     {{- else }}
     - {name: link, port: {{ int $values.ports.link }}, protocol: UDP}

@@ -1,8 +1,9 @@
-{{- range $role := list "pd" "node" "syncer" }}
+{{- range $role := list "pd" "node" "syncer" "witness" }}
 {{- $of := dict "root" $ "role" $role }}
 {{- $values := get $.Values $role }}
 {{- $name := include "flotilla.name" $of }}
-{{- if int $values.replicas }}
+{{- $replicas := int (include "flotilla.replicas" $of) }}
+{{- if $replicas }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -11,7 +12,7 @@ metadata:
   labels: {{- include "flotilla.selector" $of | nindent 4 }}
 spec:
   serviceName: {{ $name }}
-  replicas: {{ int $values.replicas }}
+  replicas: {{ $replicas }}
   # No node is ready before a majority runs. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   minReadySeconds: 10
@@ -28,7 +29,7 @@ spec:
         {{- else if eq $role "syncer" }}
         checksum/addresses: {{ toJson $values.external.addresses | sha256sum | quote }}
         {{- end }}
-        flotilla/cluster: {{ quote $.Values.cluster.name }}
+        flotilla/cluster: {{ include "flotilla.cluster" $ | quote }}
         prometheus.io/scrape: "true"
         prometheus.io/port: {{ int $values.ports.http | quote }}
     spec:
@@ -66,7 +67,7 @@ spec:
             failureThreshold: 6
           readinessProbe:
             # A syncer is not ready while a peer is down, which must not block its update.
-            httpGet: {path: {{ $values.readinessPath | default (get (dict "node" "/serving" "pd" "/ready" "syncer" "/health") $role) | quote }}, port: http}
+            httpGet: {path: {{ $values.readinessPath | default (get (dict "node" "/serving" "pd" "/ready" "syncer" "/health" "witness" "/ready") $role) | quote }}, port: http}
             periodSeconds: 2
             timeoutSeconds: 2
           volumeMounts:

@@ -123,7 +123,8 @@ fn detect(file: &Path, text: &str) -> Result<Kind, String> {
     }
     let table = flotilla_base::config::read_toml(file).map_err(|error| error.to_string())?;
     kind_of(&table).ok_or_else(|| {
-        "its keys are not those of a node, PD, syncer, witness or topology file: pass --kind".to_owned()
+        "its keys are not those of a node, PD, syncer, witness or topology file: pass --kind"
+            .to_owned()
     })
 }
 

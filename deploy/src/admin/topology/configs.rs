@@ -13,7 +13,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Where a host keeps its configuration and certificates.
-const ETC: &str = "/etc/flotilla";
+pub const ETC: &str = "/etc/flotilla";
 /// The first line of generated files that can have comments.
 pub const HEADER: &str =
     "# Written by `flotilla topology render`. Edit the topology file instead.\n";
@@ -41,8 +41,8 @@ pub fn text(deployment: &Deployment, host: &Host, process: &Process) -> anyhow::
 }
 
 /// A drop-in for the process's systemd unit, which by itself may write only below the default.
-pub fn drop_in(host: &Host, role: Role) -> Option<String> {
-    let dir = format!("{}/{}", host.dir, role.as_str());
+pub fn drop_in(host: &Host, role: &str) -> Option<String> {
+    let dir = format!("{}/{role}", host.dir);
     (host.dir != DIR_DEFAULT).then(|| {
         format!("{HEADER}[Unit]\nRequiresMountsFor={dir}\n\n[Service]\nReadWritePaths={dir}\n")
     })

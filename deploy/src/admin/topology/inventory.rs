@@ -1,5 +1,6 @@
 //! The files that list a deployment for other tools: Ansible, Prometheus and the command line.
 
+use super::witnesses::hosted;
 use flotilla_topology::file::Cluster;
 use flotilla_topology::file::deployment::{Host, Process, with_port};
 use flotilla_topology::ids::{ClusterId, Role};
@@ -23,30 +24,40 @@ pub fn ansible(deployment: &Deployment) -> Value {
     for cluster in clusters {
         let group = format!("cluster_{}", cluster.name.replace(['.', '-'], "_"));
         for host in deployment.hosts.all.iter().filter(|host| host.cluster == cluster.id) {
-            groups["flotilla"]["hosts"][&host.name] = variables(cluster, host);
+            let processes = host.processes.iter().map(|&Process { role, .. }| {
+                (role.as_str(), host.ports.http(role), host.ports.rpc(role))
+            });
+            groups["flotilla"]["hosts"][&host.name] = variables(&cluster.name, host, processes);
             groups[&group]["hosts"][&host.name] = json!({});
         }
+    }
+    for witness in hosted(deployment) {
+        groups["flotilla"]["hosts"][&witness.host.name] = witness.variables();
     }
     let names: Vec<&String> = clusters.iter().map(|cluster| &cluster.name).collect();
     let shared = json!({ "ansible_pipelining": true, "flotilla_clusters": names });
     json!({ "all": { "vars": shared, "children": groups } })
 }
 
-fn variables(cluster: &Cluster, host: &Host) -> Value {
+/// The variables of a host, given the role, HTTP port and RPC port of each of its processes.
+pub fn variables(
+    cluster: &str,
+    host: &Host,
+    processes: impl IntoIterator<Item = (&'static str, u16, u16)>,
+) -> Value {
     let local = match host.listen.parse::<IpAddr>() {
         Ok(IpAddr::V4(ip)) if ip.is_unspecified() => "127.0.0.1",
         Ok(IpAddr::V6(ip)) if ip.is_unspecified() => "::1",
         _ => &host.listen,
     };
-    let process = |&Process { role, .. }: &Process| {
-        let (http, rpc) = (host.ports.http(role), host.ports.rpc(role));
-        (role.as_str().to_owned(), json!({ "address": local, "http": http, "rpc": rpc }))
+    let process = |(role, http, rpc): (&str, u16, u16)| {
+        (role.to_owned(), json!({ "address": local, "http": http, "rpc": rpc }))
     };
     let mut variables = json!({
         "ansible_host": host.ssh_host,
-        "flotilla_cluster": cluster.name,
+        "flotilla_cluster": cluster,
         "flotilla_dir": host.dir,
-        "flotilla_processes": host.processes.iter().map(process).collect::<Map<_, _>>(),
+        "flotilla_processes": processes.into_iter().map(process).collect::<Map<_, _>>(),
     });
     if let Some(user) = &host.ssh_user {
         variables["ansible_user"] = json!(user);
@@ -62,20 +73,26 @@ pub fn prometheus(deployment: &Deployment) -> Value {
     let mut targets = Vec::new();
     for cluster in &deployment.topology.clusters {
         for host in deployment.hosts.all.iter().filter(|host| host.cluster == cluster.id) {
-            targets.extend(host.processes.iter().map(|process| {
-                json!({
-                    "targets": [with_port(&host.address, host.ports.http(process.role))],
-                    "labels": {
-                        "cluster": cluster.name,
-                        "datacenter": host.datacenter,
-                        "host": host.name,
-                        "process": process.role.as_str(),
-                    },
-                })
+            targets.extend(host.processes.iter().map(|&Process { role, .. }| {
+                target(&cluster.name, host, role.as_str(), host.ports.http(role))
             }));
         }
     }
+    targets.extend(hosted(deployment).map(|witness| witness.target()));
     Value::Array(targets)
+}
+
+/// The scrape target of one process.
+pub fn target(cluster: &str, host: &Host, role: &str, port: u16) -> Value {
+    json!({
+        "targets": [with_port(&host.address, port)],
+        "labels": {
+            "cluster": cluster,
+            "datacenter": host.datacenter,
+            "host": host.name,
+            "process": role,
+        },
+    })
 }
 
 /// The state file, through which the command line finds every cluster.

@@ -10,7 +10,7 @@
 
 use super::certificates::{Certificates, Step};
 use super::site::{Files, Site, json_file};
-use super::{configs, inventory};
+use super::{configs, inventory, witnesses};
 use crate::exit::Exit;
 use clap::Args;
 use flotilla_node::config::password_from_file;
@@ -72,11 +72,8 @@ pub fn run(args: &RenderArgs) -> anyhow::Result<ExitCode> {
     let report = match render(args)? {
         Ok(report) => report,
         Err(problems) => {
-            return super::report(
-                &Check { ok: false, problems, plan: None },
-                &args.file,
-                args.json,
-            );
+            let check = Check { ok: false, problems, plan: None };
+            return super::report(&check, None, &args.file, args.json);
         }
     };
     if args.json {
@@ -192,7 +189,11 @@ fn generated(deployment: &Deployment) -> anyhow::Result<Files> {
         ("prometheus-targets.json".to_owned(), json_file(&inventory::prometheus(deployment))?),
         ("clusters.json".to_owned(), json_file(&inventory::state(deployment))?),
     ]);
-    let topology = format!("{}{}", configs::HEADER, deployment.topology.file.to_toml());
+    let mut topology = format!("{}{}", configs::HEADER, deployment.topology.file.to_toml());
+    topology.extend(deployment.witnesses.iter().map(|witness| witness.to_toml()));
+    for witness in witnesses::hosted(deployment) {
+        files.extend(witness.files()?);
+    }
     for host in &deployment.hosts.all {
         let mut add = |name: String, text: String| {
             files.insert(format!("hosts/{}/{name}", host.name), text.into_bytes());
@@ -200,7 +201,7 @@ fn generated(deployment: &Deployment) -> anyhow::Result<Files> {
         for process in &host.processes {
             let role = process.role.as_str();
             add(format!("{role}.toml"), configs::text(deployment, host, process)?);
-            if let Some(text) = configs::drop_in(host, process.role) {
+            if let Some(text) = configs::drop_in(host, role) {
                 add(format!("{role}.conf"), text);
             }
         }
@@ -225,6 +226,10 @@ fn certificate_files(deployment: &Deployment) -> (BTreeMap<String, Identity>, Ve
             let identity = Identity { cluster: host.cluster, role, name: host.name.clone() };
             identities.insert(format!("hosts/{}/{}.pem", host.name, role.as_str()), identity);
         }
+    }
+    for witness in witnesses::hosted(deployment) {
+        bundles.push(witness.path("ca.pem"));
+        identities.insert(witness.path("witness.pem"), witness.identity());
     }
     (identities, bundles)
 }

@@ -1,5 +1,6 @@
 use super::render::{RenderArgs, Report, render};
 use crate::admin::state::StateFile;
+use crate::serve::witness::WitnessConfig;
 use flotilla_net::tls::Tls;
 use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_node::config::{Config, password_from_file};
@@ -105,6 +106,30 @@ fn two_regions_get_files_that_their_servers_and_tools_accept() {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600, "{path:?}");
         assert_eq!(text.contains(&ca_key), path.ends_with("authority/ca.key"), "{path:?}");
     }
+}
+
+#[test]
+fn a_witness_gets_its_files_and_only_the_topology_changes_on_other_hosts() {
+    let folder = Folder::with(TWO_REGIONS);
+    folder.render("");
+    let site = include_str!("../../../examples/witness-site.toml");
+    folder.write("topology.toml", &format!("{TWO_REGIONS}{site}dir = \"/srv/flotilla\""));
+    let written = folder.render("").written;
+    let of_hosts: Vec<&str> = written.iter().filter_map(|it| it.strip_prefix("hosts/")).collect();
+    let own = ["ca.pem", "witness.conf", "witness.pem", "witness.toml"]
+        .map(|it| format!("london-1/{it}"));
+    assert_eq!(of_hosts[..4], own);
+    assert_eq!(of_hosts[4..], ["paris-1/topology.toml", "virginia-1/topology.toml"]);
+
+    let config = WitnessConfig::load(&folder.path("hosts/london-1/witness.toml")).unwrap();
+    let pem = folder.read("hosts/london-1/witness.pem");
+    let tls = Tls::from_pem(&folder.credentials().0, &pem, &pem).unwrap();
+    assert_eq!(*tls.identity(), config.identity());
+    let topology = folder.read("hosts/paris-1/topology.toml");
+    assert_eq!(Topology::parse_with_witnesses(&topology).unwrap().1[0].rpc, config.listen.rpc);
+    assert_eq!(folder.json("prometheus-targets.json")[10]["targets"], json!(["10.0.9.11:7701"]));
+    let host = &folder.json("inventory.json")["all"]["children"]["flotilla"]["hosts"]["london-1"];
+    assert_eq!(host["flotilla_processes"]["witness"]["rpc"], 7700);
 }
 
 #[test]

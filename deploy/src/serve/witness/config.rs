@@ -93,12 +93,12 @@ mod tests {
 
     #[test]
     fn the_example_of_a_witness_is_valid_and_each_mistake_is_named() {
-        assert_eq!(load(EXAMPLE).unwrap().identity().to_string(), "flotilla://3/pd/london");
+        assert_eq!(load(EXAMPLE).unwrap().identity().to_string(), "flotilla://100/pd/london");
         for (right, wrong, cause) in [
-            ("id = 3", "id = 0", "id (0) must be 1 to 255"),
-            ("id = 3", "cluster = 3", "cluster"),
+            ("id = 100", "id = 0", "id (0) must be 1 to 255"),
+            ("id = 100", "cluster = 100", "cluster"),
             ("\"london\"", "\"lon/don\"", "name (`lon/don`)"),
-            ("127.0.0.1:7701", "10.0.3.11:7700", "must differ"),
+            ("127.0.0.1:7701", "10.0.9.11:7700", "must differ"),
             ("127.0.0.1:7701", "127.0.0.1:x", "listen.http"),
         ] {
             let error = load(&EXAMPLE.replace(right, wrong)).unwrap_err();

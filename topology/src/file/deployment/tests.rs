@@ -15,7 +15,7 @@ fn cluster_addresses_follow_from_the_hosts() {
         .replace("\"10.0.1.12\"", "\"10.0.1.12\"\npublic_address = \"2001:db8::1\"")
         .replace("\"10.0.1.11\"", "\"pd.example.com\"\nports.pd_rpc = 8400")
         .replace("id = 2", "id = 2\nsyncers = [\"nat.example.com:9000\"]");
-    let Deployment { topology, hosts } = parsed(&text);
+    let Deployment { topology, hosts, .. } = parsed(&text);
     assert_eq!(topology.clusters[0].pd, ["pd.example.com:8400"]);
     assert_eq!(topology.clusters[0].syncers, ["[2001:db8::1]:7601"]);
     assert_eq!(topology.clusters[1].syncers, ["nat.example.com:9000"]);

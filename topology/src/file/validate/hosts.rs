@@ -6,8 +6,9 @@ use super::super::deployment::{
     ROLES, with_port,
 };
 use super::super::raw::{At, RawFile, RawHost};
-use super::{Checker, settings};
-use crate::ids::Role;
+use super::super::witness::Witness;
+use super::{Checker, settings, witness_hosts};
+use crate::ids::{ClusterId, Role};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use toml::Spanned;
@@ -33,6 +34,7 @@ pub(super) fn hosts(
     checker: &mut Checker<'_>,
     raw: &RawFile,
     clusters: &mut [At<Cluster>],
+    witnesses: &mut [At<Witness>],
     shape_known: bool,
 ) -> Hosts {
     let before = checker.problems.len();
@@ -48,6 +50,7 @@ pub(super) fn hosts(
     let days = checker.number("certificate_days", days, (1, CERTIFICATE_DAYS_MAX));
     let mut hosts = Hosts {
         all: Vec::new(),
+        witnesses: Vec::new(),
         password_file: deploy.password_file.as_ref().map(|path| checker.local_file(path)),
         certificate_days: days.map_or(CERTIFICATE_DAYS_DEFAULT, u32::from),
     };
@@ -69,25 +72,65 @@ pub(super) fn hosts(
         return hosts;
     }
     let known: &[At<Cluster>] = if shape_known { clusters } else { &[] };
-    let checked = raw.hosts.iter().filter_map(|table| host(checker, raw, known, &defaults, table));
-    hosts.all = checked.collect();
-    distinct(checker, &hosts.all);
+    for table in &raw.hosts {
+        if witness_hosts::is_for_witness(raw, table.get_ref()) {
+            hosts.witnesses.extend(witness_host(checker, raw, witnesses, &defaults, table));
+        } else {
+            hosts.all.extend(cluster_host(checker, raw, known, &defaults, table));
+        }
+    }
+    distinct(checker, hosts.all.iter().chain(&hosts.witnesses));
     // A cluster is not reported as lacking a host that is only invalid.
     if shape_known && checker.problems.len() == before {
         for cluster in clusters {
             staffed(checker, &hosts, cluster, raw.clusters.len() > 1);
             derive_addresses(&hosts, &mut cluster.value);
         }
+        for witness in witnesses {
+            witness_hosts::derive_address(checker, &hosts.witnesses, witness);
+        }
     }
     hosts
 }
 
-fn host(
+fn cluster_host(
     checker: &mut Checker<'_>,
     raw: &RawFile,
     clusters: &[At<Cluster>],
     defaults: &Defaults,
     table: &Spanned<RawHost>,
+) -> Option<Host> {
+    let At { line, value } = checker.lines.locate(table);
+    let roles = roles(checker, value);
+    let machine =
+        machine(checker, defaults, table, |role| role.is_some_and(|it| roles.contains(&it)));
+    checker.settings("host.", line, &value.settings);
+    let (index, datacenter) = place(checker, line, value, clusters)?;
+    let layers = [&raw.settings, &raw.clusters[index].get_ref().settings, &value.settings];
+    let process = |role| Process { role, settings: settings::merged(&layers, role) };
+    let processes = roles.into_iter().map(process).collect();
+    Some(Host { cluster: clusters[index].value.id, datacenter, processes, ..machine? })
+}
+
+fn witness_host(
+    checker: &mut Checker<'_>,
+    raw: &RawFile,
+    witnesses: &[At<Witness>],
+    defaults: &Defaults,
+    table: &Spanned<RawHost>,
+) -> Option<Host> {
+    let machine = machine(checker, defaults, table, |role| role.is_none());
+    let host = checker.lines.locate(table);
+    let Witness { id, datacenter, .. } = witness_hosts::witness_of(checker, raw, witnesses, &host)?;
+    Some(Host { cluster: *id, datacenter: datacenter.clone(), files: Vec::new(), ..machine? })
+}
+
+/// A host without its cluster, datacenter and processes. `binds` selects its ports by their role.
+fn machine(
+    checker: &mut Checker<'_>,
+    defaults: &Defaults,
+    table: &Spanned<RawHost>,
+    binds: impl Fn(Option<Role>) -> bool,
 ) -> Option<Host> {
     let At { line, value } = checker.lines.locate(table);
     let name = name(checker, line, value);
@@ -102,23 +145,18 @@ fn host(
     let ssh_port = checker.number("ssh_port", value.ssh_port.as_ref(), (1, u16::MAX));
     let dir = checker.dir(value.dir.as_ref());
     let files = checker.files(defaults.files.clone(), &value.files);
-    let roles = roles(checker, value);
     let ports = checker.ports(defaults.ports, &value.ports);
-    distinct_ports(checker, line, ports, &roles);
-    checker.settings("host.", line, &value.settings);
-    let (index, datacenter) = place(checker, line, value, clusters)?;
+    distinct_ports(checker, line, ports, binds);
 
     let address = address?;
     let public_address = public_address.unwrap_or_else(|| address.clone());
     // A machine often resolves its own name to loopback, so a name cannot be bound.
     let bindable = if address.parse::<IpAddr>().is_ok() { address.as_str() } else { "0.0.0.0" };
-    let layers = [&raw.settings, &raw.clusters[index].get_ref().settings, &value.settings];
-    let process = |role| Process { role, settings: settings::merged(&layers, role) };
     Some(Host {
         line,
         name: name?,
-        cluster: clusters[index].value.id,
-        datacenter,
+        cluster: ClusterId(0),
+        datacenter: String::new(),
         listen: listen.unwrap_or_else(|| bindable.to_owned()),
         ssh_host: ssh_host.unwrap_or_else(|| public_address.clone()),
         address,
@@ -128,7 +166,7 @@ fn host(
         dir: dir.unwrap_or_else(|| defaults.dir.clone()),
         ports,
         files,
-        processes: roles.into_iter().map(process).collect(),
+        processes: Vec::new(),
     })
 }
 
@@ -150,7 +188,7 @@ fn roles(checker: &mut Checker<'_>, host: &RawHost) -> Vec<Role> {
         if ROLES.iter().any(|role| role.as_str() == value) {
             checker.unique("role", &mut seen, value.as_str(), line);
         } else {
-            let remedy = "use \"node\", \"pd\" or \"syncer\"";
+            let remedy = "use \"node\", \"pd\", \"syncer\" or \"witness\"";
             checker.problem(line, format!("role {value:?} does not exist"), remedy);
         }
     }
@@ -190,11 +228,16 @@ fn place(
     None
 }
 
-fn distinct_ports(checker: &mut Checker<'_>, line: usize, mut ports: Ports, roles: &[Role]) {
+fn distinct_ports(
+    checker: &mut Checker<'_>,
+    line: usize,
+    mut ports: Ports,
+    binds: impl Fn(Option<Role>) -> bool,
+) {
     let mut seen = BTreeMap::new();
     for (key, role, port) in ports.keyed() {
         let is_tcp = key != "link";
-        if roles.contains(&role)
+        if binds(role)
             && let Some(other) = seen.insert((*port, is_tcp), key)
         {
             let message = format!("the ports {other} and {key} are both {port}");
@@ -204,7 +247,7 @@ fn distinct_ports(checker: &mut Checker<'_>, line: usize, mut ports: Ports, role
 }
 
 /// A machine has one set of units and files, so it can be only one host.
-fn distinct(checker: &mut Checker<'_>, hosts: &[Host]) {
+fn distinct<'a>(checker: &mut Checker<'_>, hosts: impl Iterator<Item = &'a Host>) {
     let (mut names, mut addresses, mut logins) =
         (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for host in hosts {

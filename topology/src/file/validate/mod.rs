@@ -9,6 +9,7 @@ mod links;
 mod places;
 mod settings;
 pub(crate) mod wants;
+mod witness_hosts;
 mod witnesses;
 
 use super::deployment::Hosts;
@@ -56,10 +57,10 @@ fn draft(raw: &RawFile, lines: &Lines, problems: &mut Vec<Problem>) -> Draft {
     let rtts = places::rtts(&mut checker, raw, &datacenters);
     let times_known = checker.problems.len() == checker.aside;
 
-    let witnesses = witnesses::witnesses(&mut checker, raw, &datacenters, &clusters);
+    let mut witnesses = witnesses::witnesses(&mut checker, raw, &datacenters, &clusters);
     let links = links::links(&mut checker, raw, &clusters);
     let (wants, want_lines) = wants::wants(&mut checker, raw, &regions, &datacenters);
-    let hosts = hosts::hosts(&mut checker, raw, &mut clusters, shape_known);
+    let hosts = hosts::hosts(&mut checker, raw, &mut clusters, &mut witnesses, shape_known);
     let file = TopologyFile {
         mode,
         regions: regions.into_iter().map(|region| region.value).collect(),

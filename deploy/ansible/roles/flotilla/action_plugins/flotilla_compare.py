@@ -24,7 +24,7 @@ from typing import Any
 from ansible.errors import AnsibleActionFail
 from ansible.plugins.action import ActionBase
 
-ROLES = ("pd", "node", "syncer")
+ROLES = ("witness", "pd", "node", "syncer")
 ETC = "/etc/flotilla"
 BINARY = "/usr/local/bin/flotilla"
 BUNDLE = f"{ETC}/ca.pem"
@@ -47,7 +47,7 @@ def drop_in_of(role: str) -> str:
 def identity(config: str) -> dict[str, str]:
     """The settings of a rendered file that tie a process to its stored data."""
     top = re.split(r"^\[", config, maxsplit=1, flags=re.MULTILINE)[0]
-    found = dict(re.findall(r'^(name|cluster|dir) = "?([^"\n]*)"?$', top, re.MULTILINE))
+    found = dict(re.findall(r'^(name|cluster|id|dir) = "?([^"\n]*)"?$', top, re.MULTILINE))
     return {
         **found,
         "store": "etcd" if re.search(r"^\[store\.etcd", config, re.MULTILINE) else "embedded",
@@ -132,6 +132,8 @@ def conflicts(wanted: Wanted, texts: dict[str, str], removing: bool) -> list[str
                 "its PD holds the cluster's only store: keep the role, or stop it, move its data "
                 f"and delete {config_of(role)}"
             )
+        elif role == "witness":
+            found.append(f"it has a witness: stop and disable that, and delete {config_of(role)}")
         elif not removing:
             found.append(f"the topology file no longer lists its {role}: run remove-node.yml")
     return found

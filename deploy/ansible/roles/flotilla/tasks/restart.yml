@@ -1,6 +1,16 @@
 ---
 - name: Ask PD
   ansible.builtin.import_tasks: ok-to-stop.yml
+  when: flotilla_role != 'witness'
+
+# A witness is no member of a cluster. While a cluster is down, an automatic home needs its vote.
+- name: Wait until all clusters are healthy
+  flotilla_command:
+    argv: [status, --wait, "--timeout={{ flotilla_timeout }}s"]
+  when:
+    - flotilla_role == 'witness'
+    - not ansible_check_mode
+    - flotilla_cluster not in (flotilla_allow_downtime | string).split(',')
 
 - name: Install the binary
   ansible.builtin.import_tasks: binary.yml
