@@ -72,3 +72,4 @@ mod tutorial;
 mod two_datacenters;
 mod upgrade;
 mod usage;
+mod witness;
