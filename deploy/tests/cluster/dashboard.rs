@@ -37,6 +37,11 @@ fn the_dashboard_names_each_crisis_and_its_one_remedy() {
 }
 
 #[test]
+fn the_dashboard_shows_the_lease_the_voters_and_whether_a_failover_could_happen() {
+    browse_demo("automatic.js", || Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"]));
+}
+
+#[test]
 #[ignore = "slow: run by make test-extra"]
 fn the_dashboard_shows_three_regions_also_on_a_phone_and_in_dark_mode() {
     browse(

@@ -31,13 +31,13 @@ fn the_commands_of_the_tutorial_print_what_it_shows() {
     let _machine = light();
     let page = std::fs::read_to_string("../docs/start.md").unwrap();
     let steps = steps(&page);
-    for topic in ["GET", "demo-ctl cut", "CONFLICTS", "switchover"] {
+    for topic in ["GET", "demo-ctl cut", "CONFLICTS", "switchover", "kill east"] {
         assert!(steps.iter().any(|(line, _)| line.contains(topic)), "no step has {topic}");
     }
     // What `make demo` starts, but on free ports.
     let makefile = std::fs::read_to_string("../Makefile").unwrap();
-    assert!(page.contains("make demo") && makefile.contains(") demo --load $(DEMO_ARGS)"));
-    let demo = Demo::start_colocated(&["--load"]);
+    assert!(page.contains("make demo DEMO_ARGS=\"--witness ") && makefile.contains(") demo --load $(DEMO_ARGS)"));
+    let demo = Demo::start_colocated(&["--load", "--witness"]);
     let first = demo.cluster("east")["nodes"][0]["resp"].as_str().unwrap().to_owned();
     let offset = first.parse::<std::net::SocketAddr>().unwrap().port() - DEFAULT_PORT;
 

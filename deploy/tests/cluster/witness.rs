@@ -30,7 +30,7 @@ fn the_witness_of_a_demo_serves_its_ports_and_takes_faults() {
         assert!(refused.status.code() == Some(2) && output.contains(cause), "{output}");
     }
 
-    let cuts = || demo.ctl(&["status"]).lines().filter(|it| it.contains(": CUT")).count();
+    let cuts = || demo.ctl(&["status"]).lines().filter(|it| it.contains(", CUT")).count();
     demo.ctl(&["isolate", "east", "--only", "outgoing"]);
     assert_eq!(cuts(), 2);
     demo.ctl(&["isolate", "witness"]);

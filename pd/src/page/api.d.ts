@@ -1,5 +1,5 @@
 // The parts of PD's JSON that the page reads. The Rust types are in `topology/src/api`,
-// `pd/src/web` and `pd/src/history`.
+// `pd/src/web`, `pd/src/history` and `node/failover/src/status.rs`.
 
 export type Level = "ok" | "warn" | "bad";
 
@@ -14,6 +14,27 @@ export interface Overview {
   current: Record<string, Record<string, number | undefined> | undefined>;
   clusters: Cluster[];
   links: Link[];
+  failover: { namespaces: Automatic[] } | null;
+}
+
+export interface Automatic {
+  namespace: string;
+  automatic: boolean;
+  max_loss_ms: number;
+  wait_regions: number;
+  home: string;
+  leased: boolean;
+  alone: boolean;
+  voters: Voter[];
+  standbys: { name: string; obstacle: string | null }[];
+  obstacle: string | null;
+}
+
+export interface Voter {
+  name: string;
+  witness: boolean;
+  reachable: boolean;
+  voting: boolean;
 }
 
 export interface ClusterStake {

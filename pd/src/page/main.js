@@ -2,6 +2,7 @@
 
 import { clusterCards } from "./clusters.js";
 import { byId, draw, make, marked } from "./dom.js";
+import { failoverCards } from "./failover.js";
 import { moment, roughSeconds } from "./format.js";
 import { groupTables } from "./groups.js";
 import { Frame, History } from "./history.js";
@@ -116,6 +117,9 @@ function show() {
   byId("stakes-section").hidden = overview.stakes.length === 0;
   draw(byId("stakes"), stakeCards(overview));
   showProblems(overview);
+  const failover = failoverCards(overview);
+  byId("failover-section").hidden = failover.length === 0;
+  draw(byId("failover"), failover);
   byId("unzoom").hidden = zoom === null;
   draw(byId("unzoom"), [zoom && `${moment(zoom[0])} to ${moment(zoom[1])}: reset zoom`]);
   const resolution = frame.step > 1 && "One point per minute";

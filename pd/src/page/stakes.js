@@ -1,6 +1,7 @@
 // The cards that say what the loss of each region would cost now.
 
 import { make, marked } from "./dom.js";
+import { automatic } from "./failover.js";
 import { count, moment, names, roughSeconds, seconds } from "./format.js";
 
 /** @import { ClusterStake, DatacenterStake, Overview } from "./api.js" */
@@ -8,18 +9,36 @@ import { count, moment, names, roughSeconds, seconds } from "./format.js";
 /** @typedef {{ title: string, answer: string, lines: (string | false)[] }} Card */
 
 /**
+ * What would become of the namespaces whose home a cluster is.
+ * @param {ClusterStake} stake
+ * @param {Overview} overview
+ */
+function homeSentences({ homes, survivor }, overview) {
+  const states = automatic(overview).filter(({ namespace }) => homes.includes(namespace));
+  const ready = states.filter((one) => !one.obstacle).map((one) => one.namespace);
+  const blocked = states.filter((one) => one.obstacle).map((one) => one.namespace);
+  const manual = homes.filter((name) => !ready.includes(name) && !blocked.includes(name));
+  const failover = `\`flotilla failover --to ${survivor ?? "CLUSTER"}\``;
+  // In a crisis the headline names the only remedy.
+  const until = overview.crises.length > 0 ? "" : `: no writes until ${failover}`;
+  return [
+    manual.length > 0 && `Home of ${names(manual)}${until}.`,
+    ready.length > 0 && `Home of ${names(ready)}, which would fail over automatically.`,
+    blocked.length > 0 && `Home of ${names(blocked)}, which could not fail over now.`,
+  ].filter(Boolean).join(" ");
+}
+
+/**
  * @param {ClusterStake} stake
  * @param {Overview} overview
  * @returns {Card}
  */
-function clusterCard(stake, { now_ms: now, rpo_seconds: rpo, crises }) {
-  const { name, survivor, safe_time_ms: safe, lost_seconds: lost, homes, unsynced } = stake;
+function clusterCard(stake, overview) {
+  const { now_ms: now, rpo_seconds: rpo } = overview;
+  const { name, survivor, safe_time_ms: safe, lost_seconds: lost, unsynced } = stake;
   const safeTime = safe === null ? "" : moment(safe / 1000);
   const age = safe === null ? "" : `${roughSeconds((now - safe) / 1000)} ago`;
-  const failover = `\`flotilla failover --to ${survivor ?? "CLUSTER"}\``;
-  // In a crisis the headline names the only remedy.
-  const until = crises.length > 0 ? "" : `: no writes until ${failover}`;
-  const homeLine = homes.length > 0 && `Home of ${names(homes)}${until}.`;
+  const homeLine = homeSentences(stake, overview);
   if (stake.outdated) {
     const lines = ["The other clusters receive none of its writes."];
     return { title: `${name} ${stake.outdated}`, answer: "Its copy is out of date", lines };

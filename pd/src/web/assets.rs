@@ -26,6 +26,7 @@ const FILES: &[(&str, &str)] = files![
     "chart.js",
     "clusters.js",
     "dom.js",
+    "failover.js",
     "format.js",
     "groups.js",
     "history.js",

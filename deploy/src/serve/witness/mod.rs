@@ -7,7 +7,6 @@ pub use config::WitnessConfig;
 use crate::exit::Exit;
 use crate::serve::reload::Reloader;
 use crate::serve::{self, Stop, report};
-use anyhow::Context;
 use clap::Args;
 use flotilla_failover::witness::Witness;
 use flotilla_net::http::{Health, Http, ready_route};
@@ -71,8 +70,7 @@ async fn start(config: &WitnessConfig) -> anyhow::Result<Witness> {
     let address = &config.listen.rpc;
     let listener = TcpListener::bind(address).await;
     let listener = listener.map_err(|error| cannot_listen("listen.rpc", address, &error))?;
-    Witness::start(&config.dir, listener, &tls)
-        .with_context(|| format!("cannot start the witness in {}", config.dir.display()))
+    Ok(Witness::start(&config.dir, listener, &tls).await?)
 }
 
 async fn open_http(

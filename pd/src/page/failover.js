@@ -1,0 +1,74 @@
+// The cards of automatic failover: the lease, the voters, and whether a failover could happen now.
+
+import { badge, fact, make, marked, table } from "./dom.js";
+import { count, names, seconds } from "./format.js";
+
+/** @import { Automatic, Overview, Voter } from "./api.js" */
+
+/**
+ * The namespaces with automatic failover.
+ * @param {Overview} overview
+ */
+export function automatic({ failover }) {
+  return failover?.namespaces.filter((one) => one.automatic) ?? [];
+}
+
+/** @param {Voter} voter */
+function vote({ reachable, voting }) {
+  if (voting) return badge("ok", "votes");
+  return reachable ? badge("warn", "does not vote yet") : badge("bad", "unreachable");
+}
+
+/** @param {Automatic} state */
+function headline({ leased, obstacle }) {
+  if (!leased) return badge("bad", "The home has no lease");
+  return obstacle ? badge("warn", "Could not fail over now") : badge("ok", "Could fail over now");
+}
+
+/** @param {Automatic} state */
+function loss({ wait_regions: waits, alone, max_loss_ms: limit }) {
+  if (waits === 0) return fact("Loss limit", seconds(limit / 1000), "of recent writes");
+  const note = alone ? "the home writes alone now" : `replies wait for ${count(waits, "region")}`;
+  return fact("Loss limit", "none lost", note, alone);
+}
+
+/**
+ * @param {string[]} namespaces
+ * @param {Automatic} state
+ */
+function card(namespaces, state) {
+  const { home, leased, obstacle, standbys, voters } = state;
+  const voting = voters.filter((voter) => voter.voting).length;
+  const needed = Math.floor(voters.length / 2) + 1;
+  const role = (/** @type {Voter} */ { name, witness }) => {
+    if (witness) return "witness";
+    if (name === home) return "home";
+    const standby = standbys.find((one) => one.name === name);
+    if (!standby) return "cluster";
+    return marked(standby.obstacle ? `standby: ${standby.obstacle}` : "standby, could take over");
+  };
+  return make("article", { class: "card" },
+    make("header", {}, make("h3", {}, ...marked(names(namespaces))), headline(state)),
+    obstacle && make("p", { class: "quiet" }, ...marked(`Why not: ${obstacle}.`)),
+    make("dl", { class: "facts" },
+      fact("Home", home),
+      fact("Lease", leased ? "held" : "not held", !leased && "writes may have stopped", !leased),
+      fact("Votes", `${voting} of ${voters.length}`, `${needed} needed`, voting < needed),
+      loss(state)),
+    table(`Voters of ${namespaces[0]}`, ["Voter", "Vote", "Role"],
+      voters.map((voter) => [voter.name, vote(voter), role(voter)])));
+}
+
+/**
+ * Namespaces in the same state, such as the 16 databases, share a card.
+ * @param {Overview} overview
+ */
+export function failoverCards(overview) {
+  /** @type {Map<string, Automatic[]>} */
+  const alike = new Map();
+  for (const state of automatic(overview)) {
+    const key = JSON.stringify({ ...state, namespace: "", version: 0, settled: true });
+    alike.set(key, [...(alike.get(key) ?? []), state]);
+  }
+  return [...alike.values()].map((all) => card(all.map((one) => one.namespace), all[0]));
+}
