@@ -1,6 +1,6 @@
 //! Executes the `console` blocks of the tutorial, and compares the output with the page.
 
-use crate::harness::{Demo, binary, light, said};
+use crate::harness::{Demo, binary, eventually, light, said};
 use std::process::{Command, Stdio};
 
 /// The first port of a demo with the defaults, which the page assumes.
@@ -41,6 +41,7 @@ fn the_commands_of_the_tutorial_print_what_it_shows() {
     let first = demo.cluster("east")["nodes"][0]["resp"].as_str().unwrap().to_owned();
     let offset = first.parse::<std::net::SocketAddr>().unwrap().port() - DEFAULT_PORT;
 
+    let mut follows_kill = false;
     for (line, shown) in steps {
         let words: Vec<&str> = line.split(' ').collect();
         let (mut command, args) = match &words[..] {
@@ -54,7 +55,13 @@ fn the_commands_of_the_tutorial_print_what_it_shows() {
             _ => panic!("this test cannot run `{line}`"),
         };
         command.args(args).env("FLOTILLA_STATE", &demo.state).stdin(Stdio::null());
-        let output = command.output().unwrap();
+        let output = eventually(line, || {
+            let output = command.output().unwrap();
+            // The page tells the reader to repeat the command while the home moves.
+            let is_early = follows_kill && said(&output).contains("READONLY");
+            if is_early { Err(said(&output)) } else { Ok(output) }
+        });
+        follows_kill = line.ends_with("kill east");
         let is_as_shown = fits(shown, String::from_utf8_lossy(&output.stdout).trim_end());
         assert!(output.status.success() && is_as_shown, "$ {line}\n{shown}\n\n{}", said(&output));
     }

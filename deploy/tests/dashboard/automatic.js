@@ -12,7 +12,7 @@ test(async (open) => {
 
   await eventually(() => flotilla("namespace", "home", "default", "west", "--auto"));
   const card = page.locator("#failover");
-  await shows(card, /Could fail over now Home west Lease held Votes 3 of 3/);
+  await shows(card, /default home west Could fail over now Lease held Votes 3 of 3/);
   await shows(card, /east votes standby, could take over west votes home witness votes witness/);
   await shows(page.locator(".stake").nth(1), /Home of default, which would fail over/);
   await screenshot(page, "automatic-ready");
@@ -30,6 +30,6 @@ test(async (open) => {
   await demo("restart", "witness");
   await shows(card, /Could fail over now/);
   await demo("kill", "west");
-  await shows(card, /Could not fail over now .* Home east Lease held Votes 2 of 3/);
+  await shows(card, /home east Could not fail over now .* Lease held Votes 2 of 3/);
   await screenshot(page, "automatic-moved");
 });

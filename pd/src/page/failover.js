@@ -1,6 +1,6 @@
 // The cards of automatic failover: the lease, the voters, and whether a failover could happen now.
 
-import { badge, fact, make, marked, table } from "./dom.js";
+import { badge, fact, make, marked, quiet, table } from "./dom.js";
 import { count, names, seconds } from "./format.js";
 
 /** @import { Automatic, Overview, Voter } from "./api.js" */
@@ -48,10 +48,11 @@ function card(namespaces, state) {
     return marked(standby.obstacle ? `standby: ${standby.obstacle}` : "standby, could take over");
   };
   return make("article", { class: "card" },
-    make("header", {}, make("h3", {}, ...marked(names(namespaces))), headline(state)),
+    make("header", {},
+      make("h3", {}, ...marked(names(namespaces)), quiet(` home ${home}`)),
+      headline(state)),
     obstacle && make("p", { class: "quiet" }, ...marked(`Why not: ${obstacle}.`)),
     make("dl", { class: "facts" },
-      fact("Home", home),
       fact("Lease", leased ? "held" : "not held", !leased && "writes may have stopped", !leased),
       fact("Votes", `${voting} of ${voters.length}`, `${needed} needed`, voting < needed),
       loss(state)),
