@@ -74,6 +74,43 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} sees only one current copy of its data."
           runbook: docs/operate/alerts.md#flotillaonecopyleft
+      - alert: FlotillaHomeWithoutLease
+        expr: max by (namespace) (flotilla_pd_home_leased) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The home of {{ $labels.namespace }} has no lease, and accepts no writes."
+          runbook: docs/operate/alerts.md#flotillahomewithoutlease
+      - alert: FlotillaFailoverImpossible
+        expr: min by (namespace) (flotilla_pd_failover_possible) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }} could not fail over if its home were lost now."
+          runbook: docs/operate/alerts.md#flotillafailoverimpossible
+      - alert: FlotillaVoterAbsent
+        expr: max by (cluster) (flotilla_pd_voters_absent) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} lacks the vote of a cluster or witness."
+          runbook: docs/operate/alerts.md#flotillavoterabsent
+      - alert: FlotillaHomeWritesAlone
+        expr: max by (namespace) (flotilla_pd_home_alone) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes to {{ $labels.namespace }} no longer wait for another cluster."
+          runbook: docs/operate/alerts.md#flotillahomewritesalone
+      - alert: FlotillaFailedOver
+        expr: >-
+          max by (cluster) (increase(flotilla_pd_automatic_failovers_total[15m]) > 0 or
+          (flotilla_pd_automatic_failovers_total > 0 unless
+          flotilla_pd_automatic_failovers_total offset 15m))
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has seen an automatic failover."
+          runbook: docs/operate/alerts.md#flotillafailedover
       - alert: FlotillaPeerBehind
         expr: max by (cluster, peer) (flotilla_node_link_lag_seconds) > 10
         for: 1m

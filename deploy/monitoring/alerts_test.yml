@@ -419,3 +419,69 @@ tests:
             exp_annotations:
               summary: "Cluster a sees only one current copy of its data."
               runbook: docs/operate/alerts.md#flotillaonecopyleft
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_home_leased{cluster="a",namespace="jobs"}'
+        values: '1x10 0x20'
+    alert_rule_test:
+      - {eval_time: 9m, alertname: FlotillaHomeWithoutLease, exp_alerts: []}
+      - eval_time: 25m
+        alertname: FlotillaHomeWithoutLease
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: jobs}
+            exp_annotations:
+              summary: "The home of jobs has no lease, and accepts no writes."
+              runbook: docs/operate/alerts.md#flotillahomewithoutlease
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_failover_possible{cluster="a",namespace="jobs"}'
+        values: '1x10 0x20'
+    alert_rule_test:
+      - {eval_time: 9m, alertname: FlotillaFailoverImpossible, exp_alerts: []}
+      - eval_time: 25m
+        alertname: FlotillaFailoverImpossible
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: jobs}
+            exp_annotations:
+              summary: "jobs could not fail over if its home were lost now."
+              runbook: docs/operate/alerts.md#flotillafailoverimpossible
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_voters_absent{cluster="a",namespace="jobs"}'
+        values: '0x10 1x20'
+    alert_rule_test:
+      - {eval_time: 9m, alertname: FlotillaVoterAbsent, exp_alerts: []}
+      - eval_time: 25m
+        alertname: FlotillaVoterAbsent
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations:
+              summary: "Cluster a lacks the vote of a cluster or witness."
+              runbook: docs/operate/alerts.md#flotillavoterabsent
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_home_alone{cluster="a",namespace="jobs"}'
+        values: '0x10 1x20'
+    alert_rule_test:
+      - {eval_time: 9m, alertname: FlotillaHomeWritesAlone, exp_alerts: []}
+      - eval_time: 25m
+        alertname: FlotillaHomeWritesAlone
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: jobs}
+            exp_annotations:
+              summary: "Writes to jobs no longer wait for another cluster."
+              runbook: docs/operate/alerts.md#flotillahomewritesalone
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_automatic_failovers_total{cluster="a"}'
+        values: '_x15 1x30'
+    alert_rule_test:
+      - {eval_time: 9m, alertname: FlotillaFailedOver, exp_alerts: []}
+      - eval_time: 25m
+        alertname: FlotillaFailedOver
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations:
+              summary: "Cluster a has seen an automatic failover."
+              runbook: docs/operate/alerts.md#flotillafailedover
+      - {eval_time: 35m, alertname: FlotillaFailedOver, exp_alerts: []}

@@ -38,7 +38,9 @@ fn the_dashboard_names_each_crisis_and_its_one_remedy() {
 
 #[test]
 fn the_dashboard_shows_the_lease_the_voters_and_whether_a_failover_could_happen() {
-    browse_demo("automatic.js", || Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"]));
+    browse_demo("automatic.js", || {
+        Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"])
+    });
 }
 
 #[test]

@@ -36,7 +36,10 @@ fn the_commands_of_the_tutorial_print_what_it_shows() {
     }
     // What `make demo` starts, but on free ports.
     let makefile = std::fs::read_to_string("../Makefile").unwrap();
-    assert!(page.contains("make demo DEMO_ARGS=\"--witness ") && makefile.contains(") demo --load $(DEMO_ARGS)"));
+    assert!(
+        page.contains("make demo DEMO_ARGS=\"--witness ")
+            && makefile.contains(") demo --load $(DEMO_ARGS)")
+    );
     let demo = Demo::start_colocated(&["--load", "--witness"]);
     let first = demo.cluster("east")["nodes"][0]["resp"].as_str().unwrap().to_owned();
     let offset = first.parse::<std::net::SocketAddr>().unwrap().port() - DEFAULT_PORT;

@@ -14,6 +14,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
+use flotilla_failover::status::FailoverStatus;
 use flotilla_net::http::Health;
 use flotilla_net::tls::Tls;
 use flotilla_topology::api::{ClusterStatus, PdRequest, PdResponse};
@@ -42,6 +43,8 @@ struct Shown {
     now_ms: u64,
     rpo_seconds: Option<f64>,
     stakes: Vec<Stake>,
+    /// `None` unless this PD leads.
+    failover: Option<FailoverStatus>,
     /// The newest sample of each cluster's history, unless it is old.
     current: BTreeMap<String, Row>,
     #[serde(flatten)]
@@ -180,7 +183,8 @@ async fn everything(State(web): State<Arc<Web>>) -> Response {
     let stakes = stakes(&overview.clusters, rpo_seconds);
     let current = web.recorder.history.current(now_ms / 1000);
     let page = assets::FINGERPRINT.as_str();
-    Json(Shown { page, now_ms, rpo_seconds, stakes, current, overview }).into_response()
+    let failover = web.door.failover_status().await;
+    Json(Shown { page, now_ms, rpo_seconds, stakes, failover, current, overview }).into_response()
 }
 
 async fn points(

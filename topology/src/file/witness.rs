@@ -74,6 +74,7 @@ mod tests {
             (roles, "settings.pd.log = 'info'", "takes no cluster, settings or files"),
             (roles, "ports.witness_http = 7700", "witness_rpc and witness_http are both 7700"),
             (roles, &second, "witness london has two hosts"),
+            (roles, &twin.repeat(2), "no more than 2 witnesses"),
             (roles, twin, "a witness in datacenter london is already on line"),
             ("roles = [\"node\"]", "roles = ['witness']", "its datacenter has no witness"),
             ("\"london-1\"", "'paris-1'", "host paris-1 is already on line"),

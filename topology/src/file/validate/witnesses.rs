@@ -32,9 +32,11 @@ pub(super) fn witnesses(
         let line = checker.lines.locate(first).line;
         checker.problem(line, message, "list at least two clusters, or delete the witness");
     }
-    if let Some(extra) = raw.witnesses.get(WITNESSES_MAX) {
+    // A witness that has lost its disk learns from the clusters, so there are no fewer of those.
+    let most = clusters.len().clamp(1, WITNESSES_MAX);
+    if let Some(extra) = raw.witnesses.get(most) {
         let line = checker.lines.locate(extra).line;
-        let message = format!("there are more than {WITNESSES_MAX} witnesses");
+        let message = format!("these clusters can have no more than {most} witnesses");
         checker.problem(line, message, "one is enough for two clusters");
     }
     let known: Vec<&str> = datacenters.iter().map(|it| it.value.name.as_str()).collect();
