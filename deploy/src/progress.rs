@@ -15,6 +15,7 @@ pub struct Progress {
     unit: &'static str,
     bar: Option<ProgressBar>,
     last_line: Mutex<Option<(Instant, String)>>,
+    is_hidden: bool,
 }
 
 impl Progress {
@@ -27,7 +28,13 @@ impl Progress {
             bar.enable_steady_tick(TICK);
             bar
         });
-        Progress { label: label.into(), unit, bar, last_line: Mutex::new(None) }
+        Progress { label: label.into(), unit, bar, last_line: Mutex::new(None), is_hidden: false }
+    }
+
+    /// A phase that prints nothing, for a server, whose standard error is its log.
+    pub fn hidden() -> Progress {
+        let (label, last_line) = Default::default();
+        Progress { label, unit: "", bar: None, last_line, is_hidden: true }
     }
 
     /// Reports the amount done so far. `detail` may be empty.
@@ -37,7 +44,7 @@ impl Progress {
             total.inspect(|&total| bar.set_length(total));
             bar.set_position(done);
             bar.set_message(line);
-        } else if self.is_due(&line, Instant::now()) {
+        } else if !self.is_hidden && self.is_due(&line, Instant::now()) {
             eprintln!("{line}");
         }
     }

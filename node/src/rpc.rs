@@ -289,6 +289,22 @@ impl NodeService {
         ))
     }
 
+    /// Whether a request is a step of a failback, in a group whose namespace has a home.
+    fn concerns_a_home(&self, kind: u16, payload: &Bytes) -> bool {
+        let group = match kind {
+            kinds::NOTICE => NoticeRequest::decode(payload).ok().map(|request| request.group),
+            kinds::LINK_HISTORY => HistoryRequest::decode(payload).ok().map(|it| it.group),
+            _ => match SourceRequest::decode(payload) {
+                Ok(SourceRequest::Cut { group, .. }) => Some(group),
+                Ok(SourceRequest::Rows { .. } | SourceRequest::Drop { .. }) => return true,
+                _ => None,
+            },
+        };
+        self.places.map().is_some_and(|map| {
+            map.groups.iter().any(|it| Some(it.id) == group && map.home_of(it.namespace).is_some())
+        })
+    }
+
     fn full_state(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let request = SourceRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let snapshots = Arc::clone(&self.snapshots);
@@ -419,6 +435,10 @@ impl Service for NodeService {
             | APPLIED => peer.role == Role::Node,
             // `flotilla failback` reads the writes that it is about to undo.
             FULL_STATE | kinds::LINK_HISTORY if peer.role == Role::Client => true,
+            // PD takes the same steps after an automatic failover.
+            FULL_STATE | kinds::LINK_HISTORY | kinds::NOTICE if peer.role == Role::Pd => {
+                self.concerns_a_home(kind, &payload)
+            }
             REMOTE_BATCH | CURSORS | LINK_FLOOR | LINK_SEED | MERGE_STEP | FULL_STATE => {
                 peer.role == Role::Syncer
             }
@@ -426,7 +446,6 @@ impl Service for NodeService {
             kinds::BACKUP => peer.role == Role::Client,
             kinds::LINK_HISTORY => peer.role == Role::Syncer,
             kinds::MARK | kinds::ARRIVAL => matches!(peer.role, Role::Node | Role::Syncer),
-            kinds::NOTICE => peer.role != Role::Pd,
             kinds::REPLICATED | kinds::REPLICA_PORT | kinds::CLUSTER_PORT_KEYS => {
                 peer.role == Role::Node
             }

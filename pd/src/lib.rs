@@ -14,6 +14,8 @@ mod server;
 
 mod voting;
 
+pub mod standby;
+
 mod web;
 
 mod history;

@@ -5,6 +5,8 @@ use crate::driver::{Door, Driver, Fatal};
 use crate::heartbeat::Heartbeat;
 use crate::history::Recorder;
 use crate::server::{PdService, is_welcome};
+use crate::standby::Standby;
+use crate::standby::service::ReturnService;
 use crate::state::durable::{CHANGES_MAX, Durable};
 use crate::state::recover::recovered;
 use crate::store::Store;
@@ -74,6 +76,7 @@ pub struct Pd {
     rpc: Server,
     http: Option<Http>,
     recorder: Arc<Recorder>,
+    standby: Standby,
     /// Taken when it ended: a task can be awaited once.
     driver: Option<JoinHandle<Result<(), Fatal>>>,
     stop: CancellationToken,
@@ -137,7 +140,10 @@ impl Pd {
         let (driver, door) = Driver::new(settings, store, stop.clone());
         crate::voting::start_gossip(&directory, &door, &tls, &stop);
         let recorder = Recorder::start(&config, door.clone(), &tls, &stop)?;
-        let service = PdService::new(config.cluster, door.clone(), recorder.clone(), stop.clone());
+        let standby = Standby::new(door.clone(), &tls, config.dir.clone(), config.other_pds()?);
+        let returns = ReturnService::new(door.clone(), tls.clone());
+        let service =
+            PdService::new(config.cluster, door.clone(), recorder.clone(), returns, stop.clone());
         let service = Arc::new(service);
         let cluster = config.cluster;
         let welcome = move |peer: &Identity| is_welcome(cluster, peer);
@@ -156,6 +162,7 @@ impl Pd {
             rpc,
             http,
             recorder,
+            standby,
             driver: Some(tokio::spawn(driver.run())),
             _guard: stop.clone().drop_guard(),
             stop,
@@ -167,6 +174,11 @@ impl Pd {
             name = config.name, rpc = %pd.rpc_addr(), http = %pd.http_addr(), "PD is up"
         );
         Ok(pd)
+    }
+
+    /// The access with which this PD brings its cluster back after an automatic failover.
+    pub fn standby(&self) -> Standby {
+        self.standby.clone()
     }
 
     /// Where the rpc port listens.

@@ -7,6 +7,7 @@
 
 use crate::driver::{Door, encode};
 use crate::history::Recorder;
+use crate::standby::service::ReturnService;
 use crate::state::Input;
 use crate::voting;
 use bytes::Bytes;
@@ -44,6 +45,7 @@ pub(crate) struct PdService {
     cluster: ClusterId,
     door: Door,
     recorder: Arc<Recorder>,
+    returns: Arc<ReturnService>,
     room: Arc<Semaphore>,
     stop: CancellationToken,
 }
@@ -53,9 +55,11 @@ impl PdService {
         cluster: ClusterId,
         door: Door,
         recorder: Arc<Recorder>,
+        returns: Arc<ReturnService>,
         stop: CancellationToken,
     ) -> PdService {
-        PdService { cluster, door, recorder, room: Arc::new(Semaphore::new(REQUESTS_MAX)), stop }
+        let room = Arc::new(Semaphore::new(REQUESTS_MAX));
+        PdService { cluster, door, recorder, returns, room, stop }
     }
 }
 
@@ -76,6 +80,9 @@ impl Service for PdService {
         if peer.cluster != self.cluster && peer.role != Role::Pd {
             let message = format!("{peer} belongs to another cluster: it may only ask for votes");
             return reply.send(Err(RpcRefused::new(RpcRefused::UNKNOWN_KIND, message)));
+        }
+        if ReturnService::serves(kind) {
+            return self.returns.call(peer, kind, payload, reply);
         }
         if kind == kinds::PD_HISTORY {
             let answer = self.recorder.serve(&payload);

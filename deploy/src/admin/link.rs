@@ -223,7 +223,11 @@ pub async fn ask(
     files: ClientFiles,
     request: PdRequest,
 ) -> anyhow::Result<(Vec<String>, bool)> {
-    match call(addresses, files, request).await? {
+    plan_in(call(addresses, files, request).await?)
+}
+
+fn plan_in(answer: PdResponse) -> anyhow::Result<(Vec<String>, bool)> {
+    match answer {
         PdResponse::LinkPlan { lines, done } => Ok((lines, done)),
         _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
     }
@@ -231,7 +235,12 @@ pub async fn ask(
 
 /// Asks the PDs of a cluster how it stands.
 pub async fn status(addresses: Vec<String>, files: ClientFiles) -> anyhow::Result<ClusterStatus> {
-    match call(addresses, files, PdRequest::Status).await? {
+    status_in(call(addresses, files, PdRequest::Status).await?)
+}
+
+/// The answer to [`PdRequest::Status`].
+pub fn status_in(answer: PdResponse) -> anyhow::Result<ClusterStatus> {
+    match answer {
         PdResponse::Status { status } => Ok(*status),
         _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
     }

@@ -150,7 +150,7 @@ impl Command {
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
             Command::Node(args) => node::run(args),
-            Command::Pd(args) => pd::run(args),
+            Command::Pd(args) => pd::run(args, home::standby::run),
             Command::Syncer(args) => syncer::run(args),
             Command::Witness(args) => witness::run(args),
             Command::Status(args) => status::run(args),

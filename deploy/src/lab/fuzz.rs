@@ -44,8 +44,17 @@ fn fuzzer() -> Result<Fuzzer, Finding> {
     targets.extend(flotilla_backup::fuzz::targets());
     targets.extend(flotilla_client::fuzz::targets());
     targets.push(crate::admin::home::cut_off::fuzz_target());
-    targets.push(text_target());
+    targets.extend([text_target(), relayed_read_target()]);
     fuzz::fuzzer_with(targets)
+}
+
+/// The reads that one PD asks another to pass on.
+fn relayed_read_target() -> flotilla_base::fuzz::Target {
+    use flotilla_net::transport::kinds::{FULL_STATE, LINK_HISTORY};
+    use flotilla_pd::standby::RelayedRead;
+    let reads = [FULL_STATE, LINK_HISTORY].map(|kind| RelayedRead::new("n1", kind, "read".into()));
+    let (decode, encode) = (RelayedRead::decode, RelayedRead::encode);
+    flotilla_base::fuzz::Target::new("relayed-read", reads.into(), decode, encode)
 }
 
 /// The parsers of times, periods and refusals.

@@ -53,6 +53,7 @@ mod regions;
 mod rejoin;
 mod release;
 mod replaced;
+mod returning_regions;
 mod returns;
 mod rolling_restart;
 mod scaling;

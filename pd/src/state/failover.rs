@@ -241,9 +241,7 @@ impl State {
         // A refused assignment leaves the map as it is. The lease still keeps the old home closed.
         for Takeover { namespace, home, replaces } in voter.campaign(now_ms) {
             let _ = self.set_home(&namespace, home, Some(replaces));
-            if self.durable.counting_peers().any(|peer| peer.id == replaces) {
-                self.give_up(replaces);
-            }
+            self.fence_until_return(replaces);
         }
         // An assignment of another cluster closes this one, even while their link is down.
         for (namespace, record) in voter.records() {

@@ -182,6 +182,7 @@ impl State {
         self.schedule_notices(&mut notices);
         self.archive_notices(&mut notices);
         self.level_notices(&mut notices);
+        self.return_notices(&mut notices);
         ClusterHealth {
             pd_term: self.durable.counters.life,
             store_lost: self.behind().is_some(),

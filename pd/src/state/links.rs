@@ -48,6 +48,9 @@ pub struct PeerRecord {
     /// Its format level; `None` until a syncer has heard from it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<FormatLevel>,
+    /// Its last fence was that of an automatic failover, so it may rejoin without an operator.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_return: bool,
 }
 
 /// Why a cluster is no peer any more.
@@ -65,6 +68,7 @@ impl PeerRecord {
     /// It is a peer again, without any of its standing.
     fn comes_back(&mut self) {
         self.gone = None;
+        self.may_return = false;
         self.peer.standing = Standing::Fenced;
         self.peer.paused = false;
     }
@@ -278,6 +282,13 @@ impl State {
 
     fn fence(&mut self, peer: &str) -> Result<Vec<String>, Refusal> {
         let PeerCluster { id, name, standing, .. } = self.find(peer)?.peer.clone();
+        if standing == Standing::Fenced && self.find(peer)?.may_return {
+            self.record_mut(id).may_return = false;
+            return Ok(vec![format!(
+                "`{name}` stays fenced, and no longer rejoins by itself: `flotilla failback --to \
+                 {name}` brings it back"
+            )]);
+        }
         if standing == Standing::Fenced {
             return Ok(unchanged(&name, "is already fenced"));
         }
@@ -307,6 +318,7 @@ impl State {
     /// sent last than we have.
     pub(super) fn give_up(&mut self, peer: ClusterId) -> usize {
         self.peer_mut(peer).standing = Standing::Fenced;
+        self.record_mut(peer).may_return = false;
         for record in self.durable_mut().peers.values_mut() {
             record.levelled.remove(&peer);
         }
@@ -387,7 +399,7 @@ impl State {
         here.or_else(|| all().find(named)).or_else(|| all().find(numbered))
     }
 
-    fn find(&self, peer: &str) -> Result<&PeerRecord, Refusal> {
+    pub(super) fn find(&self, peer: &str) -> Result<&PeerRecord, Refusal> {
         match self.lookup(peer) {
             Some(record) if record.gone.is_none() => Ok(record),
             Some(record) => refuse!(

@@ -113,6 +113,8 @@ pub(super) struct Live {
     pub rounds: super::schedule::operations::Rounds,
     /// Since when each home namespace has been opening or closing.
     pub homes_moving: BTreeMap<flotilla_topology::ids::NamespaceId, u64>,
+    /// What the PDs of this cluster say about its return after an automatic failover.
+    pub return_notices: super::returns::Notices,
     /// Groups whose syncers do not follow them yet.
     pub waits: Waits,
     /// Since when peers are away beyond their backlog budget.

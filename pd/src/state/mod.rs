@@ -29,6 +29,8 @@ mod homes;
 
 pub mod failover;
 
+mod returns;
+
 mod speakers;
 
 mod links;
@@ -162,6 +164,20 @@ pub enum Input {
         from: ClusterId,
         /// What it has sent.
         request: flotilla_failover::messages::Request,
+    },
+    /// A request of another cluster's PD, which wants its cluster to rejoin.
+    PeerRequest {
+        /// The cluster in its certificate.
+        from: ClusterId,
+        /// The request to handle.
+        request: PdRequest,
+    },
+    /// What a PD of this cluster has to say about the cluster's own rejoin.
+    ReturnNotices {
+        /// The PD's name.
+        pd: String,
+        /// The notices, which replace its earlier ones.
+        lines: Vec<String>,
     },
     /// Time passed.
     Tick,
@@ -311,6 +327,8 @@ impl State {
         let outcome = match input {
             Input::Tick => Ok(None),
             Input::Failover { from, request } => next.ask_voter(from, request).map(Some),
+            Input::PeerRequest { from, request } => next.request_of_peer(from, request).map(Some),
+            Input::ReturnNotices { pd, lines } => Ok(Some(next.take_return_notices(pd, &lines))),
             Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
             Input::OwnHeartbeat { name, certificate_seconds_left, shared } => {
                 Ok(Some(next.own_heartbeat(name, certificate_seconds_left, shared)))

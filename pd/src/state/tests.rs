@@ -33,6 +33,8 @@ mod rebuild;
 
 mod replace;
 
+mod returns;
+
 mod schedule;
 
 mod speakers;

@@ -297,13 +297,20 @@ impl Regions<'_> {
                 "--force",
             ]);
         }
+        let start = self.to_start(|it| it == id || !self.is_fenced(it));
+        let fencing = || self.others(id).filter(|other| other.has_fenced(id));
+        let is_expected = fencing().count() > 0 && fencing().all(|it| it.expects_return(id));
+        let has_begun = self.statuses.get(&id).is_some_and(|own| own.is_rejoining_by_itself());
+        if has_begun || (is_expected && start.is_some()) {
+            return Remedy { start, command: None };
+        }
         let may_be_cut_off = self.is_fenced_unseen(id) && !self.statuses[&id].homes().is_empty();
         let remedy =
             match may_be_cut_off || homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some()) {
                 true => Remedy::run(["failback", "--to", &name]),
                 false => Remedy::run(["link", "rejoin", &name]),
             };
-        Remedy { start: self.to_start(|it| it == id || !self.is_fenced(it)), ..remedy }
+        Remedy { start, ..remedy }
     }
 
     /// Of the clusters that a command needs, one with a process that is down, or else the one with

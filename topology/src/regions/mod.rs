@@ -5,8 +5,10 @@
 //! command accepts what the others advise.
 
 mod crisis;
+mod standby;
 
 pub use crisis::{Crisis, CrisisKind, Remedy};
+pub use standby::{REJOINING_NOTICE_PREFIX, expected_return_notice};
 
 use crate::api::{ClusterStatus, LinkReason, LinkState, LinkStatus, NamespaceHome, NamespaceInfo};
 use crate::ids::{ClusterId, GroupId};

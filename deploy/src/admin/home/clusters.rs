@@ -1,11 +1,16 @@
-//! The PDs of all clusters in the state file, and what they report at one moment.
+//! The PDs of all clusters, as an operator or a PD reaches them, and what they report at one moment.
 
 use crate::admin::link;
+use crate::admin::nodes::load_tls;
 use crate::admin::state::{ClientFiles, ClusterState, StateFile};
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use anyhow::bail;
-use flotilla_topology::api::{ClusterStatus, Home, HomeState, NamespaceHome, PdRequest};
+use flotilla_net::tls::Tls;
+use flotilla_pd::standby::Standby;
+use flotilla_topology::api::{
+    ClusterStatus, Home, HomeState, NamespaceHome, PdRequest, PdResponse,
+};
 use flotilla_topology::database::database_name;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Regions;
@@ -19,9 +24,11 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A PD that takes longer counts as unreachable.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 
-/// The clusters of the state file.
+/// The clusters of the state file, or a PD's own cluster and its peers.
 pub struct Clusters {
     pub listed: Vec<ClusterState>,
+    /// The PD that asks in place of an operator. It has no state file.
+    pd: Option<Standby>,
 }
 
 /// The status of every cluster that was asked and has answered.
@@ -36,7 +43,11 @@ impl Clusters {
     pub fn load(state: Option<&PathBuf>) -> anyhow::Result<Clusters> {
         let none = || Exit::usage("no PD specified: pass --state FILE or set FLOTILLA_STATE");
         let file = StateFile::chosen(state).ok_or_else(none)?;
-        Ok(Clusters { listed: StateFile::load(&file)?.clusters })
+        Ok(Clusters { listed: StateFile::load(&file)?.clusters, pd: None })
+    }
+
+    pub fn of_pd(pd: Standby) -> Clusters {
+        Clusters { listed: Vec::new(), pd: Some(pd) }
     }
 
     /// The cluster with this name or id.
@@ -50,8 +61,12 @@ impl Clusters {
         })
     }
 
-    /// A cluster's name in the state file.
+    /// A cluster's name in the state file, or in the PD's map.
     pub fn name(&self, id: ClusterId) -> String {
+        if let Some(map) = self.pd.as_ref().and_then(Standby::map) {
+            let peer = map.peers.iter().find(|peer| peer.id == id);
+            return peer.map_or(&map.name, |peer| &peer.name).clone();
+        }
         let listed = self.listed.iter().find(|one| one.id == id);
         listed.map_or_else(|| id.to_string(), |one| one.name.clone())
     }
@@ -67,16 +82,43 @@ impl Clusters {
         Ok((cluster.pd.iter().map(|pd| pd.rpc.clone()).collect(), files))
     }
 
-    pub async fn call(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<()> {
+    /// Fails if there is a state file, and it lacks what is needed to reach this cluster.
+    pub fn check_listed(&self, id: ClusterId) -> anyhow::Result<()> {
+        if self.pd.is_some() { Ok(()) } else { self.access(id).map(drop) }
+    }
+
+    /// The certificate for a cluster's nodes, unless they are reached through [`Clusters::relay`].
+    pub fn tls(&self, id: ClusterId) -> anyhow::Result<Tls> {
+        match &self.pd {
+            Some(pd) => Ok(pd.tls().clone()),
+            None => load_tls(&self.access(id)?.1),
+        }
+    }
+
+    /// A PD reads the nodes of another cluster through that cluster's PD.
+    pub fn relay(&self, id: ClusterId) -> Option<&Standby> {
+        self.pd.as_ref().filter(|pd| pd.tls().identity().cluster != id)
+    }
+
+    /// Asks the leading PD of a cluster. A refusal is an error.
+    pub async fn request(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<PdResponse> {
+        if let Some(pd) = &self.pd {
+            return pd.call(id, request).await.map_err(anyhow::Error::msg);
+        }
         let (addresses, files) = self.access(id)?;
-        link::call(addresses, files, request).await.map(drop)
+        link::call(addresses, files, request).await
+    }
+
+    pub async fn call(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<()> {
+        self.request(id, request).await.map(drop)
     }
 
     pub async fn status(&self, id: ClusterId) -> anyhow::Result<ClusterStatus> {
-        let (addresses, files) = self.access(id)?;
-        let line = format!("no PD answers at {}", addresses.join(", "));
-        let asked = tokio::time::timeout(ANSWER_MAX, link::status(addresses, files)).await;
-        let status = asked.unwrap_or_else(|_| Err(Exit::error(exit::CANNOT_CONNECT, line)))?;
+        let asked = tokio::time::timeout(ANSWER_MAX, self.request(id, PdRequest::Status)).await;
+        let status = link::status_in(asked.unwrap_or_else(|_| {
+            let at = self.access(id).map_or_else(|_| self.name(id), |(pds, _)| pds.join(", "));
+            Err(Exit::error(exit::CANNOT_CONNECT, format!("no PD answers at {at}")))
+        })?)?;
         if status.map.cluster != id {
             let (listed, found) = (self.name(id), &status.map.name);
             return Err(Exit::usage(format!(

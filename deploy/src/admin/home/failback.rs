@@ -78,8 +78,9 @@ pub fn run(args: FailbackArgs) -> anyhow::Result<ExitCode> {
             report.say("no cluster is waiting for a failback: nothing changes");
             return wait_for_homes(&clusters, &all, deadline, report.dry_run).await;
         };
-        let out = args.out.as_deref();
-        let rejoin = Rejoin { clusters: &clusters, cluster, out, force: false, deadline };
+        let (out, out_bytes_max) = (args.out.as_deref(), None);
+        let rejoin =
+            Rejoin { clusters: &clusters, cluster, out, out_bytes_max, force: false, deadline };
         rejoin.run(lift_fences(&rejoin, all, &mut report).await?, &mut report).await?;
         if !args.keep_homes {
             switch_back(&rejoin, &namespaces, args.checks, &mut report).await?;

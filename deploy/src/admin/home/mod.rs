@@ -12,6 +12,7 @@ pub mod cut_off;
 mod failback;
 mod failover;
 pub(super) mod rewind;
+pub mod standby;
 mod switchover;
 
 pub use assign::{AssignArgs, run as assign};
@@ -19,13 +20,16 @@ pub use failback::{FailbackArgs, run as failback};
 pub use failover::{FailoverArgs, run as failover};
 pub use switchover::{SwitchoverArgs, run as switchover};
 
+use crate::progress::Progress;
 use clap::Args;
 use flotilla_topology::api::ClusterStatus;
+use flotilla_topology::regions::REJOINING_NOTICE_PREFIX;
 use flotilla_topology::units::parse_duration;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The flags that all these commands take.
 #[derive(Debug, Args)]
@@ -49,6 +53,9 @@ struct Common {
 pub struct Report {
     #[serde(skip)]
     json: bool,
+    /// In a server, which logs the lines instead of printing them: the last one.
+    #[serde(skip)]
+    logged: Option<watch::Sender<String>>,
     pub(super) changed: bool,
     pub(super) dry_run: bool,
     /// The homes that were moved, or were in place already.
@@ -91,6 +98,15 @@ impl Report {
         Report { dry_run, ..Report::default() }
     }
 
+    /// The report of a server.
+    fn logged(last_line: watch::Sender<String>) -> Report {
+        Report { logged: Some(last_line), ..Report::default() }
+    }
+
+    fn progress(&self, label: &str, unit: &'static str) -> Progress {
+        if self.logged.is_some() { Progress::hidden() } else { Progress::start(label, unit) }
+    }
+
     /// Prints a step at once, since the next one may take long or fail.
     pub(super) fn say(&mut self, line: impl Into<String>) {
         let line = line.into();
@@ -100,9 +116,14 @@ impl Report {
 
     /// Prints a line that is no step.
     pub(super) fn print(&self, line: &str) {
-        match self.json {
-            true => eprintln!("{line}"),
-            false => println!("{line}"),
+        match &self.logged {
+            Some(last) => {
+                if last.send_replace(line.to_owned()) != line {
+                    tracing::info!("{REJOINING_NOTICE_PREFIX}{line}");
+                }
+            }
+            None if self.json => eprintln!("{line}"),
+            None => println!("{line}"),
         }
     }
 

@@ -4,7 +4,6 @@
 use super::clusters::{Clusters, POLL_INTERVAL, Snapshot, timed_out};
 use super::{Report, cut_off};
 use crate::admin::link::rejoin::Rejoin;
-use crate::admin::nodes::load_tls;
 use anyhow::bail;
 use flotilla_client::leader::{self, NodeClients};
 use flotilla_group::messages::sync::Answer;
@@ -124,7 +123,7 @@ pub async fn prepare(
     if report.dry_run {
         return Ok(());
     }
-    let nodes = NodeClients::new(load_tls(&clusters.access(cluster)?.1)?);
+    let nodes = NodeClients::new(clusters.tls(cluster)?);
     let mut homes = Vec::new();
     for stale in due {
         let home = outranking(clusters, own, stale).await?;
@@ -136,7 +135,8 @@ pub async fn prepare(
         }
         homes.push(home);
     }
-    let saved = cut_off::save(clusters, snapshot, cluster, due, &path).await?;
+    let progress = report.progress("saving", "records");
+    let saved = cut_off::save(rejoin, snapshot, due, &path, progress).await?;
     report.say(format!("saved {} records to {}", saved.records, saved.file));
     report.saved.push(saved);
     if clusters.status(cluster).await?.map.incarnation != own.map.incarnation {

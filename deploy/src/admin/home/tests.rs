@@ -306,3 +306,62 @@ fn a_failback_rewinds_each_cut_off_copy_once() {
     all.state_at(WEST).cut_off.push(CutOff { cluster: NORTH, at_ms: 95 });
     assert!(failback::returning(&all, None).unwrap_err().to_string().contains("--to"));
 }
+
+impl Snapshot {
+    /// West has taken `jobs` over from east automatically, and east is back.
+    fn after_takeover() -> Snapshot {
+        let mut all = Snapshot::healthy();
+        let home = Home { epoch: 5, cluster: WEST };
+        all.assign(EAST, home, HomeState::ReadOnly);
+        for (id, state) in [(WEST, HomeState::Open), (NORTH, HomeState::ReadOnly)] {
+            all.assign(id, home, state);
+            all.state_at(id).cut_off.push(CutOff { cluster: EAST, at_ms: SAFE_MS });
+            all.at(id).map.peers[0].standing = Standing::Fenced;
+            all.notices_at(id).push(flotilla_topology::regions::expected_return_notice("east"));
+        }
+        all
+    }
+
+    fn notices_at(&mut self, id: ClusterId) -> &mut Vec<String> {
+        &mut self.at(id).health.as_mut().unwrap().notices
+    }
+}
+
+#[test]
+fn a_cluster_rejoins_by_itself_only_if_every_fence_is_that_of_a_finished_automatic_failover() {
+    use standby::decision::Decision;
+    let decide = |change: fn(&mut Snapshot)| {
+        let mut all = Snapshot::after_takeover();
+        change(&mut all);
+        Decision::of(&all, EAST)
+    };
+    assert_eq!(Decision::of(&Snapshot::healthy(), EAST), Decision::NotExpected);
+    assert_eq!(decide(|_| ()), Decision::Rejoin);
+    for waits in [
+        decide(|all| all.lose(NORTH)),
+        decide(|all| all.state_at(WEST).state = HomeState::Opening),
+        decide(|all| all.at(EAST).health.as_mut().unwrap().leaderless.push(GroupId(1))),
+    ] {
+        assert!(matches!(waits, Decision::Wait(_)), "{waits:?}");
+    }
+    for stops in [
+        decide(|all| all.notices_at(NORTH).clear()),
+        decide(|all| all.at(WEST).map.peers[1].standing = Standing::Fenced),
+        decide(|all| all.at(EAST).map.peers[1].standing = Standing::Fenced),
+    ] {
+        assert!(matches!(&stops, Decision::NeedsOperator(why) if why.contains("`north`")));
+    }
+}
+
+#[test]
+fn the_status_names_a_failback_only_if_the_cluster_does_not_rejoin_by_itself() {
+    let command = |all: &Snapshot| all.regions().crises()[0].remedy.command.clone();
+    let mut all = Snapshot::after_takeover();
+    assert_eq!(command(&all).unwrap()[0], "failback");
+    all.notices_at(EAST).push(format!("{REJOINING_NOTICE_PREFIX}waiting"));
+    assert_eq!(command(&all), None);
+    all.lose(EAST);
+    assert_eq!(command(&all), None);
+    all.notices_at(NORTH).clear();
+    assert_eq!(command(&all).unwrap()[0], "failback");
+}

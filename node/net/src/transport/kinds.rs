@@ -88,6 +88,13 @@ pub const BACKUP: u16 = 120;
 /// A request to a placement driver.
 pub const PD_CALL: u16 = 100;
 
+/// A request of a PD whose cluster an automatic failover has fenced, to a surviving cluster's PD.
+pub const RETURN_CALL: u16 = 145;
+/// The same for a read that the surviving PD passes on to one of its nodes.
+pub const RETURN_READ: u16 = 146;
+/// Tell the leading PD of a cluster about this PD's files with cut-off writes.
+pub const RETURN_NOTICES: u16 = 147;
+
 /// Ask a node how far the logs of its replicas go.
 pub const REPLICA_LOGS: u16 = 115;
 /// Ask a node to snapshot or purge the logs of some replicas.

@@ -2,7 +2,6 @@
 
 use super::key::KeyRows;
 use crate::admin::home::clusters::{Clusters, Snapshot};
-use crate::admin::nodes::load_tls;
 use crate::exit::{self, Exit};
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use flotilla_group::sync::history::{Gap, History, HistoryRequest};
 use flotilla_model::full_state::{RangeRows, Resume, RowRange};
 use flotilla_model::{Effect, keys};
 use flotilla_net::transport::{Class, Client, Expect, kinds};
+use flotilla_pd::standby::{RelayedRead, Standby};
 use flotilla_topology::api::{ClusterMap, GroupInfo, Home, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, LogId, Role};
 use flotilla_topology::policy::FormatLevel;
@@ -30,7 +30,29 @@ const REQUEST_KEY_BYTES_MAX: usize = 256 << 10;
 /// The live nodes of one cluster.
 pub(super) struct Nodes<'a> {
     pub(super) map: &'a ClusterMap,
-    clients: BTreeMap<&'a String, Client>,
+    clients: BTreeMap<&'a String, NodeClient>,
+}
+
+enum NodeClient {
+    Direct(Client),
+    /// Through the PD of the node's cluster.
+    Relayed {
+        pd: Standby,
+        cluster: ClusterId,
+        node: String,
+    },
+}
+
+impl NodeClient {
+    async fn call(&self, class: Class, kind: u16, request: Bytes) -> anyhow::Result<Bytes> {
+        match self {
+            NodeClient::Direct(client) => Ok(client.call(class, kind, request, DEADLINE).await?),
+            NodeClient::Relayed { pd, cluster, node } => {
+                let read = RelayedRead::new(node, kind, request);
+                pd.read(*cluster, &read).await.map_err(anyhow::Error::msg)
+            }
+        }
+    }
 }
 
 impl<'a> Nodes<'a> {
@@ -39,12 +61,16 @@ impl<'a> Nodes<'a> {
         all: &'a Snapshot,
         id: ClusterId,
     ) -> anyhow::Result<Nodes<'a>> {
-        let tls = load_tls(&clusters.access(id)?.1)?;
+        let tls = clusters.tls(id)?;
         let fenced = || format!("cluster {id}, which has the data, is fenced in the returning one");
         let map = &all.statuses.get(&id).with_context(fenced)?.map;
         let clients = map.nodes.iter().filter(|node| node.alive).map(|node| {
             let expect = Expect { cluster: id, role: Role::Node, name: Some(node.name.clone()) };
-            (&node.name, Client::new(node.addresses.rpc.clone(), &tls, expect))
+            let client = match clusters.relay(id).cloned() {
+                Some(pd) => NodeClient::Relayed { pd, cluster: id, node: node.name.clone() },
+                None => NodeClient::Direct(Client::new(node.addresses.rpc.clone(), &tls, expect)),
+            };
+            (&node.name, client)
         });
         Ok(Nodes { map, clients: clients.collect() })
     }
@@ -59,7 +85,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// The live replicas of a group, with its leader first.
-    fn replicas(&self, group: &'a GroupInfo) -> impl Iterator<Item = (&'a String, &Client)> {
+    fn replicas(&self, group: &'a GroupInfo) -> impl Iterator<Item = (&'a String, &NodeClient)> {
         let leader = group.leader.iter().map(|hint| &hint.node);
         let names = leader.chain(group.replicas.iter().map(|replica| &replica.node));
         names.filter_map(|name| Some((name, self.clients.get(name)?)))
@@ -72,8 +98,7 @@ impl<'a> Nodes<'a> {
         }
         let request = HistoryRequest { group: group.id, peer: None }.encode();
         for (_, client) in self.replicas(group) {
-            let answer =
-                client.call(Class::Control, kinds::LINK_HISTORY, request.clone(), DEADLINE);
+            let answer = client.call(Class::Control, kinds::LINK_HISTORY, request.clone());
             if let Ok(answer) = answer.await
                 && let Answer::Done(History { gaps, .. }) = Answer::decode(&answer)?
             {
@@ -131,8 +156,8 @@ impl<'a> Nodes<'a> {
     }
 }
 
-async fn ask(client: &Client, request: Bytes) -> anyhow::Result<SourceAnswer> {
-    match Answer::decode(&client.call(Class::Bulk, kinds::FULL_STATE, request, DEADLINE).await?)? {
+async fn ask(client: &NodeClient, request: Bytes) -> anyhow::Result<SourceAnswer> {
+    match Answer::decode(&client.call(Class::Bulk, kinds::FULL_STATE, request).await?)? {
         Answer::Done(answer) => Ok(answer),
         Answer::Refused { reason } => bail!(reason),
         Answer::NotLeader(_) => bail!("it is not the leader"),
@@ -141,7 +166,7 @@ async fn ask(client: &Client, request: Bytes) -> anyhow::Result<SourceAnswer> {
 
 /// A sync snapshot that a node keeps.
 pub(super) struct GroupSnapshot<'a> {
-    client: &'a Client,
+    client: &'a NodeClient,
     id: u64,
     pub(super) meta: SyncSnapshotMeta,
 }

@@ -5,8 +5,9 @@ use super::compare::Comparison;
 use super::continuity::Continuity;
 use super::key::{element_stamps, head_stamps};
 use super::nodes::{GroupSnapshot, Nodes};
-use crate::admin::home::clusters::{Clusters, Snapshot};
+use crate::admin::home::clusters::Snapshot;
 use crate::admin::home::rewind::Stale;
+use crate::admin::link::rejoin::Rejoin;
 use crate::progress::Progress;
 use anyhow::Context;
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_group::sync::history::Gap;
 use flotilla_model::Effect;
 use flotilla_topology::api::GroupInfo;
-use flotilla_topology::ids::{ClusterId, LogId};
+use flotilla_topology::ids::LogId;
 use flotilla_topology::slot::Slot;
 use serde::Serialize;
 use std::fs::File;
@@ -37,14 +38,17 @@ pub(in crate::admin::home) struct Saved {
 
 /// Writes the file and syncs it. It has its final name only once it is complete.
 pub(in crate::admin::home) async fn save(
-    clusters: &Clusters,
+    rejoin: &Rejoin<'_>,
     snapshot: &Snapshot,
-    cluster: ClusterId,
     due: &[Stale],
     path: &Path,
+    progress: Progress,
 ) -> anyhow::Result<Saved> {
+    let Rejoin { clusters, cluster, out_bytes_max, .. } = *rejoin;
     let mut file = NewFile::create(path).with_context(|| cannot_write(path))?;
-    let progress = Progress::start("saving", "records");
+    if let Some(bytes_max) = out_bytes_max {
+        file.bytes_max = bytes_max(path).with_context(|| cannot_write(path))?;
+    }
     let returning = Nodes::of(clusters, snapshot, cluster)?;
     for Stale { namespace, home, survivor, .. } in due {
         let survivor = &Nodes::of(clusters, snapshot, *survivor)?;
@@ -174,6 +178,8 @@ pub(super) struct NewFile {
     partial: PathBuf,
     path: PathBuf,
     records: u64,
+    bytes: u64,
+    pub(super) bytes_max: u64,
 }
 
 impl NewFile {
@@ -183,12 +189,25 @@ impl NewFile {
         }
         let partial = with_suffix(path, &format!(".{:016x}.partial", rand::random::<u64>()));
         let out = BufWriter::new(create_new(&partial)?);
-        Ok(NewFile { out, partial, path: path.to_owned(), records: 0 })
+        Ok(NewFile {
+            out,
+            partial,
+            path: path.to_owned(),
+            records: 0,
+            bytes: 0,
+            bytes_max: u64::MAX,
+        })
     }
 
     pub(super) fn write(&mut self, record: &serde_json::Value) -> io::Result<()> {
         self.records += 1;
-        writeln!(self.out, "{record}")
+        let line = format!("{record}\n");
+        self.bytes += line.len() as u64;
+        if self.bytes > self.bytes_max {
+            let limit = self.bytes_max;
+            return Err(io::Error::other(format!("there is room for only {limit} bytes")));
+        }
+        self.out.write_all(line.as_bytes())
     }
 
     /// Takes the first free name. An existing file may be the only copy of what an earlier failback

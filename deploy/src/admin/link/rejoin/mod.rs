@@ -60,7 +60,8 @@ pub(super) fn run(args: &RejoinArgs) -> anyhow::Result<ExitCode> {
     let clusters = Clusters::load(args.state.as_ref())?;
     let (cluster, mut report) = (clusters.find(&args.cluster)?, Report::plain(args.dry_run));
     let (out, deadline) = (args.out.as_deref(), Instant::now() + args.timeout);
-    let rejoin = Rejoin { clusters: &clusters, cluster, out, force: args.force, deadline };
+    let (force, out_bytes_max) = (args.force, None);
+    let rejoin = Rejoin { clusters: &clusters, cluster, out, out_bytes_max, force, deadline };
     serve::block_on(async {
         let snapshot = clusters.around(cluster).await?;
         if rewind::awaits_failback(&snapshot, cluster) {
@@ -80,6 +81,8 @@ pub struct Rejoin<'a> {
     pub cluster: ClusterId,
     /// Where to save writes that were cut off.
     pub out: Option<&'a Path>,
+    /// Returns the size limit of a new file at `out`.
+    pub out_bytes_max: Option<fn(&Path) -> std::io::Result<u64>>,
     /// Raise the incarnation even if nothing shows the need.
     pub force: bool,
     pub deadline: Instant,
@@ -172,7 +175,14 @@ impl Rejoin<'_> {
                 let (own, peer) = (&mesh.own.map.name, &peer.map.name);
                 return Ok(Step::Wait(format!("{own} -> {peer} is down: repair that link")));
             }
-            rewind::prepare(self, snapshot, &due, report).await?;
+            if let Err(error) = rewind::prepare(self, snapshot, &due, report).await {
+                // An operator and the cluster's own PD may both be at work: follow the faster one.
+                let now = self.clusters.status(self.cluster).await;
+                return match now.is_ok_and(|now| now.map.incarnation > mesh.own.map.incarnation) {
+                    true => Ok(Step::Wait("the rejoin was begun elsewhere meanwhile".to_owned())),
+                    false => Err(error),
+                };
+            }
         }
         let unfinished = rewind::unfinished(snapshot, self.cluster);
         report.changed |= unfinished.is_some();
@@ -210,7 +220,7 @@ impl Rejoin<'_> {
     fn complete(&self, snapshot: Snapshot) -> anyhow::Result<Snapshot> {
         let own = &snapshot.statuses[&self.cluster];
         if let Some((id, why)) = snapshot.silent.iter().next() {
-            self.clusters.access(*id)?;
+            self.clusters.check_listed(*id)?;
             let line = format!("cluster `{}`: {why}; see `flotilla status`", name_at(own, *id));
             return Err(Exit::error(exit::CANNOT_CONNECT, line));
         }
@@ -229,11 +239,12 @@ impl Rejoin<'_> {
         op: LinkOp,
         report: &mut Report,
     ) -> anyhow::Result<()> {
-        let ((addresses, files), name) = (self.clusters.access(at)?, self.clusters.name(at));
+        self.clusters.check_listed(at)?;
+        let name = self.clusters.name(at);
         // The rest of these answers names steps that this command takes.
         let shown = if matches!(op, LinkOp::Rejoin { .. }) { usize::MAX } else { 1 };
         let request = PdRequest::Link { peer: peer.to_string(), op, dry_run: report.dry_run };
-        let asked = super::ask(addresses, files, request).await;
+        let asked = self.clusters.request(at, request).await.and_then(super::plan_in);
         let (lines, _) = asked.map_err(|error| error.context(format!("cluster `{name}`")))?;
         lines.iter().take(shown).for_each(|line| report.say(format!("{name}: {line}")));
         report.changed = true;

@@ -83,6 +83,17 @@ fn an_existing_file_is_never_replaced() {
 }
 
 #[test]
+fn a_file_that_exceeds_its_limit_fails_and_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut file = NewFile::create(&dir.path().join("cut.jsonl")).unwrap();
+    file.bytes_max = 3;
+    file.write(&json!(10)).unwrap();
+    assert!(file.write(&json!(1)).unwrap_err().to_string().contains("only 3 bytes"));
+    drop(file);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+#[test]
 fn a_journal_has_one_writer_survives_a_torn_entry_and_refuses_damage() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");

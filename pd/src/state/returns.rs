@@ -1,0 +1,88 @@
+//! What this PD allows a peer that an automatic failover has fenced, so that the peer can rejoin
+//! as a standby without an operator. See `crate::standby` for the other side.
+//!
+//! The permission is stored with the fence. It ends when the peer is live again, or when an operator
+//! fences the peer. None of the allowed requests moves a home or fences a cluster.
+
+use super::{Done, Refusal, State, refuse};
+use flotilla_topology::api::{LinkOp, PdRequest, PeerCluster, Standing};
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::expected_return_notice;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A PD repeats its notices every second. They are dropped after this long.
+const NOTICES_KEPT_MS: u64 = 5_000;
+/// PDs whose notices are kept.
+const REPORTERS_MAX: usize = 16;
+/// Notices of one PD that are kept.
+const NOTICES_MAX: usize = 16;
+/// Longer notices are cut off.
+const NOTICE_CHARS_MAX: usize = 2_000;
+
+/// The notices of each PD of this cluster about its own return, and when they arrived.
+pub(super) type Notices = BTreeMap<String, (u64, Arc<Vec<String>>)>;
+
+impl State {
+    /// Fences a peer for an automatic failover. A fence that an operator has set stays theirs.
+    pub(super) fn fence_until_return(&mut self, peer: ClusterId) {
+        if self.durable.counting_peers().any(|it| it.id == peer) {
+            self.give_up(peer);
+            self.record_mut(peer).may_return = true;
+        }
+    }
+
+    fn expected_peers(&self) -> impl Iterator<Item = &PeerCluster> {
+        let allowed = self.durable.peers.values().filter(|it| it.may_return && it.gone.is_none());
+        allowed.map(|record| &record.peer).filter(|peer| peer.standing != Standing::Live)
+    }
+
+    /// Handles a request of the PD of another cluster.
+    pub(super) fn request_of_peer(
+        &mut self,
+        from: ClusterId,
+        request: PdRequest,
+    ) -> Result<Done, Refusal> {
+        let own = &self.settings.name;
+        let Some(name) = self.expected_peers().find(|it| it.id == from).map(|it| &it.name) else {
+            refuse!("`{own}` has not fenced cluster {from} in an automatic failover");
+        };
+        let is_allowed = match &request {
+            PdRequest::Link { peer, op: LinkOp::Return, .. } => {
+                self.find(peer).is_ok_and(|record| record.peer.id == from)
+            }
+            // The survivors exchange what each has received from it.
+            PdRequest::Link { op: LinkOp::Merge, .. } => true,
+            // A home stays here, above an assignment that only the peer has heard of.
+            PdRequest::SetHome { name, home, failed_over_from } => {
+                let known = self.map.home_named(name).map(|known| known.home.cluster);
+                let stays = known == Some(home.cluster) && home.cluster == self.settings.cluster;
+                stays && *failed_over_from == Some(from)
+            }
+            _ => false,
+        };
+        if !is_allowed {
+            refuse!("`{name}` may ask `{own}` only for what its own rejoin needs");
+        }
+        self.request(0, request)
+    }
+
+    pub(super) fn take_return_notices(&mut self, pd: String, lines: &[String]) -> Done {
+        let (now_ms, known) = (self.live.now_ms, &mut self.live.return_notices);
+        known.retain(|name, (at_ms, _)| *name != pd && now_ms - *at_ms < NOTICES_KEPT_MS);
+        if known.len() < REPORTERS_MAX {
+            let cut = |line: &String| line.chars().take(NOTICE_CHARS_MAX).collect();
+            known.insert(pd, (now_ms, Arc::new(lines.iter().take(NOTICES_MAX).map(cut).collect())));
+        }
+        Done::Plain
+    }
+
+    pub(super) fn return_notices(&self, lines: &mut Vec<String>) {
+        lines.extend(self.expected_peers().map(|peer| expected_return_notice(&peer.name)));
+        for (at_ms, reported) in self.live.return_notices.values() {
+            if self.live.now_ms - at_ms < NOTICES_KEPT_MS {
+                lines.extend(reported.iter().cloned());
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! What the PD of a cluster that an automatic failover has fenced may ask.
+
+use super::*;
+use flotilla_topology::api::{Home, LinkOp};
+
+const EAST: ClusterId = ClusterId(1);
+const WEST: ClusterId = ClusterId(2);
+
+fn link(peer: &str, op: LinkOp) -> PdRequest {
+    PdRequest::Link { peer: peer.into(), op, dry_run: false }
+}
+
+fn set(epoch: u64, cluster: ClusterId) -> PdRequest {
+    let (home, failed_over_from) = (Home { epoch, cluster }, Some(WEST));
+    PdRequest::SetHome { name: "default".into(), home, failed_over_from }
+}
+
+impl World {
+    /// East has taken `default` over from west.
+    fn after_takeover() -> World {
+        let mut world = east();
+        world.pass(2_000, &["n1", "n2", "n3"], &[]);
+        world.ask(set(2, EAST));
+        world.fence_west_until_return();
+        world
+    }
+
+    fn fence_west_until_return(&mut self) {
+        let before = self.state.clone();
+        self.state.fence_until_return(WEST);
+        store(&mut self.records, &self.state.publish(&before));
+    }
+
+    fn allows(&mut self, from: ClusterId, request: PdRequest) -> bool {
+        let answer = self.input(Input::PeerRequest { from, request });
+        matches!(answer, Some(PdResponse::Done | PdResponse::LinkPlan { .. }))
+    }
+
+    fn expects_west(&self) -> bool {
+        self.state.status().expects_return(WEST)
+    }
+}
+
+#[test]
+fn a_peer_may_ask_only_for_its_own_rejoin_and_only_until_it_is_live() {
+    let mut world = World::after_takeover();
+    world.restart();
+    assert!(world.expects_west());
+    assert!(!world.allows(ClusterId(3), link("west", LinkOp::Return)));
+    assert!(world.allows(WEST, set(5, EAST)) && world.allows(WEST, link("2", LinkOp::Return)));
+    for request in [
+        set(6, WEST),
+        link("west", LinkOp::Fence),
+        link("east", LinkOp::Rejoin { incarnation: Incarnation(2) }),
+        PdRequest::DiscardCutOff { name: "default".into(), cut_off_ms: 1 },
+        PdRequest::DropNamespace { name: "default".into() },
+        PdRequest::PeerLive { peer: WEST },
+        PdRequest::WatchMap { revision: 0 },
+    ] {
+        assert!(!world.allows(WEST, request.clone()), "{request:?}");
+    }
+    world.ask(PdRequest::PeerLive { peer: WEST });
+    assert!(!world.expects_west() && !world.allows(WEST, set(7, EAST)));
+    world.ask(link("west", LinkOp::Fence));
+    assert!(!world.allows(WEST, link("west", LinkOp::Return)), "the permission has ended");
+}
+
+#[test]
+fn an_operators_fence_holds_whether_it_comes_before_or_after_the_failover() {
+    let mut world = World::after_takeover();
+    world.ask(link("west", LinkOp::Fence));
+    world.restart();
+    assert!(!world.expects_west() && !world.allows(WEST, link("west", LinkOp::Return)));
+    world.fence_west_until_return();
+    assert!(!world.expects_west());
+}
+
+#[test]
+fn the_notices_of_a_pd_are_shown_while_it_repeats_them() {
+    let mut world = east();
+    let is_shown = |world: &World| world.state.health().notices.contains(&"saved".to_owned());
+    world.input(Input::ReturnNotices { pd: "p2".into(), lines: vec!["saved".into()] });
+    world.input(Input::ReturnNotices { pd: "p1".into(), lines: Vec::new() });
+    assert!(is_shown(&world));
+    world.pass(6_000, &["n1", "n2", "n3"], &[]);
+    assert!(!is_shown(&world));
+}
