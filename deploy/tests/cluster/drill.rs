@@ -3,8 +3,12 @@
 use crate::harness::{flotilla, light, said};
 
 fn assert_passes(seed: &str) {
+    assert_passes_with(&[], seed);
+}
+
+fn assert_passes_with(flags: &[&str], seed: &str) {
     let _machine = light();
-    let output = flotilla(&["chaos", "--scenario", "drill", "--seed", seed]);
+    let output = flotilla(&[&["chaos", "--scenario", "drill", "--seed", seed], flags].concat());
     let text = said(&output);
     assert!(output.status.success() && text.contains(&format!("seed {seed}: passed")), "{text}");
 }
@@ -23,4 +27,10 @@ fn the_old_home_keeps_its_copy_if_the_new_home_dies_during_the_failback() {
 #[ignore = "slow: run by make test-extra"]
 fn no_data_tool_succeeds_with_the_data_of_a_half_filled_region() {
     assert_passes("3");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_frozen_automatic_home_loses_no_write_that_waited_for_a_region() {
+    assert_passes_with(&["--auto"], "42");
 }

@@ -1,12 +1,13 @@
 //! Checks the clients' history against the data that is left. No I/O.
 
-use super::plan::Name;
+use super::plan::{EAST, Name};
 use crate::checkers::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
 pub(super) const ONE_WRITER: &str = "one_writer";
+const ACKED_SURVIVES: &str = "acked_survives";
 pub(super) const LAST_COPY_SURVIVES: &str = "last_copy_survives";
 pub(super) const SUCCESS_IS_WHOLE: &str = "success_is_whole";
 pub(super) const ADVICE_WORKS: &str = "advice_works";
@@ -26,6 +27,8 @@ pub(super) struct Write {
     pub tag: Name,
     pub key: String,
     pub counter: i64,
+    pub sent: Duration,
+    /// When the reply arrived.
     pub at: Duration,
     /// `WAITDC` confirmed it for all peers.
     pub confirmed: bool,
@@ -48,6 +51,13 @@ impl Period {
     }
 }
 
+/// From the loss of east, an automatic home, until it is a standby.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Loss {
+    pub from: Duration,
+    pub until: Duration,
+}
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct History {
     /// In order of acknowledgement.
@@ -56,6 +66,7 @@ pub(super) struct History {
     pub isolated: Vec<Period>,
     /// The writes that the drill deleted from a region.
     pub destroyed: Option<Period>,
+    pub loss: Option<Loss>,
 }
 
 impl History {
@@ -98,6 +109,50 @@ impl History {
             Some(Violation { invariant: ONE_WRITER, what })
         });
         violations.collect()
+    }
+
+    /// The first write of the region that took over.
+    pub fn first_after_loss(&self, namespace: &str) -> Option<&Write> {
+        let from = self.loss?.from;
+        self.writes
+            .iter()
+            .find(|it| it.namespace == namespace && it.region != EAST && it.sent >= from)
+    }
+
+    /// Whether a wiped or restored east accepted a write before it had rejoined. It may have
+    /// forgotten that it needs a lease.
+    fn is_after_lost_state(&self, write: &Write) -> bool {
+        let period = self.destroyed.zip(self.loss).map(|(it, loss)| it.until..loss.until);
+        write.region == EAST && period.is_some_and(|period| period.contains(&write.at))
+    }
+
+    /// `one_writer` with a lease: once a region has taken over, no other acknowledges a write that
+    /// was sent later. There is no grace period.
+    pub fn overlapping(&self) -> Vec<Violation> {
+        let Some(loss) = self.loss else { return Vec::new() };
+        let namespaces: BTreeSet<Name> = self.writes.iter().map(|it| it.namespace).collect();
+        let violations = namespaces.into_iter().filter_map(|namespace| {
+            let first = self.first_after_loss(namespace)?;
+            let others = self
+                .writes
+                .iter()
+                .filter(|it| it.namespace == namespace && it.region != first.region);
+            let mut later = others.filter(|it| it.sent > first.at && it.at < loss.until);
+            let second = later.find(|it| !self.is_after_lost_state(it))?;
+            let what = format!("two homes acknowledged writes: {first:?}, and then {second:?}");
+            Some(Violation { invariant: ONE_WRITER, what })
+        });
+        violations.collect()
+    }
+
+    /// `acked_survives` with `--wait-regions 1`: a cut-off file does not suffice.
+    pub fn lost_despite_waiting(&self, kept: &BTreeSet<String>) -> Vec<Violation> {
+        let lost = self
+            .writes
+            .iter()
+            .filter(|it| !kept.contains(&it.key) && !self.is_after_lost_state(it));
+        let what = |write| format!("lost despite --wait-regions 1: {write:?}");
+        lost.map(|write| Violation { invariant: ACKED_SURVIVES, what: what(write) }).collect()
     }
 
     /// `one_writer`: the writes that were kept form one history, so no counter value repeats.

@@ -113,11 +113,12 @@ impl Drill<'_> {
         let counter = format!("{{{tag}}}:counter");
         let commands: [&[&str]; 4] =
             [&["MULTI"], &["SET", &key, "v"], &["INCR", &counter], &["EXEC"]];
+        let sent = self.now();
         let reply = client.pipeline(&commands).await?.remove(3);
         let Value::Array(results) = &reply else { bail!(reply.text().unwrap_or_default()) };
         let [Value::Simple(_), Value::Int(counter)] = results[..] else { bail!("{results:?}") };
         let write =
-            Write { region, namespace, tag, key, counter, at: self.now(), confirmed: false };
+            Write { region, namespace, tag, key, counter, sent, at: self.now(), confirmed: false };
         let index = self.history.borrow().writes.len();
         self.history.borrow_mut().writes.push(write);
         if number.is_multiple_of(CONFIRM_EVERY) {

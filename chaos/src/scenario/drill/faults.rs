@@ -11,12 +11,16 @@ use flotilla_topology::ids::Role;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// The site of the witness, which is no member of a cluster.
+const WITNESS: &str = "witness";
+
 /// What is broken now.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Faults {
     /// Process names.
     pub dead: BTreeSet<String>,
     cut: BTreeSet<Name>,
+    frozen: BTreeSet<Name>,
 }
 
 impl Drill<'_> {
@@ -26,6 +30,7 @@ impl Drill<'_> {
 
     /// Kills the region's process of one role, or all of them.
     pub(super) async fn kill(&self, region: Name, role: Option<Role>) -> Result<()> {
+        self.faults.borrow_mut().frozen.remove(region);
         for member in self.members(region) {
             let is_meant = role.is_none_or(|role| role == member.role);
             if is_meant && self.faults.borrow_mut().dead.insert(member.name.clone()) {
@@ -47,6 +52,9 @@ impl Drill<'_> {
     }
 
     pub(super) async fn start(&self, region: Name) -> Result<()> {
+        if self.faults.borrow_mut().frozen.remove(region) {
+            self.members(region).iter().try_for_each(|member| self.world.resume(&member.name))?;
+        }
         if self.faults.borrow_mut().cut.remove(region) {
             self.world.heal()?;
             let others = self.faults.borrow().cut.clone();
@@ -66,10 +74,24 @@ impl Drill<'_> {
     }
 
     pub(super) fn cut(&self, region: Name) -> Result<()> {
+        self.cut_one_way(region, true)?;
+        self.cut_one_way(region, false)
+    }
+
+    pub(super) fn cut_one_way(&self, region: Name, outgoing: bool) -> Result<()> {
         self.faults.borrow_mut().cut.insert(region);
         self.record_isolation();
-        let paths = world::around(&self.world.members(), region);
-        paths.iter().try_for_each(|(from, to)| self.world.cut(from, to))
+        let sites =
+            self.plan.regions.iter().copied().chain(self.plan.has_witness().then_some(WITNESS));
+        sites.filter(|other| *other != region).try_for_each(|other| match outgoing {
+            true => self.world.cut(region, other),
+            false => self.world.cut(other, region),
+        })
+    }
+
+    pub(super) fn freeze(&self, region: Name) -> Result<()> {
+        self.faults.borrow_mut().frozen.insert(region);
+        self.members(region).iter().try_for_each(|member| self.world.pause(&member.name))
     }
 
     pub(super) fn set_rate(&self, rate: Option<u64>) -> Result<()> {
@@ -106,7 +128,7 @@ impl Drill<'_> {
         self.restart(region).await
     }
 
-    fn machines(&self) -> Result<&dyn Machines> {
+    pub(super) fn machines(&self) -> Result<&dyn Machines> {
         self.world.machines().context("this world has no access to its machines")
     }
 

@@ -1,6 +1,7 @@
 //! The disaster-recovery drill: an operator's procedure and a second event under load, then the
 //! remedies that status names, then the checks. All of it runs in one task.
 
+mod automatic;
 mod check;
 mod clients;
 mod commands;
@@ -20,6 +21,7 @@ use crate::workload::Counts;
 use anyhow::{Context, Result, ensure};
 use check::{ADVICE_WORKS, History, LAST_COPY_SURVIVES, ONE_WRITER, SUCCESS_IS_WHOLE};
 use flotilla_topology::api::LinkState;
+use flotilla_topology::ids::Role;
 use futures::future::join_all;
 use plan::{EAST, JOBS, Name, Step};
 use std::cell::{Cell, RefCell};
@@ -97,15 +99,20 @@ impl<'a> Drill<'a> {
 
     /// What has happened so far.
     pub fn report(&self) -> Report {
-        let writes = &self.history.borrow().writes;
+        let history = self.history.borrow();
+        let writes = &history.writes;
         let gap = writes.windows(2).map(|pair| pair[1].at - pair[0].at).max();
         let counts = Counts { writes: writes.len() as u64, ..Counts::default() };
         Report {
             scenario: "drill".into(),
             seed: self.plan.seed,
             story: self.events.borrow().clone(),
-            violations: [self.history.borrow().interleaved(), self.violations.borrow().clone()]
-                .concat(),
+            violations: [
+                history.interleaved(),
+                history.overlapping(),
+                self.violations.borrow().clone(),
+            ]
+            .concat(),
             undecided: vec![],
             counts: vec![("acknowledged in any region".into(), counts, gap.unwrap_or_default())],
             took: self.now(),
@@ -127,6 +134,9 @@ impl<'a> Drill<'a> {
             eventually(async || self.has_preloaded(region, namespace).await).await?;
         }
         self.await_healthy().await?;
+        if let Some(waits) = self.plan.automatic {
+            self.make_automatic(waits).await?;
+        }
         if self.plan.runs_tools() { self.prepare_tools().await } else { Ok(()) }
     }
 
@@ -191,6 +201,14 @@ impl<'a> Drill<'a> {
             Step::Kill(region) => self.kill(region, None).await,
             Step::KillProcess(region, role) => self.kill(region, Some(*role)).await,
             Step::Cut(region) => self.cut(region),
+            Step::CutOneWay { region, outgoing } => self.cut_one_way(region, *outgoing),
+            Step::Freeze(region) => self.freeze(region),
+            Step::LoseHome => {
+                self.begin_loss();
+                Ok(())
+            }
+            Step::AwaitTakeover => self.await_takeover().await,
+            Step::AwaitStandby => self.await_standby().await,
             Step::Start(region) => self.start(region).await,
             Step::Snapshot(region) => self.snapshot(region).await,
             Step::Wipe(region) | Step::Restore(region) => self.replace_disks(region).await,
@@ -241,7 +259,13 @@ impl<'a> Drill<'a> {
             }
             open.extend(self.accepts_writes(region, namespace).await.map(|()| namespace));
         }
-        let saved = cut_off_keys(self.dir)?;
+        let mut saved = cut_off_keys(self.dir)?;
+        for pd in self.world.members().iter().filter(|member| member.role == Role::Pd) {
+            let folder = self.machines()?.data_dir(&pd.name).join("cut-off");
+            if folder.exists() {
+                saved.extend(cut_off_keys(&folder)?);
+            }
+        }
         let confirmed = history.writes.iter().filter(|it| it.confirmed).count();
         self.log(format!(
             "{} writes kept, {confirmed} confirmed, {} keys in cut-off files",
@@ -250,6 +274,9 @@ impl<'a> Drill<'a> {
         ));
         self.violations.borrow_mut().extend(history.forked(&kept));
         self.violations.borrow_mut().extend(history.lost(&kept, &saved));
+        if self.plan.automatic == Some(true) {
+            self.violations.borrow_mut().extend(history.lost_despite_waiting(&kept));
+        }
         if self.plan.runs_tools() {
             self.check_tool_results(&kept).await;
         }

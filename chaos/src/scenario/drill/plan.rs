@@ -13,12 +13,12 @@ pub(super) type Name = &'static str;
 /// The first home of every namespace.
 pub(super) const EAST: Name = "east";
 const WEST: Name = "west";
-const REGIONS: [Name; 3] = [EAST, WEST, "north"];
+pub(super) const REGIONS: [Name; 3] = [EAST, WEST, "north"];
 /// The namespace that is dropped and created.
 pub(super) const JOBS: Name = "jobs";
-const NAMESPACES: [Name; 2] = ["default", JOBS];
+pub(super) const NAMESPACES: [Name; 2] = ["default", JOBS];
 /// Long enough for status to notice a change.
-const NOTICE: Step = WaitMs(4000);
+pub(super) const NOTICE: Step = WaitMs(4000);
 /// Long enough for a second writer to outlast `check::GRACE`.
 const LINGER: Step = WaitMs(14_000);
 
@@ -37,6 +37,13 @@ pub(super) enum Step {
     KillProcess(Name, Role),
     /// Cuts a region off from its peers. Clients and the operator still reach it.
     Cut(Name),
+    /// The same for only what it sends, or only what it receives.
+    CutOneWay {
+        region: Name,
+        outgoing: bool,
+    },
+    /// Sends SIGSTOP to a region's processes.
+    Freeze(Name),
     /// Brings a region's processes and network back.
     Start(Name),
     /// Copies a region's directories, for `Restore`.
@@ -50,6 +57,12 @@ pub(super) enum Step {
     Ballast(Name),
     /// Waits until a full sync to the region is under way.
     AwaitFullSync(Name),
+    /// The next step takes the automatic home away.
+    LoseHome,
+    /// Waits until another region accepts writes.
+    AwaitTakeover,
+    /// Waits until all is healthy, and the former home a standby.
+    AwaitStandby,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,6 +120,8 @@ pub struct DrillPlan {
     pub(super) seed: u64,
     pub(super) title: String,
     pub(super) steps: Vec<Step>,
+    /// If the homes are automatic: whether they have `--wait-regions 1`.
+    pub(super) automatic: Option<bool>,
 }
 
 impl DrillPlan {
@@ -114,7 +129,14 @@ impl DrillPlan {
     pub fn of(seed: u64) -> DrillPlan {
         if let Some((title, steps)) = fixed(seed) {
             let (regions, namespaces) = (&REGIONS[..2], &NAMESPACES[..1]);
-            return DrillPlan { regions, namespaces, seed, title: title.into(), steps };
+            return DrillPlan {
+                regions,
+                namespaces,
+                seed,
+                title: title.into(),
+                steps,
+                automatic: None,
+            };
         }
         let (rng, pairs) = (&mut SmallRng::seed_from_u64(seed), pairs());
         let (procedure, event) = pairs[(seed % pairs.len() as u64) as usize];
@@ -123,18 +145,19 @@ impl DrillPlan {
         let namespaces = &NAMESPACES[..1 + usize::from(has_jobs)];
         let mut steps = steps_of(procedure, event, regions, rng);
         add_event(&mut steps, event, regions, rng);
-        DrillPlan { regions, namespaces, seed, title: format!("{procedure:?} + {event:?}"), steps }
+        let title = format!("{procedure:?} + {event:?}");
+        DrillPlan { regions, namespaces, seed, title, steps, automatic: None }
     }
 
     /// Whether the data tools run beside the steps. Two seeds stay short, for the regular tests.
     pub(super) fn runs_tools(&self) -> bool {
-        !matches!(self.seed, 1 | 2)
+        !matches!(self.seed, 1 | 2) && self.automatic.is_none()
     }
 }
 
 impl fmt::Display for DrillPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let DrillPlan { regions, namespaces, seed, title, steps } = self;
+        let DrillPlan { regions, namespaces, seed, title, steps, .. } = self;
         write!(f, "plan of seed {seed}: {title}; regions {regions:?}, namespaces {namespaces:?}")?;
         steps.iter().try_for_each(|step| write!(f, "\n  {step:?}"))
     }
@@ -189,7 +212,7 @@ pub(super) fn create_jobs(region: Name, with_home: bool) -> String {
     format!("namespace create {JOBS} --cluster {region} --partitions 1 --replicas 1 {mode}")
 }
 
-fn pick<T: Clone>(items: &[T], rng: &mut SmallRng) -> T {
+pub(super) fn pick<T: Clone>(items: &[T], rng: &mut SmallRng) -> T {
     items[rng.random_range(0..items.len())].clone()
 }
 

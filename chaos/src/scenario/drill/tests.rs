@@ -1,4 +1,4 @@
-use super::check::{History, Period, Write};
+use super::check::{History, Loss, Period, Write};
 use super::plan::{DrillPlan, Name};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,16 @@ fn history(regions: &[Name]) -> History {
     let writes = regions.iter().zip(0..).map(|(&region, counter)| {
         let (key, at) =
             (format!("{counter}"), Duration::from_millis(20_000 + 100 * counter as u64));
-        Write { region, namespace: "default", tag: "a", key, counter, at, confirmed: false }
+        Write {
+            region,
+            namespace: "default",
+            tag: "a",
+            key,
+            counter,
+            sent: at,
+            at,
+            confirmed: false,
+        }
     });
     History { writes: writes.collect(), ..History::default() }
 }
@@ -92,11 +101,36 @@ fn only_values_in_finished_cut_off_files_count_as_saved() {
 #[test]
 fn a_partial_backup_is_excused_only_until_its_region_can_know_of_the_loss() {
     let isolated = vec![until("east", 30), until("west", 30)];
-    let history = History { isolated, destroyed: Some(until("east", 25)), writes: vec![] };
+    let history = History { isolated, destroyed: Some(until("east", 25)), ..History::default() };
     let excused = |(region, second)| {
         let during = Duration::from_secs(second)..Duration::from_secs(second + 1);
         history.is_unaware_of_loss(region, "default", during)
     };
     let runs = [("east", 20), ("east", 39), ("east", 41), ("west", 39)];
     assert_eq!(runs.map(excused), [false, true, false, false]);
+}
+
+#[test]
+fn automatic_plans_cover_every_loss_with_every_event_and_run_no_repair() {
+    let titles: BTreeSet<String> = (1..=70).map(|seed| DrillPlan::automatic(seed).title).collect();
+    assert_eq!(titles.len(), 70);
+    for steps in (0..200).map(|seed| format!("{:?}", DrillPlan::automatic(seed).steps)) {
+        assert!(!steps.contains("failover") && !steps.contains("rejoin"), "{steps}");
+    }
+}
+
+#[test]
+fn after_a_takeover_no_other_region_may_acknowledge_a_later_write() {
+    let loss = Some(Loss { from: Duration::ZERO, until: Duration::from_secs(30) });
+    let lost = |regions: &[Name]| History { loss, ..history(regions) };
+    assert_eq!(lost(&["east", "west", "west"]).overlapping(), []);
+    assert_eq!(lost(&["east", "west", "north"]).overlapping().len(), 1);
+    let mut late = lost(&["east", "west", "east"]);
+    assert_eq!(late.overlapping().len(), 1);
+    assert_eq!(late.lost_despite_waiting(&keys(&["0", "1"])).len(), 1);
+    let wiped = History { destroyed: Some(until("east", 20)), ..late.clone() };
+    assert!(wiped.overlapping().is_empty() && wiped.lost_despite_waiting(&keys(&["1"])).is_empty());
+    // Only the reply was late.
+    late.writes[2].sent = late.writes[0].sent;
+    assert_eq!(late.overlapping(), []);
 }

@@ -34,7 +34,8 @@ pub(super) async fn run(
         if dir.exists() {
             return Err(Exit::usage(format!("{} exists: choose another --dir", dir.display())));
         }
-        let verdict = run_plan(args, &DrillPlan::of(seed), &dir, stop).await?;
+        let plan = if args.auto { DrillPlan::automatic(seed) } else { DrillPlan::of(seed) };
+        let verdict = run_plan(args, &plan, &dir, stop).await?;
         let is_time_up = began.elapsed().as_secs() / 60 >= args.minutes.unwrap_or(0);
         if verdict != Verdict::Passed || is_time_up {
             return Ok(verdict);
@@ -54,6 +55,7 @@ async fn run_plan(
     let wish = Wish {
         datacenters: plan.regions.iter().map(|name| (*name).to_owned()).collect(),
         nodes: Some(1),
+        witness: plan.has_witness(),
         make: Make { partitions: Some(PARTITIONS), ..Make::default() },
         // Commands run in the drill's directory.
         program: args.program.as_ref().map(std::path::absolute).transpose()?,

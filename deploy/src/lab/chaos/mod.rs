@@ -90,6 +90,9 @@ pub struct ChaosArgs {
     /// `drill` disturbs a failover or another procedure, and follows the remedies of `status`.
     #[arg(long)]
     scenario: Option<String>,
+    /// In drill, lose an automatic home and bring it back, with no operator command.
+    #[arg(long)]
+    auto: bool,
     /// Number of process kills in storm (default 100) or join (default 5).
     #[arg(long)]
     kills: Option<usize>,
@@ -335,6 +338,9 @@ pub fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
             Exit::usage(format!("{error}, {}", others.join(", ")))
         })?),
     };
+    if args.auto && !args.is(DRILL) {
+        return Err(Exit::usage("--auto applies only to --scenario drill"));
+    }
     fits::check(&args, wanted)?;
     let dir = match &args.dir {
         Some(dir) => std::path::absolute(dir)?,

@@ -1,0 +1,125 @@
+//! Drills of automatic homes: east is lost and comes back, and no command repairs anything.
+
+use super::Drill;
+use super::check::Loss;
+use super::plan::{DrillPlan, EAST, NAMESPACES, NOTICE, Name, REGIONS, Step, pick};
+use Step::{AwaitStandby, AwaitTakeover, Cut, CutOneWay, Freeze, Kill, KillProcess, LoseHome};
+use Step::{MustRun, Restore, Snapshot, Start, WaitMs, Wipe};
+use anyhow::{Context, Result, ensure};
+use flotilla_topology::ids::Role;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use std::future::pending;
+use std::time::Duration;
+
+const FAILBACK: &str = "failback --to east";
+const LOSSES: [(&str, Step); 5] = [
+    ("kill", Kill(EAST)),
+    ("cut", Cut(EAST)),
+    ("freeze", Freeze(EAST)),
+    ("outgoing cut", CutOneWay { region: EAST, outgoing: true }),
+    ("incoming cut", CutOneWay { region: EAST, outgoing: false }),
+];
+
+/// What happens to the return. Their number has no factor in common with that of the losses.
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Nothing,
+    KillProcess,
+    Wipe,
+    CutAgain,
+    Operator,
+    Restore,
+    KillAgain,
+}
+
+const EVENTS: [Event; 7] = {
+    use Event as E;
+    [E::Nothing, E::KillProcess, E::Wipe, E::CutAgain, E::Operator, E::Restore, E::KillAgain]
+};
+
+impl DrillPlan {
+    /// A drill of automatic homes. Any 70 consecutive seeds cover every kind of loss with every
+    /// event, with and without `--wait-regions 1`.
+    pub fn automatic(seed: u64) -> DrillPlan {
+        let rng = &mut SmallRng::seed_from_u64(seed);
+        let (name, loss) = LOSSES[(seed % LOSSES.len() as u64) as usize].clone();
+        let event = EVENTS[(seed % EVENTS.len() as u64) as usize];
+        let waits = seed.is_multiple_of(2);
+        let regions = &REGIONS[..if rng.random_ratio(1, 3) { 3 } else { 2 }];
+        let namespaces = &NAMESPACES[..rng.random_range(1..=2)];
+        let mut steps = match event {
+            Event::Restore => vec![Snapshot(EAST), MustRun("switchover --to east".into())],
+            _ => Vec::new(),
+        };
+        steps.extend([LoseHome, loss, AwaitTakeover, WaitMs(rng.random_range(0..3000))]);
+        steps.extend(return_with(event, regions, rng));
+        steps.extend([AwaitStandby, MustRun(FAILBACK.into()), WaitMs(1000)]);
+        let title = format!("{name} + {event:?}{}", if waits { ", --wait-regions 1" } else { "" });
+        DrillPlan { regions, namespaces, seed, title, steps, automatic: Some(waits) }
+    }
+
+    /// Whether its world must have a witness, as the third voter.
+    pub fn has_witness(&self) -> bool {
+        self.automatic.is_some() && self.regions.len() < 3
+    }
+}
+
+fn return_with(event: Event, regions: &[Name], rng: &mut SmallRng) -> Vec<Step> {
+    // A return takes a few seconds.
+    let delay = WaitMs(rng.random_range(500..6000));
+    match event {
+        Event::Nothing => vec![Start(EAST)],
+        Event::Wipe => vec![Wipe(EAST), Start(EAST)],
+        Event::Restore => vec![Restore(EAST), Start(EAST)],
+        Event::CutAgain => vec![Start(EAST), delay, Cut(EAST), NOTICE, Start(EAST)],
+        Event::KillAgain => vec![Start(EAST), delay, Kill(EAST), Start(EAST)],
+        Event::Operator => vec![Start(EAST), delay, Step::Run(format!("{FAILBACK} --keep-homes"))],
+        Event::KillProcess => {
+            let (region, role) =
+                (pick(regions, rng), pick(&[Role::Node, Role::Pd, Role::Syncer], rng));
+            vec![Start(EAST), delay, KillProcess(region, role), Start(region)]
+        }
+    }
+}
+
+impl Drill<'_> {
+    pub(super) async fn make_automatic(&self, waits: bool) -> Result<()> {
+        let option = if waits { " --wait-regions 1" } else { "" };
+        for namespace in self.plan.namespaces {
+            self.must_run(&format!("namespace home {namespace} east --auto{option}")).await?;
+        }
+        self.await_healthy().await
+    }
+
+    pub(super) fn begin_loss(&self) {
+        self.history.borrow_mut().loss = Some(Loss { from: self.now(), until: Duration::MAX });
+    }
+
+    /// Waits until clients write to each namespace in another region than east.
+    pub(super) async fn await_takeover(&self) -> Result<()> {
+        let from = self.history.borrow().loss.context("no region was lost")?.from;
+        for namespace in self.plan.namespaces {
+            let first = || self.history.borrow().first_after_loss(namespace).cloned();
+            super::eventually(async || first().map(drop).context("no region took over")).await?;
+            if let Some(write) = first() {
+                let (region, pause) = (write.region, write.at - from);
+                self.log(format!("{region} accepts writes in `{namespace}` after {pause:.1?}"));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn await_standby(&self) -> Result<()> {
+        let output = self.execute("status --wait --timeout 50s", pending::<()>()).await?;
+        ensure!(output.status.success(), "east has not become a standby by itself");
+        self.log("all regions are healthy");
+        for namespace in self.plan.namespaces {
+            self.has_preloaded(EAST, namespace).await?;
+            let is_standby = self.accepts_writes(EAST, namespace).await.is_err();
+            ensure!(is_standby, "the home of `{namespace}` has moved back without a command");
+        }
+        self.history.borrow_mut().loss.iter_mut().for_each(|loss| loss.until = self.now());
+        Ok(())
+    }
+}
