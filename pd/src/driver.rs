@@ -10,6 +10,7 @@ mod crises;
 mod failover;
 mod safe_time;
 
+use crate::state::definitions::DefinitionsRecord;
 use crate::state::durable::LoadError;
 use crate::state::{Assigned, Input, Settings, State};
 use crate::store::{Reign, Store, StoreError};
@@ -17,7 +18,7 @@ use bytes::Bytes;
 use flotilla_failover::clock::Listened;
 use flotilla_failover::messages::{Reply, Request};
 use flotilla_failover::status::FailoverStatus;
-use flotilla_topology::api::{ClusterMap, PdRequest, PdResponse};
+use flotilla_topology::api::{ClusterMap, PdRequest, PdResponse, UserTable};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
@@ -57,12 +58,19 @@ pub struct View {
     pub map: Arc<ClusterMap>,
     /// Assignments of all syncers.
     pub assigned: Arc<BTreeMap<String, Assigned>>,
+    /// The state of the replication of definitions.
+    pub definitions: Arc<DefinitionsRecord>,
+    /// The users, unless this store has lost them.
+    pub users: Option<Arc<UserTable>>,
     answer: OnceLock<Bytes>,
 }
 
 impl View {
     fn of(state: &State) -> View {
+        let (definitions, users) = state.definitions();
         View {
+            definitions,
+            users,
             map: Arc::clone(state.map()),
             assigned: Arc::clone(state.assigned()),
             answer: OnceLock::new(),
@@ -272,6 +280,7 @@ impl Driver {
             if matches!(input, Input::Failover { .. }) && reign.may_have_expired() {
                 continue;
             }
+            state.set_wall_ms(flotilla_base::clock::wall_ms());
             let step = state.step(self.now_ms(), input);
             if let (None, Some(reason)) = (state.behind(), step.state.behind()) {
                 tracing::error!("{reason}");
@@ -306,7 +315,11 @@ impl Driver {
     fn publish(&self, state: &State) {
         let seen = self.view.borrow();
         let same = seen.as_ref().is_some_and(|view| {
-            Arc::ptr_eq(&view.map, state.map()) && Arc::ptr_eq(&view.assigned, state.assigned())
+            let (definitions, users) = state.definitions();
+            Arc::ptr_eq(&view.map, state.map())
+                && Arc::ptr_eq(&view.assigned, state.assigned())
+                && Arc::ptr_eq(&view.definitions, &definitions)
+                && view.users.as_ref().map(Arc::as_ptr) == users.as_ref().map(Arc::as_ptr)
         });
         drop(seen);
         if same {

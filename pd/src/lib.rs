@@ -22,6 +22,8 @@ mod history;
 
 mod versions;
 
+mod definitions;
+
 mod driver;
 
 mod state;

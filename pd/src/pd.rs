@@ -1,6 +1,7 @@
 //! A running PD: wires together the store, the driver, and the RPC and HTTP ports.
 
 use crate::config::{Config, Options, StoreConfig};
+use crate::definitions::Definitions;
 use crate::driver::{Door, Driver, Fatal};
 use crate::heartbeat::Heartbeat;
 use crate::history::Recorder;
@@ -134,7 +135,7 @@ impl Pd {
             Some(address) => address.clone(),
             None => listener.local_addr().map_err(listen)?.to_string(),
         };
-        let store = open_store(&config, me)?;
+        let store = open_store(&config, me.clone())?;
         let stop = CancellationToken::new();
         let directory = settings.voters.directory.clone();
         let (driver, door) = Driver::new(settings, store, stop.clone());
@@ -142,8 +143,10 @@ impl Pd {
         let recorder = Recorder::start(&config, door.clone(), &tls, &stop)?;
         let standby = Standby::new(door.clone(), &tls, config.dir.clone(), config.other_pds()?);
         let returns = ReturnService::new(door.clone(), tls.clone());
-        let service =
-            PdService::new(config.cluster, door.clone(), recorder.clone(), returns, stop.clone());
+        let (follows, others) = (options.follow_definitions, config.other_pds()?);
+        let definitions = Definitions::new(follows, me, others, (door.clone(), tls.clone()));
+        let parts = (recorder.clone(), definitions.clone(), returns);
+        let service = PdService::new(config.cluster, door.clone(), parts, stop.clone());
         let service = Arc::new(service);
         let cluster = config.cluster;
         let welcome = move |peer: &Identity| is_welcome(cluster, peer);
@@ -158,6 +161,7 @@ impl Pd {
             false => None,
         };
         tokio::spawn(stop.clone().run_until_cancelled_owned(heartbeat.run()));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(definitions.run()));
         let mut pd = Pd {
             rpc,
             http,

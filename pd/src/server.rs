@@ -1,10 +1,11 @@
-//! PD's RPC port: JSON requests and responses over mutual TLS. One RPC kind carries all calls,
-//! another lets PDs copy each other's dashboard history, and a third reaches the voter (`voting`).
+//! PD's RPC port: JSON requests and responses over mutual TLS. One RPC kind carries all calls, and
+//! others reach the voter, or let PDs copy each other's dashboard history and definitions.
 //!
 //! The peer's certificate determines what it may do: a node or syncer acts only for itself, and an
 //! operator's CLI for the whole cluster. Watches (long polls) are served here from the published
 //! view, so they put no load on the driver.
 
+use crate::definitions::Definitions;
 use crate::driver::{Door, encode};
 use crate::history::Recorder;
 use crate::standby::service::ReturnService;
@@ -40,12 +41,16 @@ pub const MALFORMED: u16 = RpcRefused::FIRST_FREE + 1;
 /// A request for history that is malformed, or that reached a PD which does not lead.
 const NO_HISTORY: u16 = RpcRefused::FIRST_FREE + 2;
 
+/// A request about definitions that cannot be served; the message says why.
+const NO_DEFINITIONS: u16 = RpcRefused::FIRST_FREE + 5;
+
 /// Authorizes RPC requests, serves watches, and passes everything else to the driver.
 pub(crate) struct PdService {
     cluster: ClusterId,
     door: Door,
     recorder: Arc<Recorder>,
     returns: Arc<ReturnService>,
+    definitions: Arc<Definitions>,
     room: Arc<Semaphore>,
     stop: CancellationToken,
 }
@@ -54,12 +59,22 @@ impl PdService {
     pub(crate) fn new(
         cluster: ClusterId,
         door: Door,
-        recorder: Arc<Recorder>,
-        returns: Arc<ReturnService>,
+        (recorder, definitions, returns): (Arc<Recorder>, Arc<Definitions>, Arc<ReturnService>),
         stop: CancellationToken,
     ) -> PdService {
         let room = Arc::new(Semaphore::new(REQUESTS_MAX));
-        PdService { cluster, door, recorder, returns, room, stop }
+        PdService { cluster, door, recorder, definitions, returns, room, stop }
+    }
+
+    fn serve_definitions(&self, peer: Identity, payload: Bytes, reply: ReplyTo) {
+        let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() else {
+            return reply.send(Err(busy()));
+        };
+        let definitions = self.definitions.clone();
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(async move {
+            let (answer, _permit) = (definitions.serve(&peer, &payload).await, permit);
+            reply.send(answer.map_err(|reason| RpcRefused::new(NO_DEFINITIONS, reason)));
+        }));
     }
 }
 
@@ -87,6 +102,9 @@ impl Service for PdService {
         if kind == kinds::PD_HISTORY {
             let answer = self.recorder.serve(&payload);
             return reply.send(answer.map_err(|reason| RpcRefused::new(NO_HISTORY, reason)));
+        }
+        if kind == kinds::PD_DEFINITIONS {
+            return self.serve_definitions(peer.clone(), payload, reply);
         }
         if kind != kinds::PD_CALL {
             let message = format!("PD serves RPC kind {}, not {kind}", kinds::PD_CALL);

@@ -7,6 +7,7 @@ use crate::admin::find::{self, Where};
 use crate::admin::home;
 use crate::admin::lag::columns;
 use crate::admin::link::{self, Operator};
+use crate::admin::namespace_everywhere;
 use crate::admin::namespace_logs;
 use crate::admin::operations::{Submission, submit};
 use crate::admin::restore::sync_guard;
@@ -102,9 +103,13 @@ struct CreateArgs {
     #[arg(long)]
     synced: bool,
     /// Let only this cluster accept writes. Implies --synced. Create the namespace like this in
-    /// every cluster.
+    /// every cluster, or pass --all-clusters.
     #[arg(long, value_name = "CLUSTER")]
     home: Option<String>,
+    /// Create it in every cluster of the state file. Exits with 6 if some are unreachable: repeat
+    /// the command when they are back.
+    #[arg(long, conflicts_with_all = ["cluster", "pd_rpc"])]
+    all_clusters: bool,
     #[command(flatten)]
     operator: Operator,
 }
@@ -282,13 +287,12 @@ impl CreateArgs {
 
 fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
     let options = args.options()?;
-    let CreateArgs { name, partitions, replicas, synced, home, operator, .. } = args;
+    let CreateArgs { name, partitions, replicas, synced, home, all_clusters, operator, .. } = args;
     if operator.dry_run {
         return Err(Exit::usage(format!(
             "`namespace create` has no dry run: undo it with `flotilla namespace drop {name}`"
         )));
     }
-    let (addresses, files, hints) = operator.find(None)?;
     let spec = NamespaceSpec { name, partitions, replicas, synced };
     // A PD of release 0.1.0 knows only the first request.
     let request = match home.clone() {
@@ -296,8 +300,22 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
         None if options.is_default() => PdRequest::CreateNamespace { spec },
         None => PdRequest::CreateNamespaceWithOptions { spec, options },
     };
+    if all_clusters {
+        let clusters = home::clusters::Clusters::load(operator.state())?;
+        let describe = |answer| created(answer, options);
+        return serve::block_on(namespace_everywhere::create(&clusters, &request, describe));
+    }
+    let (addresses, files, hints) = operator.find(None)?;
     let answer = serve::block_on(link::call(addresses, files, request));
-    let answer = answer.map_err(|error| hints.complete_error(error))?;
+    println!("{}", created(answer.map_err(|error| hints.complete_error(error))?, options)?);
+    if let Some(home) = home {
+        println!("`{home}` accepts writes once every linked cluster has the namespace");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Checks PD's answer to a creation with these options, and describes the namespace.
+fn created(answer: PdResponse, options: NamespaceOptions) -> anyhow::Result<String> {
     let PdResponse::Namespace { namespace } = answer else {
         anyhow::bail!("unexpected response from PD: check that it runs the same version");
     };
@@ -310,11 +328,7 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
             line(&namespace)
         );
     }
-    println!("{}", line(&namespace));
-    if let Some(home) = home {
-        println!("`{home}` accepts writes once every linked cluster has the namespace");
-    }
-    Ok(ExitCode::SUCCESS)
+    Ok(line(&namespace))
 }
 
 fn drop_it(args: DropArgs) -> anyhow::Result<ExitCode> {
@@ -477,6 +491,7 @@ mod tests {
         for bad in [
             "sync",
             "sync jobs --pd-rpc h:1",
+            "create jobs --all-clusters --cluster east",
             "sync --state s.json",
             "publish jobs everywhere --state s.json",
             "create ts --route-parts 2 --state s.json",

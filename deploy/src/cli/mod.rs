@@ -69,6 +69,8 @@ pub enum Command {
     CutOff(home::cut_off::CutOffArgs),
     /// List, set and delete the ACL users of Redis clients.
     User(user::UserArgs),
+    /// Compare the functions, indexes and users of clusters, and resolve conflicts.
+    Definitions(crate::admin::definitions::DefinitionsArgs),
     /// Delete keys by prefix, key range or time range.
     Clean(Box<crate::admin::clean::CleanArgs>),
     /// Take a backup, write a continuous archive, or verify either.
@@ -164,6 +166,7 @@ impl Command {
             Command::Failback(args) => home::failback(args),
             Command::CutOff(args) => home::cut_off::run(&args),
             Command::User(args) => user::run(args),
+            Command::Definitions(args) => crate::admin::definitions::run(args),
             Command::Clean(args) => crate::admin::clean::run(&args),
             Command::Backup(args) => backup::run(*args),
             Command::Restore(args) => restore::run(*args),

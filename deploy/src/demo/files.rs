@@ -307,6 +307,9 @@ impl Writer<'_> {
                 "replicas": self.layout.make.replicas(cluster.nodes.len()),
             },
         });
+        if self.layout.make.follow_definitions {
+            config["follow_definitions"] = json!(true);
+        }
         if self.layout.make.colocated {
             config["bootstrap"]["colocated"] = json!(true);
         }

@@ -95,6 +95,8 @@ pub struct Make {
     pub replace_after: Option<std::time::Duration>,
     /// Whether nodes serve the HTTP API. Its ports are outside the layout: see `apis`.
     pub api: bool,
+    /// Whether functions, indexes and users are replicated between the clusters.
+    pub follow_definitions: bool,
 }
 
 impl Make {

@@ -68,6 +68,9 @@ pub struct DemoArgs {
     /// How long a node must be down before PD replaces its replicas, at least 5s. Default: 10m.
     #[arg(long, value_parser = parse_duration)]
     replace_after: Option<Duration>,
+    /// Do not replicate functions, indexes and users between the clusters.
+    #[arg(long)]
+    local_definitions: bool,
     /// First port; each datacenter uses the next 100 ports.
     #[arg(long, default_value_t = 7000)]
     port: u16,
@@ -133,7 +136,12 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         syncers: args.syncers,
         witness: args.witness,
         port: args.port,
-        make: Make { replace_after, api: true, ..files::make_for(&place.dir, args.partitions)? },
+        make: Make {
+            replace_after,
+            api: true,
+            follow_definitions: !args.local_definitions,
+            ..files::make_for(&place.dir, args.partitions)?
+        },
         ..Wish::default()
     })?;
     let result = serve::block_on(serve_demo(&args, layout, &place));

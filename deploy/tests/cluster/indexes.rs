@@ -195,7 +195,7 @@ fn queries_equal_a_scan(redis: &mut Redis) -> usize {
 #[test]
 fn clients_search_and_every_query_equals_a_scan_in_two_regions_after_a_leader_change() {
     let _machine = light();
-    let demo = Demo::start(&["--rtt", "5ms"]);
+    let demo = Demo::start(&["--rtt", "5ms", "--local-definitions"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     for redis in [&mut east, &mut west] {
         eventually("field expiry is allowed", || try_line(redis, "HPEXPIRE none 1 FIELDS 1 f"));

@@ -17,6 +17,7 @@ mod cut_off;
 mod damage;
 mod dashboard;
 mod databases;
+mod definitions;
 mod demo_load;
 mod drill;
 mod expiry;

@@ -16,21 +16,22 @@ const ALLOWED: &[(&str, &str)] = &[
     ("node/engine", "base model raft"),
     ("node/protocol", "base"),
     ("node/script", "base protocol"),
-    ("node/eval", "base model protocol"),
-    ("node/group", "base net failover raft model engine protocol script eval"),
+    ("node/definitions", "base"),
+    ("node/eval", "base model protocol definitions"),
+    ("node/group", "base net failover raft model engine protocol script definitions eval"),
     ("node/client", "base net protocol"),
     ("deploy/backup", "base net raft model engine protocol eval group client"),
     ("deploy/import", "base net model protocol eval client"),
     ("deploy/export", "base model eval group backup"),
-    ("node", "base net failover raft model engine protocol script eval group client"),
+    ("node", "base net failover raft model engine protocol script definitions eval group client"),
     ("syncer", "base net raft model engine protocol script eval group client"),
-    ("pd", "base net failover"),
+    ("pd", "base net failover definitions"),
     ("node/embedded", "base net protocol node pd"),
     ("chaos", "net"),
     (
         "deploy",
         "base net raft model engine protocol script eval group client backup import export node \
-         syncer pd failover chaos",
+         definitions syncer pd failover chaos",
     ),
 ];
 

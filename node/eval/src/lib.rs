@@ -30,6 +30,7 @@ pub mod notify;
 #[cfg(test)]
 mod tests;
 mod txn;
+pub mod versions;
 
 pub use commands::keys::bulk_clean::CleanStep;
 #[cfg(feature = "lab")]

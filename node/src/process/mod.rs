@@ -5,6 +5,7 @@ mod access;
 mod archives;
 mod backlog;
 mod cluster_port;
+mod definitions;
 mod disk;
 mod drain;
 mod embedding;
@@ -218,6 +219,7 @@ impl Node {
             Some(tls) => {
                 let service = NodeService::new(places.clone(), raft.clone(), Handle::current());
                 let service = logs::LogService::around(service, &places, (&engine, &logs));
+                let service = definitions::DefinitionService::around(service, &places, &router);
                 let server = bind_rpc(&config, tls, service, &raft_handle).await?;
                 server.limit_connections(open_files.incoming);
                 let address = server.local_addr().to_string();

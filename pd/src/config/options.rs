@@ -15,10 +15,12 @@ pub struct Options {
     /// IP addresses, `localhost` and the hosts of this PD's own addresses. `*` allows any.
     #[serde(deserialize_with = "lenient::list")]
     pub http_hosts: Vec<String>,
+    /// Replicate function libraries, indexes and users with the peers that have this option too.
+    pub follow_definitions: bool,
 }
 
 impl Options {
-    pub(super) const KEYS: [&str; 1] = ["http_hosts"];
+    pub(super) const KEYS: [&str; 2] = ["http_hosts", "follow_definitions"];
 
     /// Whether the dashboard refuses foreign host names. Other machines may know a port by any
     /// name, so a port that is not on loopback is checked only if `http_hosts` lists the names.

@@ -261,6 +261,8 @@ pub struct Durable {
     pub users: UsersRecord,
     /// This cluster's votes in automatic failover. Empty below format level 3.
     pub votes: flotilla_failover::record::Records,
+    /// The versions of the users, and the start of the replication of definitions.
+    pub definitions: std::sync::Arc<super::definitions::DefinitionsRecord>,
 }
 
 impl Durable {
@@ -291,6 +293,7 @@ impl Durable {
                 // The parser's error may quote a password hash.
                 self.users = decode(key, bytes).map_err(|_| damaged(key, "not a user table"))?;
             }
+            None if key == "definitions" => self.definitions = decode(key, bytes)?,
             None if key == "peers" => {
                 let all: Vec<PeerRecord> = decode(key, bytes)?;
                 self.peers = all.into_iter().map(|record| (record.peer.id, record)).collect();
@@ -347,6 +350,7 @@ impl Durable {
         put_if_changed(&mut changes, "peers", &peers(self), &peers(next));
         put_if_changed(&mut changes, "users", &self.users, &next.users);
         put_if_changed(&mut changes, "votes", &self.votes, &next.votes);
+        put_if_changed(&mut changes, "definitions", &self.definitions, &next.definitions);
         compare(&mut changes, &self.nodes, &next.nodes, |name| format!("node/{name}"));
         compare(&mut changes, &self.syncers, &next.syncers, |name| format!("syncer/{name}"));
         compare(&mut changes, &self.namespaces, &next.namespaces, |id| namespace_key(*id));

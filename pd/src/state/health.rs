@@ -183,6 +183,7 @@ impl State {
         self.archive_notices(&mut notices);
         self.level_notices(&mut notices);
         self.return_notices(&mut notices);
+        notices.extend(self.live.definitions.notices.iter().cloned());
         ClusterHealth {
             pd_term: self.durable.counters.life,
             store_lost: self.behind().is_some(),

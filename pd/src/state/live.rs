@@ -91,6 +91,10 @@ pub(super) struct Ahead {
 pub(super) struct Live {
     /// Monotonic, of this process.
     pub now_ms: u64,
+    /// The wall clock, for the versions of users.
+    pub wall_ms: u64,
+    /// How the definitions differ from those of the peers.
+    pub definitions: Arc<super::definitions::Findings>,
     /// When this began.
     pub began_ms: u64,
     /// Nodes that were known then and have not been heard of since.

@@ -35,6 +35,7 @@ mod speakers;
 
 mod links;
 
+pub mod definitions;
 mod levels;
 mod users;
 
@@ -179,6 +180,8 @@ pub enum Input {
         /// The notices, which replace its earlier ones.
         lines: Vec<String>,
     },
+    /// From the replication of definitions.
+    Definitions(definitions::DefinitionsInput),
     /// Time passed.
     Tick,
 }
@@ -329,6 +332,7 @@ impl State {
             Input::Failover { from, request } => next.ask_voter(from, request).map(Some),
             Input::PeerRequest { from, request } => next.request_of_peer(from, request).map(Some),
             Input::ReturnNotices { pd, lines } => Ok(Some(next.take_return_notices(pd, &lines))),
+            Input::Definitions(input) => next.take_definitions(input).map(Some),
             Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
             Input::OwnHeartbeat { name, certificate_seconds_left, shared } => {
                 Ok(Some(next.own_heartbeat(name, certificate_seconds_left, shared)))

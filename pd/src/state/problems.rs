@@ -49,6 +49,7 @@ impl State {
         self.audit_problems(&mut lines);
         self.pd_problems(&mut lines);
         lines.extend(self.users_problem());
+        lines.extend(self.live.definitions.problems.iter().cloned());
         self.certificate_problems(&mut lines);
         if lines.len() > PROBLEMS_MAX {
             let more = lines.len() - PROBLEMS_MAX;

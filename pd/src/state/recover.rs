@@ -55,6 +55,7 @@ pub fn recovered(
         peers: peers(map, settings),
         users: UsersRecord { lost_version: map.users_version, ..UsersRecord::default() },
         votes: Default::default(),
+        definitions: Default::default(),
     };
     durable.check().map_err(|error| LoadError::Map(error.to_string()))?;
     let lines = vec![

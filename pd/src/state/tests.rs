@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 mod behind;
 
+mod definitions;
 mod force;
 
 mod health;

@@ -47,6 +47,14 @@ fn next_version(durable: &Durable) -> u64 {
 
 impl State {
     pub(super) fn change_users(&mut self, changes: &[UserChange]) -> Result<Done, Refusal> {
+        let before = self.durable.users.table.clone();
+        let done = self.store_changes(changes)?;
+        self.record_users(&before, false);
+        Ok(done)
+    }
+
+    /// Changes users without giving them new versions.
+    pub(super) fn store_changes(&mut self, changes: &[UserChange]) -> Result<Done, Refusal> {
         let users = &self.durable.users;
         if users.is_lost() {
             refuse!("{LOST}");
@@ -67,6 +75,7 @@ impl State {
     }
 
     pub(super) fn reset_users(&mut self) -> Result<Done, Refusal> {
+        self.record_users(&self.durable.users.table.clone(), true);
         self.store_users(UserTable { version: next_version(&self.durable), ..UserTable::default() })
     }
 

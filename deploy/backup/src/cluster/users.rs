@@ -7,6 +7,9 @@ use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{PdRequest, PdResponse, UserChange, UserRules};
 use std::collections::BTreeMap;
 
+/// Attempts at adding users while others change the table.
+const ATTEMPTS_MAX: usize = 8;
+
 /// The rules of each user, with the hashes of its passwords.
 pub type Users = BTreeMap<String, UserRules>;
 
@@ -54,10 +57,25 @@ impl Cluster {
             return Ok(());
         }
         let add = |(name, rules)| UserChange { name, from: None, to: Some(rules) };
-        let changes = users.into_iter().map(add).collect();
-        match self.change(PdRequest::ChangeUsers { changes }).await? {
-            PdResponse::Users { applied: true, .. } => Ok(()),
-            _ => Err(Error::Refused("the users have changed meanwhile: try again".to_owned())),
+        let changes = Vec::from_iter(users.into_iter().map(add));
+        // As a whole table, because linked clusters would follow a change, and so get users back
+        // that they have deleted. Any change after the map was read has at least this version.
+        for _ in 0..ATTEMPTS_MAX {
+            let epoch = self.route.fetch_map().await?.0.epoch.0;
+            let PdResponse::Users { table, applied: true } =
+                self.ask_pd(PdRequest::GetUsers).await?
+            else {
+                break;
+            };
+            let Some(table) = table.changed(&changes, epoch.max(table.version) + 1) else { break };
+            let now = match self.change(PdRequest::RestoreUsers { table }).await? {
+                PdResponse::Users { table, .. } => table,
+                _ => return Err(unexpected()),
+            };
+            if changes.iter().all(|change| now.rules(&change.name) == change.to.as_ref()) {
+                return Ok(());
+            }
         }
+        Err(Error::Refused("the users have changed meanwhile: try again".to_owned()))
     }
 }

@@ -6,6 +6,7 @@
 
 use super::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, link_fault, name_at};
 use super::{Common, Moved, Report};
+use crate::admin::definitions;
 use crate::serve;
 use clap::Args;
 use flotilla_topology::api::{
@@ -85,6 +86,10 @@ pub(super) async fn switch(
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
+    let namespaces = Vec::from_iter(moves.iter().map(|it| it.moved.namespace.clone()));
+    for line in definitions::before_switchover(clusters, target, &namespaces).await {
+        report.say(format!("warning: {line}"));
+    }
     execute(clusters, target, moves, deadline, report).await
 }
 

@@ -143,6 +143,7 @@ pub fn pd(config: &flotilla_pd::Config, options: &flotilla_pd::config::Options) 
     report.path("topology", config.topology.as_ref());
     report.address("listen.rpc", &config.listen.rpc);
     report.address("listen.http", &config.listen.http);
+    report.set("follow_definitions", options.follow_definitions);
     report.set("http_hosts", &options.http_hosts);
     if !options.checks_hosts(config) {
         let line = "the dashboard answers to any host name, which allows DNS rebinding: list its \

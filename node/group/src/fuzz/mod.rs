@@ -1,6 +1,7 @@
 //! Fuzz targets for the node's formats. A module with private decoders lists its own targets.
 
 mod backup;
+mod definitions;
 mod expiry;
 mod feed;
 mod history;
@@ -41,6 +42,7 @@ pub fn targets() -> Vec<Target> {
     all.extend(feed::targets());
     all.extend(backup::targets());
     all.extend(scripts::targets());
+    all.push(definitions::target());
     all.extend(flotilla_raft::fuzz::targets());
     all.push(flotilla_base::cgroup::fuzz_target());
     all.extend(flotilla_base::config::fuzz::targets());

@@ -26,6 +26,7 @@ pub(crate) mod transaction;
 mod write_and_watch;
 
 pub use script::libraries::library_code;
+pub use script::versions;
 
 use crate::context::{GroupContext, eval_context};
 use crate::leader::blocking::{Wait, WaitQueue, WaitResult};

@@ -7,6 +7,7 @@
 mod functions;
 mod host;
 pub(crate) mod libraries;
+pub mod versions;
 
 use crate::leader::transaction::Draft;
 use crate::leader::{Leader, LeaderClock};

@@ -30,6 +30,7 @@
 //! | 0x70 `LOSER` | number (8) | a write that lost a conflict with another cluster's |
 //! | 0x71, 2, 1 | | the setting `notify-keyspace-events` |
 //! | 0x71, 3 | | the catalog of secondary indexes |
+//! | 0x71, 5 | 0 or 1 | the versions of the function libraries, or of the indexes |
 //! | 0x72 | | the first expiry index row without an `expired` event |
 //! | 0x77 `DEPENDENCY` | | writes of another group that peers must get first |
 //!

@@ -115,3 +115,7 @@ pub const DELIVERED: u16 = 139;
 pub const PD_HISTORY: u16 = 140;
 /// A request to a voter of automatic failover: a PD or a witness.
 pub const FAILOVER: u16 = 141;
+/// Ask the leading PD of a cluster about its function libraries, indexes and users.
+pub const PD_DEFINITIONS: u16 = 155;
+/// PD's request to read or change the function libraries or indexes of a node's groups.
+pub const NODE_DEFINITIONS: u16 = 156;

@@ -4,6 +4,7 @@
 pub(super) mod backup;
 mod clean;
 pub(super) mod count;
+mod definitions;
 mod deletion_notes;
 mod events;
 mod flush;

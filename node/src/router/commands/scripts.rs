@@ -217,7 +217,7 @@ impl Router {
 
     /// Copies until the source is unchanged afterwards, so that the copy of a concurrent older
     /// change cannot stay.
-    async fn copy_functions(
+    pub(super) async fn copy_functions(
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,

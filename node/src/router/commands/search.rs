@@ -41,6 +41,16 @@ struct Groups<'a> {
 }
 
 impl Router {
+    /// Has the other groups of a namespace adopt the catalog of the first.
+    pub(super) async fn copy_indexes(
+        self: &Arc<Self>,
+        session: SessionView,
+        map: &ClusterMap,
+        ids: Vec<GroupId>,
+    ) -> Result<(), Reply> {
+        Groups { router: self, session, map, ids, deadline: None }.copy_catalog().await
+    }
+
     /// See [`Backend::search`](crate::server::Backend::search).
     pub(in crate::router) async fn index_command(
         self: Arc<Self>,

@@ -13,8 +13,11 @@ use crate::limits::step;
 use crate::notify::Class;
 use crate::txn::secondary::replace_indexes;
 use crate::txn::{Txn, corrupt};
+use crate::versions::{self, index_contents, index_name};
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;
+use flotilla_definitions::Update;
+use flotilla_definitions::messages::{self, Kind};
 use flotilla_model::Type;
 use flotilla_model::index::{Catalog, Definition, INDEXES_MAX, Index};
 use flotilla_model::keys::{self, RowKey};
@@ -37,6 +40,9 @@ pub enum Call<'a> {
     Share,
     /// Takes over a catalog unless the group has a later one. Answers OK.
     Adopt(Bytes),
+    /// Applies another cluster's changes: an [`Update`] as JSON, and the definitions that it needs.
+    /// Answers OK, or null if it is outdated.
+    Follow(Bytes, Vec<Bytes>),
     /// Deletes some hashes of the index with this definition, from a position on, which is empty
     /// at first. Answers the next position, or OK.
     DeleteHashes(Bytes, Bytes),
@@ -59,6 +65,9 @@ impl Call<'_> {
             Call::Drop(name) => (Id::FtCreate, vec!["drop".into(), name.clone()]),
             Call::Share => (Id::FtCreate, vec!["share".into()]),
             Call::Adopt(catalog) => (Id::FtCreate, vec!["adopt".into(), catalog]),
+            Call::Follow(update, bodies) => {
+                (Id::FtCreate, [vec!["follow".into(), update], bodies].concat())
+            }
             Call::DeleteHashes(definition, from) => (Id::FtDropIndex, vec![definition, from]),
             Call::List => (Id::FtList, Vec::new()),
             Call::Info(name) => (Id::FtInfo, vec![name.clone()]),
@@ -85,7 +94,11 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
             }
             let mut new = revised(txn, &catalog);
             new.indexes.retain(|index| index.definition.name != *name);
-            adopt(txn, &new)
+            change(txn, &catalog, &new)
+        }
+        (Id::FtCreate, [call, update, bodies @ ..]) if call == "follow" => {
+            let update = messages::decode(update).map_err(|cause| Stop::Reply(error(cause)))?;
+            follow(txn, &catalog, &update, bodies)
         }
         (Id::FtCreate, [call]) if call == "share" => {
             let new = revised(txn, &catalog);
@@ -129,10 +142,42 @@ fn create(txn: &mut Txn<'_>, catalog: &Catalog, definition: Definition) -> Comma
         return Ok(Reply::error("Index already exists"));
     }
     let Some(id) = catalog.free_id() else {
-        return Ok(error(format!("a namespace may have at most {INDEXES_MAX} indexes")));
+        return Ok(too_many());
     };
     let mut new = revised(txn, catalog);
     new.indexes.push(Index { id, definition });
+    change(txn, catalog, &new)
+}
+
+fn too_many() -> Reply {
+    error(format!("a namespace may have at most {INDEXES_MAX} indexes"))
+}
+
+/// Makes a client's change, and records it for other clusters.
+fn change(txn: &mut Txn<'_>, old: &Catalog, new: &Catalog) -> CommandResult {
+    if versions::are_kept(txn.policy, &txn.context) {
+        let mut ledger = versions::read(&txn.view, Kind::Index)?;
+        ledger.record(&index_contents(old), &index_contents(new), txn.context.now_ms);
+        versions::write(&mut txn.view, Kind::Index, &ledger);
+    }
+    adopt(txn, new)
+}
+
+fn follow(txn: &mut Txn<'_>, old: &Catalog, update: &Update, bodies: &[Bytes]) -> CommandResult {
+    let mut ledger = versions::read(&txn.view, Kind::Index)?;
+    if !versions::are_kept(txn.policy, &txn.context) || !ledger.apply(&index_contents(old), update)
+    {
+        return Ok(Reply::Null);
+    }
+    let mut new = revised(txn, old);
+    for change in update.changes.iter().filter(|change| change.changes_value()) {
+        new.indexes.retain(|index| index_name(&index.definition) != change.name);
+    }
+    for body in bodies {
+        let Some(id) = new.free_id() else { return Ok(too_many()) };
+        new.indexes.push(Index { id, definition: decoded(Definition::from_wire(body))? });
+    }
+    versions::write(&mut txn.view, Kind::Index, &ledger);
     adopt(txn, &new)
 }
 

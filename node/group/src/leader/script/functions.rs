@@ -4,12 +4,15 @@
 //! valid.
 
 use super::libraries::{StoredFunction, StoredLibrary};
+use super::versions::{FOLLOW, library_contents};
 use super::{Ended, Program};
 use crate::leader::transaction::Draft;
 use crate::leader::{Leader, LeaderClock};
 use crate::proposer::Timer;
 use bytes::Bytes;
-use flotilla_eval::{LIBRARIES_MAX, dump_libraries, read_libraries};
+use flotilla_definitions::Update;
+use flotilla_definitions::messages::{self, Kind};
+use flotilla_eval::{LIBRARIES_MAX, dump_libraries, read_libraries, versions};
 use flotilla_model::view::{Rows, View};
 use flotilla_protocol::command::{Command, Id, glob_matches, subcommand};
 use flotilla_protocol::resp::Reply;
@@ -33,14 +36,35 @@ impl Leader {
         let before = StoredLibrary::read_all(&View::new(rows, &mut self.run.overlay))?;
         let timer = self.run.timer;
         let mut catalog = Catalog { sandbox, timer, before: &before, libraries: before.clone() };
-        let reply = match catalog.execute(&command.args) {
-            Ok(reply) => reply,
+        let executed = match &command.args[1..] {
+            [word, update, codes @ ..] if word == FOLLOW => {
+                catalog.follow(update, codes).map(|update| (Reply::Ok, Some(update)))
+            }
+            _ => catalog.execute(&command.args).map(|reply| (reply, None)),
+        };
+        let (reply, update) = match executed {
+            Ok(executed) => executed,
             Err(error) => return Ok(Ended::Replied(error)),
         };
         let after = catalog.libraries;
-        if after != before {
+        if after != before || update.is_some() {
             let at = self.next_context(rows, clock, true)?;
+            let is_versioned = versions::are_kept(&self.policy, &at);
+            let mut ledger =
+                versions::read(&View::new(rows, &mut self.run.overlay), Kind::Library)?;
+            let contents = library_contents(&before);
+            match update {
+                None => ledger.record(&contents, &library_contents(&after), at.now_ms),
+                Some(update) => {
+                    if !is_versioned || !ledger.apply(&contents, &update) {
+                        return Ok(Ended::Replied(Reply::Null));
+                    }
+                }
+            }
             let mut view = View::new(rows, &mut draft.overlay);
+            if is_versioned {
+                versions::write(&mut view, Kind::Library, &ledger);
+            }
             before.iter().filter(|old| !after.contains(old)).for_each(|old| old.delete(&mut view));
             after.iter().filter(|new| !before.contains(new)).for_each(|new| new.write(&mut view));
             self.note(at, draft, true, false);
@@ -152,21 +176,35 @@ impl Catalog<'_> {
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             ));
         }
+        self.insert_all(&read_libraries(payload)?, is(policy, "replace")).map(|()| Reply::Ok)
+    }
+
+    /// Applies another cluster's changes, and returns them for the ledger.
+    fn follow(&mut self, update: &[u8], codes: &[Bytes]) -> Result<Update, Reply> {
+        let update: Update =
+            messages::decode(update).map_err(|cause| Reply::error(format!("ERR {cause}")))?;
+        for change in update.changes.iter().filter(|change| change.changes_value()) {
+            self.libraries.retain(|stored| stored.library.name != change.name);
+        }
+        self.insert_all(codes, true).map(|()| update)
+    }
+
+    fn insert_all(&mut self, codes: &[Bytes], replaces: bool) -> Result<(), Reply> {
         let began = (self.timer)();
-        for code in read_libraries(payload)? {
+        for code in codes {
             if (self.timer)() - began > TIME_MAX {
                 return Err(Reply::error(
                     "ERR not restored: these libraries take more than a second to load; load them \
                      one by one",
                 ));
             }
-            let stored = self.compile(&code)?;
+            let stored = self.compile(code)?;
             let name = stored.library.name.clone();
-            if self.insert(stored) && !is(policy, "replace") {
+            if self.insert(stored) && !replaces {
                 return Err(Reply::error(format!("ERR Library {name} already exists")));
             }
         }
-        self.check().map(|()| Reply::Ok)
+        self.check()
     }
 
     /// Adds a library at the end, and returns whether it replaces one.

@@ -1,5 +1,5 @@
-//! The rows of function libraries. Every group of a namespace has all of them, and they are never
-//! shipped to another cluster.
+//! The rows of function libraries. Every group of a namespace has all of them. They are not
+//! shipped with the log: PD replicates them (`versions`).
 //!
 //! | row key | value |
 //! |---|---|
@@ -13,6 +13,7 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::Parts;
 use flotilla_model::view::View;
 use flotilla_script::{Digest, FunctionInfo, Library, ScriptFlags};
+use std::collections::BTreeMap;
 use std::io;
 
 const VERSION: u8 = 1;
@@ -55,6 +56,13 @@ impl StoredLibrary {
     pub(in crate::leader) fn read_all(view: &View<'_>) -> io::Result<Vec<StoredLibrary>> {
         let rows = view.scan(row_key(LIBRARY_ROW, b"")..row_key(FUNCTION_ROW, b""), false);
         rows.map(|row| StoredLibrary::decode(&row?.1).map_err(corrupt)).collect()
+    }
+
+    /// The digest of each library's code, from the rows of its functions. Each has at least one.
+    pub(super) fn digests(view: &View<'_>) -> io::Result<BTreeMap<String, Digest>> {
+        let rows = view.scan(row_key(FUNCTION_ROW, b"")..row_key(FUNCTION_ROW + 1, b""), false);
+        let functions = rows.map(|row| StoredFunction::decode(&row?.1).map_err(corrupt));
+        functions.map(|function| function.map(|it| (it.library, it.digest))).collect()
     }
 
     pub(in crate::leader) fn write(&self, view: &mut View<'_>) {

@@ -244,7 +244,7 @@ fn functions_are_rows_that_outlive_the_leader_and_are_not_shipped() {
     assert_eq!(solo.exec(vec![restore]), [Reply::Ok]);
     assert_eq!(run(&mut solo, "FCALL", "f", "0"), ":1");
     assert_eq!(solo.line("FUNCTION DELETE one"), "+OK");
-    assert!(solo.rows.keys().all(|row| row[0] != 0x71), "{:?}", solo.rows);
+    assert!(solo.rows.keys().all(|row| !row.starts_with(&[0x71, 1])), "{:?}", solo.rows);
 }
 
 #[test]

@@ -48,7 +48,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Scripting {
         name: "function", arity: -2, flags: SCRIPTING,
         place: EveryGroup, split: No, keys: NONE,
         complexity: "O(N) of N bytes in all libraries",
-        between_clusters: "libraries are not shipped: load them in each cluster",
+        between_clusters: "libraries reach other clusters only with `follow_definitions`",
         summary: "The function libraries of the namespace.",
     }
 }}}}

@@ -10,7 +10,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Server {
     Acl = 227 {
         name: "acl", arity: -2, flags: Flags::NONE,
         place: Connection, split: No, keys: NONE,
-        complexity: "O(N) of N users", between_clusters: "each cluster has its own users",
+        complexity: "O(N) of N users",
+        between_clusters: "users reach other clusters only with `follow_definitions`",
         summary: "Users and their rights.",
     }
     Command = 234 {

@@ -1,6 +1,6 @@
 //! Texts that several rows share, for `complexity` and `between_clusters`.
 
-pub(super) const OWN_INDEXES: &str = "indexes are not shipped: create them in each cluster";
+pub(super) const OWN_INDEXES: &str = "indexes reach other clusters only with `follow_definitions`";
 pub(super) const SCRIPTED: &str = "its writes arrive elsewhere as one unit, and each is merged as \
     if it came alone; what it checks holds in this cluster only";
 pub(super) const LOCAL: &str = "reads what this cluster has merged so far";

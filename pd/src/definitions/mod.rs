@@ -1,0 +1,211 @@
+//! Replicates function libraries, indexes and users between clusters, and names what differs.
+//! `flotilla_definitions` has the merge rule.
+//!
+//! The leading PD pulls the ledgers of each peer from that peer's leading PD (`round`), and compares
+//! them with its own cluster's (`local`). With `follow_definitions` in both, it then fetches and
+//! applies what is newer there. Nothing is queued, so any process may die at any time. Invariants:
+//! * A PD changes only its own cluster, and takes nothing from a fenced peer.
+//! * Bodies, and so password hashes, go only to the PD of a peer that is not fenced or paused, and
+//!   only with the option.
+
+mod local;
+mod round;
+
+use crate::driver::{Door, View};
+use crate::state::Input;
+use crate::state::definitions::{DefinitionsInput, Findings};
+use bytes::Bytes;
+use flotilla_definitions::fingerprint;
+use flotilla_definitions::messages::{PdQuery, decode, encode};
+use flotilla_definitions::report::{Cause, Comparison};
+use flotilla_net::tls::Tls;
+use flotilla_topology::api::PeerCluster;
+use flotilla_topology::ids::{ClusterId, Identity, Role};
+use flotilla_topology::policy::FormatLevel;
+use futures::future::join_all;
+use local::Local;
+use parking_lot::Mutex;
+use round::Exchange;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// The time between two rounds with a peer.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The same without the option, when a round only serves the status.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The replication of one PD.
+pub(crate) struct Definitions {
+    follows: bool,
+    /// This PD's RPC address.
+    address: String,
+    door: Door,
+    tls: Tls,
+    local: Local,
+    /// The PDs of the clusters in the topology file.
+    configured: BTreeMap<ClusterId, Vec<String>>,
+    peers: Mutex<BTreeMap<ClusterId, Arc<Peer>>>,
+}
+
+#[derive(Default)]
+struct Peer {
+    /// Locked during a round.
+    exchange: Arc<tokio::sync::Mutex<Exchange>>,
+    /// The address from which its PD has last asked.
+    address: Mutex<Option<String>>,
+    latest: Mutex<Comparison>,
+}
+
+impl Definitions {
+    pub(crate) fn new(
+        follows: bool,
+        address: String,
+        configured: BTreeMap<ClusterId, Vec<String>>,
+        (door, tls): (Door, Tls),
+    ) -> Arc<Definitions> {
+        let (local, peers) = (Local::new(door.clone(), tls.clone()), Mutex::default());
+        Arc::new(Definitions { follows, address, door, tls, local, configured, peers })
+    }
+
+    /// Starts rounds whenever this PD leads. A slow peer delays no other.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut rounds = JoinSet::new();
+        loop {
+            tokio::time::sleep(if self.follows { INTERVAL } else { COMPARE_INTERVAL }).await;
+            while rounds.try_join_next().is_some() {}
+            let Ok(view) = self.view() else {
+                self.peers.lock().clear();
+                continue;
+            };
+            self.peers.lock().retain(|id, _| view.map.peers.iter().any(|peer| peer.id == *id));
+            self.report().await;
+            for cluster in view.map.peers.iter().cloned() {
+                if let Ok(mut exchange) = self.peer(cluster.id).exchange.clone().try_lock_owned() {
+                    let this = self.clone();
+                    rounds.spawn(async move { this.compare(&cluster, &mut exchange).await });
+                }
+            }
+        }
+    }
+
+    fn view(&self) -> Result<Arc<View>, String> {
+        let view = self.door.view().ok_or("this PD is not the leader")?;
+        if view.map.level < FormatLevel::THREE {
+            return Err(format!("`{}` is below format level 3", view.map.name));
+        }
+        Ok(view)
+    }
+
+    fn peer(&self, id: ClusterId) -> Arc<Peer> {
+        self.peers.lock().entry(id).or_default().clone()
+    }
+
+    /// Runs a round, and puts its result into the status.
+    async fn compare(&self, cluster: &PeerCluster, exchange: &mut Exchange) -> Comparison {
+        let comparison = self.round(cluster, exchange).await;
+        let before =
+            std::mem::replace(&mut *self.peer(cluster.id).latest.lock(), comparison.clone());
+        if before != comparison {
+            self.report().await;
+        }
+        comparison
+    }
+
+    /// Without the option a difference is only a notice, so that the cluster stays healthy.
+    async fn report(&self) {
+        let mut findings = Findings::default();
+        for peer in self.peers.lock().values() {
+            let latest = peer.latest.lock();
+            for (cause, line) in latest.lines() {
+                match cause {
+                    Cause::Pending => {}
+                    Cause::NotReplicated => findings.notices.push(line),
+                    Cause::Conflict | Cause::Failed(_) => findings.problems.push(line),
+                }
+            }
+            findings.notices.extend(latest.incomplete_line().filter(|_| self.follows));
+        }
+        let report = DefinitionsInput::Report { follows: self.follows, findings };
+        self.door.tell(Input::Definitions(report)).await;
+    }
+
+    /// Answers a [`PdQuery`].
+    pub(crate) async fn serve(&self, caller: &Identity, payload: &[u8]) -> Result<Bytes, String> {
+        let view = self.view()?;
+        let counting = || view.map.peers.iter().filter(|peer| peer.counts());
+        let find = |id: ClusterId| {
+            let found = counting().find(|peer| peer.id == id);
+            found.ok_or_else(|| format!("cluster {id} is fenced or no peer in `{}`", view.map.name))
+        };
+        let query = decode(payload)?;
+        if !may_ask(view.map.cluster, caller, &query) {
+            return Err(format!("{caller} may not make this request about definitions"));
+        }
+        match query {
+            PdQuery::List { known, address } => {
+                let cluster = find(caller.cluster)?;
+                *self.peer(cluster.id).address.lock() = Some(address);
+                let mut listed = self.local.list(&view, cluster.id).await;
+                listed.iter_mut().filter(|_| cluster.paused).for_each(|it| it.since_ms = None);
+                let listed = encode(&listed);
+                Ok(if known == Some(fingerprint(&listed)) { Bytes::new() } else { listed })
+            }
+            PdQuery::Fetch(scope, wanted) => {
+                if find(caller.cluster)?.paused || !self.follows {
+                    return Err(format!("`{}` sends no definitions to this peer", view.map.name));
+                }
+                self.local.fetch(&view, &scope, wanted).await.map(|bodies| encode(&bodies))
+            }
+            PdQuery::Compare => {
+                let compare = |cluster: PeerCluster| async move {
+                    let peer = self.peer(cluster.id);
+                    let mut exchange = peer.exchange.lock().await;
+                    self.compare(&cluster, &mut exchange).await
+                };
+                let comparisons = Vec::from_iter(counting().cloned().map(compare));
+                Ok(encode(&join_all(comparisons).await))
+            }
+            PdQuery::Copy { from, names, dry_run } => {
+                let (cluster, peer) = (find(from)?, self.peer(from));
+                let mut exchange = peer.exchange.lock().await;
+                let copied = self.copy(cluster, &mut exchange, &names, dry_run).await?;
+                self.compare(cluster, &mut exchange).await;
+                Ok(encode(&copied))
+            }
+        }
+    }
+}
+
+/// The PDs of other clusters read, and this cluster's operators decide.
+fn may_ask(cluster: ClusterId, caller: &Identity, query: &PdQuery) -> bool {
+    match query {
+        PdQuery::List { .. } | PdQuery::Fetch(..) => {
+            caller.cluster != cluster && caller.role == Role::Pd
+        }
+        PdQuery::Compare | PdQuery::Copy { .. } => {
+            caller.cluster == cluster && caller.role == Role::Client
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_definitions::messages::Scope;
+
+    #[test]
+    fn only_other_pds_fetch_users_and_only_operators_resolve_conflicts() {
+        let allowed = |query: PdQuery| {
+            let callers = ["1/client", "1/node", "1/syncer", "1/pd", "2/pd", "2/client"];
+            let identity = |caller: &str| format!("flotilla://{caller}/a").parse().unwrap();
+            Vec::from_iter(
+                callers.into_iter().filter(|it| may_ask(ClusterId(1), &identity(it), &query)),
+            )
+        };
+        assert_eq!(allowed(PdQuery::Fetch(Scope::Users, Vec::new())), ["2/pd"]);
+        let copy = PdQuery::Copy { from: ClusterId(2), names: Vec::new(), dry_run: false };
+        assert_eq!(allowed(copy), ["1/client"]);
+    }
+}
