@@ -8,9 +8,11 @@ Prints the name of the cluster that serves it whenever that changes, until it is
 import sys
 import time
 
+from redis import RedisError
 from redis.asyncio.multidb.healthcheck import AbstractHealthCheck, LagAwareHealthCheck
 from redis.multidb.client import MultiDBClient
 from redis.multidb.config import DatabaseConfig, InitialHealthCheck, MultiDbConfig
+from redis.multidb.exception import NoValidDatabaseException, TemporaryUnavailableException
 
 ports = [int(port) for port in sys.argv[1:]]
 regions = {ports[0]: ports[1], ports[2]: ports[3]}
@@ -51,7 +53,10 @@ client = MultiDBClient(
 )
 serving = None
 while True:
-    cluster = client.info("flotilla")["cluster"]
+    try:
+        cluster = client.info("flotilla")["cluster"]
+    except (RedisError, NoValidDatabaseException, TemporaryUnavailableException) as error:
+        cluster = type(error).__name__  # no region passes while a home moves
     if cluster != serving:
         serving = cluster
         print(cluster, flush=True)

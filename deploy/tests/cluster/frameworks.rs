@@ -27,7 +27,7 @@ const PROGRAMS: [(&str, &str); 9] = [
 const RUN_MAX: Duration = Duration::from_secs(150);
 
 /// A running program. It and its worker processes end with the test.
-struct Program {
+pub struct Program {
     child: Child,
     log: PathBuf,
     started: Instant,
@@ -35,15 +35,20 @@ struct Program {
 
 impl Program {
     /// Starts a program that connects to two nodes of one cluster.
-    fn start((interpreter, file): (&str, &str), nodes: &[String; 2], logs: &Path) -> Program {
+    fn start(program: (&str, &str), nodes: &[String; 2], logs: &Path) -> Program {
+        let log = logs.join(format!("{} at {}", program.1, nodes[0]));
+        Program::with_env(program, &[("FIRST_NODE", &nodes[0]), ("SECOND_NODE", &nodes[1])], log)
+    }
+
+    pub fn with_env(program: (&str, &str), env: &[(&str, &String)], log: PathBuf) -> Program {
+        let (interpreter, file) = program;
         let installed = libraries().join("frameworks");
         assert!(installed.exists(), "{} is missing: run `make setup-test`", installed.display());
-        let log = logs.join(format!("{file} at {}", nodes[0]));
         let output = File::create(&log).unwrap();
         let child = Command::new(interpreter)
             .arg(file)
             .current_dir("tests/frameworks")
-            .envs([("FIRST_NODE", &nodes[0]), ("SECOND_NODE", &nodes[1])])
+            .envs(env.iter().copied())
             .env("PYTHONPATH", installed.join("python"))
             .env("PYTHONDONTWRITEBYTECODE", "1")
             .env("NODE_PATH", installed.join("node/node_modules"))
@@ -56,6 +61,10 @@ impl Program {
         Program { child, log, started: Instant::now() }
     }
 
+    pub fn output(&self) -> String {
+        std::fs::read_to_string(&self.log).unwrap()
+    }
+
     /// Waits for its end, and returns its output if it failed.
     fn failure(mut self) -> Option<String> {
         let status = loop {
@@ -66,7 +75,7 @@ impl Program {
                 status => break status,
             }
         };
-        let output = std::fs::read_to_string(&self.log).unwrap();
+        let output = self.output();
         let passed = status.is_some_and(|status| status.success())
             && output.lines().any(|line| line == "ok");
         (!passed).then(|| format!("--- {}: {status:?}\n{output}", self.log.display()))

@@ -234,7 +234,9 @@ impl Demo {
     /// A plain door of a cluster.
     pub fn redis(&self, cluster: &str, node: usize) -> Redis {
         let cluster = self.cluster(cluster);
-        Redis::new(cluster["nodes"][node]["resp"].as_str().expect("an address"))
+        let node = &cluster["nodes"][node];
+        let redis = Redis::new(node["resp"].as_str().expect("an address"));
+        Redis { http: node["http"].as_str().map(str::to_owned), ..redis }
     }
 
     /// A command to the demo.
@@ -329,17 +331,50 @@ pub struct Redis {
     runtime: tokio::runtime::Runtime,
     address: String,
     client: Option<Client>,
+    /// The node's HTTP port. With it, a connection that was closed because a home left is replaced.
+    http: Option<String>,
+    /// The `AUTH` and `SELECT` commands that the replacement repeats.
+    setup: Vec<Vec<Vec<u8>>>,
 }
 
 impl Redis {
     /// Connects when first used, and again after an error.
     pub fn new(address: &str) -> Redis {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        Redis { runtime: runtime.expect("a runtime"), address: address.into(), client: None }
+        let (runtime, address) = (runtime.expect("a runtime"), address.into());
+        Redis { runtime, address, client: None, http: None, setup: Vec::new() }
     }
 
     /// The reply, which may be an error reply, or why there is none.
     pub fn send(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Value, String> {
+        let was_connected = self.client.is_some();
+        let mut reply = self.send_once(args);
+        // Such a node has answered every command that it executed, so this one can be repeated.
+        if reply.is_err() && was_connected && self.has_closed_writers() {
+            self.setup.clone().iter().try_for_each(|words| self.send_once(words).map(drop))?;
+            reply = self.send_once(args);
+        }
+        let is_named = |name: &str| args[0].as_ref().eq_ignore_ascii_case(name.as_bytes());
+        match &reply {
+            Err(_) => self.setup.clear(),
+            Ok(_) if is_named("auth") || is_named("select") => {
+                self.setup.push(args.iter().map(|word| word.as_ref().to_vec()).collect());
+            }
+            Ok(_) => {}
+        }
+        reply
+    }
+
+    fn has_closed_writers(&self) -> bool {
+        let Some(http) = &self.http else { return false };
+        let asked = flotilla_net::http_client::get(http, "/metrics", Duration::from_secs(5));
+        self.runtime.block_on(asked).is_ok_and(|answer| {
+            let text = String::from_utf8_lossy(&answer.body);
+            text.lines().any(|line| line.contains("\"home_moved\"") && !line.ends_with(" 0"))
+        })
+    }
+
+    fn send_once(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Value, String> {
         let call = async {
             let mut client = match self.client.take() {
                 Some(client) => client,

@@ -19,6 +19,7 @@ mod dashboard;
 mod databases;
 mod definitions;
 mod demo_load;
+mod discovery;
 mod drill;
 mod expiry;
 mod field_expiry;

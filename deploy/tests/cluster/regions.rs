@@ -63,6 +63,21 @@ impl Demo {
         });
     }
 
+    /// Starts redis-py's multi-database client, which prefers west and prints who serves it.
+    pub fn start_multidb_client(&self, log: &Path) -> Process {
+        let port = |cluster, kind: &str| {
+            let address = self.cluster(cluster)["nodes"][0][kind].clone();
+            address.as_str().and_then(|it| it.rsplit(':').next()).expect("a port").to_owned()
+        };
+        let [python, breaker] = ["python", "pybreaker"].map(|name| libraries().join(name));
+        assert!(breaker.exists(), "{} is missing: run `make setup-test`", breaker.display());
+        let path = format!("PYTHONPATH={}:{}", python.display(), breaker.display());
+        let ports = ["west", "east"].map(|cluster| [port(cluster, "resp"), port(cluster, "http")]);
+        let mut args = vec![path.as_str(), "python3", "tests/clients/redis_py_multidb.py"];
+        args.extend(ports.iter().flatten().map(String::as_str));
+        Process::start_program(Path::new("env"), &args, log)
+    }
+
     /// A time in the `flotilla lag` of a cluster with one peer.
     fn safe_time_of(&self, cluster: &str, field: &str) -> Result<u64, String> {
         let output = self.tool(&["lag", "--json"]);
@@ -472,19 +487,9 @@ fn a_token_from_a_lost_history_or_another_deployment_is_never_accepted() {
 fn the_multi_database_client_of_redis_py_leaves_a_lagging_region_and_returns() {
     let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
-    let port = |cluster, kind: &str| {
-        let address = demo.cluster(cluster)["nodes"][0][kind].clone();
-        address.as_str().and_then(|it| it.rsplit(':').next()).expect("a port").to_owned()
-    };
     ["east", "west"].iter().for_each(|cluster| demo.route_answers(cluster, "/available", 200, ""));
-    let [python, breaker] = ["python", "pybreaker"].map(|name| libraries().join(name));
-    assert!(breaker.exists(), "{} is missing: run `make setup-test`", breaker.display());
-    let path = format!("PYTHONPATH={}:{}", python.display(), breaker.display());
-    let ports = ["west", "east"].map(|cluster| [port(cluster, "resp"), port(cluster, "http")]);
-    let mut args = vec![path.as_str(), "python3", "tests/clients/redis_py_multidb.py"];
-    args.extend(ports.iter().flatten().map(String::as_str));
     let log = tempfile::NamedTempFile::new().unwrap();
-    let client = Process::start_program(Path::new("env"), &args, log.path());
+    let client = demo.start_multidb_client(log.path());
     let is_served_by = |cluster: &str| {
         let began = Instant::now();
         eventually(&format!("the client is served by {cluster}"), || {

@@ -121,6 +121,7 @@ pub fn start(
     let until = || stop.clone();
     tokio::spawn(until().run_until_cancelled_owned(probes::run(keeper.clone(), rtt)));
     tokio::spawn(until().run_until_cancelled_owned(link_lag::run(keeper.clone())));
+    tokio::spawn(until().run_until_cancelled_owned(keeper.places.clone().follow_peer_nodes()));
     let sampling = sample(keeper.clone(), router.clone(), activity, Disk::of(config));
     tokio::spawn(until().run_until_cancelled_owned(sampling));
 }

@@ -18,11 +18,13 @@
 
 mod barrier;
 mod commands;
+mod directory;
 mod exec;
 mod failures;
 mod feed;
 mod leaders;
 mod leases;
+mod peer_nodes;
 mod policies;
 mod routes;
 mod split;
@@ -30,6 +32,7 @@ mod split;
 mod tests;
 mod transact;
 mod wait;
+mod writability;
 mod write_batching;
 
 pub(crate) use commands::marks::arrival_requests;
@@ -44,6 +47,7 @@ use crate::router::leaders::Leaders;
 use crate::router::split::{Part, Plan, Work};
 use crate::router::transact::no_map;
 use crate::router::write_batching::WriteBatcher;
+use crate::server::discovery::{Directory, Writability};
 use crate::server::{
     Backend, BatchLimits, BlockedClient, Budget, ClientPort, Deadline, Executed, SessionView,
 };
@@ -55,7 +59,7 @@ use flotilla_group::messages::token::Token;
 use flotilla_group::messages::transaction::{Transaction, Watch};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::api::ClusterMap;
+use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::policy::DiskRoom;
 use flotilla_topology::routing::Routing;
@@ -375,6 +379,18 @@ impl Backend for Router {
         flotilla_eval::admission::require_level_2(&map.policy(namespace), "pub/sub", false)?;
         let info = map.namespaces.iter().find(|info| info.id == namespace).ok_or_else(gone)?;
         Ok(self.places.hub.space(space_of(info)))
+    }
+
+    fn spaces(&self) -> Vec<Arc<Space>> {
+        self.places.hub.spaces()
+    }
+
+    fn writability(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Writability {
+        self.places.writability(map, namespace)
+    }
+
+    fn directory(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Directory {
+        self.places.directory(map, namespace)
     }
 
     fn follow(&self, space: Arc<Space>) {

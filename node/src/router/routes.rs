@@ -6,7 +6,9 @@ use crate::router::commands::marks::WaitLimits;
 use crate::router::commands::replicas::ReplicaPorts;
 use crate::router::commands::script_cache::ScriptCache;
 use crate::router::commands::shard_keys::ClusterPortSetting;
+use crate::router::peer_nodes::PeerNodes;
 use crate::router::policies::Policies;
+use crate::router::writability::HomeRows;
 use crate::server::{Budget, Hub, ReplyMemory};
 use arc_swap::ArcSwapOption;
 use flotilla_base::clock;
@@ -65,6 +67,8 @@ pub struct Places {
     pub(crate) replica_ports: ReplicaPorts,
     pub(crate) cluster_port: ClusterPortSetting,
     pub(super) wait_limits: WaitLimits,
+    pub(super) peer_nodes: PeerNodes,
+    pub(super) home_rows: HomeRows,
     /// How badly this node serves clients, for `/serving` of the others. 0 is best.
     pub(crate) penalty: AtomicU64,
 }
@@ -103,6 +107,8 @@ impl Places {
             replica_ports: ReplicaPorts::default(),
             cluster_port: ClusterPortSetting::default(),
             wait_limits: WaitLimits::default(),
+            peer_nodes: PeerNodes::default(),
+            home_rows: HomeRows::default(),
             penalty: AtomicU64::new(u64::MAX),
         })
     }

@@ -2,6 +2,7 @@
 
 use super::batch_limits::{BatchLimits, Executed};
 use super::blocked::BlockedClient;
+use super::discovery::{Directory, Writability};
 use super::memory::Budget;
 use super::push::Space;
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use flotilla_group::messages::token::Token;
 use flotilla_group::messages::transaction::{Transaction, Watch};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
-use flotilla_topology::api::ClusterMap;
+use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::routing::Routing;
 use futures::future::BoxFuture;
@@ -177,6 +178,21 @@ pub trait Backend: Send + Sync + 'static {
     /// The channel space of a namespace. The error is the answer to the client.
     fn space(&self, _namespace: NamespaceId) -> Result<Arc<Space>, Reply> {
         Err(Reply::error("ERR this server has no pub/sub"))
+    }
+
+    /// The channel spaces that are in use.
+    fn spaces(&self) -> Vec<Arc<Space>> {
+        Vec::new()
+    }
+
+    /// Where a namespace takes writes.
+    fn writability(&self, _map: &ClusterMap, _namespace: &NamespaceInfo) -> Writability {
+        Writability::Anywhere
+    }
+
+    /// The nodes that `SENTINEL` names for a namespace.
+    fn directory(&self, _map: &ClusterMap, _namespace: &NamespaceInfo) -> Directory {
+        Directory::default()
     }
 
     /// Starts the task that delivers the messages and changed keys of a space.

@@ -347,7 +347,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                 end = self.socket.watch(queued, self.stop) => self.end = Some(end),
                 Ok(()) = users.changed() => denial = self.session.authorize(&command).err(),
                 reply = &mut served => return reply,
-                () = record.mailbox.ready() => self.end = Box::pin(self.write_pushes()).await.err(),
+                () = record.mailbox.ready() => {
+                    let pushed = Box::pin(self.write_pushes()).await;
+                    self.end = pushed.and(self.session.check_home_while_blocked(&command)).err();
+                }
             }
         }
         // A pop that has already started completes, and its reply is still sent.

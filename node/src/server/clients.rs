@@ -9,7 +9,7 @@ use flotilla_topology::database::database_number;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -33,6 +33,8 @@ pub(super) struct ClientRecord {
     pub(super) client_port: ClientPort,
     /// The connection's queued pushes.
     pub(super) mailbox: Mailbox,
+    /// The home of some namespace has left since it connected: see `discovery`.
+    pub(super) outlived_home: AtomicBool,
     connected_at: Instant,
     /// Makes the connection end once its current batch is answered.
     stop: OnceLock<CancellationToken>,
@@ -235,6 +237,7 @@ impl Clients {
             local,
             client_port,
             mailbox: Mailbox::default(),
+            outlived_home: AtomicBool::new(false),
             connected_at: now,
             stop: OnceLock::new(),
             closed_for: OnceLock::new(),
@@ -244,6 +247,11 @@ impl Clients {
         });
         self.records.lock().insert(id, record.clone());
         Registration { clients: self.clone(), record }
+    }
+
+    /// The id of the newest connection.
+    pub(super) fn last_id(&self) -> u64 {
+        self.last_id.load(Ordering::Relaxed)
     }
 
     pub(super) fn find(&self, id: u64) -> Option<Arc<ClientRecord>> {

@@ -73,6 +73,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.session.record.mailbox.is_ready() {
             Box::pin(Batch::new(&mut self.session, &mut self.socket, stop).write_pushes()).await?;
         }
+        self.session.check_home()?;
         let (requests, error) = self.take_batch();
         if requests.is_empty() && error.is_none() {
             let queued = self.session.transaction.bytes();

@@ -5,6 +5,7 @@ use super::backend::{Backend, ClientPort};
 use super::clients::Clients;
 use super::config::{ServerConfig, ServerConfigError};
 use super::connection::serve;
+use super::discovery::{self, Departures};
 use super::input::RESERVED_FACTOR;
 use super::memory::{Budget, Charge};
 use super::pause::Pause;
@@ -50,6 +51,7 @@ pub(super) struct Shared {
     pub(super) slow: parking_lot::Mutex<SlowCommands>,
     pub(super) pause: Pause,
     pub(super) clients: Arc<Clients>,
+    pub(super) departures: Departures,
     pub(super) users: Arc<Users>,
     pub(super) acl_log: AclLog,
     pub(super) monitors: Monitors,
@@ -87,6 +89,7 @@ impl Shared {
             config,
             stats: Stats::new(),
             clients: Arc::default(),
+            departures: Departures::default(),
             users,
             acl_log: AclLog::default(),
             monitors: Monitors::default(),
@@ -108,8 +111,8 @@ pub struct Server {
     tasks: TaskTracker,
     workers: Option<Workers>,
     tls: Option<ClientTls>,
-    /// Starts the task that follows changes of users, with the first port.
-    follows_users: std::sync::Once,
+    /// Starts the tasks that follow changes of users and homes, with the first port.
+    follows_changes: std::sync::Once,
 }
 
 impl Server {
@@ -136,7 +139,7 @@ impl Server {
             tasks: TaskTracker::new(),
             workers: None,
             tls: None,
-            follows_users: std::sync::Once::new(),
+            follows_changes: std::sync::Once::new(),
         })
     }
 
@@ -181,9 +184,11 @@ impl Server {
             self.tasks.clone(),
             workers.clone(),
         );
-        self.follows_users.call_once(|| {
+        self.follows_changes.call_once(|| {
             let close_deleted = super::login::close_deleted(self.shared.clone());
             tokio::spawn(self.stop.clone().run_until_cancelled_owned(close_deleted));
+            let watch = discovery::watch(self.shared.clone());
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(watch));
         });
         // A socket belongs to the runtime that accepts it.
         self.tasks.spawn_on(accept, workers.runtime());

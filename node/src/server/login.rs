@@ -354,7 +354,7 @@ fn is_harmless(command: &Command, has_map: bool) -> bool {
     match command.spec.id {
         Id::Ping | Id::Echo | Id::Select | Id::Time | Id::Command => true,
         // With a map these describe the cluster and its keys.
-        Id::Info | Id::Cluster => !has_map,
+        Id::Info | Id::Cluster | Id::Sentinel => !has_map,
         Id::Client => !subcommand(Id::Client, &command.args)
             .is_ok_and(|sub| sub.flags.has(Flags::ADMIN) || sub.name() == "tracking"),
         _ => false,

@@ -31,6 +31,7 @@ mod config;
 mod connection;
 mod deadline;
 pub(crate) mod direct;
+pub(crate) mod discovery;
 pub(crate) mod failures;
 mod histogram;
 mod input;

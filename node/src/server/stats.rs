@@ -76,7 +76,7 @@ struct Rate {
 }
 
 /// Why connections were closed, other than by the client.
-pub(super) const CLOSE_REASONS: [&str; 9] = [
+pub(super) const CLOSE_REASONS: [&str; 10] = [
     "protocol",
     "output_limit",
     "output_stall",
@@ -85,6 +85,7 @@ pub(super) const CLOSE_REASONS: [&str; 9] = [
     "memory",
     "killed",
     "message_gap",
+    "home_moved",
     "shutdown",
 ];
 

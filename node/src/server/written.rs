@@ -40,6 +40,11 @@ impl Written {
         self.others.extend(numbers.into_iter().filter_map(database_name).map(str::to_owned));
     }
 
+    /// Whether the selected namespace was written since the connection selected it.
+    pub(super) fn includes_selected(&self) -> bool {
+        self.selected.load(Ordering::Relaxed)
+    }
+
     /// Whether a namespace was written before the connection selected its present one.
     pub(super) fn includes(&self, namespace: &str) -> bool {
         self.others.contains(namespace)

@@ -8,6 +8,7 @@ use crate::wire::{Batch, Hello, Message, PeerHomes};
 use bytes::Bytes;
 use flotilla_base::fuzz::{self, Target};
 use flotilla_group::fuzz::sample::{self, AT, FENCE, GROUP, ORIGIN, SLOT};
+use flotilla_group::messages::peer_nodes::ClientNode;
 use flotilla_group::messages::sync::RemoteEffect;
 use flotilla_group::sync::full::compare::{Different, KeyState, RangeDigest, RangeKeys, Wanted};
 use flotilla_model::full_state::{RangeRows, RowRange, encode_effect};
@@ -84,6 +85,7 @@ fn messages() -> Target {
         Message::Histories(vec![flotilla_group::fuzz::sample_history(); 2]),
         Message::AskHomes,
         Message::Homes(PeerHomes {
+            nodes: vec![ClientNode::new("w1", "10.2.0.1:6379")],
             fenced: true,
             homes: vec![("default".into(), sample::statement())],
         }),

@@ -26,7 +26,7 @@ pub(super) fn known(map: &ClusterMap, peer: ClusterId) -> Option<PeerHomes> {
         let known = map.home_of(info.id)?;
         Some((info.spec.name.clone(), Statement { home: known.home, name: known.name.clone() }))
     });
-    Some(PeerHomes { fenced, homes: homes.collect() })
+    Some(PeerHomes { fenced, homes: homes.collect(), nodes: super::peer_nodes::live(map) })
 }
 
 /// Acts on one peer's answers. An answer is skipped while the previous one is being passed on.
@@ -99,7 +99,8 @@ mod tests {
             discard: None,
         });
         let seen = Statement { home: Home { epoch, cluster: WEST }, name: "west".into() };
-        let theirs = PeerHomes { fenced: east_is_fenced, homes: vec![("a".into(), seen)] };
+        let homes = vec![("a".into(), seen)];
+        let theirs = PeerHomes { fenced: east_is_fenced, homes, nodes: Vec::new() };
         notices(&map, WEST, &theirs).pop().map(|(_, notice)| notice)
     }
 

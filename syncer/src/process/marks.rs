@@ -33,7 +33,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The deadline of one request to a leader.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The syncer's internal port: requests about marks, and everything else for Raft.
+/// The syncer's internal port: requests about marks and peers, and everything else for Raft.
 pub(super) struct RpcService {
     pub raft: RaftService,
     /// Set once the process has started.
@@ -44,7 +44,7 @@ pub(super) struct RpcService {
 
 impl Service for RpcService {
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
-        if !matches!(kind, kinds::DELIVERY | kinds::DELIVERED | kinds::PROBE_PEER) {
+        if !matches!(kind, kinds::DELIVERY | kinds::DELIVERED | kinds::PROBE_PEER | kinds::PEER_NODES) {
             return self.raft.call(peer, kind, payload, reply);
         }
         let refused = |why: String| RpcRefused::new(RpcRefused::FIRST_FREE, why);
@@ -60,6 +60,7 @@ impl Service for RpcService {
                     kinds::DELIVERED => {
                         shared.delivered(DeliveryRequest::decode(&payload)?).await.encode()
                     }
+                    kinds::PEER_NODES => Answer::Done(shared.peer_reports.recent()).encode(),
                     _ => Answer::Done(shared.probe(ProbeRequest::decode(&payload)?).await).encode(),
                 })
             };

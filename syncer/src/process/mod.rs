@@ -10,7 +10,8 @@ pub mod config;
 mod homes;
 mod host;
 mod marks;
-pub(crate) mod peers;
+pub(crate) mod peer_nodes;
+mod peers;
 mod poll;
 pub mod ports;
 mod ready;
@@ -84,6 +85,7 @@ struct Shared {
     endpoint: Endpoint,
     config: Config,
     peers: Arc<Peers>,
+    peer_reports: peer_nodes::PeerReports,
     /// The highest mesh version that all synced groups have applied.
     mesh_applied: Arc<AtomicU64>,
     assignments: Mutex<BTreeMap<GroupId, RunningAssignment>>,
@@ -149,6 +151,7 @@ impl Syncer {
             endpoint,
             config,
             peers: Arc::default(),
+            peer_reports: Default::default(),
             mesh_applied: Arc::default(),
             assignments: Mutex::default(),
             raft,
@@ -276,6 +279,7 @@ impl Shared {
             let hello = move || shared.upgrade().map_or(fallback.clone(), |shared| shared.hello());
             let (endpoint, tls) = (self.endpoint.clone(), self.tls.clone());
             let homes = homes::listener(self.leaders.clone(), peer.borrow().id);
+            let homes = self.peer_reports.record(peer.borrow().id, homes);
             Dialer { endpoint, tls, hello: Box::new(hello), homes, peer }
         });
     }

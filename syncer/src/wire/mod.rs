@@ -15,6 +15,7 @@ use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::FullSyncMessage;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
+use flotilla_group::messages::peer_nodes::ClientNode;
 use flotilla_group::messages::sync::{
     CURSORS_MAX, EFFECTS_MAX, RemoteEffect, TEXT_BYTES_MAX, VECTOR_MAX, Vector, WireValue, clip,
     put_vector, take_vector,
@@ -158,6 +159,8 @@ pub struct PeerHomes {
     pub fenced: bool,
     /// The names of the namespaces that have a home, each with its assignment.
     pub homes: Vec<(String, Statement)>,
+    /// The cluster's live nodes, to which the peer sends the clients of these namespaces.
+    pub nodes: Vec<ClientNode>,
 }
 
 /// A message on any stream of a link.
@@ -399,7 +402,7 @@ impl Message {
                 marks.put(out);
             }
             Message::AskHomes => out.put_u8(KIND_ASK_HOMES),
-            Message::Homes(PeerHomes { fenced, homes }) => {
+            Message::Homes(PeerHomes { fenced, homes, nodes }) => {
                 out.put_u8(KIND_HOMES);
                 out.put_bool(*fenced);
                 out.put_varint(homes.len() as u64);
@@ -407,6 +410,7 @@ impl Message {
                     out.put_text(namespace);
                     statement.put(out);
                 }
+                nodes.put(out);
             }
             Message::After { namespace, mark } => {
                 out.put_u8(KIND_AFTER);
@@ -494,6 +498,7 @@ impl Message {
                 Message::Homes(PeerHomes {
                     fenced,
                     homes: (0..count).map(one).collect::<Decoded<_>>()?,
+                    nodes: WireValue::take(&mut from)?,
                 })
             }
             KIND_AFTER => Message::After {

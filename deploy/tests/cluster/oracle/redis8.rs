@@ -7,7 +7,7 @@ use crate::harness::light;
 use flotilla_protocol::command::BEYOND_REDIS;
 
 /// Commands that Redis 8 lacks too, with their subcommands.
-const BEYOND_REDIS_8: &[&str] = &["cad", "cas", "delifeq", "flotilla", "txn", "waitdc"];
+const BEYOND_REDIS_8: &[&str] = &["cad", "cas", "delifeq", "flotilla", "sentinel", "txn", "waitdc"];
 
 /// Commands that have the flags of their relatives in Redis 7.0, WAIT and CLUSTER MYID. Redis 8
 /// gives them other flags, so their flags and categories are not compared.

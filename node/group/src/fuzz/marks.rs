@@ -4,10 +4,13 @@ use crate::fuzz::sample::{GROUP, ORIGIN};
 use crate::messages::marks::{
     Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, Peers, Probe, ProbeRequest,
 };
+use crate::messages::peer_nodes::{ClientNode, PeerReport};
 use crate::messages::sync::{Answer, WireValue};
 use crate::messages::token::{Token, WriteMark};
+use crate::sync::home::Statement;
 use crate::sync::receipts::{EndedHistory, Receipts};
 use flotilla_base::fuzz::Target;
+use flotilla_topology::api::Home;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
@@ -39,6 +42,10 @@ pub(super) fn targets() -> Vec<Target> {
     let deliveries = vec![delivery(None), delivery(Some([peer].into()))];
     let probes = vec![ProbeRequest { peer, namespace: "default".into() }];
     let probed = vec![Probe::Marks(origin, vec![mark]), Probe::Unreachable("no".into())];
+    let home = Statement { home: Home { epoch: 3, cluster: peer }, name: "west".into() };
+    let mut node = ClientNode::new("w1", "10.2.0.1:6379");
+    (node.advertised, node.leads) = (vec![("east".into(), "w1:1".into())], vec!["jobs".into()]);
+    let reports = vec![PeerReport::new(peer, vec![("jobs".into(), home)], vec![node])];
     vec![
         Target::new("token", tokens.clone(), |b| Token::decode(b), Token::encode).sealed(),
         Target::new("token text", tokens, |b| Token::from_text(b), Token::to_text),
@@ -61,5 +68,6 @@ pub(super) fn targets() -> Vec<Target> {
         answers("arrival answer", vec![Arrival::Arrived]),
         answers("delivery answer", vec![Peers::from([peer])]),
         answers("probe answer", probed),
+        answers("peer nodes answer", vec![reports]),
     ]
 }

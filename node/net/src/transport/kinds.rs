@@ -111,6 +111,8 @@ pub const DELIVERY: u16 = 137;
 pub const PROBE_PEER: u16 = 138;
 /// Ask a syncer how far the most advanced peer has acknowledged a group's writes.
 pub const DELIVERED: u16 = 139;
+/// Ask a syncer for the live nodes and the assignments of all peers.
+pub const PEER_NODES: u16 = 150;
 /// Ask the leading PD of a cluster for the newest part of its dashboard history.
 pub const PD_HISTORY: u16 = 140;
 /// A request to a voter of automatic failover: a PD or a witness.

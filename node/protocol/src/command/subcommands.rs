@@ -56,7 +56,7 @@ impl Subcommand {
             ("@admin", self.flags.has(Flags::ADMIN)),
             ("@slow", true),
             ("@dangerous", self.flags.has(Flags::ADMIN) || self.full_name == "flotilla|clean"),
-            ("@connection", matches!(self.container, Id::Client | Id::Command)),
+            ("@connection", matches!(self.container, Id::Client | Id::Command | Id::Sentinel)),
             ("@connection", matches!(self.full_name, "flotilla|after" | "flotilla|token")),
             ("@scripting", matches!(self.container, Id::Script | Id::Function)),
         ];
@@ -215,6 +215,14 @@ subcommands! {
     Function "function|load" -3 LOADS, "Stores a library, with REPLACE.";
     Function "function|restore" -3 LOADS, "Stores the libraries of a payload, with APPEND, REPLACE or FLUSH.";
     Function "function|stats" 2 KILLS, "The numbers of libraries and functions.";
+
+    Sentinel "sentinel|get-master-addr-by-name" 3 SESSION, "The host and port of a node that takes writes, or nil if none is known.";
+    Sentinel "sentinel|help" 2 ANY_TIME, LIST_NAMES;
+    Sentinel "sentinel|master" 3 SESSION, "That node, with its flags.";
+    Sentinel "sentinel|masters" 2 SESSION, "The same for every name whose master is known.";
+    Sentinel "sentinel|replicas" 3 SESSION, "Live nodes outside the home.";
+    Sentinel "sentinel|sentinels" 3 SESSION, "The other live nodes of this cluster and, with a home, of its peers.";
+    Sentinel "sentinel|slaves" 3 SESSION, "The same as REPLICAS.";
 
     Flotilla "flotilla|after" 4 Flags::NOSCRIPT, "token timeout: waits until this cluster has the writes of a token.",
         between_clusters: TOKEN;

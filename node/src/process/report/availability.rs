@@ -1,5 +1,5 @@
-//! The lag-aware availability check: whether this node is ready, and its cluster has the recent
-//! writes of its peers.
+//! The lag-aware availability check: whether this node is ready, its cluster has the recent writes
+//! of its peers and, on request, takes writes.
 //!
 //! `/available` is for load balancers. `/v1/bdbs` and `/v1/bdbs/{uid}/availability` give the same
 //! answer in the form of Redis Enterprise's REST API, which client libraries ask for.
@@ -10,6 +10,7 @@ mod probe;
 mod rule;
 
 use crate::process::groups::GroupKeeper;
+use crate::server::discovery::Writability;
 use axum::Router;
 use axum::extract::{Path, Query, State};
 use axum::http::uri::Authority;
@@ -17,6 +18,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo, Standing};
+use flotilla_topology::database::DEFAULT_NAMESPACE;
 use probe::Probes;
 use rule::Duty;
 use serde::Deserialize;
@@ -45,6 +47,16 @@ enum Unreachable {
     Fail,
 }
 
+/// Whether the cluster must take writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+enum Writable {
+    #[default]
+    #[serde(rename = "0", alias = "false")]
+    Optional,
+    #[serde(rename = "1", alias = "true")]
+    Required,
+}
+
 /// The parameters of `/available`. A misspelt one must not pass for the default.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -53,6 +65,8 @@ struct Check {
     namespace: Option<String>,
     #[serde(default)]
     unreachable: Unreachable,
+    #[serde(default)]
+    writable: Writable,
 }
 
 /// The parameters of Redis Enterprise's check.
@@ -61,6 +75,7 @@ struct DatabaseCheck {
     extend_check: Option<String>,
     availability_lag_tolerance_ms: Option<u64>,
     namespace: Option<String>,
+    writable: Option<Writable>,
 }
 
 /// The routes of the check. Its measurements end with `stop`.
@@ -104,11 +119,16 @@ async fn database_available(
     if node.keeper.places.map().is_some_and(|map| map.cluster.to_string() != uid) {
         return refusal(StatusCode::NOT_FOUND, "no database has this uid: see /v1/bdbs");
     }
-    let DatabaseCheck { extend_check, availability_lag_tolerance_ms: max_lag_ms, namespace } =
-        check;
-    match extend_check.as_deref() {
-        None => node.answer(None).await,
-        Some("lag") => node.answer(Some(Check { max_lag_ms, namespace, ..Check::default() })).await,
+    // The clients that ask for the lag send their writes to the database that passes.
+    let lag = Check {
+        max_lag_ms: check.availability_lag_tolerance_ms,
+        namespace: check.namespace,
+        unreachable: Unreachable::Pass,
+        writable: check.writable.unwrap_or(Writable::Required),
+    };
+    match check.extend_check.as_deref() {
+        None if check.writable != Some(Writable::Required) => node.answer(None).await,
+        None | Some("lag") => node.answer(Some(lag)).await,
         Some(_) => refusal(StatusCode::BAD_REQUEST, "extend_check must be `lag`"),
     }
 }
@@ -118,9 +138,9 @@ fn refusal(status: StatusCode, reason: &str) -> Response {
 }
 
 impl Availability {
-    /// The answer of `/ready`, and with a `check` also of the lag.
+    /// The answer of `/ready`, and with a `check` also of the lag and the home.
     async fn answer(&self, check: Option<Check>) -> Response {
-        let mut lagging = Vec::new();
+        let mut faults = Vec::new();
         if let Some((check, map)) = check.zip(self.keeper.places.map()) {
             let named = |info: &&NamespaceInfo| {
                 check.namespace.as_ref().is_none_or(|name| *name == info.spec.name)
@@ -130,15 +150,36 @@ impl Availability {
                 return refusal(StatusCode::NOT_FOUND, "there is no such namespace");
             }
             namespaces.retain(|info| info.spec.synced);
-            lagging = self.lagging(&map, &namespaces, &check).await;
+            faults = self.lagging(&map, &namespaces, &check).await;
+            if check.writable == Writable::Required {
+                faults.extend(self.unwritable(check.namespace.as_deref()));
+            }
         }
         let mut health = self.keeper.readiness();
-        health.ok &= lagging.is_empty();
+        health.ok &= faults.is_empty();
         if let Some(reasons) = health.details.get_mut("reasons").and_then(|it| it.as_array_mut()) {
-            reasons.extend(lagging.into_iter().map(Into::into));
+            reasons.extend(faults.into_iter().map(Into::into));
         }
         let status = if health.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         (status, Json(health)).into_response()
+    }
+
+    /// Why this cluster takes no writes to a namespace, or to `default` if none is named.
+    fn unwritable(&self, namespace: Option<&str>) -> Option<String> {
+        let (map, name) = (self.keeper.places.map()?, namespace.unwrap_or(DEFAULT_NAMESPACE));
+        let Some(info) = map.namespaces.iter().find(|info| info.spec.name == name) else {
+            return Some(format!("there is no namespace `{name}`"));
+        };
+        let why = match self.keeper.places.writability(&map, info) {
+            Writability::Anywhere | Writability::Here => return None,
+            Writability::Opening => "its home is not open yet".to_owned(),
+            Writability::Unknown => "its home is unknown".to_owned(),
+            Writability::Elsewhere(home) => match map.peers.iter().find(|peer| peer.id == home) {
+                Some(peer) => format!("its home is `{}`", peer.name),
+                None => format!("its home is cluster {home}"),
+            },
+        };
+        Some(format!("namespace `{name}` takes no writes here: {why}"))
     }
 
     /// One line for each live peer that this cluster is too far behind.

@@ -62,7 +62,7 @@ pub(super) struct Master {
     pub(super) alive: bool,
 }
 
-/// `None` if the connection's port is a master itself, as the plain port always is.
+/// `None` if the connection's cluster port is a master itself.
 pub(super) fn master_of(session: &Session) -> Option<Master> {
     if session.shared.backend.cluster_port_has_all_keys() {
         return None;
@@ -121,7 +121,7 @@ pub fn leader_address<'m>(
 }
 
 /// Host and port of `host:port`, where the host may be `[v6]`.
-fn split_address(address: &str) -> (&str, i64) {
+pub(in crate::server) fn split_address(address: &str) -> (&str, i64) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     (host, port.parse().unwrap_or(0))

@@ -2,7 +2,7 @@
 
 use super::super::backend::ClientPort;
 use super::super::session::{DEFAULT_NAMESPACE, Session, Silence};
-use super::{cluster, error_about, integer, kill, needs_cluster_port, syntax_error};
+use super::{error_about, integer, kill, needs_cluster_port, replication, syntax_error};
 use crate::server::blocked::Ended;
 use bytes::Bytes;
 use flotilla_protocol::command::CommandError;
@@ -132,7 +132,7 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Reply {
 fn about(session: &Session) -> Reply {
     let version = if session.protocol == Protocol::Resp3 { 3 } else { 2 };
     let mode = super::info::mode(session.client_port);
-    let role = if cluster::master_of(session).is_some() { "replica" } else { "master" };
+    let role = if replication::master_of(session).is_some() { "replica" } else { "master" };
     let fields = [
         ("server", Reply::bulk("redis")),
         ("version", Reply::bulk(REDIS_VERSION)),

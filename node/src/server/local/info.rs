@@ -5,7 +5,7 @@ use super::super::session::Session;
 use super::super::stats::CommandCounts;
 use super::connection::REDIS_VERSION;
 use super::process::{Usage, human, os};
-use super::{cluster, replication};
+use super::replication;
 use bytes::Bytes;
 use flotilla_eval::counters::{EXPIRED_KEYS, KEYSPACE_HITS, KEYSPACE_MISSES};
 use flotilla_protocol::acl::namespace_named;
@@ -272,8 +272,8 @@ fn stats(session: &Session) -> Fields {
 }
 
 fn replication(session: &Session) -> Fields {
-    // On the plain port every node takes writes. How Raft replicates is in the Flotilla section.
-    let mut all = match cluster::master_of(session) {
+    // How Raft replicates is in the Flotilla section.
+    let mut all = match replication::master_of(session) {
         None => fixed([("role", "master")]),
         Some(master) => fixed([
             ("role", "slave"),

@@ -14,6 +14,7 @@ mod process;
 mod pubsub;
 pub(super) mod regions;
 pub(super) mod replication;
+mod sentinel;
 pub(super) mod slot_keys;
 mod slowlog;
 
@@ -62,6 +63,7 @@ pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
         Id::Acl => container(session, command, acl::acl),
         Id::Asking => needs_cluster_port(session).err().unwrap_or(Reply::Ok),
         Id::Role => replication::role(session),
+        Id::Sentinel => container(session, command, sentinel::sentinel),
         Id::Save => Reply::Ok,
         Id::BgSave => replication::background_save(args),
         Id::LastSave => Reply::Int(replication::last_save() as i64),

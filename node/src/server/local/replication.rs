@@ -3,7 +3,9 @@
 //! An acknowledged write is already in the synced Raft log of a majority. So there is never
 //! anything left to save, and a replica that has a write has it on disk.
 
+use super::super::backend::ClientPort;
 use super::super::session::Session;
+use super::cluster::{Master, split_address};
 use super::{NOT_AN_INTEGER, cluster, integer, syntax_error, timeout};
 use bytes::Bytes;
 use flotilla_protocol::command::{Command, Id};
@@ -52,11 +54,26 @@ impl Wait {
     }
 }
 
+/// The master whose replica this node is to a connection. On the plain port that is a node of the
+/// selected namespace's home, if the home is elsewhere.
+pub(super) fn master_of(session: &Session) -> Option<Master> {
+    if session.client_port == ClientPort::Cluster {
+        return cluster::master_of(session);
+    }
+    let (backend, map) = (&session.shared.backend, session.shared.backend.map()?);
+    let selected = map.namespaces.iter().find(|info| info.spec.name == session.namespace)?;
+    backend.writability(&map, selected).is_replica().then(|| {
+        let master = backend.directory(&map, selected).master;
+        let (host, port) = master.as_ref().map_or(("?", 0), |it| split_address(&it.address));
+        Master { host: host.to_owned(), port, alive: master.is_some() }
+    })
+}
+
 pub(super) fn role(session: &Session) -> Reply {
     let info = session.shared.backend.info("replication");
     let offset = info.iter().find(|(field, _)| field == "master_repl_offset");
     let offset = Reply::Int(offset.and_then(|(_, value)| value.parse().ok()).unwrap_or(0));
-    Reply::Array(match cluster::master_of(session) {
+    Reply::Array(match master_of(session) {
         None => vec![Reply::bulk("master"), offset, Reply::Array(Vec::new())],
         Some(master) => {
             let state = Reply::bulk(if master.alive { "connected" } else { "connect" });

@@ -135,6 +135,17 @@ impl Mailbox {
         self.wake();
     }
 
+    /// Queues a frame for this connection alone.
+    pub(in crate::server) fn push_frame(&self, frame: Reply) {
+        self.push(Push::Frame(Arc::new(frame)));
+    }
+
+    /// Wakes the connection, also if it is idle or blocked, so that it checks its state.
+    pub(in crate::server) fn interrupt(&self) {
+        let _state = self.state.lock();
+        self.wake();
+    }
+
     /// Accepts nothing more. The connection writes what is queued, and ends.
     pub(super) fn close_at_gap(&self) {
         let mut state = self.state.lock();

@@ -52,6 +52,10 @@ impl Hub {
         self.spaces.lock().entry(id).or_insert_with(|| Arc::new(Space::new(id))).clone()
     }
 
+    pub(crate) fn spaces(&self) -> Vec<Arc<Space>> {
+        self.spaces.lock().values().cloned().collect()
+    }
+
     /// Removes the subscriptions of silent nodes, and unused spaces.
     pub fn trim(&self, now: Instant) {
         self.spaces.lock().retain(|_, space| {
@@ -63,7 +67,7 @@ impl Hub {
 
     /// The fields of an INFO section that describe this node's subscribers and tracking clients.
     pub fn info(&self, section: &str) -> Vec<(String, String)> {
-        let spaces: Vec<Arc<Space>> = self.spaces.lock().values().cloned().collect();
+        let spaces = self.spaces();
         let field = |name: &str, count: fn(&Space) -> usize| {
             (name.to_owned(), spaces.iter().map(|space| count(space)).sum::<usize>().to_string())
         };
@@ -261,6 +265,13 @@ impl Space {
         let others = others.flat_map(|counts| counts[kind as usize].keys());
         let names: BTreeSet<&Bytes> = state.names[kind as usize].keys().chain(others).collect();
         names.into_iter().cloned().collect()
+    }
+
+    /// This node's connections that have subscribed to a channel by its name.
+    pub(in crate::server) fn subscribers(&self, channel: &str) -> Vec<Arc<ClientRecord>> {
+        let state = self.state.lock();
+        let clients = state.names[SubscriptionKind::Channel as usize].get(channel.as_bytes());
+        clients.into_iter().flat_map(Subscribers::values).cloned().collect()
     }
 
     /// The subscribers of one name on this node, and on the others if `everywhere`.

@@ -84,6 +84,14 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Connection 
         summary: "Waits until a number of peer clusters, or a named one, have the connection's \
             writes; returns how many do.",
     }
+    Sentinel = 253 {
+        name: "sentinel", arity: -2, flags: Flags::NONE, origin: Extension,
+        place: Connection, split: No, keys: NONE,
+        complexity: "O(N) of N groups and nodes",
+        between_clusters: "names a node of the home, if the namespace has one",
+        summary: "Finds a node that takes writes. A master's name is a namespace, or `mymaster` \
+            for database 0.",
+    }
     Asking = 250 {
         name: "asking", arity: 1, flags: Flags::FAST,
         place: Connection, split: No, keys: NONE,

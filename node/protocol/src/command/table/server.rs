@@ -66,8 +66,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Server {
         name: "role", arity: 1, flags: ALWAYS_FAST.and(Flags::NOSCRIPT),
         place: Connection, split: No, keys: NONE,
         complexity: "O(N) of N groups", between_clusters: SERVER,
-        summary: "`master` on the plain port; on the cluster port, the role that CLUSTER NODES \
-            shows.",
+        summary: "On the plain port `master`, or `slave` outside the namespace's home; on the \
+            cluster port, the role that CLUSTER NODES shows.",
     }
     Save = 246 {
         name: "save", arity: 1, flags: SAVES.and(Flags::NO_MULTI),

@@ -1,0 +1,192 @@
+//! What a cluster knows about where clients reach its peers. Syncers learn it with the peers' homes,
+//! and nodes ask them for it (RPC kind 150, without a payload).
+
+use crate::messages::sync::{TEXT_BYTES_MAX, VECTOR_MAX, WireValue};
+use crate::sync::home::Statement;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_topology::api::NodeInfo;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::lenient::split_address;
+use std::net::IpAddr;
+
+/// The most nodes, datacenters or namespaces in one list: more than a cluster can have.
+const ITEMS_MAX: usize = 1 << 16;
+
+type Decoded<T> = Result<T, DecodeError>;
+
+/// A node whose plain port is open.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientNode {
+    /// Its name in its cluster.
+    pub name: String,
+    /// Its plain port, as `host:port`.
+    pub address: String,
+    /// The datacenters that reach it under another address, each with that address.
+    pub advertised: Vec<(String, String)>,
+    /// The namespaces with a home whose first group it leads.
+    pub leads: Vec<String>,
+}
+
+impl ClientNode {
+    /// A node that has one address, and leads nothing.
+    pub fn new(name: &str, address: &str) -> ClientNode {
+        let (name, address) = (name.to_owned(), address.to_owned());
+        ClientNode { name, address, advertised: Vec::new(), leads: Vec::new() }
+    }
+
+    /// `None` for a node without a plain port. A wildcard host is replaced with that of the RPC port.
+    pub fn of(info: &NodeInfo) -> Option<ClientNode> {
+        let dialable = |resp: &str, rpc: &str| match split_address(resp) {
+            (host, port) if is_wildcard(host) && !rpc.is_empty() => {
+                format!("{}:{port}", split_address(rpc).0)
+            }
+            _ => resp.to_owned(),
+        };
+        if matches!(split_address(&info.addresses.resp).1, "" | "0") {
+            return None;
+        }
+        let address = dialable(&info.addresses.resp, &info.addresses.rpc);
+        let others =
+            info.advertise.iter().map(|(to, it)| (to.clone(), dialable(&it.resp, &it.rpc)));
+        let advertised = others.filter(|(_, other)| *other != address).collect();
+        Some(ClientNode { advertised, ..ClientNode::new(&info.name, &address) })
+    }
+
+    /// The address for clients in a datacenter.
+    pub fn address_from(&self, datacenter: &str) -> &str {
+        let found = self.advertised.iter().find(|(to, _)| to == datacenter);
+        found.map_or(&self.address, |(_, address)| address)
+    }
+}
+
+/// Whether a host stands for all interfaces.
+pub fn is_wildcard(host: &str) -> bool {
+    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+}
+
+/// What a peer has said lately.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PeerReport {
+    /// The peer.
+    pub peer: ClusterId,
+    /// The assignments in its map, by namespace.
+    pub homes: Vec<(String, Statement)>,
+    /// Its live nodes.
+    pub nodes: Vec<ClientNode>,
+}
+
+impl PeerReport {
+    /// A report with these fields.
+    pub fn new(peer: ClusterId, homes: Vec<(String, Statement)>, nodes: Vec<ClientNode>) -> Self {
+        PeerReport { peer, homes, nodes }
+    }
+}
+
+fn put_list<T>(out: &mut Encoder, items: &[T], put: impl Fn(&mut Encoder, &T)) {
+    out.put_varint(items.len() as u64);
+    items.iter().for_each(|item| put(out, item));
+}
+
+fn take_list<T>(
+    from: &mut Decoder<'_>,
+    max: usize,
+    take: impl Fn(&mut Decoder<'_>) -> Decoded<T>,
+) -> Decoded<Vec<T>> {
+    (0..from.count(max, 1)?).map(|_| take(from)).collect()
+}
+
+fn take_text(from: &mut Decoder<'_>) -> Decoded<String> {
+    Ok(from.text(TEXT_BYTES_MAX)?.to_owned())
+}
+
+impl WireValue for Vec<ClientNode> {
+    fn put(&self, out: &mut Encoder) {
+        put_list(out, self, |out, node| {
+            out.put_text(&node.name);
+            out.put_text(&node.address);
+            put_list(out, &node.advertised, |out, (datacenter, address)| {
+                out.put_text(datacenter);
+                out.put_text(address);
+            });
+            put_list(out, &node.leads, |out, namespace| out.put_text(namespace));
+        });
+    }
+
+    fn take(from: &mut Decoder<'_>) -> Decoded<Vec<ClientNode>> {
+        take_list(from, ITEMS_MAX, |from| {
+            Ok(ClientNode {
+                name: take_text(from)?,
+                address: take_text(from)?,
+                advertised: take_list(from, ITEMS_MAX, |it| Ok((take_text(it)?, take_text(it)?)))?,
+                leads: take_list(from, ITEMS_MAX, take_text)?,
+            })
+        })
+    }
+}
+
+impl WireValue for Vec<PeerReport> {
+    fn put(&self, out: &mut Encoder) {
+        put_list(out, self, |out, report| {
+            out.put_cluster(report.peer);
+            put_list(out, &report.homes, |out, (namespace, statement)| {
+                out.put_text(namespace);
+                statement.put(out);
+            });
+            report.nodes.put(out);
+        });
+    }
+
+    fn take(from: &mut Decoder<'_>) -> Decoded<Vec<PeerReport>> {
+        take_list(from, VECTOR_MAX, |from| {
+            Ok(PeerReport {
+                peer: from.cluster()?,
+                homes: take_list(from, ITEMS_MAX, |it| Ok((take_text(it)?, Statement::take(it)?)))?,
+                nodes: WireValue::take(from)?,
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::sync::Answer;
+    use flotilla_topology::api::{Home, NodeAddresses};
+
+    fn node(resp: &str) -> Option<ClientNode> {
+        let at = |resp: &str, rpc: &str| NodeAddresses {
+            resp: resp.into(),
+            rpc: rpc.into(),
+            ..NodeAddresses::default()
+        };
+        ClientNode::of(&NodeInfo {
+            name: "n".into(),
+            datacenter: "east".into(),
+            addresses: at(resp, "h:7"),
+            advertise: [("w".to_owned(), at("[::]:2", "v:7"))].into(),
+            alive: true,
+        })
+    }
+
+    #[test]
+    fn a_node_is_named_by_an_address_that_can_be_dialed() {
+        let wild = node("0.0.0.0:1").unwrap();
+        assert_eq!([wild.address_from("east"), wild.address_from("w")], ["h:1", "v:2"]);
+        assert_eq!(node("a:1").unwrap().address, "a:1");
+        assert_eq!(node("0.0.0.0:0"), None);
+    }
+
+    #[test]
+    fn the_bytes_of_an_answer_are_pinned() {
+        let peer = ClusterId(2);
+        let home = Statement { home: Home { epoch: 3, cluster: peer }, name: "w".into() };
+        let nodes = vec![ClientNode { leads: vec!["a".into()], ..node("h:1").unwrap() }];
+        let answer = Answer::Done(vec![PeerReport::new(peer, vec![("a".into(), home)], nodes)]);
+        let bytes =
+            b"\x01\x00\x01\x02\x01\x01a\x03\x02\x01w\x01\x01n\x03h:1\x01\x01w\x03v:2\x01\x01a";
+        assert_eq!(&answer.encode()[..], bytes);
+        assert_eq!(Answer::decode(&answer.encode()), Ok(answer));
+    }
+}

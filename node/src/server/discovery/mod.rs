@@ -1,0 +1,89 @@
+//! Leads clients to a node that takes their writes.
+//!
+//! `local::sentinel` answers those that ask. Here, one task watches for changes: `departures` closes
+//! the writers of a home that has left, and `switches` publishes `+switch-master`.
+
+mod departures;
+mod switches;
+
+pub(super) use departures::Departures;
+
+use super::listener::Shared;
+use super::login::selected_by;
+use flotilla_protocol::acl::User;
+use flotilla_topology::api::{ClusterMap, NamespaceInfo};
+use flotilla_topology::ids::ClusterId;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often changes are looked for.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Other names of a user's database 0. The first is the one in Sentinel's own examples.
+const ALIASES: [&str; 2] = ["mymaster", "0"];
+
+/// Where a namespace takes writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Writability {
+    /// It has no home, so every cluster takes them.
+    Anywhere,
+    /// This cluster is the home, and is open.
+    Here,
+    /// This cluster is the home, but writes still wait.
+    Opening,
+    /// That cluster is the home.
+    Elsewhere(ClusterId),
+    /// Not in this cluster, which does not know the home.
+    Unknown,
+}
+
+impl Writability {
+    /// Whether writers must go to another cluster.
+    pub(crate) fn is_replica(self) -> bool {
+        matches!(self, Writability::Elsewhere(_) | Writability::Unknown)
+    }
+}
+
+/// The plain port of a live node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    pub(crate) cluster: ClusterId,
+    pub(crate) name: String,
+    /// As `host:port`, for clients in this node's datacenter.
+    pub(crate) address: String,
+}
+
+/// The nodes for the clients of one namespace.
+#[derive(Debug, Clone, Default)]
+pub struct Directory {
+    /// A node that takes writes, if one is known.
+    pub(crate) master: Option<Endpoint>,
+    /// Nodes outside the home: the local ones, or at the home those of its peers.
+    pub(crate) replicas: Vec<Endpoint>,
+    /// All live nodes of this cluster and, with a home, of its peers.
+    pub(crate) nodes: Vec<Endpoint>,
+}
+
+/// Every name of a master that a user may ask for, with its namespace.
+pub(super) fn masters<'m>(map: &'m ClusterMap, user: &User) -> Vec<(&'m str, &'m NamespaceInfo)> {
+    let named = |name: &[u8]| map.namespaces.iter().find(|it| it.spec.name.as_bytes() == name);
+    let first = named(selected_by(user, b"0"));
+    let aliases = ALIASES.into_iter().filter(|alias| named(alias.as_bytes()).is_none());
+    let aliases = aliases.filter_map(|alias| Some((alias, first?)));
+    let all = aliases.chain(map.namespaces.iter().map(|info| (info.spec.name.as_str(), info)));
+    all.filter(|(_, info)| user.rights().check_namespace(info.spec.name.as_bytes()).is_ok())
+        .collect()
+}
+
+/// Acts on changes for as long as it is polled.
+pub(super) async fn watch(shared: Arc<Shared>) {
+    let mut before = shared.backend.map();
+    let mut named = switches::Named::default();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(map) = shared.backend.map() else { continue };
+        departures::update(&shared, before.as_deref(), &map);
+        named.publish_switches(&shared, &map);
+        before = Some(map);
+    }
+}
