@@ -44,7 +44,10 @@ pub(super) struct RpcService {
 
 impl Service for RpcService {
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
-        if !matches!(kind, kinds::DELIVERY | kinds::DELIVERED | kinds::PROBE_PEER | kinds::PEER_NODES) {
+        if !matches!(
+            kind,
+            kinds::DELIVERY | kinds::DELIVERED | kinds::PROBE_PEER | kinds::PEER_NODES
+        ) {
             return self.raft.call(peer, kind, payload, reply);
         }
         let refused = |why: String| RpcRefused::new(RpcRefused::FIRST_FREE, why);
