@@ -69,6 +69,8 @@ pub struct Places {
     pub(super) wait_limits: WaitLimits,
     pub(super) peer_nodes: PeerNodes,
     pub(super) home_rows: HomeRows,
+    /// The automatic homes in this cluster whose lease this node has lost.
+    pub(crate) unleased: Mutex<Vec<flotilla_topology::ids::NamespaceId>>,
     /// How badly this node serves clients, for `/serving` of the others. 0 is best.
     pub(crate) penalty: AtomicU64,
 }
@@ -109,6 +111,7 @@ impl Places {
             wait_limits: WaitLimits::default(),
             peer_nodes: PeerNodes::default(),
             home_rows: HomeRows::default(),
+            unleased: Mutex::default(),
             penalty: AtomicU64::new(u64::MAX),
         })
     }

@@ -38,6 +38,7 @@ impl Places {
         match judge(map.cluster, home, &rows) {
             elsewhere @ Writability::Elsewhere(_) => elsewhere,
             _ if assigned.is_loading(map.incarnation) => Writability::Unknown,
+            _ if self.unleased.lock().contains(&namespace.id) => Writability::Unknown,
             Writability::Here if is_unconfirmed => Writability::Opening,
             state => state,
         }

@@ -1,7 +1,7 @@
 //! A node's part in automatic failover: it sends its claims to all voters, and publishes their
 //! grants to its groups.
 //!
-//! Every node with a replica holds the lease itself, so neither a new leader nor the loss of this
+//! Every node holds the lease itself, so neither a new leader nor the loss of this
 //! cluster's PD or syncer interrupts it.
 
 mod delivery;
@@ -10,6 +10,7 @@ mod voters;
 
 use crate::config::Config;
 use crate::router::Places;
+use flotilla_failover::client::CallError;
 use flotilla_failover::clock::boot_ms;
 use flotilla_failover::messages::{ByNamespace, Claim, Reply, Request};
 use flotilla_failover::policy::Clusters;
@@ -44,7 +45,7 @@ pub(super) fn start(config: &Config, places: Arc<Places>, tls: Tls, stop: &Cance
 }
 
 /// A voter's reply, with the claims that it answers and when they were sent.
-type Answered = (ClusterId, Arc<Request>, u64, Result<Reply, String>);
+type Answered = (ClusterId, Arc<Request>, u64, Result<Reply, CallError>);
 
 struct Claimant {
     places: Arc<Places>,
@@ -82,6 +83,8 @@ impl Claimant {
         let is_due = now_ms >= self.claimed_ms + CLAIM_INTERVAL_MS;
         self.follow_map(&map, is_due);
         self.namespaces.values_mut().for_each(|it| it.publish(&self.places, &map, now_ms));
+        let lost = self.namespaces.values().filter(|it| it.is_lost).map(|it| it.id);
+        *self.places.unleased.lock() = lost.collect();
         if is_due || self.namespaces.values().any(Namespace::is_urgent) {
             self.claimed_ms = now_ms;
             self.claim(&map, now_ms);

@@ -29,7 +29,8 @@ pub(super) struct Namespace {
     replicas: BTreeMap<GroupId, Replica>,
     /// The terms for which the lease has been missing, and since when.
     missing: Option<(Terms, u64)>,
-    is_lost: bool,
+    /// It has been missing for [`LOST_AFTER_MS`].
+    pub is_lost: bool,
 }
 
 struct Replica {
@@ -96,15 +97,17 @@ impl Namespace {
     }
 
     /// The greatest assignment of the replicas, with every cluster that one of them does without.
-    fn terms(&self) -> Option<Terms> {
+    /// A node without a replica goes by the map: it needs the lease only to direct its clients.
+    fn terms(&self, map: &ClusterMap) -> Option<Terms> {
         let all = || self.replicas.values().map(|replica| &replica.report.guarded.terms);
-        let home = all().map(|terms| terms.home).max()?;
+        let home =
+            all().map(|terms| terms.home).max().or(map.home_of(self.id).map(|it| it.home))?;
         let without = all().filter(|terms| terms.home == home).flat_map(|terms| &terms.without);
         Some(Terms { home, without: without.copied().collect() })
     }
 
     pub(super) fn claim(&self, map: &ClusterMap, now_ms: u64) -> Option<Claim> {
-        let terms = self.terms()?;
+        let terms = self.terms(map)?;
         let current =
             self.replicas.values().filter(|it| it.report.guarded.terms.home == terms.home);
         Some(Claim {
@@ -119,10 +122,13 @@ impl Namespace {
     /// Passes the voters' answers on to the groups.
     pub(super) fn publish(&mut self, places: &Arc<Places>, map: &ClusterMap, now_ms: u64) {
         let lease = Arc::new(self.holder.lease().clone());
-        let terms = self.terms().filter(|terms| terms.home.cluster == map.cluster);
+        let terms = self.terms(map).filter(|terms| terms.home.cluster == map.cluster);
         let lacks = |terms: &Terms| {
-            let mut guards = self.replicas.values().map(|it| &it.report.guarded.guard);
-            guards.any(|guard| !lease.permits(guard, terms, now_ms))
+            let stored = self.replicas.values().map(|it| &it.report.guarded.guard);
+            let latest = self.holder.policy().filter(|_| self.replicas.is_empty());
+            stored
+                .chain(latest.map(|policy| &policy.guard))
+                .any(|guard| !lease.permits(guard, terms, now_ms))
         };
         self.missing = terms.filter(lacks).map(|terms| {
             let same = self.missing.take().filter(|(before, _)| *before == terms);

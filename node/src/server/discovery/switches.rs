@@ -62,7 +62,7 @@ mod tests {
     fn a_switch_is_published_once_when_any_node_that_was_named_stops_taking_writes() {
         // Node 12 is the second node of cluster 1.
         let node = |id: u8| Endpoint {
-            cluster: ClusterId((id / 10).into()),
+            cluster: ClusterId(id / 10),
             name: id.to_string(),
             address: format!("h:{id}"),
         };
