@@ -81,11 +81,12 @@ impl Claimant {
         };
         let now_ms = boot_ms();
         let is_due = now_ms >= self.claimed_ms + CLAIM_INTERVAL_MS;
-        self.follow_map(&map, is_due);
+        let claims = is_due || self.namespaces.values().any(Namespace::is_urgent);
+        self.follow_map(&map, claims);
         self.namespaces.values_mut().for_each(|it| it.publish(&self.places, &map, now_ms));
         let lost = self.namespaces.values().filter(|it| it.is_lost).map(|it| it.id);
         *self.places.unleased.lock() = lost.collect();
-        if is_due || self.namespaces.values().any(Namespace::is_urgent) {
+        if claims || self.namespaces.values().any(Namespace::is_urgent) {
             self.claimed_ms = now_ms;
             self.claim(&map, now_ms);
         }
