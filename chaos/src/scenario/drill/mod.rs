@@ -104,7 +104,7 @@ impl<'a> Drill<'a> {
         let gap = writes.windows(2).map(|pair| pair[1].at - pair[0].at).max();
         let counts = Counts { writes: writes.len() as u64, ..Counts::default() };
         Report {
-            scenario: "drill".into(),
+            scenario: if self.plan.automatic.is_some() { "drill --auto" } else { "drill" }.into(),
             seed: self.plan.seed,
             story: self.events.borrow().clone(),
             violations: [
