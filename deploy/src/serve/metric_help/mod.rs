@@ -5,6 +5,7 @@ mod common;
 mod node;
 mod pd;
 mod syncer;
+mod witness;
 
 /// A heading of the page, and the metrics below it.
 type Table = (&'static str, &'static [Metric]);
@@ -44,7 +45,10 @@ const fn summary(name: &'static str, labels: &'static str, meaning: &'static str
 
 /// All tables, in the order of the page.
 fn tables() -> impl Iterator<Item = Table> {
-    [node::TABLES, syncer::TABLES, pd::TABLES, common::TABLES].into_iter().flatten().copied()
+    [node::TABLES, syncer::TABLES, pd::TABLES, witness::TABLES, common::TABLES]
+        .into_iter()
+        .flatten()
+        .copied()
 }
 
 /// Starts collecting metrics, each with its description.

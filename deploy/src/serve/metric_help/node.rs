@@ -277,6 +277,12 @@ const REPLICATION_BETWEEN_CLUSTERS: &[Metric] = &[
          home of their namespace.",
     ),
     counter(
+        "flotilla_home_unconfirmed_replies_total",
+        "",
+        "Batches of writes to an automatic home that got `UNKNOWN`, because the lease ended or no \
+         peer confirmed them.",
+    ),
+    counter(
         "flotilla_merged_effects_total",
         "",
         "Effects from other clusters that this node merged as leader.",

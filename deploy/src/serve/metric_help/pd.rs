@@ -13,6 +13,28 @@ const PLACEMENT_DRIVER: &[Metric] = &[
         "Namespaces in that crisis, as far as this cluster can see.",
     ),
     gauge("flotilla_pd_home_open", "`namespace`", "1 while this cluster is the open home."),
+    gauge(
+        "flotilla_pd_home_leased",
+        "`namespace`",
+        "1 while this PD hears that the [automatic home](../operate/automatic-failover.md) \
+         holds its lease.",
+    ),
+    gauge(
+        "flotilla_pd_home_alone",
+        "`namespace`",
+        "1 while the home acknowledges writes without a peer, despite `--wait-regions 1`.",
+    ),
+    gauge("flotilla_pd_failover_possible", "`namespace`", "1 if a standby could take over now."),
+    gauge(
+        "flotilla_pd_voters_absent",
+        "`namespace`",
+        "Voters that are unreachable or still learning.",
+    ),
+    counter(
+        "flotilla_pd_automatic_failovers_total",
+        "",
+        "Takeovers that this PD has made or learned of.",
+    ),
     gauge("flotilla_pd_map_epoch", "", "Epoch of the cluster map."),
     gauge(
         "flotilla_pd_nodes",
