@@ -224,7 +224,10 @@ fn lose_the_master(demo: &Demo, applications: &Applications, home: &str) {
 fn applications_keep_writing_through_the_loss_of_a_node_a_switchover_and_the_loss_of_a_region() {
     let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
-    let demo = Demo::start_colocated(&[]);
+    let demo = Demo::start(&["--partitions", "1"]);
+    for cluster in ["east", "west"] {
+        demo.does(&["namespace", "colocate", "default", "--cluster", cluster]);
+    }
     let run = |words: &[&str]| drop(demo.moves_home(words));
     let cut_off = temp.path().join("cut-off.jsonl").display().to_string();
     // The operator's part.
