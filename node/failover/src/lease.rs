@@ -85,11 +85,12 @@ impl Holder {
     }
 
     /// Whether a majority has answered recently, of a group's voters or of the latest policy's.
+    /// A group that needs no lease need not hear anybody.
     pub fn hears(&self, guard: &Guard, now_ms: u64) -> bool {
         let has_answered =
             |id| self.answers.get(&id).is_some_and(|it| now_ms < it.asked_ms + RECENT_MS);
         let latest = self.policy.iter().map(|policy| &policy.guard);
-        latest.chain([guard]).any(|guard| guard.has_majority(has_answered))
+        !guard.automatic || latest.chain([guard]).any(|guard| guard.has_majority(has_answered))
     }
 
     /// The guard that a group under the assignment `home` shall adopt now (rule 6).

@@ -32,7 +32,8 @@ impl World {
         match self.pick(10) {
             0 => self.lose_one_process()?,
             1 => self.lose_the_home()?,
-            2..=5 => self.random_faults(Operator::Absent)?,
+            2 => self.lose_the_home_while_its_link_flaps()?,
+            3..=5 => self.random_faults(Operator::Absent)?,
             6..=7 => self.random_faults(Operator::ChangesPolicy)?,
             _ => self.random_faults(Operator::MovesHome)?,
         }
@@ -83,6 +84,29 @@ impl World {
             return violated("writes_resume", format!("{} takeovers", self.history.takeovers));
         }
         Ok(())
+    }
+
+    /// Marks are set and cleared while claims are delayed, so that a takeover meets each state.
+    fn lose_the_home_while_its_link_flaps(&mut self) -> Result<(), Violation> {
+        self.advance(SETTLE_MS)?;
+        let sites = self.voters.len();
+        let from_home = |traffic| Vec::from_iter((0..sites).map(|to| (0, to, traffic)));
+        let delay_ms = [0, 900, 2_400][self.pick(3)];
+        self.disturb(&from_home(Traffic::Votes)[sites - 1..], Some(delay_ms));
+        self.disturb(&from_home(Traffic::Data), Some(700));
+        let unheard = &from_home(Traffic::Votes)[1..1 + self.pick(2)];
+        for _ in 0..=self.pick(3) {
+            let times = [2_000 + self.pick(1_500), self.pick(3_000), self.pick(3_500)];
+            for (step, time_ms) in times.into_iter().enumerate() {
+                match step {
+                    1 => self.net.cut = unheard.iter().copied().collect(),
+                    _ => self.disturb(&from_home(Traffic::Data), None),
+                }
+                self.advance(time_ms as u64)?;
+            }
+        }
+        self.isolate(0, true, true);
+        self.advance(RECOVERY_MS)
     }
 
     fn random_faults(&mut self, operator: Operator) -> Result<(), Violation> {

@@ -26,13 +26,11 @@ pub const FLAWS: &[Flaw] = &[
     Flaw::LeaseFromReply,
     Flaw::ReplyUnchecked,
     Flaw::LeaseNotAwaited,
-    Flaw::PromiseIgnored,
     Flaw::WipedVoterVotes,
     Flaw::GuardAssumed,
     Flaw::GuardDroppedEarly,
     Flaw::AloneUnrecorded,
     Flaw::MarkClearedEarly,
-    Flaw::MarksUnordered,
 ];
 
 /// A violated invariant.

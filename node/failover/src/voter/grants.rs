@@ -62,9 +62,8 @@ impl Voter {
 
 /// Applies rules 2 and 3.
 fn may_serve(record: &Record, claim: &Claim) -> bool {
-    let floor = if flaws::has(Flaw::PromiseIgnored) { record.known } else { record.floor() };
     claim.hears
-        && claim.terms.home >= floor
+        && claim.terms.home >= record.floor()
         && (record.leased.is_disjoint(&claim.terms.without) || flaws::has(Flaw::LeaseNotAwaited))
 }
 
@@ -83,7 +82,7 @@ fn record_grant(record: &mut Record, from: ClusterId, claim: &Claim) {
         let is_later = served.alone.get(&group).is_none_or(|order| *order < mark.order);
         if mark.alone && is_later {
             served.alone.insert(group, mark.order);
-        } else if !mark.alone && (is_later || flaws::has(Flaw::MarksUnordered)) {
+        } else if !mark.alone && is_later {
             served.alone.remove(&group);
         }
     }

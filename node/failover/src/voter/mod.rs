@@ -6,6 +6,8 @@ mod candidate;
 mod describe;
 mod grants;
 mod judge;
+#[cfg(test)]
+mod tests;
 
 pub use candidate::Takeover;
 pub use describe::Names;

@@ -1,0 +1,88 @@
+//! One witness, and what the home `EAST` and the standby `WEST` tell it.
+
+use super::*;
+use crate::messages::{Claim, Mark};
+use crate::policy::Guard;
+use crate::record::MarkOrder;
+use crate::status::Obstacle;
+
+const EAST: ClusterId = ClusterId(1);
+const WEST: ClusterId = ClusterId(2);
+const FIRST: Home = Home { epoch: 1, cluster: EAST };
+const NAME: &str = "jobs";
+
+fn record() -> Record {
+    let guard = Guard {
+        version: 257,
+        automatic: true,
+        waits: true,
+        voters: [1, 2, 3].map(ClusterId).into(),
+    };
+    let policy = Policy { guard, max_loss_ms: 60_000, since: 257, first_home: FIRST, forced: None };
+    Record { learning: false, ..Record::new(policy) }
+}
+
+fn witness() -> Voter {
+    Voter::new(ClusterId(3), 7, [(NAME.to_owned(), record())].into(), 0)
+}
+
+/// Returns whether the claim was granted.
+fn claim(voter: &mut Voter, from: ClusterId, mark: Option<(bool, u64)>, now_ms: u64) -> bool {
+    let mark =
+        mark.map(|(alone, seq)| Mark { alone, order: MarkOrder { seq, ..MarkOrder::default() } });
+    let open = from == EAST;
+    let led =
+        LedGroup { group: GroupId(1), version: 257, open, whole: true, safe_age_ms: Some(9), mark };
+    let terms = Terms { home: FIRST, without: Clusters::new() };
+    let claim = Claim { terms, hears: true, leased: open, partitions: 1, led: vec![led] };
+    voter.claim(from, &[(NAME.to_owned(), claim)].into(), now_ms)[NAME].granted
+}
+
+/// The witness's verdict on a bid of `WEST`, whose PD has this record.
+fn bid(voter: &mut Voter, record: Record, epoch: Option<u64>, now_ms: u64) -> Option<Obstacle> {
+    claim(voter, WEST, None, now_ms);
+    let entry = Entry { record, intent: Some(Intent { replaces: EAST, epoch }), verdict: None };
+    voter.hear(
+        WEST,
+        &Gossip { entries: [(NAME.to_owned(), entry)].into(), ..Gossip::default() },
+        now_ms,
+    );
+    voter.gossip(WEST, now_ms).entries[NAME].verdict.clone().unwrap().obstacle
+}
+
+#[test]
+fn a_promise_ends_the_grants_to_the_home_until_the_candidate_withdraws() {
+    let mut voter = witness();
+    assert_eq!(bid(&mut voter, record(), Some(2), 9_000), Some(Obstacle::Unguarded));
+    assert!(claim(&mut voter, EAST, None, 10_000));
+    assert_eq!(bid(&mut voter, record(), Some(2), 12_999), Some(Obstacle::HomeWorks));
+    assert_eq!(bid(&mut voter, record(), Some(2), 13_000), None);
+    assert!(!claim(&mut voter, EAST, Some((true, 1)), 13_100));
+    bid(&mut voter, Record { withdrawn: 2, ..record() }, None, 13_200);
+    assert!(claim(&mut voter, EAST, None, 13_300));
+}
+
+#[test]
+fn only_a_later_message_clears_the_mark_of_a_group_that_is_alone() {
+    let mut voter = witness();
+    claim(&mut voter, EAST, Some((true, 5)), 0);
+    claim(&mut voter, EAST, Some((false, 4)), 1);
+    assert_eq!(bid(&mut voter, record(), Some(2), 5_000), Some(Obstacle::Alone));
+    claim(&mut voter, EAST, Some((false, 6)), 5_001);
+    assert_eq!(bid(&mut voter, record(), Some(2), 9_000), None);
+}
+
+#[test]
+fn a_stored_record_has_this_form() {
+    let mut voter = witness();
+    claim(&mut voter, EAST, Some((true, 5)), 0);
+    let stored = r#"{"jobs":{
+        "policy":{"guard":{"version":257,"automatic":true,"waits":true,"voters":[1,2,3]},
+            "max_loss_ms":60000,"since":257,"first_home":{"epoch":1,"cluster":1},"forced":null},
+        "learning":false,"known":{"epoch":1,"cluster":1},"replaced":null,"followed":false,
+        "promises":{},"withdrawn":0,"leased":[1],"enforcing":[1],
+        "served":{"home":{"epoch":1,"cluster":1},"opened":true,"without":[],
+            "alone":{"1":{"incarnation":0,"term":0,"seq":5}}}}}"#;
+    assert_eq!(serde_json::to_string(voter.records()).unwrap(), stored.replace([' ', '\n'], ""));
+    assert_eq!(&serde_json::from_str::<Records>(stored).unwrap(), voter.records());
+}
