@@ -225,7 +225,7 @@ fn the_loss_of_any_one_process_or_link_moves_no_home() {
             if Instant::now() > until { Ok(()) } else { Err("too early to tell".into()) }
         });
         if name == "witness" {
-            let data = std::path::Path::new(&demo.state).with_file_name("data/witness");
+            let data = std::path::Path::new(&demo.state).with_file_name("demo/data/witness");
             std::fs::remove_dir_all(data).expect("the witness has a directory");
         }
         demo.ctl(&["restart", name]);
