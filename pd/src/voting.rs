@@ -48,9 +48,13 @@ async fn exchange(id: ClusterId, voter: VoterClient, mut door: Door) {
     let mut failing = false;
     while door.outbox.changed().await.is_ok() {
         let Some(gossip) = door.outbox.borrow_and_update().get(&id).cloned() else { continue };
+        // A cluster that has never voted may have peers of an earlier release.
+        let matters = !gossip.entries.is_empty();
         let reply = voter.call(&Request::Gossip(gossip), Duration::from_millis(RECENT_MS)).await;
-        match (std::mem::replace(&mut failing, reply.is_err()), &reply) {
-            (false, Err(why)) => tracing::warn!(voter = %id, %why, "a voter does not answer"),
+        match (std::mem::replace(&mut failing, reply.is_err() && matters), &reply) {
+            (false, Err(why)) if matters => {
+                tracing::warn!(voter = %id, %why, "a voter does not answer")
+            }
             (true, Ok(_)) => tracing::info!(voter = %id, "a voter answers again"),
             _ => {}
         }

@@ -286,6 +286,47 @@ fn a_standby_that_is_behind_does_not_take_over_and_the_operator_has_a_way_out() 
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
+fn a_wiped_home_accepts_no_write_and_returns_with_the_password_of_its_peer() {
+    let _machine = busy();
+    let demo = Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"]);
+    demo.automate(&["--wait-regions", "1"]);
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    west.call(&["PING"]);
+    east.call(&["SET", "k", "kept"]);
+    east.call(&["ACL", "SETUSER", "default", "resetpass", ">secret"]);
+    let needs_password = |cluster: &str| {
+        eventually("the password is needed", || {
+            match demo.redis(cluster, 0).try_call(&["GET", "k"]) {
+                Err(error) if error.starts_with("NOAUTH") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        });
+    };
+    needs_password("west");
+    west.call(&["AUTH", "secret"]);
+    demo.ctl(&["kill", "east"]);
+    west.becomes(&["SET", "after", "west"], "OK");
+    let data = std::path::Path::new(&demo.state).with_file_name("demo/data");
+    for name in ["east-n1", "east-pd", "east-syncer"] {
+        std::fs::remove_dir_all(data.join(name)).unwrap();
+    }
+    demo.ctl(&["cut", "east", "west"]);
+    demo.ctl(&["restart", "east"]);
+    eventually("the wiped cluster knows the home", || {
+        let refusal = east.try_call(&["SET", "k", "lost"]).expect_err("it accepts no write");
+        if refusal.starts_with("READONLY") { Ok(()) } else { Err(refusal) }
+    });
+    demo.ctl(&["heal"]);
+    demo.is_protected("west");
+    needs_password("east");
+    let mut east = demo.redis("east", 0);
+    east.call(&["AUTH", "secret"]);
+    assert_eq!(east.call(&["MGET", "k", "after"]), "kept west");
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_flapping_uplink_moves_the_home_once() {
     let _machine = alone();
     let demo = Demo::start_colocated(&["--witness", "--nodes", "1"]);

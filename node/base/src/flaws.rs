@@ -121,8 +121,6 @@ pub enum Flaw {
     ReplyUnchecked,
     /// A voter grants a new home's lease before the old home's has expired.
     LeaseNotAwaited,
-    /// A voter keeps granting the old home after it has promised a takeover.
-    PromiseIgnored,
     /// A voter that has lost its store votes at once.
     WipedVoterVotes,
     /// A voter assumes that the home obeys the policy.
@@ -133,8 +131,6 @@ pub enum Flaw {
     AloneUnrecorded,
     /// A group clears its mark before a peer has the writes that it acknowledged alone.
     MarkClearedEarly,
-    /// A delayed message clears a newer mark.
-    MarksUnordered,
 }
 
 #[cfg(feature = "lab")]

@@ -98,6 +98,8 @@ pub struct LedGroup {
     pub open: bool,
     /// Its copy is neither cut off nor rejoining.
     pub whole: bool,
+    /// It was open, and has only closed for its cluster's rejoin. Its copy is still the newest.
+    pub reopening: bool,
     /// In a standby: the age of its safe time with the home, if that is known.
     pub safe_age_ms: Option<u64>,
     /// In a home that waits for peers: what the voters shall record.

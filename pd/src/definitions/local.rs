@@ -98,7 +98,9 @@ impl Local {
         let users = view.users.as_ref().map(|table| {
             let mut ledger = view.definitions.users.of(&user_contents(table));
             // Its initial rules are a version like any other, which no older one may replace.
-            ledger.versions.entry(DEFAULT_USER.to_owned()).or_default();
+            if !view.definitions.began_following {
+                ledger.versions.entry(DEFAULT_USER.to_owned()).or_default();
+            }
             ledger
         });
         let since_ms = since.map(|since| since.users_ms);

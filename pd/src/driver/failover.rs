@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// The interval between exchanges once no namespace is automatic, for voters that missed that.
+/// The interval between exchanges while no namespace is automatic.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The gossip for each other voter. Every change is sent.
@@ -32,10 +32,8 @@ impl Publisher {
 
     /// Call it after each step has been stored. `changed` says whether it stored anything.
     pub(super) fn publish(&mut self, state: &State, changed: bool) {
-        if state.votes().is_empty() {
-            return;
-        }
-        let interval = match state.votes().values().any(|record| record.policy.guard.automatic) {
+        let is_automatic = state.votes().values().any(|record| record.policy.guard.automatic);
+        let interval = match is_automatic || state.awaits_voters().is_some() {
             true => Duration::from_millis(GOSSIP_INTERVAL_MS),
             false => IDLE_INTERVAL,
         };

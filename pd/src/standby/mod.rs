@@ -56,6 +56,11 @@ impl Standby {
         Standby { door, tls: tls.clone(), dir, peers, leader: Arc::default() }
     }
 
+    /// Whether this cluster takes the users of its peers.
+    pub fn follows_definitions(&self) -> bool {
+        self.door.view().is_some_and(|view| !view.definitions.since.is_empty())
+    }
+
     /// This PD's certificate, which also names it and its cluster.
     pub fn tls(&self) -> &Tls {
         &self.tls

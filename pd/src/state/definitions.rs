@@ -17,6 +17,10 @@ pub struct DefinitionsRecord {
     pub users: Ledger,
     /// Empty while the option is off.
     pub since: BTreeMap<ClusterId, Since>,
+    /// The option was on in the first run of this store, which is that of a new or a wiped cluster.
+    /// No client relies on its initial `default` user, so a peer's may replace that.
+    #[serde(default)]
+    pub began_following: bool,
 }
 
 /// When the replication with one peer started, in milliseconds since 1970.
@@ -114,7 +118,10 @@ impl State {
         let peers = self.durable.present_peers().filter(|_| follows);
         let since: BTreeMap<_, _> = peers.map(|peer| of_peer(peer.id)).collect();
         if since != *known {
-            self.definitions_mut().since = since;
+            let is_new = self.durable.counters.life == 1;
+            let record = self.definitions_mut();
+            record.began_following |= is_new;
+            record.since = since;
         }
     }
 

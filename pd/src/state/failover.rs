@@ -18,6 +18,9 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
+/// How long a new cluster without a witness waits for the first answer of a peer.
+const FIRST_GOSSIP_MS: u64 = 2_000;
+
 /// The other voters, by the topology file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Voters {
@@ -68,10 +71,28 @@ impl State {
         self.voter.is_bidding()
     }
 
-    /// What to tell each other voter; nothing while this PD must not vote.
+    /// Why a new store must not create its namespaces yet. It may be that of a wiped cluster, whose
+    /// namespaces have an automatic home. Clusters without a witness may be set up one by one.
+    pub fn awaits_voters(&self) -> Option<String> {
+        let Voters { directory, witnesses } = &self.settings.voters;
+        let is_patient =
+            !witnesses.is_empty() || self.live.now_ms < self.live.began_ms + FIRST_GOSSIP_MS;
+        let has_heard = directory.keys().any(|id| self.voter.has_heard(*id));
+        (self.could_have_votes() && is_patient && !has_heard && !self.durable.counters.bootstrapped)
+            .then(|| "no witness and no PD of another cluster has answered".to_owned())
+    }
+
+    fn could_have_votes(&self) -> bool {
+        self.may_vote() && self.settings.voters.directory.len() + 1 >= VOTERS_MIN
+    }
+
+    /// What to tell each other voter. Without records, each is asked until it has answered once.
     pub fn gossip(&self) -> BTreeMap<ClusterId, Gossip> {
         let others = self.settings.voters.directory.keys();
-        let others = others.filter(|_| self.may_vote() && !self.durable.votes.is_empty());
+        let others = others.filter(|id| match self.durable.votes.is_empty() {
+            true => self.could_have_votes() && !self.voter.has_heard(**id),
+            false => self.may_vote(),
+        });
         others.map(|id| (*id, self.voter.gossip(*id, self.live.now_ms))).collect()
     }
 
@@ -243,11 +264,16 @@ impl State {
             let _ = self.set_home(&namespace, home, Some(replaces));
             self.fence_until_return(replaces);
         }
-        // An assignment of another cluster closes this one, even while their link is down.
-        for (namespace, record) in voter.records() {
-            let is_news = self.map.home_named(namespace).is_some_and(|it| it.home < record.known);
-            if is_news && record.policy.guard.automatic && record.known.cluster != own {
-                let _ = self.set_home(namespace, record.known, record.replaced);
+        // An assignment of another cluster closes this one, even while their link is down. A
+        // namespace without a home is that of a wiped cluster, and would accept writes.
+        for (namespace, record) in
+            voter.records().iter().filter(|(_, it)| it.policy.guard.automatic)
+        {
+            let mut all = self.durable.namespaces.values();
+            let Some(ours) = all.find(|it| it.info.spec.name == *namespace) else { continue };
+            let (known, is_ours) = (record.known, record.known.cluster == own);
+            if ours.home.as_ref().is_none_or(|ours| ours.home < known && !is_ours) {
+                let _ = self.set_home(namespace, known, record.replaced);
             }
         }
         if self.durable.votes != *voter.records() {
@@ -263,7 +289,7 @@ impl State {
         let status = self.failover_status();
         let mut namespaces: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for status in status.automatic().filter(|status| status.settled) {
-            for what in problems(status) {
+            for what in problems(status, &self.settings.name) {
                 namespaces.entry(what).or_default().push(&status.namespace);
             }
         }
@@ -272,15 +298,19 @@ impl State {
     }
 }
 
-fn problems(status: &NamespaceStatus) -> Vec<String> {
+fn problems(status: &NamespaceStatus, own: &str) -> Vec<String> {
     let (home, mut lines) = (&status.home, Vec::new());
     let absent = status.voters.iter().filter(|voter| !voter.voting);
     let absent: Vec<&str> = absent.map(|voter| voter.name.as_str()).collect();
     if !status.leased && status.adopted && 2 * absent.len() >= status.voters.len() {
+        let failover = format!("`flotilla failover --to {own}`, and then ");
         lines.push(format!(
             "has no lease, as far as this cluster can tell: `{}` do not vote; bring them back, or \
-             if they are down for good, run `flotilla namespace home NAME CLUSTER --manual --force`",
-            absent.join("`, `")
+             make sure that no other cluster accepts writes and run {}`flotilla namespace home {} \
+             {own} --manual --force`",
+            absent.join("`, `"),
+            if home == own { "" } else { &failover },
+            status.namespace,
         ));
     } else if let Some(obstacle) = &status.obstacle {
         lines.push(match status.leased || !status.adopted {

@@ -507,10 +507,10 @@ impl State {
         self.raise_level();
         self.follow_peer_levels();
         self.follow_homes();
-        self.follow_votes();
         if !self.listens() {
             self.bootstrap();
         }
+        self.follow_votes();
         self.prefer_reachable_leaders();
         self.tend_tenures();
         self.finish_recoveries();

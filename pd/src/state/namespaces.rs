@@ -415,7 +415,8 @@ impl State {
             ));
         }
         let replicas = usize::from(self.settings.bootstrap.replicas);
-        ready(&self.hosts(), &self.settings.datacenters, replicas).err().map(|e| e.to_string())
+        let unready = ready(&self.hosts(), &self.settings.datacenters, replicas).err();
+        unready.map(|error| error.to_string()).or_else(|| self.awaits_voters())
     }
 }
 

@@ -13,6 +13,8 @@ use std::future::pending;
 use std::time::Duration;
 
 const FAILBACK: &str = "failback --to east";
+/// Writes that east acknowledges in each namespace just before it is lost.
+const WRITES_MIN: usize = 4;
 const LOSSES: [(&str, Step); 5] = [
     ("kill", Kill(EAST)),
     ("cut", Cut(EAST)),
@@ -92,8 +94,21 @@ impl Drill<'_> {
         self.await_healthy().await
     }
 
-    pub(super) fn begin_loss(&self) {
+    /// First waits until east acknowledges writes, or the checks would have nothing to find.
+    pub(super) async fn begin_loss(&self) -> Result<()> {
+        let earlier = self.history.borrow().writes.len();
+        for namespace in self.plan.namespaces {
+            let is_busy = async || {
+                let writes = &self.history.borrow().writes[earlier..];
+                let own =
+                    writes.iter().filter(|it| it.region == EAST && it.namespace == *namespace);
+                ensure!(own.count() >= WRITES_MIN, "east hardly accepts writes in `{namespace}`");
+                Ok(())
+            };
+            super::eventually(is_busy).await?;
+        }
         self.history.borrow_mut().loss = Some(Loss { from: self.now(), until: Duration::MAX });
+        Ok(())
     }
 
     /// Waits until clients write to each namespace in another region than east.

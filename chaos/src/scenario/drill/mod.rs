@@ -203,10 +203,7 @@ impl<'a> Drill<'a> {
             Step::Cut(region) => self.cut(region),
             Step::CutOneWay { region, outgoing } => self.cut_one_way(region, *outgoing),
             Step::Freeze(region) => self.freeze(region),
-            Step::LoseHome => {
-                self.begin_loss();
-                Ok(())
-            }
+            Step::LoseHome => self.begin_loss().await,
             Step::AwaitTakeover => self.await_takeover().await,
             Step::AwaitStandby => self.await_standby().await,
             Step::Start(region) => self.start(region).await,

@@ -105,7 +105,8 @@ pub(super) async fn wait_for_leases(
         (status.automatic && !status.leased).then(|| {
             let NamespaceStatus { namespace, home, .. } = status;
             format!(
-                "its home has no lease; if most voters are down for good, run `flotilla namespace \
+                "its home has no lease; if most voters are down for good, make sure that no other \
+                 cluster accepts writes and run `flotilla namespace \
                  home {namespace} {home} --manual --force`"
             )
         })

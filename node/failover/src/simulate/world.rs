@@ -233,6 +233,7 @@ impl World {
                 version: it.guard.version,
                 open: it.open,
                 whole: true,
+                reopening: false,
                 safe_age_ms: it.received.get(&home.cluster).map(|(_, sent_ms)| now_ms - sent_ms),
                 mark: it.confirmation.as_ref().and_then(Confirmation::mark),
             });

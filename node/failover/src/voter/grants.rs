@@ -1,7 +1,7 @@
 //! A voter's answers to the claims of nodes.
 
 use super::{Activity, Sighting, Voter};
-use crate::messages::{ByNamespace, Claim, Grant};
+use crate::messages::{ByNamespace, Claim, Grant, LedGroup};
 use crate::policy::Clusters;
 use crate::record::{Record, Served};
 use crate::timing::RECENT_MS;
@@ -91,14 +91,20 @@ fn record_grant(record: &mut Record, from: ClusterId, claim: &Claim) {
 /// Draws the conclusions that need a sighting of every group of a cluster.
 fn survey(record: &mut Record, from: ClusterId, activity: &mut Activity, now_ms: u64) {
     let Some(groups) = activity.all_groups(now_ms) else { return };
-    if groups.iter().all(|seen| seen.group.version == record.policy.guard.version) {
+    // A home that begins to wait for its peers may be far ahead of them, until its first mark.
+    let guard = &record.policy.guard;
+    let obeys = |LedGroup { version, open, mark, .. }: &LedGroup| {
+        *version == guard.version && (!guard.waits || !open || mark.is_some())
+    };
+    if groups.iter().all(|seen| obeys(&seen.group)) {
         record.enforcing.insert(from);
     }
     let home = record.known;
-    if home.cluster != from || groups.iter().any(|it| it.terms.home != home || !it.group.whole) {
+    let serves = |it: &&Sighting| it.terms.home == home && (it.group.whole || it.group.reopening);
+    if home.cluster != from || !groups.iter().all(serves) {
         return;
     }
-    let is_open = groups.iter().all(|seen| seen.group.open);
+    let is_open = groups.iter().all(|seen| seen.group.open || seen.group.reopening);
     let mut served = record.served.as_mut().filter(|served| served.home == home);
     if let Some(served) = &mut served {
         served.opened |= is_open;

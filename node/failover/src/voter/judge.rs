@@ -85,10 +85,10 @@ impl Voter {
         let Some(age_ms) = ages.and_then(|ages| ages.into_iter().max()) else {
             return Some(Obstacle::Incomplete);
         };
-        if policy.guard.waits {
-            let is_alone = served.is_some_and(|served| !served.alone.is_empty());
-            return is_alone.then_some(Obstacle::Alone);
+        if policy.guard.waits && served.is_some_and(|served| !served.alone.is_empty()) {
+            return Some(Obstacle::Alone);
         }
+        // This also holds with `waits`: the candidate may have been restored from an old copy.
         // Some voter of any majority has made the home's last grant, or a later one.
         let granted_ms = watch.clusters.get(&last_home).and_then(|it| it.granted_ms);
         let quiet_ms = now_ms - granted_ms.unwrap_or(self.started_ms);

@@ -31,8 +31,8 @@ pub struct Voter {
     records: Records,
     /// What is not stored, for each record.
     watches: BTreeMap<String, Watch>,
-    /// The last `run` of each other voter.
-    runs: BTreeMap<ClusterId, u64>,
+    /// The other voters that have been heard, each with its last `run`.
+    runs: BTreeMap<ClusterId, Option<u64>>,
 }
 
 /// What a voter has observed about a namespace in this run.
@@ -99,6 +99,11 @@ impl Voter {
         &self.records
     }
 
+    /// Whether the gossip of another voter has arrived in this run.
+    pub fn has_heard(&self, voter: ClusterId) -> bool {
+        self.runs.contains_key(&voter)
+    }
+
     /// Notices the time. Call it several times a second.
     pub fn tick(&mut self, now_ms: u64) {
         for (record, watch) in self.records.values_mut().zip(self.watches.values_mut()) {
@@ -154,14 +159,14 @@ impl Voter {
         };
         Gossip {
             run: (now_ms >= self.started_ms + LEASE_MS).then_some(self.run),
-            echo: self.runs.get(&to).copied(),
+            echo: self.runs.get(&to).copied().flatten(),
             entries: self.records.iter().zip(self.watches.values()).map(entry).collect(),
         }
     }
 
     /// Takes the gossip of another voter.
     pub fn hear(&mut self, from: ClusterId, gossip: &Gossip, now_ms: u64) {
-        self.runs.extend(gossip.run.map(|run| (from, run)));
+        self.runs.insert(from, gossip.run);
         let (me, is_new) = (self.me, gossip.echo == Some(self.run));
         for (namespace, entry) in &gossip.entries {
             self.adopt(namespace, &entry.record.policy, now_ms);

@@ -31,8 +31,15 @@ fn claim(voter: &mut Voter, from: ClusterId, mark: Option<(bool, u64)>, now_ms: 
     let mark =
         mark.map(|(alone, seq)| Mark { alone, order: MarkOrder { seq, ..MarkOrder::default() } });
     let open = from == EAST;
-    let led =
-        LedGroup { group: GroupId(1), version: 257, open, whole: true, safe_age_ms: Some(9), mark };
+    let led = LedGroup {
+        group: GroupId(1),
+        version: 257,
+        open,
+        whole: true,
+        reopening: false,
+        safe_age_ms: Some(9),
+        mark,
+    };
     let terms = Terms { home: FIRST, without: Clusters::new() };
     let claim = Claim { terms, hears: true, leased: open, partitions: 1, led: vec![led] };
     voter.claim(from, &[(NAME.to_owned(), claim)].into(), now_ms)[NAME].granted
@@ -54,7 +61,9 @@ fn bid(voter: &mut Voter, record: Record, epoch: Option<u64>, now_ms: u64) -> Op
 fn a_promise_ends_the_grants_to_the_home_until_the_candidate_withdraws() {
     let mut voter = witness();
     assert_eq!(bid(&mut voter, record(), Some(2), 9_000), Some(Obstacle::Unguarded));
-    assert!(claim(&mut voter, EAST, None, 10_000));
+    assert!(claim(&mut voter, EAST, None, 9_000));
+    assert_eq!(bid(&mut voter, record(), Some(2), 9_000), Some(Obstacle::Unguarded), "no mark yet");
+    assert!(claim(&mut voter, EAST, Some((false, 0)), 10_000));
     assert_eq!(bid(&mut voter, record(), Some(2), 12_999), Some(Obstacle::HomeWorks));
     assert_eq!(bid(&mut voter, record(), Some(2), 13_000), None);
     assert!(!claim(&mut voter, EAST, Some((true, 1)), 13_100));

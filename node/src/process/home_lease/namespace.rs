@@ -160,6 +160,7 @@ impl Replica {
             version: report.guarded.guard.version,
             open: report.open,
             whole: report.whole,
+            reopening: report.reopening,
             safe_age_ms: report.safe_ms.map(|safe_ms| wall_ms().saturating_sub(safe_ms)),
             mark: self.delivery.as_ref().and_then(Delivery::mark),
         })

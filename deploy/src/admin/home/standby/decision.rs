@@ -43,6 +43,17 @@ impl Decision {
             None => Decision::Rejoin,
         }
     }
+
+    /// A wiped cluster that gets no users from its peers would serve their data to everybody.
+    pub(super) fn without_following_users(snapshot: &Snapshot, cluster: ClusterId) -> Decision {
+        let has_users = |status: &&ClusterStatus| status.map.users_version > 0;
+        match snapshot.statuses.values().find(has_users) {
+            Some(peer) if !has_users(&&snapshot.statuses[&cluster]) => Decision::NeedsOperator(
+                format!("it has no users, unlike `{}`: create them first", peer.map.name),
+            ),
+            _ => Decision::Rejoin,
+        }
+    }
 }
 
 /// A fence that only an operator may lift or adopt.

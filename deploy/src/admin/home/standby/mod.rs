@@ -106,7 +106,12 @@ impl Keeper {
 
     async fn decide(&self) -> Decision {
         match self.clusters.around(self.cluster).await {
-            Ok(snapshot) => Decision::of(&snapshot, self.cluster),
+            Ok(snapshot) => match Decision::of(&snapshot, self.cluster) {
+                Decision::Rejoin if !self.pd.follows_definitions() => {
+                    Decision::without_following_users(&snapshot, self.cluster)
+                }
+                decision => decision,
+            },
             Err(error) => Decision::Wait(exit::in_a_line(&error)),
         }
     }

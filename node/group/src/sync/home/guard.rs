@@ -35,6 +35,8 @@ pub struct GuardReport {
     pub open: bool,
     /// Its copy is neither cut off nor rejoining.
     pub whole: bool,
+    /// It was open under this assignment in an earlier incarnation, and has not been cut off.
+    pub reopening: bool,
     /// In a standby: the time before which it has every write of the home.
     pub safe_ms: Option<u64>,
 }
@@ -60,6 +62,7 @@ pub(crate) fn report(view: &View<'_>, context: &GroupContext) -> io::Result<Opti
     Ok(Some(GuardReport {
         open: row.is_open(context.origin.incarnation),
         whole: has_rejoined && !local.is_cut_off() && !local.rewinding,
+        reopening: row.open_in.is_some_and(|it| it < context.origin.incarnation),
         safe_ms,
         guarded: Guarded::of(&row, local.guard),
     }))
