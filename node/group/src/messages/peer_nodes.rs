@@ -185,7 +185,7 @@ mod tests {
         let nodes = vec![ClientNode { leads: vec!["a".into()], ..node("h:1").unwrap() }];
         let answer = Answer::Done(vec![PeerReport::new(peer, vec![("a".into(), home)], nodes)]);
         let bytes =
-            b"\x01\x00\x01\x02\x01\x01a\x03\x02\x01w\x01\x01n\x03h:1\x01\x01w\x03v:2\x01\x01a";
+            b"\x01\x00\x01\x02\x01\x01a\x01\x03\x02\x01w\x01\x01n\x03h:1\x01\x01w\x03v:2\x01\x01a";
         assert_eq!(&answer.encode()[..], bytes);
         assert_eq!(Answer::decode(&answer.encode()), Ok(answer));
     }
