@@ -224,29 +224,24 @@ fn lose_the_master(demo: &Demo, applications: &Applications, home: &str) {
 fn applications_keep_writing_through_the_loss_of_a_node_a_switchover_and_the_loss_of_a_region() {
     let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
-    let demo = Demo::start(&["--partitions", "1"]);
+    let demo = Demo::start(&["--witness", "--partitions", "1"]);
     for cluster in ["east", "west"] {
         demo.does(&["namespace", "colocate", "default", "--cluster", cluster]);
     }
     let run = |words: &[&str]| drop(demo.moves_home(words));
-    let cut_off = temp.path().join("cut-off.jsonl").display().to_string();
-    // The operator's part.
-    let give_home = || run(&["namespace", "home", "default", "east"]);
-    let fail_over = || run(&["failover", "--to", "east"]);
-    let take_back = || run(&["failback", "--keep-homes", "--out", &cut_off]);
-
-    give_home();
+    demo.automate(&["--wait-regions", "1"]);
     let applications = Applications::start(&demo, temp.path());
     applications.survive(&demo, "east", "the start", || {});
     lose_the_master(&demo, &applications, "east");
     applications.survive(&demo, "west", "a switchover", || run(&["switchover", "--to", "west"]));
     applications.survive(&demo, "east", "a region's death", || {
+        demo.is_protected("west");
         demo.ctl(&["kill", "west"]);
-        fail_over();
     });
     applications.survive(&demo, "east", "its return", || {
         demo.ctl(&["restart", "west"]);
-        take_back();
+        demo.is_protected("east");
+        demo.does(&["status", "--wait", "--timeout", "90s"]);
     });
     applications.survive(&demo, "west", "the way back", || run(&["switchover", "--to", "west"]));
     drop(applications);
