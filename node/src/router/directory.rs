@@ -6,7 +6,7 @@
 
 use crate::router::{Places, Target};
 use crate::server::discovery::{Directory, Endpoint, Writability};
-use flotilla_group::messages::peer_nodes::{ClientNode, PeerReport};
+use flotilla_group::sync::home::peer_nodes::{ClientNode, PeerReport};
 use flotilla_net::transport::Class;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::Role;

@@ -3,8 +3,8 @@
 
 use crate::router::Places;
 use bytes::Bytes;
-use flotilla_group::messages::peer_nodes::PeerReport;
 use flotilla_group::messages::sync::Answer;
+use flotilla_group::sync::home::peer_nodes::PeerReport;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{ClusterId, Role};

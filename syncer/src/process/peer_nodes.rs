@@ -2,7 +2,7 @@
 //! they tell for the local nodes.
 
 use crate::link::dial::HomesListener;
-use flotilla_group::messages::peer_nodes::{ClientNode, PeerReport};
+use flotilla_group::sync::home::peer_nodes::{ClientNode, PeerReport};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::ClusterId;
 use parking_lot::Mutex;

@@ -15,7 +15,6 @@ use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::FullSyncMessage;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
-use flotilla_group::messages::peer_nodes::ClientNode;
 use flotilla_group::messages::sync::{
     CURSORS_MAX, EFFECTS_MAX, RemoteEffect, TEXT_BYTES_MAX, VECTOR_MAX, Vector, WireValue, clip,
     put_vector, take_vector,
@@ -23,6 +22,7 @@ use flotilla_group::messages::sync::{
 use flotilla_group::messages::token::WriteMark;
 use flotilla_group::sync::history::History;
 use flotilla_group::sync::home::Statement;
+use flotilla_group::sync::home::peer_nodes::ClientNode;
 use flotilla_model::entry::SequenceGuard;
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_topology::api::View;

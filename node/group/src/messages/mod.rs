@@ -5,7 +5,6 @@ mod events;
 pub mod exec;
 pub mod feed;
 pub mod marks;
-pub mod peer_nodes;
 pub mod script;
 pub mod sync;
 pub mod token;

@@ -7,7 +7,7 @@ use super::super::discovery::{Directory, Endpoint, masters};
 use super::super::session::Session;
 use super::cluster::{node_id, split_address};
 use bytes::Bytes;
-use flotilla_group::messages::peer_nodes::is_wildcard;
+use flotilla_group::sync::home::peer_nodes::is_wildcard;
 use flotilla_net::hosts::is_loopback;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};

@@ -32,6 +32,7 @@ mod admission;
 pub mod guard;
 mod local;
 pub mod notice;
+pub mod peer_nodes;
 mod record;
 pub(crate) mod rewind;
 #[cfg(test)]
