@@ -348,14 +348,8 @@ fn a_flapping_uplink_moves_the_home_once() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn three_clusters_need_no_witness_and_two_are_refused() {
+fn three_clusters_need_no_witness() {
     let _machine = alone();
-    let two = Demo::start_colocated(&["--nodes", "1"]);
-    let refused = two.tool(&["namespace", "home", "default", "east", "--auto"]);
-    assert!(said(&refused).contains("needs 3 voters"), "{}", said(&refused));
-    two.redis("west", 0).call(&["SET", "no home", "was assigned"]);
-    two.stop();
-
     let names = ["east", "west", "north"];
     let demo = Demo::start_colocated(&["--nodes", "1", "--datacenters", &names.join(",")]);
     demo.automate(&["--wait-regions", "1"]);

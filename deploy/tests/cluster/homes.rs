@@ -44,6 +44,10 @@ fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
     let demo = Demo::start_colocated(&["--rtt", "10ms", "--nodes", "1"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     west.call(&["SET", "k", "v"]);
+    eventually("two clusters are too few for automatic failover", || {
+        let refusal = said(&demo.tool(&["namespace", "home", "default", "east", "--auto"]));
+        if refusal.contains("needs 3 voters") { Ok(()) } else { Err(refusal) }
+    });
     assert_eq!(demo.moves_home(&["namespace", "home", "default", "east"])["changed"], true);
     demo.status_says("home of default: east (epoch 1), read-only here");
     assert_eq!([east.call(&["GET", "k"]), west.call(&["GET", "k"])], ["v", "v"]);
