@@ -44,15 +44,18 @@ const MARK: &str = "demo.json";
 const CLIENT: &str = "demo";
 
 /// The namespaces of a demo in this directory: those that it was created with, or else colocated
-/// ones, unless a number of `partitions` is given.
+/// ones, unless a number of `partitions` is given. Definitions follow the data unless the directory
+/// was last used without that, as by an earlier release.
 pub fn make_for(dir: &Path, partitions: Option<u32>) -> anyhow::Result<Make> {
     let Ok(text) = std::fs::read_to_string(dir.join(MARK)) else {
-        return Ok(Make { partitions, colocated: partitions.is_none(), ..Make::default() });
+        let colocated = partitions.is_none();
+        return Ok(Make { partitions, colocated, follow_definitions: true, ..Make::default() });
     };
     let mark: Value = serde_json::from_str(&text).unwrap_or_default();
     let make = Make {
         partitions: mark["partitions"].as_u64().and_then(|number| number.try_into().ok()),
         colocated: mark["colocated"] == true,
+        follow_definitions: mark["follow_definitions"] == true,
         ..Make::default()
     };
     if partitions.is_some_and(|wanted| make.colocated || wanted != make.partitions()) {
@@ -75,6 +78,9 @@ pub fn prepare(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
         mine["colocated"] = json!(true);
     } else if layout.make.partitions() != PARTITIONS {
         mine["partitions"] = json!(layout.make.partitions());
+    }
+    if layout.make.follow_definitions {
+        mine["follow_definitions"] = json!(true);
     }
     match std::fs::read_to_string(&mark) {
         Ok(text) => {
@@ -527,6 +533,7 @@ mod tests {
             assert_eq!((bootstrap.partitions, bootstrap.databases), (groups, databases));
             let again = make_for(dir, None).unwrap();
             assert_eq!((again.partitions(), again.colocated), (groups, partitions.is_none()));
+            assert!(again.follow_definitions);
             assert!(make_for(dir, partitions).is_ok() && make_for(dir, Some(9)).is_err());
         }
     }

@@ -129,6 +129,7 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         return Err(Exit::usage("--replace-after must be at least 5s"));
     }
     let place = Place::of(&args)?;
+    let make = files::make_for(&place.dir, args.partitions)?;
     let layout = Layout::new(&Wish {
         mode: args.mode,
         datacenters: args.datacenters.clone(),
@@ -139,8 +140,8 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         make: Make {
             replace_after,
             api: true,
-            follow_definitions: !args.local_definitions,
-            ..files::make_for(&place.dir, args.partitions)?
+            follow_definitions: make.follow_definitions && !args.local_definitions,
+            ..make
         },
         ..Wish::default()
     })?;
