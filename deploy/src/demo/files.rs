@@ -528,7 +528,8 @@ mod tests {
             let layout = Layout::new(&Wish { make, ..Wish::default() }).unwrap();
             prepare(dir, &layout).unwrap();
             write(dir, &layout, &Roads::default(), Duration::ZERO).unwrap();
-            let bootstrap = flotilla_pd::Config::load(&config(dir, "east-pd")).unwrap().bootstrap;
+            let (pd, _) = flotilla_pd::Config::load_with_options(&config(dir, "east-pd")).unwrap();
+            let bootstrap = pd.bootstrap;
             let databases = if partitions.is_none() { 16 } else { 1 };
             assert_eq!((bootstrap.partitions, bootstrap.databases), (groups, databases));
             let again = make_for(dir, None).unwrap();

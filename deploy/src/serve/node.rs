@@ -165,7 +165,7 @@ mod tests {
         let (node, options) = super::Config::load_with_options(&file("node.toml")).unwrap();
         assert!(options.protected_mode);
         let syncer = flotilla_syncer::Config::load(&file("syncer.toml")).unwrap();
-        let mut pd = flotilla_pd::Config::load(&file("pd.toml")).unwrap();
+        let (mut pd, _) = flotilla_pd::Config::load_with_options(&file("pd.toml")).unwrap();
         assert_eq!((node.cluster, syncer.cluster), (pd.cluster, pd.cluster));
         assert_eq!((&node.pd, &syncer.pd), (&vec![pd.listen.rpc.clone()], &node.pd));
 
