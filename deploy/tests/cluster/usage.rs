@@ -112,10 +112,10 @@ fn help_lists_each_subcommand_under_its_heading() {
     let help = String::from_utf8(flotilla(&["--help"]).stdout).unwrap();
     let list = help.split("Commands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
     let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
-    let expected = "Serving node pd syncer \
+    let expected = "Serving node pd syncer witness \
         Operating status lag link member namespace operations switchover failover failback \
-        cut-off user clean backup restore export verify census import cert config topology \
-        completions man \
+        cut-off user definitions clean backup restore export verify census import cert config \
+        topology completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
 }

@@ -273,8 +273,8 @@ const REPLICATION_BETWEEN_CLUSTERS: &[Metric] = &[
     counter(
         "flotilla_home_refused_writes_total",
         "",
-        "Writes that this node refused as leader with `READONLY`, because another cluster is the \
-         home of their namespace.",
+        "Writes that this node refused as leader, because another cluster is the home of their \
+         namespace or the home has lost its lease.",
     ),
     counter(
         "flotilla_home_unconfirmed_replies_total",
