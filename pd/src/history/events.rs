@@ -49,11 +49,13 @@ pub(super) struct Fact {
     /// The events when a subject that is fine appears, and when a subject disappears.
     added: Option<String>,
     removed: Option<String>,
+    /// The part of it that PD has stored, and therefore knows at its first sample.
+    stored: Option<String>,
 }
 
 impl Fact {
     fn new(level: Severity, text: String) -> Fact {
-        Fact { state: text.clone(), level, text, added: None, removed: None }
+        Fact { state: text.clone(), level, text, added: None, removed: None, stored: None }
     }
 
     /// For a text with details that may change while the state does not.
@@ -73,6 +75,8 @@ pub(super) type Facts = BTreeMap<String, Fact>;
 pub(super) struct Watcher {
     samples: u32,
     settled: Facts,
+    /// What was stored at the first sample.
+    stored: BTreeSet<String>,
     /// Subjects that differed at the last sample: their state then, and its time.
     pending: BTreeMap<String, (Option<String>, u64)>,
 }
@@ -83,11 +87,14 @@ impl Watcher {
         let event = |at, (level, text)| Event { at, recorded: now, level, text };
         self.samples = self.samples.saturating_add(1);
         if self.samples == 1 {
+            self.stored = facts.into_values().filter_map(|fact| fact.stored).collect();
             return vec![event(now, (Severity::Info, format!("PD `{pd}` is now the leader.")))];
         }
         if self.samples <= WARM_UP_SAMPLES {
-            // Trouble is left out, so that it is listed as new if it stays.
-            facts.retain(|_, fact| !fact.is_trouble());
+            // Trouble is left out, so that it is listed as new if it stays. So is what has been
+            // stored since the first sample.
+            let is_old = |fact: &Fact| fact.stored.iter().all(|it| self.stored.contains(it));
+            facts.retain(|_, fact| !fact.is_trouble() && is_old(fact));
             self.settled = facts;
             return Vec::new();
         }
@@ -172,7 +179,8 @@ fn home_facts(facts: &mut Facts, health: &ClusterHealth) {
     }
     for ((home, state), names) in namespaces {
         let text = format!("The home of `{}` is `{home}`; here it is {state}.", join_names(names));
-        let fact = Fact { added: Some(text.clone()), ..Fact::new(Severity::Info, text) };
+        let (added, stored) = (Some(text.clone()), Some(format!("home {home}")));
+        let fact = Fact { added, stored, ..Fact::new(Severity::Info, text) };
         facts.insert(format!("home {home} {state}"), fact);
     }
 }
