@@ -88,7 +88,10 @@ fn discovery_roles_and_checks_follow_the_home_and_its_writers_are_closed() {
     let (mut ask_east, mut ask_west) = (Redis::new(&east), Redis::new(&west));
     ask_west.becomes(&FIND, &at_west);
 
+    let mut subscriber = Raw::after(&west, "SUBSCRIBE +switch-master", ":1\r\n");
     demo.moves_home(&["namespace", "home", "default", "east"]);
+    // Switches are sampled, so a move there and back between two samples would publish nothing.
+    subscriber.reads(&format!("mymaster {at_west} {at_east}\r\n"));
     ask_west.becomes(&FIND, &at_east);
     ask_east.becomes(&FIND, &at_east);
     assert!(ask_west.call(&["ROLE"]).starts_with(&format!("slave {at_east} connected")));
@@ -105,7 +108,6 @@ fn discovery_roles_and_checks_follow_the_home_and_its_writers_are_closed() {
     demo.route_answers("west", &database, 503, "its home is `east`");
     demo.route_answers("west", &format!("{database}&writable=0"), 200, "");
 
-    let mut subscriber = Raw::after(&west, "SUBSCRIBE +switch-master", ":1\r\n");
     let mut writer = Raw::after(&east, "SET k v", "+OK\r\n");
     let mut blocked = Raw::after(&east, "PING\r\nBLPOP q 0", "+PONG\r\n");
     let mut idle = Raw::after(&east, "GET k", "v\r\n");

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 const CHANNEL: &str = "+switch-master";
 
 /// For each namespace, the nodes that clients may have been sent to, each once and the latest last.
-/// They are tracked only while the channel has subscribers.
+/// They are tracked without subscribers too, so that a new one misses no switch.
 #[derive(Default)]
 pub(super) struct Named(BTreeMap<NamespaceId, Vec<Endpoint>>);
 
@@ -24,7 +24,7 @@ impl Named {
         let spaces = shared.backend.spaces();
         let subscribers: Vec<_> = spaces.iter().flat_map(|it| it.subscribers(CHANNEL)).collect();
         let (mut before, mut switches) = (std::mem::take(&mut self.0), BTreeMap::new());
-        for info in map.namespaces.iter().filter(|_| !subscribers.is_empty()) {
+        for info in &map.namespaces {
             let mut named = before.remove(&info.id).unwrap_or_default();
             let switch = follow(&mut named, shared.backend.directory(map, info));
             switches.extend(switch.map(|switch| (info.id, switch)));
