@@ -119,12 +119,16 @@ async fn database_available(
     if node.keeper.places.map().is_some_and(|map| map.cluster.to_string() != uid) {
         return refusal(StatusCode::NOT_FOUND, "no database has this uid: see /v1/bdbs");
     }
-    // The clients that ask for the lag send their writes to the database that passes.
+    // The clients that ask for the lag send their writes to the database that passes. Without a
+    // home every cluster takes them, and `default` need not exist.
+    let name = check.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
+    let has_home = node.keeper.places.map().is_some_and(|map| map.home_named(name).is_some());
+    let implied = if has_home { Writable::Required } else { Writable::Optional };
     let lag = Check {
         max_lag_ms: check.availability_lag_tolerance_ms,
         namespace: check.namespace,
         unreachable: Unreachable::Pass,
-        writable: check.writable.unwrap_or(Writable::Required),
+        writable: check.writable.unwrap_or(implied),
     };
     match check.extend_check.as_deref() {
         None if check.writable != Some(Writable::Required) => node.answer(None).await,
