@@ -6,6 +6,7 @@
 
 use crate::router::{Places, Target};
 use crate::server::discovery::{Directory, Endpoint, Writability};
+use flotilla_group::replica::Group;
 use flotilla_group::sync::home::peer_nodes::{ClientNode, PeerReport};
 use flotilla_net::transport::Class;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
@@ -14,6 +15,11 @@ use std::time::Duration;
 
 /// A leader counts for one lease and this much longer after the last contact.
 const CONTACT_WINDOW: Duration = Duration::from_secs(1);
+
+/// Whether a replica has had recent contact with a majority, as its leader or through it.
+pub(crate) fn has_working_leader(group: &Group) -> bool {
+    group.raft.has_working_leader(group.raft.settings().lease() + CONTACT_WINDOW)
+}
 
 impl Places {
     /// The nodes for the clients of a namespace.
@@ -64,7 +70,7 @@ impl Places {
     fn first_leader(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Option<String> {
         let first = map.groups.iter().find(|group| group.namespace == namespace.id)?.id;
         if let Some(group) = self.group(first)
-            && !group.raft.has_working_leader(group.raft.settings().lease() + CONTACT_WINDOW)
+            && !has_working_leader(&group)
         {
             return None;
         }

@@ -36,6 +36,7 @@ mod writability;
 mod write_batching;
 
 pub(crate) use commands::marks::arrival_requests;
+pub(crate) use directory::has_working_leader;
 pub use feed::accept as accept_poll;
 pub use leaders::FORWARD_DEADLINE;
 pub use routes::{Places, Target};

@@ -1,7 +1,7 @@
 //! What a node claims for one namespace, and what it makes of the voters' answers.
 
 use super::delivery::Delivery;
-use crate::router::Places;
+use crate::router::{Places, has_working_leader};
 use flotilla_base::clock::wall_ms;
 use flotilla_failover::lease::Holder;
 use flotilla_failover::messages::{Claim, LedGroup, Terms};
@@ -13,13 +13,10 @@ use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// A home that has lacked its lease for this long refuses writes at once, and sends clients away.
 const LOST_AFTER_MS: u64 = 1_000;
-/// A leader works if a majority has answered it within one Raft lease and this much longer.
-const CONTACT_WINDOW: Duration = Duration::from_secs(1);
 
 pub(super) struct Namespace {
     pub id: NamespaceId,
@@ -154,8 +151,7 @@ impl Namespace {
 impl Replica {
     fn as_led(&self) -> Option<LedGroup> {
         let (group, report) = (&self.group, &self.report);
-        let window = group.raft.settings().lease() + CONTACT_WINDOW;
-        (group.leads() && group.raft.has_working_leader(window)).then(|| LedGroup {
+        (group.leads() && has_working_leader(group)).then(|| LedGroup {
             group: group.context.group,
             version: report.guarded.guard.version,
             open: report.open,

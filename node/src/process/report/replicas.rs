@@ -2,11 +2,10 @@
 //! reported, so that elections and load spikes do not show. A replica that has just started gets no
 //! such grace: it is leaderless and behind until a sample proves otherwise.
 
+use crate::router::has_working_leader;
 use flotilla_group::replica::Group;
 use std::time::{Duration, Instant};
 
-/// Contact with a leader or a majority counts for one lease and this much longer.
-const CONTACT_WINDOW: Duration = Duration::from_secs(1);
 /// A replica is leaderless after this long without contact. An election takes less.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(2);
 /// A follower is current if it has applied what was committed this long ago.
@@ -30,7 +29,7 @@ impl Sample {
         let (raft, leads) = (&group.raft, group.leads());
         let (lease, applied) = (raft.settings().lease(), raft.applied().index);
         Sample {
-            has_leader: raft.has_working_leader(lease + CONTACT_WINDOW),
+            has_leader: has_working_leader(group),
             // The age includes an uncertainty of one lease.
             is_current: leads || raft.age().is_some_and(|age| age <= lease + CURRENT_AGE_MAX),
             pending_after: (leads && raft.last_index() > applied).then_some(applied),
