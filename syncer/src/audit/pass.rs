@@ -184,7 +184,7 @@ impl Pass {
 
     /// A request from `first` to the last slot on its level that is due and fits.
     fn again(&self, first: Slot, level: usize, now: Instant) -> Request {
-        let most = if level == 0 { self.width.slots() } else { LEVELS[level].slots };
+        let most = self.width.slots().min(LEVELS[level].slots);
         let end = Slot(first.0.saturating_add(most - 1));
         let due = self.open.range(first..=end).rev();
         let mut due = due.filter(|(_, open)| open.level == level && open.due <= now);
@@ -220,24 +220,40 @@ impl Pass {
             }
         }
         if request.fresh {
-            self.walked(slots, pair);
+            self.walked(slots);
         }
+        self.resize(slots, pair, took);
         Ok(decided)
     }
 
-    /// Moves past a stripe, and sizes the next one by this one's row count.
-    fn walked(&mut self, slots: SlotRange, pair: &SamplePair) {
+    /// Records that a request got no sample. The next one is narrower.
+    pub fn failed(&mut self) {
+        self.width = self.width.after_failure();
+    }
+
+    /// The first slot that no stripe has reached yet.
+    pub fn position(&self) -> Option<Slot> {
+        self.left.front().map(|range| range.first)
+    }
+
+    /// Moves past a stripe.
+    fn walked(&mut self, slots: SlotRange) {
         if let Some(range) = self.left.pop_front()
             && slots.last < range.last
         {
             let first = Slot(slots.last.0 + 1);
             self.left.push_front(SlotRange { first, last: range.last });
         }
+    }
+
+    /// Sizes the next request by the rows and the duration of this one.
+    fn resize(&mut self, slots: SlotRange, pair: &SamplePair, took: Duration) {
         let rows = |parts: &[Part]| {
             let cells = parts.iter().flat_map(|part| part.sample.cells.values());
             cells.map(|cell| cell.rows).fold(0, u64::saturating_add)
         };
-        self.width = self.width.after(rows(&pair.ours).max(rows(&pair.theirs)));
+        let rows = rows(&pair.ours).max(rows(&pair.theirs));
+        self.width = self.width.after(slots.last.0 - slots.first.0 + 1, rows, took);
     }
 
     fn sides<'s>(&self, slot: Slot, pair: &'s SamplePair) -> Result<Sides<'s>, String> {
@@ -250,6 +266,15 @@ impl Pass {
         let (ours, theirs) = (of(&pair.ours, own)?, of(&pair.theirs, peer)?);
         Ok(Sides { at_ms: pair.at_ms, ours, theirs })
     }
+}
+
+/// All of `slots`, from `start` to the end and then from the beginning. A start outside of them
+/// means the beginning.
+pub fn rotated(slots: SlotRange, start: Slot) -> Vec<SlotRange> {
+    if start == slots.first || !slots.contains(start) {
+        return vec![slots];
+    }
+    vec![SlotRange { first: start, ..slots }, SlotRange { last: Slot(start.0 - 1), ..slots }]
 }
 
 /// Processes another sample of a slot. Returns the result once the slot is decided.

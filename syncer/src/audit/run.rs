@@ -1,7 +1,12 @@
 //! The comparing side of an audit: runs one `Pass` after another for a group and a peer. All
 //! waiting happens here.
+//!
+//! A syncer stores nothing, so it cannot know where its predecessor stopped. The first pass starts
+//! at a random slot instead, and wraps around: restarts and moves then keep no slot from being
+//! compared. The pass after an abandoned one starts where that one stopped. Only a pass that has
+//! covered every slot counts as complete.
 
-use super::pass::{Next, Pass, Request, SamplePair, SlotVerdict};
+use super::pass::{Next, Pass, Request, SamplePair, SlotVerdict, rotated};
 use super::results::AuditResults;
 use super::{Audits, serve};
 use crate::link::dial::LinkStatus as Connection;
@@ -55,7 +60,9 @@ pub async fn run(audit: Audit) {
     guard.results.begin(Instant::now());
     let mut record = audit.peer.record.clone();
     let gone = async move { while record.changed().await.is_ok() {} };
-    let passes = Passes { audit, wire: None, number: 0 };
+    let SlotRange { first, last } = audit.route.slots;
+    let start = Slot(rand::random_range(first.0..=last.0));
+    let passes = Passes { audit, wire: None, number: 0, start };
     tokio::select! {
         () = passes.run() => {}
         () = guard.publish() => {}
@@ -89,6 +96,8 @@ struct Passes {
     wire: Option<Wire>,
     /// Sequence number of the last request.
     number: u64,
+    /// The first slot of the next whole pass.
+    start: Slot,
 }
 
 impl Passes {
@@ -99,8 +108,10 @@ impl Passes {
         loop {
             let now = Instant::now();
             let whole = now >= whole_at;
-            let slots =
-                if whole { vec![self.audit.route.slots] } else { self.audit.results.different() };
+            let slots = match whole {
+                true => rotated(self.audit.route.slots, self.start),
+                false => self.audit.results.different(),
+            };
             if !slots.is_empty() {
                 let ended = self.pass(slots, whole).await;
                 self.wire = None; // a stream is opened for each pass
@@ -132,6 +143,10 @@ impl Passes {
                 }
                 Next::Done => break,
             };
+            if let Some(slot) = pass.position().filter(|_| whole) {
+                // If this slot makes the pass fail, it comes last in the next one.
+                self.start = Slot(slot.0 + 1);
+            }
             if let Err(reason) = self.fit() {
                 self.audit.results.waits(reason);
                 self.wire = None;
@@ -154,6 +169,7 @@ impl Passes {
                 Err(reason) => {
                     self.audit.results.waits(reason);
                     self.wire = None;
+                    pass.failed();
                     failures += 1;
                     if failures == FAILURES_MAX {
                         return false;

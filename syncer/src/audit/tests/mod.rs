@@ -3,7 +3,7 @@
 
 mod world;
 
-use super::pass::{Next, Pass, Request, SamplePair, SlotVerdict};
+use super::pass::{Next, Pass, Request, SamplePair, SlotVerdict, rotated};
 use crate::wire::audit::Part;
 use flotilla_group::inspect::digest::DigestSample;
 use flotilla_topology::ids::ClusterId;
@@ -209,5 +209,33 @@ fn sparse_stripes_grow_and_samples_are_paced() {
         slots += pass.answered(&request, &pair, Duration::from_millis(100), at).unwrap().len();
     }
     assert_eq!(slots, 16_384);
-    assert_eq!(widths[..7], [64, 128, 256, 512, 1024, 2048, 2048]);
+    assert_eq!(widths[..7], [1, 8, 64, 512, 2048, 2048, 2048]);
+}
+
+/// Here, requests for more than 20 slots time out.
+#[test]
+fn a_pass_from_any_slot_covers_each_slot_once_despite_timeouts() {
+    let all = SlotRange { first: Slot(100), last: Slot(399) };
+    let empty = |other| {
+        let sample = DigestSample { live: [ClusterId(other)].into(), ..DigestSample::default() };
+        vec![Part { slots: all, sample }]
+    };
+    let (pair, now) = (SamplePair { at_ms: 1, ours: empty(2), theirs: empty(1) }, Instant::now());
+    for (start, first) in [(100, 100), (101, 101), (250, 250), (399, 399), (400, 100)] {
+        let mut pass = Pass::new((ClusterId(1), ClusterId(2)), rotated(all, Slot(start)), 1, now);
+        let mut decided = Vec::new();
+        for _ in 0..1000 {
+            let Next::Ask(request) = pass.next(now) else { break };
+            let slots = request.cells.slots;
+            assert_eq!(pass.position(), Some(slots.first));
+            if slots.last.0 - slots.first.0 >= 20 {
+                pass.failed();
+                continue;
+            }
+            let found = pass.answered(&request, &pair, Duration::ZERO, now).unwrap();
+            decided.extend(found.into_iter().map(|(slot, _)| slot.0));
+        }
+        assert_eq!(pass.next(now), Next::Done);
+        assert_eq!(decided, (first..400).chain(100..first).collect::<Vec<_>>());
+    }
 }
