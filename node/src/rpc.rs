@@ -268,11 +268,15 @@ impl NodeService {
         }))
     }
 
-    fn history(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+    fn history(&self, from: Role, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let request = HistoryRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.group)?;
         Ok(Box::pin(async move {
-            Ok(group.history(request.peer).await.map_err(|e| unreadable(&e))?.encode())
+            let history = match (from, request.peer) {
+                (Role::Syncer, None) => group.poll_history().await,
+                (_, peer) => group.history(peer).await,
+            };
+            Ok(history.map_err(|e| unreadable(&e))?.encode())
         }))
     }
 
@@ -498,7 +502,7 @@ impl Service for NodeService {
             LINK_FLOOR => self.floor(&payload),
             kinds::NOTICE => self.notice(&payload),
             LINK_SEED => self.seed(&payload),
-            kinds::LINK_HISTORY => self.history(&payload),
+            kinds::LINK_HISTORY => self.history(peer.role, &payload),
             kinds::MARK => self.mark(peer.role, &payload),
             kinds::ARRIVAL => self.arrival(&payload),
             kinds::KEY_COUNTS => self.key_counts(&payload),

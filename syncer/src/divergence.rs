@@ -80,7 +80,8 @@ impl From<LinkError> for Blocked {
     }
 }
 
-/// The history of a local group; none if its leader runs an earlier release.
+/// The history of a local group; none if its leader runs an earlier release. Without a `peer`, a
+/// parked group is not woken, and the answer may be out of date by a lease.
 pub async fn local(
     leaders: &Leaders,
     group: GroupId,
@@ -119,7 +120,7 @@ pub async fn check(link: &Link, route: &Route, leaders: &Leaders) -> Result<(), 
 
 /// Checks that a cursor, which the receiver has just reported, lies within the group's log.
 pub async fn check_cursor(route: &Route, leaders: &Leaders, cursor: LogId) -> Result<(), Blocked> {
-    match local(leaders, route.group, None).await.map_err(Blocked::Failed)? {
+    match local(leaders, route.group, Some(route.peer)).await.map_err(Blocked::Failed)? {
         Some(History { applied, .. }) if applied.index < cursor.index => {
             let evidence = format!("the receiver is at {cursor}, but our log ends at {applied}");
             Err(Blocked::Diverged(Diverged::at_sender(evidence)))

@@ -26,6 +26,8 @@ pub struct Route {
     /// The receiving cluster.
     pub peer: ClusterId,
     pub peer_name: String,
+    /// This group's and peer's share of the syncer's memory, in bytes.
+    pub memory: usize,
     /// Backlog above which a disconnected peer is detached. At twice this size the learner is held
     /// back. `None` if no other peer would have to wait.
     pub detach_bytes: Option<usize>,

@@ -14,6 +14,7 @@ mod operations;
 mod recovery;
 mod safe_time;
 mod storage;
+mod transfers;
 mod usage;
 mod users;
 
@@ -38,6 +39,7 @@ pub use recovery::{
 };
 pub use safe_time::{GroupSafeTime, SafeTime};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
+pub use transfers::{Transfer, TransferKind};
 pub use usage::{
     DiskUsage, LagStages, Latency, LinkTraffic, MemberVersion, NodeUsage, VERSION, Versioned,
 };

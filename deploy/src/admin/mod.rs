@@ -28,5 +28,6 @@ pub mod safe_time;
 pub mod state;
 pub mod status;
 pub mod topology;
+mod transfers;
 pub mod user;
 pub mod verify;

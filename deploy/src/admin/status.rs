@@ -3,11 +3,11 @@
 
 use crate::admin::find::{self, Answers, Told, Where};
 use crate::admin::home::automatic;
-use crate::admin::{fresh, link_summary, namespace, safe_time};
+use crate::admin::{fresh, link_summary, namespace, safe_time, transfers};
 use crate::{exit, serve};
 use clap::Args;
 use flotilla_failover::status::FailoverStatus;
-use flotilla_topology::api::{ClusterStatus, NodeInfo};
+use flotilla_topology::api::{ClusterStatus, NodeInfo, Transfer};
 use flotilla_topology::ids::Role;
 use flotilla_topology::regions::{Crisis, Regions};
 use flotilla_topology::units::parse_duration;
@@ -37,27 +37,29 @@ pub struct StatusArgs {
 /// Runs `flotilla status`.
 pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
-    let (answers, failover) = serve::block_on(async {
+    let (answers, failover, transfers) = serve::block_on(async {
         let answers = match args.wait {
             true => fresh::wait_until(&known, args.timeout, is_healthy).await,
             false => find::ask_all(known).await,
         };
         let failover = join_all(answers.told.iter().map(automatic::status_of)).await;
-        Ok((answers, failover))
+        let transfers = join_all(answers.told.iter().map(|one| transfers::of(&one.status))).await;
+        Ok((answers, failover, transfers))
     })?;
     let (told, healthy) = (&answers.told, is_healthy(&answers));
     if args.json {
         let clusters: Vec<&ClusterStatus> = told.iter().map(|one| &one.status).collect();
         let (crises, silent) = (crises(told), &answers.silent);
         let names = told.iter().map(|one| &one.status.map.name);
+        let transfers: BTreeMap<_, _> = names.clone().zip(&transfers).collect();
         let failover: BTreeMap<_, _> = names.zip(&failover).collect();
         let value = json!({
             "healthy": healthy, "crises": crises, "clusters": clusters, "silent": silent,
-            "failover": failover,
+            "failover": failover, "transfers": transfers,
         });
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {
-        print!("{}", text(told, &failover)?);
+        print!("{}", text(told, &failover, &transfers)?);
     }
     if args.wait && !healthy && answers.silent.is_empty() {
         eprintln!("flotilla: not healthy after {:?}", args.timeout);
@@ -76,10 +78,17 @@ fn crises(told: &[Told]) -> Vec<Crisis> {
     Regions::new(told.iter().map(|one| &one.status)).crises()
 }
 
-fn text(told: &[Told], failover: &[Option<FailoverStatus>]) -> Result<String, std::fmt::Error> {
+fn text(
+    told: &[Told],
+    failover: &[Option<FailoverStatus>],
+    transfers: &[Vec<Transfer>],
+) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
-    for (one, failover) in told.iter().zip(failover) {
+    for ((one, failover), transfers) in told.iter().zip(failover).zip(transfers) {
         cluster(&mut out, &one.status, failover.as_ref())?;
+        for transfer in transfers {
+            writeln!(out, "  {transfer}")?;
+        }
     }
     for crisis in crises(told) {
         writeln!(out, "crisis: {}", crisis.text)?;

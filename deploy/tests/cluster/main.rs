@@ -51,6 +51,7 @@ mod prefixes;
 mod pubsub;
 mod random_members;
 mod read_leases;
+mod rebuilds;
 mod regions;
 mod rejoin;
 mod release;

@@ -1,7 +1,7 @@
 //! Groups that nobody uses are parked: a leader that is stopped meanwhile and goes on must not answer from
 //! what it had when it parked.
 
-use crate::harness::{Demo, Redis, eventually, show, signal};
+use crate::harness::{Demo, Redis, eventually, light, show, signal};
 use std::time::Duration;
 
 const KEYS: usize = 32;
@@ -24,6 +24,24 @@ fn write_all(redis: &mut Redis, value: &str) {
         let key = format!("key:{n}");
         eventually("a write is acknowledged", || redis.try_call(&["SET", &key, value]));
     }
+}
+
+#[test]
+fn parked_synced_groups_ship_writes_and_survive_their_syncer_and_their_leader() {
+    let _machine = light();
+    let demo = Demo::start(&["--partitions", "3"]);
+    let (mut east, mut west) = (demo.redis("east", 1), demo.redis("west", 0));
+    let mut ships_after = |fault: &[&[&str]], value: &str| {
+        eventually("all groups are parked", || is_parked(&mut east));
+        demo.link_becomes("east", "the idle link is live", |link| link["state"] == "live");
+        fault.iter().for_each(|words| drop(demo.ctl(words)));
+        write_all(&mut east, value);
+        (0..KEYS).for_each(|n| west.becomes(&["GET", &format!("key:{n}")], value));
+    };
+    ships_after(&[], "first");
+    ships_after(&[&["kill", "east-syncer"], &["restart", "east-syncer"]], "second");
+    ships_after(&[&["kill", "east-n1"]], "third");
+    demo.stop();
 }
 
 #[test]

@@ -17,4 +17,5 @@ pub mod fuzz;
 pub mod integer;
 pub mod memory;
 pub mod threads;
+pub mod ticks;
 pub mod time;

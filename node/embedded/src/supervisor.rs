@@ -19,8 +19,6 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
-/// More threads than Raft has work for only wake each other.
-const RAFT_THREADS_MAX: usize = 2;
 /// How long a stop waits for the blocking tasks of each runtime.
 const TASKS_WAIT: Duration = Duration::from_secs(5);
 /// How long it then waits for the stores to close.
@@ -100,8 +98,11 @@ fn runtime(name: &str, threads: usize) -> io::Result<Runtime> {
 /// The body of the thread. An error at the start is sent only after everything is released, so that
 /// the program can try again at once.
 fn run(config: &Config, orders: &watch::Receiver<Order>, start: StartedSender) -> Ending {
-    let runtimes = runtime("flotilla-raft", (config.threads / 2).clamp(1, RAFT_THREADS_MAX))
-        .and_then(|raft| Ok((raft, runtime("flotilla-work", config.threads)?)));
+    let runtimes = runtime(
+        "flotilla-raft",
+        flotilla_base::threads::default_raft_threads(config.threads).max(1),
+    )
+    .and_then(|raft| Ok((raft, runtime("flotilla-work", config.threads)?)));
     let (raft, workers) = match runtimes {
         Ok(runtimes) => runtimes,
         Err(error) => {

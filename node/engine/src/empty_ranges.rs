@@ -165,14 +165,11 @@ impl EmptyRanges {
         self.ended.load(Ordering::SeqCst)
     }
 
-    /// Registers a write before it starts. Returns its number, for [`EmptyRanges::end`].
+    /// Registers a write before it starts. Returns its number, for [`EmptyRanges::end`]. Deletes
+    /// never affect gaps.
     pub fn begin(&self, changes: &[Change]) -> u64 {
         let puts = changes.iter().filter(|(_, value)| value.is_some());
-        self.begin_puts(puts.map(|(row, _)| &row[..]))
-    }
-
-    /// As [`EmptyRanges::begin`], given the full keys of the write's puts. Deletes never affect gaps.
-    pub(crate) fn begin_puts<'k>(&self, rows: impl Iterator<Item = &'k [u8]>) -> u64 {
+        let rows = puts.map(|(row, _)| &row[..]);
         let state = &mut *self.state.lock();
         let number = state.begin();
         for row in rows.filter(|row| kind(row) != Some(HEAD)) {

@@ -36,3 +36,7 @@ mod expiry_filter;
 pub mod throttle;
 
 pub mod tuning;
+
+pub mod background;
+
+mod write_buffer;

@@ -8,13 +8,17 @@
 //!
 //! Each row has a single writer at a time: the task of the group that owns its tablet.
 
+mod deleted_ranges;
+
 use crate::empty_ranges::EmptyRanges;
 use crate::tablet::Change;
 use bytes::{Buf, Bytes};
+use deleted_ranges::DeletedRanges;
 use parking_lot::Mutex;
 use quick_cache::DefaultHashBuilder;
 use quick_cache::sync::Cache;
 use std::hash::BuildHasher;
+use std::ops::Range;
 
 /// Lock stripes that order cache fills and writes. A write prevents fills only in its own stripe.
 const STRIPES: usize = 256;
@@ -31,23 +35,25 @@ const ROW_BYTES: usize = 256;
 struct Row {
     /// The full key, followed by the value.
     all: Bytes,
-    key_len: usize,
+    /// The latest range delete when the row was cached.
+    cached_at: u64,
+    key_len: u32,
     /// False if the row is cached as absent.
     exists: bool,
 }
 
 impl Row {
-    fn new(key: &[u8], value: Option<&Bytes>) -> Row {
+    fn new(key: &[u8], value: Option<&Bytes>, cached_at: u64) -> Row {
         let all = in_one_piece(key, value.map_or(&[], |value| &value[..]));
-        Row { all, key_len: key.len(), exists: value.is_some() }
+        Row { all, cached_at, key_len: key.len() as u32, exists: value.is_some() }
     }
 
     /// The cached result for `key`; `None` after a hash collision with another key.
     fn value_for(mut self, key: &[u8]) -> Option<Option<Bytes>> {
-        if self.all[..self.key_len] != *key {
+        if self.all[..self.key_len as usize] != *key {
             return None;
         }
-        self.all.advance(self.key_len);
+        self.all.advance(key.len());
         Some(self.exists.then_some(self.all))
     }
 }
@@ -98,6 +104,7 @@ pub struct RowCache {
     pub emptied: EmptyRanges,
     /// Rows by the hash of their key. Of two colliding rows, only one is cached.
     rows: Cache<u64, Row, Weight>,
+    deleted: DeletedRanges,
     stripes: Box<[Mutex<Stripe>]>,
     hasher: DefaultHashBuilder,
 }
@@ -108,12 +115,18 @@ impl RowCache {
         let rows = Cache::with_weighter(bytes / ROW_BYTES, bytes as u64, Weight);
         let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
         let (emptied, hasher) = (EmptyRanges::default(), DefaultHashBuilder::default());
-        RowCache { emptied, rows, stripes, hasher }
+        RowCache { emptied, rows, deleted: DeletedRanges::new(), stripes, hasher }
     }
 
     /// Looks up a row: `None` for a miss, and `Some(None)` for a row that is cached as absent.
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.rows.get(&self.hash(key))?.value_for(key)
+        let row = self.rows.get(&self.hash(key))?;
+        if self.deleted.covers(key, row.cached_at) { None } else { row.value_for(key) }
+    }
+
+    /// Whether a row is probably cached. This does not count as a read.
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
+        self.rows.contains_key(&self.hash(key))
     }
 
     /// Returns the token for [`RowCache::fill`]. Call it before reading the row from the store.
@@ -130,7 +143,7 @@ impl RowCache {
         let hash = self.hash(key);
         let stripe = self.stripe(hash).lock();
         if note.0 == Some(stripe.begun) {
-            self.rows.insert(hash, Row::new(key, value));
+            self.rows.insert(hash, Row::new(key, value, self.deleted.latest()));
         }
     }
 
@@ -147,7 +160,7 @@ impl RowCache {
             let mut stripe = self.stripe(hash).lock();
             stripe.in_flight -= 1;
             if known && value.as_ref().is_none_or(|value| value.len() <= VALUE_BYTES_MAX) {
-                self.rows.insert(hash, Row::new(key, value.as_ref()));
+                self.rows.insert(hash, Row::new(key, value.as_ref(), self.deleted.latest()));
             }
         }
         written
@@ -155,26 +168,37 @@ impl RowCache {
 
     /// Runs `write`, which may change any row, and clears the cache.
     pub fn write_ranges<T>(&self, write: impl FnOnce() -> T) -> T {
-        self.clear_around(|| self.emptied.begin_ranges(), write)
+        let invalidate = || {
+            self.rows.clear();
+            self.emptied.begin_ranges()
+        };
+        self.without_fills(invalidate, write)
     }
 
-    /// As [`RowCache::write_ranges`] for a write whose puts are known, which keeps the cached gaps.
-    pub(crate) fn write_ranges_with<'k, T>(
+    /// Runs `write`, which applies `changes` and deletes `ranges`, and invalidates those rows.
+    pub(crate) fn write_with_ranges<T>(
         &self,
-        puts: impl Iterator<Item = &'k [u8]>,
+        changes: &[Change],
+        ranges: &[Range<Vec<u8>>],
         write: impl FnOnce() -> T,
     ) -> T {
-        self.clear_around(|| self.emptied.begin_puts(puts), write)
+        let invalidate = || {
+            ranges.iter().for_each(|range| self.deleted.add(range));
+            changes.iter().for_each(|(key, _)| drop(self.rows.remove(&self.hash(key))));
+            self.emptied.begin(changes)
+        };
+        self.without_fills(invalidate, write)
     }
 
-    fn clear_around<T>(&self, begin: impl FnOnce() -> u64, write: impl FnOnce() -> T) -> T {
+    /// Runs `invalidate`, which returns the write's number for the cache of empty ranges, and then
+    /// `write`. No read that overlaps them is cached.
+    fn without_fills<T>(&self, invalidate: impl FnOnce() -> u64, write: impl FnOnce() -> T) -> T {
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
             stripe.begun += 1;
             stripe.in_flight += 1;
         }
-        self.rows.clear();
-        let number = begin();
+        let number = invalidate();
         let written = write();
         self.emptied.end(number);
         self.stripes.iter().for_each(|stripe| stripe.lock().in_flight -= 1);
@@ -245,10 +269,10 @@ mod tests {
             (0..40).flat_map(|key_len| (0..700).step_by(7).map(move |len| (key_len, len)))
         {
             let (key, value) = (vec![b'k'; key_len], Bytes::from(vec![b'v'; len]));
-            let row = Row::new(&key, Some(&value));
+            let row = Row::new(&key, Some(&value), 0);
             assert_eq!(row.clone().value_for(&key), Some(Some(value)));
             assert_eq!(row.value_for(b"other"), None);
-            assert_eq!(Row::new(&key, None).value_for(&key), Some(None));
+            assert_eq!(Row::new(&key, None, 0).value_for(&key), Some(None));
         }
     }
 
@@ -277,6 +301,27 @@ mod tests {
         assert_eq!(cache.get(b"a"), None);
         keep(b"b", &Bytes::from(vec![0; VALUE_BYTES_MAX + 1]));
         assert_eq!(cache.get(b"b"), None);
+    }
+
+    #[test]
+    fn a_range_delete_invalidates_only_its_key_and_the_rows_written_with_it() {
+        use crate::tablet::TabletId;
+        use flotilla_model::{Type, keys};
+        let (cache, slot) = (RowCache::new(1 << 20), flotilla_topology::slot::Slot(7));
+        let row = |key: u8| TabletId(1).key(&keys::element(slot, &[key], Type::Hash, b"field"));
+        let keep = |key| cache.fill(&row(key), value("1").as_ref(), cache.note(&row(key)));
+        (0..100).for_each(keep);
+        let range = keys::elements_under(slot, &[0], Type::Hash, b"");
+        let range = TabletId(1).key(&range.start)..TabletId(1).key(&range.end);
+        let early = cache.note(&row(0));
+        cache.write_with_ranges(&[(row(1), None)], &[range], || keep(0));
+        cache.fill(&row(0), value("1").as_ref(), early);
+        let lost: Vec<u8> = (0..100).filter(|key| cache.get(&row(*key)).is_none()).collect();
+        assert!(lost.starts_with(&[0, 1]), "{lost:?}");
+        // The scope of all rows, or of their kind, may share its bucket with the deleted key.
+        assert!(lost.len() <= 4 || cache.deleted.covers(&row(0)[..5], 0), "{lost:?}");
+        keep(0);
+        assert_eq!(cache.get(&row(0)), Some(value("1")));
     }
 
     #[test]

@@ -2,11 +2,12 @@
 
 use crate::gap_scan::Source;
 use crate::meta::GroupMeta;
-use crate::rocks::{Engine, StoredRow};
+use crate::rocks::{Caching, Engine, StoredRow};
 use crate::snapshot::OwnedSnapshot;
 use crate::tablet::TabletId;
 use crate::write_behind::{Kinds, Version};
 use bytes::Bytes;
+use flotilla_model::keys::{EXPIRY, FIELD_DUE, GARBAGE};
 use flotilla_model::view::hidden::HiddenRows;
 use flotilla_model::view::{RowIter, Rows};
 use flotilla_topology::ids::GroupId;
@@ -19,12 +20,20 @@ use std::sync::Arc;
 pub struct TabletRows {
     engine: Arc<Engine>,
     tablet: TabletId,
+    /// For scans of the indexes of expiries and garbage.
+    due_caching: Caching,
 }
 
 impl TabletRows {
     /// The rows of a tablet.
     pub fn new(engine: &Arc<Engine>, tablet: TabletId) -> TabletRows {
-        TabletRows { engine: engine.clone(), tablet }
+        TabletRows { engine: engine.clone(), tablet, due_caching: Caching::Fill }
+    }
+
+    /// Keeps scans of the indexes of expiries and garbage out of the block cache while they work
+    /// through a backlog. Without one, they poll the same few blocks, which are worth caching.
+    pub fn set_backlog(&mut self, has_backlog: bool) {
+        self.due_caching = if has_backlog { Caching::Bypass } else { Caching::Fill };
     }
 
     /// `rows` of this tablet, which contain the writes below `note`, as the source of a scan.
@@ -47,8 +56,12 @@ impl Rows for TabletRows {
         if let Err(error) = self.engine.settle(self.tablet, Kinds::within(&range)) {
             return Box::new(std::iter::once(Err(error.into())));
         }
-        let Range { start, end } = self.tablet.range(&range);
-        Box::new(self.engine.iterate(self.engine.db(), (&start, &end), reverse).map(strip))
+        let caching = match range.start.first() {
+            Some(&(EXPIRY | GARBAGE | FIELD_DUE)) => self.due_caching,
+            _ => Caching::Fill,
+        };
+        let (Range { start, end }, engine) = (self.tablet.range(&range), &self.engine);
+        Box::new(engine.iterate_with(engine.db(), (&start, &end), reverse, caching).map(strip))
     }
 
     /// Unlike `scan`, this may show some of the writes that are applied while it runs. A leader has
@@ -122,10 +135,12 @@ pub struct FrozenRows {
     live: TabletRows,
     /// The snapshot's watermark; see [`EmptyRanges`](crate::empty_ranges::Emptied).
     note: u64,
+    caching: Caching,
 }
 
 impl FrozenRows {
-    /// Freezes the rows of a group together with its meta row.
+    /// Freezes the rows of a group together with its meta row, for background work such as a digest
+    /// or an export. Reads do not fill the block cache.
     pub fn of_group(engine: &Arc<Engine>, group: GroupId) -> io::Result<(FrozenRows, GroupMeta)> {
         let note = engine.row_cache().emptied.note();
         engine.settle_group(group)?;
@@ -133,7 +148,7 @@ impl FrozenRows {
         let meta = snapshot.with_dependent(|engine, snapshot| engine.group_at(snapshot, group))?;
         let meta = meta.ok_or_else(|| io::Error::other(format!("group {group} has no state")))?;
         let live = TabletRows::new(engine, meta.tablet);
-        Ok((FrozenRows { snapshot, live, note }, meta))
+        Ok((FrozenRows { snapshot, live, note, caching: Caching::Bypass }, meta))
     }
 
     /// Freezes the rows of a tablet.
@@ -141,14 +156,19 @@ impl FrozenRows {
         let note = engine.row_cache().emptied.note();
         let live = TabletRows::new(engine, tablet);
         engine.settle(tablet, Kinds::ALL)?;
-        Ok(FrozenRows { snapshot: OwnedSnapshot::take(engine), live, note })
+        Ok(FrozenRows { snapshot: OwnedSnapshot::take(engine), live, note, caching: Caching::Fill })
+    }
+
+    /// Like [`FrozenRows::new`], but reads do not fill the block cache.
+    pub fn uncached(engine: &Arc<Engine>, tablet: TabletId) -> io::Result<FrozenRows> {
+        Ok(FrozenRows { caching: Caching::Bypass, ..FrozenRows::new(engine, tablet)? })
     }
 
     /// Rows between two full keys.
     fn between(&self, range: &Range<Bytes>, reverse: bool) -> RowIter<'_> {
         self.snapshot.with_dependent(|engine, snapshot| -> RowIter<'_> {
             let bounds = (&range.start[..], &range.end[..]);
-            Box::new(engine.iterate(snapshot, bounds, reverse).map(strip))
+            Box::new(engine.iterate_with(snapshot, bounds, reverse, self.caching).map(strip))
         })
     }
 }
@@ -157,7 +177,9 @@ impl Rows for FrozenRows {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         let key = self.live.tablet.key(key);
         self.snapshot
-            .with_dependent(|engine, snapshot| snapshot.get_pinned_cf(engine.data(), key))
+            .with_dependent(|engine, snapshot| {
+                snapshot.get_pinned_cf_opt(engine.data(), key, self.caching.read_options())
+            })
             .inspect_err(|error| self.live.engine.note_error(error))
             .map(|value| value.map(|value| Bytes::copy_from_slice(&value)))
             .map_err(io::Error::other)
@@ -244,6 +266,35 @@ mod tests {
             assert_eq!(read_both(&engine, tablet, write), value);
         }
         assert_eq!(read_both(&engine, tablet, || engine.drop_tablet(tablet).unwrap()), None);
+    }
+
+    #[test]
+    fn background_reads_leave_the_block_cache_unchanged() {
+        const ROWS: u16 = 2000;
+        let (_dir, engine, tablet) = open();
+        let key = |n: u16| Bytes::from([&[EXPIRY][..], &n.to_be_bytes()].concat());
+        let change = |n| (tablet.key(&key(n)), Some(Bytes::from(vec![n as u8; 200])));
+        let changes: Vec<_> = (0..ROWS).map(change).collect();
+        engine.write_rows(GroupId(1), &GroupMeta::new(tablet, ReplicaId(1)), &changes);
+        engine.flush().unwrap();
+        let usage = || engine.property("rocksdb.block-cache-usage");
+        let scan = |rows: &dyn Rows| {
+            assert_eq!(
+                rows.scan(keys::of_kind(EXPIRY), false).flatten().count(),
+                usize::from(ROWS)
+            );
+        };
+        let (of_group, _) = FrozenRows::of_group(&engine, GroupId(1)).unwrap();
+        let (mut live, before) = (TabletRows::new(&engine, tablet), usage());
+        live.set_backlog(true);
+        scan(&live);
+        scan(&of_group);
+        scan(&FrozenRows::uncached(&engine, tablet).unwrap());
+        assert!((0..ROWS).all(|n| of_group.get(&key(n)).unwrap().is_some()));
+        assert_eq!(engine.scrub(&tablet.key(&[]), usize::MAX), None);
+        assert_eq!(usage(), before);
+        scan(&FrozenRows::new(&engine, tablet).unwrap());
+        assert!(usage() > before + 200 * u64::from(ROWS), "a client's scan is cached");
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Raft snapshot transfer. The sender reads a consistent snapshot of a group as one byte stream,
-//! split into chunks; the receiver writes it into a new tablet.
+//! split into chunks; the receiver writes it into table files of a new tablet.
 //!
 //! Stream: version, sequence guard, clock, the highest timestamp of this cluster's own writes, then
 //! rows (key without tablet, value) in key order.
@@ -7,13 +7,14 @@
 //! Invariants:
 //! * The data and the log position come from the same RocksDB snapshot.
 //! * A sink writes into its own tablet. The group's meta row points to that tablet only after all
-//!   of it is flushed, and the meta row is flushed before `finish` returns, so a crash at any point
+//!   of it is durable, and the meta row is flushed before `finish` returns, so a crash at any point
 //!   leaves either the old state or the new one.
 //! * The rows of an unfinished sink are dropped, and the owner of the group's state drops the old
 //!   tablet. Both happen at the latest when the store is next opened.
 
 use crate::meta::GroupMeta;
 use crate::rocks::Engine;
+use crate::rocks::ingest::TabletWriter;
 use crate::tablet::TabletId;
 use bytes::{Bytes, BytesMut};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -21,13 +22,14 @@ use flotilla_model::entry::{ENTRY_BYTES_MAX, SequenceGuard};
 use flotilla_raft::{Applied, CHUNK_BYTES_MAX, SnapshotSink, SnapshotSource};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use flotilla_topology::stamp::{Hlc, Stamp};
-use rocksdb::{Snapshot, WriteBatch};
+use rocksdb::{ReadOptions, Snapshot, WriteBatch};
 use std::io;
 use std::sync::Arc;
 
 const STREAM_VERSION: u8 = 1;
-/// Rows are written in batches of about this many bytes.
-const SINK_BATCH_BYTES: usize = 1 << 20;
+/// The least share of table files that an estimate takes to be live rows: a range is compacted when
+/// half of it is garbage.
+const LIVE_SHARE_MIN: f64 = 0.5;
 
 self_cell::self_cell!(
     /// A RocksDB snapshot together with the store that it belongs to.
@@ -53,6 +55,11 @@ pub struct RowStream {
     after: Option<Vec<u8>>,
     ended: bool,
     pending: Encoder,
+    read_bytes: u64,
+    /// The tablet's bytes in table files when the snapshot was taken.
+    stored_bytes: u64,
+    /// See [`SnapshotSource::estimated_bytes`].
+    estimated_bytes: Option<u64>,
 }
 
 impl RowStream {
@@ -67,32 +74,64 @@ impl RowStream {
         meta.fence.encode(&mut pending);
         pending.put_hlc(meta.clock);
         pending.put_stamp(meta.own);
-        let stream =
-            RowStream { snapshot, tablet: meta.tablet, after: None, ended: false, pending };
+        let stream = RowStream {
+            snapshot,
+            tablet: meta.tablet,
+            after: None,
+            ended: false,
+            read_bytes: pending.len() as u64,
+            pending,
+            stored_bytes: engine.tablet_bytes(meta.tablet),
+            estimated_bytes: None,
+        };
         Ok(Some((meta, stream)))
     }
 
-    /// Reads rows until a chunk is full.
+    /// Reads rows until a chunk is full, without filling the block cache. Each chunk has its own
+    /// iterator: that costs one seek, whereas one that lives for hours would pin memtables and the
+    /// files that compactions have replaced.
     fn fill(&mut self) -> io::Result<()> {
-        let from = match &self.after {
-            Some(key) => [key.as_slice(), &[0]].concat(),
-            None => self.tablet.0.to_be_bytes().to_vec(),
-        };
-        let to = (self.tablet.0 + 1).to_be_bytes();
+        let (start, end) = self.tablet.bounds();
+        let from = self.after.as_ref().map_or(start, |key| [key.as_slice(), &[0]].concat());
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(end);
+        options.fill_cache(false);
+        let before = self.pending.len();
         let (pending, after) = (&mut self.pending, &mut self.after);
         self.ended = self.snapshot.with_dependent(|engine, snapshot| {
-            for row in engine.iterate(snapshot, (&from, &to), false) {
-                let (key, value) = row.map_err(io::Error::other)?;
-                pending.put_bytes(&key[4..]);
-                pending.put_bytes(&value);
+            let mut rows = snapshot.raw_iterator_cf_opt(engine.data(), options);
+            rows.seek(from);
+            while let Some((key, value)) = rows.item() {
+                pending.put_bytes(&key[TabletId::BYTES..]);
+                pending.put_bytes(value);
                 if pending.len() >= CHUNK_BYTES_MAX {
-                    *after = Some(key.into_vec());
+                    *after = Some(key.to_vec());
                     return Ok::<_, io::Error>(false);
                 }
+                rows.next();
             }
+            rows.status()
+                .inspect_err(|error| engine.note_error(error))
+                .map_err(io::Error::other)?;
             Ok(true)
         })?;
+        self.read_bytes += (self.pending.len() - before) as u64;
+        self.estimated_bytes = self.estimate();
         Ok(())
+    }
+
+    /// Scales the unread part of the tablet's table files by what the read part has yielded, which
+    /// accounts for compression and garbage. Both parts also grow with writes that the snapshot
+    /// does not see, so their effect is limited.
+    fn estimate(&self) -> Option<u64> {
+        let Some(after) = self.after.clone().filter(|_| !self.ended) else {
+            return Some(self.read_bytes);
+        };
+        let (engine, (start, end)) = (self.snapshot.borrow_owner(), self.tablet.bounds());
+        let (read, left) = (engine.size_of(&(start..after.clone())), engine.size_of(&(after..end)));
+        let scale =
+            (read > 0).then(|| (self.read_bytes as f64 / read as f64).max(LIVE_SHARE_MIN))?;
+        Some(self.read_bytes + (left.min(self.stored_bytes) as f64 * scale) as u64)
     }
 }
 
@@ -110,6 +149,10 @@ impl SnapshotSource for RowStream {
         self.pending = Encoder::from(rest);
         Ok(Some(bytes.into()))
     }
+
+    fn estimated_bytes(&self) -> Option<u64> {
+        self.estimated_bytes
+    }
 }
 
 /// Fills a new tablet from a stream.
@@ -118,6 +161,7 @@ pub struct TabletSink {
     group: GroupId,
     replica: ReplicaId,
     tablet: Option<TabletId>,
+    rows: TabletWriter,
     header: Option<(SequenceGuard, Hlc, Stamp)>,
     buffer: BytesMut,
 }
@@ -129,11 +173,13 @@ impl TabletSink {
         group: GroupId,
         replica: ReplicaId,
     ) -> io::Result<TabletSink> {
+        let tablet = engine.new_tablet()?;
         Ok(TabletSink {
             engine: engine.clone(),
             group,
             replica,
-            tablet: Some(engine.new_tablet()?),
+            tablet: Some(tablet),
+            rows: TabletWriter::new(engine, tablet),
             header: None,
             buffer: BytesMut::new(),
         })
@@ -141,7 +187,6 @@ impl TabletSink {
 
     /// Writes the complete records in the buffer. A partial one stays for the next chunk.
     fn drain(&mut self) -> io::Result<()> {
-        let tablet = self.tablet.expect("a sink has its tablet until it is finished");
         let all = self.buffer.split().freeze();
         let mut input = Decoder::shared(&all);
         let mut taken = 0;
@@ -162,17 +207,12 @@ impl TabletSink {
             }
             taken = input.offset();
         }
-        let mut batch = WriteBatch::default();
         while let (Ok(key), Ok(value)) =
             (input.bytes(ENTRY_BYTES_MAX), input.bytes(ENTRY_BYTES_MAX))
         {
-            batch.put_cf(self.engine.data(), tablet.key(&key), &value);
+            self.rows.put(&key, &value)?;
             taken = input.offset();
-            if batch.size_in_bytes() >= SINK_BATCH_BYTES {
-                self.engine.write(std::mem::take(&mut batch))?;
-            }
         }
-        self.engine.write(batch)?;
         let rest = &all[taken..];
         if rest.len() > 2 * ENTRY_BYTES_MAX {
             return Err(io::Error::other("snapshot: a row exceeds the maximum row size"));
@@ -195,7 +235,9 @@ impl SnapshotSink for TabletSink {
         if !self.buffer.is_empty() {
             return Err(io::Error::other("snapshot: the stream ended inside a row"));
         }
-        self.engine.flush()?;
+        self.rows.ingest()?;
+        // A meta row that is still in the write-behind buffer must not overwrite the new one.
+        self.engine.settle_group(self.group)?;
         let tablet = self.tablet.take().expect("finish is called once");
         let meta = GroupMeta {
             tablet,

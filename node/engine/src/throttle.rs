@@ -7,6 +7,7 @@
 //! approaches a stall. There is no limit while the store keeps up.
 
 use parking_lot::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The rate limit when pressure begins, in write buffers per second.
@@ -32,7 +33,7 @@ pub enum Writes {
 /// The write throttle, shared by all groups of a node.
 #[derive(Debug)]
 pub struct Throttle {
-    write_buffer_bytes: usize,
+    write_buffer_bytes: AtomicUsize,
     /// Indexed by [`Writes`]; `None` without pressure.
     buckets: Mutex<Option<[Bucket; 2]>>,
 }
@@ -56,7 +57,12 @@ impl Bucket {
 
 impl Throttle {
     pub fn new(write_buffer_bytes: usize) -> Throttle {
-        Throttle { write_buffer_bytes, buckets: Mutex::default() }
+        Throttle { write_buffer_bytes: write_buffer_bytes.into(), buckets: Mutex::default() }
+    }
+
+    /// Changes the unit of the rates, from the next [`Throttle::set`] on.
+    pub(crate) fn set_write_buffer_bytes(&self, bytes: usize) {
+        self.write_buffer_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Sets the rates for this [pressure](crate::rocks::Engine::pressure).
@@ -67,12 +73,13 @@ impl Throttle {
             return;
         }
         let buffers = RATE_FIRST * (RATE_LAST / RATE_FIRST).powf(pressure);
+        let bytes = buffers * self.write_buffer_bytes.load(Ordering::Relaxed) as f64;
         let empty = Bucket { bytes_per_second: 0.0, ahead: 0.0, at: now };
         for (bucket, times) in
             buckets.get_or_insert([empty; 2]).iter_mut().zip([1.0, FOLLOWER_RATE_FACTOR])
         {
             bucket.leak(now);
-            bucket.bytes_per_second = times * buffers * self.write_buffer_bytes as f64;
+            bucket.bytes_per_second = times * bytes;
         }
     }
 

@@ -1,8 +1,9 @@
-//! RocksDB configuration: sizes, levels, filters and background threads.
+//! RocksDB configuration: sizes, levels, filters, and the backlog at which writes are throttled.
 
+use crate::background::Threads;
 use crate::expiry_filter::Filters;
-use flotilla_base::threads::set_nice;
-use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Env, Options};
+use crate::write_buffer::SMALL_BYTES_MAX;
+use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Options};
 
 /// Levels: level 0 is compacted at this many files, each about one write buffer, so that level 0
 /// and the base level have one size and a compaction between them is balanced.
@@ -15,24 +16,36 @@ const LEVEL0: BacklogLimits = BacklogLimits { soft: 32, hard: 88, stall: 96 };
 const LEVEL0_SCARCE: BacklogLimits = BacklogLimits { soft: LEVEL0_TRIGGER, hard: 12, stall: 12 };
 /// Limits on memtables that wait to be flushed.
 const WRITE_BUFFERS: BacklogLimits = BacklogLimits { soft: 3, hard: 8, stall: 8 };
+/// The space that the largest compaction of level 0 needs, in write buffers: level 0, the memtables
+/// flushed during a stall, and the base level at its target size.
+pub(crate) const COMPACTION_SPACE_BUFFERS: u64 =
+    (LEVEL0.stall + WRITE_BUFFERS.stall + LEVEL0_TRIGGER).unsigned_abs() as u64;
+/// Any other compaction is limited to about this many write buffers.
+pub(crate) const COMPACTION_BUFFERS: u64 = 25;
+/// Writes are throttled once the compaction debt exceeds the size of the store, but not below this
+/// many write buffers, and always above [`DEBT_BYTES_MAX`].
+const DEBT_BUFFERS_MIN: u64 = 256;
+const DEBT_BYTES_MAX: u64 = 64 << 30;
+/// Throttling is at its maximum at this multiple of the debt at which it begins.
+const DEBT_HARD_FACTOR: f64 = 4.0;
+/// The part of a write buffer that is a Bloom filter. It saves a read the search of the skip list.
+const MEMTABLE_BLOOM_RATIO: f64 = 0.02;
 /// The size of a filter or index partition, which a point read loads on a cache miss.
 const PARTITION_BYTES: usize = 4096;
-/// The default rate limit for flushes and compactions. The effective limit is often a twentieth of
-/// it: RocksDB's auto-tuning raises the rate only while 90% of the refills are used up, which a
-/// low-priority thread does not achieve on busy CPUs. 13 MiB/s is too little for a bulk load.
-const BACKGROUND_BYTES_PER_SECOND: u64 = 640 << 20;
+/// The default rate limit for flushes and compactions. The effective limit is usually a twentieth
+/// of it, 256 MiB/s: RocksDB's auto-tuning raises the rate only while 90% of the refills are used
+/// up, which a low-priority thread does not achieve on busy CPUs.
+const BACKGROUND_BYTES_PER_SECOND: u64 = 5 << 30;
 /// The rate limiter's refill period. An fsync of the Raft log waits for at most one refill's bytes.
 const RATE_PERIOD_US: i64 = 10_000;
 /// The write size of flushes and compactions. It is far below one refill, so they use the CPU
 /// briefly in each period, and not for a mebibyte at a time.
 const FILE_BUFFER_BYTES: u64 = 64 << 10;
-/// The writeback size of SST files. An fsync of the Raft log may have to wait for one such piece.
+/// The writeback size of SST files. A writer waits for one piece before it submits the next, so an
+/// fsync of the Raft log has little to wait for, however slow the disk is.
 const WRITEBACK_BYTES: u64 = 256 << 10;
 /// The rate limiter serves a compaction before a flush once in this many times.
 const RATE_FAIRNESS: i32 = 10;
-/// The nice value of compaction threads. On a contended CPU they get a tenth of a serving thread's
-/// share, so clients hardly notice them. They must not starve, or writes eventually stall.
-pub(crate) const COMPACTION_NICE: i32 = 10;
 /// A compaction that has just become due works for one in this many intervals.
 const PACING_CYCLE: u32 = 16;
 /// That share doubles with each this many further level 0 files. From 24 files on, before writes
@@ -40,11 +53,9 @@ const PACING_CYCLE: u32 = 16;
 const PACING_HALVED_BY_FILES: u64 = 4;
 /// Compactions do not pause while the backlog of all levels exceeds this many write buffers.
 const PACING_BACKLOG_MAX: u64 = 64;
-/// Threads for compactions. One is used: see `max_background_jobs`.
-const COMPACTION_THREADS: i32 = 2;
-/// The file size starts at one write buffer and doubles with each level. A file is compacted with
-/// about ten times its size from the next level, so small files limit the space and time of one
-/// compaction. Doubling limits the number of files in a large store.
+/// The file size doubles with each level. A file is compacted with about ten times its size from
+/// the next level, so small files limit the space and time of one compaction. Doubling limits the
+/// number of files in a large store.
 const FILE_SIZE_MULTIPLIER: i32 = 2;
 /// A memtable is flushed at this many range tombstones: after each new one, the next read sorts all
 /// of them again.
@@ -52,9 +63,8 @@ const MEMTABLE_RANGE_DELETES_MAX: u32 = 512;
 /// Data of this age is compacted down to the last level, which drops the garbage that was too
 /// little, or too well hidden, for `Engine::reclaim`. It may rewrite the whole store.
 const FILE_AGE_MAX_SECONDS: u64 = 7 * 24 * 3600;
-
-/// The largest fraction by which a node randomly shrinks its write buffer.
-const BUFFER_JITTER: f64 = 0.25;
+/// The largest default size of a write buffer.
+const WRITE_BUFFER_BYTES_MAX: u64 = 64 << 20;
 
 /// Thresholds for a backlog that grows while writes arrive faster than the store absorbs them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +90,8 @@ pub struct EngineConfig {
     pub block_cache_bytes: usize,
     /// The cache of hot rows.
     pub row_cache_bytes: usize,
-    /// One write buffer. Small ones insert faster: the skiplist stays in the CPU's cache.
+    /// The largest size of one write buffer. A store that is small, or short of disk space, uses
+    /// at most 8 MiB.
     pub write_buffer_bytes: usize,
     /// The rate limit for flushes and compactions. While they keep up, RocksDB lowers it to as
     /// little as a twentieth.
@@ -91,42 +102,41 @@ pub struct EngineConfig {
 
 impl EngineConfig {
     /// Fractions of a node's memory budget: 45 % blocks, 15 % rows, and eight write buffers of
-    /// 1/64, 2 to 8 MiB each.
+    /// 1/64, 2 to 64 MiB each.
     pub fn for_memory(bytes: u64) -> EngineConfig {
         let percent = |part: u64| usize::try_from(bytes / 100 * part).unwrap_or(usize::MAX);
         EngineConfig {
             block_cache_bytes: percent(45),
             row_cache_bytes: percent(15),
-            write_buffer_bytes: (bytes / 64).clamp(2 << 20, 8 << 20) as usize,
+            write_buffer_bytes: (bytes / 64).clamp(2 << 20, WRITE_BUFFER_BYTES_MAX) as usize,
             background_bytes_per_second: BACKGROUND_BYTES_PER_SECOND,
             open_files_max: 4096,
         }
     }
 
-    /// Shrinks the write buffer by a random amount. Replicas write the same rows, so with equal
-    /// buffers they would all compact at once, and every quorum would be slowed.
-    pub(crate) fn with_jitter(mut self) -> EngineConfig {
-        let part = 1.0 - BUFFER_JITTER * rand::random::<f64>();
-        self.write_buffer_bytes = (self.write_buffer_bytes as f64 * part) as usize;
-        self
+    /// The size of a write buffer while the store is small, or short of disk space.
+    pub fn small_write_buffer_bytes(&self) -> usize {
+        self.write_buffer_bytes.min(SMALL_BYTES_MAX)
     }
 
-    /// The temporary space for a large level 0 compaction, unless disk space is low: level 0, the
-    /// memtables flushed during a stall, and the base level at its target size. While compactions
+    /// The temporary space for a large level 0 compaction of small write buffers. While compactions
     /// lag the base level is larger, and `disk_reserve` must absorb the difference.
     pub fn compaction_bytes(&self) -> u64 {
-        let buffers = LEVEL0.stall + WRITE_BUFFERS.stall + LEVEL0_TRIGGER;
-        u64::from(buffers.unsigned_abs()) * self.write_buffer_bytes as u64
+        COMPACTION_SPACE_BUFFERS * self.small_write_buffer_bytes() as u64
     }
 
     /// Options of the whole store.
-    pub(crate) fn store_options(&self) -> Options {
-        let mut options = Options::default();
+    pub(crate) fn store_options(&self, threads: Threads) -> Options {
+        let mut options = options_from(&[
+            ("max_background_compactions", threads.compactions.to_string()),
+            ("max_background_flushes", threads.flushes().to_string()),
+            ("max_subcompactions", threads.writers().to_string()),
+            ("strict_bytes_per_sync", true.to_string()),
+        ]);
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_atomic_flush(true);
-        options.set_max_background_jobs(2);
-        options.set_allow_concurrent_memtable_write(false);
+        options.set_allow_concurrent_memtable_write(threads.writers() > 1);
         options.set_max_open_files(i32::try_from(self.open_files_max).unwrap_or(i32::MAX));
         options.set_bytes_per_sync(WRITEBACK_BYTES);
         options.set_writable_file_max_buffer_size(FILE_BUFFER_BYTES);
@@ -152,26 +162,45 @@ impl EngineConfig {
         table.set_cache_index_and_filter_blocks(true);
         table.set_pin_top_level_index_and_filter(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-        // The crate has no setter for this option.
-        let range_deletes = format!("memtable_max_range_deletions={MEMTABLE_RANGE_DELETES_MAX}");
-        let options = Options::default().get_options_from_string(range_deletes);
-        let mut options = options.expect("RocksDB knows the option");
+        let mut named = sizes(self.write_buffer_bytes, self.write_buffer_bytes).to_vec();
+        named.push(("memtable_max_range_deletions", MEMTABLE_RANGE_DELETES_MAX.to_string()));
+        let mut options = options_from(&named);
         options.set_ttl(FILE_AGE_MAX_SECONDS);
         options.set_block_based_table_factory(&table);
         options.set_compaction_filter_factory(filters.clone());
         options.set_compression_type(DBCompressionType::Lz4);
-        options.set_write_buffer_size(self.write_buffer_bytes);
+        options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
+        options.set_memtable_whole_key_filtering(true);
         options.set_max_write_buffer_number(WRITE_BUFFERS.stall);
         options.set_level_zero_file_num_compaction_trigger(LEVEL0_TRIGGER);
         options.set_level_zero_slowdown_writes_trigger(LEVEL0.stall);
         options.set_level_zero_stop_writes_trigger(LEVEL0.stall);
-        options.set_target_file_size_base(self.write_buffer_bytes as u64);
+        // The throttle follows the compaction debt, so RocksDB need not stall for it.
+        options.set_soft_pending_compaction_bytes_limit(0);
+        options.set_hard_pending_compaction_bytes_limit(0);
         options.set_target_file_size_multiplier(FILE_SIZE_MULTIPLIER);
-        let level_bytes = LEVEL0_TRIGGER.unsigned_abs() as u64 * self.write_buffer_bytes as u64;
-        options.set_max_bytes_for_level_base(level_bytes);
         options.set_level_compaction_dynamic_level_bytes(true);
         options
     }
+}
+
+/// Default options with these changed, by RocksDB's names. The crate lacks setters for some.
+fn options_from(named: &[(&str, String)]) -> Options {
+    let text: Vec<_> = named.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    Options::default().get_options_from_string(text.join(";")).expect("RocksDB knows the options")
+}
+
+/// RocksDB's options that follow the size of a write buffer. Files of the base level are a quarter
+/// of a large buffer, which keeps compactions small enough for a disk that fills up later.
+pub(crate) fn sizes(buffer: usize, small_buffer: usize) -> [(&'static str, String); 4] {
+    let (buffer, small_buffer) = (buffer as u64, small_buffer as u64);
+    [
+        ("write_buffer_size", buffer),
+        ("max_bytes_for_level_base", u64::from(LEVEL0_TRIGGER.unsigned_abs()) * buffer),
+        ("target_file_size_base", small_buffer.max(buffer / 4)),
+        ("max_compaction_bytes", COMPACTION_BUFFERS * buffer),
+    ]
+    .map(|(name, bytes)| (name, bytes.to_string()))
 }
 
 fn level0(scarce: bool) -> BacklogLimits {
@@ -181,6 +210,12 @@ fn level0(scarce: bool) -> BacklogLimits {
 /// The write pressure, from 0 to 1, for these numbers of level 0 files and unflushed memtables.
 pub(crate) fn pressure(level0_files: u64, unflushed: u64, scarce: bool) -> f64 {
     level0(scarce).pressure(level0_files).max(WRITE_BUFFERS.pressure(unflushed))
+}
+
+/// The write pressure from the compaction debt: the bytes that compactions have yet to rewrite.
+pub(crate) fn debt_pressure(debt: u64, stored: u64, buffer: usize) -> f64 {
+    let soft = stored.max(DEBT_BUFFERS_MIN * buffer as u64).min(DEBT_BYTES_MAX);
+    ((debt as f64 / soft as f64 - 1.0) / (DEBT_HARD_FACTOR - 1.0)).clamp(0.0, 1.0)
 }
 
 /// The length of a compaction's pauses, in work intervals. `backlog` is in write buffers. There are
@@ -201,13 +236,15 @@ pub(crate) fn level0_stall(scarce: bool) -> [(&'static str, String); 2] {
         .map(|name| (name, level0(scarce).stall.to_string()))
 }
 
-/// Starts RocksDB's compaction threads at low priority. Threads inherit their creator's nice value,
-/// and RocksDB creates them when their number is set above one. This takes effect once per process.
-/// If it fails, compactions run at normal priority.
-pub(crate) fn start_compaction_threads() {
-    let set_threads = |mut env: Env| env.set_low_priority_background_threads(COMPACTION_THREADS);
-    let start = move || set_nice(COMPACTION_NICE) && Env::new().map(set_threads).is_ok();
-    if !std::thread::spawn(start).join().unwrap_or(false) {
-        tracing::debug!("compactions run at normal priority: cannot start low-priority threads");
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tolerated_debt_follows_the_store_within_limits() {
+        let pressure = |debt: u64, stored: u64| debt_pressure(debt << 30, stored << 30, 8 << 20);
+        assert_eq!([2, 5, 8].map(|debt| pressure(debt, 0)), [0.0, 0.5, 1.0]);
+        assert_eq!([10, 25, 99].map(|debt| pressure(debt, 10)), [0.0, 0.5, 1.0]);
+        assert_eq!([64, 160, 256].map(|debt| pressure(debt, 2000)), [0.0, 0.5, 1.0]);
     }
 }

@@ -135,6 +135,12 @@ struct Tablet {
     version: AtomicU64,
 }
 
+impl Tablet {
+    fn holds(&self, bytes: usize) -> bool {
+        self.layers.read().newest_first().any(|layer| layer.size() >= bytes)
+    }
+}
+
 /// A reading of a tablet's sequence lock, which validates optimistic reads.
 pub(crate) struct Version(Arc<Tablet>, u64);
 
@@ -207,10 +213,13 @@ impl WriteBehind {
 
     /// The tablets that have a layer of at least `bytes`.
     pub(crate) fn holding(&self, bytes: usize) -> Vec<TabletId> {
-        let holds = |tablet: &Tablet| {
-            tablet.layers.read().newest_first().any(|layer| layer.size() >= bytes)
-        };
-        self.tablets.read().iter().filter(|(_, tablet)| holds(tablet)).map(|(id, _)| *id).collect()
+        let tablets = self.tablets.read();
+        tablets.iter().filter(|(_, tablet)| tablet.holds(bytes)).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether a tablet has a layer of at least `bytes`, and no thread is draining it.
+    pub(crate) fn is_due(&self, id: TabletId, bytes: usize) -> bool {
+        self.tablet(id).is_some_and(|tablet| !tablet.writer.is_locked() && tablet.holds(bytes))
     }
 
     /// Drains a tablet's buffer through `write`, if it has rows of these kinds. A layer whose write

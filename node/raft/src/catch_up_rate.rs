@@ -7,7 +7,11 @@
 //! messages measures the scheduling delay of the Raft thread. A late wake-up halves the share and
 //! any other raises it by a twentieth, so it settles where one wake-up in fifteen is late.
 //! Snapshots use the same share.
+//!
+//! Syncers have a separate, higher limit. They write nothing to disk, and ask for no more than
+//! their links deliver, so the limit only has to protect the Raft thread.
 
+use flotilla_topology::ids::Role;
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
@@ -21,6 +25,9 @@ const FIRST_SHARE: f64 = 1.0 / 8.0;
 const RESET_AFTER: Duration = Duration::from_secs(10);
 /// The least share, however busy the node is.
 const LEAST_SHARE: f64 = 1.0 / 32.0;
+/// Syncers may get this many times the configured rate. Their share never falls below
+/// [`FIRST_SHARE`], so a busy node still sends them twice that rate.
+const SYNCER_FACTOR: u64 = 16;
 /// A wake-up later than this shows a busy node: it exceeds the timer's resolution.
 const LATE: Duration = Duration::from_millis(3);
 const SLOWER: f64 = 0.5;
@@ -34,7 +41,10 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(50);
 pub struct Pace {
     /// Bytes per second; 0 is no limit.
     most: u64,
+    least_share: f64,
     state: Mutex<State>,
+    /// The limit for syncers; `None` in that limit itself.
+    syncers: Option<Box<Pace>>,
 }
 
 #[derive(Debug)]
@@ -49,8 +59,17 @@ struct State {
 impl Pace {
     /// A limit of `most` bytes per second; 0 is no limit.
     pub fn new(most: u64) -> Pace {
-        let state = State { share: FIRST_SHARE, changed: None, paid: None };
-        Pace { most, state: Mutex::new(state) }
+        let limit = |most, least_share, syncers| {
+            let state = Mutex::new(State { share: FIRST_SHARE, changed: None, paid: None });
+            Pace { most, least_share, state, syncers }
+        };
+        let syncers = limit(most.saturating_mul(SYNCER_FACTOR), FIRST_SHARE, None);
+        limit(most, LEAST_SHARE, Some(Box::new(syncers)))
+    }
+
+    /// The limit for members of this role.
+    pub(crate) fn of(&self, role: Role) -> &Pace {
+        self.syncers.as_deref().filter(|_| role == Role::Syncer).unwrap_or(self)
     }
 
     /// The fraction of a configured rate that the node can afford now: above 0, at most 1.
@@ -77,9 +96,11 @@ impl Pace {
         }
         let late = now.saturating_duration_since(due) > LATE;
         let share = share * if late { SLOWER } else { FASTER };
-        state.share = share.clamp(LEAST_SHARE, 1.0);
+        state.share = share.clamp(self.least_share, 1.0);
         state.changed = Some(now);
-        metrics::gauge!("flotilla_raft_catch_up_share").set(state.share);
+        if self.syncers.is_some() {
+            metrics::gauge!("flotilla_raft_catch_up_share").set(state.share);
+        }
     }
 
     /// Credits new entries, which are never delayed and let catch-up traffic go sooner.
@@ -169,6 +190,21 @@ mod tests {
         assert_eq!(pace.old(8000, soon), soon + SECOND - BURST);
         let later = now + RESET_AFTER + SECOND;
         assert_eq!(pace.share(later), FIRST_SHARE, "the share resets when idle");
+    }
+
+    #[test]
+    fn syncers_have_their_own_limit_which_stays_high_on_a_busy_node() {
+        let pace = pace();
+        let (replicas, syncers) = (pace.of(Role::Node), pace.of(Role::Syncer));
+        let mut now = Instant::now() + SECOND;
+        for _ in 0..10 {
+            now += CHANGE_PAUSE;
+            replicas.woke(now - 2 * LATE, now);
+            syncers.woke(now - 2 * LATE, now);
+        }
+        assert_eq!(syncers.old(16_000, now), now + SECOND - BURST);
+        assert_eq!(replicas.old(250, now), now + SECOND - BURST);
+        assert!(Pace::new(0).of(Role::Syncer).old(usize::MAX, now) <= now);
     }
 
     #[test]

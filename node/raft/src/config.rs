@@ -121,8 +121,8 @@ pub(crate) fn openraft_config(
         // We take snapshots and purge by our own rules, which retain the log for lagging members.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // Covers the whole transfer. Our own stall detection ends a transfer that is stuck.
-        install_snapshot_timeout: 3_600_000,
+        // `install_snapshot_timeout` is only a hint to our network layer, which ignores it: a
+        // transfer may take any time while it progresses.
         enable_elect: may_elect,
         enable_pre_vote: Some(true),
         // Otherwise a restarted leader resumes its old term without a new blank entry, and would

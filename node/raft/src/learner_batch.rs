@@ -6,10 +6,8 @@
 //! append with their commit index. Other entries, such as those merged from peers, wait up to
 //! [`UNANNOUNCED_WAIT`].
 //!
-//! An announcement on an idle group is sent at once. A busy group sends once per *interval*, at
-//! multiples of it on the wall clock. All groups of a cluster thus send at the same moments, and
-//! share packets and the receivers' log syncs. The interval follows the time that a commit takes,
-//! so it is short while the nodes have time to spare.
+//! An announced entry is sent as soon as the previous append is acknowledged. Appends thus stay
+//! small while the processes have time to spare, and grow by themselves under load.
 //!
 //! Delaying and concatenating appends is safe: the result is an append that the leader could have
 //! sent, and no commit waits for a learner.
@@ -28,31 +26,22 @@ const UNANNOUNCED_WAIT: Duration = Duration::from_millis(50);
 const BYTES_MAX: usize = 256 << 10;
 /// Nor does an append with this many entries.
 const ENTRIES_MAX: usize = 1024;
-/// The interval is at least this many commit times, rounded up to a power of two milliseconds, so
-/// that the moments of a longer interval are also those of a shorter one.
-const INTERVAL_COMMITS: u64 = 3;
-/// The shortest and the longest interval.
-const INTERVAL_MS: (u64, u64) = (2, 16);
-/// A new commit time has this fraction of the weight in the mean.
-const MEAN_WEIGHT: u64 = 8;
+/// An announced entry waits for an acknowledgement until this long after the previous append. The
+/// syncer may be in another datacenter.
+const ACK_WAIT_MAX: Duration = Duration::from_millis(16);
 
 type Request = AppendEntriesRequest<C>;
 
-/// The last committed entry of a leader that peers wait for, and the mean commit time.
+/// The last committed entry of a leader that peers wait for.
 #[derive(Default)]
 pub(crate) struct Announced {
     index: AtomicU64,
     raised: Notify,
-    commit_us: AtomicU64,
 }
 
 impl Announced {
-    /// The entry at `index` is committed, `took` after it was proposed. Only one task calls this.
-    pub(crate) fn raise(&self, index: u64, took: Duration) {
-        // One stalled sync must not lengthen the interval for long.
-        let took_us = took.min(Duration::from_millis(INTERVAL_MS.1)).as_micros() as u64;
-        let mean = self.commit_us.load(Ordering::Relaxed);
-        self.commit_us.store((mean * (MEAN_WEIGHT - 1) + took_us) / MEAN_WEIGHT, Ordering::Relaxed);
+    /// The entry at `index` is committed.
+    pub(crate) fn raise(&self, index: u64) {
         self.index.fetch_max(index, Ordering::AcqRel);
         self.raised.notify_waiters();
     }
@@ -60,11 +49,6 @@ impl Announced {
     /// Completes at the next announcement.
     pub(crate) fn next(&self) -> Notified<'_> {
         self.raised.notified()
-    }
-
-    fn interval_ms(&self) -> u64 {
-        let least_ms = (self.commit_us.load(Ordering::Relaxed) * INTERVAL_COMMITS).div_ceil(1000);
-        least_ms.next_power_of_two().clamp(INTERVAL_MS.0, INTERVAL_MS.1)
     }
 }
 
@@ -74,10 +58,10 @@ pub(crate) struct LearnerBatch {
     held: Option<Held>,
     /// Up to which index the learner can apply, once the stream has carried an append.
     delivered: Option<u64>,
-    /// An announced index above `delivered`, and when it is to be sent.
-    urgent: Option<(u64, Instant)>,
-    /// When the last announced entry was sent.
-    urgent_sent: Option<Instant>,
+    /// The announced index, as of the last call of [`LearnerBatch::release`].
+    announced: u64,
+    /// When the last append was sent.
+    sent_at: Option<Instant>,
 }
 
 struct Held {
@@ -106,57 +90,49 @@ impl LearnerBatch {
             held.bytes += bytes;
             return [None, None];
         }
-        let before = self.flush();
+        let before = self.flush(now);
         // The answer to the first append shows whether the learner's log matches.
         let waits = fits_alone && self.delivered.is_some();
         self.held = Some(Held { request, bytes, since: now });
-        [before, if waits { None } else { self.flush() }]
+        [before, if waits { None } else { self.flush(now) }]
     }
 
-    /// The held append, if it is due. `wall` gives the time since 1970.
+    /// The held append, if it is due. `is_idle` means that all earlier ones are acknowledged.
     pub(crate) fn release(
         &mut self,
         announced: &Announced,
+        is_idle: bool,
         now: Instant,
-        wall: impl FnOnce() -> Duration,
     ) -> Option<Request> {
-        self.held.as_ref()?;
-        let index = announced.index.load(Ordering::Acquire);
-        if self.urgent.is_none() && Some(index) > self.delivered {
-            let interval = Duration::from_millis(announced.interval_ms());
-            let busy = self.urgent_sent.is_some_and(|sent| now < sent + 2 * interval);
-            let wait = busy.then(|| {
-                interval - Duration::from_micros((wall().as_micros() % interval.as_micros()) as u64)
-            });
-            self.urgent = Some((index, now + wait.unwrap_or_default()));
-        }
-        if self.due()? > now {
-            return None;
-        }
-        if self.urgent.is_some() {
-            self.urgent_sent = Some(now);
-        }
-        self.flush()
+        self.announced = announced.index.load(Ordering::Acquire);
+        let is_due = (is_idle && self.is_urgent()) || self.due()? <= now;
+        if is_due { self.flush(now) } else { None }
     }
 
-    /// When the held append is due, unless an announcement or another append changes that.
+    /// Whether the held append lets the learner advance towards an announced entry. An announcement
+    /// can overtake the append that carries its commit index.
+    fn is_urgent(&self) -> bool {
+        let reach = |held: &Held| applicable(&held.request).min(self.announced);
+        self.held.as_ref().map(reach) > self.delivered
+    }
+
+    /// When the held append is due at the latest.
     pub(crate) fn due(&self) -> Option<Instant> {
-        let held = self.held.as_ref()?;
-        // An announcement can overtake the append that carries its commit index.
-        let urgent = self.urgent.filter(|(index, _)| applicable(&held.request) >= *index);
-        Some(urgent.map_or(held.since + UNANNOUNCED_WAIT, |(_, due)| due))
+        let since = self.held.as_ref()?.since;
+        let urgent = self.sent_at.filter(|_| self.is_urgent());
+        Some(urgent.map_or(since + UNANNOUNCED_WAIT, |sent_at| sent_at + ACK_WAIT_MAX))
     }
 
     /// Whether an announcement could make the held append due earlier.
     pub(crate) fn awaits_announcement(&self) -> bool {
-        self.held.is_some() && self.urgent.is_none()
+        self.held.is_some() && !self.is_urgent()
     }
 
     /// The held append, whether it is due or not.
-    pub(crate) fn flush(&mut self) -> Option<Request> {
+    pub(crate) fn flush(&mut self, now: Instant) -> Option<Request> {
         let request = self.held.take()?.request;
         self.delivered = self.delivered.max(Some(applicable(&request)));
-        self.urgent = self.urgent.filter(|(index, _)| Some(*index) > self.delivered);
+        self.sent_at = Some(now);
         Some(request)
     }
 }
@@ -221,7 +197,16 @@ mod tests {
         }
 
         fn release(&mut self, ms: u32) -> Option<(Range<u64>, u64)> {
-            self.batch.release(&self.announced, self.start + MS * ms, || MS * ms).map(shape)
+            self.batch.release(&self.announced, true, self.start + MS * ms).map(shape)
+        }
+
+        fn release_unacknowledged(&mut self, ms: u32) -> Option<(Range<u64>, u64)> {
+            self.batch.release(&self.announced, false, self.start + MS * ms).map(shape)
+        }
+
+        fn commit(&mut self, ms: u32, index: u64) {
+            assert_eq!(self.push(ms, append(index..index + 1, index, 9)), []);
+            self.announced.raise(index);
         }
     }
 
@@ -229,7 +214,7 @@ mod tests {
     fn a_write_on_an_idle_group_leaves_once_with_its_commit_index() {
         let mut stream = Stream::open();
         assert_eq!(stream.push(1, append(2..3, 1, 9)), []);
-        stream.announced.raise(2, MS);
+        stream.announced.raise(2);
         assert_eq!(stream.release(1), None, "the commit index has not arrived yet");
         assert_eq!(stream.push(1, append(3..3, 2, 0)), []);
         assert_eq!(stream.release(1), Some((2..3, 2)));
@@ -237,24 +222,25 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_group_sends_at_multiples_of_an_interval_that_follows_its_commit_time() {
-        for (commit, interval) in [(MS / 4, 2), (MS * 2, 8), (MS * 900, 16)] {
-            let (mut stream, mut sent, mut next) = (Stream::open(), Vec::new(), 2);
-            (0..100).for_each(|_| stream.announced.raise(1, commit));
-            for ms in 1..=64 {
-                let index = u64::from(ms) + 1;
-                assert_eq!(stream.push(ms, append(index..index + 1, index, 9)), []);
-                stream.announced.raise(index, commit);
-                if let Some((entries, committed)) = stream.release(ms) {
-                    assert_eq!((entries, committed), (next..index + 1, index));
-                    next = index + 1;
-                    sent.push(ms);
-                }
-            }
-            assert_eq!(sent[0], 1);
-            assert!(sent[1..].iter().all(|ms| ms % interval == 0), "{sent:?}");
-            assert!(sent.len() as u32 >= 64 / interval, "{sent:?}");
+    fn commits_share_an_append_until_the_previous_one_is_acknowledged() {
+        let mut stream = Stream::open();
+        stream.commit(1, 2);
+        assert_eq!(stream.release(1), Some((2..3, 2)));
+        for index in [3, 4] {
+            stream.commit(1, index);
+            assert_eq!(stream.release_unacknowledged(1), None);
         }
+        assert!(!stream.batch.awaits_announcement());
+        assert_eq!(stream.release(1), Some((3..5, 4)), "no time has to pass");
+    }
+
+    #[test]
+    fn a_distant_syncer_is_not_waited_for() {
+        let mut stream = Stream::open();
+        stream.commit(5, 2);
+        assert_eq!(stream.release_unacknowledged(15), None);
+        assert_eq!(stream.batch.due(), Some(stream.start + ACK_WAIT_MAX));
+        assert_eq!(stream.release_unacknowledged(16), Some((2..3, 2)));
     }
 
     #[test]
@@ -275,6 +261,6 @@ mod tests {
         let end = 5 + ENTRIES_MAX as u64;
         assert_eq!(stream.push(0, append(5..end, 4, 0)), [(5..end, 4)]);
         assert_eq!(stream.push(0, append(end..end, 9, 0)), []);
-        assert_eq!(stream.batch.flush().map(shape), Some((end..end, 9)));
+        assert_eq!(stream.batch.flush(stream.start).map(shape), Some((end..end, 9)));
     }
 }

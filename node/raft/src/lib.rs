@@ -55,7 +55,7 @@ pub use machine::{
     CHUNK_BYTES_MAX, SnapshotCut, SnapshotReceiver, SnapshotSink, SnapshotSource, StateMachine,
 };
 pub use peer::{Network, Peer};
-pub use purge::Lags;
+pub use purge::{Lags, SnapshotProgress};
 pub use registry::RaftGroups;
 pub use types::{
     Applied, Body, ChangeError, Committed, Completion, Member, Membership, NotLeader, Outcome,

@@ -71,6 +71,11 @@ pub struct SnapshotCut {
 pub trait SnapshotSource: Send {
     /// The next chunk, of 1 to [`CHUNK_BYTES_MAX`] bytes; `None` at the end.
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>>;
+
+    /// An estimate of the bytes of all chunks, for progress reports. Must not block.
+    fn estimated_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Opens snapshot sinks while the state machine keeps applying.

@@ -17,6 +17,10 @@
 //! that. It is not a read lease: a parked leader serves no read until a majority has acknowledged a
 //! real heartbeat. Safety therefore does not depend on this module: a parked replica merely neither
 //! requests nor grants votes.
+//!
+//! Syncers get the coalesced heartbeats too. They can refuse to park, but are no part of a
+//! majority. A leader that wakes only for background entries parks again as soon as all members
+//! have them, because no client is expected to follow.
 
 use crate::types::Settings;
 use flotilla_topology::ids::ReplicaId;
@@ -24,6 +28,10 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
+
+/// How long a leader that woke only for background entries stays awake after the last one. Members
+/// learn of a commit up to 50 ms late, and would refuse to park before that.
+const BACKGROUND_IDLE: Duration = Duration::from_millis(100);
 
 /// The position at which a group parks: the end of the leader's log, committed and applied. A
 /// majority of the voters has it, including every reachable one.
@@ -93,6 +101,9 @@ pub(crate) struct Parking {
     /// Whether there was a read or a proposal since the last round.
     used: AtomicBool,
     state: Mutex<State>,
+    /// The position at which the leader woke, if it has had only background entries since. Locked
+    /// after `state`.
+    background_after: Mutex<Option<ParkPosition>>,
     /// Starts or stops OpenRaft's ticks. Called under the lock, so in the order of the changes.
     tick: Box<dyn Fn(bool) + Send + Sync>,
 }
@@ -102,7 +113,7 @@ impl Parking {
     pub(crate) fn new(tick: impl Fn(bool) + Send + Sync + 'static) -> Parking {
         let state = Mutex::new(State::Awake { position: None, not_before: None });
         let (mode, used) = (AtomicU8::new(AWAKE), AtomicBool::new(false));
-        Parking { mode, used, state, tick: Box::new(tick) }
+        Parking { mode, used, state, background_after: Mutex::default(), tick: Box::new(tick) }
     }
 
     /// Records a read or a proposal. Returns true if the caller must first wait for a majority to
@@ -111,7 +122,12 @@ impl Parking {
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
-        self.mode.load(Ordering::Acquire) != AWAKE
+        !self.is_awake()
+    }
+
+    /// Whether the replica is neither parked nor waking.
+    pub(crate) fn is_awake(&self) -> bool {
+        self.mode.load(Ordering::Acquire) == AWAKE
     }
 
     /// Whether the replica is parked, in either role.
@@ -130,16 +146,24 @@ impl Parking {
 
     /// Wakes a parked leader. Returns true if it was one; it must then send a heartbeat.
     pub(crate) fn wake_leader(&self) -> bool {
+        self.wake(false)
+    }
+
+    /// As [`Parking::wake_leader`], for an entry that no client has asked for.
+    pub(crate) fn wake_for_background(&self) -> bool {
+        self.wake(true)
+    }
+
+    fn wake(&self, for_background: bool) -> bool {
         if !self.is_parked() {
             return false;
         }
         let mut state = self.state.lock();
-        let leads = matches!(*state, State::Leads { .. });
-        if leads {
-            (self.tick)(true);
-            self.set(&mut state, State::Waking { not_before: None });
-        }
-        leads
+        let State::Leads { position, .. } = *state else { return false };
+        *self.background_after.lock() = for_background.then_some(position);
+        (self.tick)(true);
+        self.set(&mut state, State::Waking { not_before: None });
+        true
     }
 
     /// Wakes the replica for any message but a coalesced heartbeat or a vote request. A follower's
@@ -179,6 +203,8 @@ impl Parking {
     ) -> bool {
         let used = self.used.swap(false, Ordering::Relaxed);
         let mut state = self.state.lock();
+        let mut background_after = self.background_after.lock();
+        background_after.take_if(|_| used);
         match &mut *state {
             State::Awake { position: before, not_before } => {
                 let Some(position) = position.filter(|_| !used) else {
@@ -191,9 +217,14 @@ impl Parking {
                 });
                 let may = not_before.is_none_or(|at| now >= at);
                 let parks = settings.park_after_ms > 0 && may;
-                if !parks || now < since + Duration::from_millis(settings.park_after_ms) {
+                let mut idle = Duration::from_millis(settings.park_after_ms);
+                if background_after.is_some_and(|at| at.term == position.term && at != position) {
+                    idle = idle.min(BACKGROUND_IDLE);
+                }
+                if !parks || now < since + idle {
                     return false;
                 }
+                *background_after = None;
                 (self.tick)(false);
                 let heard = voters.map(|voter| (voter, now)).collect();
                 self.set(&mut state, State::Leads { position, heard });
@@ -228,11 +259,11 @@ impl Parking {
         }
     }
 
-    /// Handles a voter's response to a coalesced heartbeat. Returns true if that wakes the leader,
+    /// Handles a member's response to a coalesced heartbeat. Returns true if that wakes the leader,
     /// which must then send a heartbeat.
     pub(crate) fn answered(
         &self,
-        voter: ReplicaId,
+        member: ReplicaId,
         (listed, agreed): (ParkPosition, bool),
         settings: &Settings,
         now: Instant,
@@ -243,7 +274,8 @@ impl Parking {
             return false;
         }
         if agreed {
-            heard.insert(voter, now);
+            // Only voters have an entry.
+            heard.entry(member).and_modify(|at| *at = now);
             return false;
         }
         (self.tick)(true);
@@ -280,7 +312,7 @@ impl Parking {
     /// silent for too long. `late` is how long this process was stalled, which does not count as
     /// silence.
     pub(crate) fn follow(&self, late: Duration, settings: &Settings, now: Instant) -> bool {
-        if self.mode.load(Ordering::Acquire) == AWAKE {
+        if self.is_awake() {
             return false;
         }
         let mut state = self.state.lock();

@@ -23,37 +23,64 @@ pub(crate) struct Transfers(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// For each member, the index of the snapshot that it is being sent, or was sent last.
-    snapshots: Mutex<BTreeMap<ReplicaId, u64>>,
+    /// For each member, the snapshot that it is being sent, or was sent last.
+    snapshots: Mutex<BTreeMap<ReplicaId, SnapshotProgress>>,
     /// The index and time of the last purge request.
     asked: Mutex<Option<(u64, Instant)>>,
     /// See [`Transfers::forced_purge_index`].
     forced_purge_index: AtomicU64,
 }
 
+/// How far a snapshot that a leader sends has got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SnapshotProgress {
+    /// The index of the snapshot. Its receiver needs the entries after it.
+    pub index: u64,
+    /// When the transfer started.
+    pub started: Instant,
+    /// When the receiver last accepted something; `None` if it has not answered yet.
+    pub advanced: Option<Instant>,
+    /// The bytes that the receiver has acknowledged.
+    pub done_bytes: u64,
+    /// An estimate of all its bytes.
+    pub total_bytes: Option<u64>,
+}
+
 /// A snapshot transfer in flight. Dropping it unfinished releases the log that its receiver needed.
 pub(crate) struct Transfer {
     of: Transfers,
     to: ReplicaId,
+    /// Distinguishes it from a later transfer to the same member.
+    started: Instant,
     arrived: bool,
 }
 
 impl Transfers {
     /// Records that a snapshot at `index` is being sent to `to`.
     pub(crate) fn begin(&self, to: ReplicaId, index: u64) -> Transfer {
-        self.0.snapshots.lock().insert(to, index);
-        Transfer { of: self.clone(), to, arrived: false }
+        let started = Instant::now();
+        let progress =
+            SnapshotProgress { index, started, advanced: None, done_bytes: 0, total_bytes: None };
+        self.0.snapshots.lock().insert(to, progress);
+        Transfer { of: self.clone(), to, started, arrived: false }
     }
 
-    /// The part of the log that other members need. A delivered snapshot counts until the member's
-    /// match index shows it, which takes a moment.
-    pub(crate) fn lags(&self, status: &RaftStatus) -> Lags {
+    /// The snapshots that members are being sent. A delivered one counts until the member's match
+    /// index shows it, which takes a moment.
+    pub(crate) fn snapshots(&self, status: &RaftStatus) -> BTreeMap<ReplicaId, SnapshotProgress> {
         let mut sent = self.0.snapshots.lock();
-        sent.retain(|to, index| status.replication.get(to).is_some_and(|has| has.index < *index));
+        sent.retain(|to, it| status.replication.get(to).is_some_and(|has| has.index < it.index));
+        sent.clone()
+    }
+
+    /// The part of the log that other members need.
+    pub(crate) fn lags(&self, status: &RaftStatus) -> Lags {
+        let sent = self.snapshots(status);
         let served = |member: &ReplicaId| sent.contains_key(member);
         let others = status.replication.iter().filter(|(member, _)| !served(member));
         let log = others.map(|(_, has)| has.index).filter(|has| *has >= status.purged.index).min();
-        Lags { log, snapshot: sent.values().copied().min() }
+        Lags { log, snapshot: sent.values().map(|it| it.index).min() }
     }
 
     /// Entries up to this index are no longer sent, because their purge has timed out.
@@ -78,6 +105,15 @@ impl Transfers {
 }
 
 impl Transfer {
+    /// Records that the receiver has accepted the transfer, and `bytes` more of it.
+    pub(crate) fn advance(&self, bytes: usize, total_bytes: Option<u64>) {
+        let mut sent = self.of.0.snapshots.lock();
+        if let Some(progress) = sent.get_mut(&self.to).filter(|it| it.started == self.started) {
+            progress.done_bytes += bytes as u64;
+            (progress.advanced, progress.total_bytes) = (Some(Instant::now()), total_bytes);
+        }
+    }
+
     /// Records that the receiver has the whole snapshot, and needs the log after it.
     pub(crate) fn arrived(mut self) {
         self.arrived = true;
@@ -86,8 +122,9 @@ impl Transfer {
 
 impl Drop for Transfer {
     fn drop(&mut self) {
-        if !self.arrived {
-            self.of.0.snapshots.lock().remove(&self.to);
+        let mut sent = self.of.0.snapshots.lock();
+        if !self.arrived && sent.get(&self.to).is_some_and(|it| it.started == self.started) {
+            sent.remove(&self.to);
         }
     }
 }

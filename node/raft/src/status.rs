@@ -6,7 +6,7 @@ use crate::convert;
 use crate::leader_lease::{LeaseAcks, Moment};
 use crate::parking::ParkPosition;
 use crate::types::{Membership, RaftRole, RaftStatus};
-use flotilla_topology::ids::{LogId, ReplicaId};
+use flotilla_topology::ids::{LogId, ReplicaId, Role};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
@@ -106,9 +106,9 @@ impl Reader {
         role(&self.metrics.borrow_watched())
     }
 
-    /// A leader's position and membership, if its group may be parked: nothing is in flight, all
-    /// members vote, and a majority has the whole log. A reachable voter that lags refuses to park.
-    /// Learners are not asked, so a group with one is never parked.
+    /// A leader's position and membership, if its group may be parked: nothing is in flight,
+    /// and a majority and every syncer have the whole log. A reachable voter that lags refuses to
+    /// park. A learner on a node is about to become a voter, so it keeps the group awake.
     pub(crate) fn park_position(&self, me: ReplicaId) -> Option<(ParkPosition, Arc<Membership>)> {
         let metrics = self.metrics.borrow_watched();
         let term = metrics.current_term;
@@ -122,7 +122,7 @@ impl Reader {
         }
         let members = self.members.lock().of(&metrics.membership_config);
         let [voters] = &members.configs[..] else { return None };
-        if !voters.contains(&me) || voters.len() != members.members.len() {
+        if !voters.contains(&me) {
             return None;
         }
         let at = |voter: &ReplicaId| metrics.replication.as_ref()?.get(&voter.0);
@@ -131,13 +131,14 @@ impl Reader {
             **voter == me || at == Some(index)
         };
         let most = voters.iter().filter(has_all).count() * 2 > voters.len();
-        most.then(|| (ParkPosition { term, index }, members.clone()))
+        let served = members.learners().all(|(id, it)| it.role == Role::Syncer && has_all(&&id));
+        (most && served).then(|| (ParkPosition { term, index }, members.clone()))
     }
 
     /// Whether this replica follows `leader` and has its whole log, committed.
     pub(crate) fn agrees(&self, leader: ReplicaId, position: ParkPosition) -> bool {
         let metrics = self.metrics.borrow_watched();
-        role(&metrics) == RaftRole::Follower
+        matches!(role(&metrics), RaftRole::Follower | RaftRole::Learner)
             && metrics.current_term == position.term
             && metrics.current_leader == Some(leader.0)
             && known_log(&metrics) == (position.index, position.index)

@@ -37,7 +37,8 @@ impl Config {
     /// Reads and validates a file with all keys that `flotilla node` takes.
     pub fn load_with_options(path: &Path) -> Result<(Config, Options), ConfigError> {
         let source = Source::read(path)?;
-        let options = source.parse()?;
+        let options: Options = source.parse()?;
+        options.validate()?;
         Ok((Config::from_source(source, &Options::KEYS)?, options))
     }
 
@@ -146,6 +147,8 @@ mod tests {
         assert!(options("cluster_port_keys = 'some'").unwrap_err().contains("`shard` or `all`"));
         assert!(options("cluster_port_key = 'all'").unwrap_err().contains("`cluster_port_keys`"));
         assert!(load(&format!("{TYPED}cluster_port_keys = 'all'")).is_err());
+        assert_eq!(options("raft_threads = '3'\ncompaction_threads = 256"), Ok(None));
+        assert_eq!(options("raft_threads = 0").unwrap_err(), "raft_threads (0) must be 1 to 256");
     }
 
     #[test]

@@ -356,13 +356,14 @@ impl Config {
             "limits.clients_memory_max must be at least 33554432 (32 MiB): a single request can \
              be that large",
         );
-        let buffer = self.storage.engine(self.memory_bytes()).write_buffer_bytes as u64;
+        let buffer = self.storage.engine(self.memory_bytes()).small_write_buffer_bytes() as u64;
         let reserve_min = RESERVE_BUFFERS.saturating_mul(buffer);
         check(
             l.disk_reserve >= reserve_min,
             &format!(
                 "limits.disk_reserve must be at least {reserve_min} ({RESERVE_BUFFERS} times \
-                 storage.write_buffer_bytes): flushes, compactions and the log need that space"
+                 storage.write_buffer_bytes, counted up to 8 MiB): flushes, compactions and \
+                 the log need that space"
             ),
         );
         check(l.connections_max > 0, "limits.connections_max must be above 0");
@@ -518,6 +519,11 @@ mod tests {
         let text = config.validate(true).unwrap_err().to_string();
         assert!(text.contains("disk_reserve must be at least 125829120"), "{text}");
         assert!(text.contains("write_buffer_bytes"), "{text}");
+        config.limits = Limits::default();
+        for (memory, buffer) in [(1 << 40, None), (1 << 30, Some(256 << 20))] {
+            (config.memory, config.storage.write_buffer_bytes) = (Some(memory), buffer);
+            assert!(config.validate(true).is_ok(), "large buffers shrink as the disk fills");
+        }
     }
 
     #[test]

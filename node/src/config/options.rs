@@ -1,7 +1,9 @@
 //! The keys of a node's file that are newer than [`Config`]. Programs build that
 //! struct with literals, so it cannot get more fields.
 
-use super::Config;
+use super::{Config, ConfigError};
+use flotilla_base::threads::default_raft_threads;
+use flotilla_engine::background::default_compactions;
 use flotilla_net::hosts::is_loopback;
 use flotilla_topology::lenient;
 use serde::Deserialize;
@@ -18,10 +20,44 @@ pub struct Options {
     /// Whether only clients on loopback may log in as a user that has no password.
     #[serde(deserialize_with = "lenient::flag")]
     pub protected_mode: bool,
+    /// Threads that run Raft apart from those that serve clients. Default: see
+    /// [`Options::raft_threads`].
+    #[serde(deserialize_with = "lenient::number")]
+    pub raft_threads: Option<usize>,
+    /// Threads that compact RocksDB's files. Default: see [`Options::compaction_threads`].
+    #[serde(deserialize_with = "lenient::number")]
+    pub compaction_threads: Option<usize>,
 }
 
+/// The upper limit of `raft_threads` and `compaction_threads`.
+const THREADS_MAX: usize = 256;
+
 impl Options {
-    pub(super) const KEYS: [&str; 2] = ["cluster_port_keys", "protected_mode"];
+    pub(super) const KEYS: [&str; 4] =
+        ["cluster_port_keys", "protected_mode", "raft_threads", "compaction_threads"];
+
+    /// `raft_threads`, or a quarter of `threads`. 0 means that Raft shares the first of them, which
+    /// is the default for one or two.
+    pub fn raft_threads(&self, config: &Config) -> usize {
+        self.raft_threads.unwrap_or_else(|| default_raft_threads(config.command_threads()))
+    }
+
+    /// `compaction_threads`, or half of `threads`, from 2 to 16.
+    pub fn compaction_threads(&self, config: &Config) -> usize {
+        self.compaction_threads.unwrap_or_else(|| default_compactions(config.command_threads()))
+    }
+
+    /// Validates the settings.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let counts =
+            [("raft_threads", self.raft_threads), ("compaction_threads", self.compaction_threads)];
+        let problems = counts.into_iter().filter_map(|(key, count)| {
+            let count = count.filter(|count| !(1..=THREADS_MAX).contains(count))?;
+            Some(format!("{key} ({count}) must be 1 to {THREADS_MAX}"))
+        });
+        let problems: Vec<_> = problems.collect();
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
+    }
 
     /// The warning for a node whose user `default` has no password. `None` if other machines cannot
     /// reach its data anyway.

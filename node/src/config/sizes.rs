@@ -15,12 +15,12 @@ pub struct Storage {
     /// The row cache in front of RocksDB. Default: 15 % of `memory`.
     #[serde(deserialize_with = "lenient::size")]
     pub row_cache_bytes: Option<u64>,
-    /// Size of each of the eight write buffers (memtables). Level 0 is compacted at eight times
-    /// this size. Default: 1/64 of `memory`, from 2 to 8 MiB.
+    /// Largest size of each of the eight write buffers (memtables). Above 8 MiB it is used only by
+    /// a large store with ample disk space. Default: 1/64 of `memory`, from 2 to 64 MiB.
     #[serde(deserialize_with = "lenient::size")]
     pub write_buffer_bytes: Option<u64>,
     /// Write rate limit of flushes and compactions. It is auto-tuned down to as little as 1/20
-    /// while they have little work. Default: 640 MiB.
+    /// while they have little work. Default: 5 GiB.
     #[serde(deserialize_with = "lenient::rate")]
     pub background_bytes_per_second: Option<u64>,
     /// Size of one Raft log file. Default: 1/16 of `memory`, from 8 to 64 MiB.

@@ -8,6 +8,9 @@ use flotilla_topology::api::BacklogBudget;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+/// Entries retained before the applied index, so that a briefly absent replica catches up from the
+/// log without a snapshot, whichever replica is the leader by then.
+pub const KEPT_ENTRIES: u64 = 10_000;
 /// Above this many samples, every second one is dropped.
 const SAMPLES_MAX: usize = 512;
 /// The initial sampling interval. It doubles each time the samples are thinned out.
@@ -72,6 +75,24 @@ impl Backlog {
         let known = self.samples.iter().take_while(|sample| sample.index <= index).last();
         let from = known.or(self.samples.front()).map_or(bytes, |sample| sample.bytes);
         bytes.saturating_sub(from)
+    }
+}
+
+/// The log retained over all groups because a replica, peer or archive is known to need it.
+#[derive(Default)]
+pub struct Kept {
+    pub bytes: u64,
+    /// Some group retains more than [`KEPT_ENTRIES`] entries from before this process started,
+    /// which `bytes` does not count. A few such entries always remain, because recording an
+    /// acknowledgement itself appends an entry.
+    pub former: bool,
+}
+
+impl Kept {
+    /// Adds a group's entries after the index `from`.
+    pub fn add(&mut self, from: u64, applied_bytes: u64, backlog: &Backlog) {
+        self.bytes += backlog.bytes_behind(from, applied_bytes);
+        self.former |= from + KEPT_ENTRIES < backlog.began_at();
     }
 }
 

@@ -42,6 +42,12 @@ impl Disk {
         free_bytes(&self.dir).is_some_and(|free| self.is_scarce_with(free))
     }
 
+    /// The free bytes above the point at which space [is scarce](Disk::is_scarce); 0 if unknown.
+    pub fn spare_bytes(&self) -> u64 {
+        let needed = self.reserve.saturating_add(self.compaction);
+        free_bytes(&self.dir).map_or(0, |free| free.saturating_sub(needed))
+    }
+
     /// The size and free space of the file system.
     pub fn usage(&self) -> Option<flotilla_topology::api::DiskUsage> {
         let stat = rustix::fs::statvfs(&self.dir).ok()?;
@@ -62,7 +68,8 @@ impl Disk {
             metrics::gauge!("flotilla_disk_free_bytes").set(free as f64);
             metrics::gauge!("flotilla_disk_reserve_bytes").set(self.reserve as f64);
             router.set_disk_free(free, self.reserve);
-            if let Err(error) = engine.set_disk_scarce(self.is_scarce_with(free)) {
+            let fitted = engine.fit_write_buffers(free.saturating_sub(self.reserve));
+            if let Err(error) = engine.set_disk_scarce(self.is_scarce_with(free)).and(fitted) {
                 tracing::warn!(%error, "cannot adjust compactions to the free disk space");
             }
         }

@@ -19,6 +19,7 @@ use crate::process::embedding::Exit;
 use crate::process::integrity::Integrity;
 use crate::router::Places;
 use flotilla_base::backoff::Backoff;
+use flotilla_base::ticks::next_tick;
 use flotilla_engine::rocks::Engine;
 use flotilla_group::context::GroupContext;
 use flotilla_group::messages::exec::encode_barriers_request;
@@ -28,7 +29,9 @@ use flotilla_net::http::Health;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::LogStore;
 use flotilla_raft::{ChangeError, Member, Membership, RaftGroup, RaftGroups, Settings, Start};
-use flotilla_topology::api::{ClusterMap, GroupInfo, ReplicaInfo, ReplicaStatus};
+use flotilla_topology::api::{
+    ClusterMap, GroupInfo, ReplicaInfo, ReplicaStatus, Transfer, TransferKind,
+};
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Origin, ReplicaId, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -89,6 +92,22 @@ pub struct GroupKeeper {
     newer_map: recovery::NewerMap,
 }
 
+/// The progress of the snapshots that a group's leader is sending.
+fn snapshots(group: &Group) -> Vec<Transfer> {
+    if !group.leads() {
+        return Vec::new();
+    }
+    let status = group.raft.status();
+    let transfers = group.raft.snapshots(&status).into_iter().filter_map(|(to, progress)| {
+        let member = status.membership.members.get(&to).filter(|it| it.role == Role::Node)?;
+        progress.advanced?; // the receiver has not answered, as a wiped replica never does
+        let transfer =
+            Transfer::new(TransferKind::Snapshot, group.context.group, member.name.clone());
+        Some(transfer.at(progress.done_bytes, progress.total_bytes, progress.started.elapsed()))
+    });
+    transfers.collect()
+}
+
 impl GroupKeeper {
     /// A keeper that hosts no groups yet.
     pub fn new(
@@ -127,23 +146,30 @@ impl GroupKeeper {
 
     /// Reconciles the local groups with the map until `stop`.
     pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
-        let mut tick = tokio::time::interval(KEEP_INTERVAL);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut last = Weak::new();
+        // The positions in `last` of the groups with a replica on this node.
+        let mut local: Vec<usize> = Vec::new();
+        let mut pause = tokio::time::sleep(Duration::ZERO);
         for round in (0..PARKED_ROUNDS).cycle() {
             tokio::select! {
                 () = stop.cancelled() => return,
-                _ = tick.tick() => {}
+                () = pause => {}
             }
+            pause = next_tick(KEEP_INTERVAL);
             if self.stop_if_damaged().await {
                 return;
             }
             let Some(map) = self.places.map() else { continue };
             if round == 0 || last.as_ptr() != Arc::as_ptr(&map) {
                 last = Arc::downgrade(&map);
+                let is_local = |at: &usize| self.own_replica(&map.groups[*at]).is_some();
+                local = (0..map.groups.len()).filter(is_local).collect();
                 self.reconcile(&map).await;
             } else {
-                self.reconcile_but(&map, |group| group.raft.is_parked()).await;
+                let is_parked = |id| self.places.group(id).is_some_and(|it| it.raft.is_parked());
+                let local = local.iter().map(|at| &map.groups[*at]);
+                let awake = local.filter(|info| !is_parked(info.id)).collect();
+                self.reconcile_groups(&map, awake).await;
             }
         }
     }
@@ -152,22 +178,22 @@ impl GroupKeeper {
         self.map_epoch.store(map.epoch.0, Ordering::SeqCst);
         self.follow_incarnation(map).await;
         self.follow_level().await;
-        self.reconcile_but(map, |_| false).await;
+        self.reconcile_groups(map, map.groups.iter().collect()).await;
         self.drop_gone(map).await;
     }
 
-    /// Starts and stops replicas according to the map, and has leaders adjust membership and
-    /// leadership. Skips running groups for which `can_wait` is true.
-    async fn reconcile_but(&self, map: &ClusterMap, can_wait: fn(&Group) -> bool) {
+    /// The replica of a group that the map places on this node.
+    fn own_replica<'a>(&self, info: &'a GroupInfo) -> Option<&'a ReplicaInfo> {
+        info.replicas.iter().chain(&info.former).find(|replica| replica.node == self.places.node)
+    }
+
+    /// Starts and stops the replicas of `groups` according to the map, and has leaders adjust
+    /// membership and leadership.
+    async fn reconcile_groups(&self, map: &ClusterMap, groups: Vec<&GroupInfo>) {
         self.stop_for_recovery(map).await;
         let (mut led, mut not_started) = (Vec::new(), BTreeSet::new());
-        for info in &map.groups {
-            let running = self.places.group(info.id);
-            if running.as_deref().is_some_and(can_wait) {
-                continue;
-            }
-            let mut mine = info.replicas.iter().chain(&info.former);
-            let mine = mine.find(|replica| replica.node == self.places.node);
+        for info in groups {
+            let (running, mine) = (self.places.group(info.id), self.own_replica(info));
             if let Some(group) = &running
                 && mine.is_none_or(|mine| mine.id > group.replica)
             {
@@ -423,6 +449,7 @@ impl GroupKeeper {
             "groups_without_leader": leaderless,
             "groups_stopped": stopped,
             "groups_not_started": not_started,
+            "transfers": groups.iter().flat_map(|group| snapshots(group)).collect::<Vec<_>>(),
         });
         Health::new(ok, details)
     }

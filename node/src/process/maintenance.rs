@@ -8,13 +8,18 @@
 //! their full budgets at once. Only when the node's logs exceed that total, or exceed
 //! [`LOGS_BYTES_MIN`] while disk space is low, is each group limited to an equal share; groups
 //! below their share are unaffected.
+//!
+//! None of these limits applies to a replica or peer that is behind but progresses: see `holds`.
 
+use crate::config::Config;
 use crate::process::archives;
-use crate::process::backlog::Backlog;
+use crate::process::backlog::{Backlog, KEPT_ENTRIES, Kept};
 use crate::process::disk::{Disk, MassDeletes};
 use crate::process::group_metrics::GroupMetrics;
 use crate::process::groups::GroupKeeper;
+use crate::process::holds::{self, Holds};
 use crate::router::{Places, Router};
+use flotilla_base::ticks::next_tick;
 use flotilla_engine::rocks::Engine;
 use flotilla_group::replica::Group;
 use flotilla_group::sync::live_set::LiveSet;
@@ -29,14 +34,13 @@ use tokio_util::sync::CancellationToken;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// About the time that the heaviest load takes to fill a write buffer.
 const PRESSURE_INTERVAL: Duration = Duration::from_millis(100);
-/// Entries retained before the applied index, so that a briefly absent replica catches up from the
-/// log without a snapshot, whichever replica is the leader by then.
-const KEPT_ENTRIES: u64 = 10_000;
+/// Replaces it while nothing is written. The write buffers absorb the start of a burst.
+const PRESSURE_INTERVAL_IDLE: Duration = Duration::from_millis(500);
 /// Replaces [`KEPT_ENTRIES`] for a group that pins old log files (`LogStore::take_in_the_way`). It
 /// is small because entries retained there must eventually be rewritten to newer files.
 const KEPT_ENTRIES_OLD: u64 = 1_000;
 const KEPT_OLD: BacklogBudget = BacklogBudget { bytes: 1 << 20, age_seconds: u64::MAX };
-/// Limits on the entries that a leader retains for lagging replicas: by count here, by size and age
+/// Limits on the entries that a leader retains for stalled replicas: by count here, by size and age
 /// in [`LAG_MAX`]. Each entry costs about 50 bytes of memory in the log's index.
 const LAG_ENTRIES_MAX: u64 = 100_000;
 const LAG_MAX: BacklogBudget = BacklogBudget { bytes: 128 << 20, age_seconds: 3600 };
@@ -51,7 +55,13 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 const LOGS_BYTES_MIN: u64 = 8 << 30;
 
 /// Starts the maintenance tasks, which run until `stop`.
-pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: CancellationToken) {
+pub fn start(
+    config: &Config,
+    keeper: Arc<GroupKeeper>,
+    router: Arc<Router>,
+    stop: CancellationToken,
+) {
+    let (disk, mut holds) = (Disk::of(config), Holds::new(config.memory_bytes()));
     tokio::spawn(stop.clone().run_until_cancelled_owned(follow_pressure(keeper.engine.clone())));
     tokio::spawn(async move {
         let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
@@ -81,7 +91,22 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
             metrics::gauge!("flotilla_backlog_budget_bytes").set(budget.bytes as f64);
             let logs_bytes = keeper.logs.disk_bytes() as u64;
             let scarce = disk.is_scarce();
-            let share = share(logs_bytes, budget.bytes, sharers, || scarce);
+            for group in &groups {
+                let (id, applied) = (group.context.group, group.applied());
+                let backlog = backlogs.entry(id).or_default();
+                backlog.note(now, applied.log_id.index, applied.bytes);
+                if !holds.is_idle(id, applied.log_id.index) {
+                    let marks =
+                        behind_marks(applied.log_id.index, backlog, budget, (now, applied.bytes));
+                    holds.observe(id, holds::sample(&keeper.places, group, marks), now);
+                }
+            }
+            let held = holds.limit(disk.spare_bytes(), &backlogs);
+            metrics::gauge!("flotilla_log_held_bytes").set(held.bytes as f64);
+            // What one group holds must not cost the others their budgets. A hold from before a
+            // restart may account for all of the log.
+            let unheld = if held.former { 0 } else { logs_bytes.saturating_sub(held.bytes) };
+            let share = share(unheld, budget.bytes, sharers, || scarce);
             let small = mass_deletes.shrinks_log(&keeper.engine, logs_bytes) || scarce;
             keeper.logs.set_disk_scarce(small);
             let shrink = small && keeper.logs.can_shrink() && shrunk.elapsed() >= SHRINK_INTERVAL;
@@ -91,15 +116,17 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
             for group in groups {
                 follow_mesh(&keeper, &group, &synced);
                 let backlog = backlogs.entry(group.context.group).or_default();
-                let applied = group.applied();
-                backlog.note(Instant::now(), applied.log_id.index, applied.bytes);
+                let held = holds.held_after(group.context.group);
                 let old = in_the_way.contains(&group.context.group);
                 let sole_voter = shrink && has_one_voter(&group);
-                let pressure = Pressure { budget, share, old, shrink, sole_voter };
+                let pressure = Pressure { budget, share, old, shrink, sole_voter, held };
                 let archived = archives::retained_after(&group, backlog, scarce);
                 let upto = purge_upto(&keeper, (&group, archived), pressure, backlog, &mut kept);
                 // Do not flush for a group whose previous purge is still pending.
                 let upto = upto.filter(|_| !group.raft.purge_waits());
+                if let Some(upto) = upto {
+                    holds.warn_of_purge(group.context.group, upto);
+                }
                 purges.extend(upto.map(|upto| (group, upto)));
             }
             keeper.logs.set_kept(kept.bytes, kept.former);
@@ -125,12 +152,15 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
 /// because the main maintenance loop waits for flushes.
 async fn follow_pressure(engine: Arc<Engine>) {
     let gauge = metrics::gauge!("flotilla_storage_pressure");
+    let mut written = engine.rows_written();
     loop {
         let pressure = engine.pressure();
         engine.throttle().set(pressure, Instant::now());
         engine.pace_compactions();
         gauge.set(pressure);
-        tokio::time::sleep(PRESSURE_INTERVAL).await;
+        let before = std::mem::replace(&mut written, engine.rows_written());
+        let is_idle = written == before && pressure == 0.0;
+        next_tick(if is_idle { PRESSURE_INTERVAL_IDLE } else { PRESSURE_INTERVAL }).await;
     }
 }
 
@@ -194,21 +224,22 @@ fn wanted_synced(map: &ClusterMap) -> HashSet<GroupId> {
     groups.map(|info| info.id).collect()
 }
 
-/// The log retained over all groups because a replica, peer or archive is known to need it.
-#[derive(Default)]
-struct Kept {
-    bytes: u64,
-    /// Some group retains more than [`KEPT_ENTRIES`] entries from before this process started. A
-    /// few such entries always remain, because recording an acknowledgement itself appends an
-    /// entry.
-    former: bool,
-}
-
-impl Kept {
-    fn add(&mut self, from: u64, applied_bytes: u64, backlog: &Backlog) {
-        self.bytes += backlog.bytes_behind(from, applied_bytes);
-        self.former |= from + KEPT_ENTRIES < backlog.began_at();
-    }
+/// The indexes below which a replica and a peer count as behind: half way to the point at which the
+/// ordinary limits would cut them off. The log ends at `last`.
+fn behind_marks(
+    last: u64,
+    backlog: &Backlog,
+    budget: BacklogBudget,
+    (now, bytes): (Instant, u64),
+) -> holds::Marks {
+    let half = |limit: BacklogBudget| {
+        let half = BacklogBudget { bytes: limit.bytes / 2, age_seconds: limit.age_seconds / 2 };
+        backlog.beyond(now, bytes, half)
+    };
+    let by_count = last.saturating_sub(KEPT_ENTRIES / 2);
+    // Entries from before this process started have no known size, so any may be over the budget.
+    let peer = half(budget).max(backlog.began_at().min(by_count));
+    holds::Marks { replica: peer.max(half(LAG_MAX)).max(by_count), peer }
 }
 
 /// The bytes that each of `sharers` groups may retain, if this node's logs are too large in total.
@@ -242,6 +273,8 @@ struct Pressure {
     /// The group has one voter, so no other replica can become a leader that needs these entries.
     /// Only looked up under `shrink`.
     sole_voter: bool,
+    /// The entries after this index are kept in any case, for a receiver that progresses.
+    held: u64,
 }
 
 impl Pressure {
@@ -308,7 +341,7 @@ fn purge_upto(
         }
     }
     // Entries may be large, so the peers' budget also limits the log retained for replicas.
-    let lacked = lacked.min(archived).max(beyond);
+    let lacked = lacked.min(archived).max(beyond).min(pressure.held);
     kept.add(lacked.max(purged), applied.bytes, backlog);
     let upto = lacked.min(spared.max(beyond));
     let bytes = |index| backlog.bytes_behind(index, applied.bytes);
@@ -371,11 +404,20 @@ mod tests {
         assert_eq!(kept(30_100), (200, false));
     }
 
+    #[test]
+    fn a_peer_that_needs_entries_from_before_a_restart_is_behind() {
+        let (now, mut backlog) = (Instant::now(), Backlog::default());
+        backlog.note(now, 30_000, 0);
+        let mark = |last| behind_marks(last, &backlog, BacklogBudget::default(), (now, 0)).peer;
+        assert_eq!(mark(30_000), 25_000, "no purge removes the last entries");
+        assert_eq!(mark(90_000), 30_000);
+    }
+
     const GIB: u64 = 1 << 30;
 
     fn pressure(share: Option<u64>, old: bool) -> Pressure {
         let budget = BacklogBudget { bytes: 10 * GIB, age_seconds: 9000 };
-        Pressure { budget, share, old, shrink: false, sole_voter: false }
+        Pressure { budget, share, old, shrink: false, sole_voter: false, held: u64::MAX }
     }
 
     #[test]

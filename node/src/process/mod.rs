@@ -11,6 +11,7 @@ mod drain;
 mod embedding;
 mod group_metrics;
 mod groups;
+mod holds;
 mod home_lease;
 mod host;
 mod identity;
@@ -28,7 +29,6 @@ pub use integrity::repair::{Repair, repair};
 use crate::config::{Config, Options};
 use crate::kv::Kv;
 use crate::process::access::{Access, ApiPort};
-use crate::process::disk::Disk;
 use crate::process::groups::GroupKeeper;
 use crate::process::integrity::Integrity;
 use crate::router::{FORWARD_DEADLINE, Places, Router};
@@ -176,6 +176,8 @@ impl Node {
         embedding: Option<&Embedding>,
     ) -> Result<Node, StartError> {
         config.validate(standalone)?;
+        options.validate()?;
+        flotilla_engine::background::set_compactions(options.compaction_threads(&config));
         host::warn_about_the_machine();
         let (config, open_files) = host::fit(config);
         let partitions =
@@ -189,7 +191,11 @@ impl Node {
         let (engine, logs) = (integrity.engine.clone(), integrity.logs.clone());
         let threads = match embedding {
             Some(embedding) => embedding.threads(),
-            None => NodeThreads::start(config.command_threads()).map_err(StartError::Threads)?,
+            None => NodeThreads::start_with_raft(
+                config.command_threads(),
+                options.raft_threads(&config),
+            )
+            .map_err(StartError::Threads)?,
         };
         let raft_handle = threads.raft();
         logs.call_back_on(&raft_handle);
@@ -277,7 +283,7 @@ impl Node {
         }
         let access = Access::start(&config, api_port, (&server, &router, &keeper), own_pd);
         report::start(&config, &keeper, &router, server.activity(), &stop);
-        maintenance::start(keeper.clone(), router, Disk::of(&config), stop.clone());
+        maintenance::start(&config, keeper.clone(), router, stop.clone());
         tracing::info!(
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,
             cluster_resp = %addresses.cluster_resp, http = %addresses.http, "node started"

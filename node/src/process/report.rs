@@ -26,6 +26,7 @@ use crate::process::groups::GroupKeeper;
 use crate::router::{Places, Router};
 use crate::server::activity::Activity;
 use failures::Failures;
+use flotilla_base::ticks::next_tick;
 use flotilla_engine::throttle::Writes;
 use flotilla_group::replica::Group;
 use flotilla_group::sync::conflict_counts;
@@ -144,7 +145,7 @@ async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>, mut activity: Act
         metrics::gauge!("flotilla_node_ready").set(f64::from(u8::from(readiness.ok)));
         let leaderless = keeper.monitor.leaderless(&keeper.places).len();
         metrics::gauge!("flotilla_groups_without_leader").set(leaderless as f64);
-        tokio::time::sleep(INTERVAL).await;
+        next_tick(INTERVAL).await;
     }
 }
 

@@ -1,5 +1,8 @@
 //! Executes one group's commands: locally, at the leader, or on the local replica. Retries those
 //! that were definitely not applied.
+//!
+//! Every batch allocates and copies this future, so the paths that wait for a timer or for another
+//! node are boxed.
 
 use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::split::Part;
@@ -113,11 +116,11 @@ impl Router {
                 return replies;
             }
             if hint.is_none() {
-                tokio::time::sleep(backoff.next_pause()).await;
+                Box::pin(tokio::time::sleep(backoff.next_pause())).await;
             } else if std::mem::replace(&mut redirected, true) {
                 // The first hint is followed at once. Stale hints must not bounce a command between
                 // two nodes at full speed.
-                tokio::time::sleep(RETRY_PAUSE_MIN).await;
+                Box::pin(tokio::time::sleep(RETRY_PAUSE_MIN)).await;
             }
             next = Attempt::Retry(hint.or_else(|| self.any_replica(session, group)));
         }
@@ -180,12 +183,14 @@ impl Router {
             }
             _ if is_batched => AttemptResult::Outcomes(self.batcher.join(group, commands).await),
             Target::Local(leader) if reads => self.read_at_leader(&leader, commands).await,
-            Target::Local(leader) => AttemptResult::Outcomes(leader.exec(commands.to_vec()).await),
+            Target::Local(leader) => {
+                AttemptResult::Outcomes(Box::pin(leader.exec(commands.to_vec())).await)
+            }
             Target::Node(node) => match local {
                 Some(local) if reads && first && self.is_for_leader(&local, commands) => {
                     // An unresponsive leader delays the read no longer than it would a barrier.
                     let forward = self.forward(group, &node, commands);
-                    timeout(BARRIER_DEADLINE, forward)
+                    Box::pin(timeout(BARRIER_DEADLINE, forward))
                         .await
                         .unwrap_or(AttemptResult::NotApplied(None))
                 }
@@ -211,7 +216,7 @@ impl Router {
         for _ in 0..TICKS_MAX {
             match leader.read(commands, barrier).await {
                 Ok(replies) => return done(replies),
-                Err(ReadError::NeedsTick(at_ms)) => match leader.tick(at_ms).await {
+                Err(ReadError::NeedsTick(at_ms)) => match Box::pin(leader.tick(at_ms)).await {
                     Ok(after_tick) => barrier = after_tick,
                     Err(hint) => return AttemptResult::NotApplied(hint),
                 },
@@ -227,10 +232,19 @@ impl Router {
         leader: &str,
         commands: &[Command],
     ) -> AttemptResult {
-        let group = local.context.group;
-        if let Some(replies) = self.barriers.read_leased(local, commands) {
-            return done(replies);
+        match self.barriers.read_leased(local, commands) {
+            Some(replies) => done(replies),
+            None => Box::pin(self.read_after_barrier(local, leader, commands)).await,
         }
+    }
+
+    async fn read_after_barrier(
+        &self,
+        local: &Group,
+        leader: &str,
+        commands: &[Command],
+    ) -> AttemptResult {
+        let group = local.context.group;
         let mut barrier: Barrier = match self.barriers.from(group, leader).await {
             Ok(barrier) => barrier,
             Err(hint) => return AttemptResult::NotApplied(hint),
@@ -255,7 +269,7 @@ impl Router {
     }
 
     async fn forward(&self, group: GroupId, node: &str, commands: &[Command]) -> AttemptResult {
-        AttemptResult::Outcomes(self.leaders.forward(group, node, commands).await)
+        AttemptResult::Outcomes(Box::pin(self.leaders.forward(group, node, commands)).await)
     }
 
     fn moved_to(&self, map: &ClusterMap, node: &str) -> AttemptResult {

@@ -5,7 +5,7 @@ use crate::router::{Places, Target};
 use flotilla_group::messages::exec::{ExecRequest, Outcome, decode_outcomes};
 use flotilla_group::replica::{WORKING_WAIT_MAX, WRITE_WAIT_MAX};
 use flotilla_net::transport::{Class, RpcError, kinds};
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Id};
 use flotilla_topology::ids::{GroupId, Role};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +19,9 @@ const _: () = assert!(WRITE_WAIT_MAX.as_millis() < FORWARD_DEADLINE.as_millis())
 
 /// A request of this size can keep a healthy leader busy for longer than [`FORWARD_DEADLINE`].
 const LARGE_REQUEST_BYTES: usize = 256 << 10;
+
+/// Timeout of a forwarded `DBSIZE`, for which the leader visits every key of the group.
+const KEY_COUNT_DEADLINE: Duration = Duration::from_secs(600);
 
 /// How long a leader on another node may take to answer a request of this size. Waiting longer does
 /// not hide a dead node: the transport drops a connection that has been silent for 5 s.
@@ -50,7 +53,10 @@ impl Leaders {
         };
         let payload = ExecRequest::encode_of(group, commands);
         self.forwarded.increment(commands.len() as u64);
-        let deadline = forward_deadline(payload.len());
+        let deadline = match commands {
+            [one] if one.spec.id == Id::DbSize => KEY_COUNT_DEADLINE,
+            _ => forward_deadline(payload.len()),
+        };
         let only_reads = || commands.iter().all(|one| !one.spec.is_write());
         match client.call(Class::Forward, kinds::EXEC, payload, deadline).await {
             Ok(answer) => match decode_outcomes(&answer) {

@@ -3,6 +3,7 @@
 
 use crate::router::Places;
 use bytes::Bytes;
+use flotilla_base::ticks::next_tick;
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::sync::home::peer_nodes::PeerReport;
 use flotilla_net::transport::{Class, kinds};
@@ -46,7 +47,7 @@ impl Places {
             let asked: Vec<_> = syncers.map(|it| self.ask_for_peer_nodes(&it.name)).collect();
             let reports = join_all(asked).await.into_iter().flatten().flatten();
             *self.peer_nodes.reports.lock() = reports.map(|it| (it.peer, Arc::new(it))).collect();
-            tokio::time::sleep(INTERVAL).await;
+            next_tick(INTERVAL).await;
         }
     }
 

@@ -175,8 +175,10 @@ impl Places {
         }
         let known = local.as_ref().and_then(|group| group.leader());
         let from_map = || {
-            let info = map.groups.iter().find(|info| info.id == group)?;
-            info.leader.as_ref().map(|leader| leader.node.clone())
+            // PD lists the groups by id, but a map does not promise that.
+            let sorted = map.groups.binary_search_by_key(&group, |info| info.id).ok();
+            let at = sorted.or_else(|| map.groups.iter().position(|info| info.id == group))?;
+            map.groups[at].leader.as_ref().map(|leader| leader.node.clone())
         };
         match hint.map(str::to_owned).or(known).or_else(from_map) {
             // This node is the leader, but has not applied its term's no-op entry yet.

@@ -134,10 +134,13 @@ impl State {
         let leaderless = self.leaderless();
         for group in self.durable.groups.values().filter(|group| leaderless.contains(&group.id)) {
             let voters = group.voting();
-            let (alive, silent): (Vec<&str>, Vec<&str>) = voters
+            let (mut alive, silent): (Vec<&str>, Vec<&str>) = voters
                 .iter()
                 .map(|replica| replica.node.as_str())
                 .partition(|node| self.live.shown.nodes.contains(*node));
+            if !silent.is_empty() {
+                alive.retain(|node| !self.is_wiped(group, node));
+            }
             let what_to_do = if alive.len() * 2 > voters.len() {
                 "a quorum is up and should elect a leader within seconds; if not, check the nodes' \
                  logs and the network between them"
@@ -155,6 +158,13 @@ impl State {
                 voters.len()
             ));
         }
+    }
+
+    /// Whether a node has lost its replica of a group, and the successor there has no data yet.
+    fn is_wiped(&self, group: &GroupRecord, node: &str) -> bool {
+        let running = self.live.nodes.get(node).into_iter().flat_map(|node| node.replicas.iter());
+        [&group.former, &group.replicas].iter().all(|all| all.iter().any(|it| it.node == node))
+            && running.filter(|it| it.group == group.id).all(|it| it.applied.index == 0)
     }
 
     /// Groups that have a leader with a quorum.

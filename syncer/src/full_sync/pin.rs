@@ -6,6 +6,9 @@
 //! A pinned position therefore also records the time up to which the peer really had everything. It
 //! is stored as the watermark of the group's own cluster, an entry that version vectors do not
 //! otherwise use. The next position that the peer acknowledges omits it.
+//!
+//! The group keeps the log beyond the backlog budget only for a peer that progresses. A running
+//! full sync shows that by [renewing](renewed) its pin.
 
 use flotilla_group::messages::sync::AckedPosition;
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
@@ -28,6 +31,15 @@ pub fn position(snapshot: &SyncSnapshotMeta, peer: ClusterId, had_ms: u64) -> Ac
         vector,
         merged: None,
     }
+}
+
+/// Renewal number `count` of a pin: see [`AckedPosition::renews`].
+pub fn renewed(pin: &AckedPosition, own: ClusterId, count: u8) -> AckedPosition {
+    let mut pin = pin.clone();
+    for (_, marker) in pin.vector.iter_mut().filter(|(cluster, _)| *cluster == own) {
+        marker.hlc = Hlc(Hlc::from_ms(marker.hlc.ms()).0 + u64::from(count));
+    }
+    pin
 }
 
 /// If an unfinished full sync pinned this position, the time up to which the peer really has our
@@ -64,7 +76,11 @@ mod tests {
         let acked = position(&snapshot, ClusterId(2), 7000);
         let read = AckedPosition::decode(&acked.encode()).unwrap();
         assert_eq!((had_ms(&read, ClusterId(1)), read.position), (Some(7000), snapshot.position));
+        let renewal = renewed(&acked, ClusterId(1), u8::MAX);
+        assert!(renewal.renews(&acked) && !renewal.renews(&renewal));
+        assert_eq!(had_ms(&renewal, ClusterId(1)), Some(7000));
         let acknowledged = AckedPosition { vector: snapshot.vector, ..acked };
         assert_eq!(had_ms(&acknowledged, ClusterId(1)), None);
+        assert!(!acknowledged.renews(&renewal) && !renewal.renews(&acknowledged));
     }
 }

@@ -24,6 +24,7 @@ use flotilla_model::full_state::{RangeRows, Resume, RowRange};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::ids::{ClusterId, LogId};
 use flotilla_topology::slot::{Slot, SlotRange};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
@@ -41,10 +42,12 @@ const STALLED_AFTER: Duration = Duration::from_secs(7);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the sync snapshot is touched meanwhile: a replica drops one that is not read.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(SNAPSHOT_IDLE_MAX.as_secs() / 4);
+/// How often the pin is renewed while the full sync progresses.
+const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 /// A refusal after this much silence means that the peer's syncer found no leader for its groups.
 const LEADERLESS: Duration = Duration::from_secs(25);
-/// The most chunks in flight. Each has at most 512 KiB.
-const CHUNKS_MAX: usize = 8;
+/// The limits of the chunks in flight, of at most 512 KiB each: one per MiB of the link's memory.
+const CHUNKS_IN_FLIGHT: (usize, usize) = (8, 32);
 /// The attempts to find a replica that can take a sync snapshot, and the pause between them.
 const SNAPSHOT_TRIES: usize = 20;
 const SNAPSHOT_PAUSE: Duration = Duration::from_millis(250);
@@ -58,6 +61,10 @@ pub struct FullSyncProgress {
     pub rows: u64,
     /// Their bytes.
     pub bytes: u64,
+    /// An estimate of all bytes, from the slots that are done.
+    pub total_bytes: Option<u64>,
+    /// When the peer accepted the full sync.
+    pub started: Option<Instant>,
     /// No byte has moved for [`STALLED_AFTER`].
     pub stalled: bool,
     /// The peer waits for its clock, which reaches our timestamps at this time.
@@ -132,6 +139,27 @@ async fn write(leaders: &Leaders, acked: &AckedPosition) -> Result<(), String> {
     let written = leaders.ask_until_answered::<()>(group, kinds::LINK_FLOOR, payload, ASK_DEADLINE);
     let nobody = |_| format!("no leader of group {group} here for {ANSWER_DEADLINE:?}");
     timeout(ANSWER_DEADLINE, written).await.map_err(nobody)?
+}
+
+/// Renews `pinned` for as long as it is polled, except while the peer takes nothing.
+async fn renew_pin(
+    leaders: Leaders,
+    own: ClusterId,
+    pinned: &AckedPosition,
+    progress: &watch::Sender<FullSyncProgress>,
+) -> Infallible {
+    let mut count = 0_u8;
+    loop {
+        sleep(RENEW_INTERVAL).await;
+        let FullSyncProgress { stalled, parked_until, .. } = progress.borrow().clone();
+        if stalled || parked_until.is_some() {
+            continue;
+        }
+        count = count.wrapping_add(1);
+        if let Err(reason) = write(&leaders, &pin::renewed(pinned, own, count)).await {
+            tracing::warn!(group = %pinned.group, reason, "cannot renew a full sync's log pin");
+        }
+    }
 }
 
 /// Takes a sync snapshot on a replica that has applied `after`, preferably a follower. With `keep`
@@ -324,13 +352,27 @@ impl Sending<'_> {
         // Pin only after the peer has accepted. If it refuses because a later assignment is running
         // a full sync, our position could allow the log after that one's snapshot to be purged.
         write(&self.kept.leaders, acked).await.map_err(SendError::Local)?;
+        self.progress.send_modify(|now| now.started = Some(Instant::now()));
+        let (leaders, own) = (self.kept.leaders.clone(), self.route.origin.cluster);
+        let renewing = renew_pin(leaders, own, acked, self.progress);
+        tokio::select! {
+            sent = self.send_slots(slots) => sent,
+            never = renewing => match never {},
+        }
+    }
+
+    /// Sends what differs in `slots`, and closes the full sync.
+    async fn send_slots(&mut self, slots: SlotRange) -> Result<(), SendError> {
         let mut done = 0;
         for part in self.parts(slots) {
             let mut next = Some(RowRange::of_slot(part.first));
             while let Some(at) = next {
                 let here = at.slot.0.saturating_sub(part.first.0);
                 let share = f64::from(done + here) / f64::from(slots.last.0 - slots.first.0 + 1);
-                self.progress.send_modify(|now| now.done = share);
+                self.progress.send_modify(|now| {
+                    now.done = share;
+                    now.total_bytes = (share > 0.0).then(|| (now.bytes as f64 / share) as u64);
+                });
                 next = self.step(SlotRange { first: at.slot, last: part.last }, at.from).await?;
             }
             done += part.last.0 - part.first.0 + 1;
@@ -472,7 +514,8 @@ impl Sending<'_> {
             now.rows += count;
             now.bytes += bytes;
         });
-        self.wait_for_window(CHUNKS_MAX - 1).await?;
+        let window = (self.route.memory >> 20).clamp(CHUNKS_IN_FLIGHT.0, CHUNKS_IN_FLIGHT.1);
+        self.wait_for_window(window - 1).await?;
         self.in_flight += 1;
         self.send(match self.rejoining && !whole {
             true => FullSyncMessage::KeyRows(rows),

@@ -2,6 +2,7 @@
 //! local groups that own its slots, and replies to the sender.
 
 mod dependency;
+mod lane;
 pub(crate) mod receiver;
 
 use crate::inbound::receiver::{Action, Event, Receiver};

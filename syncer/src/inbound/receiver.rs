@@ -3,26 +3,24 @@
 //!
 //! A source group's slots may belong to several local groups. Each of these *targets* has a lane.
 //! Every batch becomes one sub-batch per lane, even an empty one, so that all lanes advance
-//! together. Invariants:
+//! together. A lane joins the sub-batches that queue up during a commit into one call. Invariants:
 //! * A lane sends in order, and keeps a sub-batch until a leader has committed it.
 //! * The acknowledged cursor is the minimum over all lanes of the cursor that each lane's leader
 //!   reported after a commit. It never moves backwards.
 //! * The leader decides, not the receiver: it skips duplicates and rejects gaps. Resending is
 //!   therefore harmless, and so are two concurrent receivers.
 
-use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
+use super::lane::Lane;
+use crate::local::Failure;
 use crate::wire::Batch;
-use flotilla_base::backoff::Backoff;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_group::messages::sync::{BatchResult, RemoteBatch, RemoteEffect};
+use flotilla_group::messages::sync::{BatchResult, RemoteBatch};
 use flotilla_topology::ids::{GroupId, LogId};
 use flotilla_topology::slot::SlotRange;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// In-flight sub-batches per lane: enough to keep the leader busy during a commit.
-pub const LANE_WINDOW: usize = 32;
 /// The shortest and the longest retry pause of a lane that is parked (held for clock skew).
 pub const PARKED_WAIT_MS: (u64, u64) = (20, 1000);
 
@@ -49,7 +47,7 @@ pub enum Event {
 pub enum Action {
     /// Ask the leader of a target for its cursor.
     Ask(GroupId),
-    /// Send a sub-batch to its target's leader, after all earlier ones.
+    /// Send one or more joined sub-batches to their target's leader, after all earlier ones.
     Forward {
         /// The lane's current attempt, which is returned with the answer.
         round: u64,
@@ -67,22 +65,6 @@ pub enum Action {
     Refuse(String),
 }
 
-#[derive(Debug)]
-struct Lane {
-    target: GroupId,
-    slots: SlotRange,
-    /// The position that the target's leader has committed, once known.
-    cursor: Option<LogId>,
-    /// The uncommitted sub-batches, in order. The first `sent` of them are in flight.
-    queue: VecDeque<Arc<RemoteBatch>>,
-    sent: usize,
-    /// Incremented whenever the lane starts over, so that failures of earlier rounds can be
-    /// ignored.
-    round: u64,
-    retry_at: Option<Instant>,
-    backoff: Backoff,
-}
-
 /// The receiving state machine for one source group.
 #[derive(Debug)]
 pub struct Receiver {
@@ -93,7 +75,6 @@ pub struct Receiver {
     position: LogId,
     /// When the batches ending at these positions arrived.
     arrivals: VecDeque<(LogId, u64)>,
-    bytes: usize,
     gap_reported: bool,
     refused: bool,
 }
@@ -114,7 +95,6 @@ impl Receiver {
             acked: None,
             position: LogId::default(),
             arrivals: VecDeque::new(),
-            bytes: 0,
             gap_reported: false,
             refused: false,
         }
@@ -148,26 +128,19 @@ impl Receiver {
                 acked <= index(lane.cursor) || flaws::has(Flaw::RestartAtLargest),
                 "only a position that every target has committed may be acknowledged"
             );
-            assert!(lane.sent <= lane.queue.len(), "an in-flight sub-batch must stay queued");
-            assert!(lane.sent <= LANE_WINDOW, "in-flight sub-batches must fit the lane's window");
-            assert!(
-                lane.queue.back().is_none_or(|last| last.to == self.position),
-                "every lane must get a sub-batch of the latest batch"
-            );
+            lane.assert_invariants(self.position);
         }
-        let idle = self.lanes.iter().all(|lane| lane.queue.is_empty());
-        assert_eq!(self.bytes == 0, idle, "bytes must be counted only while they are queued");
     }
 
     /// When to call with [`Event::Tick`] at the latest, if nothing else happens.
     pub fn deadline(&self) -> Option<Instant> {
-        self.lanes.iter().filter_map(|lane| lane.retry_at).min()
+        self.lanes.iter().filter_map(Lane::deadline).min()
     }
 
     /// The bytes that are queued for leaders. The I/O loop stops reading while they exceed its
     /// limit.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.lanes.iter().map(Lane::bytes).sum()
     }
 
     fn lane(&mut self, target: GroupId) -> &mut Lane {
@@ -184,9 +157,8 @@ impl Receiver {
         let lane = self.lane(target);
         match result {
             Ok(cursor) => {
-                lane.cursor = lane.cursor.max(Some(cursor));
                 lane.retry_at = None;
-                lane.backoff.reset();
+                lane.reached(cursor);
             }
             Err(Failure::Again) => lane.back_off(now),
             Err(Failure::Refused(reason)) => return self.refuse(reason, actions),
@@ -232,9 +204,7 @@ impl Receiver {
         self.position = batch.to;
         self.arrivals.push_back((batch.to, wall_ms));
         for lane in &mut self.lanes {
-            let part = Arc::new(part_for(&batch, lane.target, &lane.slots));
-            self.bytes += size(&part);
-            lane.queue.push_back(part);
+            lane.push(&batch);
             lane.flush(now, actions);
         }
     }
@@ -258,7 +228,7 @@ impl Receiver {
                     return;
                 }
                 lane.back_off(now);
-                let covered = lane.queue.front().is_none_or(|b| b.from.index <= cursor.index);
+                let covered = lane.start().is_none_or(|from| from.index <= cursor.index);
                 if !covered && lane.cursor.is_some_and(|known| cursor.index < known.index) {
                     // On a new stream the sender finds out whether the group was rolled back.
                     let reason = format!("group {target} fell back to {cursor}: reopen the stream");
@@ -268,7 +238,7 @@ impl Receiver {
                 }
             }
             Ok(BatchResult::Parked { .. }) if flaws::has(Flaw::ParkedSkipped) => {
-                let front = self.lane(target).queue.front().map(|batch| batch.to);
+                let front = self.lane(target).first_call_end();
                 front.into_iter().for_each(|to| self.reached(now, target, to, actions));
             }
             Ok(BatchResult::Parked { ahead_ms }) => {
@@ -293,17 +263,8 @@ impl Receiver {
     /// A target has committed everything up to `cursor`.
     fn reached(&mut self, now: Instant, target: GroupId, cursor: LogId, actions: &mut Vec<Action>) {
         let lane = self.lane(target);
-        if lane.cursor.is_none_or(|known| known.index < cursor.index) {
-            lane.cursor = Some(cursor);
-            lane.backoff.reset();
-        }
-        let mut freed = 0;
-        while let Some(done) = lane.queue.pop_front_if(|b| b.to.index <= cursor.index) {
-            lane.sent = lane.sent.saturating_sub(1);
-            freed += size(&done);
-        }
+        lane.reached(cursor);
         lane.flush(now, actions);
-        self.bytes -= freed;
         let (Some(acked), Some(smallest)) = (self.acked, self.smallest()) else { return };
         if smallest.index > acked.index {
             self.acked = Some(smallest);
@@ -320,13 +281,7 @@ impl Receiver {
     /// A leader lacks entries that we do not hold any more: the sender must send them again.
     fn request_resend(&mut self, actions: &mut Vec<Action>) {
         let Some(smallest) = self.smallest() else { return };
-        for lane in &mut self.lanes {
-            lane.queue.clear();
-            lane.sent = 0;
-            lane.round += 1;
-            lane.retry_at = None;
-        }
-        self.bytes = 0;
+        self.lanes.iter_mut().for_each(Lane::clear);
         self.arrivals.clear();
         self.position = smallest;
         self.gap_reported = true;
@@ -335,14 +290,10 @@ impl Receiver {
 
     fn tick(&mut self, now: Instant, actions: &mut Vec<Action>) {
         for lane in &mut self.lanes {
-            if lane.retry_at.is_some_and(|at| at <= now) {
-                lane.retry_at = None;
-                if lane.cursor.is_none() {
-                    actions.push(Action::Ask(lane.target));
-                } else {
-                    lane.flush(now, actions);
-                }
+            if lane.retry_at.take_if(|at| *at <= now).is_some() && lane.cursor.is_none() {
+                actions.push(Action::Ask(lane.target));
             }
+            lane.flush(now, actions);
         }
     }
 
@@ -350,59 +301,4 @@ impl Receiver {
         self.refused = true;
         actions.push(Action::Refuse(reason));
     }
-}
-
-impl Lane {
-    fn new(target: GroupId, slots: SlotRange) -> Lane {
-        Lane {
-            target,
-            slots,
-            cursor: None,
-            queue: VecDeque::new(),
-            sent: 0,
-            round: 0,
-            retry_at: None,
-            backoff: Backoff::new(RETRY_FIRST, RETRY_LAST),
-        }
-    }
-
-    /// Schedules a retry from the first sub-batch that is not known to be committed.
-    fn back_off(&mut self, now: Instant) {
-        self.round += 1;
-        self.sent = 0;
-        self.retry_at = Some(now + self.backoff.next_pause());
-    }
-
-    fn flush(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        if self.retry_at.is_some_and(|at| now < at) {
-            return;
-        }
-        while self.sent < self.queue.len().min(LANE_WINDOW) {
-            let batch = Arc::clone(&self.queue[self.sent]);
-            actions.push(Action::Forward { round: self.round, batch });
-            self.sent += 1;
-        }
-    }
-}
-
-/// The sub-batch with the effects that belong to one target's slots.
-fn part_for(batch: &Batch, target: GroupId, slots: &SlotRange) -> RemoteBatch {
-    let mine = |effect: &&RemoteEffect| effect.slot.is_none_or(|slot| slots.contains(slot));
-    RemoteBatch {
-        target,
-        origin: batch.origin,
-        source_group: batch.group,
-        source_slots: batch.slots,
-        from: batch.from,
-        to: batch.to,
-        closed: batch.closed,
-        fence: batch.fence,
-        vector: batch.vector.clone(),
-        effects: batch.effects.iter().filter(mine).cloned().collect(),
-    }
-}
-
-/// The approximate memory use of a sub-batch.
-fn size(batch: &RemoteBatch) -> usize {
-    256 + batch.effects.iter().map(|effect| 64 + effect.body.len()).sum::<usize>()
 }

@@ -43,8 +43,10 @@ impl BacklogCounter {
 
     /// Releases bytes that were acknowledged or discarded.
     pub fn sub(&self, bytes: usize) {
-        self.bytes.fetch_sub(bytes, Ordering::AcqRel);
-        self.moved.notify_one(); // stores a permit if `tend` is busy
+        if bytes > 0 {
+            self.bytes.fetch_sub(bytes, Ordering::AcqRel);
+            self.moved.notify_one(); // stores a permit if `tend` is busy
+        }
     }
 
     pub fn bytes(&self) -> usize {

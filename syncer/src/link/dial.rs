@@ -16,7 +16,7 @@ use flotilla_base::clock;
 use flotilla_net::dns::Resolver;
 use flotilla_net::tls::Tls;
 use flotilla_topology::api::{PeerCluster, View};
-use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::ids::{ClusterId, Identity, Incarnation};
 use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use quinn::{Connection, Endpoint};
@@ -90,7 +90,7 @@ impl Dialer {
     pub async fn run(self, status: watch::Sender<LinkStatus>) {
         let _gauges = Gauges(self.peer.borrow().name.clone());
         let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
-        let (mut turn, mut kept_for) = (0, KEPT_FOR);
+        let (mut turn, mut kept_for) = (first_turn(self.tls.identity()), KEPT_FOR);
         loop {
             let peer = self.peer.borrow().clone();
             let reason = match self.connect(&peer, turn, kept_for).await {
@@ -227,6 +227,12 @@ impl Dialer {
             other => Err(LinkError::Protocol(format!("expected a handshake, got {other:?}"))),
         }
     }
+}
+
+/// Which of a peer's syncers this one dials first, modulo their number. The hash is a plain sum, so
+/// that syncers with consecutive numbers in their names choose different ones.
+pub(super) fn first_turn(own: &Identity) -> usize {
+    own.name.bytes().chain([own.cluster.0]).map(usize::from).sum()
 }
 
 /// Checks the peer's handshake against ours and against the cluster in its certificate.

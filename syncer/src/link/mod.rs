@@ -19,6 +19,7 @@ pub mod dial;
 mod handshake_limit;
 pub(crate) mod lag;
 pub mod progress;
+mod reassembly;
 pub mod served;
 pub mod stream;
 pub mod transport;

@@ -4,6 +4,7 @@
 //! queues. The write queue is bounded by the shipper's in-flight window. The read queue holds one
 //! message, and beyond that QUIC flow control applies backpressure to the sender.
 
+use super::reassembly::OrderedStream;
 use super::{AUDIT_PRIORITY, LinkError};
 use crate::wire::packed::{Packer, Unpacker};
 use crate::wire::{FRAME_BYTES_MAX, Message};
@@ -69,7 +70,7 @@ impl Wire {
         let (came, incoming) = mpsc::channel(READ_QUEUE);
         let writer = tokio::spawn(write_all(send, outgoing, sent, packer)).abort_handle();
         let (bytes_read, reports) = (Arc::<AtomicU64>::default(), reports.then(|| queue.clone()));
-        let unpacker = Unpacker::default();
+        let (stream, unpacker) = (OrderedStream::new(stream), Unpacker::default());
         let reader = Reader { stream, bytes_read: Arc::clone(&bytes_read), reports, unpacker };
         let reader = tokio::spawn(reader.run(came)).abort_handle();
         Wire { queue, incoming, bytes_read, tasks: [writer, reader] }
@@ -147,7 +148,7 @@ async fn write_all(
 }
 
 struct Reader {
-    stream: RecvStream,
+    stream: OrderedStream,
     bytes_read: Arc<AtomicU64>,
     /// The stream's write queue, if the peer understands progress reports.
     reports: Option<mpsc::UnboundedSender<Message>>,
@@ -171,7 +172,10 @@ impl Reader {
     /// Reads one frame. A length above the limit ends the stream before anything is allocated.
     async fn message(&mut self) -> Result<Message, LinkError> {
         let mut len = [0u8; 4];
-        self.stream.read_exact(&mut len).await.map_err(LinkError::lost)?;
+        let mut filled = 0;
+        while filled < len.len() {
+            filled += self.stream.read(&mut len[filled..]).await?;
+        }
         let len = u32::from_be_bytes(len) as usize;
         if len > FRAME_BYTES_MAX {
             let what = format!("a frame of {len} bytes exceeds the limit of {FRAME_BYTES_MAX}");
@@ -182,8 +186,7 @@ impl Reader {
             if filled == frame.len() {
                 frame.resize(len.min(filled + READ_STEP), 0);
             }
-            let read = self.stream.read(&mut frame[filled..]).await.map_err(LinkError::lost)?;
-            let read = read.ok_or_else(|| LinkError::lost("the stream ended within a frame"))?;
+            let read = self.stream.read(&mut frame[filled..]).await?;
             filled += read;
             self.bytes_read.fetch_add(read as u64, Ordering::Relaxed);
             if let Some(queue) = &self.reports

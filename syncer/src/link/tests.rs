@@ -2,7 +2,7 @@
 //! cut, and behind the receiving end a fake node answers as a group's leader would.
 
 use super::accept::{self, Host, Opened};
-use super::dial::{Dialer, Link, LinkStatus};
+use super::dial::{Dialer, Link, LinkStatus, first_turn};
 use super::transport;
 use crate::full_sync::FullSyncError;
 use crate::learner::backpressure::BacklogCounter;
@@ -11,6 +11,7 @@ use crate::learner::{LearnerEvent, PeerQueues};
 use crate::link::accept::{AskedHistories, OpenedAudit, OpenedFullSync};
 use crate::local::leaders::Leaders;
 use crate::outbound::{GroupFullSyncs, LinkStart, Outbound};
+use crate::process::config::MEMORY_DEFAULT;
 use crate::route::Route;
 use crate::wire::{Batch, Hello, LINK_VERSION, Message};
 use bytes::Bytes;
@@ -199,7 +200,8 @@ impl Host for Sink {
 }
 
 fn listen(tls: &Tls, host: Arc<dyn Host>) -> SocketAddr {
-    let endpoint = transport::endpoint("127.0.0.1:0".parse().unwrap(), tls).unwrap();
+    let endpoint =
+        transport::endpoint("127.0.0.1:0".parse().unwrap(), tls, MEMORY_DEFAULT).unwrap();
     let address = endpoint.local_addr().unwrap();
     tokio::spawn(accept::run(endpoint, host));
     address
@@ -209,18 +211,21 @@ fn dial(tls: &Tls, to: SocketAddr, rtt_ms: f64) -> watch::Receiver<LinkStatus> {
     dial_all(tls, &[to], rtt_ms)
 }
 
+/// Dials the addresses in this order.
 fn dial_all(tls: &Tls, to: &[SocketAddr], rtt_ms: f64) -> watch::Receiver<LinkStatus> {
+    let mut syncers: Vec<_> = to.iter().map(SocketAddr::to_string).collect();
+    syncers.rotate_right(first_turn(tls.identity()) % to.len());
     let peer = PeerCluster {
         id: WEST,
         name: "west".into(),
-        syncers: to.iter().map(SocketAddr::to_string).collect(),
+        syncers,
         rtt_ms: Some(rtt_ms),
         ..PeerCluster::default()
     };
     let cluster = tls.identity().cluster;
     let dialer = Dialer {
         homes: Box::new(|| Box::new(drop)),
-        endpoint: transport::endpoint("127.0.0.1:0".parse().unwrap(), tls).unwrap(),
+        endpoint: transport::endpoint("127.0.0.1:0".parse().unwrap(), tls, MEMORY_DEFAULT).unwrap(),
         tls: tls.clone(),
         hello: Box::new(move || hello(cluster)),
         peer: watch::channel(peer).1,
@@ -265,6 +270,66 @@ async fn a_link_needs_the_right_cluster_role_and_authority() {
     let elsewhere = listen(&tls(ClusterId(9), Role::Syncer), sink);
     let why = refused(&mut dial(&ours, elsewhere, 10.0)).await;
     assert!(why.contains("dialed cluster 2"), "{why}");
+}
+
+#[test]
+fn numbered_syncers_dial_different_syncers_first() {
+    let first = |n| first_turn(&identity(EAST, Role::Syncer, &format!("east-s{n}"))) % 3;
+    let mut firsts = [1, 2, 3].map(first);
+    firsts.sort_unstable();
+    assert_eq!(firsts, [0, 1, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_stream_has_a_large_window_and_survives_thousands_of_gaps() {
+    use super::reassembly::OrderedStream;
+    let ca = authority();
+    let tls = |cluster| ca.tls(identity(cluster, Role::Syncer, "s1")).unwrap();
+    let any = "127.0.0.1:0".parse().unwrap();
+    let [east, west] = [EAST, WEST]
+        .map(|cluster| transport::endpoint(any, &tls(cluster), MEMORY_DEFAULT).unwrap());
+    let path = Path::start(west.local_addr().unwrap(), Duration::from_millis(30), 0.0).await;
+    // The whole window leaves in one burst, and every other packet of it is lost.
+    let lossy = every_other_large_packet_is_lost(path.address, 3000).await;
+    let mut config = transport::client_config(&tls(EAST), None, Arc::default()).unwrap();
+    let mut tuning = transport::tuning(None, Duration::from_secs(30), Arc::default());
+    let mut burst = quinn::congestion::BbrConfig::default();
+    burst.initial_window(16 << 20);
+    tuning.congestion_controller_factory(Arc::new(burst)).mtu_discovery_config(None);
+    config.transport_config(Arc::new(tuning));
+    let dialing = east.connect_with(config, lossy, "flotilla").unwrap();
+    let (sender, receiver) = tokio::join!(dialing, async { west.accept().await.unwrap().await });
+    let (sender, receiver) = (sender.unwrap(), receiver.unwrap());
+    let mut sent = vec![0u8; 12 << 20];
+    StdRng::seed_from_u64(7).fill(&mut sent[..]);
+    let (mut send, _answers) = sender.open_bi().await.unwrap();
+    let written = futures::FutureExt::now_or_never(send.write_all(&sent));
+    assert!(matches!(written, Some(Ok(()))), "the window must hold it all: {written:?}");
+    let (_answer, stream) = receiver.accept_bi().await.unwrap();
+    let (mut stream, mut read, mut filled) = (OrderedStream::new(stream), vec![0; sent.len()], 0);
+    while filled < read.len() {
+        filled += stream.read(&mut read[filled..]).await.unwrap();
+    }
+    assert!(read == sent);
+}
+
+/// A relay to `to` that drops this many packets after the handshake.
+async fn every_other_large_packet_is_lost(to: SocketAddr, count: usize) -> SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    socket2::SockRef::from(&socket).set_recv_buffer_size(8 << 20).unwrap();
+    let address = socket.local_addr().unwrap();
+    tokio::spawn(async move {
+        let (mut buffer, mut client, mut large) = (vec![0; 65_536], to, 0);
+        while let Ok((len, from)) = socket.recv_from(&mut buffer).await {
+            let is_large = from != to && len > 1000;
+            client = if from == to { client } else { from };
+            large += usize::from(is_large);
+            if !(is_large && large % 2 == 0 && (20..20 + 2 * count).contains(&large)) {
+                let _ = socket.send_to(&buffer[..len], if from == to { client } else { to }).await;
+            }
+        }
+    });
+    address
 }
 
 /// Sends `bytes` of incompressible batches over four streams, and returns the rate in MB/s.
@@ -360,6 +425,7 @@ fn route() -> Route {
         assignment_epoch: 1,
         peer: WEST,
         peer_name: "west".into(),
+        memory: 32 << 20,
         detach_bytes: None,
     }
 }

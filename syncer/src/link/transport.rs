@@ -1,9 +1,8 @@
 //! QUIC tuning for a WAN, and the underlying UDP socket.
 //!
 //! With quinn's defaults, a 60 ms path with 0.1 % loss carries 1 MB/s; with BBR and windows sized
-//! to the bandwidth-delay product it carries over 100 MB/s. The per-stream window stays at 2 MiB,
-//! because quinn closes a connection when a stream has more than 1024 separate gaps. Many streams
-//! together fill the connection's window.
+//! to the bandwidth-delay product it carries over 100 MB/s. A stream carries at most its window
+//! per round trip. Large stream windows need `reassembly`.
 
 use super::congestion::{CappedBbr, Meter};
 use super::{IDLE_TIMEOUT, KEEP_ALIVE, LinkError, STREAMS_MAX, ping_timeout};
@@ -16,11 +15,15 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Flow-control window: the limit on unread bytes per stream.
-pub const STREAM_WINDOW: u32 = 2 << 20;
+/// The limits of a stream's window: its bytes that are in flight or unread. The larger one carries
+/// 70 MB/s at a round trip of 200 ms.
+const STREAM_WINDOW: (u32, u32) = (2 << 20, 16 << 20);
+/// The window of an incoming stream is this fraction of the syncer's memory. As many streams must
+/// go unread, as while they wait for a `MOVE`, before they block the others of their connection.
+const STREAM_WINDOWS: u32 = 32;
 /// The smallest connection window: the limit on unread and on unacknowledged bytes.
 pub const CONNECTION_WINDOW_MIN: u32 = 64 << 20;
-/// The largest connection window, which bounds the memory that one peer can make us hold.
+/// The largest window of an outgoing connection.
 pub const CONNECTION_WINDOW_MAX: u32 = 256 << 20;
 /// The fastest path that one connection shall fill: 10 Gbit/s.
 const PATH_BYTES_PER_MS: f64 = 1_250_000.0;
@@ -34,6 +37,12 @@ pub fn connection_window(rtt_ms: Option<f64>) -> u32 {
     product.clamp(CONNECTION_WINDOW_MIN, CONNECTION_WINDOW_MAX)
 }
 
+/// The window of each incoming stream, for a syncer with this `memory` setting.
+fn stream_window(memory: u64) -> u32 {
+    let share = u32::try_from(memory / u64::from(STREAM_WINDOWS)).unwrap_or(u32::MAX);
+    share.clamp(STREAM_WINDOW.0, STREAM_WINDOW.1)
+}
+
 /// Limits and timers of a connection. The shorter idle timeout of the two ends holds.
 pub fn tuning(rtt_ms: Option<f64>, idle: Duration, meter: Arc<Meter>) -> TransportConfig {
     let window = connection_window(rtt_ms);
@@ -41,7 +50,7 @@ pub fn tuning(rtt_ms: Option<f64>, idle: Duration, meter: Arc<Meter>) -> Transpo
     let mut config = TransportConfig::default();
     config
         .congestion_controller_factory(Arc::new(CappedBbr(meter)))
-        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
+        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW.0))
         .receive_window(VarInt::from_u32(window))
         .send_window(u64::from(window))
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
@@ -67,12 +76,15 @@ pub fn client_config(
     Ok(config)
 }
 
-/// An endpoint that accepts links, and dials from the same port.
-pub fn endpoint(listen: SocketAddr, tls: &Tls) -> Result<Endpoint, LinkError> {
+/// An endpoint that accepts links, and dials from the same port. `memory` is the syncer's setting.
+pub fn endpoint(listen: SocketAddr, tls: &Tls, memory: u64) -> Result<Endpoint, LinkError> {
     let crypto = QuicServerConfig::try_from(tls.quic_server())
         .map_err(|error| LinkError::Tls(error.to_string()))?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
-    server.transport_config(Arc::new(tuning(None, IDLE_TIMEOUT, Arc::default())));
+    let (mut config, window) = (tuning(None, IDLE_TIMEOUT, Arc::default()), stream_window(memory));
+    let all_streams = window * STREAM_WINDOWS;
+    config.stream_receive_window(window.into()).receive_window(all_streams.into());
+    server.transport_config(Arc::new(config));
     // A relay or a NAT between us may change the sender's port at any time.
     server.migration(true);
     let bind = |source| LinkError::Bind { addr: listen.to_string(), source };
@@ -109,6 +121,12 @@ fn socket(listen: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_stream_window_follows_the_memory_within_bounds() {
+        let windows = [4 << 20, 256 << 20, 512 << 20, u64::MAX].map(stream_window);
+        assert_eq!(windows, [2 << 20, 8 << 20, 16 << 20, 16 << 20]);
+    }
 
     #[test]
     fn windows_follow_the_path_within_bounds() {

@@ -30,7 +30,7 @@ use crate::route::Route;
 use crate::wire::Message;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
-use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing};
+use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing, Transfer};
 use flotilla_topology::ids::{ClusterId, LogId};
 use flotilla_topology::stamp::Hlc;
 use merging::FullSyncScheduler;
@@ -80,6 +80,8 @@ pub struct LinkStart {
 pub struct LinkView {
     /// Link status, for PD and operators.
     pub status: Arc<Mutex<LinkStatus>>,
+    /// The progress of the running full sync, if there is one.
+    pub transfer: Arc<Mutex<Option<Transfer>>>,
     /// The last position that the receiver has committed, to be recorded in the group.
     pub acked: watch::Receiver<Option<Position>>,
     /// The receiving cluster.
@@ -136,6 +138,7 @@ pub struct Outbound {
     learned: (usize, u64),
     acknowledged_at: Option<Instant>,
     status: Arc<Mutex<LinkStatus>>,
+    transfer: Arc<Mutex<Option<Transfer>>>,
     gauges: Option<Gauges>,
     acked: watch::Sender<Option<Position>>,
     delivered: watch::Sender<Option<Hlc>>,
@@ -170,6 +173,7 @@ impl Outbound {
         let delivered = watch::Sender::new(None);
         let view = LinkView {
             status: Arc::clone(&status),
+            transfer: Arc::default(),
             acked: acked_watch,
             peer: route.peer,
             delivered: delivered.subscribe(),
@@ -220,6 +224,7 @@ impl Outbound {
             learned: (0, 0),
             acknowledged_at: None,
             status,
+            transfer: Arc::clone(&view.transfer),
             gauges,
             acked,
             delivered,

@@ -30,14 +30,11 @@ use std::time::{Duration, Instant};
 
 use crate::wire::BATCH_BYTES_MAX;
 
-/// Unacknowledged batches per group and peer: at 200 ms round trip still 320 batches a second.
-pub const WINDOW_BATCHES: usize = 64;
+/// Unacknowledged batches per group and peer: at 200 ms round trip still 2,560 batches a second.
+pub const WINDOW_BATCHES: usize = 512;
 /// Unacknowledged bytes per group and peer; the last batch may exceed the limit. Enough for one
 /// group to send 160 MB/s at a round trip of 200 ms.
 pub const WINDOW_BYTES: usize = 32 << 20;
-/// The minimum interval between small batches of one group, so that commits in quick succession
-/// share a batch. An isolated commit is sent at once.
-pub const PACE: Duration = Duration::from_millis(2);
 /// After this many entries with nothing to ship, an empty batch advances the cursor so that the log
 /// can be purged. Must be far above one: each batch creates such an entry in the receiver's log, so
 /// the two clusters would keep answering each other.
@@ -146,7 +143,6 @@ pub struct Shipper {
     had_ms: u64,
     flights: VecDeque<Flight>,
     flight_bytes: usize,
-    last_send: Option<Instant>,
     last_progress: Instant,
     hold_until: Option<Instant>,
     state: LinkState,
@@ -170,7 +166,6 @@ impl Shipper {
             had_ms: 0,
             flights: VecDeque::new(),
             flight_bytes: 0,
-            last_send: None,
             last_progress: now,
             hold_until: None,
             state: LinkState::Disconnected,
@@ -262,7 +257,7 @@ impl Shipper {
         if !self.up {
             return None;
         }
-        let send = self.waits_to_send().then(|| self.send_after()).flatten();
+        let send = self.hold_until.filter(|_| self.waits_to_send());
         self.stalls_at().into_iter().chain(send).min()
     }
 
@@ -485,17 +480,9 @@ impl Shipper {
         self.up && has_space && (silent >= SILENT_ENTRIES_MAX || self.unsent().any(|e| e.urgent))
     }
 
-    /// The earliest time at which a small batch may be sent.
-    fn send_after(&self) -> Option<Instant> {
-        let paced = self.last_send.map(|at| at + PACE);
-        paced.into_iter().chain(self.hold_until).max()
-    }
-
     fn pump(&mut self, now: Instant, actions: &mut Vec<Action>) {
         while self.waits_to_send() {
-            let held = self.hold_until.is_some_and(|at| now < at);
-            let early = self.last_send.is_some_and(|at| now < at + PACE);
-            if held || (early && !self.unsent_fills_a_batch()) {
+            if self.hold_until.is_some_and(|at| now < at) {
                 return;
             }
             self.hold_until = None;
@@ -503,17 +490,8 @@ impl Shipper {
                 self.last_progress = now; // the stall timeout starts with the first batch
             }
             let outgoing = self.pack();
-            self.last_send = Some(now);
             actions.push(Action::Send(outgoing));
         }
-    }
-
-    fn unsent_fills_a_batch(&self) -> bool {
-        let mut bytes = 0;
-        self.unsent().any(|entry| {
-            bytes += entry.bytes;
-            bytes >= BATCH_BYTES_MAX
-        })
     }
 
     /// Builds the next batch from as many whole entries as fit, and at least one. A dependency

@@ -16,8 +16,9 @@ pub const DETACH_AFTER: Duration = Duration::from_secs(10);
 /// A condition has ended if it was not observed for this long. A parked receiver reports at least
 /// once a second.
 const STREAK_GAP: Duration = Duration::from_secs(3);
-/// A learner that started far back, for a returning peer, gets this long to catch up before that
-/// peer counts as slow. Otherwise the peer would be detached repeatedly and never catch up.
+/// A learner that started far back, for a returning peer, may go this long without gaining on the
+/// log before that peer counts as slow. Otherwise the peer would be detached repeatedly, and get one
+/// full sync after another.
 const CATCH_UP_GRACE: Duration = Duration::from_secs(300);
 /// The pause before the full sync of a peer that was detached while connected. It gives time for a
 /// clock to be corrected or for the write rate to drop.
@@ -42,7 +43,10 @@ impl Streak {
 /// Detects a connected peer that stays parked or too slow.
 #[derive(Debug)]
 pub(super) struct SlowPeerDetector {
-    began: Instant,
+    /// When the learner started, or last reduced its lag by [`DETACH_AFTER`].
+    gained_at: Instant,
+    /// Its lag then, in milliseconds.
+    lag_ms: Option<u64>,
     /// The learner has caught up at least once, or [`CATCH_UP_GRACE`] has passed.
     caught_up: bool,
     parked: Streak,
@@ -53,11 +57,19 @@ pub(super) struct SlowPeerDetector {
 impl SlowPeerDetector {
     pub(super) fn new(now: Instant) -> SlowPeerDetector {
         let (parked, full) = (Streak::default(), Streak::default());
-        SlowPeerDetector { began: now, caught_up: false, parked, full }
+        SlowPeerDetector { gained_at: now, lag_ms: None, caught_up: false, parked, full }
     }
 
     pub(super) fn parked(&mut self, now: Instant) {
         self.parked.seen(now);
+    }
+
+    /// Records how far the learner lags. The grace period restarts while it catches up.
+    fn learner_lags(&mut self, now: Instant, lag_ms: u64) {
+        let gain_ms = self.lag_ms.get_or_insert(lag_ms).saturating_sub(lag_ms);
+        if u128::from(gain_ms) >= DETACH_AFTER.as_millis() {
+            (self.gained_at, self.lag_ms) = (now, Some(lag_ms));
+        }
     }
 
     /// Records an observation, and returns why the peer should be detached, if it should. `late`
@@ -68,7 +80,7 @@ impl SlowPeerDetector {
         late: bool,
         full: bool,
     ) -> Option<(LinkState, &'static str)> {
-        self.caught_up |= !late || now.duration_since(self.began) > CATCH_UP_GRACE;
+        self.caught_up |= !late || now.duration_since(self.gained_at) > CATCH_UP_GRACE;
         if full && self.caught_up {
             self.full.seen(now);
         }
@@ -96,6 +108,7 @@ impl Outbound {
         let (now, others) = (Instant::now(), self.full_sync.others_served());
         let late_ms = clock::wall_ms().saturating_sub(self.shipper.newest_ms());
         let late = u128::from(late_ms) > DETACH_AFTER.as_millis();
+        self.slow_peer.learner_lags(now, late_ms);
         let reason_to_detach =
             self.slow_peer.reason_to_detach(now, late, others && self.counter.bytes() >= 2 * half);
         if self.shipper.backlog().bytes <= half {
@@ -169,6 +182,18 @@ mod tests {
         assert!(observe(&mut slow_peer, &mut now, 1, true));
         let mut slow_peer = SlowPeerDetector::new(now);
         assert!(observe(&mut slow_peer, &mut now, 320, true), "the grace period is limited");
+    }
+
+    #[test]
+    fn a_catch_up_may_take_any_time_while_it_gains_on_the_log() {
+        let mut now = Instant::now();
+        let mut slow_peer = SlowPeerDetector::new(now);
+        for lag_minutes in (1..20).rev() {
+            slow_peer.learner_lags(now, lag_minutes * 60_000);
+            assert!(!observe(&mut slow_peer, &mut now, 200, true));
+        }
+        slow_peer.learner_lags(now, 60_000);
+        assert!(observe(&mut slow_peer, &mut now, 120, true), "it no longer gains");
     }
 
     #[test]

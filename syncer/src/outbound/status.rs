@@ -3,9 +3,13 @@
 use super::{Hold, Outbound};
 use crate::learner::following::Follows;
 use crate::route::Route;
-use flotilla_topology::api::{LinkReason, LinkState, LinkStatus};
+use flotilla_topology::api::{LinkReason, LinkState, LinkStatus, Transfer, TransferKind};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use std::time::{Duration, Instant};
+
+/// A link whose oldest unacknowledged write is older is not live, although it has sent all that it
+/// has read: on a thin path, one window takes minutes.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(5);
 
 /// The gauges of one group and peer. They are reset on drop: the group may have moved to another
 /// syncer or the peer may have been removed, and the last values would be exported forever.
@@ -49,8 +53,7 @@ impl Outbound {
                 (LinkState::Parked, "the full sync has timestamps ahead of the receiver's clock")
             }
             _ if syncing => {
-                let (rows, bytes) = (progress.rows, progress.bytes);
-                let detail = format!("full sync: {rows} rows, {bytes} bytes sent so far");
+                let detail = format!("{}; {} rows sent", self.full_sync_transfer(), progress.rows);
                 return (LinkState::Merging, None, detail);
             }
             _ if self.up.is_some() && self.needs_full_sync() => {
@@ -58,6 +61,9 @@ impl Outbound {
             }
             _ => self.shipper.state(),
         };
+        if state == LinkState::Live && lag > IN_FLIGHT_MAX {
+            return (LinkState::CatchingUp, None, detail.to_owned());
+        }
         // With writes of its own waiting, this link may be the one that holds the learner back.
         if state.is_served() && follows == Follows::Nothing && lag.is_zero() {
             let detail = "the syncer receives nothing from the group: check that the group has a \
@@ -65,6 +71,13 @@ impl Outbound {
             return (LinkState::Stalled, Some(LinkReason::NotFollowing), detail.to_owned());
         }
         (state, None, detail.to_owned())
+    }
+
+    fn full_sync_transfer(&self) -> Transfer {
+        let (route, progress) = (&self.route, self.full_sync.progress());
+        let elapsed = progress.started.map(|at| at.elapsed()).unwrap_or_default();
+        let transfer = Transfer::new(TransferKind::FullSync, route.group, route.peer_name.clone());
+        transfer.at(progress.bytes, progress.total_bytes, elapsed)
     }
 
     /// The lag, and whether it is only a lower bound.
@@ -82,6 +95,7 @@ impl Outbound {
         self.update_served();
         let backlog = self.shipper.backlog();
         let (progress, syncing) = (self.full_sync.progress(), self.full_sync.is_active());
+        *self.transfer.lock() = syncing.then(|| self.full_sync_transfer());
         let follows = self.following.state(now);
         let (lag, lag_unknown) = self.lag(now, follows);
         let (state, reason, mut detail) = self.state(follows, lag);

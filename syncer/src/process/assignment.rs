@@ -27,7 +27,7 @@ use flotilla_group::messages::sync::{AckedPosition, Seed, SeedRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::MemoryLog;
 use flotilla_raft::{RaftGroup, RaftGroups, RaftRole, Settings, Start};
-use flotilla_topology::api::{Assignment, LinkStatus, PeerCluster, Standing};
+use flotilla_topology::api::{Assignment, LinkStatus, PeerCluster, Standing, Transfer};
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
 use flotilla_topology::slot::SlotRange;
 use parking_lot::Mutex;
@@ -99,6 +99,11 @@ pub fn statuses(link_views: &LinkViews) -> Vec<LinkStatus> {
     let status =
         |view: &LinkView| LinkStatus { audit: view.audit.status(), ..view.status.lock().clone() };
     link_views.lock().iter().map(status).collect()
+}
+
+/// The running full syncs of these links.
+pub fn transfers(link_views: &LinkViews) -> Vec<Transfer> {
+    link_views.lock().iter().filter_map(|view| view.transfer.lock().clone()).collect()
 }
 
 /// Runs an assignment until it cannot continue, and returns the reason; dropping the future ends it
@@ -235,6 +240,7 @@ fn route_to(context: &Context, task: &Task, peer: ClusterId) -> Route {
         assignment_epoch: task.assignment.epoch,
         peer,
         peer_name: String::new(),
+        memory: task.memory,
         detach_bytes: None,
     }
 }

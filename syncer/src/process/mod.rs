@@ -25,7 +25,7 @@ use crate::process::assignment::{Context, LinkViews, Task};
 use crate::process::config::Config;
 use crate::process::peers::{PeerSet, Peers};
 use crate::process::ports::{
-    AppendThrottles, RaftService, StartError, bind_link, bind_rpc, check_identity, with_port,
+    AppendThrottles, RaftService, StartError, bind_link_within, bind_rpc, check_identity, with_port,
 };
 use crate::route::Peer;
 use crate::wire::Shape;
@@ -120,7 +120,7 @@ impl Syncer {
             std::fs::create_dir_all(dir)?;
             pd = pd.with_map_file(dir.join("map.json"));
         }
-        let endpoint = bind_link(&config.listen.link, &tls).await?;
+        let endpoint = bind_link_within(&config.listen.link, &tls, config.memory).await?;
         let map = pd.watch_map();
         let raft = threads.handle();
         let here = config.datacenter.clone();
@@ -242,11 +242,16 @@ impl Shared {
         let known = self.map.borrow().is_some();
         let links = self.links();
         let live = links.iter().filter(|link| link.state.moves());
+        let transfers: Vec<_> = {
+            let assignments = self.assignments.lock();
+            assignments.values().flat_map(|kept| assignment::transfers(&kept.link_views)).collect()
+        };
         let details = serde_json::json!({
             "name": self.info.name,
             "groups": self.assignments.lock().len(),
             "links": links.len(),
             "links_live": live.count(),
+            "transfers": transfers,
             "detail": if known { "serving" } else { "no map yet: PD has not answered" },
         });
         Health::new(known, details)

@@ -156,6 +156,7 @@ impl Peers {
 mod tests {
     use super::*;
     use crate::link::transport;
+    use crate::process::config::MEMORY_DEFAULT;
     use crate::wire::{Hello, LINK_VERSION};
     use flotilla_net::tls::issue::Authority;
     use flotilla_topology::api::Standing;
@@ -171,7 +172,8 @@ mod tests {
         let ca = Authority::create("test", 2).unwrap();
         let name = "s1".into();
         let tls = ca.tls(Identity { cluster: ClusterId(1), role: Role::Syncer, name }).unwrap();
-        let endpoint = transport::endpoint("127.0.0.1:0".parse().unwrap(), &tls).unwrap();
+        let endpoint =
+            transport::endpoint("127.0.0.1:0".parse().unwrap(), &tls, MEMORY_DEFAULT).unwrap();
         let dialer = |peer| Dialer {
             homes: Box::new(|| Box::new(drop)),
             endpoint: endpoint.clone(),

@@ -59,12 +59,17 @@ pub fn check_identity(config: &Config, found: &Identity) -> Result<(), StartErro
     Err(StartError::Identity { found: found.clone(), expected })
 }
 
-/// Opens the UDP port of links.
+/// Opens the UDP port of links, for a syncer with the default `memory`.
 pub async fn bind_link(addr: &str, tls: &Tls) -> Result<Endpoint, StartError> {
+    bind_link_within(addr, tls, super::config::MEMORY_DEFAULT).await
+}
+
+/// Opens the UDP port of links, with stream windows that fit into `memory` bytes.
+pub async fn bind_link_within(addr: &str, tls: &Tls, memory: u64) -> Result<Endpoint, StartError> {
     let failed = |source| StartError::Listen { key: "listen.link", addr: addr.to_owned(), source };
     let mut found = tokio::net::lookup_host(addr).await.map_err(failed)?;
     let none = || failed(std::io::Error::other("the host name resolves to no address"));
-    Ok(transport::endpoint(found.next().ok_or_else(none)?, tls)?)
+    Ok(transport::endpoint(found.next().ok_or_else(none)?, tls, memory)?)
 }
 
 /// Opens the port for the leaders of this cluster.
@@ -100,7 +105,7 @@ pub struct RaftService {
 
 impl Service for RaftService {
     fn call(&self, _peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
-        if !(kinds::RAFT_APPEND..=kinds::TRANSFER_LEADER).contains(&kind) {
+        if !(kinds::RAFT_APPEND..=kinds::RAFT_PARKED).contains(&kind) {
             let code = RpcRefused::UNKNOWN_KIND;
             return reply.send(Err(RpcRefused::new(code, "a syncer accepts only Raft messages")));
         }

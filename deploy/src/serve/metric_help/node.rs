@@ -141,6 +141,17 @@ const RAFT_GROUPS: &[Metric] = &[
     ),
     counter("flotilla_raft_snapshot_sent_bytes_total", "", "Bytes of Raft snapshots sent."),
     counter("flotilla_raft_snapshot_received_bytes_total", "", "Bytes of Raft snapshots received."),
+    gauge(
+        "flotilla_log_held_bytes",
+        "",
+        "Log bytes kept, regardless of the backlog budget, for replicas and peers that are behind \
+         and progressing.",
+    ),
+    counter(
+        "flotilla_log_holds_given_up_total",
+        "`reason`",
+        "Purges of log that such a replica or peer still needed: `stalled`, `disk` or `memory`.",
+    ),
 ];
 
 const ARCHIVES_AND_RESTORES: &[Metric] = &[
@@ -205,6 +216,11 @@ const LOG_AND_STORAGE: &[Metric] = &[
         "",
         "Write throttle, from 0 (off) to 1 (strongest). It rises as flushes and compactions fall \
          behind.",
+    ),
+    counter(
+        "flotilla_storage_prefetched_rows_total",
+        "",
+        "Rows that were loaded ahead of their commands. It grows only while reads wait for the disk.",
     ),
     counter(
         "flotilla_storage_shed_requests_total",

@@ -80,6 +80,8 @@ pub fn node(config: &NodeConfig, options: &flotilla_node::config::Options) -> Re
     config.addresses().iter().for_each(|(key, address)| report.address(key, address));
     report.set("cluster_port_keys", options.cluster_port_keys.map(|keys| keys.word()));
     report.set("protected_mode", options.protected_mode);
+    report.set("raft_threads", Some(options.raft_threads(config)).filter(|count| *count > 0));
+    report.set("compaction_threads", options.compaction_threads(config));
     report.set("replica_port", config.replica_port);
     config.tls.iter().for_each(|files| report.tls(files));
     let (file, env) = (config.requirepass_file.as_deref(), config.requirepass_env.as_deref());

@@ -11,10 +11,20 @@ use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
 /// With up to this many command threads, commands and Raft share the cooperative executor.
 pub const COOPERATIVE_THREADS_MAX: usize = 2;
-/// Limit on dedicated Raft threads otherwise. Surplus threads only wake each other in vain.
-const RAFT_THREADS_MAX: usize = 2;
+/// Otherwise Raft gets a thread for this many command threads by default, but at least two if there
+/// are four. Surplus threads only wake each other in vain.
+const COMMAND_THREADS_PER_RAFT_THREAD: usize = 4;
 /// How long a stop waits for the threads, which may be in the middle of a command.
 const STOP_WAIT: Duration = Duration::from_secs(1);
+
+/// The default number of dedicated Raft threads beside `threads` command threads. With 0, Raft
+/// shares the cooperative executor.
+pub fn default_raft_threads(threads: usize) -> usize {
+    match threads {
+        ..=COOPERATIVE_THREADS_MAX => 0,
+        _ => (threads / COMMAND_THREADS_PER_RAFT_THREAD).max((threads / 2).min(2)),
+    }
+}
 
 /// The threads that run a node's Raft and commands. They exit when this is dropped.
 pub struct NodeThreads(Layout);
@@ -30,12 +40,14 @@ enum Layout {
 impl NodeThreads {
     /// Starts the threads of a node that has `threads` command threads.
     pub fn start(threads: usize) -> io::Result<NodeThreads> {
-        Ok(NodeThreads(match threads {
-            ..=COOPERATIVE_THREADS_MAX => Layout::Executor(Executor::start(threads.max(1))?),
-            _ => Layout::Apart(
-                RaftThreads::start((threads / 2).min(RAFT_THREADS_MAX))?,
-                Handle::current(),
-            ),
+        NodeThreads::start_with_raft(threads, default_raft_threads(threads))
+    }
+
+    /// As [`NodeThreads::start`], with this many dedicated Raft threads.
+    pub fn start_with_raft(threads: usize, raft_threads: usize) -> io::Result<NodeThreads> {
+        Ok(NodeThreads(match raft_threads {
+            0 => Layout::Executor(Executor::start(threads.max(1))?),
+            _ => Layout::Apart(RaftThreads::start(raft_threads)?, Handle::current()),
         }))
     }
 
@@ -210,6 +222,12 @@ pub fn stat_field(stat: &str, number: usize) -> &str {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::stat_field;
+
+    #[test]
+    fn raft_threads_follow_the_command_threads() {
+        let threads = [1, 2, 3, 4, 8, 12, 32].map(super::default_raft_threads);
+        assert_eq!(threads, [0, 0, 1, 2, 2, 3, 8]);
+    }
 
     #[test]
     fn threads_started_later_are_batch_too() {

@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
 
-/// A tablet's buffer is drained in the background when it reaches the memtable size divided by
-/// this. A scan may have to wait for one such batch, which takes a few milliseconds.
+/// A tablet's buffer is drained in the background when it reaches the size of a small memtable
+/// divided by this. A scan may have to wait for one such batch, which takes a few milliseconds.
 const TABLET_PART: usize = 4;
-/// All buffers are drained when together they reach this many memtables.
-const DRAIN_ALL_MEMTABLES: usize = 2;
-/// At this many memtables, applying entries waits until the buffers are drained.
-const BUFFERED_MEMTABLES_MAX: usize = 3;
+/// All buffers are drained when together they reach this many [units](Engine::buffer_unit).
+const DRAIN_ALL_UNITS: usize = 2;
+/// At this many units, applying entries waits until the buffers are drained.
+const BUFFERED_UNITS_MAX: usize = 3;
 
 impl Engine {
     /// Applies changes in order, by their full keys, and records the group's position after them.
@@ -28,21 +28,35 @@ impl Engine {
     pub fn write_rows(self: &Arc<Engine>, group: GroupId, meta: &GroupMeta, changes: &[Change]) {
         let gathered = self.rows.write(changes, || self.write_behind.add(group, meta, changes));
         self.note_buffered(changes);
-        let due = match self.write_behind.bytes() < self.write_buffer_bytes * DRAIN_ALL_MEMTABLES {
-            true => self.write_buffer_bytes / TABLET_PART,
+        let due = match self.write_behind.bytes() < self.buffer_unit() * DRAIN_ALL_UNITS {
+            true => self.buffer_sizes.small / TABLET_PART,
             false => 0,
         };
+        let one_more = |running| (running < self.threads.writers()).then_some(running + 1);
         if gathered >= due
             && let Ok(runtime) = Handle::try_current()
-            && !self.draining.swap(true, Ordering::AcqRel)
+            && self.draining.fetch_update(Ordering::AcqRel, Ordering::Acquire, one_more).is_ok()
         {
             let engine = self.clone();
-            runtime.spawn_blocking(move || match engine.settle_from(due) {
-                Ok(()) => engine.draining.store(false, Ordering::Release),
+            runtime.spawn_blocking(move || match engine.drain(due) {
+                Ok(()) => _ = engine.draining.fetch_sub(1, Ordering::AcqRel),
                 // No retry here: once the buffer is full, the apply task gets the error and stops.
                 Err(error) => tracing::error!(%error, "cannot write applied rows to RocksDB"),
             });
         }
+    }
+
+    /// The unit of the write-behind buffer's limits: a small memtable for each thread that drains
+    /// it, within the configured size of a memtable.
+    fn buffer_unit(&self) -> usize {
+        (self.buffer_sizes.small * self.threads.writers()).min(self.buffer_sizes.large)
+    }
+
+    /// Drains the buffers of at least `bytes` that no other thread is draining.
+    fn drain(&self, bytes: usize) -> Result<(), EngineError> {
+        let tablets = self.write_behind.holding(bytes).into_iter();
+        let mut tablets = tablets.filter(|tablet| self.write_behind.is_due(*tablet, bytes));
+        tablets.try_for_each(|tablet| self.settle(tablet, Kinds::ALL))
     }
 
     /// Writes a batch with range deletes, after all earlier writes to the tablet.
@@ -89,9 +103,8 @@ impl Engine {
             changes.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
         self.account_rows(&rows);
         self.account_ranges(&ranges);
-        let puts = rows.iter().filter(|(_, value)| value.is_some()).map(|(key, _)| *key);
-        self.write_behind
-            .bypass(tablet, || self.rows.write_ranges_with(puts, || self.write(batch)))?;
+        let write = || self.rows.write_with_ranges(&changes, &ranges, || self.write(batch));
+        self.write_behind.bypass(tablet, write)?;
         if deletes_kind {
             self.start_flush();
         }
@@ -118,7 +131,7 @@ impl Engine {
     /// Whether the write-behind buffer is full because RocksDB cannot keep up. If so, call
     /// [`Engine::make_room`] before writing more rows.
     pub fn is_full(&self) -> bool {
-        self.write_behind.bytes() >= BUFFERED_MEMTABLES_MAX * self.write_buffer_bytes
+        self.write_behind.bytes() >= BUFFERED_UNITS_MAX * self.buffer_unit()
     }
 
     /// Drains the write-behind buffer into RocksDB if it is full.

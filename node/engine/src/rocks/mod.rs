@@ -12,25 +12,31 @@
 
 mod applied;
 mod damage;
+pub(crate) mod ingest;
+mod prefetch;
 mod pressure;
 mod reclaim;
 pub mod salvage;
 
 pub use damage::is_damage;
 
+use crate::background::{Threads, with_compaction_pool};
 use crate::compaction_pacing::Pacing;
 use crate::expiry_filter::{Filters, Horizons};
 use crate::meta::GroupMeta;
 use crate::row_cache::RowCache;
 use crate::tablet::TabletId;
 use crate::throttle::Throttle;
-use crate::tuning::{EngineConfig, start_compaction_threads};
+use crate::tuning::EngineConfig;
 use crate::write_behind::WriteBehind;
+use crate::write_buffer::BufferSizes;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_base::threads::{INLINE_BYTES_MAX, may_block};
 use flotilla_topology::ids::GroupId;
+use ingest::Ingestion;
 use parking_lot::Mutex;
+use prefetch::Prefetcher;
 pub use reclaim::DiskSpace;
 use reclaim::Reclaimer;
 use rocksdb::{
@@ -41,7 +47,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Instant;
 
 const DATA: &str = "data";
 const META: &str = "meta";
@@ -85,36 +92,42 @@ pub struct Engine {
     damage: std::sync::OnceLock<String>,
     pacing: Pacing,
     horizons: Horizons,
-    /// The memtable size, from which the limits of the write-behind buffer are derived.
-    write_buffer_bytes: usize,
-    /// Whether a background thread is draining the write-behind buffer.
-    draining: AtomicBool,
+    threads: Threads,
+    buffer_sizes: BufferSizes,
+    /// The current size of a memtable: see [`Engine::fit_write_buffers`].
+    write_buffer_bytes: AtomicUsize,
+    /// The background threads that are draining the write-behind buffer.
+    draining: AtomicUsize,
+    prefetcher: Prefetcher,
     /// The next tablet number. The lock is held while it is stored, so the stored number only
     /// rises.
     next_tablet: Mutex<u32>,
     disk_scarce: AtomicBool,
     reclaimer: Reclaimer,
+    ingestion: Ingestion,
 }
 
 impl Engine {
     /// Opens or creates the store in `dir` and drops tablets that no group owns (an install that a
     /// crash cut off, or a dropped group).
     pub fn open(dir: &Path, config: &EngineConfig) -> Result<Arc<Engine>, EngineError> {
-        start_compaction_threads();
-        let config = config.with_jitter();
+        let buffer_sizes = BufferSizes::with_jitter(config.write_buffer_bytes);
+        let config = EngineConfig { write_buffer_bytes: buffer_sizes.small, ..*config };
         let cache = Cache::new_lru_cache(config.block_cache_bytes);
         let filters = Filters::default();
         let families = [DATA, META]
             .map(|name| ColumnFamilyDescriptor::new(name, config.family_options(&cache, &filters)));
-        let db =
-            DB::open_cf_descriptors(&config.store_options(), dir, families).map_err(|error| {
-                // RocksDB has no error kind for this, and other errors name the lock file too.
-                let held = ["While lock file", "lock hold by current process"];
-                match held.iter().any(|text| error.as_ref().contains(text)) {
-                    true => EngineError::InUse(dir.display().to_string()),
-                    false => error.into(),
-                }
-            })?;
+        let threads = Threads::of_process();
+        let open = || DB::open_cf_descriptors(&config.store_options(threads), dir, families);
+        let db = with_compaction_pool(threads.compactions, open).map_err(|error| {
+            // RocksDB has no error kind for this, and other errors name the lock file too.
+            let held = ["While lock file", "lock hold by current process"];
+            match held.iter().any(|text| error.as_ref().contains(text)) {
+                true => EngineError::InUse(dir.display().to_string()),
+                false => error.into(),
+            }
+        })?;
+        let ingestion = Ingestion::new(dir, config.family_options(&cache, &filters));
         let rows = RowCache::new(config.row_cache_bytes);
         let (next_tablet, disk_scarce) = (Mutex::new(1), AtomicBool::new(false));
         let engine = Arc::new(Engine {
@@ -125,11 +138,15 @@ impl Engine {
             pacing: filters.pacing,
             horizons: filters.horizons,
             throttle: Throttle::new(config.write_buffer_bytes),
-            write_buffer_bytes: config.write_buffer_bytes,
-            draining: AtomicBool::new(false),
+            threads,
+            buffer_sizes,
+            write_buffer_bytes: AtomicUsize::new(buffer_sizes.small),
+            draining: AtomicUsize::new(0),
+            prefetcher: Prefetcher::default(),
             next_tablet,
             disk_scarce,
             reclaimer: Reclaimer::default(),
+            ingestion,
         });
         let owned = engine.groups()?.iter().map(|(_, meta)| meta.tablet.0).collect();
         let next = engine.first_free_tablet(&owned)?;
@@ -166,8 +183,8 @@ impl Engine {
         Ok(())
     }
 
-    /// A new, empty tablet. Its number is never given out again: the counter is written before the
-    /// first row can be, and both are flushed together.
+    /// A new, empty tablet. A number that has rows is never given out again: if a crash loses the
+    /// counter, [`Engine::first_free_tablet`] finds the rows.
     pub fn new_tablet(&self) -> Result<TabletId, EngineError> {
         let mut next = self.next_tablet.lock();
         let mut batch = WriteBatch::default();
@@ -308,7 +325,9 @@ impl Engine {
         let row = match self.write_behind.get(key) {
             Some(row) => row,
             None => {
+                let started = Instant::now();
                 let row = self.db.get_pinned_cf(self.data(), key);
+                self.prefetcher.note_read(started.elapsed());
                 row.inspect_err(|error| self.note_error(error))?.map(|v| Bytes::copy_from_slice(&v))
             }
         };
@@ -326,10 +345,21 @@ impl Engine {
     pub fn iterate<'a>(
         &'a self,
         source: &'a impl Iterate,
-        (from, to): (&[u8], &[u8]),
+        bounds: (&[u8], &[u8]),
         reverse: bool,
     ) -> impl Iterator<Item = StoredRow> + 'a {
-        let mut options = ReadOptions::default();
+        self.iterate_with(source, bounds, reverse, Caching::Fill)
+    }
+
+    /// Like [`Engine::iterate`], with a choice of whether to fill the block cache.
+    pub(crate) fn iterate_with<'a>(
+        &'a self,
+        source: &'a impl Iterate,
+        (from, to): (&[u8], &[u8]),
+        reverse: bool,
+        caching: Caching,
+    ) -> impl Iterator<Item = StoredRow> + 'a {
+        let mut options = caching.read_options();
         options.set_iterate_lower_bound(from);
         options.set_iterate_upper_bound(to);
         let mode = if reverse { IteratorMode::End } else { IteratorMode::Start };
@@ -340,6 +370,25 @@ impl Engine {
     /// A property of the store as a number, by RocksDB's name; 0 if it has none.
     pub fn property(&self, name: &str) -> u64 {
         self.db.property_int_value_cf(self.data(), name).ok().flatten().unwrap_or(0)
+    }
+}
+
+/// Whether a read adds the blocks that it loads to the block cache. It uses cached blocks either
+/// way, and RocksDB reads ahead by itself once an iterator reads a file sequentially.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caching {
+    Fill,
+    /// For background reads, which would evict the blocks that clients use.
+    Bypass,
+}
+
+impl Caching {
+    pub(crate) fn read_options(self) -> ReadOptions {
+        let mut options = ReadOptions::default();
+        if self == Caching::Bypass {
+            options.fill_cache(false);
+        }
+        options
     }
 }
 
@@ -415,7 +464,7 @@ fn decode_meta(group: GroupId, bytes: &[u8]) -> Result<GroupMeta, EngineError> {
 mod tests {
     use super::*;
     #[cfg(target_os = "linux")]
-    use crate::tuning::COMPACTION_NICE;
+    use crate::background::COMPACTION_NICE;
     #[cfg(target_os = "linux")]
     use flotilla_base::threads::stat_field;
     use flotilla_topology::ids::{LogId, ReplicaId};

@@ -1,8 +1,9 @@
-//! Measures how close RocksDB is to a write stall.
+//! Measures how close RocksDB is to a write stall, and adapts it to the free disk space.
 
 use super::{Engine, EngineError};
+use crate::background::with_compaction_pool;
 use crate::throttle::Throttle;
-use crate::tuning::{level0_stall, pause_intervals, pressure};
+use crate::tuning::{debt_pressure, level0_stall, pause_intervals, pressure, sizes};
 use std::sync::atomic::Ordering;
 
 impl Engine {
@@ -11,14 +12,23 @@ impl Engine {
     pub fn pressure(&self) -> f64 {
         let level0 = self.property("rocksdb.num-files-at-level0");
         let unflushed = self.property("rocksdb.num-immutable-mem-table");
-        pressure(level0, unflushed, self.disk_scarce.load(Ordering::Relaxed))
+        let of_files = pressure(level0, unflushed, self.disk_scarce.load(Ordering::Relaxed));
+        match self.property("rocksdb.estimate-pending-compaction-bytes") {
+            0 => of_files,
+            debt => of_files.max(debt_pressure(debt, self.file_bytes(), self.write_buffer_bytes())),
+        }
+    }
+
+    /// A count that grows with every row that reaches RocksDB.
+    pub fn rows_written(&self) -> u64 {
+        self.db.latest_sequence_number()
     }
 
     /// Slows compactions as much as their current backlog allows. Takes RocksDB's lock.
     pub fn pace_compactions(&self) {
         let level0 = self.property("rocksdb.num-files-at-level0");
         let backlog = self.property("rocksdb.estimate-pending-compaction-bytes");
-        let backlog = backlog / self.write_buffer_bytes as u64;
+        let backlog = backlog / self.write_buffer_bytes() as u64;
         let hurry = self.disk_scarce.load(Ordering::Relaxed) || self.reclaims_while_idle();
         self.pacing.set(pause_intervals(level0, backlog, hurry));
     }
@@ -28,16 +38,42 @@ impl Engine {
         &self.throttle
     }
 
-    /// Sets whether disk space is low. If so, writes wait for compactions sooner, which keeps
-    /// compactions small: each writes its output before it deletes its input.
+    /// Sets whether disk space is low. If so, compactions run one at a time, and writes wait for
+    /// them sooner, which keeps them small: each writes its output before it deletes its input.
     pub fn set_disk_scarce(&self, scarce: bool) -> Result<(), EngineError> {
         if self.disk_scarce.load(Ordering::Relaxed) != scarce {
-            let waits = level0_stall(scarce);
-            let options = waits.each_ref().map(|(name, value)| (*name, value.as_str()));
-            self.db.set_options_cf(self.data(), &options)?;
+            with_compaction_pool(if scarce { 1 } else { self.threads.compactions }, || ());
+            self.set_options(&level0_stall(scarce))?;
             self.disk_scarce.store(scarce, Ordering::Relaxed); // last, so a failure is retried
         }
         Ok(())
+    }
+
+    /// The current size of a write buffer.
+    pub fn write_buffer_bytes(&self) -> usize {
+        self.write_buffer_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Adapts the write buffers to the size of the store, and to `room`: the free disk space above
+    /// the reserve. Call it about once a second, from one thread.
+    pub fn fit_write_buffers(&self, room: u64) -> Result<(), EngineError> {
+        let current = self.write_buffer_bytes();
+        let next = self.buffer_sizes.next(current, self.file_bytes(), room);
+        if next != current {
+            self.set_options(&sizes(next, self.buffer_sizes.small))?;
+            self.throttle.set_write_buffer_bytes(next);
+            self.write_buffer_bytes.store(next, Ordering::Relaxed); // last, so a failure is retried
+        }
+        Ok(())
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.property("rocksdb.live-sst-files-size")
+    }
+
+    fn set_options(&self, named: &[(&str, String)]) -> Result<(), EngineError> {
+        let options: Vec<_> = named.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        Ok(self.db.set_options_cf(self.data(), &options)?)
     }
 }
 
@@ -66,6 +102,24 @@ mod tests {
         assert!(stop() < usual / 4, "{} of {usual}", stop());
         engine.set_disk_scarce(false).unwrap();
         assert_eq!(stop(), usual);
+    }
+
+    #[test]
+    fn write_buffers_grow_with_the_store_and_shrink_with_the_free_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineConfig::for_memory(1 << 30)).unwrap();
+        let (small, large) = (engine.buffer_sizes.small, engine.buffer_sizes.large);
+        let fitted = |room| engine.fit_write_buffers(room).map(|()| engine.write_buffer_bytes());
+        assert_eq!(fitted(u64::MAX).unwrap(), small);
+        let noise: Vec<u8> = (0..1 << 20).map(|_| rand::random()).collect();
+        for row in 0..129_u32 {
+            let mut batch = WriteBatch::default();
+            batch.put_cf(engine.data(), row.to_be_bytes(), &noise);
+            engine.write(batch).unwrap();
+        }
+        engine.flush().unwrap();
+        assert!(fitted(u64::MAX).unwrap().abs_diff(large) <= 1);
+        assert_eq!(fitted(1 << 30).unwrap(), small);
     }
 
     #[test]

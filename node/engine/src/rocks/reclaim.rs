@@ -11,6 +11,7 @@ use super::{DATA, Engine, EngineError};
 use crate::garbage::{Entry, Ledger, Probes, SECTION_BYTES, SLOT_BYTES, Sample, range_of};
 use crate::reclaim_plan::{File, Load, Plan, Planner};
 use crate::tablet::{Change, TabletId};
+use crate::tuning::COMPACTION_BUFFERS;
 use expired::{Expired, merged};
 use flotilla_base::threads::may_block;
 use parking_lot::Mutex;
@@ -48,8 +49,6 @@ const ALLOWANCE_BYTES_MAX: u64 = 512 << 20;
 /// An idle node flushes a memtable with this many tombstones. RocksDB weighs them by the average
 /// value only once they are in a file.
 const FLUSH_TOMBSTONES: u64 = 1024;
-/// RocksDB limits one compaction to this many write buffers (`max_compaction_bytes`).
-const COMPACTION_BUFFERS: u64 = 25;
 
 /// The state of the disk, for [`Engine::reclaim`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -229,7 +228,7 @@ impl Engine {
     }
 
     /// Approximate bytes that SST files hold within a range of full keys.
-    pub(super) fn size_of(&self, range: &Range<Vec<u8>>) -> u64 {
+    pub(crate) fn size_of(&self, range: &Range<Vec<u8>>) -> u64 {
         let range = rocksdb::Range::new(&range.start, &range.end);
         self.db.get_approximate_sizes_cf(self.data(), &[range]).into_iter().sum()
     }
@@ -267,6 +266,7 @@ impl Engine {
     /// while it compacts. Returns at once if another step is running or the store has
     /// [finished](Engine::finish).
     pub fn reclaim(&self, disk: DiskSpace, now: Instant) -> Result<(), EngineError> {
+        self.ingestion.limit_by(disk);
         let is_stopped = || self.reclaimer.stopped.load(Ordering::SeqCst);
         let progress = self.reclaimer.progress.try_lock().filter(|_| !is_stopped());
         let Some(mut progress) = progress else { return Ok(()) };
@@ -298,7 +298,7 @@ impl Engine {
             self.plan(progress, load, now)?;
         }
         let Some(plan) = &mut progress.plan else { return Ok(()) };
-        let needed = plan.output_bytes.min(COMPACTION_BUFFERS * self.write_buffer_bytes as u64);
+        let needed = plan.output_bytes.min(COMPACTION_BUFFERS * self.write_buffer_bytes() as u64);
         if disk.free_bytes < needed {
             // Running out of space would stop RocksDB. A later plan may need less.
             tracing::debug!(needed, free = disk.free_bytes, "no room to compact deleted data");
@@ -346,7 +346,7 @@ impl Engine {
                 size_of: &|range| self.size_of(range),
                 load,
                 allowance_bytes: progress.allowance_bytes,
-                write_buffer_bytes: self.write_buffer_bytes as u64,
+                write_buffer_bytes: self.write_buffer_bytes() as u64,
             };
             progress.plan = planner.plan(&entries);
         }
@@ -364,7 +364,7 @@ impl Engine {
         } else if load != Load::Busy
             && self.property("rocksdb.num-deletes-active-mem-table") >= FLUSH_TOMBSTONES
             // One more file in level 0 brings its next compaction closer by a write buffer.
-            && let Some(left) = progress.allowance_bytes.checked_sub(self.write_buffer_bytes as u64)
+            && let Some(left) = progress.allowance_bytes.checked_sub(self.write_buffer_bytes() as u64)
         {
             progress.allowance_bytes = left;
             self.flush()?;

@@ -10,7 +10,10 @@ use crate::tablet::TabletId;
 use flotilla_model::keys;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::{Slot, SlotRange};
-use rocksdb::{DB, Options, ReadOptions, WriteBatch};
+use rocksdb::{
+    BottommostLevelCompaction, CompactOptions, DB, IngestExternalFileOptions, Options, ReadOptions,
+    WriteBatch,
+};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -21,6 +24,8 @@ const BY_SLOT: [u8; 6] =
 /// Rows are copied in batches of about this size.
 const COPY_BATCH_BYTES: usize = 1 << 20;
 const OPEN_FILES_MAX: i32 = 512;
+/// The number of the first rewritten table file, far above those that RocksDB has given out.
+const REWRITTEN_FROM: u64 = 1 << 40;
 
 /// A store that is opened for reading only.
 pub struct DamagedStore {
@@ -57,6 +62,9 @@ impl DamagedStore {
             std::fs::hard_link(dir.join(table), scratch.join(table))?;
         }
         DB::repair(&options(), scratch).map_err(io::Error::other)?;
+        if rewrite_ingested(scratch)? {
+            DB::repair(&options(), scratch).map_err(io::Error::other)?;
+        }
         // RocksDB moves a table there that it could not read whole. Older versions of its rows
         // would show, and nothing says which.
         if let Some(table) = table_files(&scratch.join("lost"))?.first() {
@@ -192,6 +200,38 @@ impl Engine {
         batch.delete_range_cf(self.data(), tablet.key(&from), tablet.key(&to));
         self.write_ranges(tablet, batch)
     }
+}
+
+/// Ingested table files do not name their column family, so a repair moves them to `lost`. This
+/// compacts them in a temporary store with the same families, and puts the result into `scratch`.
+/// Their rows get sequence number 0, which is right: they are the oldest of their tablet. Returns
+/// false, and leaves `lost` as it is, if that is empty or holds any other file.
+fn rewrite_ingested(scratch: &Path) -> io::Result<bool> {
+    let (lost, dir) = (scratch.join("lost"), scratch.join("ingested"));
+    let tables: Vec<_> = table_files(&lost)?.iter().map(|name| lost.join(name)).collect();
+    if tables.is_empty() {
+        return Ok(false);
+    }
+    let mut create = Options::default();
+    create.create_if_missing(true);
+    create.create_missing_column_families(true);
+    create.set_max_open_files(OPEN_FILES_MAX);
+    let db = DB::open_cf(&create, &dir, [DATA, META]).map_err(io::Error::other)?;
+    let mut ingest = IngestExternalFileOptions::default();
+    ingest.set_move_files(true);
+    if db.ingest_external_file_cf_opts(family(&db, DATA), &ingest, tables).is_err() {
+        return Ok(false);
+    }
+    // If this fails, the files stay as they are, and the next repair moves them to `lost` again.
+    let mut compact = CompactOptions::default();
+    compact.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+    db.compact_range_cf_opt(family(&db, DATA), None::<&[u8]>, None::<&[u8]>, &compact);
+    let files = db.live_files().map_err(io::Error::other)?;
+    for (file, number) in files.iter().zip(REWRITTEN_FROM..) {
+        let from = dir.join(file.name.trim_start_matches('/'));
+        std::fs::hard_link(from, scratch.join(format!("{number}.sst")))?;
+    }
+    Ok(true)
 }
 
 fn options() -> Options {

@@ -126,7 +126,17 @@ pub fn clean(txn: &mut Txn<'_>, from: &mut GcCursor, rules: &GcRules<'_>) -> io:
     from.garbage = collector.round(keys::garbage_until(horizon), from.garbage.take())?;
     // Each index has its own budget, so that a backlog in one cannot starve the other.
     collector.next_round();
+    let has_more_garbage = collector.done.more;
     from.expiries = collector.round(keys::expiries_until(now), from.expiries.take())?;
+    // The pass ends where no later expiry can be collected yet. While keys keep expiring, it would
+    // otherwise never end, and never return to the rows that had to wait.
+    if let Some(row) = &from.expiries
+        && let RowKey::Expiry { at, .. } = keys::decode(row).map_err(corrupt)?
+        && !rules.stability.passed(at)
+    {
+        from.expiries = None;
+        collector.done.more = has_more_garbage || collector.scanning.is_some();
+    }
     from.scanning = collector.scanning.take();
     collector.txn.update_indexes()?;
     debug_assert!(

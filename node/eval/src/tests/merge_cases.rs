@@ -480,6 +480,30 @@ fn uncollectable_garbage_does_not_block_later_garbage() {
     assert_eq!(left.len(), 50);
 }
 
+/// More keys expire between two steps than one step visits, so no step reaches the index's end.
+#[test]
+fn expiries_that_had_to_wait_are_collected_while_keys_keep_expiring() {
+    let (mut here, mut from) = (World::new(1, true), GcCursor::default());
+    for round in 1..=20 {
+        let now_ms = round * 100;
+        for key in 0..20 {
+            here.at(now_ms - 50).cmd(&format!("SET {round}:{key} v PXAT {}", now_ms - 10));
+        }
+        let stability = known(&here, now_ms - 100);
+        let rules = GcRules { stability: &stability, merges: 0, budget: 16 };
+        // Like a leader, which hurries only while steps collect something.
+        loop {
+            let (step, _) = here.at(now_ms).entry(|txn| crate::clean(txn, &mut from, &rules));
+            let step = step.unwrap();
+            if !step.more || step.collected == 0 {
+                break;
+            }
+        }
+    }
+    let left = here.rows.keys().filter(|row| row[0] == flotilla_model::keys::EXPIRY).count();
+    assert_eq!(left, 20, "only the last round has to wait");
+}
+
 /// The watermarks of one of three clusters, once all have every write up to `known_ms`.
 pub(super) fn known(world: &World, known_ms: u64) -> Stability {
     let known = || -> VersionVector {

@@ -24,6 +24,7 @@ use crate::sync::cursor::{self, version_vector};
 use bytes::Bytes;
 use flotilla_base::clock;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::threads::may_block;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_eval::{KeyDigest, SlotDigest, Txn};
 use flotilla_model::view::{Overlay, View};
@@ -257,7 +258,7 @@ impl Group {
         if let Err(answer) = self.reach(request.at_ms).await {
             return answer;
         }
-        to_answer(self.digest_applied(request))
+        to_answer(may_block(|| self.digest_applied(request)))
     }
 
     /// Digests the keys of a slot at a group time, if this replica leads.
@@ -265,7 +266,7 @@ impl Group {
         if let Err(answer) = self.reach(request.at_ms).await {
             return answer;
         }
-        to_answer(self.digest_page(request))
+        to_answer(may_block(|| self.digest_page(request)))
     }
 
     /// Advances the applied clock to at least `at_ms`. The error is the answer to the request.

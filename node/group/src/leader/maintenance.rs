@@ -13,6 +13,7 @@
 
 use crate::context::{GroupContext, eval_context};
 use crate::leader::LeaderClock;
+use crate::leader::pacing::Pacing;
 use crate::proposer::Proposer;
 use crate::proposer::jobs::EntryJob;
 use crate::sync::full::import;
@@ -28,7 +29,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// Maximum number of expired keys that one step deletes, so that clients are not delayed for long.
-const EXPIRE_BATCH: usize = 256;
+pub(super) const EXPIRE_BATCH: usize = 256;
 /// Approximate number of rows that one GC step scans, which takes a few milliseconds.
 pub const GC_STEP_ROWS: usize = 512;
 /// The interval between GC steps after the collector has run out of work.
@@ -61,10 +62,16 @@ pub struct Maintenance {
     pub(crate) indexing: bool,
     /// The time until the next key expires, if `expired` events are published.
     pub(crate) next_expiry: Option<Duration>,
+    pub(crate) pacing: Pacing,
     from: GcCursor,
 }
 
 impl Maintenance {
+    /// Whether the group is linked and has nothing to do but tick every [`TICK_INTERVAL_IDLE`].
+    pub(crate) fn only_ticks(&self) -> bool {
+        self.linked && !(self.has_garbage || self.moved || self.has_home || self.indexing)
+    }
+
     /// Evaluates the maintenance that is due into the open entry, which must be empty.
     pub fn step(
         &mut self,

@@ -20,6 +20,7 @@ mod local_expiry_tests;
 pub mod maintenance;
 #[cfg(test)]
 mod notify_tests;
+pub(crate) mod pacing;
 mod policy;
 pub(crate) mod script;
 pub(crate) mod transaction;
@@ -152,6 +153,14 @@ pub enum Work {
 }
 
 impl Work {
+    /// Whether this is the traffic of an idle link: a peer's tick, or an acknowledged position.
+    pub(crate) fn is_background(&self) -> bool {
+        match self {
+            Work::Remote { batch, .. } => batch.effects.is_empty(),
+            _ => matches!(self, Work::LinkFloor { .. }),
+        }
+    }
+
     /// Answers that the work was not applied, and names the leader if it is known.
     pub fn refuse(self, leader: Option<String>, term: u64) {
         let elsewhere = LeaderIs { node: leader.clone(), term };
@@ -499,12 +508,22 @@ impl Leader {
         self.maintenance.has_home = self.policy.has_home;
         // Maintenance changes nothing visible. A watch knows by itself when its key expires.
         self.run.overlay.watches.mute(true);
+        let (began, written) = (self.run.now(), self.run.rows_written);
         let done = self.maintenance.step(&self.context, &mut self.run, rows, clock);
         self.run.overlay.watches.mute(false);
         done?;
         self.close();
         self.maintain_indexes(rows, clock)?;
+        let took = self.run.now().saturating_duration_since(began);
+        self.maintenance.pacing.stepped(clock.now, took, written, self.maintenance.pressing);
+        self.run.rows_written = 0;
         self.wake(rows, clock, false)
+    }
+
+    /// Whether [`Leader::housekeep`] must run before further work, so that expiry and garbage
+    /// collection keep up with the writes.
+    pub(crate) fn owes_maintenance(&self, now: std::time::Instant) -> bool {
+        self.maintenance.pacing.is_owed(now, self.run.rows_written) && self.run.can_take()
     }
 
     /// Closes the open entry, if it holds anything that must be proposed.

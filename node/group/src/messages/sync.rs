@@ -406,6 +406,16 @@ impl AckedPosition {
     /// The minimum encoded size, for [`Decoder::count`].
     pub const BYTES_MIN: usize = 18;
 
+    /// Whether this is the position `known` again, from a full sync that is still progressing. Such
+    /// a sync counts up the logical part of its own cluster's entry in `vector`, which is not a
+    /// watermark. Every replica then sees the row change, and keeps the log after the position.
+    pub fn renews(&self, known: &AckedPosition) -> bool {
+        let coarse = |(cluster, stamp): &(ClusterId, Stamp)| (*cluster, stamp.hlc.ms());
+        self.position == known.position
+            && self.vector != known.vector
+            && self.vector.iter().map(coarse).eq(known.vector.iter().map(coarse))
+    }
+
     /// Appends the encoding, which is also the row value.
     pub fn put(&self, out: &mut Encoder) {
         out.put_u8(REMOTE_VERSION);

@@ -151,6 +151,8 @@ pub struct Proposer {
     reply_bytes: usize,
     /// The number of pending leadership confirmations, see [`Proposer::take_unproposed`].
     unconfirmed: usize,
+    /// Rows in the entries that were closed since the leader's last step of maintenance.
+    pub(crate) rows_written: usize,
     /// An entry in flight has timed out, and no entry has completed since.
     timed_out: bool,
     stopped: bool,
@@ -198,6 +200,7 @@ impl Proposer {
             next_job: 1,
             reply_bytes: 0,
             unconfirmed: 0,
+            rows_written: 0,
             timed_out: false,
             stopped: false,
             first_rejected: None,
@@ -221,15 +224,19 @@ impl Proposer {
             && self.reply_bytes < PENDING_REPLY_BYTES_MAX
     }
 
+    /// Whether at least half of the allowed entries are in flight.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.flights.len() >= ENTRIES_IN_FLIGHT_MAX / 2
+    }
+
     /// When the oldest entry in flight was closed, and the bytes of all entries in flight.
     pub(crate) fn in_flight(&self) -> Option<(Instant, usize)> {
         Some((self.flights.front()?.since, self.flights.iter().map(|flight| flight.bytes).sum()))
     }
 
-    /// When the entry `seq` was closed, if it is in flight and peer clusters may wait for it.
-    pub(crate) fn shipped_since(&self, seq: u64) -> Option<Instant> {
-        let flight = self.flights.iter().find(|flight| flight.seq == seq)?;
-        flight.ships.then_some(flight.since)
+    /// Whether the entry `seq` is in flight and peer clusters may wait for it.
+    pub(crate) fn ships(&self, seq: u64) -> bool {
+        self.flights.iter().any(|flight| flight.seq == seq && flight.ships)
     }
 
     /// Whether the pipeline is full and its oldest entry has timed out. New work should then be
@@ -380,6 +387,7 @@ impl Proposer {
         self.next_seq += 1;
         let open = std::mem::take(&mut self.open);
         let batch = self.overlay.finish();
+        self.rows_written += batch.rows.len();
         self.overlay.begin(self.next_seq);
         let evaluation = Evaluation { term: self.term, seq };
         let header = Header {

@@ -55,7 +55,7 @@ impl Group {
     pub async fn barrier(&self) -> BarrierAnswer {
         let index = match self.raft.leased_index() {
             Some(index) => index,
-            None => match self.raft.read_index().await {
+            None => match Box::pin(self.raft.read_index()).await {
                 Ok(log_id) => log_id.index,
                 Err(not) => return Err(not.leader.map(|(_, member)| member.name)),
             },
@@ -140,8 +140,12 @@ impl Group {
             return true;
         }
         let mut applied = self.applied.clone();
-        let reached = applied.wait_for(|state| state.log_id.index >= index);
-        matches!(tokio::time::timeout(within, reached).await, Ok(Ok(_)))
+        // Boxed, because every read contains this future and few wait.
+        let reached = Box::pin(async move {
+            let reached = applied.wait_for(|state| state.log_id.index >= index);
+            matches!(tokio::time::timeout(within, reached).await, Ok(Ok(_)))
+        });
+        reached.await
     }
 }
 

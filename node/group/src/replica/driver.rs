@@ -8,7 +8,7 @@
 //! back (see `skew`).
 
 use crate::context::GroupContext;
-use crate::leader::{Leader, LeaderClock, Work};
+use crate::leader::{Leader, LeaderClock, Work, pacing};
 use crate::proposer::{EntryOutcome, Proposer, Unproposed};
 use crate::replica::apply::AppliedState;
 use crate::replica::feed::Messaging;
@@ -35,10 +35,9 @@ use tokio::sync::{mpsc, watch};
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
 /// The same for a leader that had no work for [`IDLE_AFTER`].
 const HOUSEKEEPING_INTERVAL_IDLE: Duration = Duration::from_secs(2);
-/// The same while expiry or garbage collection has a backlog. A step takes a few milliseconds, so
-/// this leaves most of the time to clients and still removes ten thousand keys a second.
-const HOUSEKEEPING_INTERVAL_PRESSED: Duration = Duration::from_millis(20);
-/// A leader is idle after this long without new work or a completed entry.
+/// The same while there is a backlog. For expiry and garbage collection, `pacing` shortens it.
+const HOUSEKEEPING_INTERVAL_PRESSED: Duration = pacing::PAUSE_MAX;
+/// A leader is idle after this long without work or entries, other than those of idle links.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// The capacity of the channel that returns leadership confirmations to this task.
 const CONFIRMATIONS_MAX: usize = 64;
@@ -66,6 +65,10 @@ pub(crate) struct Evaluator {
     skew: Arc<Mutex<SkewLimit>>,
     /// When the task last took work or completed an entry.
     busy: Instant,
+    /// When it last took work or proposed an entry, other than those of idle links.
+    active: Instant,
+    /// The work that is being evaluated is more than the traffic of idle links.
+    has_client_work: bool,
     /// When the last entry completed.
     completed_at: Instant,
     /// Until when work waits for the next leader to become known, after a leadership transfer.
@@ -112,6 +115,8 @@ impl Evaluator {
             clocks,
             skew,
             busy: Instant::now(),
+            active: Instant::now(),
+            has_client_work: false,
             completed_at: Instant::now(),
             successor_by: None,
             transfers,
@@ -134,6 +139,8 @@ impl Evaluator {
             self.begin_history().await;
             self.paused_until.take_if(|until| *until <= Instant::now());
             let takes = self.takes_work();
+            let owes =
+                takes && self.leader.as_ref().is_some_and(|it| it.owes_maintenance(self.busy));
             let is_serving = self.transfer.is_none();
             let recheck = (!is_serving).then(|| tokio::time::sleep(RECHECK_INTERVAL));
             let due = self.leader.as_ref().filter(|_| is_serving).and_then(Leader::wait_due);
@@ -151,9 +158,16 @@ impl Evaluator {
                 changed = self.applied.changed(), if self.leader.is_none() && self.is_leader() => {
                     if changed.is_err() { break }
                 }
+                () = std::future::ready(()), if owes => {
+                    self.housekeep().await;
+                    if let Some(interval) = self.housekeeping_interval() {
+                        housekeeping.reset_after(interval);
+                    }
+                    tokio::task::yield_now().await;
+                }
                 work = self.work.recv(), if takes => match work {
                     Some(work) => {
-                        if self.is_idle() {
+                        if self.is_idle() && !work.work.is_background() {
                             housekeeping.reset_after(HOUSEKEEPING_INTERVAL);
                         }
                         self.take(work).await;
@@ -206,6 +220,7 @@ impl Evaluator {
                 leader.load_home(&self.rows).and_then(|()| leader.load_settings(&self.rows));
             self.stop_on_error(loaded);
             self.busy = Instant::now();
+            self.active = self.busy;
             self.follow_policy();
             self.learn_clocks();
             tracing::info!(group = %self.context.group, term, "serving as leader");
@@ -305,6 +320,13 @@ impl Evaluator {
 
     /// The time until the next maintenance, unless it is the usual one.
     fn housekeeping_interval(&self) -> Option<Duration> {
+        // Faster steps must not take the last entries in flight, or outrun a throttled engine.
+        if let Some(leader) = self.leader.as_ref().filter(|leader| leader.maintenance.pressing)
+            && !leader.run.is_half_full()
+            && self.paused_until.is_none()
+        {
+            return Some(leader.maintenance.pacing.pause());
+        }
         let maintenance = self.leader.as_ref().map(|leader| &leader.maintenance);
         if maintenance.is_some_and(|maintenance| maintenance.pressing || maintenance.indexing) {
             return Some(HOUSEKEEPING_INTERVAL_PRESSED);
@@ -318,7 +340,7 @@ impl Evaluator {
 
     fn is_idle(&self) -> bool {
         let drained = self.leader.as_ref().is_none_or(|leader| leader.run.is_drained());
-        drained && self.busy.elapsed() >= IDLE_AFTER
+        drained && self.active.elapsed() >= IDLE_AFTER
     }
 
     fn completed(&mut self, completion: Completion) {
@@ -336,9 +358,9 @@ impl Evaluator {
         };
         if let Some(leader) = &mut self.leader {
             if let EntryOutcome::Applied(at) = verdict
-                && let Some(since) = leader.run.shipped_since(completion.tag)
+                && leader.run.ships(completion.tag)
             {
-                self.raft.announce(at.index, self.completed_at.saturating_duration_since(since));
+                self.raft.announce_commit(at.index);
             }
             leader.run.complete(completion.tag, verdict);
         }
@@ -358,6 +380,7 @@ impl Evaluator {
         self.follow_policy();
         let mut next = Some(first);
         while let Some(queued) = next.take() {
+            self.has_client_work |= !queued.work.is_background();
             let can_evaluate = |leader: &Leader| {
                 let proposer = &leader.run;
                 !proposer.is_stopped() && !proposer.is_stuck() && leader.has_level_for(&queued.work)
@@ -378,6 +401,9 @@ impl Evaluator {
             }
         }
         self.close().await;
+        if std::mem::take(&mut self.has_client_work) {
+            self.active = Instant::now();
+        }
     }
 
     fn refuse(&self, work: Work) {
@@ -435,11 +461,18 @@ impl Evaluator {
     async fn propose(&mut self) {
         let Some(leader) = &mut self.leader else { return };
         let term = leader.run.term;
+        let in_background = !self.has_client_work && leader.maintenance.only_ticks();
         for proposal in leader.take_proposals() {
             // A pause is never extended, or the leader's own maintenance could starve queued work.
             let pause = pause_after(proposal.bytes.len(), self.engine.throttle(), Instant::now());
             self.paused_until = self.paused_until.or(pause);
-            if let Err(stopped) = self.raft.propose(proposal.bytes, term, proposal.seq).await {
+            let proposed = if in_background {
+                self.raft.propose_in_background(proposal.bytes, term, proposal.seq).await
+            } else {
+                self.active = Instant::now();
+                self.raft.propose(proposal.bytes, term, proposal.seq).await
+            };
+            if let Err(stopped) = proposed {
                 tracing::error!(group = %self.context.group, error = %stopped, "cannot propose");
                 leader.run.complete(proposal.seq, EntryOutcome::Unknown);
             }
@@ -500,6 +533,7 @@ impl Evaluator {
             leader.run.give_up(deadline);
         }
         let kept = leader.housekeep(&self.rows, clock);
+        self.rows.set_backlog(leader.maintenance.pressing);
         self.stop_on_error(kept);
         self.follow_home(clock);
         self.propose().await;

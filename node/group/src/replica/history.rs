@@ -43,6 +43,19 @@ impl Group {
         if self.barrier().await.is_err() {
             return Ok(self.not_leader());
         }
+        self.applied_history(peer)
+    }
+
+    /// The same for a syncer's periodic poll, which must let an idle group park. The answer of a
+    /// parked leader may be out of date by a lease.
+    pub async fn poll_history(&self) -> io::Result<Answer<History>> {
+        match self.raft.monitored_index() {
+            Some(index) if self.wait_applied(index).await.is_ok() => self.applied_history(None),
+            _ => self.history(None).await,
+        }
+    }
+
+    fn applied_history(&self, peer: Option<ClusterId>) -> io::Result<Answer<History>> {
         // Before the rows, so that they hold every gap below this timestamp.
         let state = self.applied();
         let (rows, mut overlay) = (self.rows(), Overlay::new());

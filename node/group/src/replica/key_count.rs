@@ -3,7 +3,7 @@
 use crate::context::eval_context;
 use crate::replica::Group;
 use bytes::Bytes;
-use flotilla_engine::rows::read_consistently;
+use flotilla_engine::rows::FrozenRows;
 use flotilla_eval::{KeyTally, Txn};
 use flotilla_model::view::{Overlay, View};
 use flotilla_topology::stamp::Stamp;
@@ -17,12 +17,11 @@ impl Group {
             return Ok((KeyTally::default(), None));
         }
         let now_ms = wall_ms.max(applied.clock.ms());
-        read_consistently(&self.engine, applied.tablet, |rows| {
-            let synced = self.context.synced_in(rows)?;
-            let context = eval_context(&self.context, synced, Stamp::ZERO, now_ms, now_ms);
-            let mut overlay = Overlay::new();
-            let txn = Txn::new(View::new(rows, &mut overlay), context);
-            flotilla_eval::count_keys(&txn, from.clone())
-        })?
+        let rows = FrozenRows::uncached(&self.engine, applied.tablet)?;
+        let synced = self.context.synced_in(&rows)?;
+        let context = eval_context(&self.context, synced, Stamp::ZERO, now_ms, now_ms);
+        let mut overlay = Overlay::new();
+        let txn = Txn::new(View::new(&rows, &mut overlay), context);
+        flotilla_eval::count_keys(&txn, from.clone())
     }
 }

@@ -10,6 +10,8 @@ pub mod skew;
 
 mod queue;
 
+mod prefetch;
+
 mod history;
 
 mod home;
@@ -264,14 +266,14 @@ impl Group {
     /// Queues work without waiting, so that it is evaluated in the order of the calls. If the queue
     /// is full, the work is dropped, which closes its answer channel.
     pub fn submit(&self, work: Work) -> Result<(), QueueFull> {
-        self.work.try_send(work.into()).map_err(|_| QueueFull)
+        self.work.try_send(self.queued(work)).map_err(|_| QueueFull)
     }
 
     /// Evaluates commands here, if this replica leads.
     pub async fn exec(&self, commands: Vec<flotilla_protocol::command::Command>) -> Vec<Outcome> {
         let count = commands.len();
         let (answer, outcomes) = oneshot::channel();
-        if self.work.send(Work::Exec { commands, answer }.into()).await.is_err() {
+        if self.work.send(self.queued(Work::Exec { commands, answer })).await.is_err() {
             return vec![Outcome::NotApplied { leader: None }; count];
         }
         // A closed channel means that the evaluator stopped while it held the commands.
@@ -300,7 +302,7 @@ impl Group {
     /// Merges a batch of another cluster, if this replica leads.
     pub async fn merge(&self, batch: RemoteBatch) -> RemoteAnswer {
         let (answer, outcome) = oneshot::channel();
-        if self.work.send(Work::Remote { batch, answer }.into()).await.is_err() {
+        if self.work.send(self.queued(Work::Remote { batch, answer })).await.is_err() {
             return self.not_leader();
         }
         outcome.await.unwrap_or_else(|_| self.not_leader())
@@ -309,7 +311,7 @@ impl Group {
     /// Evaluates one step of a full sync, if this replica leads.
     pub async fn merge_state(&self, request: StateRequest) -> Answer<ImportResult> {
         let (answer, outcome) = oneshot::channel();
-        if self.work.send(Work::State { request, answer }.into()).await.is_err() {
+        if self.work.send(self.queued(Work::State { request, answer })).await.is_err() {
             return self.not_leader();
         }
         outcome.await.unwrap_or_else(|_| self.not_leader())

@@ -10,7 +10,8 @@ use crate::context::eval_context;
 use crate::messages::exec::{Barrier, REPLY_BYTES_MAX};
 use crate::replica::{AppliedState, Group};
 use bytes::Bytes;
-use flotilla_engine::rows::{TabletRows, read_consistently};
+use flotilla_base::threads::may_block;
+use flotilla_engine::rows::{FrozenRows, TabletRows, read_consistently};
 use flotilla_eval::{MeteredRows, Txn};
 use flotilla_model::view::{Overlay, RowIter, Rows, View};
 use flotilla_model::{Synced, keys};
@@ -120,6 +121,7 @@ impl Group {
 
     /// Answers reads from applied state, at the later of `clock_ms` and the applied clock.
     fn read_applied(&self, commands: &[Command], clock_ms: u64) -> Result<Vec<Reply>, ReadError> {
+        self.prefetch_reads(commands);
         loop {
             let applied = self.applied();
             let clock_ms = clock_ms.max(applied.clock.ms());
@@ -153,13 +155,18 @@ impl Group {
                 return replies;
             }
         }
-        read_consistently(&self.engine, applied.tablet, |rows| {
+        let read = |rows: &dyn Rows| {
             let synced = match known {
                 Synced::No => self.context.synced_in(rows)?,
                 known => known,
             };
             self.evaluate_in(rows, synced, commands, applied, now_ms)
-        })?
+        };
+        if matches!(commands, [one] if one.spec.id == Id::DbSize) {
+            // It visits every key, so it must neither hold up this thread nor fill the block cache.
+            return may_block(|| read(&FrozenRows::uncached(&self.engine, applied.tablet)?));
+        }
+        read_consistently(&self.engine, applied.tablet, read)?
     }
 
     fn evaluate_in(

@@ -298,7 +298,7 @@ pub(crate) fn advanced(cursor: Option<Cursor>, to: Cursor) -> Cursor {
 }
 
 /// Stores a peer's acknowledged position, unless a later one is stored, and the epoch of its last
-/// completed full sync.
+/// completed full sync. The same position is stored again if it is [renewed](AckedPosition::renews).
 pub(crate) fn store_acked_position(
     proposer: &mut Proposer,
     rows: &dyn Rows,
@@ -310,7 +310,7 @@ pub(crate) fn store_acked_position(
     let known = known.map_err(io::Error::other)?;
     let merged = acked.merged.or(known.as_ref().and_then(|known| known.merged));
     let newer = match known {
-        Some(known) if known.position.index >= acked.position.index => {
+        Some(known) if known.position.index >= acked.position.index && !acked.renews(&known) => {
             let same = known.merged == merged;
             (!same).then_some(AckedPosition { merged, ..known })
         }

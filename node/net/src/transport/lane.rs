@@ -22,6 +22,7 @@ use crate::tls::Tls;
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
+use flotilla_base::ticks::next_tick;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quick_cache::DefaultHashBuilder;
@@ -495,12 +496,11 @@ fn note_pong(lane: &Lane, pings: &PingTracker, frame: &Frame) {
 }
 
 async fn ping_loop(lane: &Lane, pings: &PingTracker) -> io::Result<()> {
-    let mut ticks = tokio::time::interval(PING_INTERVAL);
     loop {
-        ticks.tick().await;
         if pings.silent_for() > SILENCE_MAX {
             return Err(timed_out("the peer stopped responding"));
         }
         lane.push_ping_frame(Frame::with_clock(Sort::Ping, pings.ping(), clock::wall_ms()));
+        next_tick(PING_INTERVAL).await;
     }
 }

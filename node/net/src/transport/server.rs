@@ -19,6 +19,7 @@ use super::{
 use crate::tls::Tls;
 use bytes::Bytes;
 use flotilla_base::clock;
+use flotilla_base::ticks::next_tick;
 use flotilla_topology::ids::Identity;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -405,14 +406,13 @@ fn serve(conn: &Arc<Conn>, shared: &Shared, peer: &Identity, frame: Frame) {
 
 /// Sends pings, so that a client still hears from an overloaded server that has stopped reading.
 async fn ping_loop(conn: &Conn) -> io::Result<()> {
-    let mut ticks = tokio::time::interval(PING_INTERVAL);
     loop {
-        ticks.tick().await;
         let stalled = conn.state.lock().stalled;
         if !stalled && conn.pings.silent_for() > SILENCE_MAX {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"));
         }
         conn.push(Frame::with_clock(Sort::Ping, conn.pings.ping(), clock::wall_ms()));
+        next_tick(PING_INTERVAL).await;
     }
 }
 

@@ -32,15 +32,14 @@ impl KeySpec {
 
     /// The keys after `numkeys`. If that number is invalid, the group of the preceding key reports
     /// the error or, without such a key, the group of the first argument after it.
-    fn counted(self, args: &[Bytes]) -> impl Iterator<Item = usize> {
+    fn counted(self, args: &[Bytes]) -> Range<usize> {
         let first = usize::from(self.counted) + 1;
+        if self.counted == 0 {
+            return 0..0;
+        }
         let number =
             self.number(args).unwrap_or(usize::from(self.first == 0 && !self.may_count_none));
-        let end = if self.counted == 0 { first } else { first + number };
-        (first..end).take_while({
-            let args = args.len();
-            move |position| *position < args
-        })
+        first..args.len().min(first + number)
     }
 
     /// The value of `numkeys`, if that many arguments follow it.

@@ -8,7 +8,7 @@ use crate::follower_lease::Grants;
 use crate::leader_lease::{LEASE, Moment, with_drift};
 use crate::log::Log;
 use crate::machine::StateMachine;
-use crate::parking::Parking;
+use crate::parking::{Parked, Parking};
 use crate::peer::{Network, Peer};
 use crate::purge::Transfers;
 use crate::server::Inbound;
@@ -122,6 +122,28 @@ impl RaftGroup {
         if self.inner.parking.note_use() {
             self.wake_and_confirm().await;
         }
+        self.append(bytes, term, tag).await
+    }
+
+    /// As [`RaftGroup::propose`], for an entry that no client has asked for. A parked group parks
+    /// again as soon as all members have it.
+    pub async fn propose_in_background(
+        &self,
+        bytes: Bytes,
+        term: u64,
+        tag: u64,
+    ) -> Result<(), Stopped> {
+        if !self.inner.parking.is_awake() {
+            if self.inner.parking.wake_for_background() {
+                self.send_heartbeat();
+            }
+            // After a failure, the proposal itself is refused.
+            let _ = self.confirmed_index().await;
+        }
+        self.append(bytes, term, tag).await
+    }
+
+    async fn append(&self, bytes: Bytes, term: u64, tag: u64) -> Result<(), Stopped> {
         let hold = self.inner.grants.hold().await;
         self.inner
             .raft
@@ -184,6 +206,17 @@ impl RaftGroup {
         self.leads_until(Moment::now()).then(|| self.inner.advertised.index())
     }
 
+    /// As [`RaftGroup::leased_index`], for monitoring: it neither wakes the group nor keeps it
+    /// awake. A parked leader answers if a majority has agreed within one lease period. That is no
+    /// lease, so the index must not serve a client's read.
+    pub fn monitored_index(&self) -> Option<u64> {
+        let leads = match self.inner.parking.parked() {
+            Some(Parked::Leads) => self.has_working_leader(self.inner.settings.lease()),
+            _ => self.leads_until(Moment::now()),
+        };
+        leads.then(|| self.inner.advertised.index())
+    }
+
     /// Tries to grant another replica a read lease (see `follower_lease`). On success, every write
     /// is applied here, and there will be no other for `length`, which must not exceed
     /// [`READ_LEASE_MAX`](crate::follower_lease::READ_LEASE_MAX).
@@ -203,10 +236,15 @@ impl RaftGroup {
         self.inner.advertised.want(node, index);
     }
 
-    /// Leader only: peer clusters wait for the entry at `index`, which was committed `took` after
-    /// its proposal. Without this, syncers get it up to 50 ms later.
-    pub fn announce(&self, index: u64, took: Duration) {
-        self.inner.advertised.announced().raise(index, took);
+    /// Leader only: peer clusters wait for the committed entry at `index`. Without this, syncers
+    /// get it up to 50 ms later.
+    pub fn announce_commit(&self, index: u64) {
+        self.inner.advertised.announced().raise(index);
+    }
+
+    /// [`RaftGroup::announce_commit`], with the signature of release 0.2.0.
+    pub fn announce(&self, index: u64, _took: Duration) {
+        self.announce_commit(index);
     }
 
     /// Leader only: how far a replica must have applied to answer a read that begins now. Answered

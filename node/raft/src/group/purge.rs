@@ -3,9 +3,11 @@
 use super::{RaftGroup, stopped};
 use crate::config::C;
 use crate::convert;
-use crate::purge::Lags;
-use crate::types::{RaftRole, Stopped};
+use crate::purge::{Lags, SnapshotProgress};
+use crate::types::{RaftRole, RaftStatus, Stopped};
+use flotilla_topology::ids::ReplicaId;
 use openraft::async_runtime::watch::WatchReceiver;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// How long a purge waits for the state machine to report its durable position.
@@ -19,6 +21,11 @@ impl RaftGroup {
             RaftRole::Leader => self.transfers().lags(&status),
             _ => Lags::default(),
         }
+    }
+
+    /// Leader only: the snapshots that it is sending to the members in `status`.
+    pub fn snapshots(&self, status: &RaftStatus) -> BTreeMap<ReplicaId, SnapshotProgress> {
+        self.transfers().snapshots(status)
     }
 
     /// Whether this replica leads and its last purge is blocked by members that are still being

@@ -9,6 +9,7 @@ pub(crate) mod match_point;
 pub(crate) mod send_snapshot;
 
 use crate::adapter::SnapshotData;
+use crate::catch_up_rate::Pace;
 use crate::commit_notify::{CommitNotifier, CommitUpdates, Wanted};
 use crate::config::{C, Vote};
 use crate::convert;
@@ -37,7 +38,7 @@ use openraft::storage::Snapshot;
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 use tokio::sync::futures::Notified;
 
 /// Appends that one stream has in flight, at most.
@@ -114,8 +115,8 @@ pub(crate) struct Link {
     wanted: Arc<Wanted>,
     lease_acks: LeaseAcks,
     transfers: Transfers,
-    /// The end of the pause that the catch-up rate limit ([`crate::catch_up_rate::Pace`]) has
-    /// imposed. It outlasts the stream that caused it.
+    /// The end of the pause that the catch-up rate limit ([`Pace`]) has imposed. It outlasts the
+    /// stream that caused it.
     not_before: Option<Instant>,
     /// The backoff of [`Link::probe`], if the last append could not be delivered.
     away: Option<Backoff>,
@@ -160,6 +161,11 @@ impl Link {
                 futures::future::ready(Err(RpcError::Unreachable(reason.into()))).boxed()
             }
         }
+    }
+
+    /// The catch-up rate limit that applies to this member.
+    fn pace(&self) -> Option<&Pace> {
+        self.network.catch_up().map(|pace| pace.of(self.member.role))
     }
 
     /// Fails, after a pause, if the member is still unreachable. OpenRaft would read a mebibyte of
@@ -252,18 +258,18 @@ impl Delay {
         &mut self,
         advertised: &CommitNotifier,
         wanted: &Wanted,
+        is_idle: bool,
     ) -> Option<AppendEntriesRequest<C>> {
-        let wall = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         match self {
             Delay::Node(updates) => updates.release(wanted, Instant::now()),
-            Delay::Syncer(batch) => batch.release(advertised.announced(), Instant::now(), wall),
+            Delay::Syncer(batch) => batch.release(advertised.announced(), is_idle, Instant::now()),
         }
     }
 
     fn flush(&mut self) -> Option<AppendEntriesRequest<C>> {
         match self {
             Delay::Node(updates) => updates.end(),
-            Delay::Syncer(batch) => batch.flush(),
+            Delay::Syncer(batch) => batch.flush(Instant::now()),
         }
     }
 
@@ -331,7 +337,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         self.seq += 1;
         self.bytes += len;
         self.in_flight.push_back(answer.map(move |answer| (len, old, answer)).boxed());
-        match self.link.network.catch_up() {
+        match self.link.pace() {
             Some(pace) if old => {
                 let now = Instant::now();
                 self.link.not_before = Some(pace.old(len, now)).filter(|due| *due > now);
@@ -363,7 +369,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     /// Ends a pause of the catch-up rate limit.
     fn end_pause(&mut self) {
         let due = self.link.not_before.take();
-        if let (Some(pace), Some(due)) = (self.link.network.catch_up(), due) {
+        if let (Some(pace), Some(due)) = (self.link.pace(), due) {
             pace.woke(due, Instant::now());
         }
     }
@@ -372,7 +378,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     fn sent_old(&mut self, len: usize, answer: &Result<Bytes, RpcError>) {
         if !matches!(answer, Err(RpcError::Unreachable(_))) {
             metrics::counter!("flotilla_raft_catch_up_sent_bytes_total").increment(len as u64);
-        } else if let Some(pace) = self.link.network.catch_up() {
+        } else if let Some(pace) = self.link.pace() {
             pace.give_back(len);
             self.link.not_before = None;
         }
@@ -423,7 +429,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
             let (advertised, wanted) = (self.link.advertised.clone(), self.link.wanted.clone());
             // Taken before the release, so that no notification is missed.
             let more_wanted = self.delay.hastened(&advertised, &wanted);
-            if let Some(request) = self.delay.release(&advertised, &wanted) {
+            let is_idle = self.in_flight.is_empty();
+            if let Some(request) = self.delay.release(&advertised, &wanted, is_idle) {
                 self.send(request);
                 continue;
             }
@@ -560,7 +567,7 @@ impl RaftNetworkV2<C> for Link {
         let transfer = self.transfers.begin(self.address.to, at);
         let sent = tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = send_snapshot::send(self, vote, snapshot.snapshot) => sent,
+            sent = send_snapshot::send(self, vote, snapshot.snapshot, &transfer) => sent,
         };
         if sent.is_ok() {
             transfer.arrived();

@@ -2,12 +2,15 @@
 //!
 //! Unacknowledged chunks are retained, so a transfer survives a broken connection: the receiver
 //! reports which chunk it expects, and sending resumes there. A transfer that makes no progress for
-//! `Settings::snapshot_stall_ms` is abandoned, and OpenRaft then takes a new snapshot.
+//! `Settings::snapshot_stall_ms` is abandoned, and OpenRaft then takes a new snapshot. One that has
+//! progressed for longer has more to lose, and waits as long, up to the receiver's [`IDLE_MAX`].
 
 use super::Link;
 use crate::adapter::SnapshotData;
 use crate::config::{C, Vote};
 use crate::machine::{SnapshotCut, SnapshotSource};
+use crate::purge;
+use crate::server::recv_snapshot::IDLE_MAX;
 use crate::wire::{SnapshotAnswer, SnapshotPart};
 use bytes::Bytes;
 use flotilla_net::transport::{Class, RpcError, RpcRefused};
@@ -37,15 +40,20 @@ pub(crate) async fn send(
     link: &Link,
     vote: Vote,
     data: SnapshotData,
+    record: &purge::Transfer,
 ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
     let SnapshotData::Local(cut) = data else {
         return Err(give_up("only a snapshot of the local state can be sent"));
     };
-    let mut transfer = Transfer::new(link, vote, cut);
+    let mut transfer = Transfer::new(link, vote, cut, record);
     let result = transfer.run().await;
     let (chunks, took) = (transfer.sent, transfer.started.elapsed());
     match &result {
         Ok(_) => tracing::info!(address = ?link.address, chunks, ?took, "snapshot sent"),
+        Err(error) if transfer.oldest > 0 => tracing::warn!(
+            address = ?link.address, chunks, %error,
+            "snapshot not sent: the log after it is no longer retained, and a new one will follow"
+        ),
         Err(error) => tracing::warn!(address = ?link.address, chunks, %error, "snapshot not sent"),
     }
     result
@@ -57,6 +65,8 @@ fn give_up(reason: impl ToString) -> StreamingError<C> {
 
 struct Transfer<'a> {
     link: &'a Link,
+    record: &'a purge::Transfer,
+    total_bytes: Option<u64>,
     id: u64,
     vote: Vote,
     applied: crate::types::Applied,
@@ -72,10 +82,17 @@ struct Transfer<'a> {
 }
 
 impl<'a> Transfer<'a> {
-    fn new(link: &'a Link, vote: Vote, cut: SnapshotCut) -> Transfer<'a> {
+    fn new(
+        link: &'a Link,
+        vote: Vote,
+        cut: SnapshotCut,
+        record: &'a purge::Transfer,
+    ) -> Transfer<'a> {
         let now = Instant::now();
         Transfer {
             link,
+            record,
+            total_bytes: None,
             id: rand::random(),
             vote,
             applied: cut.applied,
@@ -104,6 +121,7 @@ impl<'a> Transfer<'a> {
                 Err(failure) => failure,
             };
             let stall = Duration::from_millis(self.link.settings.snapshot_stall_ms);
+            let stall = stall.max((self.progress - self.started).min(IDLE_MAX));
             if self.progress.elapsed() > stall {
                 return Err(StreamingError::Network(NetworkError::from_string(format!(
                     "no progress for {} ms; {failure}",
@@ -130,6 +148,9 @@ impl<'a> Transfer<'a> {
             Ok(SnapshotAnswer::Lost) => return Ok(Err("the receiver lost the transfer".into())),
             Err(error) => return Ok(Err(error)),
         };
+        if self.sent == 0 {
+            self.record.advance(0, None);
+        }
         if wants_data {
             self.acknowledge(next)?;
             if let Err(error) = self.chunks().await? {
@@ -171,7 +192,8 @@ impl<'a> Transfer<'a> {
             )));
         }
         while self.oldest < next {
-            self.kept.pop_front();
+            let bytes = self.kept.pop_front().map_or(0, |chunk| chunk.len());
+            self.record.advance(bytes, self.total_bytes);
             self.oldest += 1;
             self.progress = Instant::now();
         }
@@ -228,6 +250,7 @@ impl<'a> Transfer<'a> {
             read.await.map_err(|error| give_up(format!("snapshot reader failed: {error}")))?;
         match chunk {
             Ok(Some(chunk)) => {
+                self.total_bytes = source.estimated_bytes();
                 self.source = Some(source);
                 self.kept.push_back(chunk);
                 Ok(true)

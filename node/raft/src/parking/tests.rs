@@ -124,6 +124,46 @@ fn a_stalled_leader_does_not_count_its_voters_as_silent() {
 }
 
 #[test]
+fn a_leader_parks_straight_after_a_background_entry_unless_a_client_follows() {
+    let next = Some(ParkPosition { index: 41, ..POSITION });
+    let woken = || {
+        let leader = Leader::parked();
+        assert!(leader.parking.wake_for_background() && leader.runs());
+        leader.parking.woken();
+        leader
+    };
+    let leader = woken();
+    for ms in [3_200, 3_400] {
+        assert!(!leader.round(ms, Some(POSITION)), "the entry is not appended yet");
+    }
+    assert!(!leader.round(3_600, next), "the members may not know that it is committed");
+    assert!(leader.round(3_800, next) && !leader.runs());
+    assert!(!leader.round(4_000, None) && !leader.round(4_200, None), "woken for another reason");
+    assert!(!leader.round(4_400, next) && !leader.round(7_399, next) && leader.round(7_400, next));
+
+    let leader = woken();
+    leader.parking.note_use();
+    assert!(!leader.round(3_200, next) && !leader.round(3_400, next));
+    assert!(!leader.round(6_399, next) && leader.round(6_400, next));
+}
+
+#[test]
+fn a_learner_can_wake_a_leader_but_is_no_part_of_a_majority() {
+    let answer = |leader: &Leader, agreed| {
+        let at = leader.at(3_500);
+        leader.parking.answered(ReplicaId(9), (POSITION, agreed), &leader.settings, at)
+    };
+    let leader = Leader::parked();
+    assert!(answer(&leader, false) && leader.runs());
+    let leader = Leader::parked();
+    assert!(!answer(&leader, true) && !leader.answer(3_500, 0, true));
+    assert!(leader.round(3_700, Some(POSITION)), "two of three voters are there");
+    let leader = Leader::parked();
+    assert!(!answer(&leader, true));
+    assert!(!leader.round(3_700, Some(POSITION)) && leader.runs(), "both voters are silent");
+}
+
+#[test]
 fn parking_can_be_disabled() {
     let mut leader = Leader::new();
     leader.settings.park_after_ms = 0;

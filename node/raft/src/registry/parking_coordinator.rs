@@ -3,7 +3,7 @@
 //!
 //! Once per round, the process sends each other process one coalesced heartbeat (a
 //! `CoalescedHeartbeat`) in place of a heartbeat per group. It names the parked groups that this
-//! process leads and that have a voter on the receiver. The response names the groups where the
+//! process leads and that have a member on the receiver. The response names the groups where the
 //! receiver disagrees, because it is ahead of or behind the leader; those are woken. A replica that
 //! is no longer named, because its leader woke, was replaced, exited or is unreachable, starts an
 //! election as if heartbeats had stopped.
@@ -117,21 +117,20 @@ impl RaftGroup {
         let voters = members.iter().flat_map(|members| members.configs.first()).flatten();
         let others = voters.copied().filter(|voter| *voter != me);
         let was_parked = parking.is_parked();
-        if !parking.lead(position, others.clone(), late, settings, now) {
+        if !parking.lead(position, others, late, settings, now) {
             if was_parked {
                 self.send_heartbeat();
             }
             return None;
         }
         let (position, members) = (position?, members.as_ref()?);
-        for voter in others {
-            let Some(member) = members.members.get(&voter) else { continue };
-            let address = Address { group: self.group(), to: voter, from: me };
+        for (&replica, member) in members.members.iter().filter(|(id, _)| **id != me) {
+            let address = Address { group: self.group(), to: replica, from: me };
             let listed = (self.clone(), ParkedGroup { address, position });
             match to.get_mut(member) {
                 Some(heartbeat) => heartbeat.listed.push(listed),
                 None => {
-                    let first = (self.clone(), voter);
+                    let first = (self.clone(), replica);
                     to.insert(member.clone(), CoalescedHeartbeat { first, listed: vec![listed] });
                 }
             }
@@ -162,7 +161,8 @@ fn election_timeout(settings: &Settings) -> Duration {
 }
 
 impl RaftGroups {
-    /// Spawns a task on `runtime` that parks and wakes these groups until `stop`.
+    /// Spawns a task on `runtime` that parks and wakes these groups until `stop`. A syncer needs
+    /// none: its learners have no timers to resume, since they never stand for election.
     pub fn park_idle(&self, runtime: &Handle, stop: CancellationToken) {
         let groups = self.clone();
         runtime.spawn(async move {

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 pub(crate) const PARTS_WAITING_MAX: usize = 16;
 
 /// A transfer that is idle for this long is dropped, with the data received so far.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const IDLE_MAX: Duration = Duration::from_secs(60);
 
 type Raft = openraft::Raft<C, Machine>;
 

@@ -1,11 +1,11 @@
 //! Tests that idle groups send no messages and wake on demand.
 
-use super::harness::{Cluster, GROUP, id, member, payload, until};
+use super::harness::{Cluster, Disk, GROUP, id, member, payload, until};
 use super::net::NodeNet;
 use crate::parking::ParkPosition;
 use crate::peer::Network;
 use crate::registry::parking_coordinator::{self, ParkedGroup};
-use crate::types::{RaftRole, Settings};
+use crate::types::{Member, RaftRole, Settings};
 use crate::wire::Address;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::ids::ReplicaId;
@@ -206,7 +206,7 @@ async fn a_parked_group_changes_its_leader_and_its_members() {
     cluster.settle(target, &[id(4)]).await;
     cluster.write(target, 100..110).await;
     cluster.settle(target, &[id(1), id(2), id(3), id(4)]).await;
-    // Learners get no coalesced heartbeats, so a group with one does not park.
+    // A learner on a node keeps the group awake.
     let end = Instant::now() + Duration::from_secs(2);
     while Instant::now() < end {
         assert!(!cluster.raft(target).is_parked());
@@ -214,6 +214,35 @@ async fn a_parked_group_changes_its_leader_and_its_members() {
     }
     cluster.raft(target).set_learners(&BTreeMap::new()).await.unwrap();
     until("the voters park", || ALL.iter().all(|voter| cluster.raft(*voter).is_parked())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_parks_with_a_syncer_only_while_that_has_the_whole_log() {
+    let mut cluster = Cluster::of_three().await;
+    let (leader, syncer) = (cluster.leader().await, id(9));
+    cluster.write(leader, 0..10).await;
+    let seed = cluster.disks[&leader].state().applied.clone();
+    cluster.start_in_memory(syncer, Disk::seeded(seed)).await;
+    let raft = cluster.raft(leader).clone();
+    raft.set_learners(&BTreeMap::from([(syncer, Member::syncer("s1"))])).await.unwrap();
+    parked(&cluster).await;
+    let monitored = || raft.is_parked() && raft.monitored_index() == Some(raft.applied().index);
+    until("the parked leader reports its position", monitored).await;
+    cluster.net.isolate(syncer, &ALL);
+    cluster.write(leader, 10..20).await;
+    let end = Instant::now() + Duration::from_secs(1);
+    while Instant::now() < end {
+        assert!(!raft.is_parked(), "the syncer lacks entries");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    cluster.net.heal();
+    cluster.settle(leader, &[syncer]).await;
+    parked(&cluster).await;
+    raft.propose_in_background(payload(20), raft.status().term, 0).await.unwrap();
+    until("the syncer has the entry", || cluster.disks[&syncer].payloads().len() == 11).await;
+    parked(&cluster).await;
+    cluster.net.isolate(leader, &others(leader));
+    until("a leader without voters reports nothing", || raft.monitored_index().is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,6 +10,7 @@ mod voters;
 
 use crate::config::Config;
 use crate::router::Places;
+use flotilla_base::ticks::next_tick;
 use flotilla_failover::client::CallError;
 use flotilla_failover::clock::boot_ms;
 use flotilla_failover::messages::{ByNamespace, Claim, Reply, Request};
@@ -65,11 +66,10 @@ impl Claimant {
                 Some(answered) = self.calls.next() => self.take(answered),
                 () = tokio::time::sleep_until(next) => {
                     self.round();
-                    let pause = match self.namespaces.values().any(Namespace::is_active) {
-                        true => Duration::from_millis(CLAIM_RETRY_MS),
-                        false => IDLE_INTERVAL,
+                    next = match self.namespaces.values().any(Namespace::is_active) {
+                        true => tokio::time::Instant::now() + Duration::from_millis(CLAIM_RETRY_MS),
+                        false => next_tick(IDLE_INTERVAL).deadline(),
                     };
-                    next = tokio::time::Instant::now() + pause;
                 }
             }
         }

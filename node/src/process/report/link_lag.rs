@@ -10,6 +10,7 @@
 
 use crate::process::groups::GroupKeeper;
 use flotilla_base::clock;
+use flotilla_base::ticks::next_tick;
 use flotilla_group::messages::sync::AckedPosition;
 use flotilla_group::replica::Group;
 use flotilla_model::entry::{Entry, Header, RowOp, SequenceGuard};
@@ -140,7 +141,7 @@ pub(super) async fn run(keeper: Arc<GroupKeeper>) {
     let mut searches: BTreeMap<(GroupId, ClusterId), Search> = BTreeMap::new();
     let mut gauges = BTreeMap::new();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        next_tick(INTERVAL).await;
         let Some(map) = keeper.places.map() else { continue };
         let peers: Vec<ClusterId> =
             map.peers.iter().filter(|peer| peer.counts()).map(|peer| peer.id).collect();

@@ -7,6 +7,7 @@
 
 use crate::process::groups::GroupKeeper;
 use crate::router::Places;
+use flotilla_base::ticks::next_tick;
 use flotilla_group::messages::exec::encode_barriers_request;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::ids::Role;
@@ -24,11 +25,9 @@ const FAILURES_MIN: u32 = 3;
 /// Probes all other nodes for as long as it is polled.
 pub(super) async fn run(keeper: Arc<GroupKeeper>, rtt: Duration) {
     let (places, timeout) = (&keeper.places, rtt + TIMEOUT_EXTRA);
-    let mut tick = tokio::time::interval(INTERVAL);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut failures: BTreeMap<String, u32> = BTreeMap::new();
     loop {
-        tick.tick().await;
+        next_tick(INTERVAL).await;
         let Some(map) = places.map() else { continue };
         let others: Vec<&String> =
             map.nodes.iter().map(|node| &node.name).filter(|name| **name != places.node).collect();

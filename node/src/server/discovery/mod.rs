@@ -10,6 +10,7 @@ pub(super) use departures::Departures;
 
 use super::listener::Shared;
 use super::login::selected_by;
+use flotilla_base::ticks::next_tick;
 use flotilla_protocol::acl::User;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::ClusterId;
@@ -18,6 +19,8 @@ use std::time::Duration;
 
 /// How often changes are looked for.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// While no switch can happen and nobody subscribes, masters are noted once in this many rounds.
+const QUIET_ROUNDS: u32 = 5;
 /// Other names of a user's database 0. The first is the one in Sentinel's own examples.
 const ALIASES: [&str; 2] = ["mymaster", "0"];
 
@@ -79,11 +82,13 @@ pub(super) fn masters<'m>(map: &'m ClusterMap, user: &User) -> Vec<(&'m str, &'m
 pub(super) async fn watch(shared: Arc<Shared>) {
     let mut before = shared.backend.map();
     let mut named = switches::Named::default();
-    loop {
-        tokio::time::sleep(INTERVAL).await;
+    for round in (0..QUIET_ROUNDS).cycle() {
+        next_tick(INTERVAL).await;
         let Some(map) = shared.backend.map() else { continue };
         departures::update(&shared, before.as_deref(), &map);
-        named.publish_switches(&shared, &map);
+        // Without homes, only a new map can cause a switch.
+        let is_same = before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &map));
+        named.publish_switches(&shared, &map, is_same && map.homes.is_empty() && round > 0);
         before = Some(map);
     }
 }

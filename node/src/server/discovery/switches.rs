@@ -20,9 +20,13 @@ const CHANNEL: &str = "+switch-master";
 pub(super) struct Named(BTreeMap<NamespaceId, Vec<Endpoint>>);
 
 impl Named {
-    pub(super) fn publish_switches(&mut self, shared: &Shared, map: &ClusterMap) {
+    /// Does nothing if the round `can_wait` and there is no subscriber.
+    pub(super) fn publish_switches(&mut self, shared: &Shared, map: &ClusterMap, can_wait: bool) {
         let spaces = shared.backend.spaces();
         let subscribers: Vec<_> = spaces.iter().flat_map(|it| it.subscribers(CHANNEL)).collect();
+        if can_wait && subscribers.is_empty() {
+            return;
+        }
         let (mut before, mut switches) = (std::mem::take(&mut self.0), BTreeMap::new());
         for info in &map.namespaces {
             let mut named = before.remove(&info.id).unwrap_or_default();

@@ -13,7 +13,7 @@ use crate::state::durable::GroupRecord;
 use crate::state::problems::named_groups;
 use flotilla_topology::api::ReplicaInfo;
 use flotilla_topology::ids::{GroupId, ReplicaId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica that takes longer to reach its target is lagging.
 const LAG_MAX_MS: u64 = 5_000;
@@ -171,6 +171,20 @@ impl State {
             }
         }
         unready
+    }
+
+    /// Groups with a replica on a live node that lags, or waits for a snapshot. Only the current
+    /// leader has the log that it needs.
+    pub(in crate::state) fn catching_up_groups(&self) -> BTreeSet<GroupId> {
+        let highest = self.highest_applied();
+        let lags = |group: GroupId, replica: &ReplicaInfo| {
+            let (condition, _) = self.condition(group, replica, highest.get(&group).copied());
+            matches!(condition, Condition::Stuck | Condition::Lagging)
+                && self.live.shown.nodes.contains(&replica.node)
+        };
+        let groups = self.durable.groups.values();
+        let groups = groups.filter(|group| group.replicas.iter().any(|it| lags(group.id, it)));
+        groups.map(|group| group.id).collect()
     }
 
     /// The number of groups with a replica that is down, not running, or lagging.

@@ -75,12 +75,18 @@ impl State {
         }
         let hosts = self.hosts().into_iter().map(|host| Host { alive: true, ..host });
         let (hosts, lagging): (Vec<Host>, _) = (hosts.collect(), self.lagging_groups());
+        let catching_up = self.catching_up_groups();
         let choice = |group: &GroupRecord| {
             let is_fixed = schedule.rules.pinned_leaders.contains(&group.id)
                 || schedule.move_of(group.id).is_some();
             let (preferred, mut voters) = (group.preferred_leader.clone(), self.candidates(group));
             let may_stay = voters.contains(&preferred);
-            if is_fixed || (may_stay && (!evens_out || lagging.contains(&group.id))) {
+            // A new leader would start a snapshot over, and a drain waits for that replica anyway.
+            let is_drained = schedule.rules.drained.contains(&preferred)
+                && group.replicas.iter().any(|replica| replica.node == preferred);
+            let is_sending = catching_up.contains(&group.id) && (may_stay || is_drained);
+            let stays = may_stay && (!evens_out || lagging.contains(&group.id));
+            if is_fixed || is_sending || stays {
                 voters = vec![preferred.clone()];
             }
             GroupLeader { group: group.id, voters, preferred: Some(preferred) }

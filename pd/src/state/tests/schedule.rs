@@ -241,6 +241,26 @@ fn a_wiped_node_returns_with_new_replicas_only_beside_a_majority() {
 }
 
 #[test]
+fn a_wiped_node_without_data_keeps_its_leaders_and_is_no_part_of_a_quorum() {
+    let mut cluster = Cluster::new("a1 a2 a3", 9);
+    cluster.kill("a3");
+    cluster.run(SILENCE_MS + 500);
+    cluster.stalled = true;
+    assert!(matches!(cluster.start_on("a3", 0), PdResponse::Registered { .. }));
+    cluster.start("a4");
+    cluster.run(3_000);
+    let led = |cluster: &Cluster| cluster.leader_nodes().iter().filter(|it| **it == "a1").count();
+    let before = led(&cluster);
+    cluster.request(drain("a1"));
+    cluster.run(10_000);
+    assert!(before > 0 && led(&cluster) == before, "a transfer would start the snapshots over");
+    cluster.kill("a1");
+    cluster.run(SILENCE_MS + 5_000);
+    let problems = cluster.world.state.problems().join("\n");
+    assert!(problems.contains("1 of 3 replicas are up: start a1;"), "{problems}");
+}
+
+#[test]
 fn nothing_is_scheduled_or_stored_at_format_level_1() {
     let mut cluster = Cluster::new("a1 a2 a3", 10);
     cluster.start("a4");

@@ -159,7 +159,7 @@ fn dial_from(tls: &Tls, listen: &str, to: SocketAddr, newest: u8) -> watch::Rece
     let peer = PeerCluster { id: WEST, syncers: vec![to.to_string()], ..PeerCluster::default() };
     let dialer = Dialer {
         homes: Box::new(|| Box::new(drop)),
-        endpoint: transport::endpoint(listen.parse().unwrap(), tls).unwrap(),
+        endpoint: transport::endpoint(listen.parse().unwrap(), tls, MEMORY_DEFAULT).unwrap(),
         tls: tls.clone(),
         hello: Box::new(move || Hello { newest, ..hello(EAST) }),
         peer: watch::channel(PeerCluster { rtt_ms: Some(60.0), ..peer }).1,
@@ -223,7 +223,8 @@ async fn a_peer_of_the_other_address_family_is_dialed() {
     let ca = authority();
     let tls = |cluster| ca.tls(identity(cluster, Role::Syncer, "s1")).unwrap();
     for (ours, theirs) in [("[::1]:0", "127.0.0.1:0"), ("127.0.0.1:0", "[::1]:0")] {
-        let endpoint = transport::endpoint(theirs.parse().unwrap(), &tls(WEST)).unwrap();
+        let endpoint =
+            transport::endpoint(theirs.parse().unwrap(), &tls(WEST), MEMORY_DEFAULT).unwrap();
         let west = endpoint.local_addr().unwrap();
         tokio::spawn(accept::run(endpoint, Arc::new(Sink { knows: EAST, ..Sink::default() })));
         up(&mut dial_from(&tls(EAST), ours, west, LINK_VERSION)).await;

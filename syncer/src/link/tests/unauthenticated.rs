@@ -7,7 +7,8 @@ use std::collections::HashSet;
 /// The Initial packets of `count` abandoned connections, each with its own connection id.
 async fn first_packets(tls: &Tls, count: usize) -> Vec<Bytes> {
     let hole = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = transport::endpoint("127.0.0.1:0".parse().unwrap(), tls).unwrap();
+    let endpoint =
+        transport::endpoint("127.0.0.1:0".parse().unwrap(), tls, MEMORY_DEFAULT).unwrap();
     let config = transport::client_config(tls, Some(10.0), Arc::default()).unwrap();
     let (mut packets, mut seen, mut begun) = (Vec::new(), HashSet::new(), Vec::new());
     let mut buffer = vec![0; 65_536];

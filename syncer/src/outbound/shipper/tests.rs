@@ -79,16 +79,16 @@ fn an_isolated_commit_is_sent_at_once_even_after_a_long_idle_time() {
 }
 
 #[test]
-fn commits_in_quick_succession_share_a_batch() {
+fn commits_are_sent_at_once_and_share_a_batch_when_the_window_is_full() {
     let mut rig = Rig::new();
     rig.step(Event::LinkUp(id(0)));
-    assert_eq!(sent(&rig.learn([(1, 10, true)])), [(0, 1)]);
-    assert_eq!(sent(&rig.learn([(2, 10, true)])), []);
-    assert_eq!(sent(&rig.learn([(3, 10, true)])), []);
-    assert_eq!(rig.shipper.deadline(), Some(rig.now + PACE));
-    assert_eq!(sent(&rig.after(PACE, Event::Tick)), [(1, 3)]);
-    let full = rig.learn([(4, BATCH_BYTES_MAX, true)]);
-    assert_eq!(sent(&full), [(3, 4)], "a full batch does not wait");
+    let last = WINDOW_BATCHES as u64;
+    for index in 1..=last {
+        assert_eq!(sent(&rig.learn([(index, 10, true)])), [(index - 1, index)]);
+    }
+    assert_eq!(sent(&rig.learn([(last + 1, 10, true)])), []);
+    assert_eq!(sent(&rig.learn([(last + 2, 10, true)])), []);
+    assert_eq!(sent(&rig.step(Event::Acked(id(1)))), [(last, last + 2)]);
 }
 
 #[test]
@@ -100,7 +100,6 @@ fn entries_without_effects_wait_for_a_tick_or_for_their_limit() {
     assert_eq!(sent(&rig.learn([(10, 0, true)])), [(0, 10)], "a tick takes it along");
     let many = 11..11 + SILENT_ENTRIES_MAX;
     let end = many.end - 1;
-    rig.now += PACE;
     assert_eq!(sent(&rig.learn(many.map(|i| (i, 0, false)))), [(10, end)]);
 }
 

@@ -200,12 +200,13 @@ impl Cluster {
             let mine = all.find(|it| it.node == node).filter(|it| self.runs(it));
             let Some((mine, raft)) = mine.zip(self.groups.get(&info.id)) else { continue };
             let leads = raft.leader.as_ref() == Some(mine);
+            let has_data = !self.stalled || raft.voters.contains(mine);
             replicas.push(ReplicaStatus {
                 group: info.id,
                 replica: mine.id,
                 term: raft.term,
                 leads,
-                applied: LogId { term: 1, index: 1 },
+                applied: LogId { term: 1, index: u64::from(has_data) },
                 outrun: vec![],
                 voters: raft.voters.iter().filter(|_| leads).map(|voter| voter.id).collect(),
             });

@@ -1,0 +1,45 @@
+//! Collects the progress of snapshots and full syncs for `flotilla status`, from the `/health` of
+//! the nodes and syncers that may be sending any. A healthy cluster causes no request.
+
+use flotilla_net::http_client;
+use flotilla_topology::api::{ClusterStatus, GroupInfo, Transfer};
+use futures::future::join_all;
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Progress is optional, so a member that is slow or unreachable delays the status only this long.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Deserialize)]
+struct Health {
+    transfers: Vec<Transfer>,
+}
+
+/// The running transfers of a cluster, as far as their senders answer.
+pub async fn of(status: &ClusterStatus) -> Vec<Transfer> {
+    let ask = async |address: &str| {
+        let answer = http_client::get(address, "/health", ANSWER_MAX).await.ok()?;
+        serde_json::from_slice::<Health>(&answer.body).ok()
+    };
+    let answers = join_all(senders(status).into_iter().map(ask)).await;
+    answers.into_iter().flatten().flat_map(|health| health.transfers).collect()
+}
+
+/// The HTTP addresses of the leaders of groups with an unready replica, and of all syncers while
+/// any runs a full sync.
+fn senders(status: &ClusterStatus) -> Vec<&str> {
+    let unready: BTreeSet<_> = status.health.iter().flat_map(|it| &it.unready_replicas).collect();
+    let leaders: BTreeSet<_> =
+        status.replicas.iter().filter(|it| it.leads).map(|it| it.replica).collect();
+    let waits = |group: &&GroupInfo| group.replicas.iter().any(|it| unready.contains(&it.id));
+    let groups = status.map.groups.iter().filter(waits);
+    let replicas = groups.flat_map(|group| group.replicas.iter().chain(&group.former));
+    let names: BTreeSet<_> =
+        replicas.filter(|it| leaders.contains(&it.id)).map(|it| &it.node).collect();
+    let nodes = status.map.nodes.iter().filter(|node| names.contains(&node.name));
+    let syncing = status.links.iter().any(|link| link.merge_done.is_some());
+    let syncers = status.map.syncers.iter().filter(|syncer| syncing && syncer.alive);
+    let nodes = nodes.map(|node| node.addresses.http.as_str());
+    nodes.chain(syncers.map(|syncer| syncer.http.as_str())).collect()
+}
