@@ -8,15 +8,19 @@ SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/flotilla/target
 # jemalloc refuses to start with larger pages than it was built for, and arm64 has up to 64 KiB.
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
-# Where the checked build gets RocksDB: prebuilt or source. Optimised builds always use source.
+# Where the checked build and the one for measuring get RocksDB: prebuilt or source.
 ROCKSDB ?= prebuilt
-# The checked build: lightly optimised, with debug assertions and overflow checks.
+# The checked build: optimised only on the data path, with debug assertions and overflow checks.
 CHECKED := --locked --config '$(CARGO_TARGET_DIR)/rocksdb-$(ROCKSDB).toml'
 CHECKED_BINARY := $(CARGO_TARGET_DIR)/debug/flotilla
 # The optimised build, with the PGO profile of `make profile` if there is one for this compiler.
 RELEASE = --release --locked --config '$(CARGO_TARGET_DIR)/rocksdb-source.toml' \
 	$(shell .ci/profile flags '$(CARGO_TARGET_DIR)')
 BINARY := $(CARGO_TARGET_DIR)/release/flotilla
+# The build of benchmarks and long scenarios: measure, release or checked.
+BUILD ?= measure
+LAB_BUILD := $(patsubst build-release,build,build-$(BUILD))
+LAB_BINARY := $(CARGO_TARGET_DIR)/$(patsubst checked,debug,$(BUILD))/flotilla
 # Without the feature `lab`, which --workspace would turn on again.
 PACKAGED := -p flotilla --no-default-features
 # Most tests wait for timers and sockets more than they compute.
@@ -33,7 +37,7 @@ PACKAGED_TESTS := million costs_at_most as_fast_as playbooks::
 BUILD_ARGS ?=
 TEST_ARGS ?=
 DEMO_ARGS ?=
-BENCH_ARGS ?= --rounds 3 --scripts --sections all --setups pair,large,mesh
+BENCH_ARGS ?= --rounds 3 --scripts --sections all --setups pair,one-node,backlog,large,mesh
 MINUTES ?= 30
 SEED ?=
 SEEDS ?= 100000
@@ -45,7 +49,7 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked check quick package demo test test-extra test-slow test-packaged test-install bench chaos hunt drill join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
+.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-extra test-rustdoc test-slow test-packaged test-install bench chaos hunt drill join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -73,6 +77,10 @@ build-checked: rocksdb-$(ROCKSDB) sources ## makes the checked build of the demo
 	cargo build $(CHECKED) --workspace --lib --bins --test project $(BUILD_ARGS)
 	@echo $(CHECKED_BINARY)
 
+build-measure: rocksdb-$(ROCKSDB) sources ## makes the build of benchmarks and long scenarios
+	FLOTILLA_MEASURE_BUILD=1 cargo build $(CHECKED) --profile measure -p flotilla $(BUILD_ARGS)
+	@echo $(CARGO_TARGET_DIR)/measure/flotilla
+
 demo: build-checked ## runs two datacenters on this machine, with clients, live lag and a dashboard
 	@$(CHECKED_BINARY) demo --load $(DEMO_ARGS)
 
@@ -95,13 +103,17 @@ test: lint ## checks formatting and lints, and runs all but the slow tests
 	$(TEST) --doc
 	$(END_TO_END)
 
-test-extra: test-slow test-packaged test-install ## runs all slow checks
+test-extra: test-rustdoc test-slow test-packaged test-install ## runs all slow checks
 	cargo clippy $(CHECKED) $(PACKAGED) -- -D warnings
+
+test-rustdoc: rocksdb-$(ROCKSDB) sources ## checks the links in the API documentation
+	RUSTDOCFLAGS="-D warnings" cargo doc $(CHECKED) --workspace --no-deps
 
 test-slow: setup-test rocksdb-$(ROCKSDB) sources ## the slow end-to-end tests; T=name selects some (some need root)
 	@./.ci/setup-redis8
 	@./.ci/setup-seaweedfs
 	@./.ci/setup-valkey
+	@./.ci/setup-kvrocks
 	@./.ci/setup-helm
 	$(END_TO_END) --ignored $(or $(T),$(addprefix --skip ,$(PACKAGED_TESTS)))
 
@@ -112,72 +124,73 @@ test-packaged: setup-test rocksdb-$(ROCKSDB) package ## the demo from each packa
 test-install: rocksdb-source ## runs the demo from `cargo install --git` of the last commit
 	.ci/test-install '$(CARGO_TARGET_DIR)'
 
-bench: build ## benchmarks one cluster, links and stretched mode, each beside a control; see BENCH_ARGS
+bench: $(LAB_BUILD) ## benchmarks one node, one cluster, links and stretched mode, each beside a control; see BENCH_ARGS
 	@./.ci/setup test
 	@./.ci/setup-valkey || echo "bench: continuing without Valkey" >&2
-	@$(BINARY) bench $(BENCH_ARGS)
+	@./.ci/setup-kvrocks || echo "bench: continuing without Kvrocks" >&2
+	@$(LAB_BINARY) bench $(BENCH_ARGS)
 
-chaos: build ## injects faults into two clusters for MINUTES, from SEED
-	@$(BINARY) chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
+chaos: $(LAB_BUILD) ## injects faults into two clusters for MINUTES, from SEED
+	@$(LAB_BINARY) chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
-hunt: build ## does the same with three clusters of two syncers each
-	@$(BINARY) chaos --minutes $(MINUTES) --datacenters a,b,c --syncers 2 $(if $(SEED),--seed $(SEED))
+hunt: $(LAB_BUILD) ## does the same with three clusters of two syncers each
+	@$(LAB_BINARY) chaos --minutes $(MINUTES) --datacenters a,b,c --syncers 2 $(if $(SEED),--seed $(SEED))
 
-drill: build ## disturbs failovers and rejoins for MINUTES, from SEED, and follows the remedies
-	@$(BINARY) chaos --scenario drill --minutes $(MINUTES) --seed $(or $(SEED),1)
+drill: $(LAB_BUILD) ## disturbs failovers and rejoins for MINUTES, from SEED, and follows the remedies
+	@$(LAB_BINARY) chaos --scenario drill --minutes $(MINUTES) --seed $(or $(SEED),1)
 
-failover: build ## kills a node ROUNDS times and measures the write outage (target: 1.5 s)
-	@$(BINARY) chaos --scenario failover --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))
+failover: $(LAB_BUILD) ## kills a node ROUNDS times and measures the write outage (target: 1.5 s)
+	@$(LAB_BINARY) chaos --scenario failover --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))
 
-drain: build ## stops a node gracefully ROUNDS times and measures the write outage (target: 50 ms)
-	@$(BINARY) chaos --scenario drain --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))
+drain: $(LAB_BUILD) ## stops a node gracefully ROUNDS times and measures the write outage (target: 50 ms)
+	@$(LAB_BINARY) chaos --scenario drain --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))
 
-steady: build ## runs MINUTES of mixed load at half the maximum, with compactions and restarts; reports p99.9
-	@$(BINARY) chaos --scenario steady --minutes $(MINUTES) $(LARGE)
+steady: $(LAB_BUILD) ## runs MINUTES of mixed load at half the maximum, with compactions and restarts; reports p99.9
+	@$(LAB_BINARY) chaos --scenario steady --minutes $(MINUTES) $(LARGE)
 
-disk-full: build ## fills small disks to their reserve and to the last block (needs root)
-	@$(BINARY) chaos --scenario disk-full $(if $(SEED),--seed $(SEED))
+disk-full: $(LAB_BUILD) ## fills small disks to their reserve and to the last block (needs root)
+	@$(LAB_BINARY) chaos --scenario disk-full $(if $(SEED),--seed $(SEED))
 
-power-cut: build ## cuts the power of all nodes ROUNDS times; synced writes must survive (needs root)
-	@$(BINARY) chaos --scenario power-cut --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))
+power-cut: $(LAB_BUILD) ## cuts the power of all nodes ROUNDS times; synced writes must survive (needs root)
+	@$(LAB_BINARY) chaos --scenario power-cut --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))
 
-flood: build ## floods a node that has little memory with huge values and clients that never read
-	@$(BINARY) chaos --scenario flood $(if $(SEED),--seed $(SEED))
+flood: $(LAB_BUILD) ## floods a node that has little memory with huge values and clients that never read
+	@$(LAB_BINARY) chaos --scenario flood $(if $(SEED),--seed $(SEED))
 
-join: build ## adds a cluster to two that hold KEYS keys, under load, with five kills
-	@$(BINARY) chaos --scenario join --keys $(or $(KEYS),5000000) $(LARGE)
+join: $(LAB_BUILD) ## adds a cluster to two that hold KEYS keys, under load, with five kills
+	@$(LAB_BINARY) chaos --scenario join --keys $(or $(KEYS),5000000) $(LARGE)
 
-outage: build ## partitions a cluster for CUT, within the backlog budget
-	@$(BINARY) chaos --scenario outage --cut $(CUT) $(LARGE)
+outage: $(LAB_BUILD) ## partitions a cluster for CUT, within the backlog budget
+	@$(LAB_BINARY) chaos --scenario outage --cut $(CUT) $(LARGE)
 
-overrun: build ## partitions a cluster for at least CUT, beyond the backlog budget, and fences it
-	@$(BINARY) chaos --scenario overrun --cut $(CUT) --fence-after 20 $(LARGE)
+overrun: $(LAB_BUILD) ## partitions a cluster for at least CUT, beyond the backlog budget, and fences it
+	@$(LAB_BINARY) chaos --scenario overrun --cut $(CUT) --fence-after 20 $(LARGE)
 
-collect: build ## deletes or expires KEYS keys in three clusters, and checks that no row remains
-	@$(BINARY) chaos --scenario collect --keys $(or $(KEYS),1000000) $(LARGE)
+collect: $(LAB_BUILD) ## deletes or expires KEYS keys in three clusters, and checks that no row remains
+	@$(LAB_BINARY) chaos --scenario collect --keys $(or $(KEYS),1000000) $(LARGE)
 
-large: build ## builds, queries and deletes a set, hash, sorted set and list of KEYS elements each
-	@$(BINARY) chaos --scenario large --keys $(or $(KEYS),5000000) $(LARGE)
+large: $(LAB_BUILD) ## builds, queries and deletes a set, hash, sorted set and list of KEYS elements each
+	@$(LAB_BINARY) chaos --scenario large --keys $(or $(KEYS),5000000) $(LARGE)
 
-simulate: build ## runs SEEDS histories in the deterministic simulator
-	@$(BINARY) simulate --seeds $(SEEDS) --first $(or $(SEED),1)
-	@$(BINARY) simulate --home --seeds $(SEEDS) --first $(or $(SEED),1)
-	@$(BINARY) simulate --auto --seeds $(SEEDS) --first $(or $(SEED),1)
+simulate: $(LAB_BUILD) ## runs SEEDS histories in the deterministic simulator
+	@$(LAB_BINARY) simulate --seeds $(SEEDS) --first $(or $(SEED),1)
+	@$(LAB_BINARY) simulate --home --seeds $(SEEDS) --first $(or $(SEED),1)
+	@$(LAB_BINARY) simulate --auto --seeds $(SEEDS) --first $(or $(SEED),1)
 
-calibrate: build ## injects one bug at a time, and counts the histories needed to find it
-	@$(BINARY) simulate --calibrate --seeds $(SEEDS)
-	@$(BINARY) simulate --auto --calibrate --seeds $(SEEDS)
+calibrate: $(LAB_BUILD) ## injects one bug at a time, and counts the histories needed to find it
+	@$(LAB_BINARY) simulate --calibrate --seeds $(SEEDS)
+	@$(LAB_BINARY) simulate --auto --calibrate --seeds $(SEEDS)
 
-fuzz: build ## feeds corrupted input to every decoder for FUZZ_SECONDS, from SEED
-	@$(BINARY) fuzz --seconds $(FUZZ_SECONDS) $(if $(SEED),--seed $(SEED))
+fuzz: $(LAB_BUILD) ## feeds corrupted input to every decoder for FUZZ_SECONDS, from SEED
+	@$(LAB_BINARY) fuzz --seconds $(FUZZ_SECONDS) $(if $(SEED),--seed $(SEED))
 
-redis-py-suite: build ## runs redis-py's own tests against a node (pip; SUITE_ARGS="-k NAME")
+redis-py-suite: $(LAB_BUILD) ## runs redis-py's own tests against a node (pip; SUITE_ARGS="-k NAME")
 	@./.ci/setup-redis-py-suite
-	@FLOTILLA_BIN=$(BINARY) python3 deploy/tests/clients/redis_py_suite/run.py $(SUITE_ARGS)
+	@FLOTILLA_BIN=$(LAB_BINARY) python3 deploy/tests/clients/redis_py_suite/run.py $(SUITE_ARGS)
 
-instructions: build ## counts a node's instructions per SET and GET, by thread (valgrind)
+instructions: $(LAB_BUILD) ## counts a node's instructions per SET and GET, by thread (valgrind)
 	@command -v callgrind_control >/dev/null || .ci/setup valgrind
-	@.ci/instructions $(BINARY)
+	@.ci/instructions $(LAB_BINARY)
 
 profile: rocksdb-source sources ## records the PGO profile; commit .ci/rustc-*.profdata.gz
 	@.ci/profile measure '$(CARGO_TARGET_DIR)'
@@ -185,12 +198,7 @@ profile: rocksdb-source sources ## records the PGO profile; commit .ci/rustc-*.p
 fmt: ## formats the code
 	cargo fmt --all
 
-lint: setup-test check ## checks formatting, and runs the linters, the type checkers and rustdoc
+lint: setup-test check ## checks formatting, and runs the linters and the type checkers
 	cargo fmt --all --check
-	shellcheck .ci/lint-scripts .ci/package .ci/quick .ci/released-binary .ci/setup-frameworks \
-		.ci/setup-helm .ci/setup-redis8 .ci/setup-seaweedfs .ci/setup-valkey .ci/test-package
-	shellcheck .ci/rocksdb .ci/test-demo .ci/test-install
-	shellcheck .ci/lint-deploy .ci/setup-ansible .ci/setup-sshd deploy/tests/playbooks/boot.sh
 	.ci/lint-scripts
 	.ci/lint-deploy
-	RUSTDOCFLAGS="-D warnings" cargo doc $(CHECKED) --workspace --no-deps

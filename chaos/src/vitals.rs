@@ -16,7 +16,7 @@ const WALK_EVERY: u64 = 5;
 /// How long a process may take to tell its metrics; one that is stopped tells none.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// Directories below a data directory.
-const DEPTH_MAX: usize = 8;
+pub(crate) const DEPTH_MAX: usize = 8;
 
 /// A process and its things.
 #[derive(Debug, Clone)]
@@ -134,7 +134,7 @@ pub fn data_bytes(vital: &Vital) -> u64 {
 }
 
 /// Files may come and go meanwhile: what cannot be read counts as nothing.
-fn directory_bytes(path: &Path, depth: usize) -> u64 {
+pub(crate) fn directory_bytes(path: &Path, depth: usize) -> u64 {
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
         Ok(meta) if meta.is_dir() && depth > 0 => directory_bytes(&entry.path(), depth - 1),

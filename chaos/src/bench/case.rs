@@ -1,8 +1,8 @@
 //! What is asked: commands, and their bytes.
 
-use rand::Rng;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
+use rand::{Rng, RngCore};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::Write;
@@ -138,17 +138,23 @@ pub(super) fn key(number: u32) -> String {
 pub(super) struct Material {
     pub(super) dice: SmallRng,
     value: Vec<u8>,
+    /// Whether each value is wholly new. Otherwise a block of consecutive values compresses well.
+    pub(super) is_fresh: bool,
 }
 
 impl Material {
     pub(super) fn new(mut dice: SmallRng, value_bytes: usize) -> Material {
         // Text without repetition, so that no compression makes it cheaper than it looks.
         let value = (0..value_bytes).map(|_| dice.random_range(b'!'..=b'~')).collect();
-        Material { dice, value }
+        Material { dice, value, is_fresh: false }
     }
 
     /// The next value: each differs from the one before.
     pub(super) fn value(&mut self) -> &[u8] {
+        if self.is_fresh {
+            self.dice.fill_bytes(&mut self.value);
+            return &self.value;
+        }
         let at = self.dice.random_range(0..self.value.len().max(1));
         if let Some(byte) = self.value.get_mut(at) {
             *byte = if *byte == b'~' { b'!' } else { *byte + 1 };
@@ -325,6 +331,9 @@ mod tests {
         let mut with = Material::new(SmallRng::seed_from_u64(1), 16);
         let one = with.value().to_vec();
         assert_ne!(one, with.value());
+        with.is_fresh = true;
+        let one = with.value().to_vec();
+        assert!(one.iter().zip(with.value()).filter(|(a, b)| a == b).count() < 4);
         assert_eq!(Material::new(SmallRng::seed_from_u64(1), 0).value(), b"");
     }
 

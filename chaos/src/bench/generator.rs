@@ -13,8 +13,9 @@ use super::usage;
 use super::worker::{Line, Worker};
 use anyhow::{Context, Result, anyhow};
 use hdrhistogram::Histogram;
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
@@ -72,6 +73,41 @@ pub(super) enum Pace {
     Once,
 }
 
+/// The keys of a load whose values are wholly random. Loads with different seeds are independent.
+#[derive(Debug, Clone)]
+pub(super) enum Bulk {
+    /// Each of these once, in about ascending order.
+    Each(Range<u32>),
+    /// `count` uniformly random ones below `keys`.
+    Random { keys: u32, count: u32, seed: u64 },
+    /// A closed loop in which the share `writes` of the requests are SETs.
+    Mix { keys: Keys, writes: f64, duration: Duration, seed: u64 },
+}
+
+impl Bulk {
+    /// The seed of one of the connections.
+    fn seed(&self, number: usize) -> u64 {
+        let seed = match self {
+            Bulk::Each(keys) => !u64::from(keys.start),
+            Bulk::Random { seed, .. } | Bulk::Mix { seed, .. } => *seed,
+        };
+        (seed << 16) + number as u64
+    }
+
+    /// The keys of one of the connections, last first; `None` if it chooses them as it goes.
+    fn share(&self, number: usize, connections: usize) -> Option<Vec<u32>> {
+        let mine = |all: Range<u32>| all.skip(number).step_by(connections);
+        match self {
+            Bulk::Each(keys) => Some(mine(keys.clone()).rev().collect()),
+            Bulk::Random { keys, count, .. } => {
+                let mut dice = SmallRng::seed_from_u64(self.seed(number));
+                Some(mine(0..*count).map(|_| dice.random_range(0..*keys)).collect())
+            }
+            Bulk::Mix { .. } => None,
+        }
+    }
+}
+
 /// What one run showed.
 pub(super) struct Measured {
     pub(super) operations: u64,
@@ -96,6 +132,8 @@ struct Seat {
     load: Load,
     /// Keys to write once, in this order from the end.
     in_order: Option<Vec<u32>>,
+    /// In a bulk load: its seed, and its share of extra writes.
+    bulk: Option<(u64, f64)>,
 }
 
 /// Measures one case. With fewer connections than targets, each `round` asks others.
@@ -110,6 +148,7 @@ pub(super) async fn run(
         target: targets[(number + round) % targets.len()].clone(),
         load: load.clone(),
         in_order: None,
+        bulk: None,
     };
     on_own_thread((0..load.case.connections).map(seat).collect(), pace).await
 }
@@ -128,8 +167,35 @@ pub(super) async fn load(targets: &[Target], keys: u32, value_bytes: usize) -> R
         target: targets[number % targets.len()].clone(),
         load: load.clone(),
         in_order: Some((number as u32..keys).step_by(LOAD_CONNECTIONS).collect()),
+        bulk: None,
     };
     on_own_thread((0..LOAD_CONNECTIONS).map(seat).collect(), Pace::Once).await
+}
+
+/// Runs a bulk load over RESP.
+pub(super) async fn bulk(
+    target: &Target,
+    case: Case,
+    value_bytes: usize,
+    bulk: Bulk,
+) -> Result<Measured> {
+    let (keys, writes, pace) = match &bulk {
+        Bulk::Each(Range { end: keys, .. }) | Bulk::Random { keys, .. } => {
+            (Keys::Below(*keys), 0.0, Pace::Once)
+        }
+        Bulk::Mix { keys, writes, duration, .. } => {
+            (keys.clone(), *writes, Pace::Closed(*duration))
+        }
+    };
+    let load = Load { case, keys, value_bytes, timeline: None };
+    let seat = |number: usize| Seat {
+        number,
+        target: target.clone(),
+        load: load.clone(),
+        in_order: bulk.share(number, case.connections),
+        bulk: Some((bulk.seed(number), writes)),
+    };
+    on_own_thread((0..case.connections).map(seat).collect(), pace).await
 }
 
 async fn on_own_thread(seats: Vec<Seat>, pace: Pace) -> Result<Measured> {
@@ -202,10 +268,11 @@ impl Seat {
     /// Connects. A RESP connection has one worker, which sends batches; one of etcd has as many as
     /// requests are to be in flight.
     async fn sit(self) -> Result<Vec<Worker>> {
-        let Seat { number, target: Target { door, address, keys }, mut load, in_order } = self;
+        let Seat { number, target: Target { door, address, keys }, mut load, in_order, bulk } =
+            self;
         load.keys = keys.map_or(load.keys, Keys::These);
         let worker = |line, load: Load, number: usize| {
-            let dice = SmallRng::seed_from_u64(number as u64);
+            let dice = SmallRng::seed_from_u64(bulk.map_or(number as u64, |(seed, _)| seed));
             let with = Material::new(dice, load.value_bytes);
             Worker::new(address.clone(), line, load, with, in_order.clone())
         };
@@ -228,6 +295,31 @@ impl Seat {
         }
         let mut worker = worker(Line::Resp(stream), load, number);
         worker.waits_for_aof = door == Door::WaitAof;
+        if let Some((_, writes)) = bulk {
+            worker.for_bulk(writes);
+        }
         Ok(vec![worker])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys_of(bulk: &Bulk) -> Vec<u32> {
+        let mut keys: Vec<u32> = (0..50).flat_map(|one| bulk.share(one, 50).unwrap()).collect();
+        keys.sort_unstable();
+        keys
+    }
+
+    #[test]
+    fn a_bulk_load_has_exactly_its_keys_and_another_seed_chooses_others() {
+        for range in [0..7, 100..1234] {
+            assert!(keys_of(&Bulk::Each(range.clone())).into_iter().eq(range));
+        }
+        let [writes, reads] =
+            [1, 2].map(|seed| keys_of(&Bulk::Random { keys: 1_000_000, count: 1001, seed }));
+        assert_eq!((writes.len(), reads.len()), (1001, 1001));
+        assert!(reads.iter().filter(|key| writes.contains(key)).count() < 10);
     }
 }

@@ -18,7 +18,7 @@
 //! | `mixed`, `timeline` | fixed-rate mixed load on given nodes; latency per interval |
 //! | `usage`, `canary`, `idle` | process resource usage; disk baseline; memory per connection |
 //! | `sample`, `table`, `open_table`, `report`, `gates` | aggregation, formatting, targets |
-//! | [`sections`] | links, stretched clusters and durable peers, each beside a control |
+//! | [`sections`] | large data, links, stretched clusters and peers, each beside a control |
 //!
 //! The caller starts the Flotilla cluster and passes in its addresses and PIDs.
 
@@ -68,6 +68,9 @@ use std::time::Duration;
 
 /// Bytes of a value where they are not what varies.
 pub const VALUE_BYTES: usize = 128;
+
+/// Groups of the server `standalone`.
+pub const STANDALONE_GROUPS: u32 = 4;
 
 /// A Flotilla node to be measured.
 #[derive(Debug, Clone)]

@@ -2,7 +2,7 @@
 
 use super::generator::{Door, Target};
 use super::kind::Kind;
-use super::{Config, Server, etcd};
+use super::{Config, STANDALONE_GROUPS, Server, etcd};
 use crate::process::{HeldPort, Plan, Runner};
 use crate::resp::Client;
 use anyhow::{Context, Result, bail};
@@ -17,14 +17,19 @@ const CLIENTS_MAX: &str = "60000";
 /// Ports that a standalone node takes: plain, cluster, metrics.
 const STANDALONE_PORTS: u16 = 3;
 
+/// Makes kvrocks sync its log before it acknowledges a write, as redis-server is asked to.
+pub(super) const KVROCKS_SYNC: &str = "rocksdb.write_options.sync yes\n";
+
 /// Starts a server that is no door of the Flotilla cluster.
 pub(super) async fn start(kind: Kind, runner: &Runner, config: &Config) -> Result<Server> {
     match kind {
         Kind::Redis => redis(kind, true, runner, config).await,
         Kind::RedisUnsynced => redis(kind, false, runner, config).await,
-        Kind::Kvrocks => kvrocks(runner, config).await,
+        Kind::Kvrocks => {
+            kvrocks(&format!("maxclients {CLIENTS_MAX}\n{KVROCKS_SYNC}"), runner, config).await
+        }
         Kind::Etcd => etcd::start(runner, config).await,
-        Kind::Standalone => standalone(runner, config).await,
+        Kind::Standalone => standalone(STANDALONE_GROUPS, runner, config).await,
         kind => bail!("{kind} is a cluster endpoint, not a separate server"),
     }
 }
@@ -72,14 +77,13 @@ pub(super) fn redis_args(port: u16, synced: bool, dir: &Path) -> Vec<OsString> {
     args
 }
 
-async fn kvrocks(runner: &Runner, config: &Config) -> Result<Server> {
+/// `settings` are whole lines of its configuration.
+pub(super) async fn kvrocks(settings: &str, runner: &Runner, config: &Config) -> Result<Server> {
     let program = config.kvrocks.clone().context("measuring kvrocks requires --kvrocks PATH")?;
     let dir = empty_dir(config.dir.join(Kind::Kvrocks.name()))?;
     let port = HeldPort::any()?;
-    // Written as redis-server is asked to: the log is synced before a write is acknowledged.
     let text = format!(
-        "bind 127.0.0.1\nport {}\ndir {}\nmaxclients {CLIENTS_MAX}\ndaemonize no\nlog-dir stdout\n\
-         rocksdb.write_options.sync yes\n",
+        "bind 127.0.0.1\nport {}\ndir {}\ndaemonize no\nlog-dir stdout\n{settings}",
         port.port(),
         dir.display()
     );
@@ -89,12 +93,12 @@ async fn kvrocks(runner: &Runner, config: &Config) -> Result<Server> {
     serve(Kind::Kvrocks, program, args, port, runner, config).await
 }
 
-async fn standalone(runner: &Runner, config: &Config) -> Result<Server> {
+pub(super) async fn standalone(groups: u32, runner: &Runner, config: &Config) -> Result<Server> {
     let dir = empty_dir(config.dir.join(Kind::Standalone.name()))?;
     let (first, others) = ports_in_a_row()?;
-    let number = first.port().to_string();
+    let (number, groups) = (first.port().to_string(), groups.to_string());
     let mut args: Vec<OsString> =
-        ["node", "--standalone", "--partitions", "4", "--port", &number].map(Into::into).into();
+        ["node", "--standalone", "--partitions", &groups, "--port", &number].map(Into::into).into();
     args.extend(["--dir".into(), dir.join("data").into_os_string()]);
     drop(others);
     serve(Kind::Standalone, config.flotilla.clone(), args, first, runner, config).await

@@ -75,6 +75,13 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
+    /// Measures this cluster of one node as [`Kind::Standalone`], which must not have been started.
+    pub async fn use_as_standalone(&mut self, fleet: &Fleet) -> Result<()> {
+        let server = servers::door(Kind::FlotillaOne, fleet, self.config.keys).await?;
+        self.servers.push(Server { kind: Kind::Standalone, ..server });
+        Ok(())
+    }
+
     /// Stops the servers that were started here.
     pub async fn stop(self) {
         self.runner.stop_all(STOP_PATIENCE).await;

@@ -57,6 +57,23 @@ pub(super) fn resident(pid: u32) -> Result<u64> {
     Ok(field(&format!("/proc/{pid}/status"), "VmRSS")? * 1024)
 }
 
+/// The most resident memory that a process has had, in bytes.
+pub(super) fn peak_resident(pid: u32) -> Result<u64> {
+    Ok(field(&format!("/proc/{pid}/status"), "VmHWM")? * 1024)
+}
+
+/// Bytes that a process has passed to `write` and its like.
+pub(super) fn written_by(pid: u32) -> Result<u64> {
+    field(&format!("/proc/{pid}/io"), "wchar")
+}
+
+/// As [`written_to_disk_of`], after a sync: a server that does not sync leaves dirty pages behind.
+pub(super) async fn written_after_sync(dir: &Path) -> Result<u64> {
+    let file = std::fs::File::open(dir)?;
+    tokio::task::spawn_blocking(move || rustix::fs::syncfs(file)).await??;
+    written_to_disk_of(dir)
+}
+
 /// Files that this process may have open.
 pub(super) fn open_files_max() -> Result<u64> {
     field("/proc/self/limits", "Max open files")

@@ -1,17 +1,20 @@
 //! One connection of the generator, or one request in flight to etcd.
 
-use super::case::{self, Material};
+use super::case::{self, Command, Material};
 use super::etcd::{self, KvClient};
 use super::generator::{LATENCY_MAX_US, Load, Pace};
 use super::open::{Schedule, Timer};
 use super::replies::Replies;
 use hdrhistogram::Histogram;
+use rand::Rng;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 /// A batch that takes longer counts as a failed connection.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The same in a bulk load, whose longest wait is a result.
+const BULK_PATIENCE: Duration = Duration::from_micros(LATENCY_MAX_US);
 /// Waits until the connection's writes are synced on the primary and on one replica.
 const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
 
@@ -32,6 +35,9 @@ pub(super) struct Worker {
     request: Vec<u8>,
     /// Whether each batch ends with [`WAITAOF`], which does not count as an operation.
     pub(super) waits_for_aof: bool,
+    /// The share of requests that are a SET instead of the case's command.
+    writes: f64,
+    patience: Duration,
     pub(super) replies: Replies,
     pub(super) operations: u64,
     pub(super) unsent: u64,
@@ -57,12 +63,19 @@ impl Worker {
             in_order,
             request: Vec::new(),
             waits_for_aof: false,
+            writes: 0.0,
+            patience: PATIENCE,
             replies: Replies::default(),
             operations: 0,
             unsent: 0,
             user_bytes: 0,
             latency: latency.expect("constant bounds are valid"),
         }
+    }
+
+    /// Makes it part of a bulk load, with incompressible values and this share of extra writes.
+    pub(super) fn for_bulk(&mut self, writes: f64) {
+        (self.with.is_fresh, self.writes, self.patience) = (true, writes, BULK_PATIENCE);
     }
 
     /// Works until its pace says that it is over, or the connection fails. `place` is its number
@@ -120,7 +133,8 @@ impl Worker {
 
     /// Sends one batch and waits for its end; its time counts from `since`. False: no more.
     async fn batch(&mut self, since: Instant) -> bool {
-        let exchange = tokio::time::timeout(PATIENCE, self.exchange());
+        let patience = self.patience;
+        let exchange = tokio::time::timeout(patience, self.exchange());
         let count = match exchange.await {
             Ok(Ok(0)) => return false,
             Ok(Ok(count)) => count,
@@ -129,7 +143,7 @@ impl Worker {
                 return false;
             }
             Err(_) => {
-                self.replies.failed(format!("{}: no reply within {PATIENCE:?}", self.address));
+                self.replies.failed(format!("{}: no reply within {patience:?}", self.address));
                 return false;
             }
         };
@@ -179,7 +193,9 @@ impl Worker {
                 },
             };
             let choose = |dice: &mut _| given.unwrap_or_else(|| keys.choose(dice));
-            let bytes = case::append(case.command, choose, &mut self.with, &mut self.request);
+            let is_write = self.writes > 0.0 && self.with.dice.random_bool(self.writes);
+            let command = if is_write { Command::Set } else { case.command };
+            let bytes = case::append(command, choose, &mut self.with, &mut self.request);
             self.user_bytes += bytes as u64;
         }
         case.pipeline

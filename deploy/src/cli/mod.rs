@@ -190,6 +190,7 @@ impl Command {
 impl Lab {
     #[cfg(feature = "lab")]
     fn run(self) -> anyhow::Result<ExitCode> {
+        eprintln!("{}", crate::build_kind::describe());
         match self {
             Lab::Chaos(args) => chaos::run(*args),
             Lab::Simulate(args) => simulate::run(args),

@@ -9,7 +9,8 @@
 //! DIR/clocks/       per-process clock offsets, if set
 //! ```
 
-use super::layout::{Cluster, Layout, Make, Node, PARTITIONS, Pd, Syncer};
+use super::layout::{Cluster, Layout, Make, Node, PARTITIONS, Pd, Syncer, Wish};
+use super::overrides::Overrides;
 use super::roads::Roads;
 use super::witness::{self, Witness};
 use crate::admin::state::ClientFiles;
@@ -209,6 +210,18 @@ pub fn write(
     Ok((clients, authority))
 }
 
+/// Refuses settings that nodes or syncers would refuse. It writes and deletes the directory `scratch`.
+pub fn check_overrides(scratch: &Path, overrides: &Overrides) -> anyhow::Result<()> {
+    if overrides.is_empty() {
+        return Ok(());
+    }
+    let layout = Layout::new(&Wish { overrides: overrides.clone(), ..Wish::default() })?;
+    prepare(scratch, &layout)?;
+    let written = write(scratch, &layout, &Roads::default(), Duration::ZERO);
+    std::fs::remove_dir_all(scratch)?;
+    written.map(drop)
+}
+
 /// Writes the certificates and configurations of processes.
 pub struct Writer<'a> {
     pub dir: &'a Path,
@@ -222,7 +235,13 @@ pub struct Writer<'a> {
 impl Writer<'_> {
     /// Writes the files of one node.
     pub fn write_node(&self, cluster: &Cluster, node: &Node) -> anyhow::Result<()> {
-        self.toml(&node.name, &self.node(cluster, node)?)
+        self.overridden(Role::Node, &node.name, self.node(cluster, node)?)
+    }
+
+    fn overridden(&self, role: Role, name: &str, mut value: Value) -> anyhow::Result<()> {
+        self.layout.overrides.apply(role, &mut value);
+        self.toml(name, &value)?;
+        self.layout.overrides.check(role, &config(self.dir, name))
     }
 
     fn cluster(&self, cluster: &Cluster) -> anyhow::Result<()> {
@@ -233,7 +252,7 @@ impl Writer<'_> {
             self.write_node(cluster, node)?;
         }
         for syncer in &cluster.syncers {
-            self.toml(&syncer.name, &self.syncer(cluster, syncer)?)?;
+            self.overridden(Role::Syncer, &syncer.name, self.syncer(cluster, syncer)?)?;
         }
         Ok(())
     }
@@ -426,7 +445,6 @@ fn tls_table(files: &TlsFiles) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::Wish;
     use super::*;
     use flotilla_node::config::Config as NodeConfig;
     use flotilla_syncer::Config as SyncerConfig;

@@ -369,6 +369,11 @@ impl Fleet {
         self.disks.get(node).with_context(|| format!("{node} has no dedicated disk"))
     }
 
+    /// The owner of its processes.
+    pub fn runner(&self) -> Runner {
+        self.runner.clone()
+    }
+
     /// What each process does.
     pub fn states(&self) -> BTreeMap<String, State> {
         self.runner.states()

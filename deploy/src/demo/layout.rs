@@ -16,6 +16,7 @@
 //!
 //! A witness uses + 80 and + 90 of the next 100 ports.
 
+use super::overrides::Overrides;
 use super::witness::Witness;
 use crate::exit::Exit;
 use flotilla_topology::api::{BacklogBudget, NodeAddresses};
@@ -70,6 +71,8 @@ pub struct Wish {
     pub make: Make,
     /// The flotilla executable of all processes; `None`: the one that runs.
     pub program: Option<PathBuf>,
+    /// Settings of nodes and syncers that replace the generated ones.
+    pub overrides: Overrides,
 }
 
 /// What clusters are made of, besides their processes; `None` stands for the usual value.
@@ -127,6 +130,7 @@ impl Default for Wish {
             fence_after: None,
             make: Make::default(),
             program: None,
+            overrides: Overrides::default(),
         }
     }
 }
@@ -152,6 +156,8 @@ pub struct Layout {
     pub make: Make,
     /// Copied from `Wish`.
     pub program: Option<PathBuf>,
+    /// Copied from `Wish`.
+    pub overrides: Overrides,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -279,6 +285,7 @@ impl Layout {
             fence_after,
             make,
             program,
+            overrides: wish.overrides.clone(),
         })
     }
 

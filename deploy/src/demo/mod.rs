@@ -5,10 +5,11 @@
 mod added;
 mod apis;
 mod control;
-mod files;
+pub mod files;
 pub mod fleet;
 pub mod layout;
 mod load;
+pub mod overrides;
 mod roads;
 mod run;
 mod screen;

@@ -12,13 +12,6 @@ use std::time::Duration;
 /// Characters of the live line; terminals that are narrower cut it.
 const LIVE_MAX: usize = 160;
 
-/// Which build this is, so that nobody takes the checked build's speed for the product's.
-const BUILD: &str = if cfg!(debug_assertions) {
-    "checked build: assertions slow it down, so measure with `make build`"
-} else {
-    "optimised build"
-};
-
 /// Follows the welcome text while the load runs.
 pub const LOAD_NOTE: &str =
     "A client in each datacenter writes keys demo:*. Type `load off` before you run `verify`.";
@@ -49,7 +42,7 @@ fn write_welcome(
         _ => "one cluster in one datacenter".to_owned(),
     };
     writeln!(out, "Flotilla demo: {what}; ready in {:.1} s.", took.as_secs_f64())?;
-    writeln!(out, "Version {}, {BUILD}.\n", flotilla_topology::api::VERSION)?;
+    writeln!(out, "{}\n", crate::build_kind::describe())?;
     for cluster in &layout.clusters {
         for datacenter in &cluster.datacenters {
             datacenter_lines(out, cluster, datacenter)?;

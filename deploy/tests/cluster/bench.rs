@@ -4,13 +4,16 @@ use crate::harness::{alone, flotilla, said};
 use serde_json::Value as Json;
 
 /// Runs the sections, and returns the printed report and the JSON sections.
-fn bench(sections: &str, setups: &str) -> (String, Vec<Json>) {
+fn bench(sections: &str, setups: &str, more: &[&str]) -> (String, Vec<Json>) {
     let dir = tempfile::tempdir().unwrap();
     let (data, json) = (dir.path().join("data"), dir.path().join("result.json"));
-    let sizes = "--rounds 1 --seconds 1 --keys 1000 --large-keys 2000 --catch-up-mib 1";
+    let sizes = "--rounds 1 --seconds 1 --keys 1000 --large-keys 2000 --catch-up-mib 1 \
+                 --sample-seconds 1 --backlog-mib 20 --backlog-syncer-mib 16 --ingest-keys 2000 \
+                 --operations 1000 --growth-from 1000 --growth-to 3000 --ycsb-memory 64";
     let mut args = vec!["bench", "--no-cases", "--sections", sections, "--setups", setups];
     args.extend(sizes.split(' ').chain(["--memory", "128"]));
     args.extend(["--dir", data.to_str().unwrap(), "--json", json.to_str().unwrap()]);
+    args.extend(more);
     let output = flotilla(&args);
     assert!(output.status.success(), "{}", said(&output));
     let report = String::from_utf8(output.stdout).unwrap();
@@ -35,13 +38,15 @@ fn median(section: &Json, id: &str, column: &str) -> f64 {
 #[ignore = "slow: run by make test-extra"]
 fn every_benchmark_section_has_its_controls_and_targets() {
     let _machine = alone();
-    let (report, sections) = bench("all", "pair");
-    let [peers, linked, lag, link_bytes, catch_up, stretched, waiting] = &sections[..] else {
+    let (report, sections) = bench("all", "pair", &[]);
+    let [peers, linked, lag, link_bytes, catch_up, stretched, waiting, idle, ingest, ycsb] =
+        &sections[..]
+    else {
         panic!("{sections:?}")
     };
     let all = sections.iter().flat_map(figures);
     let with_target: Vec<&Json> = all.filter(|figure| !figure["target"].is_null()).collect();
-    assert_eq!(with_target.len(), 15);
+    assert_eq!(with_target.len(), 20);
     // Only the lag may be missing, on a machine that is too slow for its load.
     for figure in with_target.iter().filter(|figure| figure["target"]["at_most"].is_null()) {
         assert!(figure["ratio"][0].as_f64().is_some_and(|ratio| ratio > 0.0), "{figure}");
@@ -59,6 +64,13 @@ fn every_benchmark_section_has_its_controls_and_targets() {
     assert!(median(stretched, "north_c1_p50", "measured") >= 60.0);
     assert!(median(waiting, "latency_p50", "measured") >= 60.0);
     assert!(median(waiting, "set_p128", "control") > 0.0);
+    assert!(median(idle, "node", "measured") < 100.0);
+    assert!(median(ingest, "fill_synced", "control") > 0.0);
+    assert!(median(ingest, "resident", "measured") > 1.0);
+    assert_eq!(median(ycsb, "data", "ratio"), 4.0);
+    for id in ["a", "a_synced", "b", "b_synced"] {
+        assert!(median(ycsb, id, "ratio") > 0.0);
+    }
     assert!(report.contains("### catch-up, pair") && report.contains("| ratio >= 0.42 |"));
 }
 
@@ -66,11 +78,41 @@ fn every_benchmark_section_has_its_controls_and_targets() {
 #[ignore = "slow: run by make test-extra"]
 fn benchmark_sections_run_on_large_data_and_on_a_mesh_without_targets() {
     let _machine = alone();
-    let (_, sections) = bench("linked,lag,catch-up", "large,mesh");
+    let (_, sections) = bench("linked,lag,catch-up", "large,mesh", &[]);
     let setups: Vec<&str> = sections.iter().filter_map(|one| one["setup"].as_str()).collect();
     assert_eq!(setups, ["large", "large", "large", "mesh", "mesh", "mesh"]);
     assert!(sections.iter().flat_map(figures).all(|figure| figure["target"].is_null()));
     for linked in [&sections[0], &sections[3]] {
         assert!(median(linked, "cpu_receiving_nodes_p16", "ratio") > 0.0);
+    }
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn benchmark_lag_with_one_node_and_catch_up_from_the_log_have_their_own_targets() {
+    let _machine = alone();
+    let (report, sections) = bench("lag,catch-up", "one-node,backlog", &[]);
+    let [lag, catch_up] = &sections[..] else { panic!("{sections:?}") };
+    assert!(median(lag, "probes", "measured") > 0.0);
+    for id in ["catch_up_60ms", "catch_up_200ms"] {
+        assert!(median(catch_up, id, "ratio") > 0.0);
+    }
+    for target in ["| <= 34 |", "| <= 42 |", "| ratio >= 0.8 |"] {
+        assert!(report.contains(target), "{target}");
+    }
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn benchmark_nodes_grow_and_restart_and_take_settings() {
+    let _machine = alone();
+    let (_, standalone) = bench("growth", "pair", &[]);
+    let (report, configured) = bench("ingest,growth", "pair", &["--set", "memory=200MiB"]);
+    assert_eq!(median(&configured[0], "resident", "control"), 200.0);
+    assert!(report.contains("Measured with --set 'memory=\"200MiB\"'"));
+    for growth in [&standalone[0], &configured[1]] {
+        for id in ["restart_kill", "restart_stop", "disk"] {
+            assert!(median(growth, id, "ratio") > 0.0);
+        }
     }
 }

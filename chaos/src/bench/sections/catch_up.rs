@@ -19,6 +19,7 @@ const PIPELINE: usize = 16;
 const FLOWING_BYTES: u64 = 32 << 10;
 const FLOW_POLL: Duration = Duration::from_millis(2);
 const FLOW_TIMEOUT: Duration = Duration::from_secs(60);
+const FROM_LOG_TO_INGEST: f64 = 0.8;
 
 /// Measures with new keys in each round.
 pub async fn catch_up(method: &Method, alone: &Region, linked: &Linked) -> Result<Vec<Figure>> {
@@ -43,6 +44,26 @@ pub async fn catch_up(method: &Method, alone: &Region, linked: &Linked) -> Resul
         Figure::beside("catch_up", name, &rates, control).with_target(Bound::RatioAtLeast(1.0)),
         Figure::new("resume", "ms from the end of the partition until data flows", &pauses),
     ])
+}
+
+/// The same for a backlog that the syncer cannot hold, and so has to fetch from the Raft logs. The
+/// figures are named after the round trip.
+pub async fn catch_up_from_log(
+    method: &Method,
+    alone: &Region,
+    linked: &Linked,
+) -> Result<Vec<Figure>> {
+    let rtt = 2 * linked.relay.path(&linked.source.name, &linked.peers[0].name).delay.as_millis();
+    let figures = catch_up(method, alone, linked).await?.into_iter().map(|figure| {
+        let (id, name) =
+            (format!("{}_{rtt}ms", figure.id), format!("{}, at {rtt} ms", figure.name));
+        let figure = Figure { id, name, ..figure };
+        match figure.target {
+            Some(_) => figure.with_target(Bound::RatioAtLeast(FROM_LOG_TO_INGEST)),
+            None => figure,
+        }
+    });
+    Ok(figures.collect())
 }
 
 /// Writes the keys while the peers are cut off. Returns the time from the healing until data

@@ -26,16 +26,20 @@ const POLL_PAUSE: Duration = Duration::from_micros(500);
 const POLLED_MAX: usize = 16;
 /// Quantiles and their targets in milliseconds, at a round trip of 60 ms.
 const TARGETS: [(&str, f64, f64); 2] = [("p50", 0.5, 38.0), ("p99", 0.99, 60.0)];
+/// The same with one node per region.
+const ONE_NODE_TARGETS: [(&str, f64, f64); 2] = [("p50", 0.5, 34.0), ("p99", 0.99, 42.0)];
 
 /// A key, and when its write was acknowledged.
 type Probe = (String, Instant);
 
-/// Measures the lag to all peers, and its stages.
+/// Measures the lag to all peers, and its stages, once the nodes have finished earlier work.
 pub async fn lag(method: &Method, linked: &Linked) -> Result<Vec<Figure>> {
     let Linked { source, peers, relay, .. } = linked;
     let duration = method.config.duration * u32::try_from(method.config.rounds)?;
     (method.progress)(&format!("lag: {WRITES_PER_SECOND} writes per second for {duration:?}"));
     linked.drain().await?;
+    let nodes = peers.iter().chain([source]).flat_map(|region| &region.nodes);
+    super::settle(&nodes.map(|node| node.pid).collect::<Vec<_>>()).await?;
     let before = source.syncer_metrics().await?;
     // Bounded by the number of probes in the run.
     let (senders, receivers): (Vec<_>, Vec<_>) =
@@ -58,9 +62,10 @@ pub async fn lag(method: &Method, linked: &Linked) -> Result<Vec<Figure>> {
     let achieved = written / load.took.max(duration).as_secs_f64();
     let offered = [f64::from(WRITES_PER_SECOND)];
     let mut figures = vec![Figure::beside("writes", "writes/s", &[achieved], ("due", &offered))];
+    figures.push(Figure::new("probes", "probes", &[lags[0].len() as f64]));
     // A lower load than was due would flatter the lag.
     let lags = if load.unsent == 0 { lags.concat() } else { Vec::new() };
-    for (name, share, target) in TARGETS {
+    for (name, share, target) in if source.nodes.len() == 1 { ONE_NODE_TARGETS } else { TARGETS } {
         let (lag, floor) = (quantile(&lags, share), quantile(&echoes.one_way, share));
         let control = ("echo, one way", floor.as_slice());
         let (id, name) = (format!("lag_{name}"), format!("lag ms, {name}"));

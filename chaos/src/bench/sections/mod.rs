@@ -4,6 +4,9 @@
 //! | module | measures | control |
 //! |---|---|---|
 //! | `peers` | SET and GET in one cluster | three Valkey nodes with `WAITAOF`; one Redis |
+//! | `ingest`, `ycsb` | a bulk load and YCSB's mixes on one `store` | Kvrocks |
+//! | `growth` | CPU and restart times of a large `store` | the same when it was small |
+//! | `idle` | CPU without clients | none |
 //! | `linked` | SET throughput, and CPU per SET by role | a cluster alone |
 //! | `lag`, `stages` | lag seen by clients, and its stages | an `echo` through the relay |
 //! | `link_bytes` | link bytes for JSON written one key at a time | the same, pipelined |
@@ -18,30 +21,42 @@ mod catch_up;
 mod clusters;
 mod echo;
 mod figure;
+mod growth;
+mod idle;
+mod ingest;
 mod lag;
 mod link_bytes;
 mod linked;
 mod peers;
+mod settle;
 mod stages;
+mod store;
 mod stretched;
 mod valkey;
 mod wait_regions;
+mod ycsb;
 
-pub use catch_up::catch_up;
+pub use catch_up::{catch_up, catch_up_from_log};
 pub use clusters::{Linked, Region, Syncer};
 pub use figure::{Bound, Figure, Section};
+pub use growth::growth;
+pub use idle::idle;
+pub use ingest::ingest;
 pub use lag::lag;
 pub use link_bytes::link_bytes;
 pub use linked::linked;
 pub use peers::peers;
+pub use store::Store;
 pub use stretched::{Leading, stretched};
 pub use wait_regions::wait_regions;
+pub use ycsb::ycsb;
 
 use super::Config;
 use super::case::{Case, Command};
 use super::generator::{self, Door, Load, Measured, Pace, Target};
 use super::keys::Keys;
 use anyhow::{Result, bail};
+use settle::settle;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -2,9 +2,10 @@
 
 use crate::admin::state::StateFile;
 use crate::demo::layout::{self, Make, Wish};
+use crate::demo::overrides::Overrides;
 use crate::lab::world::DemoWorld;
 use anyhow::Context;
-use flotilla_chaos::bench::sections::{Leading, Linked, Region, Syncer};
+use flotilla_chaos::bench::sections::{Leading, Linked, Region, Store, Syncer};
 use flotilla_chaos::bench::{Fleet, Node, empty_dir};
 use flotilla_chaos::scenario::{GroupView, World};
 use flotilla_chaos::wan::Relay;
@@ -31,12 +32,15 @@ impl Cluster {
         program: &Path,
         nodes: usize,
         make: Make,
+        overrides: &Overrides,
         dir: &Path,
     ) -> anyhow::Result<Cluster> {
         empty_dir(dir.to_owned())?; // as peers begin
         let datacenters = vec!["east".to_owned()];
         let program = Some(program.to_owned());
-        let wish = Wish { datacenters, nodes: Some(nodes), make, program, ..Wish::default() };
+        let overrides = overrides.clone();
+        let wish =
+            Wish { datacenters, nodes: Some(nodes), make, program, overrides, ..Wish::default() };
         let world = DemoWorld::start(wish, Duration::ZERO, dir).await?;
         let cluster = Cluster { world, nodes, make };
         let deadline = Instant::now() + SPREAD_PATIENCE;
@@ -48,11 +52,7 @@ impl Cluster {
 
     /// What the load and the meters need to know.
     pub(super) fn fleet(&self) -> Fleet {
-        let fleet = &self.world.fleet;
-        let nodes = fleet.layout.clusters[0].nodes.iter().map(|node| measured(&self.world, node));
-        let others = fleet.layout.processes().into_iter().filter(|one| one.role != Role::Node);
-        let others = others.map(|one| (one.name.clone(), fleet.pid(&one.name)));
-        Fleet { nodes: nodes.collect(), others: others.collect() }
+        fleet_of(&self.world)
     }
 
     /// A line about it, with who leads.
@@ -134,6 +134,18 @@ impl Clusters {
         &self.world.fleet.relay
     }
 
+    /// The processes of all clusters.
+    pub(super) fn fleet(&self) -> Fleet {
+        fleet_of(&self.world)
+    }
+
+    /// The node of a cluster that has only one.
+    pub(super) fn store(&self) -> Store {
+        let fleet = &self.world.fleet;
+        let layout::Node { name, at, .. } = &fleet.layout.clusters[0].nodes[0];
+        Store::running(fleet.runner(), name.clone(), at.resp.clone(), fleet.data_dir(name))
+    }
+
     /// One for each cluster.
     pub(super) fn regions(&self) -> Vec<Region> {
         let fleet = &self.world.fleet;
@@ -176,6 +188,14 @@ impl Clusters {
     pub(super) async fn stop(self) {
         self.world.fleet.stop().await;
     }
+}
+
+fn fleet_of(world: &DemoWorld) -> Fleet {
+    let fleet = &world.fleet;
+    let nodes = fleet.layout.clusters.iter().flat_map(|cluster| &cluster.nodes);
+    let others = fleet.layout.processes().into_iter().filter(|one| one.role != Role::Node);
+    let others = others.map(|one| (one.name.clone(), fleet.pid(&one.name)));
+    Fleet { nodes: nodes.map(|node| measured(world, node)).collect(), others: others.collect() }
 }
 
 fn measured(world: &DemoWorld, node: &layout::Node) -> Node {

@@ -3,14 +3,18 @@
 mod cluster;
 mod plan;
 mod sections;
+mod single;
 
+use crate::demo::layout::Make;
+use crate::demo::overrides::Overrides;
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
 use clap::{ArgGroup, Args};
 use cluster::Cluster;
 use flotilla_chaos::bench::sections::Section;
 use flotilla_chaos::bench::{
-    Case, Config, Gate, Kind, OpenRow, Report, Samples, Session, Table, Variation, check_idle,
+    Case, Config, Gate, Kind, OpenRow, Report, STANDALONE_GROUPS, Samples, Session, Table,
+    Variation, check_idle,
 };
 use plan::{Matrix, Plan};
 use serde::Serialize;
@@ -42,7 +46,8 @@ pub struct BenchArgs {
     /// Default: redis, standalone, flotilla, flotilla-one; for matrices: redis, flotilla-one.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = Kind::parse)]
     servers: Vec<Kind>,
-    /// Measure kvrocks too, with this executable.
+    /// Measure kvrocks too, with this executable. Without it, the sections `ingest` and `ycsb` use
+    /// the one that .ci/setup-kvrocks installs.
     #[arg(long, value_name = "PATH")]
     kvrocks: Option<PathBuf>,
     /// The flotilla executable to measure, such as a packaged one. Default: this one.
@@ -117,6 +122,43 @@ pub struct BenchArgs {
     #[arg(long, value_name = "MIB", default_value_t = 64, requires = "sections",
         value_parser = clap::value_parser!(u64).range(1..=16_384))]
     catch_up_mib: u64,
+    /// Backlog of the section `catch-up` in the setup `backlog`, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 256, requires = "sections",
+        value_parser = clap::value_parser!(u64).range(1..=3072))]
+    backlog_mib: u64,
+    /// Memory per syncer in the setup `backlog`, in MiB. It must be less than the backlog.
+    #[arg(long, value_name = "MIB", default_value_t = 32, requires = "sections",
+        value_parser = clap::value_parser!(u64).range(16..=1024))]
+    backlog_syncer_mib: u64,
+    /// Duration of the sections `lag` and `idle`. Default: all rounds together, but at least 20.
+    #[arg(long, value_name = "SECONDS", requires = "sections",
+        value_parser = clap::value_parser!(u32).range(1..))]
+    sample_seconds: Option<u32>,
+    /// Number of keys, with 1 KiB each, in the section `ingest`.
+    #[arg(long, value_name = "KEYS", default_value_t = 3_000_000, requires = "sections",
+        value_parser = clap::value_parser!(u32).range(100..=100_000_000))]
+    ingest_keys: u32,
+    /// Number of keys, with 1 KiB each, at the first size of the section `growth`.
+    #[arg(long, value_name = "KEYS", default_value_t = 1_000_000, requires = "sections",
+        value_parser = clap::value_parser!(u32).range(100..=100_000_000))]
+    growth_from: u32,
+    /// Number of keys at its second size.
+    #[arg(long, value_name = "KEYS", default_value_t = 10_000_000, requires = "sections",
+        value_parser = clap::value_parser!(u32).range(100..=100_000_000))]
+    growth_to: u32,
+    /// Number of random overwrites, and of random reads. Default: 500000 in the section `ingest`,
+    /// and 1000000 in `growth`.
+    #[arg(long, value_name = "COUNT", requires = "sections",
+        value_parser = clap::value_parser!(u32).range(100..=100_000_000))]
+    operations: Option<u32>,
+    /// Memory of the node in the section `ycsb`, in MiB. Its data is four times as large.
+    #[arg(long, value_name = "MIB", default_value_t = 256, requires = "sections",
+        value_parser = node_memory)]
+    ycsb_memory: u64,
+    /// Groups of the node in the sections `ingest`, `growth` and `ycsb`.
+    #[arg(long, value_name = "GROUPS", default_value_t = 1, requires = "sections",
+        value_parser = clap::value_parser!(u32).range(1..=64))]
+    node_groups: u32,
     /// The valkey-server executable for the section `peers`. Default: the one that
     /// .ci/setup-valkey installs; without one, its rows are not measured.
     #[arg(long, value_name = "PATH", requires = "sections")]
@@ -124,6 +166,8 @@ pub struct BenchArgs {
     /// Exit with code 1 if a performance target is not met.
     #[arg(long, requires = "targets")]
     strict: bool,
+    #[command(flatten)]
+    overrides: Overrides,
 }
 
 fn replicas(text: &str) -> Result<u8, String> {
@@ -173,11 +217,17 @@ struct Output {
     report: Report,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sections: Vec<Section>,
+    /// The flags `--set` and `--set-syncer`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    settings: String,
+    /// The build that was measured, or the path of `--program`.
+    build: String,
 }
 
 async fn measure(args: &BenchArgs, plan: &Plan, dir: &Path) -> anyhow::Result<ExitCode> {
     let mut stop = Stop::listen()?;
     std::fs::create_dir_all(dir)?;
+    crate::demo::files::check_overrides(&dir.join("settings"), &args.overrides)?;
     let config = Config {
         kvrocks: args.kvrocks.clone(),
         flotilla: args.program.clone().map_or_else(std::env::current_exe, Ok)?,
@@ -186,7 +236,7 @@ async fn measure(args: &BenchArgs, plan: &Plan, dir: &Path) -> anyhow::Result<Ex
         keys: args.keys,
         ..Config::new(dir.join("peers"))
     };
-    let run = Run { config: &config, plan, dir };
+    let run = Run { config: &config, plan, overrides: &args.overrides, dir };
     let all = async {
         let report = run.all().await?;
         if plan.has_standing() || !plan.clusters.is_empty() {
@@ -194,13 +244,19 @@ async fn measure(args: &BenchArgs, plan: &Plan, dir: &Path) -> anyhow::Result<Ex
         }
         // Boxed, because this future is too large for the stack of an unoptimised build.
         let sections = Box::pin(sections::run(args, &config, dir)).await;
-        anyhow::Ok(Output { report, sections })
+        let program = args.program.as_ref().map(|path| path.display().to_string());
+        let build = program.unwrap_or_else(crate::build_kind::describe);
+        anyhow::Ok(Output { report, sections, settings: args.overrides.to_string(), build })
     };
     let output = tokio::select! {
         output = all => output?,
         signal = stop.asked() => anyhow::bail!("{signal}: benchmark interrupted"),
     };
-    let Output { report, sections } = &output;
+    let Output { report, sections, settings, build } = &output;
+    println!("Servers: {build}\n");
+    if !settings.is_empty() {
+        println!("Measured with {settings}.\n");
+    }
     for section in sections {
         println!("{}", section.markdown());
     }
@@ -215,20 +271,30 @@ async fn measure(args: &BenchArgs, plan: &Plan, dir: &Path) -> anyhow::Result<Ex
 struct Run<'a> {
     config: &'a Config,
     plan: &'a Plan,
+    overrides: &'a Overrides,
     dir: &'a Path,
 }
 
 impl Run<'_> {
     async fn all(&self) -> anyhow::Result<Report> {
         let tell = |line: &str| eprintln!("{line}");
-        let mut session = Session::start(self.config, &self.plan.kinds(), tell).await?;
+        let (mut kinds, mut single) = (self.plan.kinds(), None);
+        if kinds.contains(&Kind::Standalone) && !self.overrides.node_settings.is_empty() {
+            kinds.retain(|kind| *kind != Kind::Standalone);
+            let Run { config, overrides, dir, .. } = *self;
+            let start =
+                single::cluster_of_one(&config.flotilla, overrides, STANDALONE_GROUPS, None, dir);
+            single = Some(Box::pin(start).await?);
+        }
+        let mut session = Session::start(self.config, &kinds, tell).await?;
+        if let Some(single) = &single {
+            session.use_as_standalone(&single.fleet()).await?;
+        }
         let mut report = Report::new(self.config, "No Flotilla cluster.".to_owned());
         let mut all = Samples::default();
         if self.plan.has_standing() {
             let cluster = if self.plan.standing_cluster() {
-                let make = self.plan.make;
-                let cluster =
-                    Cluster::start(&self.config.flotilla, 3, make, &self.dir.join("nodes")).await?;
+                let cluster = self.start(3, self.plan.make, "nodes").await?;
                 session.use_fleet(&cluster.fleet(), &self.plan.kinds()).await?;
                 report.cluster = cluster.describe().await;
                 Some(cluster)
@@ -246,6 +312,9 @@ impl Run<'_> {
             all.add(samples);
         }
         session.stop().await;
+        if let Some(single) = single {
+            single.stop().await;
+        }
         report.set_machine(&all);
         Ok(report)
     }
@@ -305,14 +374,18 @@ impl Run<'_> {
         for (number, variation) in matrix.variations.iter().enumerate() {
             let (nodes, make) = matrix.makes[number];
             let name = format!("nodes-{}-{}", matrix.axis, variation.label);
-            let cluster =
-                Cluster::start(&self.config.flotilla, nodes, make, &self.dir.join(name)).await?;
+            let cluster = self.start(nodes, make, &name).await?;
             session.use_fleet(&cluster.fleet(), &variation.kinds).await?;
             eprintln!("{}", cluster.describe().await);
             samples.add(session.closed(variation).await?);
             cluster.stop().await;
         }
         Ok(samples)
+    }
+
+    async fn start(&self, nodes: usize, make: Make, name: &str) -> anyhow::Result<Cluster> {
+        let dir = self.dir.join(name);
+        Cluster::start(&self.config.flotilla, nodes, make, self.overrides, &dir).await
     }
 
     fn variation(&self, cases: Vec<Case>, kinds: &[Kind]) -> Variation {
@@ -334,6 +407,7 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
     if args.sections == [sections::Name::Peers] && args.setups == [sections::Setup::Mesh] {
         return Err(Exit::usage("--sections peers measures no links: use --setups pair or large"));
     }
+    sections::check(args)?;
     if args.servers.contains(&Kind::Kvrocks) && args.kvrocks.is_none() {
         return Err(Exit::usage("--servers kvrocks: give its executable with --kvrocks PATH"));
     }

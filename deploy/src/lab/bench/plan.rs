@@ -339,6 +339,10 @@ mod tests {
             ("--sections peers --setups mesh", "measures no links"),
             ("--sections peers --valkey /nowhere/v", "--valkey /nowhere/v: there is no such file"),
             ("--sections catch-up --catch-up-mib 0", "0 is not in"),
+            ("--sections linked --setups one-node", "`linked` runs in none of these setups"),
+            ("--sections catch-up --setups backlog --backlog-mib 32", "must exceed"),
+            ("--sections growth --growth-to 1000", "--growth-to must exceed --growth-from"),
+            ("--set threads", "expected KEY=VALUE"),
             ("--replicas 2", "the replica count must be 1, 3 or 5"),
             (
                 "--families --servers etcd",

@@ -1,11 +1,13 @@
 //! Starts the clusters that `--sections` needs, setup by setup, and runs the sections on them.
 
-use super::BenchArgs;
 use super::cluster::Clusters;
+use super::{BenchArgs, single};
 use crate::demo::layout::{Make, Mode, Wish};
+use crate::demo::overrides::Setting;
+use crate::exit::Exit;
 use clap::ValueEnum;
 use flotilla_chaos::bench::Config;
-use flotilla_chaos::bench::sections::{self, Figure, Method, Section};
+use flotilla_chaos::bench::sections::{self, Figure, Method, Section, Store};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +16,14 @@ const RTT: Duration = Duration::from_millis(60);
 /// The round trip between the first two datacenters of the stretched cluster. It is shorter, so
 /// that a write that waited for the third one would show.
 const NEAR_RTT: Duration = Duration::from_millis(20);
+/// The second round trip of the setup `backlog`.
+const FAR_RTT: Duration = Duration::from_millis(200);
+/// The shortest default duration of `lag` and `idle`. It gives 2,000 probes for a p99, and 30 clock
+/// ticks of a node at its target.
+const SAMPLE_MIN: Duration = Duration::from_secs(20);
+/// Overwrites and reads. `growth` needs more, so that its writes cause whole compactions.
+const INGEST_OPERATIONS: u32 = 500_000;
+const GROWTH_OPERATIONS: u32 = 1_000_000;
 /// Memory per node in the setup `large`, in MiB.
 const LARGE_MEMORY: u64 = 128;
 const DATACENTERS: [&str; 3] = ["east", "west", "north"];
@@ -35,18 +45,45 @@ pub(super) enum Name {
     Stretched,
     /// SET with --wait-regions 1, beside the round trip and beside plain async.
     WaitRegions,
-    /// All of these.
+    /// CPU per node of the default demo without clients.
+    Idle,
+    /// Fill, overwrite and read 3 GB on one node, beside Kvrocks.
+    Ingest,
+    /// YCSB's mixes A and B on data four times a node's memory, beside Kvrocks.
+    Ycsb,
+    /// CPU per operation and time to restart of one node with 10 GB, beside the same with 1 GB.
+    Growth,
+    /// All of these except growth.
     All,
+}
+
+impl Name {
+    /// Whether it is measured in this setup. Sections with clusters of their own ignore setups.
+    fn runs_in(self, setup: Setup) -> bool {
+        match (self, setup) {
+            (Name::Lag, Setup::OneNode) | (Name::CatchUp, Setup::Backlog) => true,
+            // `peers` has no links, so a mesh would only repeat it.
+            (Name::Peers, Setup::Mesh) => false,
+            (Name::Peers | Name::Linked | Name::Lag | Name::LinkBytes | Name::CatchUp, _) => {
+                !matches!(setup, Setup::OneNode | Setup::Backlog)
+            }
+            _ => true,
+        }
+    }
 }
 
 /// The clusters and data that the sections run on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Setup {
-    /// Two linked clusters. The targets apply to this one.
+    /// Two linked clusters.
     Pair,
-    /// The same with more data than the caches hold; see --large-keys.
+    /// For lag: two linked clusters of one node each.
+    OneNode,
+    /// For catch-up: more backlog than the syncer's memory, at 60 and 200 ms; see --backlog-mib.
+    Backlog,
+    /// Two linked clusters with more data than the caches hold, and no targets; see --large-keys.
     Large,
-    /// Three linked clusters.
+    /// Three linked clusters, and no targets.
     Mesh,
 }
 
@@ -54,15 +91,36 @@ fn word(value: impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
+/// Refuses sizes and setups with which a section would not measure what it says.
+pub(super) fn check(args: &BenchArgs) -> anyhow::Result<()> {
+    let runs = |name: Name| args.setups.iter().any(|setup| name.runs_in(*setup));
+    // Beside others, `peers` has always been left out of a mesh silently.
+    let is_tolerated = |name| name == Name::Peers && args.setups.contains(&Setup::Mesh);
+    if let Some(name) = args.sections.iter().find(|name| !runs(**name) && !is_tolerated(**name)) {
+        let line = format!("`{}` runs in none of these setups: add pair to --setups", word(*name));
+        return Err(Exit::usage(line));
+    }
+    if args.backlog_mib <= args.backlog_syncer_mib {
+        return Err(Exit::usage("--backlog-mib must exceed --backlog-syncer-mib"));
+    }
+    if args.growth_to <= args.growth_from {
+        return Err(Exit::usage("--growth-to must exceed --growth-from"));
+    }
+    Ok(())
+}
+
 /// Runs the sections that were asked for. `config.dir` is for the peers, and `dir` for clusters.
 /// A failure becomes a section too, so that it does not discard what was measured before.
 pub(super) async fn run(args: &BenchArgs, config: &Config, dir: &Path) -> Vec<Section> {
     let mut done = Vec::new();
-    for setup in [Setup::Pair, Setup::Large, Setup::Mesh] {
+    for &setup in Setup::value_variants().iter().filter(|setup| args.setups.contains(setup)) {
         let run = Run::new(args, config, dir, setup);
-        if args.setups.contains(&setup)
-            && let Err(error) = run.linked_and_alone(&mut done).await
-        {
+        let result = match setup {
+            Setup::Backlog if !run.wants(Name::CatchUp) => Ok(()),
+            Setup::Backlog => Box::pin(run.backlog()).await.map(|section| done.push(section)),
+            _ => Box::pin(run.linked_and_alone(&mut done)).await,
+        };
+        if let Err(error) = result {
             done.push(Section::failed("clusters", &word(setup), &error));
         }
     }
@@ -75,18 +133,28 @@ pub(super) async fn run(args: &BenchArgs, config: &Config, dir: &Path) -> Vec<Se
         let failed = |error| Section::failed(&word(Name::WaitRegions), "", &error);
         done.push(run.wait_regions().await.unwrap_or_else(failed));
     }
+    if run.wants(Name::Idle) {
+        let failed = |error| Section::failed(&word(Name::Idle), "", &error);
+        done.push(Box::pin(run.idle()).await.unwrap_or_else(failed));
+    }
+    for name in [Name::Ingest, Name::Ycsb, Name::Growth] {
+        if run.wants(name) {
+            let failed = |error| Section::failed(&word(name), "", &error);
+            done.push(Box::pin(run.single(name)).await.unwrap_or_else(failed));
+        }
+    }
     done
 }
 
-/// The given Valkey, or the one that `.ci/setup-valkey` has installed.
-fn valkey(args: &BenchArgs) -> Option<PathBuf> {
-    let installed = || super::cache_home().join("valkey/bin/valkey-server");
-    Some(args.valkey.clone().unwrap_or_else(installed)).filter(|path| path.is_file())
+/// The given program, or the one that a script in `.ci` has installed into the cache.
+fn find(given: Option<&PathBuf>, in_cache: &str) -> Option<PathBuf> {
+    let installed = || super::cache_home().join(in_cache);
+    Some(given.cloned().unwrap_or_else(installed)).filter(|path| path.is_file())
 }
 
 /// The sections of one setup.
 struct Run<'a> {
-    asked: &'a [Name],
+    args: &'a BenchArgs,
     setup: Setup,
     method: Method,
     /// Per node, in MiB.
@@ -98,21 +166,34 @@ impl<'a> Run<'a> {
     fn new(args: &'a BenchArgs, config: &Config, dir: &'a Path, setup: Setup) -> Run<'a> {
         let (keys, memory) = match setup {
             Setup::Large => (args.large_keys, LARGE_MEMORY),
-            Setup::Pair | Setup::Mesh => (args.keys, args.memory),
+            _ => (args.keys, args.memory),
         };
+        let kvrocks = find(args.kvrocks.as_ref(), "kvrocks/bin/kvrocks");
         let method = Method {
-            config: Config { keys, ..config.clone() },
+            config: Config { keys, kvrocks, ..config.clone() },
             catch_up_bytes: args.catch_up_mib << 20,
-            valkey: valkey(args),
+            valkey: find(args.valkey.as_ref(), "valkey/bin/valkey-server"),
             progress: |line| eprintln!("{line}"),
         };
-        Run { asked: &args.sections, setup, method, memory, dir }
+        Run { args, setup, method, memory, dir }
     }
 
     fn wants(&self, name: Name) -> bool {
-        // `peers` has no links, so a mesh would only repeat it.
-        let applies = (name, self.setup) != (Name::Peers, Setup::Mesh);
-        applies && (self.asked.contains(&name) || self.asked.contains(&Name::All))
+        let asked = &self.args.sections;
+        let is_in_all = name != Name::Growth && asked.contains(&Name::All);
+        name.runs_in(self.setup) && (asked.contains(&name) || is_in_all)
+    }
+
+    /// How long `lag` and `idle` measure.
+    fn sample(&self) -> Duration {
+        let rounds = self.method.config.duration.saturating_mul(self.args.rounds);
+        let given = self.args.sample_seconds.map(|seconds| Duration::from_secs(seconds.into()));
+        given.unwrap_or(rounds.max(SAMPLE_MIN))
+    }
+
+    fn one_round(&self, duration: Duration) -> Method {
+        let config = Config { rounds: 1, duration, ..self.method.config.clone() };
+        Method { config, ..self.method.clone() }
     }
 
     fn wants_any(&self, names: &[Name]) -> bool {
@@ -125,16 +206,29 @@ impl<'a> Run<'a> {
     }
 
     async fn start(&self, mode: Mode, datacenters: &[&str]) -> anyhow::Result<Clusters> {
-        self.start_with(Wish { mode, ..Wish::default() }, datacenters).await
+        self.start_with(Wish { mode, ..self.wish() }, datacenters, RTT).await
     }
 
-    async fn start_with(&self, wish: Wish, datacenters: &[&str]) -> anyhow::Result<Clusters> {
-        let make = Make { memory: Some(self.memory << 20), ..Make::default() };
+    fn wish(&self) -> Wish {
+        Wish {
+            nodes: (self.setup == Setup::OneNode).then_some(1),
+            make: Make { memory: Some(self.memory << 20), ..Make::default() },
+            program: Some(self.method.config.flotilla.clone()),
+            overrides: self.args.overrides.clone(),
+            ..Wish::default()
+        }
+    }
+
+    async fn start_with(
+        &self,
+        wish: Wish,
+        datacenters: &[&str],
+        rtt: Duration,
+    ) -> anyhow::Result<Clusters> {
         let dir = self.dir.join(datacenters.join("-"));
         eprintln!("starting clusters in {}", datacenters.join(", "));
         let datacenters = datacenters.iter().map(|name| (*name).to_owned()).collect();
-        let program = Some(self.method.config.flotilla.clone());
-        Clusters::start(Wish { datacenters, make, program, ..wish }, RTT, &dir).await
+        Clusters::start(Wish { datacenters, ..wish }, rtt, &dir).await
     }
 
     /// The control stays up beside the linked clusters, so that rounds can alternate between them.
@@ -162,6 +256,7 @@ impl<'a> Run<'a> {
                 done.push(self.measure(Name::Linked, figures).await?);
             }
             if self.wants(Name::Lag) {
+                let method = &self.one_round(self.sample());
                 done.push(self.measure(Name::Lag, sections::lag(method, linked)).await?);
             }
             if self.wants(Name::LinkBytes) {
@@ -196,19 +291,102 @@ impl<'a> Run<'a> {
             _ => format!("{} clusters with round trips of {RTT:?}, each", self.datacenters().len()),
         };
         let keys = if self.fills() { config.keys } else { 0 };
+        let nodes = if self.setup == Setup::OneNode { "1 node" } else { "3 nodes" };
         let description = format!(
-            "{clusters} of 3 nodes with {} MiB and {} groups; {keys} keys loaded.",
+            "{clusters} of {nodes} with {} MiB and {} groups; {keys} keys loaded.",
             self.memory,
             Make::default().partitions()
         );
         let (name, setup) = (word(name), word(self.setup));
         let section = Section::measure(config, [&name, &setup, &description], figures).await?;
-        Ok(if self.setup == Setup::Pair { section } else { section.without_targets() })
+        let has_targets = matches!(self.setup, Setup::Pair | Setup::OneNode);
+        Ok(if has_targets { section } else { section.without_targets() })
+    }
+
+    /// One round at each round trip, on new clusters.
+    async fn backlog(&self) -> anyhow::Result<Section> {
+        let BenchArgs { backlog_mib, backlog_syncer_mib, .. } = *self.args;
+        let method = self.one_round(self.method.config.duration);
+        let method = &Method { catch_up_bytes: backlog_mib << 20, ..method };
+        let mut wish = self.wish();
+        wish.overrides.syncer_settings.push(Setting::memory(backlog_syncer_mib << 20));
+        let figures = async {
+            let mut figures = Vec::new();
+            for rtt in [RTT, FAR_RTT] {
+                let (control, clusters) = tokio::try_join!(
+                    self.start(Mode::Async, &["alone"]),
+                    self.start_with(wish.clone(), &DATACENTERS[..2], rtt)
+                )?;
+                let (alone, linked) = (control.regions().remove(0), clusters.linked().await?);
+                figures.extend(sections::catch_up_from_log(method, &alone, &linked).await?);
+                tokio::join!(control.stop(), clusters.stop());
+            }
+            Ok(figures)
+        };
+        let description = format!(
+            "2 clusters, each of 3 nodes with {} MiB, {} groups and a syncer with \
+             {backlog_syncer_mib} MiB.",
+            self.memory,
+            Make::default().partitions()
+        );
+        let (name, setup) = (word(Name::CatchUp), word(self.setup));
+        Section::measure(&method.config, [&name, &setup, &description], Box::pin(figures)).await
+    }
+
+    async fn idle(&self) -> anyhow::Result<Section> {
+        let make = Make { colocated: true, api: true, follow_definitions: true, ..Make::default() };
+        let clusters =
+            self.start_with(Wish { make, ..self.wish() }, &DATACENTERS[..2], RTT).await?;
+        // By default 30 s, the interval at which an idle synced group ticks.
+        let (fleet, duration, name) = (clusters.fleet(), self.sample() * 3 / 2, word(Name::Idle));
+        let description = format!(
+            "The default demo for {duration:?}: two clusters of 3 nodes, with 16 synced databases."
+        );
+        let figures = sections::idle(&fleet, duration);
+        let section =
+            Section::measure(&self.method.config, [&name, "", &description], figures).await;
+        clusters.stop().await;
+        section
+    }
+
+    /// `ingest`, `ycsb` or `growth`, each of which ends its node and deletes the data.
+    async fn single(&self, name: Name) -> anyhow::Result<Section> {
+        let (args, method, groups) = (self.args, &self.method, self.args.node_groups);
+        let memory = (name == Name::Ycsb).then_some(args.ycsb_memory << 20);
+        let mut cluster = None;
+        if memory.is_some() || !args.overrides.node_settings.is_empty() {
+            let program = &method.config.flotilla;
+            let start = single::cluster_of_one(program, &args.overrides, groups, memory, self.dir);
+            cluster = Some(start.await?);
+        }
+        let (node, what) = match &cluster {
+            Some(cluster) => (cluster.store(), "A cluster of one node"),
+            None => (Store::standalone(method, groups).await?, "A standalone node"),
+        };
+        let (sizes, keys) = ([args.growth_from, args.growth_to], args.ingest_keys);
+        let usual = if name == Name::Growth { GROWTH_OPERATIONS } else { INGEST_OPERATIONS };
+        let count = args.operations.unwrap_or(usual);
+        let bulk = |keys: u32| format!("{keys} keys, {count} overwrites and reads, pipeline 16");
+        let load = match name {
+            Name::Ingest => bulk(keys),
+            Name::Growth => bulk(args.growth_to),
+            _ => "Zipf 0.99, no pipelining".to_owned(),
+        };
+        let figures = async {
+            match name {
+                Name::Ingest => sections::ingest(method, node, keys, count).await,
+                Name::Growth => sections::growth(method, node, sizes, count).await,
+                _ => sections::ycsb(method, node).await,
+            }
+        };
+        let description =
+            format!("{what}, {groups} group(s); random 1 KiB values, 50 connections, {load}.");
+        Section::measure(&method.config, [&word(name), "", &description], Box::pin(figures)).await
     }
 
     async fn wait_regions(&self) -> anyhow::Result<Section> {
-        let wish = Wish { mode: Mode::Async, witness: true, ..Wish::default() };
-        let clusters = self.start_with(wish, &DATACENTERS[..2]).await?;
+        let wish = Wish { mode: Mode::Async, witness: true, ..self.wish() };
+        let clusters = self.start_with(wish, &DATACENTERS[..2], RTT).await?;
         let (program, state) = (&self.method.config.flotilla, self.dir.join("wait-regions.json"));
         let home = async |options: &[&str]| {
             let words = [&["namespace", "home", "default", DATACENTERS[0]], options].concat();

@@ -59,6 +59,7 @@ async fn run_plan(
         make: Make { partitions: Some(PARTITIONS), ..Make::default() },
         // Commands run in the drill's directory.
         program: args.program.as_ref().map(std::path::absolute).transpose()?,
+        overrides: args.overrides.clone(),
         ..Wish::default()
     };
     let world = DemoWorld::start(wish, args.rtt, dir).await?;

@@ -7,6 +7,7 @@ mod fits;
 mod one;
 
 use crate::demo::layout::{Make, Mode, Wish};
+use crate::demo::overrides::Overrides;
 use crate::exit::Exit;
 use crate::lab::world::DemoWorld;
 use crate::serve::{self, Stop};
@@ -189,6 +190,8 @@ pub struct ChaosArgs {
     /// violated.
     #[arg(long)]
     dir: Option<PathBuf>,
+    #[command(flatten)]
+    overrides: Overrides,
 }
 
 impl ChaosArgs {
@@ -213,6 +216,7 @@ impl ChaosArgs {
             backlog: self.backlog(),
             fence_after: self.fence_after,
             program: self.program.clone(),
+            overrides: self.overrides.clone(),
             make: Make { zones: self.may_partition_nodes(), ..Make::default() },
             datacenters,
             ..Wish::default()
@@ -342,6 +346,8 @@ pub fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
         return Err(Exit::usage("--auto applies only to --scenario drill"));
     }
     fits::check(&args, wanted)?;
+    let scratch = std::env::temp_dir().join(format!("flotilla-settings-{}", std::process::id()));
+    crate::demo::files::check_overrides(&scratch, &args.overrides)?;
     let dir = match &args.dir {
         Some(dir) => std::path::absolute(dir)?,
         None => std::path::absolute(ending::fresh_dir(&std::env::temp_dir())?)?,

@@ -73,8 +73,8 @@ impl One {
             }
             One::Flood => Make { memory: Some(FLOOD_MEMORY), ..usual },
         };
-        let program = args.program.clone();
-        Wish { datacenters: vec!["one".to_owned()], make, program, ..Wish::default() }
+        let (program, overrides) = (args.program.clone(), args.overrides.clone());
+        Wish { datacenters: vec!["one".to_owned()], make, program, overrides, ..Wish::default() }
     }
 
     pub(super) async fn run(

@@ -1,0 +1,13 @@
+//! Names the build, so that nobody takes the speed of a development build for the product's.
+
+/// The version and the kind of this executable, as a sentence.
+pub fn describe() -> String {
+    let kind = if cfg!(debug_assertions) {
+        "checked build: assertions slow it down, so measure with `make build-measure`"
+    } else if option_env!("FLOTILLA_MEASURE_BUILD").is_some() {
+        "build for measuring: optimised less than a package, and without PGO"
+    } else {
+        "optimised build"
+    };
+    format!("Version {}, {kind}.", flotilla_topology::api::VERSION)
+}
