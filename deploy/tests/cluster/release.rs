@@ -3,13 +3,22 @@
 mod first;
 pub mod fixture;
 mod second;
+mod third;
 
-use crate::backup::select;
-use crate::harness::{Demo, Redis};
-use fixture::{Namespace, call, holds, replays};
+use crate::backup::{Node, json, path, select};
+use crate::harness::{Demo, Redis, flotilla, light};
+use fixture::{Namespace, Step, await_indexes, call, holds, replays, unpack};
 use serde::Deserialize;
+use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use tempfile::TempDir;
+
+/// What a stored standalone node holds, from 0.2.0 on.
+#[derive(Deserialize)]
+struct Standalone {
+    namespaces: BTreeMap<String, Namespace>,
+    users: Vec<Step>,
+}
 
 /// What the stored clusters of a demo hold.
 #[derive(Deserialize)]
@@ -50,4 +59,45 @@ impl Linked {
 
 fn connect(demo: &Demo, cluster: &str, namespace: &str) -> Redis {
     select(demo.redis(cluster, 0), namespace)
+}
+
+/// Checks lines such as `orders.partitions = 3` against the namespaces in a cluster's map.
+fn has_settings(demo: &Demo, cluster: &str, lines: &[String]) {
+    let namespaces = demo.status_of(cluster).map.namespaces;
+    let by_name: Json =
+        namespaces.iter().map(|it| (&it.spec.name, serde_json::json!(it))).collect();
+    for line in lines {
+        let (key, value) = line.split_once(" = ").unwrap();
+        let found = key.split('.').fold(&by_name, |table, part| &table[part]);
+        assert_eq!(found.to_string(), value, "{cluster}: {key}");
+    }
+}
+
+fn standalone_opens_whole(fixture: &str) {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let expected: Standalone = unpack(fixture, temp.path());
+    let mut node = Node::start_in(temp, "standalone", &[]);
+    for (name, namespace) in &expected.namespaces {
+        let mut redis = node.database(name);
+        holds(&mut redis, namespace);
+        replays(&mut redis, &namespace.writes);
+        replays(&mut redis, &namespace.reads_after_writes);
+    }
+    replays(&mut Redis::new(&node.address), &expected.users);
+    assert!(node.process.terminate().success(), "{}", node.process.output());
+}
+
+/// Verifies the backup and the archive in `dir`, and returns their locations.
+fn verified_backups(dir: &TempDir) -> [String; 2] {
+    let locations = ["backup", "archive"].map(|name| path(dir, name));
+    for location in &locations {
+        assert_eq!(json(flotilla(&["backup", "--verify", location, "--json"]))["verified"], true);
+    }
+    locations
+}
+
+fn is_restored(mut redis: Redis, namespace: &Namespace) {
+    await_indexes(&mut redis);
+    holds(&mut redis, namespace);
 }

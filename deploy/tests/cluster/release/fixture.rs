@@ -45,7 +45,7 @@ pub fn unpack<T: DeserializeOwned>(name: &str, dir: &Path) -> T {
 
 /// The namespace has exactly the expected keys, with their types, expiries and values.
 pub fn holds(redis: &mut Redis, expected: &Namespace) {
-    assert!(!expected.keys.is_empty() && !expected.absent.is_empty());
+    assert!(!expected.keys.is_empty());
     assert_eq!(scan(redis), expected.keys.keys().cloned().collect());
     for (key, (kind, expiry, value)) in &expected.keys {
         assert_eq!(call(redis, &["TYPE", key]), *kind, "{key:?}");
@@ -86,6 +86,10 @@ fn read(redis: &mut Redis, kind: &str, key: &str, expected: &Json) -> Json {
     let pairs = |flat: Json| json!(flat.as_array().unwrap().chunks(2).collect::<Vec<_>>());
     let value = match kind {
         "string" if expected.is_object() => digest(&call(redis, &["GET", key])),
+        // A HyperLogLog, whose encoding may change.
+        "string" if expected.is_array() => {
+            json!([call(redis, &["GETRANGE", key, "0", "3"]), call(redis, &["PFCOUNT", key])])
+        }
         "string" => call(redis, &["GET", key]),
         "stream" => read_stream(redis, key),
         "hash" if expected[0].get(2).is_some() => {

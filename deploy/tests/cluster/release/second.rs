@@ -1,18 +1,12 @@
 //! Release 0.2.0, at format level 2. The tests of exports resume those that it wrote.
 
-use super::fixture::{Namespace, Step, await_indexes, holds, replays, unpack};
-use super::{Linked, connect};
-use crate::backup::{Node, json, path};
-use crate::harness::{Demo, Redis, busy, eventually, flotilla, light};
+use super::fixture::{Namespace, Step, replays, unpack};
+use super::{Linked, connect, has_settings, is_restored, standalone_opens_whole, verified_backups};
+use crate::backup::{Node, json};
+use crate::harness::{Demo, Redis, busy, eventually, light};
 use serde::Deserialize;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
-
-#[derive(Deserialize)]
-struct Standalone {
-    namespaces: BTreeMap<String, Namespace>,
-    users: Vec<Step>,
-}
 
 #[derive(Deserialize)]
 struct Clusters {
@@ -34,32 +28,9 @@ struct Backups {
     settings: Vec<String>,
 }
 
-/// Checks lines such as `orders.partitions = 3` against the namespaces in a cluster's map.
-fn has_settings(demo: &Demo, cluster: &str, lines: &[String]) {
-    let namespaces = demo.status_of(cluster).map.namespaces;
-    let by_name: Json =
-        namespaces.iter().map(|it| (&it.spec.name, serde_json::json!(it))).collect();
-    for line in lines {
-        let (key, value) = line.split_once(" = ").unwrap();
-        let found = key.split('.').fold(&by_name, |table, part| &table[part]);
-        assert_eq!(found.to_string(), value, "{cluster}: {key}");
-    }
-}
-
 #[test]
 fn a_standalone_directory_of_the_second_release_opens_whole() {
-    let _machine = light();
-    let temp = tempfile::tempdir().unwrap();
-    let expected: Standalone = unpack("0.2.0/standalone", temp.path());
-    let mut node = Node::start_in(temp, "standalone", &[]);
-    for (name, namespace) in &expected.namespaces {
-        let mut redis = node.database(name);
-        holds(&mut redis, namespace);
-        replays(&mut redis, &namespace.writes);
-        replays(&mut redis, &namespace.reads_after_writes);
-    }
-    replays(&mut Redis::new(&node.address), &expected.users);
-    assert!(node.process.terminate().success(), "{}", node.process.output());
+    standalone_opens_whole("0.2.0/standalone");
 }
 
 #[test]
@@ -99,14 +70,7 @@ fn a_backup_and_an_archive_of_the_second_release_restore_whole() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let expected: Backups = unpack("0.2.0/backups", temp.path());
-    let [backup, archive] = ["backup", "archive"].map(|name| path(&temp, name));
-    for location in [&backup, &archive] {
-        assert_eq!(json(flotilla(&["backup", "--verify", location, "--json"]))["verified"], true);
-    }
-    let is_restored = |mut redis: Redis, namespace: &Namespace| {
-        await_indexes(&mut redis);
-        holds(&mut redis, namespace);
-    };
+    let [backup, archive] = verified_backups(&temp);
 
     let node = Node::ready();
     json(node.tool(&["restore", "--from", &backup]));
