@@ -285,7 +285,6 @@ fn a_standby_that_is_behind_does_not_take_over_and_the_operator_has_a_way_out() 
 }
 
 #[test]
-#[ignore = "slow: run by make test-extra"]
 fn a_wiped_home_accepts_no_write_and_returns_with_the_password_of_its_peer() {
     let _machine = busy();
     let demo = Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"]);
@@ -312,6 +311,7 @@ fn a_wiped_home_accepts_no_write_and_returns_with_the_password_of_its_peer() {
     }
     demo.ctl(&["cut", "east", "west"]);
     demo.ctl(&["restart", "east"]);
+    let mut east = demo.redis("east", 0);
     eventually("the wiped cluster knows the home", || {
         let refusal = east.try_call(&["SET", "k", "lost"]).expect_err("it accepts no write");
         if refusal.starts_with("READONLY") { Ok(()) } else { Err(refusal) }

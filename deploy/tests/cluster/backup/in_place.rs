@@ -94,6 +94,8 @@ fn undo_a_flush(keys: usize) {
     fill(&mut paris, 2_500, false);
     fill_mixed(&mut paris, keys);
     paris.becomes(&["WAITDC", "1", "1000"], "1");
+    // PD copies functions, so `WAITDC` does not cover them.
+    virginia.becomes(&["FUNCTION", "LIST"], &send(&mut paris, "FUNCTION LIST"));
     let others = |redis: &mut Redis| contents_matching(redis, "[^{][^:]*");
     let (mut expected, mixed) = (others(&mut virginia), read_mixed(&mut virginia, keys));
     let connections = [&mut paris, &mut virginia].map(|redis| send(redis, "CLIENT ID"));
@@ -130,7 +132,7 @@ fn undo_a_flush(keys: usize) {
     demo.moves_home(&["namespace", "home", "0", "virginia"]);
     refused(restore("paris"), "pass --cluster virginia");
     assert_eq!(json(restore("virginia"))["namespaces"][0]["created"].to_string(), size);
-    paris.becomes(&["DBSIZE"], &size);
+    demo.redis("paris", 0).becomes(&["DBSIZE"], &size);
     demo.stop();
 }
 
@@ -243,10 +245,7 @@ fn a_large_key_is_made_whole_after_a_failover_during_its_restore() {
     demo.does(&[&words[..], &["virginia"]].concat());
     virginia.becomes(&["LLEN", "queue"], "60000");
     demo.ctl(&["restart", "paris"]);
-    eventually("the failback succeeds", || {
-        let output = demo.tool(&["failback", "--timeout", "60s", "--out", &path(&dir, "cut-off")]);
-        output.status.success().then_some(()).ok_or_else(|| said(&output))
-    });
+    demo.moves_home(&["failback", "--out", &path(&dir, "cut-off")]);
     // The first run must not add its remaining pieces to the whole key.
     demo.does(&[&words[..], &["paris"]].concat());
     demo.does(&["status", "--wait"]);
@@ -385,7 +384,6 @@ fn all_regions_are_rebuilt_from_a_directory() {
 }
 
 #[test]
-#[ignore = "slow: run by make test-extra"]
 fn an_interrupted_rebuild_is_a_problem_until_it_is_resumed_or_abandoned() {
     let _machine = busy();
     let dir = tempfile::tempdir().unwrap();

@@ -197,6 +197,32 @@ fn an_unfinished_restore_is_left_out_and_the_other_namespaces_are_copied() {
     json(node.tool(&restore));
 }
 
+fn is_refused_after_a_wipe(demo: &Demo, tools: &Tools) {
+    demo.wipe_west();
+    tools.all_say(1, "was wiped or restored");
+    assert!(
+        json(tools.run("backup --allow-incomplete --json", "forced"))["warnings"][0].is_string()
+    );
+}
+
+fn is_copied_after_a_rejoin(demo: &Demo, tools: &Tools, keys: &str) {
+    demo.does(&words("link rejoin west --timeout 90s"));
+    json(tools.run("backup --json", "whole"));
+    assert_eq!(restored_keys(&path(&tools.dir, "whole")), keys);
+}
+
+#[test]
+fn a_wiped_region_is_not_copied_until_it_has_rejoined() {
+    let _machine = light();
+    let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 2ms"));
+    let tools = Tools::of_west(&demo);
+    set_keys(&mut demo.redis("west", 0), 10);
+    demo.verify_equal();
+    is_refused_after_a_wipe(&demo, &tools);
+    is_copied_after_a_rejoin(&demo, &tools, "10");
+    demo.stop();
+}
+
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_stale_region_is_copied_with_a_warning_and_a_rewinding_one_is_not() {
@@ -262,9 +288,7 @@ fn an_idle_region_is_not_stale_and_one_from_an_older_copy_is_not_copied() {
     demo.restore_west();
     demo.restart_west();
     tools.all_say(1, "restored from an older copy");
-    demo.does(&words("link rejoin west --timeout 90s"));
-    json(tools.run("backup --json", "whole"));
-    assert_eq!(restored_keys(&path(&tools.dir, "whole")), "100");
+    is_copied_after_a_rejoin(&demo, &tools, "100");
     demo.stop();
 }
 
@@ -277,18 +301,12 @@ fn a_region_that_was_wiped_rejoins_or_gets_its_first_sync_is_not_copied() {
     set_keys(&mut demo.redis("west", 0), 3000);
     demo.verify_equal();
     demo.ctl(&words("wan east west --rate 300kbit"));
-    demo.wipe_west();
-    tools.all_say(1, "was wiped or restored");
-    assert!(
-        json(tools.run("backup --allow-incomplete --json", "forced"))["warnings"][0].is_string()
-    );
+    is_refused_after_a_wipe(&demo, &tools);
     demo.tool(&words("link rejoin west --timeout 5s"));
     tools.all_say(1, "has not finished");
     refused(tools.run("backup", "rejoining"), "its rejoin has not finished");
     demo.ctl(&words("wan east west --rate none"));
-    demo.does(&words("link rejoin west --timeout 90s"));
-    json(tools.run("backup --json", "whole"));
-    assert_eq!(restored_keys(&path(&tools.dir, "whole")), "3000");
+    is_copied_after_a_rejoin(&demo, &tools, "3000");
 
     demo.ctl(&words("wan east west --rate 300kbit"));
     demo.does(&words("namespace drop default --yes --cluster west"));
