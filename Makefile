@@ -96,8 +96,9 @@ package: rocksdb-source sources ## builds a tarball and a .deb in dist/
 	@rm -f dist/flotilla*.tar.gz dist/flotilla*.deb
 	@.ci/package $(BINARY) dist
 
-test: lint ## checks formatting and lints, and runs all but the slow tests
+test: lint build-checked ## checks formatting and lints, and runs all but the slow tests
 	python3 deploy/tests/playbooks/limits.py
+	.ci/released-paths '$(CARGO_TARGET_DIR)/debug'
 	$(TEST) --no-run
 	$(TEST) --lib --bins $(addprefix --test ,$(filter-out cluster,$(TEST_PROGRAMS)))
 	$(TEST) --doc

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::OpenOptions;
 use std::io;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -289,7 +289,16 @@ impl Runner {
         let stops = names.iter().map(|name| self.terminate(name, patience));
         for (name, result) in names.iter().zip(futures::future::join_all(stops).await) {
             match result {
-                Ok(()) | Err(ProcessError::Ended { .. }) => {}
+                Ok(()) => {
+                    // SIGTERM itself ends a process that has not installed its handler yet.
+                    if let Ok(State::Ended { status, .. }) = self.state(name)
+                        && !status.success()
+                        && status.signal() != Some(libc::SIGTERM)
+                    {
+                        tracing::error!(process = name, %status, "the process did not stop cleanly");
+                    }
+                }
+                Err(ProcessError::Ended { .. }) => {}
                 Err(error) => tracing::error!(process = name, %error, "cannot stop the process"),
             }
         }

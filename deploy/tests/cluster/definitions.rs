@@ -65,6 +65,7 @@ fn definitions_are_named_without_the_option_and_follow_with_it() {
     let steps = demo.moves_home(&["switchover", "--to", "west"])["steps"].to_string();
     assert!(named.iter().all(|it| steps.contains(it)), "{steps}");
     status_names(&demo, &named, 0);
+    east.await_close();
     assert_eq!(call(&mut west, "FT._LIST"), "");
     let refused = demo.tool(&["definitions", "copy", "--from", "east"]);
     assert!(!refused.status.success() && said(&refused).contains("follow_definitions"));
@@ -133,11 +134,12 @@ fn creates_a_namespace_in_all_regions(demo: &Demo) {
         said(&partial).contains("east: jobs") && said(&partial).contains("not created in `west`")
     );
     demo.ctl(&["restart", &pd]);
-    let created = eventually("the namespace is created", || {
-        let output = demo.tool(&create);
-        if output.status.success() { Ok(output.stdout) } else { Err(said(&output)) }
+    eventually("the restarted PD sees its node", || {
+        let output = demo.tool(&["member", "ok-to-stop", &pd]);
+        output.status.success().then_some(()).ok_or_else(|| said(&output))
     });
-    assert_eq!(demo.does(&create).as_bytes(), created);
+    let created = demo.does(&create);
+    assert_eq!(demo.does(&create), created);
     let other = ["namespace", "create", "jobs", "--replicas", "1", "--all-clusters"];
     assert_eq!(demo.tool(&other).status.code(), Some(1));
 

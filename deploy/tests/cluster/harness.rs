@@ -1,5 +1,8 @@
-//! Starts demos and nodes, runs commands, asks Redis questions, waits for conditions.
+//! Starts demos and nodes, runs commands, sends Redis requests, and waits for conditions.
+//!
+//! A panic or an unplanned exit of any process that was started here fails the test.
 
+mod crashes;
 mod machine;
 
 pub use machine::{alone, busy, free_ports, light};
@@ -15,7 +18,7 @@ use tempfile::TempDir;
 
 /// How long anything may take on a machine that is busy with other things.
 pub const PATIENCE: Duration = Duration::from_secs(90);
-/// How often a condition is looked at.
+/// How often a condition is checked.
 const PERIOD: Duration = Duration::from_millis(25);
 
 /// The binary under test: `FLOTILLA_BIN`, or the one that Cargo has built with these tests.
@@ -24,7 +27,7 @@ pub fn binary() -> &'static str {
     CHOSEN.as_deref().unwrap_or(env!("CARGO_BIN_EXE_flotilla"))
 }
 
-/// Waits until `check` gives something; panics with `what` and the last complaint when it does not.
+/// Waits until `check` succeeds. Panics with `what` and the last error after [`PATIENCE`].
 pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -50,9 +53,11 @@ pub fn metric(process: &Json, name: &str) -> Vec<f64> {
 /// Runs `flotilla` to its end.
 pub fn flotilla(args: &[&str]) -> Output {
     let mut command = Command::new(binary());
-    // What whoever runs the tests operates is no concern of theirs.
+    // A test must not reach the deployment of the user who runs it.
     command.args(args).env_remove("FLOTILLA_STATE").stdin(Stdio::null());
-    command.output().expect("flotilla starts")
+    let output = command.output().expect("flotilla starts");
+    assert_eq!(crashes::panic_in(&output.stderr), None, "flotilla {args:?}");
+    output
 }
 
 /// Standard output and error of a command, for messages.
@@ -61,13 +66,16 @@ pub fn said(output: &Output) -> String {
     format!("{}\n{}{}", output.status, String::from_utf8_lossy(out), String::from_utf8_lossy(err))
 }
 
-/// Sends a signal by the `kill` of the system.
+/// Sends a signal. The exit after `-TERM` or `-KILL` counts as planned.
 pub fn signal(name: &str, pid: u64) {
+    if matches!(name, "-TERM" | "-KILL") {
+        crashes::plan_exit(pid);
+    }
     let status = Command::new("kill").args([name, &pid.to_string()]).status().expect("kill runs");
     assert!(status.success(), "kill {name} {pid}: {status}");
 }
 
-/// Whether a process of that number runs.
+/// Whether the process with this pid runs.
 pub fn runs(pid: u64) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // A zombie has ended; only its parent has not noticed.
@@ -79,6 +87,10 @@ pub struct Process {
     child: Child,
     /// Where its output goes.
     pub log: PathBuf,
+    /// The log, which stays readable if the test removes its directory first.
+    log_file: std::fs::File,
+    /// True for a server, until the test has seen its exit or killed it.
+    must_run: bool,
 }
 
 impl Process {
@@ -97,15 +109,17 @@ impl Process {
             .stderr(open().expect("log opens"))
             .spawn()
             .expect("flotilla starts");
-        Process { child, log: log.to_owned() }
+        let must_run = matches!(args, ["node" | "pd" | "syncer" | "witness" | "demo", ..]);
+        let log_file = std::fs::File::open(log).expect("log opens");
+        Process { child, log: log.to_owned(), log_file, must_run }
     }
 
-    /// Its number.
+    /// The process id.
     pub fn pid(&self) -> u64 {
         u64::from(self.child.id())
     }
 
-    /// What it has said so far.
+    /// Its output so far.
     pub fn output(&self) -> String {
         let mut text = String::new();
         let file = std::fs::File::open(&self.log);
@@ -115,7 +129,12 @@ impl Process {
 
     /// How it ended, if it has.
     pub fn ended(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("a child can be waited for")
+        let status = self.child.try_wait().expect("a child can be waited for");
+        self.must_run &= status.is_none();
+        if let Some(status) = status.filter(|_| !std::thread::panicking()) {
+            assert!(!crashes::is_crash(&status.to_string()), "{status}: {}", self.output());
+        }
+        status
     }
 
     /// SIGTERM, and how it ended.
@@ -124,10 +143,14 @@ impl Process {
         eventually("the process ends", || self.ended().ok_or_else(|| self.output()))
     }
 
-    /// kill -9.
+    /// Sends SIGKILL, and waits for the exit.
     pub fn kill(&mut self) {
+        let must_run = !crashes::take_planned_exit(self.pid()) && self.must_run;
+        let unplanned = self.ended().filter(|_| must_run && !std::thread::panicking());
         let _ = self.child.kill();
         let _ = self.child.wait();
+        self.must_run = false;
+        assert_eq!(unplanned, None, "a server has exited: {}", self.output());
     }
 }
 
@@ -135,8 +158,11 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            show_end_of(&self.log);
+            return show_end_of(&self.log);
         }
+        let mut output = Vec::new();
+        self.log_file.read_to_end(&mut output).expect("the log is readable");
+        assert_eq!(crashes::panic_in(&output), None, "{}", self.log.display());
     }
 }
 
@@ -184,6 +210,10 @@ impl Demo {
         Demo { process, state, dir }
     }
 
+    fn logs(&self) -> PathBuf {
+        self.dir.path().join("demo/logs")
+    }
+
     /// The state file as it is now.
     pub fn read_state(&self) -> Json {
         let text = std::fs::read_to_string(&self.state).expect("a state file");
@@ -198,7 +228,7 @@ impl Demo {
         found.unwrap_or_else(|| panic!("no cluster {name} in {state}"))
     }
 
-    /// All processes in the state file: name and number.
+    /// All processes in the state file: name and pid.
     pub fn pids(&self) -> Vec<(String, u64)> {
         let state = self.read_state();
         let mut found = Vec::new();
@@ -219,24 +249,21 @@ impl Demo {
         self.dir.path().join("demo/config").join(format!("{name}.toml"))
     }
 
-    /// What a process has said so far.
+    /// The log of a process.
     pub fn log(&self, name: &str) -> String {
-        let path = self.dir.path().join("demo/logs").join(format!("{name}.log"));
+        let path = self.logs().join(format!("{name}.log"));
         std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
     }
 
-    /// The number of a process.
+    /// The pid of a process.
     pub fn pid(&self, name: &str) -> u64 {
         let found = self.pids().into_iter().find(|(known, _)| known == name);
         found.unwrap_or_else(|| panic!("no process {name}")).1
     }
 
-    /// A plain door of a cluster.
+    /// A connection to the plain port of a node.
     pub fn redis(&self, cluster: &str, node: usize) -> Redis {
-        let cluster = self.cluster(cluster);
-        let node = &cluster["nodes"][node];
-        let redis = Redis::new(node["resp"].as_str().expect("an address"));
-        Redis { http: node["http"].as_str().map(str::to_owned), ..redis }
+        Redis::new(self.cluster(cluster)["nodes"][node]["resp"].as_str().expect("an address"))
     }
 
     /// A command to the demo.
@@ -263,6 +290,16 @@ impl Demo {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
+    /// Waits until a dry run finds the tool's preconditions met, and then runs it once.
+    pub fn does_when_possible(&self, words: &[&str]) -> String {
+        let dry_run = [words, &["--dry-run"]].concat();
+        eventually(&dry_run.join(" "), || {
+            let output = self.tool(if words.contains(&"--dry-run") { words } else { &dry_run });
+            output.status.success().then_some(()).ok_or_else(|| said(&output))
+        });
+        self.does(words)
+    }
+
     /// The link that leaves a cluster, as `flotilla link list` shows it.
     fn link(&self, from: &str) -> Json {
         let links: Json =
@@ -287,7 +324,7 @@ impl Demo {
         assert_eq!(report["verdict"], "equal", "{report}");
     }
 
-    /// Stops it in good order; nothing of it is left.
+    /// Stops the demo gracefully, and checks that no process is left.
     pub fn stop(mut self) {
         let pids = self.pids();
         self.ctl(&["stop"]);
@@ -302,39 +339,44 @@ impl Demo {
 }
 
 /// Last lines of each log that a failed test shows, and characters of each.
-const TOLD_LINES: usize = 12;
-const TOLD_WIDTH: usize = 240;
+const SHOWN_LINES: usize = 12;
+const SHOWN_WIDTH: usize = 240;
 
 impl Drop for Demo {
-    /// A test that fails takes its directory with it: what the processes said last is shown.
+    /// Fails the test after a panic or an unplanned exit. A failed test shows the end of each log,
+    /// because its directory is removed.
     fn drop(&mut self) {
-        if !std::thread::panicking() {
+        let entries = std::fs::read_dir(self.logs()).into_iter().flatten().flatten();
+        let logs = Vec::from_iter(entries.map(|entry| entry.path()));
+        let mut faults = crashes::unplanned_exits(&self.process.output());
+        faults.extend(logs.iter().filter_map(|log| {
+            let panic = crashes::panic_in(&std::fs::read(log).ok()?)?;
+            Some(format!("{}: {panic}", log.display()))
+        }));
+        if faults.is_empty() && !std::thread::panicking() {
             return;
         }
-        let Ok(logs) = std::fs::read_dir(self.dir.path().join("demo/logs")) else { return };
-        logs.flatten().for_each(|log| show_end_of(&log.path()));
+        logs.iter().for_each(|log| show_end_of(log));
+        let faults = faults.join("\n");
+        if std::thread::panicking() { eprintln!("{faults}") } else { panic!("{faults}") }
     }
 }
 
 fn show_end_of(log: &Path) {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
-    let lines: Vec<&str> = text.lines().rev().take(TOLD_LINES).collect();
+    let lines: Vec<&str> = text.lines().rev().take(SHOWN_LINES).collect();
     eprintln!("--- {}", log.file_name().unwrap_or_default().to_string_lossy());
     for line in lines.iter().rev() {
-        eprintln!("{}", line.chars().take(TOLD_WIDTH).collect::<String>());
+        eprintln!("{}", line.chars().take(SHOWN_WIDTH).collect::<String>());
     }
 }
 
-/// A connection to a node, for tests that do not care how commands travel.
+/// A blocking connection to a node.
 pub struct Redis {
     runtime: tokio::runtime::Runtime,
     address: String,
     client: Option<Client>,
-    /// The node's HTTP port. With it, a connection that was closed because a home left is replaced.
-    http: Option<String>,
-    /// The `AUTH` and `SELECT` commands that the replacement repeats.
-    setup: Vec<Vec<Vec<u8>>>,
 }
 
 impl Redis {
@@ -342,39 +384,24 @@ impl Redis {
     pub fn new(address: &str) -> Redis {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let (runtime, address) = (runtime.expect("a runtime"), address.into());
-        Redis { runtime, address, client: None, http: None, setup: Vec::new() }
+        Redis { runtime, address, client: None }
     }
 
-    /// The reply, which may be an error reply, or why there is none.
+    /// Makes the next command open a new connection, without the `AUTH` and `SELECT` of this one.
+    /// A test needs that where a node closes its writers because the home has left.
+    pub fn reconnect(&mut self) {
+        self.client = None;
+    }
+
+    /// Waits until the node closes this connection. The next command opens a new one.
+    pub fn await_close(&mut self) {
+        eventually("the node closes the connection", || {
+            self.send(&["PING"]).err().ok_or("it is open".into())
+        });
+    }
+
+    /// Sends a command once. Returns the reply, which may be an error reply, or why there is none.
     pub fn send(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Value, String> {
-        let was_connected = self.client.is_some();
-        let mut reply = self.send_once(args);
-        // Such a node has answered every command that it executed, so this one can be repeated.
-        if reply.is_err() && was_connected && self.has_closed_writers() {
-            self.setup.clone().iter().try_for_each(|words| self.send_once(words).map(drop))?;
-            reply = self.send_once(args);
-        }
-        let is_named = |name: &str| args[0].as_ref().eq_ignore_ascii_case(name.as_bytes());
-        match &reply {
-            Err(_) => self.setup.clear(),
-            Ok(_) if is_named("auth") || is_named("select") => {
-                self.setup.push(args.iter().map(|word| word.as_ref().to_vec()).collect());
-            }
-            Ok(_) => {}
-        }
-        reply
-    }
-
-    fn has_closed_writers(&self) -> bool {
-        let Some(http) = &self.http else { return false };
-        let asked = flotilla_net::http_client::get(http, "/metrics", Duration::from_secs(5));
-        self.runtime.block_on(asked).is_ok_and(|answer| {
-            let text = String::from_utf8_lossy(&answer.body);
-            text.lines().any(|line| line.contains("\"home_moved\"") && !line.ends_with(" 0"))
-        })
-    }
-
-    fn send_once(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Value, String> {
         let call = async {
             let mut client = match self.client.take() {
                 Some(client) => client,

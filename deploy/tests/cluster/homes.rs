@@ -1,6 +1,7 @@
 //! Home namespaces: switchover, failover and failback with real clusters.
 
 use crate::harness::{Demo, Redis, alone, eventually, light, said, show};
+use flotilla_chaos::resp::Value;
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,16 +14,10 @@ const COUNTERS: [&str; 4] = ["a", "b", "c", "d"];
 const RTT: Duration = Duration::from_millis(60);
 
 impl Demo {
-    /// Runs a command with `--json`. A refusal is retried, as an operator would after a restart.
+    /// Runs a command once, as soon as its preconditions hold, and returns its JSON report.
     pub fn moves_home(&self, words: &[&str]) -> Json {
-        eventually(&words.join(" "), || {
-            let output = self.tool(&[words, &["--json", "--timeout", "60s"]].concat());
-            if !output.status.success() {
-                assert!(said(&output).contains("refused"), "{words:?}: {}", said(&output));
-                return Err(said(&output));
-            }
-            Ok(serde_json::from_slice(&output.stdout).expect("JSON"))
-        })
+        let report = self.does_when_possible(&[words, &["--json", "--timeout", "60s"]].concat());
+        serde_json::from_str(&report).expect("JSON")
     }
 
     fn status_says(&self, words: &str) {
@@ -50,6 +45,7 @@ fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
     });
     assert_eq!(demo.moves_home(&["namespace", "home", "default", "east"])["changed"], true);
     demo.status_says("home of default: east (epoch 1), read-only here");
+    west.await_close();
     assert_eq!([east.call(&["GET", "k"]), west.call(&["GET", "k"])], ["v", "v"]);
     for write in [
         &["SET", "k", "w"][..],
@@ -96,6 +92,7 @@ fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
     assert_eq!(demo.moves_home(&["failback"])["changed"], false);
 
     assert_eq!(west.call(&["GETSET", "k", "next"]), "last");
+    east.await_close();
     assert_read_only(east.try_call(&["SET", "k", "w"]), "west");
     assert_read_only(blocked.join().unwrap(), "west");
     assert!(
@@ -147,9 +144,12 @@ impl Drop for StopOnDrop<'_> {
 fn increment_until(stop: &AtomicBool, mut redis: Redis, key: &str) -> Vec<(u64, Instant)> {
     let mut acknowledged = Vec::new();
     while !stop.load(Ordering::Relaxed) {
-        match redis.try_call(&["INCR", key]) {
-            Ok(value) => acknowledged.push((show(&value).parse().unwrap(), Instant::now())),
-            Err(error) => {
+        // A node closes its writers when the home leaves, after all their replies. If it had
+        // executed this command, the counter would have a gap.
+        match redis.send(&["INCR", key]).or_else(|_| redis.send(&["INCR", key])).unwrap() {
+            Value::Int(value) => acknowledged.push((value as u64, Instant::now())),
+            other => {
+                let error = show(&other);
                 assert!(error.starts_with("READONLY") || error.starts_with("TRYAGAIN"), "{error}");
             }
         }
@@ -339,6 +339,7 @@ fn a_region_is_lost_and_returns(survivors: &[&str]) {
     assert_eq!(east.call(&["MGET", "kept", "after", "w:0:0"]), "v west v");
     assert!(lost.iter().all(|write| east.call(&["EXISTS", &write.key]) == "0"));
     east.call(&["SET", "after", "failback"]);
+    west.await_close();
     assert_read_only(west.try_call(&["SET", "k", "v"]), "east");
     west.becomes(&["GET", "after"], "failback");
     demo.does(&["status", "--wait", "--timeout", "60s"]);

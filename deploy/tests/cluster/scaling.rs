@@ -124,10 +124,7 @@ fn a_node_is_added_and_another_one_is_drained_under_load_and_removed() {
     demo.ctl(&["kill", "east-n2"]);
     demo.expect_keys("east", 3, "v");
     assert_nothing_lost(&runtime, ran, &addresses(&demo)[2..]);
-    eventually("the drained node is removed", || {
-        let output = demo.tool(&["member", "remove", "east-n1"]);
-        output.status.success().then_some(()).ok_or_else(|| said(&output))
-    });
+    demo.does_when_possible(&["member", "remove", "east-n1"]);
     demo.stop();
 }
 

@@ -27,11 +27,13 @@ fn fill(redis: &mut Redis, numbers: Range<usize>, bytes: usize) {
     }
 }
 
+/// Waits until a write is refused, and reconnects, because the node then closes its writers.
 fn refusal_starts(redis: &mut Redis, command: &[&str], prefix: &str) {
     eventually(&format!("{command:?} gets {prefix}"), || match redis.try_call(command) {
         Err(error) if error.starts_with(prefix) => Ok(()),
         other => Err(format!("{other:?}")),
     });
+    redis.reconnect();
 }
 
 impl Demo {
@@ -216,6 +218,7 @@ fn the_old_home_keeps_every_key_when_the_new_one_dies_during_the_failback() {
     demo.moves_home(&["failover", "--to", "east", "--force"]);
     // Each has fenced the other, and the later home stands.
     demo.advises("two-homes", &["failback", "--to", "west"]);
+    east.reconnect();
     fill(&mut east, 0..2000, 1000);
     demo.ctl(&["wan", "east", "west", "--rate", "1mbit"]);
     demo.ctl(&["heal"]);
@@ -271,6 +274,7 @@ fn an_abort_reopens_the_old_home_without_the_bystander_and_tokens_cross_a_third_
     assert_eq!(stuck.status.code(), Some(5), "{}", said(&stuck));
     refusal_starts(&mut east, &["SET", "k", "v"], "READONLY");
     demo.moves_home(&["switchover", "--to", "east"]);
+    east.reconnect();
     east.call(&["SET", "k", "aborted"]);
     demo.ctl(&["restart", "north"]);
     demo.redis("north", 0).becomes(&["GET", "k"], "aborted");

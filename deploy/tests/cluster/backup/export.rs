@@ -345,9 +345,18 @@ fn writes_outrun_a_stopped_exporter_which_then_reports_a_gap_and_takes_a_snapsho
 
 #[test]
 fn exports_of_the_second_release_resume_without_a_gap() {
+    resume_exports("0.2.0/standalone");
+}
+
+#[test]
+fn exports_of_the_third_release_resume_without_a_gap() {
+    resume_exports("0.3.0/standalone");
+}
+
+fn resume_exports(fixture: &str) {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let expected: Json = unpack("0.2.0/standalone", temp.path());
+    let expected: Json = unpack(fixture, temp.path());
     let node = Node::start_in(temp, "standalone", &[]);
     node.database("0").call(&["SET", "after the upgrade", "v"]);
     for format in ["jsonl", "parquet"] {
