@@ -24,8 +24,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// How often it is asked whether all is at rest. Heartbeats come twice a second.
+/// The shortest pause between two checks for readiness. Heartbeats come twice a second.
 const SETTLE_PERIOD: Duration = Duration::from_millis(100);
+/// The longest one. The pause grows with the time that a check takes, to spare a slow machine.
+const SETTLE_PERIOD_MAX: Duration = Duration::from_secs(3);
 /// How long a start waits for the heartbeats that show all replicas as caught up.
 const REPORTS_PATIENCE: Duration = Duration::from_secs(3);
 /// How long a process may take to leave before it is killed.
@@ -156,6 +158,7 @@ impl Fleet {
     pub async fn settled(&self, patience: Duration) -> anyhow::Result<()> {
         let deadline = Instant::now() + patience;
         loop {
+            let asked = Instant::now();
             let missing = self.missing().await;
             if missing.is_empty() {
                 return Ok(());
@@ -164,7 +167,7 @@ impl Fleet {
                 let line = format!("not ready after {patience:?}: {}", missing.join("; "));
                 return Err(Exit::error(exit::TIMED_OUT, line));
             }
-            tokio::time::sleep(SETTLE_PERIOD).await;
+            tokio::time::sleep((asked.elapsed() * 8).clamp(SETTLE_PERIOD, SETTLE_PERIOD_MAX)).await;
         }
     }
 

@@ -65,6 +65,7 @@ mod second_faults;
 mod security;
 mod space;
 mod standalone;
+mod starved;
 mod status;
 mod streams;
 mod stretched;

@@ -45,7 +45,7 @@ impl RaftTypeConfig for C {
         <Self::LeaderId as RaftLeaderId>::Committed,
         <Self as RaftTypeConfig>::Payload,
     >;
-    type AsyncRuntime = openraft::impls::TokioRuntime;
+    type AsyncRuntime = crate::runtime::Runtime;
     type Responder<T>
         = Answer<T>
     where

@@ -6,7 +6,7 @@
 //! cannot rely on them:
 //! * It treats a response to entries as acknowledging everything that it has queued after them
 //!   since, although that may be lost, in flight or delayed (see `commit_notify`).
-//! * It counts the probes that `network::match_point` answers locally.
+//! * It counts what `network::match_point` and `network::slow_member` answer locally.
 //! * It assumes this process's lease duration, but other processes may have different settings.
 //! * Its clock stops while the machine is suspended.
 

@@ -3,6 +3,7 @@
 use crate::adapter::{Machine, Progress};
 use crate::config::{C, StoredMembership};
 use crate::convert;
+use crate::election_timer::{Duty, ElectionTimer};
 use crate::leader_lease::{LeaseAcks, Moment};
 use crate::parking::ParkPosition;
 use crate::types::{Membership, RaftRole, RaftStatus};
@@ -12,8 +13,8 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, RaftMetrics, ServerState, TokioInstant};
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 use tokio::sync::watch;
 
@@ -152,6 +153,7 @@ pub(crate) fn follow(
     raft: &openraft::Raft<C, Machine>,
     progress: Arc<Progress>,
     lease_acks: LeaseAcks,
+    timer: Weak<ElectionTimer>,
 ) -> (Arc<Reader>, watch::Receiver<RaftStatus>) {
     let (metrics, mut server) = (raft.metrics(), raft.server_metrics());
     let epoch = Epoch { theirs: TokioInstant::now(), ours: Instant::now() };
@@ -162,10 +164,13 @@ pub(crate) fn follow(
     let reader = Arc::new(reader);
     let (sender, receiver) = watch::channel(reader.status());
     reader.progress.note_role(reader.role());
-    let follower = reader.clone();
+    let (follower, me) = (reader.clone(), ReplicaId(metrics.borrow_watched().id));
     tokio::spawn(async move {
         let mut metrics = metrics;
         loop {
+            if let Some(timer) = timer.upgrade() {
+                timer.set_duty(duty(&sender.borrow(), me));
+            }
             let open = tokio::select! {
                 changed = server.changed() => changed.is_ok(),
                 () = follower.progress.began.notified() => true,
@@ -181,6 +186,15 @@ pub(crate) fn follow(
         }
     });
     (reader, receiver)
+}
+
+fn duty(status: &RaftStatus, me: ReplicaId) -> Duty {
+    match status.membership.members.get(&me) {
+        _ if status.role == RaftRole::Leader => Duty::Heartbeats,
+        Some(member) if member.role == Role::Syncer => Duty::Nothing,
+        None if status.membership.members.is_empty() => Duty::Nothing,
+        _ => Duty::Elections,
+    }
 }
 
 /// Waits until the full metrics, which OpenRaft publishes a moment later, agree with the server

@@ -317,4 +317,10 @@ impl Settings {
     pub fn lease(&self) -> Duration {
         Duration::from_millis(self.election_max_ms)
     }
+
+    /// How long the response to a heartbeat or a vote request still counts. A member gets no other
+    /// heartbeat meanwhile, so heartbeats slow down when the nodes do.
+    pub(crate) fn response_wait(&self) -> Duration {
+        self.lease() * 4
+    }
 }

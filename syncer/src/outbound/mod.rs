@@ -30,6 +30,7 @@ use crate::route::Route;
 use crate::wire::Message;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
+use flotilla_base::ticks::next_tick;
 use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing, Transfer};
 use flotilla_topology::ids::{ClusterId, LogId};
 use flotilla_topology::stamp::Hlc;
@@ -252,7 +253,7 @@ impl Outbound {
                 self.check_progress();
                 self.detach_if_due();
                 self.publish();
-                publish_at = Instant::now() + STATUS_INTERVAL;
+                publish_at = next_tick(STATUS_INTERVAL).deadline().into_std();
             }
             let wake = self.wake_at().min(publish_at);
             tokio::select! {

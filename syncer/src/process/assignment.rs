@@ -23,6 +23,7 @@ use crate::process::poll;
 use crate::process::ports::AppendThrottles;
 use crate::route::{Peer, Route};
 use crate::wire::Shape;
+use flotilla_base::ticks::next_tick;
 use flotilla_group::messages::sync::{AckedPosition, Seed, SeedRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::MemoryLog;
@@ -36,12 +37,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 
 /// How often new acknowledged positions are recorded in the group.
 const RECORD_ACKS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the size of the learner's log is checked.
-const PURGE_INTERVAL: Duration = Duration::from_millis(200);
+const PURGE_INTERVAL: Duration = Duration::from_millis(250);
 /// Applied entries are purged from the learner's log when it reaches this size.
 const PURGE_BYTES: usize = 256 << 10;
 /// The longest interval between purges of the learner's log.
@@ -371,11 +372,9 @@ fn lowest(seed: &Seed, peers: &[Peer]) -> Option<Position> {
 
 /// Purges applied entries from the learner's log until the learner stops, and returns the reason.
 async fn purge_log(raft: &RaftGroup, log: &MemoryLog, following: &Following) -> String {
-    let mut ticks = interval(PURGE_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last = Instant::now();
     loop {
-        ticks.tick().await;
+        next_tick(PURGE_INTERVAL).await;
         if raft.status().role == RaftRole::Stopped {
             return "the learner has stopped, see its error above".into();
         }
@@ -393,11 +392,9 @@ async fn purge_log(raft: &RaftGroup, log: &MemoryLog, following: &Following) -> 
 /// Records the peers' acknowledged positions in the group, so that its log can be purged and the
 /// next assignment starts there.
 async fn record_acks(context: &Context, group: GroupId, link_views: &LinkViews) {
-    let mut ticks = interval(RECORD_ACKS_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut recorded: BTreeMap<ClusterId, u64> = BTreeMap::new();
     loop {
-        ticks.tick().await;
+        next_tick(RECORD_ACKS_INTERVAL).await;
         let floors: Vec<(ClusterId, Option<Position>)> = link_views
             .lock()
             .iter()

@@ -4,6 +4,7 @@
 use crate::divergence;
 use crate::learner::following::{Following, POLL_INTERVAL};
 use crate::local::leaders::Leaders;
+use flotilla_base::ticks::next_tick;
 use flotilla_topology::ids::GroupId;
 use std::time::Instant;
 
@@ -21,6 +22,6 @@ pub(super) async fn run(leaders: &Leaders, group: GroupId, following: &Following
                 seen = Some(history.latest);
             }
         }
-        tokio::time::sleep_until((asked_at + POLL_INTERVAL).into()).await;
+        next_tick(POLL_INTERVAL).await;
     }
 }

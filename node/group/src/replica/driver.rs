@@ -203,7 +203,13 @@ impl Evaluator {
             }
             if leader.run.is_stopped() {
                 leader.end_waits();
-                if leader.run.is_drained() {
+                // OpenRaft refuses every entry until a majority has responded again. A new proposer
+                // would only be stopped by its first one, in a busy loop.
+                let lacks_quorum = ready
+                    && term == leader.run.term
+                    && !self.raft.has_handed_over(term)
+                    && !self.raft.has_quorum();
+                if leader.run.is_drained() && !lacks_quorum {
                     self.leader = None;
                 }
             }

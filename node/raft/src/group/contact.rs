@@ -14,4 +14,11 @@ impl RaftGroup {
     pub fn has_working_leader(&self, window: Duration) -> bool {
         self.reader().has_working_leader(Moment::now().before(window))
     }
+
+    /// Leader only: whether a majority has responded recently enough for a proposal to be accepted.
+    pub fn has_quorum(&self) -> bool {
+        let lease = self.settings().lease();
+        self.has_working_leader(lease)
+            || self.status().last_quorum_ack.is_some_and(|at| at.elapsed() < lease)
+    }
 }

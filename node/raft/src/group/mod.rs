@@ -4,6 +4,7 @@ use crate::adapter::{Machine, Progress};
 use crate::commit_notify::CommitNotifier;
 use crate::completions::Completions;
 use crate::config::{Answer, AnswerSender, C, Payload};
+use crate::election_timer::ElectionTimer;
 use crate::follower_lease::Grants;
 use crate::leader_lease::{LEASE, Moment, with_drift};
 use crate::log::Log;
@@ -43,6 +44,9 @@ pub use start::{Start, StartError};
 /// continues.
 const CHANGE_WAIT: Duration = Duration::from_secs(5);
 
+/// The pause between a read's attempts to confirm the leadership with a majority that responds late.
+const SLOW_MAJORITY_PAUSE: Duration = Duration::from_millis(50);
+
 pub(crate) type Raft = openraft::Raft<C, Machine>;
 
 /// A replica of a group. Clones refer to the same replica.
@@ -67,6 +71,7 @@ struct Inner {
     advertised: CommitNotifier,
     transfers: Transfers,
     parking: Arc<Parking>,
+    timer: Arc<ElectionTimer>,
     freshness: Arc<Freshness>,
     network: Arc<dyn Network>,
     runtime: Handle,
@@ -269,7 +274,12 @@ impl RaftGroup {
                 }
                 // OpenRaft relied on acknowledgements that are no proof of a lease (see
                 // `leader_lease`), so ask the voters again.
-                Ok(_) if Moment::now().before(lease) < asked => ack_age = Duration::ZERO,
+                Ok(_) if Moment::now().before(self.inner.settings.response_wait()) < asked => {
+                    if ack_age.is_zero() {
+                        tokio::time::sleep(SLOW_MAJORITY_PAUSE).await;
+                    }
+                    ack_age = Duration::ZERO;
+                }
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
                     return Err(NotLeader { leader: self.other(to.leader_id, to.leader_node) });
                 }
@@ -427,6 +437,11 @@ impl RaftGroup {
         self.inner.parking.is_parked()
     }
 
+    /// Whether the group has had so many elections lately that this replica delays the next one.
+    pub fn elections_back_off(&self) -> bool {
+        self.inner.timer.backs_off()
+    }
+
     /// Wakes the group before a proposal. A leader without a lease refuses proposals, so this waits
     /// for a majority to respond, for one lease period at most.
     async fn wake_and_confirm(&self) {
@@ -458,6 +473,10 @@ impl RaftGroup {
 
     pub(crate) fn parking(&self) -> &Parking {
         &self.inner.parking
+    }
+
+    pub(crate) fn timer(&self) -> &ElectionTimer {
+        &self.inner.timer
     }
 
     pub(crate) fn freshness(&self) -> &Freshness {

@@ -4,6 +4,7 @@ use super::{Inner, Raft, RaftGroup};
 use crate::adapter::Machine;
 use crate::commit_notify::CommitNotifier;
 use crate::completions::Completions;
+use crate::election_timer::{Duty, ElectionTimer};
 use crate::follower_lease::Grants;
 use crate::force::Expelled;
 use crate::leader_lease::LeaseAcks;
@@ -17,12 +18,13 @@ use crate::server::{Inbound, VoteGuard};
 use crate::staleness::Freshness;
 use crate::storage::{self, Storage};
 use crate::types::Settings;
-use crate::{config, status};
+use crate::{config, heartbeats, status};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// A replica cannot be started.
 #[derive(Debug, thiserror::Error)]
@@ -86,6 +88,7 @@ pub(super) async fn start<L: Log>(
         .map_err(|error| storage_error(error.to_string()))?;
     let (advertised, lease_acks) = (CommitNotifier::default(), LeaseAcks::default());
     let (transfers, grants) = (Transfers::default(), Grants::new(network.lease_waits()));
+    let timer = Arc::new(ElectionTimer::new(settings.lease(), Instant::now()));
     let links = Links {
         group,
         me,
@@ -95,16 +98,26 @@ pub(super) async fn start<L: Log>(
         lease_acks: lease_acks.clone(),
         transfers: transfers.clone(),
         log: Arc::new(log.clone()),
+        timer: Arc::downgrade(&timer),
     };
     let raft = Raft::new(me.0, raft_config, links, Storage::new(log), machine)
         .await
         .map_err(|error| storage_error(error.to_string()))?;
     let (answers, queue) = mpsc::unbounded_channel();
-    let (reader, status) = status::follow(&raft, progress.clone(), lease_acks);
-    let ticks = raft.clone();
-    let parking = Arc::new(Parking::new(move |runs| ticks.runtime_config().tick(runs)));
+    let (ticks, parked) = (raft.clone(), timer.clone());
+    let (beat, beats) = watch::channel(false);
+    timer.connect(move |duty| {
+        ticks.runtime_config().tick(duty == Duty::Elections);
+        beat.send_replace(duty == Duty::Heartbeats);
+    });
+    let (reader, status) =
+        status::follow(&raft, progress.clone(), lease_acks, Arc::downgrade(&timer));
+    let interval = Duration::from_millis(settings.heartbeat_ms);
+    runtime.spawn(heartbeats::run(raft.clone(), reader.clone(), beats, interval));
+    let parking = Arc::new(Parking::new(move |runs| parked.set_parked(!runs)));
     let freshness = Arc::new(Freshness::new(reader.clone(), settings.lease()));
-    let guard = VoteGuard::new(settings.clone(), parking.clone(), grants.clone(), silence);
+    let guard =
+        VoteGuard::new(settings.clone(), parking.clone(), timer.clone(), grants.clone(), silence);
     let inward = (receiver, freshness.clone());
     let inbound =
         Inbound::new(group, me, raft.clone(), inward, runtime.clone(), guard.refusing(expelled));
@@ -130,6 +143,7 @@ pub(super) async fn start<L: Log>(
         advertised,
         transfers,
         parking,
+        timer,
         freshness,
         network,
         runtime,

@@ -7,12 +7,14 @@
 
 pub(crate) mod match_point;
 pub(crate) mod send_snapshot;
+mod slow_member;
 
 use crate::adapter::SnapshotData;
 use crate::catch_up_rate::Pace;
 use crate::commit_notify::{CommitNotifier, CommitUpdates, Wanted};
 use crate::config::{C, Vote};
 use crate::convert;
+use crate::election_timer::ElectionTimer;
 use crate::leader_lease::LeaseAcks;
 use crate::learner_batch::LearnerBatch;
 use crate::peer::Network;
@@ -37,7 +39,7 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::futures::Notified;
 
@@ -66,6 +68,8 @@ pub(crate) struct Links {
     pub(crate) lease_acks: LeaseAcks,
     pub(crate) transfers: Transfers,
     pub(crate) log: Arc<dyn LogEnd>,
+    /// Weak, because the timer refers to OpenRaft, which owns this.
+    pub(crate) timer: Weak<ElectionTimer>,
 }
 
 impl Links {
@@ -81,8 +85,10 @@ impl Links {
             wanted: self.advertised.wanted_by(&member.name),
             lease_acks: self.lease_acks.clone(),
             transfers: self.transfers.clone(),
+            timer: self.timer.clone(),
             not_before: None,
             away: None,
+            responses: Arc::default(),
             guesses: Guesses::new(self.log.clone()),
         }
     }
@@ -115,12 +121,14 @@ pub(crate) struct Link {
     wanted: Arc<Wanted>,
     lease_acks: LeaseAcks,
     transfers: Transfers,
+    timer: Weak<ElectionTimer>,
     /// The end of the pause that the catch-up rate limit ([`Pace`]) has imposed. It outlasts the
     /// stream that caused it.
     not_before: Option<Instant>,
     /// The backoff of [`Link::probe`], if the last append could not be delivered.
     away: Option<Backoff>,
     guesses: Guesses,
+    responses: Arc<parking_lot::Mutex<slow_member::Responses>>,
 }
 
 fn rpc_error(error: RpcError) -> RPCError<C> {
@@ -185,13 +193,10 @@ impl Link {
     }
 
     /// Sends a vote request over the control connection, whatever this client's class.
-    async fn control(
-        &self,
-        kind: u16,
-        payload: Bytes,
-        within: Duration,
-    ) -> Result<Bytes, RPCError<C>> {
-        self.call(Class::Control, kind, payload, within).await.map_err(rpc_error)
+    async fn control(&self, kind: u16, payload: Bytes) -> Result<Bytes, RPCError<C>> {
+        self.call(Class::Control, kind, payload, self.settings.response_wait())
+            .await
+            .map_err(rpc_error)
     }
 
     /// Sends a heartbeat, outside any stream. A follower that has applied a heartbeat's commit
@@ -199,12 +204,11 @@ impl Link {
     fn append_alone(
         &self,
         mut request: AppendEntriesRequest<C>,
-        within: Duration,
     ) -> impl Future<Output = Result<Bytes, RpcError>> + Send + use<> {
         if self.advertised.is_alone() {
             request.leader_commit = None;
         }
-        self.append((0, 0), request, within).1
+        self.append((0, 0), request, self.settings.response_wait()).1
     }
 
     /// Queues append number `seq` of `stream`. Returns its size and the future response.
@@ -487,10 +491,10 @@ impl RaftNetworkV2<C> for Link {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<C>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
         let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-        let bytes = self.append_alone(rpc, option.hard_ttl()).await.map_err(rpc_error)?;
+        let bytes = self.append_alone(rpc).await.map_err(rpc_error)?;
         Ok(match wire::decode_append_answer(&bytes).map_err(garbage)? {
             Ok(matching) if matching == last => AppendEntriesResponse::Success,
             Ok(matching) => AppendEntriesResponse::PartialSuccess(matching),
@@ -502,7 +506,7 @@ impl RaftNetworkV2<C> for Link {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
@@ -510,13 +514,7 @@ impl RaftNetworkV2<C> for Link {
         if self.class == Class::Control {
             // Heartbeats have no entries, use their own connection and belong to no stream.
             let link = &*self;
-            let answers = input.then(move |request| {
-                let answer = link.append_alone(request, option.hard_ttl());
-                async move {
-                    let bytes = answer.await.map_err(rpc_error)?;
-                    wire::decode_append_answer(&bytes).map_err(garbage)
-                }
-            });
+            let answers = input.then(move |request| link.heartbeat(request));
             return async move { Ok(answers.boxed()) }.boxed();
         }
         let pipeline = Pipeline::new(self, input);
@@ -536,20 +534,23 @@ impl RaftNetworkV2<C> for Link {
     async fn vote(
         &mut self,
         rpc: VoteRequest<C>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
+        if let Some(timer) = self.timer.upgrade().filter(|_| !rpc.leadership_transfer) {
+            timer.note_election(rpc.vote.leader_id.term, rand::random(), Instant::now());
+        }
         let payload = wire::encode_vote_request(&self.address, &rpc);
-        let bytes = self.control(kinds::RAFT_VOTE, payload, option.hard_ttl()).await?;
+        let bytes = self.control(kinds::RAFT_VOTE, payload).await?;
         wire::decode_vote_answer(&bytes).map_err(garbage)
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<C>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
         let payload = wire::encode_vote_request(&self.address, &rpc);
-        let bytes = self.control(kinds::RAFT_PRE_VOTE, payload, option.hard_ttl()).await?;
+        let bytes = self.control(kinds::RAFT_PRE_VOTE, payload).await?;
         wire::decode_vote_answer(&bytes).map_err(garbage)
     }
 

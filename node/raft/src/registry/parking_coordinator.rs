@@ -104,6 +104,7 @@ impl RaftGroup {
     ) -> Option<Parked> {
         self.check_quorum();
         let (parking, settings, now) = (self.parking(), self.settings(), Instant::now());
+        self.timer().round(late, now);
         if self.reader().role() != RaftRole::Leader {
             if parking.follow(late, settings, now) {
                 tracing::debug!(group = %self.group(), "unparked: the leader's process is silent");
@@ -144,6 +145,7 @@ impl RaftGroup {
         let ParkedGroup { address, position } = listed;
         let agrees = self.me() == address.to && self.reader().agrees(address.from, position);
         if agrees {
+            self.timer().hear(position.term, Instant::now());
             self.freshness().hear(position.term, position.index);
         }
         self.parking().listed(
@@ -183,8 +185,9 @@ impl RaftGroups {
 
     fn round(&self, late: Duration) {
         let mut to = BTreeMap::new();
-        let (mut leads, mut follows) = (0, 0);
+        let (mut leads, mut follows, mut backing_off) = (0, 0, 0);
         for group in self.all() {
+            backing_off += u32::from(group.elections_back_off());
             match group.round(late, &mut to) {
                 Some(Parked::Leads) => leads += 1,
                 Some(Parked::Follows) => follows += 1,
@@ -193,6 +196,7 @@ impl RaftGroups {
         }
         metrics::gauge!("flotilla_groups_parked", "as" => "leader").set(f64::from(leads));
         metrics::gauge!("flotilla_groups_parked", "as" => "follower").set(f64::from(follows));
+        metrics::gauge!("flotilla_raft_groups_backing_off").set(f64::from(backing_off));
         for (member, CoalescedHeartbeat { first: (group, replica), mut listed }) in to {
             let Some(peer) = group.peer(replica, &member) else { continue };
             while !listed.is_empty() {

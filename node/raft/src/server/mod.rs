@@ -12,6 +12,7 @@ pub(crate) mod recv_snapshot;
 use crate::adapter::Machine;
 use crate::config::C;
 use crate::convert;
+use crate::election_timer::ElectionTimer;
 use crate::follower_lease::Grants;
 use crate::force::Expelled;
 use crate::machine::SnapshotReceiver;
@@ -62,6 +63,7 @@ pub(crate) struct Inbound {
 pub(crate) struct VoteGuard {
     settings: Settings,
     parking: Arc<Parking>,
+    timer: Arc<ElectionTimer>,
     grants: Grants,
     /// No vote is granted before this time.
     silent_until: Instant,
@@ -74,12 +76,14 @@ impl VoteGuard {
     pub(crate) fn new(
         settings: Settings,
         parking: Arc<Parking>,
+        timer: Arc<ElectionTimer>,
         grants: Grants,
         silence: Option<Duration>,
     ) -> VoteGuard {
         VoteGuard {
             settings,
             parking,
+            timer,
             grants,
             silent_until: Instant::now() + silence.unwrap_or_default(),
             expelled: Expelled::default(),
@@ -168,6 +172,10 @@ impl Inbound {
                 if let Some(reason) = self.refusal(address.from, request.leadership_transfer) {
                     return Err((reply, reason.to_owned()));
                 }
+                if kind == kinds::RAFT_VOTE && !request.leadership_transfer {
+                    let term = request.vote.leader_id.term;
+                    self.guard.timer.note_election(term, rand::random(), Instant::now());
+                }
                 let grants = self.guard.grants.clone();
                 self.runtime.spawn(async move {
                     let response = match kind {
@@ -224,6 +232,7 @@ impl Inbound {
     fn append(&self, append: Append, reply: ReplyTo) -> Result<(), (ReplyTo, String)> {
         let Append { stream, seq, request } = append;
         let term = request.vote.leader_id.term;
+        self.guard.timer.hear(term, Instant::now());
         if stream == 0 {
             self.freshness.hear(term, convert::log_id(request.leader_commit.as_ref()).index);
             self.append_alone(request, reply);

@@ -11,5 +11,6 @@ mod parking;
 mod random_faults;
 mod real;
 mod recovery;
+mod starved;
 mod suite;
 mod wire;

@@ -41,6 +41,8 @@ struct NetState {
     slow: Mutex<HashMap<ReplicaId, f64>>,
     /// Extra delays of a replica's append responses.
     late: Mutex<HashMap<ReplicaId, Duration>>,
+    /// An extra delay of all responses.
+    all_late: Mutex<Duration>,
     /// How many more leadership transfer requests are dropped.
     transfers_held: AtomicUsize,
     /// The catch-up rate limit, if any.
@@ -97,6 +99,11 @@ impl TestNet {
     /// Delays this replica's append responses, as a slow disk would.
     pub(super) fn answer_late(&self, replica: ReplicaId, by: Duration) {
         self.inner.late.lock().insert(replica, by);
+    }
+
+    /// Delays every response, as a machine that is short of CPU time would.
+    pub(super) fn all_answer_late(&self, by: Duration) {
+        *self.inner.all_late.lock() = by;
     }
 
     pub(super) fn heal(&self) {
@@ -223,7 +230,14 @@ impl TestNet {
         let late = self.inner.late.lock().get(&to).copied().filter(|_| class == Class::Data);
         let net = self.clone();
         tokio::spawn(async move {
-            let result = match tokio::time::timeout(deadline, receiver).await {
+            let delay = *net.inner.all_late.lock();
+            let response = async {
+                if !delay.is_zero() {
+                    tokio::time::sleep(delay).await;
+                }
+                receiver.await
+            };
+            let result = match tokio::time::timeout(deadline, response).await {
                 Err(_) => Err(RpcError::Timeout),
                 Ok(Err(_)) => Err(RpcRefused::new(RpcRefused::DROPPED, "dropped").into()),
                 Ok(Ok(result)) => result.map_err(RpcError::from),

@@ -1,0 +1,86 @@
+//! A demo that restarts on a third of a core becomes healthy, keeps its leaders and serves writes.
+
+use crate::harness::{Demo, alone, said};
+use rustix::process::{Pid, Signal, kill_process};
+use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+/// The servers run for one such slice, and are stopped for two, as under a CPU quota.
+const SLICE: Duration = Duration::from_millis(33);
+
+fn signal_children(parent: u64, signal: Signal) {
+    for task in std::fs::read_dir(format!("/proc/{parent}/task")).unwrap().flatten() {
+        let children = std::fs::read_to_string(task.path().join("children")).unwrap_or_default();
+        for child in children.split_whitespace() {
+            kill_process(Pid::from_raw(child.parse().unwrap()).unwrap(), signal).unwrap();
+        }
+    }
+}
+
+/// Runs `work` while the servers that the demo starts from now on share a third of one core.
+fn on_a_third_of_a_core(demo: &Demo, work: impl FnOnce()) {
+    let pid = demo.process.pid();
+    assert!(std::fs::exists(format!("/proc/{pid}/task/{pid}/children")).unwrap());
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap();
+    let core = allowed.trim().split(['-', ',']).next().unwrap();
+    let pinned = Command::new("taskset").args(["-apc", core, &pid.to_string()]).output().unwrap();
+    assert!(pinned.status.success(), "{}", said(&pinned));
+    std::thread::scope(|scope| {
+        let (_working, done) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while done.recv_timeout(SLICE) == Err(RecvTimeoutError::Timeout) {
+                signal_children(pid, Signal::STOP);
+                std::thread::sleep(2 * SLICE);
+                signal_children(pid, Signal::CONT);
+            }
+        });
+        work();
+    });
+}
+
+/// The terms of all groups in both clusters.
+fn terms(demo: &Demo) -> Vec<u64> {
+    let replicas = ["east", "west"].into_iter().flat_map(|name| demo.status_of(name).replicas);
+    replicas.filter(|replica| replica.leads).map(|replica| replica.term).collect()
+}
+
+fn settles_after_a_restart(demo: Demo) {
+    demo.does(&["status", "--wait", "--timeout", "60s"]);
+    let before = terms(&demo);
+    let datacenters = ["east", "west"];
+    datacenters.iter().for_each(|name| drop(demo.ctl(&["kill", name])));
+    on_a_third_of_a_core(&demo, || {
+        let start = Instant::now();
+        datacenters.iter().for_each(|name| drop(demo.ctl(&["restart", name])));
+        demo.does(&["status", "--wait", "--timeout", "90s"]);
+        let took = start.elapsed();
+        let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+        for database in ["0", "1", "2", "3"] {
+            east.call(&["SELECT", database]);
+            east.call(&["SET", "k", database]);
+            west.call(&["SELECT", database]);
+            west.becomes(&["GET", "k"], database);
+        }
+        let elections = terms(&demo).iter().sum::<u64>() - before.iter().sum::<u64>();
+        println!("healthy after {took:.1?}; {elections} elections in {} groups", before.len());
+        assert!(elections <= 6 * before.len() as u64);
+    });
+    demo.stop();
+}
+
+#[test]
+fn the_default_demo_settles_on_a_third_of_a_core() {
+    let _machine = alone();
+    settles_after_a_restart(Demo::start_colocated(&[]));
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn forty_three_groups_settle_on_a_third_of_a_core() {
+    let _machine = alone();
+    let demo = Demo::start_colocated(&[]);
+    demo.does(&["namespace", "create", "more", "--partitions", "27", "--synced", "--all-clusters"]);
+    settles_after_a_restart(demo);
+}
