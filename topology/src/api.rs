@@ -39,7 +39,7 @@ pub use recovery::{
 };
 pub use safe_time::{GroupSafeTime, SafeTime};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
-pub use transfers::{Transfer, TransferKind};
+pub use transfers::{Outrun, OutrunCause, Transfer, TransferKind};
 pub use usage::{
     DiskUsage, LagStages, Latency, LinkTraffic, MemberVersion, NodeUsage, VERSION, Versioned,
 };

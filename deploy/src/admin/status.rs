@@ -7,7 +7,7 @@ use crate::admin::{fresh, link_summary, namespace, safe_time, transfers};
 use crate::{exit, serve};
 use clap::Args;
 use flotilla_failover::status::FailoverStatus;
-use flotilla_topology::api::{ClusterStatus, NodeInfo, Transfer};
+use flotilla_topology::api::{ClusterStatus, NodeInfo};
 use flotilla_topology::ids::Role;
 use flotilla_topology::regions::{Crisis, Regions};
 use flotilla_topology::units::parse_duration;
@@ -51,11 +51,13 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
         let clusters: Vec<&ClusterStatus> = told.iter().map(|one| &one.status).collect();
         let (crises, silent) = (crises(told), &answers.silent);
         let names = told.iter().map(|one| &one.status.map.name);
-        let transfers: BTreeMap<_, _> = names.clone().zip(&transfers).collect();
+        let by_name = || names.clone().zip(&transfers);
+        let outrun: BTreeMap<_, _> = by_name().map(|(name, it)| (name, &it.outrun)).collect();
+        let transfers: BTreeMap<_, _> = by_name().map(|(name, it)| (name, &it.running)).collect();
         let failover: BTreeMap<_, _> = names.zip(&failover).collect();
         let value = json!({
             "healthy": healthy, "crises": crises, "clusters": clusters, "silent": silent,
-            "failover": failover, "transfers": transfers,
+            "failover": failover, "transfers": transfers, "outrun": outrun,
         });
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {
@@ -81,13 +83,16 @@ fn crises(told: &[Told]) -> Vec<Crisis> {
 fn text(
     told: &[Told],
     failover: &[Option<FailoverStatus>],
-    transfers: &[Vec<Transfer>],
+    transfers: &[transfers::Transfers],
 ) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
     for ((one, failover), transfers) in told.iter().zip(failover).zip(transfers) {
         cluster(&mut out, &one.status, failover.as_ref())?;
-        for transfer in transfers {
+        for transfer in &transfers.running {
             writeln!(out, "  {transfer}")?;
+        }
+        for outrun in &transfers.outrun {
+            writeln!(out, "  warning: {outrun}")?;
         }
     }
     for crisis in crises(told) {

@@ -2,7 +2,7 @@
 //! the nodes and syncers that may be sending any. A healthy cluster causes no request.
 
 use flotilla_net::http_client;
-use flotilla_topology::api::{ClusterStatus, GroupInfo, Transfer};
+use flotilla_topology::api::{ClusterStatus, GroupInfo, LinkState, Outrun, Transfer};
 use futures::future::join_all;
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -11,28 +11,43 @@ use std::time::Duration;
 /// Progress is optional, so a member that is slow or unreachable delays the status only this long.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-#[derive(Deserialize)]
-struct Health {
-    transfers: Vec<Transfer>,
+/// The part of a member's `/health` that is about transfers, or the sum of a cluster's members.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Transfers {
+    #[serde(rename = "transfers")]
+    pub running: Vec<Transfer>,
+    pub outrun: Vec<Outrun>,
 }
 
 /// The running transfers of a cluster, as far as their senders answer.
-pub async fn of(status: &ClusterStatus) -> Vec<Transfer> {
+pub async fn of(status: &ClusterStatus) -> Transfers {
     let ask = async |address: &str| {
         let answer = http_client::get(address, "/health", ANSWER_MAX).await.ok()?;
-        serde_json::from_slice::<Health>(&answer.body).ok()
+        serde_json::from_slice::<Transfers>(&answer.body).ok()
     };
     let answers = join_all(senders(status).into_iter().map(ask)).await;
-    answers.into_iter().flatten().flat_map(|health| health.transfers).collect()
+    let mut all = Transfers::default();
+    for Transfers { running, outrun } in answers.into_iter().flatten() {
+        all.running.extend(running);
+        all.outrun.extend(outrun);
+    }
+    all
 }
 
-/// The HTTP addresses of the leaders of groups with an unready replica, and of all syncers while
-/// any runs a full sync.
+/// The HTTP addresses of the leaders of groups with an unready replica or a lagging peer, and of
+/// all syncers while any runs a full sync.
 fn senders(status: &ClusterStatus) -> Vec<&str> {
     let unready: BTreeSet<_> = status.health.iter().flat_map(|it| &it.unready_replicas).collect();
     let leaders: BTreeSet<_> =
         status.replicas.iter().filter(|it| it.leads).map(|it| it.replica).collect();
-    let waits = |group: &&GroupInfo| group.replicas.iter().any(|it| unready.contains(&it.id));
+    let lagging = status.links.iter().filter(|link| {
+        matches!(link.state, LinkState::CatchingUp | LinkState::NeedsMerge | LinkState::Merging)
+    });
+    let lagging: BTreeSet<_> = lagging.map(|link| link.group).collect();
+    let waits = |group: &&GroupInfo| {
+        lagging.contains(&group.id) || group.replicas.iter().any(|it| unready.contains(&it.id))
+    };
     let groups = status.map.groups.iter().filter(waits);
     let replicas = groups.flat_map(|group| group.replicas.iter().chain(&group.former));
     let names: BTreeSet<_> =

@@ -1,9 +1,10 @@
-//! A wiped replica and an empty region each complete with one transfer, although more than the
+//! A wiped replica and an empty region each complete with one transfer, although four times the
 //! backlog budget is written meanwhile.
 //!
-//! The large forms load 5 GB, or `FLOTILLA_REBUILD_SIZE`, and keep the default budget and rates.
+//! The large forms load 1 GB, or `FLOTILLA_REBUILD_SIZE`.
 
-use crate::harness::{Demo, PATIENCE, Redis, busy, eventually, metric, said, signal};
+use crate::harness::{Demo, PATIENCE, Redis, busy, eventually, light, metric, said, signal};
+use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::resp::{Client, Value};
 use flotilla_topology::api::Transfer;
 use flotilla_topology::units::parse_size;
@@ -22,21 +23,25 @@ const HOT_BYTES: usize = 128 << 10;
 /// The interval of those writes once the budget is exceeded.
 const TRICKLE_INTERVAL: Duration = Duration::from_millis(250);
 
+const BUDGET_BYTES: u64 = 64 * MIB;
+
+/// The size of the data. Transfers are slowed down in proportion, so that they outlast the writes.
 #[derive(Clone, Copy)]
 struct Scale {
     data_bytes: u64,
-    budget_bytes: u64,
-    /// Transfers are slowed down, so that they outlast the writes.
-    is_small: bool,
 }
 
 impl Scale {
-    const SMALL: Scale = Scale { data_bytes: 16 * MIB, budget_bytes: 64 * MIB, is_small: true };
+    const SMALL: Scale = Scale { data_bytes: 64 * MIB };
 
     fn large() -> Scale {
-        let size = std::env::var("FLOTILLA_REBUILD_SIZE").unwrap_or("5GB".into());
-        let data_bytes = parse_size(&size).expect("FLOTILLA_REBUILD_SIZE is a size");
-        Scale { data_bytes, budget_bytes: 1024 * MIB, is_small: false }
+        let size = std::env::var("FLOTILLA_REBUILD_SIZE").unwrap_or("1GB".into());
+        Scale { data_bytes: parse_size(&size).expect("FLOTILLA_REBUILD_SIZE is a size") }
+    }
+
+    /// A bandwidth at which a transfer takes over a minute, but no chunk times out.
+    fn slow_rate(self) -> String {
+        format!("{}mbit", (self.data_bytes / (10 * MIB)).max(6))
     }
 
     /// The limit for a transfer and its catch-up: 2 MiB/s and some slack.
@@ -44,42 +49,30 @@ impl Scale {
         2 * PATIENCE + Duration::from_secs(self.data_bytes / (2 * MIB))
     }
 
-    /// Enough to make a purge due. The log's size is sampled, and purged in steps of 16 MiB.
-    fn overflow_bytes(self) -> u64 {
-        self.budget_bytes + (self.budget_bytes / 4).max(64 * MIB)
-    }
-
     /// Starts a demo with one group, and restarts its nodes and PDs with the settings of the test.
     fn start(self, args: &[&str]) -> Demo {
         let demo = Demo::start(&[args, &["--partitions", "1"]].concat());
-        for (name, _) in demo.pids() {
-            let path = demo.config(&name);
-            let mut config: toml::Table = std::fs::read_to_string(&path).unwrap().parse().unwrap();
-            match (config.get_mut("raft").and_then(|it| it.as_table_mut()), self.is_small) {
-                (Some(raft), true) => {
-                    raft.insert("snapshot_bytes_per_second".into(), "4MiB".into());
-                    raft.insert("catch_up_bytes_per_second".into(), 0.into());
-                }
-                (Some(_), false) => drop(config.insert("memory".into(), "1GiB".into())),
-                (None, true) if name.ends_with("-pd") => {
-                    config.insert("backlog_budget_bytes".into(), "64MiB".into());
-                }
-                (None, _) => continue,
-            }
-            std::fs::write(&path, config.to_string()).unwrap();
-            demo.ctl(&["kill", &name]);
-            demo.ctl(&["restart", &name]);
+        for (name, _) in demo.pids().iter().filter(|(name, _)| SENDERS.contains(&name.as_str())) {
+            demo.restart_with(name, |config| {
+                let raft = config["raft"].as_table_mut().unwrap();
+                raft.insert("catch_up_bytes_per_second".into(), 0.into());
+            });
+        }
+        for (name, _) in demo.pids().iter().filter(|(name, _)| name.ends_with("-pd")) {
+            demo.restart_with(name, |config| {
+                config.insert("backlog_budget_bytes".into(), (BUDGET_BYTES as i64).into());
+            });
         }
         demo.does(&["status", "--wait", "--timeout", "90s"]);
-        let node = demo.cluster("east")["nodes"][0].clone();
+        let node = demo.cluster(&demo.sender())["nodes"][0].clone();
         eventually("the node knows the budget", || {
             let known = metric(&node, "flotilla_backlog_budget_bytes");
-            (known == [self.budget_bytes as f64]).then_some(()).ok_or(format!("{known:?}"))
+            (known == [BUDGET_BYTES as f64]).then_some(()).ok_or(format!("{known:?}"))
         });
         demo
     }
 
-    /// Sends one command per key to a node of east, until `is_right` accepts its reply. A command
+    /// Sends one command per key to a node of the sender, and repeats it only after `-TRYAGAIN`. A command
     /// is made of `verb`, the key, and for `SET` the key's value.
     fn for_all_keys(
         self,
@@ -89,7 +82,8 @@ impl Scale {
         is_right: fn(&Value, &[u8]) -> bool,
     ) {
         let (start, keys) = (Instant::now(), self.data_bytes / VALUE_BYTES as u64);
-        let address = demo.cluster("east")["nodes"][node]["resp"].as_str().unwrap().to_owned();
+        let address =
+            demo.cluster(&demo.sender())["nodes"][node]["resp"].as_str().unwrap().to_owned();
         let words = if verb == "SET" { 3 } else { 2 };
         let run = async |connection: u64| {
             let mut client = Client::connect(&address, PATIENCE).await.unwrap();
@@ -104,7 +98,11 @@ impl Scale {
                     });
                     let replies = client.pipeline(&commands.collect::<Vec<_>>()).await.unwrap();
                     let mut replies = replies.iter();
-                    rows.retain(|(_, value)| !is_right(replies.next().unwrap(), value));
+                    rows.retain(|(key, value)| {
+                        let reply = replies.next().unwrap();
+                        assert!(is_try_again(reply) || is_right(reply, value), "{key}: {reply:?}");
+                        is_try_again(reply)
+                    });
                 }
             }
         };
@@ -126,6 +124,11 @@ fn value(key: u64) -> &'static [u8] {
     &POOL[(key * 2_654_435_761) as usize % OFFSETS..][..VALUE_BYTES]
 }
 
+/// A node refuses writes in this way while its store is throttled.
+fn is_try_again(reply: &Value) -> bool {
+    matches!(reply, Value::Error(error) if error.starts_with(b"TRYAGAIN"))
+}
+
 fn random_bytes(count: usize) -> Vec<u8> {
     let mut bytes = vec![0; count];
     rand::fill(&mut bytes[..]);
@@ -141,7 +144,7 @@ struct Writer {
 
 impl Writer {
     fn new(demo: &Demo) -> Writer {
-        Writer { redis: demo.redis("east", 0), value: random_bytes(HOT_BYTES), writes: 0 }
+        Writer { redis: demo.redis(&demo.sender(), 0), value: random_bytes(HOT_BYTES), writes: 0 }
     }
 
     fn bytes(&self) -> u64 {
@@ -152,18 +155,19 @@ impl Writer {
         let key = format!("hot:{}", self.writes % HOT_KEYS);
         self.value[..8].copy_from_slice(&self.writes.to_be_bytes());
         eventually("a write succeeds", || {
-            match self.redis.send(&[&b"SET"[..], key.as_bytes(), &self.value])? {
-                Value::Error(error) => Err(format!("{error:?}")),
-                _ => Ok(()),
+            match self.redis.send(&[&b"SET"[..], key.as_bytes(), &self.value]).unwrap() {
+                Value::Simple(_) => Ok(()),
+                reply if is_try_again(&reply) => Err(format!("{reply:?}")),
+                reply => panic!("SET {key}: {reply:?}"),
             }
         });
         self.writes += 1;
     }
 
-    /// Writes at full speed until the budget is exceeded.
-    fn overflow(&mut self, scale: Scale) {
+    /// Writes at full speed until it has written four times the budget.
+    fn overflow(&mut self) {
         let start = Instant::now();
-        while self.bytes() < scale.overflow_bytes() {
+        while self.bytes() < 4 * BUDGET_BYTES {
             self.write();
         }
         println!("wrote {} MiB in {:.1?}", self.bytes() / MIB, start.elapsed());
@@ -181,7 +185,7 @@ impl Writer {
     }
 }
 
-/// What `flotilla status` has shown of east's transfer.
+/// What `flotilla status` has shown of the transfer.
 #[derive(Default)]
 struct Shown {
     /// Its successive states that had an ETA.
@@ -200,7 +204,8 @@ impl Shown {
         }
         let status: Json =
             serde_json::from_slice(&demo.tool(&["status", "--json"]).stdout).unwrap();
-        let Ok(now) = serde_json::from_value::<Transfer>(status["transfers"]["east"][0].clone())
+        let Ok(now) =
+            serde_json::from_value::<Transfer>(status["transfers"][demo.sender()][0].clone())
         else {
             return;
         };
@@ -224,6 +229,26 @@ impl Shown {
 }
 
 impl Demo {
+    /// The name of the cluster that has the data.
+    fn sender(&self) -> String {
+        self.read_state()["clusters"][0]["name"].as_str().unwrap().to_owned()
+    }
+
+    fn set_rate_to_the_wiped_node(&self, rate: &str) {
+        for from in ["a", "b"] {
+            self.ctl(&["wan", from, "c", "--rate", rate]);
+        }
+    }
+
+    /// Kills a process, changes its configuration, and starts it again.
+    fn restart_with(&self, name: &str, change: impl FnOnce(&mut toml::Table)) {
+        self.ctl(&["kill", name]);
+        let mut config = std::fs::read_to_string(self.config(name)).unwrap().parse().unwrap();
+        change(&mut config);
+        std::fs::write(self.config(name), config.to_string()).unwrap();
+        self.ctl(&["restart", name]);
+    }
+
     fn times_logged(&self, process: &str, text: &str) -> usize {
         self.log(process).matches(text).count()
     }
@@ -242,20 +267,27 @@ impl Demo {
     }
 }
 
-const WIPED: &str = "east-n3";
+/// Each node has a datacenter of its own, so that a test can limit the bandwidth of one.
+const STRETCHED: [&str; 6] = ["--mode", "stretched", "--datacenters", "a,b,c", "--rtt", "1ms"];
+const SENDERS: [&str; 2] = ["a-n1", "b-n1"];
+const WIPED: &str = "c-n1";
 
 /// A cluster whose third node was wiped, and has begun to receive a snapshot.
 fn start_rebuild(scale: Scale) -> Demo {
-    let demo = scale.start(&["--datacenters", "east"]);
+    start_rebuild_in(scale.start(&STRETCHED), scale)
+}
+
+fn start_rebuild_in(demo: Demo, scale: Scale) -> Demo {
     // The log no longer starts at its first entry. Loading two replicas is cheaper than three.
-    demo.redis("east", 0).becomes(&["SET", "first", "write"], "OK");
+    demo.redis(&demo.sender(), 0).becomes(&["SET", "first", "write"], "OK");
     demo.does(&["namespace", "purge-log", "default"]);
     demo.ctl(&["kill", WIPED]);
     demo.ctl(&["wipe", WIPED]);
-    demo.redis("east", 0).becomes(&["SET", "second", "write"], "OK");
+    demo.redis(&demo.sender(), 0).becomes(&["SET", "second", "write"], "OK");
     scale.load(&demo);
     // Sizes are estimated from table files.
     demo.tool(&["namespace", "snapshot", "default"]);
+    demo.set_rate_to_the_wiped_node(&scale.slow_rate());
     demo.ctl(&["restart", WIPED]);
     demo.await_logged(WIPED, "receiving a snapshot");
     demo
@@ -264,9 +296,9 @@ fn start_rebuild(scale: Scale) -> Demo {
 /// Makes the rebuilt replica the leader, and reads all keys from it.
 fn expect_data_on_the_rebuilt_replica(demo: &Demo, scale: Scale, writer: &Writer) {
     demo.does(&["operations", "transfer-leader", "1", WIPED]);
-    let node = demo.cluster("east")["nodes"][2].clone();
+    let node = demo.cluster(&demo.sender())["nodes"][2].clone();
     eventually("the rebuilt replica leads", || {
-        let status = demo.status_of("east");
+        let status = demo.status_of(&demo.sender());
         let wiped = status.map.groups[0].replicas.iter().find(|it| it.node == WIPED).unwrap();
         let leads = status.replicas.iter().any(|it| it.leads && it.replica == wiped.id);
         leads.then_some(()).ok_or(format!("{:?}", status.replicas))
@@ -278,7 +310,7 @@ fn expect_data_on_the_rebuilt_replica(demo: &Demo, scale: Scale, writer: &Writer
         "GET",
         |reply, value| matches!(reply, Value::Bulk(it) if it == value),
     );
-    let mut redis = demo.redis("east", 2);
+    let mut redis = demo.redis(&demo.sender(), 2);
     for write in writer.writes - HOT_KEYS..writer.writes {
         let reply = redis.send(&["GET", &format!("hot:{}", write % HOT_KEYS)]).unwrap();
         let wanted = [&write.to_be_bytes()[..], &writer.value[8..]].concat();
@@ -291,21 +323,23 @@ fn rebuild_a_wiped_replica(scale: Scale) {
     let demo = start_rebuild(scale);
     let (mut writer, mut shown) = (Writer::new(&demo), Shown::default());
     let is_installed = || demo.times_logged(WIPED, "snapshot installed") > 0;
-    writer.overflow(scale);
+    writer.overflow();
     assert!(!is_installed(), "the budget must be exceeded during the transfer");
-    writer.trickle(scale, "the snapshot is installed", || {
+    writer.trickle(scale, "status has shown progress", || {
         shown.look(&demo);
-        is_installed()
+        shown.is_enough() || is_installed()
     });
+    demo.set_rate_to_the_wiped_node("none");
+    writer.trickle(scale, "the snapshot is installed", is_installed);
     writer.trickle(scale, "the replica votes", || {
-        let status = demo.status_of("east");
+        let status = demo.status_of(&demo.sender());
         let wiped = status.map.groups[0].replicas.iter().find(|it| it.node == WIPED).unwrap();
         status.problems.is_empty() && status.replicas.iter().any(|it| it.voters.contains(&wiped.id))
     });
     let snapshots = demo.times_logged(WIPED, "receiving a snapshot");
     println!("{snapshots} snapshots, {} MiB written meanwhile", writer.bytes() / MIB);
     assert_eq!(snapshots, 1);
-    shown.check(scale, "snapshot of group 1 to east-n3");
+    shown.check(scale, "snapshot of group 1 to c-n1");
     expect_data_on_the_rebuilt_replica(&demo, scale, &writer);
     demo.stop();
 }
@@ -318,9 +352,7 @@ fn start_full_sync(scale: Scale) -> Demo {
     demo.does(&["link", "pause", "west"]);
     demo.link_becomes("east", "is paused", |link| link["state"] == "paused");
     scale.load(&demo);
-    if scale.is_small {
-        demo.ctl(&["wan", "east", "west", "--rate", "4mbit"]);
-    }
+    demo.ctl(&["wan", "east", "west", "--rate", &scale.slow_rate()]);
     demo.does(&["link", "merge", "west"]);
     demo.does(&["link", "resume", "west"]);
     demo.await_logged("west-syncer", "incoming full sync started");
@@ -332,7 +364,7 @@ fn fill_an_empty_region(scale: Scale) {
     let demo = start_full_sync(scale);
     let (mut writer, mut shown) = (Writer::new(&demo), Shown::default());
     let is_finished = || demo.times_logged(SYNCER, "outgoing full sync finished") > 0;
-    writer.overflow(scale);
+    writer.overflow();
     assert!(!is_finished(), "the budget must be exceeded during the full sync");
     writer.trickle(scale, "status has shown progress", || {
         shown.look(&demo);
@@ -365,19 +397,19 @@ fn an_empty_region_needs_one_full_sync_under_writes_beyond_the_budget() {
 
 #[test]
 #[ignore = "large: run by make test-packaged"]
-fn a_wiped_replica_of_five_million_keys_needs_one_snapshot() {
+fn a_wiped_replica_of_a_million_keys_needs_one_snapshot() {
     rebuild_a_wiped_replica(Scale::large());
 }
 
 #[test]
 #[ignore = "large: run by make test-packaged"]
-fn an_empty_region_gets_five_million_keys_in_one_full_sync() {
+fn an_empty_region_gets_a_million_keys_in_one_full_sync() {
     fill_an_empty_region(Scale::large());
 }
 
-/// Waits until the nodes of east hold this much log.
+/// Waits until the nodes of the sender hold this much log.
 fn await_held(demo: &Demo, nodes: usize, what: &str, is_so: impl Fn(u64) -> bool) {
-    let cluster = demo.cluster("east");
+    let cluster = demo.cluster(&demo.sender());
     eventually(what, || {
         let of_node = |node| metric(&cluster["nodes"][node], "flotilla_log_held_bytes");
         let held = (0..nodes).flat_map(of_node).sum::<f64>() as u64;
@@ -391,12 +423,13 @@ fn a_replica_that_stalls_during_its_snapshot_loses_its_hold_on_the_log() {
     let (_machine, scale) = (busy(), Scale::SMALL);
     let demo = start_rebuild(scale);
     let mut writer = Writer::new(&demo);
-    writer.overflow(scale);
-    await_held(&demo, 2, "the log is held", |held| held > scale.budget_bytes);
+    writer.overflow();
+    await_held(&demo, 2, "the log is held", |held| held > BUDGET_BYTES);
     signal("-STOP", demo.pid(WIPED));
     await_held(&demo, 2, "the hold ends", |held| held == 0);
+    demo.set_rate_to_the_wiped_node("none");
     signal("-CONT", demo.pid(WIPED));
-    let logs = demo.log("east-n1") + &demo.log("east-n2");
+    let logs = SENDERS.map(|name| demo.log(name)).concat();
     assert!(logs.contains("the log after it is no longer retained"), "{logs}");
     demo.does(&["status", "--wait", "--timeout", "180s"]);
     expect_data_on_the_rebuilt_replica(&demo, scale, &writer);
@@ -408,8 +441,8 @@ fn a_replica_that_stalls_during_its_snapshot_loses_its_hold_on_the_log() {
 fn a_region_that_stalls_during_its_full_sync_loses_its_hold_on_the_log() {
     let (_machine, scale) = (busy(), Scale::SMALL);
     let demo = start_full_sync(scale);
-    Writer::new(&demo).overflow(scale);
-    await_held(&demo, 1, "the log is held", |held| held > scale.budget_bytes);
+    Writer::new(&demo).overflow();
+    await_held(&demo, 1, "the log is held", |held| held > BUDGET_BYTES);
     demo.ctl(&["cut", "east", "west"]);
     await_held(&demo, 1, "the hold ends", |held| held == 0);
     demo.await_logged("east-n1", "it has stopped making progress");
@@ -417,5 +450,63 @@ fn a_region_that_stalls_during_its_full_sync_loses_its_hold_on_the_log() {
     demo.ctl(&["wan", "east", "west", "--rate", "none"]);
     demo.await_logged(SYNCER, "outgoing full sync finished");
     demo.verify_equal();
+    demo.stop();
+}
+
+#[test]
+fn a_receiver_that_is_killed_during_an_install_gets_all_data() {
+    let (_machine, scale) = (light(), Scale { data_bytes: 24 * MIB });
+    let demo = start_rebuild(scale);
+    let store = demo.config(WIPED).with_file_name(format!("../data/{WIPED}/data"));
+    let staged = || {
+        let files = std::fs::read_dir(&store).unwrap().flatten();
+        files.filter(|file| file.path().extension().is_some_and(|it| it == "incoming")).count()
+    };
+    eventually("an SST file is staged", || (staged() > 0).then_some(()).ok_or("none".into()));
+    demo.ctl(&["kill", WIPED]);
+    assert_eq!((staged(), demo.times_logged(WIPED, "snapshot installed")), (1, 0));
+    let mut writer = Writer::new(&demo);
+    (0..HOT_KEYS).for_each(|_| writer.write());
+    demo.set_rate_to_the_wiped_node("none");
+    demo.ctl(&["restart", WIPED]);
+    demo.does(&["status", "--wait", "--timeout", "90s"]);
+    assert_eq!(staged(), 0);
+    expect_data_on_the_rebuilt_replica(&demo, scale, &writer);
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow, and needs root: run by make test-extra"]
+fn a_sender_whose_disk_runs_low_gives_up_its_hold_and_refuses_no_write() {
+    const RESERVE_BYTES: u64 = 512 * MIB;
+    let (_machine, scale, temp) = (busy(), Scale::SMALL, tempfile::tempdir().unwrap());
+    let disk = SmallDisk::mount(&temp.path().join("disk"), 4096 * MIB).unwrap();
+    let demo = scale.start(&STRETCHED);
+    demo.restart_with("a-n1", |config| {
+        let old = demo.config("a-n1").with_file_name("../data/a-n1");
+        crate::rejoin::copy(&old, &disk.path().join("node"));
+        config["dir"] = disk.path().join("node").to_str().unwrap().into();
+    });
+    demo.does(&["status", "--wait", "--timeout", "90s"]);
+    demo.does(&["operations", "transfer-leader", "1", "a-n1"]);
+    let demo = start_rebuild_in(demo, scale);
+    let mut writer = Writer::new(&demo);
+    writer.overflow();
+    await_held(&demo, 1, "the log is held", |held| held > BUDGET_BYTES);
+
+    disk.squeeze(RESERVE_BYTES + 256 * MIB).unwrap();
+    while writer.bytes() < 10 * BUDGET_BYTES {
+        writer.write();
+        assert!(disk.free().unwrap() > RESERVE_BYTES, "the log has taken the reserve");
+    }
+    let status = said(&demo.tool(&["status"]));
+    let parts =
+        ["outrun `c-n1`", "`a-n1` had too little free disk", "`raft.snapshot_bytes_per_second`"];
+    assert!(parts.iter().all(|part| status.contains(part)), "{status}");
+
+    demo.set_rate_to_the_wiped_node("none");
+    disk.give_back().unwrap();
+    assert!(!demo.does(&["status", "--wait", "--timeout", "180s"]).contains("outrun"));
+    expect_data_on_the_rebuilt_replica(&demo, scale, &writer);
     demo.stop();
 }

@@ -30,7 +30,7 @@ use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::LogStore;
 use flotilla_raft::{ChangeError, Member, Membership, RaftGroup, RaftGroups, Settings, Start};
 use flotilla_topology::api::{
-    ClusterMap, GroupInfo, ReplicaInfo, ReplicaStatus, Transfer, TransferKind,
+    ClusterMap, GroupInfo, Outrun, ReplicaInfo, ReplicaStatus, Transfer, TransferKind,
 };
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Origin, ReplicaId, Role};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +74,8 @@ pub struct GroupKeeper {
     /// Terminates the node after a fatal error.
     pub(super) exit: Exit,
     pub(super) raft: RaftGroups,
+    /// The replicas and peers that writes outrun, as of the last maintenance.
+    pub(super) outrun_receivers: parking_lot::Mutex<Vec<Outrun>>,
     raft_runtime: Handle,
     settings: Settings,
     transfers: parking_lot::Mutex<BTreeMap<GroupId, Instant>>,
@@ -134,6 +136,7 @@ impl GroupKeeper {
             raft_runtime,
             settings,
             transfers: Default::default(),
+            outrun_receivers: Default::default(),
             swept: Default::default(),
             not_started: Default::default(),
             directory: OnceLock::new(),
@@ -331,7 +334,9 @@ impl GroupKeeper {
     }
 
     async fn lead(&self, map: &ClusterMap, info: &GroupInfo, group: &Group) {
-        if let Err(error) = self.set_members(map, info, group).await {
+        if group.raft.has_quorum()
+            && let Err(error) = self.set_members(map, info, group).await
+        {
             tracing::debug!(group = %info.id, %error, "membership not changed yet");
         }
         let is_leaving = info.replicas.iter().all(|replica| replica.id != group.replica);
@@ -347,7 +352,9 @@ impl GroupKeeper {
             // once.
             let stuck = group.raft.has_handed_over(group.term());
             let interval = if is_leaving { KEEP_INTERVAL } else { TRANSFER_INTERVAL };
-            if last.elapsed() < interval && !stuck {
+            // A transfer would risk more elections, or start a rebuild over.
+            let stays = || group.raft.elections_back_off() || members::is_rebuilding(map, group);
+            if (last.elapsed() < interval || (!is_leaving && stays())) && !stuck {
                 return;
             }
             *last = Instant::now();
@@ -450,6 +457,7 @@ impl GroupKeeper {
             "groups_stopped": stopped,
             "groups_not_started": not_started,
             "transfers": groups.iter().flat_map(|group| snapshots(group)).collect::<Vec<_>>(),
+            "outrun": *self.outrun_receivers.lock(),
         });
         Health::new(ok, details)
     }

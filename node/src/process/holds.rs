@@ -12,11 +12,15 @@
 //! replicas. The positions of peers are replicated, and a full sync renews its position while it
 //! runs, so every replica holds the log for peers, and a new leader can still serve them.
 
+mod outrun;
+
 use crate::process::backlog::{Backlog, Kept};
 use crate::router::Places;
 use flotilla_group::replica::Group;
+use flotilla_topology::api::{Outrun, OutrunCause, Transfer, TransferKind};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId, Role};
 use flotilla_topology::stamp::Hlc;
+use outrun::Outruns;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -34,7 +38,7 @@ const INDEX_BYTES_PER_ENTRY: u64 = 50;
 /// The index of all held entries may take one part in this many of the node's memory.
 const INDEX_MEMORY_PARTS: u64 = 10;
 
-/// Who needs a group's log.
+/// A reader that needs a group's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Receiver {
     Replica(ReplicaId),
@@ -52,7 +56,7 @@ impl fmt::Display for Receiver {
 
 /// What changes while a transfer progresses, although its position does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Pulse {
+enum Activity {
     Snapshot(Instant),
     FullSync(Hlc),
 }
@@ -62,7 +66,7 @@ enum Pulse {
 struct Position {
     /// It needs the entries after this index.
     index: u64,
-    pulse: Option<Pulse>,
+    activity: Option<Activity>,
     /// It is below its [mark](Marks).
     behind: bool,
 }
@@ -80,26 +84,31 @@ pub struct Sample {
     /// The bytes that this process has applied.
     bytes: u64,
     receivers: Vec<(Receiver, Position)>,
+    /// The replicas whose position this one does not know, as around an election.
+    unknown: Vec<Receiver>,
 }
 
 /// Observes a group. Syncers are left out: they need no entry that their peers do not.
 pub fn sample(places: &Places, group: &Group, marks: Marks) -> Sample {
     let (applied, purged) = (group.applied(), group.raft.purged().index);
     let mut receivers = Vec::new();
+    let status = group.raft.status();
+    let members = status.membership.members.keys().copied();
+    let unknown = members.filter(|id| !group.leads() || status.matched(*id) == 0);
+    let unknown = unknown.map(Receiver::Replica).collect();
     if group.leads() {
-        let status = group.raft.status();
         let snapshots = group.raft.snapshots(&status);
         let is_node =
             |id| status.membership.members.get(id).is_some_and(|it| it.role == Role::Node);
         let others = status.replication.iter().filter(|(id, _)| **id != group.replica);
         for (id, matched) in others.filter(|(id, _)| is_node(*id)) {
-            let (index, pulse) = match snapshots.get(id).map(|it| (it.index, it.advanced)) {
-                Some((index, Some(at))) => (index, Some(Pulse::Snapshot(at))),
+            let (index, activity) = match snapshots.get(id).map(|it| (it.index, it.advanced)) {
+                Some((index, Some(at))) => (index, Some(Activity::Snapshot(at))),
                 Some((_, None)) => continue, // it does not answer
                 None => (matched.index, None),
             };
             let behind = index < marks.replica;
-            receivers.push((Receiver::Replica(*id), Position { index, pulse, behind }));
+            receivers.push((Receiver::Replica(*id), Position { index, activity, behind }));
         }
     }
     if let Some(map) = places.map().filter(|_| group.synced().is_on()) {
@@ -108,14 +117,14 @@ pub fn sample(places: &Places, group: &Group, marks: Marks) -> Sample {
         for acked in group.link_floors().unwrap_or_default() {
             if map.peers.iter().any(|peer| peer.id == acked.peer && peer.counts()) {
                 let pin = acked.vector.iter().find(|(cluster, _)| *cluster == own);
-                let pulse = pin.map(|(_, stamp)| Pulse::FullSync(stamp.hlc));
+                let activity = pin.map(|(_, stamp)| Activity::FullSync(stamp.hlc));
                 let (index, behind) = (acked.position.index, acked.position.index < marks.peer);
-                receivers.push((Receiver::Peer(acked.peer), Position { index, pulse, behind }));
+                receivers.push((Receiver::Peer(acked.peer), Position { index, activity, behind }));
             }
         }
     }
     receivers.retain(|(_, position)| position.index >= purged);
-    Sample { last_index: applied.log_id.index, bytes: applied.bytes, receivers }
+    Sample { last_index: applied.log_id.index, bytes: applied.bytes, receivers, unknown }
 }
 
 /// Why a hold was given up.
@@ -150,6 +159,7 @@ struct GroupHolds {
     last_index: u64,
     bytes: u64,
     receivers: BTreeMap<Receiver, (Position, Hold)>,
+    outruns: Outruns,
 }
 
 impl GroupHolds {
@@ -192,7 +202,11 @@ impl Holds {
     /// Whether a group need not be observed in this round: its log neither grows nor is held.
     pub fn is_idle(&self, group: GroupId, last_index: u64) -> bool {
         let known = self.groups.get(&group);
-        known.is_some_and(|it| it.last_index == last_index && it.held_after().is_none())
+        known.is_some_and(|it| {
+            it.last_index == last_index
+                && it.held_after().is_none()
+                && it.outruns.all().next().is_none()
+        })
     }
 
     /// Grants, renews and ends the holds on a group's log.
@@ -204,7 +218,36 @@ impl Holds {
             (receiver, (position, hold))
         });
         let (last_index, bytes) = (sample.last_index, sample.bytes);
-        self.groups.insert(group, GroupHolds { last_index, bytes, receivers: receivers.collect() });
+        // This replica may lead again in a moment, and no other has held the log.
+        let kept = sample.unknown.iter().filter_map(|receiver| {
+            let (position, hold) = *before.receivers.get(receiver)?;
+            let lasts = matches!(hold, Hold::Renewed(at) if now < at + STALLED_AFTER);
+            lasts.then_some((*receiver, (position, hold)))
+        });
+        let (receivers, mut outruns) = (kept.chain(receivers).collect(), before.outruns);
+        outruns.observe(&receivers, last_index, now);
+        self.groups.insert(group, GroupHolds { last_index, bytes, receivers, outruns });
+    }
+
+    /// The receivers that writes outrun, in the groups that this node leads.
+    pub fn outrun(&self, places: &Places) -> Vec<Outrun> {
+        let describe = |id: GroupId, (receiver, cause)| {
+            let group = places.group(id).filter(|group| group.leads())?;
+            let (kind, to) = match receiver {
+                Receiver::Replica(replica) => {
+                    let members = group.raft.status().membership;
+                    (TransferKind::Snapshot, members.members.get(&replica)?.name.clone())
+                }
+                Receiver::Peer(peer) => {
+                    let map = places.map()?;
+                    let peer = map.peers.iter().find(|it| it.id == peer && it.counts())?;
+                    (TransferKind::FullSync, peer.name.clone())
+                }
+            };
+            Some(Outrun::new(Transfer::new(kind, id, to), places.node.clone(), cause))
+        };
+        let all = self.groups.iter().flat_map(|(id, it)| it.outruns.all().map(|one| (*id, one)));
+        all.filter_map(|(id, one)| describe(id, one)).collect()
     }
 
     /// Gives up the holds that the node cannot afford, and returns what the others keep. `backlogs`
@@ -239,7 +282,9 @@ impl Holds {
 
     /// Reports each receiver that has lost its hold, and that a purge up to `upto` cuts off.
     pub fn warn_of_purge(&mut self, group: GroupId, upto: u64) {
-        let receivers = self.groups.get_mut(&group).into_iter().flat_map(|it| &mut it.receivers);
+        let Some(GroupHolds { receivers, outruns, .. }) = self.groups.get_mut(&group) else {
+            return;
+        };
         for (receiver, (position, hold)) in receivers {
             let Hold::GivenUp(reason) = *hold else { continue };
             if position.index < upto {
@@ -251,18 +296,23 @@ impl Holds {
                 metrics::counter!("flotilla_log_holds_given_up_total", "reason" => label)
                     .increment(1);
                 *hold = Hold::None;
+                match reason {
+                    Reason::Stalled => {}
+                    Reason::Disk => outruns.cut_off(*receiver, OutrunCause::Disk),
+                    Reason::Memory => outruns.cut_off(*receiver, OutrunCause::Memory),
+                }
             }
         }
     }
 }
 
 fn next_hold(before: Option<(Position, Hold)>, position: Position, now: Instant) -> Hold {
-    let needs_hold = position.behind || position.pulse.is_some();
+    let needs_hold = position.behind || position.activity.is_some();
     // After a restart or an election, a receiver that is behind gets the time to show progress.
     let Some((last, hold)) = before else {
         return if needs_hold { Hold::Renewed(now) } else { Hold::None };
     };
-    let progressed = position.index > last.index || position.pulse != last.pulse;
+    let progressed = position.index > last.index || position.activity != last.activity;
     match hold {
         _ if progressed && needs_hold => Hold::Renewed(now),
         _ if progressed => Hold::None,
@@ -297,7 +347,8 @@ mod tests {
             let mut backlogs = BTreeMap::new();
             for (id, position) in (1..).map(GroupId).zip(positions) {
                 let receivers = vec![(Receiver::Peer(ClusterId(2)), *position)];
-                let sample = Sample { last_index: 1000, bytes: self.bytes, receivers };
+                let sample =
+                    Sample { last_index: 1000, bytes: self.bytes, receivers, unknown: Vec::new() };
                 self.holds.observe(id, sample, self.now);
                 backlogs.insert(id, Backlog::default());
             }
@@ -311,11 +362,11 @@ mod tests {
     }
 
     fn at(index: u64, behind: bool) -> Position {
-        Position { index, pulse: None, behind }
+        Position { index, activity: None, behind }
     }
 
     fn syncing(index: u64, renewal: u64) -> Position {
-        Position { pulse: Some(Pulse::FullSync(Hlc(renewal))), ..at(index, false) }
+        Position { activity: Some(Activity::FullSync(Hlc(renewal))), ..at(index, false) }
     }
 
     #[test]
@@ -344,6 +395,20 @@ mod tests {
     }
 
     #[test]
+    fn a_hold_outlasts_a_short_loss_of_the_leadership() {
+        let (mut node, replica) = (Node::new(), Receiver::Replica(ReplicaId(4)));
+        let mut held_at = |seconds, receivers| {
+            let sample = Sample { last_index: 1000, bytes: 0, receivers, unknown: vec![replica] };
+            node.holds.observe(GroupId(1), sample, node.now + Duration::from_secs(seconds));
+            node.holds.held_after(GroupId(1))
+        };
+        assert_eq!(held_at(0, vec![(replica, at(100, true))]), 100);
+        assert_eq!(held_at(59, Vec::new()), 100);
+        assert_eq!(held_at(59, vec![(replica, at(200, true))]), 200);
+        assert_eq!(held_at(119, Vec::new()), NONE);
+    }
+
+    #[test]
     fn holds_leave_more_disk_headroom_under_faster_writes() {
         let mut node = Node::new();
         assert_eq!(node.round(1, &[at(100, true)]), [100]);
@@ -369,7 +434,11 @@ mod tests {
             (Receiver::Peer(ClusterId(2)), at(100, true)),
             (Receiver::Peer(ClusterId(3)), at(800, true)),
         ];
-        holds.observe(group, Sample { last_index: 1000, bytes: 0, receivers }, Instant::now());
+        holds.observe(
+            group,
+            Sample { last_index: 1000, bytes: 0, receivers, unknown: Vec::new() },
+            Instant::now(),
+        );
         holds.limit(GIB, &BTreeMap::from([(group, Backlog::default())]));
         assert_eq!(holds.held_after(group), 800);
     }

@@ -119,7 +119,7 @@ pub fn start(
                 let held = holds.held_after(group.context.group);
                 let old = in_the_way.contains(&group.context.group);
                 let sole_voter = shrink && has_one_voter(&group);
-                let pressure = Pressure { budget, share, old, shrink, sole_voter, held };
+                let pressure = Pressure { budget, share, old, shrink, sole_voter, held, scarce };
                 let archived = archives::retained_after(&group, backlog, scarce);
                 let upto = purge_upto(&keeper, (&group, archived), pressure, backlog, &mut kept);
                 // Do not flush for a group whose previous purge is still pending.
@@ -129,6 +129,9 @@ pub fn start(
                 }
                 purges.extend(upto.map(|upto| (group, upto)));
             }
+            let outrun = holds.outrun(&keeper.places);
+            metrics::gauge!("flotilla_log_receivers_outrun").set(outrun.len() as f64);
+            *keeper.outrun_receivers.lock() = outrun;
             keeper.logs.set_kept(kept.bytes, kept.former);
             purge(&keeper, purges).await;
             backlogs.retain(|group, _| keeper.places.group(*group).is_some());
@@ -275,6 +278,8 @@ struct Pressure {
     sole_voter: bool,
     /// The entries after this index are kept in any case, for a receiver that progresses.
     held: u64,
+    /// Free space is close to the reserve, so a snapshot pins no more log than a lagging replica.
+    scarce: bool,
 }
 
 impl Pressure {
@@ -323,6 +328,9 @@ fn purge_upto(
         let lag_max = backlog.beyond(now, applied.bytes, LAG_MAX);
         let lag_max = lag_max.max(last.saturating_sub(LAG_ENTRIES_MAX));
         lacked = lacked_from(group.raft.lags(), last, lag_max);
+        if pressure.scarce {
+            lacked = lacked.max(lag_max);
+        }
     }
     match acked_by_peers(&keeper.places, group) {
         Ok(Some(floor)) => {
@@ -417,7 +425,15 @@ mod tests {
 
     fn pressure(share: Option<u64>, old: bool) -> Pressure {
         let budget = BacklogBudget { bytes: 10 * GIB, age_seconds: 9000 };
-        Pressure { budget, share, old, shrink: false, sole_voter: false, held: u64::MAX }
+        Pressure {
+            budget,
+            share,
+            old,
+            shrink: false,
+            sole_voter: false,
+            held: u64::MAX,
+            scarce: false,
+        }
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! The progress of snapshots and full syncs. The sending node or syncer lists them under
-//! `transfers` in its `/health`.
+//! `transfers` in its `/health`, and a leader lists those that cannot finish under `outrun`.
 
 use crate::ids::GroupId;
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,15 @@ pub enum TransferKind {
     Snapshot,
     /// A full sync, to a peer cluster.
     FullSync,
+}
+
+impl fmt::Display for TransferKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            TransferKind::Snapshot => "snapshot",
+            TransferKind::FullSync => "full sync",
+        })
+    }
 }
 
 /// A running transfer of a group's whole state.
@@ -54,11 +63,8 @@ impl Transfer {
 
 impl fmt::Display for Transfer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = match self.kind {
-            TransferKind::Snapshot => "snapshot",
-            TransferKind::FullSync => "full sync",
-        };
-        write!(f, "{kind} of group {} to {}: {}", self.group, self.to, size(self.done_bytes))?;
+        let Transfer { kind, group, to, .. } = self;
+        write!(f, "{kind} of group {group} to {to}: {}", size(self.done_bytes))?;
         if let Some(total) = self.total_bytes {
             write!(f, " of about {}", size(total))?;
         }
@@ -67,6 +73,70 @@ impl fmt::Display for Transfer {
             Some(seconds) => write!(f, ", ETA {:.0} min", seconds / 60.0),
             None => write!(f, ", ETA unknown"),
         }
+    }
+}
+
+/// What keeps a receiver from catching up with a group's writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum OutrunCause {
+    /// The leader's disk had no room for the log that the receiver needed.
+    Disk,
+    /// The index of that log did not fit the leader's memory.
+    Memory,
+    /// The log grows faster than the receiver reads it.
+    Rate,
+}
+
+/// A replica or peer cluster that does not catch up at the current write rate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Outrun {
+    /// The transfer that such a receiver gets.
+    pub kind: TransferKind,
+    /// The group that it lacks.
+    pub group: GroupId,
+    /// The name of the leader's node.
+    pub from: String,
+    /// The name of the receiving node or cluster.
+    pub to: String,
+    /// The limit that it has met.
+    pub cause: OutrunCause,
+}
+
+impl Outrun {
+    /// Writes on the node `from` outrun this transfer, or the catch-up after it.
+    pub fn new(transfer: Transfer, from: String, cause: OutrunCause) -> Outrun {
+        Outrun { kind: transfer.kind, group: transfer.group, from, to: transfer.to, cause }
+    }
+}
+
+impl fmt::Display for Outrun {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Outrun { kind, group, from, to, cause } = self;
+        let faster = match (kind, cause) {
+            (TransferKind::Snapshot, OutrunCause::Rate) => {
+                "raise `raft.catch_up_bytes_per_second`, give the receiver a faster disk"
+            }
+            (TransferKind::Snapshot, _) => "raise `raft.snapshot_bytes_per_second`",
+            (TransferKind::FullSync, _) => "raise the link's bandwidth or the syncers' `memory`",
+        };
+        write!(f, "writes to group {group} outrun `{to}`: ")?;
+        match cause {
+            OutrunCause::Disk => write!(
+                f,
+                "`{from}` had too little free disk space for the log, so the {kind} \
+                 starts over; free space there, "
+            ),
+            OutrunCause::Memory => write!(
+                f,
+                "`{from}` had no memory for the log's index, so the {kind} starts over; raise \
+                 `memory` there, "
+            ),
+            OutrunCause::Rate => write!(f, "it falls further behind the log of `{from}`; "),
+        }?;
+        write!(f, "{faster}, or write less")
     }
 }
 

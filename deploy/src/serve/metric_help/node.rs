@@ -111,6 +111,11 @@ const RAFT_GROUPS: &[Metric] = &[
          second.",
     ),
     gauge(
+        "flotilla_raft_groups_backing_off",
+        "",
+        "Local replicas that delay their next election, because their group has had several lately.",
+    ),
+    gauge(
         "flotilla_clock_ahead_ms",
         "`group`",
         "Deprecated: `flotilla_clock_ahead_seconds` in milliseconds.",
@@ -146,6 +151,12 @@ const RAFT_GROUPS: &[Metric] = &[
         "",
         "Log bytes kept, regardless of the backlog budget, for replicas and peers that are behind \
          and progressing.",
+    ),
+    gauge(
+        "flotilla_log_receivers_outrun",
+        "",
+        "Replicas and peers of this node's leaders that do not catch up at the current write rate. \
+         `flotilla status` names the remedy.",
     ),
     counter(
         "flotilla_log_holds_given_up_total",

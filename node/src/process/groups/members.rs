@@ -63,6 +63,15 @@ fn is_alive(map: &ClusterMap, node: &str) -> bool {
     map.nodes.iter().any(|known| known.name == node && known.alive)
 }
 
+/// Whether a leader is sending a snapshot, or a new replica is still reading the log after it.
+pub(super) fn is_rebuilding(map: &ClusterMap, group: &Group) -> bool {
+    let status = group.raft.status();
+    let far_behind = 1..status.last_index.saturating_sub(VOTER_LAG_MAX);
+    let mut learners = status.membership.learners();
+    learners.any(|(id, it)| is_alive(map, &it.name) && far_behind.contains(&status.matched(id)))
+        || !super::snapshots(group).is_empty()
+}
+
 /// The voter that `leader` should transfer its leadership to, if any: the preferred one. A leader
 /// that is being removed takes any that stays.
 pub(super) fn next_leader<'a>(

@@ -34,7 +34,10 @@ impl State {
             } else if !self.live.shown.nodes.contains(node) {
                 ended.push((id, operation, Some(format!("node `{node}` is down"))));
             } else if now_ms - since_ms >= TRANSFER_TIMEOUT_MS {
-                let why = format!("node `{node}` lags or is unreachable; it stays preferred");
+                let why = format!(
+                    "node `{node}` lags or is unreachable, or the group is rebuilding a \
+                     replica or has just had several elections; it stays preferred"
+                );
                 ended.push((id, operation, Some(why)));
             } else {
                 since.insert(id, since_ms);
