@@ -3,7 +3,8 @@
 //! All groups of a process beat at the same moments, so they share wake-ups and packets. A leader
 //! whose majority responds late beats less often, so that an overloaded cluster gets to its work.
 
-use crate::group::Raft;
+use crate::adapter::Machine;
+use crate::config::C;
 use crate::leader_lease::Moment;
 use crate::status::Reader;
 use flotilla_base::ticks::next_tick;
@@ -18,7 +19,7 @@ const SLOW_FACTOR: u32 = 3;
 
 /// Sends heartbeats while `beats` is true, until the replica stops.
 pub(crate) async fn run(
-    raft: Raft,
+    raft: openraft::Raft<C, Machine>,
     reader: Arc<Reader>,
     mut beats: watch::Receiver<bool>,
     interval: Duration,

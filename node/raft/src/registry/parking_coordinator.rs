@@ -114,10 +114,13 @@ impl RaftGroup {
         let me = self.me();
         let idle = self.reader().park_position(me);
         let idle = idle.filter(|(position, _)| !self.has_handed_over(position.term));
+        // A leader without a majority may have been replaced. Its coalesced heartbeats would make
+        // the members that it still reaches look current.
+        let was_parked = parking.is_parked();
+        let idle = idle.filter(|_| was_parked || self.has_working_leader(settings.lease()));
         let (position, members) = idle.unzip();
         let voters = members.iter().flat_map(|members| members.configs.first()).flatten();
         let others = voters.copied().filter(|voter| *voter != me);
-        let was_parked = parking.is_parked();
         if !parking.lead(position, others, late, settings, now) {
             if was_parked {
                 self.send_heartbeat();
