@@ -271,13 +271,13 @@ fn a_standby_that_is_behind_does_not_take_over_and_the_operator_has_a_way_out() 
     says("acknowledges writes without waiting");
     demo.ctl(&["kill", "east"]);
     says("has lost its home `east`, and does not fail over: `west` cannot take over");
-    let refusal = west.try_call(&["SET", "k", "west"]).unwrap_err();
+    let refusal = demo.redis("west", 0).try_call(&["SET", "k", "west"]).unwrap_err();
     assert!(refusal.starts_with("READONLY"), "{refusal}");
 
     demo.ctl(&["kill", "witness"]);
     let stuck = demo.tool(&["failover", "--to", "west", "--force", "--timeout", "8s"]);
     assert!(said(&stuck).contains("default west --manual --force"), "{}", said(&stuck));
-    let refusal = west.try_call(&["SET", "k", "west"]).unwrap_err();
+    let refusal = demo.redis("west", 0).try_call(&["SET", "k", "west"]).unwrap_err();
     assert!(refusal.starts_with("TRYAGAIN"), "{refusal}");
     demo.does(&["namespace", "home", "default", "west", "--manual", "--force", "--timeout", "60s"]);
     west.becomes(&["SET", "k", "west"], "OK");

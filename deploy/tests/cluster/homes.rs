@@ -125,6 +125,8 @@ fn a_new_home_namespace_is_a_problem_until_every_cluster_has_it() {
     demo.status_says("problem: home namespace `jobs` accepts no writes");
     let mut west = create("west");
     assert_read_only(west.try_call(&["SET", "k", "v"]), "east");
+    west.reconnect();
+    west.call(&["SELECT", "jobs"]);
     east.becomes(&["SET", "k", "v"], "OK");
     west.becomes(&["GET", "k"], "v");
     demo.does(&["status", "--wait", "--timeout", "60s"]);
@@ -284,7 +286,7 @@ fn a_region_is_lost_and_returns(survivors: &[&str]) {
     assert!(said(&demo.tool(&["switchover", "--to", "west", "--dry-run"])).contains("refused"));
     let plan = demo.does(&["failover", "--to", "west", "--dry-run"]);
     assert!(plan.contains("safe time of `default`: 20"), "{plan}");
-    assert_read_only(west.try_call(&["SET", "k", "v"]), "east");
+    assert_read_only(demo.redis("west", 0).try_call(&["SET", "k", "v"]), "east");
     let began = Instant::now();
     let failover = demo.moves_home(&["failover", "--to", "west"]);
     let (took, safe_ms) = (began.elapsed(), failover["safe_time_ms"].as_u64().expect("a time"));

@@ -211,7 +211,9 @@ impl Cluster {
                 voters: raft.voters.iter().filter(|_| leads).map(|voter| voter.id).collect(),
             });
         }
-        let report = Some(NodeReport { map_epoch: map.epoch, ..NodeReport::default() });
+        let groups = replicas.iter().map(|it| it.group);
+        let leaderless = groups.filter(|id| self.groups[id].leader.is_none()).collect();
+        let report = Some(NodeReport { map_epoch: map.epoch, leaderless, ..NodeReport::default() });
         self.world.ask_as(1, PdRequest::NodeHeartbeat { name: node.to_owned(), replicas, report });
     }
 
