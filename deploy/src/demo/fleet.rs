@@ -66,7 +66,10 @@ impl Fleet {
         let mut held = Vec::new();
         for port in layout.ports() {
             held.push(HeldPort::wanted(port).map_err(|taken| {
-                Exit::usage(format!("{taken}: --port 8000, or make demo DEMO_ARGS=\"--port 8000\""))
+                let other = if (8000..9000).contains(&port) { 9000 } else { 8000 };
+                Exit::usage(format!(
+                    "{taken}: --port {other}, or make demo DEMO_ARGS=\"--port {other}\""
+                ))
             })?);
         }
         let program = program(&layout)?;

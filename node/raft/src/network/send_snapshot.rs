@@ -33,6 +33,9 @@ const END_DEADLINE: Duration = Duration::from_secs(120);
 /// retained during the transfer.
 const LEAST_SHARE: f64 = 1.0 / 8.0;
 
+/// Before a longer pause of the rate limit, the responses are read, so that the progress is current.
+const LONG_PAUSE: Duration = Duration::from_millis(500);
+
 /// Pause before the receiver is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -206,6 +209,9 @@ impl<'a> Transfer<'a> {
         let mut at = 0; // position in `kept` of the next chunk to send
         loop {
             while in_flight.len() < WINDOW_CHUNKS_MAX {
+                if !in_flight.is_empty() && self.due > Instant::now() + LONG_PAUSE {
+                    break;
+                }
                 if at == self.kept.len() && !self.read_chunk().await? {
                     break;
                 }
