@@ -292,7 +292,9 @@ mod tests {
         scan(&FrozenRows::uncached(&engine, tablet).unwrap());
         assert!((0..ROWS).all(|n| of_group.get(&key(n)).unwrap().is_some()));
         assert_eq!(engine.scrub(&tablet.key(&[]), usize::MAX), None);
-        assert_eq!(usage(), before);
+        // RocksDB also charges the cache for a block that an uncached reader, such as a compaction,
+        // is using. Any of these reads would add a hundred blocks if it filled the cache.
+        assert!(usage() < before + 4 * 4096, "{} bytes after {before}", usage());
         scan(&FrozenRows::new(&engine, tablet).unwrap());
         assert!(usage() > before + 200 * u64::from(ROWS), "a client's scan is cached");
     }

@@ -2,7 +2,6 @@
 
 use crate::background::Threads;
 use crate::expiry_filter::Filters;
-use crate::write_buffer::SMALL_BYTES_MAX;
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Options};
 
 /// Levels: level 0 is compacted at this many files, each about one write buffer, so that level 0
@@ -30,6 +29,8 @@ const DEBT_BYTES_MAX: u64 = 64 << 30;
 const DEBT_HARD_FACTOR: f64 = 4.0;
 /// The part of a write buffer that is a Bloom filter. It saves a read the search of the skip list.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.02;
+/// The size of a small store's buffers, unless the configured size is lower.
+pub const SMALL_BYTES_MAX: usize = 8 << 20;
 /// The size of a filter or index partition, which a point read loads on a cache miss.
 const PARTITION_BYTES: usize = 4096;
 /// The default rate limit for flushes and compactions. The effective limit is usually a twentieth

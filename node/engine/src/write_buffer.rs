@@ -4,10 +4,8 @@
 //! compactions. Large ones rewrite a large store less often. A store therefore starts with small
 //! buffers, doubles them as it grows, and halves them again as its disk fills up.
 
-use crate::tuning::COMPACTION_SPACE_BUFFERS;
+use crate::tuning::{COMPACTION_SPACE_BUFFERS, SMALL_BYTES_MAX};
 
-/// The size of a small store's buffers, unless the configured size is lower.
-pub const SMALL_BYTES_MAX: usize = 8 << 20;
 /// A buffer is at most this part of the stored data.
 const STORE_PARTS: u64 = 8;
 /// Larger buffers need free space for this many of their largest compactions. The margin lets the

@@ -21,6 +21,9 @@ use openraft::raft::{
 
 pub(crate) const VERSION: u8 = 1;
 
+/// A receiver drops a snapshot transfer that is idle for this long, with its data.
+pub(crate) const IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(60);
+
 /// The most entries that the decoder accepts in a message: more than a sender sends.
 const ENTRIES_MAX: usize = 16 << 10;
 /// Bytes of one entry, at most: the transport's frame limit is above it.

@@ -11,20 +11,16 @@ use crate::config::{C, Vote};
 use crate::convert;
 use crate::machine::{SnapshotReceiver, SnapshotSink};
 use crate::types::Applied;
-use crate::wire::{SnapshotAnswer, SnapshotPart};
+use crate::wire::{IDLE_MAX, SnapshotAnswer, SnapshotPart};
 use bytes::Bytes;
 use flotilla_net::transport::ReplyTo;
 use openraft::storage::Snapshot;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Limit on queued snapshot messages: more than a sender's window.
 pub(crate) const PARTS_WAITING_MAX: usize = 16;
-
-/// A transfer that is idle for this long is dropped, with the data received so far.
-pub(crate) const IDLE_MAX: Duration = Duration::from_secs(60);
 
 type Raft = openraft::Raft<C, Machine>;
 
