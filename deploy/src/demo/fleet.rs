@@ -30,8 +30,8 @@ const SETTLE_PERIOD: Duration = Duration::from_millis(100);
 const SETTLE_PERIOD_MAX: Duration = Duration::from_secs(3);
 /// How long a start waits for the heartbeats that show all replicas as caught up.
 const REPORTS_PATIENCE: Duration = Duration::from_secs(3);
-/// How long a process may take to leave before it is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a process may take to stop before it is killed, as in the systemd units and the chart.
+const STOP_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Running processes.
 pub struct Fleet {

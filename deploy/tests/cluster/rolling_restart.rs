@@ -25,6 +25,21 @@ fn a_rolling_restart_with_300_mb_missed_by_each_node_fails_no_write() {
     rolling_restart(300_000_000);
 }
 
+#[test]
+fn the_last_node_of_a_cluster_stops_without_waiting_for_a_successor() {
+    let _machine = alone();
+    let demo = Demo::start(&["--datacenters", "east"]);
+    let times = NODES.map(|node| {
+        let (pid, began) = (demo.pid(node), Instant::now());
+        signal("-TERM", pid);
+        eventually("the node stops", || if runs(pid) { Err(node.into()) } else { Ok(()) });
+        began.elapsed()
+    });
+    // The two rounds of leadership transfers would take 4 s.
+    assert!(times[2] < Duration::from_secs(4), "{times:?}");
+    demo.stop();
+}
+
 /// Ends the clients when the test ends, also by a panic.
 struct StopOnDrop<'a>(&'a AtomicBool);
 

@@ -16,6 +16,8 @@ const APPLY_MAX: Duration = Duration::from_secs(5);
 /// How long all former leaders together wait to hear from their successors. After this long they
 /// release the commands that they hold anyway.
 const SUCCESSOR_MAX: Duration = Duration::from_millis(500);
+/// How often a waiting replica checks that the other voters are still there.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Closes the RPC port once the requests that it has accepted are answered. Later ones are refused,
 /// so their senders retry them elsewhere.
@@ -36,7 +38,12 @@ pub async fn close_rpc(places: &Places, rpc: Server) {
             .wait_for_successor(successors_by.saturating_duration_since(Instant::now()))
             .await;
         let last = LogId { term: group.term(), index: group.raft.last_index() };
-        group.raft.wait_applied(last, deadline.saturating_duration_since(Instant::now())).await;
+        // The last node of a stopping cluster has entries that nobody will commit.
+        while Instant::now() < deadline && places.reaches_majority(&group) {
+            if group.is_stopped() || group.raft.wait_applied(last, RECHECK_INTERVAL).await {
+                break;
+            }
+        }
     }
     match led.is_empty() {
         true => rpc.shutdown().await,

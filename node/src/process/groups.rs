@@ -466,7 +466,8 @@ impl GroupKeeper {
     pub async fn hand_over(&self) {
         let deadline = Instant::now() + HAND_OVER_MAX;
         while Instant::now() < deadline {
-            let led: Vec<_> = self.places.groups().into_iter().filter(|g| g.leads()).collect();
+            let mut led = self.places.groups();
+            led.retain(|group| group.leads() && self.places.reaches_majority(group));
             let hand_over = |group: &Arc<Group>| {
                 let (group, status) = (group.clone(), group.raft.status());
                 let votes = |id| id != group.replica && status.membership.is_voter(id);

@@ -81,6 +81,18 @@ impl Places {
         }
     }
 
+    /// Whether this node has connections to enough voters of a group for an election or a commit.
+    pub(crate) fn reaches_majority(&self, group: &Group) -> bool {
+        let membership = group.raft.status().membership;
+        let voters = membership.members.iter().filter(|(id, _)| membership.is_voter(**id));
+        let (reached, lost): (Vec<_>, Vec<_>) = voters.partition(|(id, member)| {
+            let client = self.client(Role::Node, &member.name).filter(|_| **id != group.replica);
+            client.is_none_or(|client| Class::ALL.into_iter().any(|it| client.is_connected(it)))
+        });
+        // During a membership change, half of all voters can be a majority of both sets.
+        reached.len() >= lost.len()
+    }
+
     /// The node's probes keep a control connection to every node that answers.
     fn is_connected_to(&self, node: &str) -> bool {
         self.client(Role::Node, node).is_some_and(|client| client.is_connected(Class::Control))
