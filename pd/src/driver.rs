@@ -96,7 +96,7 @@ type Asked = (Input, oneshot::Sender<Answered>);
 
 /// Where requests are handed in and views are seen. Cheap to clone.
 #[derive(Clone)]
-pub struct Door {
+pub struct DriverHandle {
     requests: mpsc::Sender<Asked>,
     view: watch::Receiver<Option<Arc<View>>>,
     store: Arc<dyn Store>,
@@ -104,7 +104,7 @@ pub struct Door {
     pub outbox: watch::Receiver<failover::Outbox>,
 }
 
-impl Door {
+impl DriverHandle {
     /// The present view, `None` while this PD does not lead.
     pub fn view(&self) -> Option<Arc<View>> {
         self.view.borrow().clone()
@@ -123,12 +123,12 @@ impl Door {
     /// Asks anything but watches, for this process itself. `None` when too many wait.
     pub async fn ask(&self, request: PdRequest) -> Option<PdResponse> {
         let level = FormatLevel::CURRENT;
-        self.tell(Input::Request { process: 0, certificate_seconds_left: None, level, request })
+        self.call(Input::Request { process: 0, certificate_seconds_left: None, level, request })
             .await
     }
 
     /// The same with what others ask, and with what is no request, but answered.
-    pub async fn tell(&self, input: Input) -> Option<PdResponse> {
+    pub async fn call(&self, input: Input) -> Option<PdResponse> {
         Some(self.submit(input).await?.0.unwrap_or_else(|| self.not_leader()))
     }
 
@@ -175,16 +175,17 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// A driver that does nothing until it is [`run`](Driver::run), and its door.
+    /// A driver that does nothing until it is [`run`](Driver::run), and its handle.
     pub fn new(
         settings: Settings,
         store: Arc<dyn Store>,
         stop: CancellationToken,
-    ) -> (Driver, Door) {
+    ) -> (Driver, DriverHandle) {
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
         let (view, watched) = watch::channel(None);
         let (failover, outbox) = failover::Publisher::new();
-        let door = Door { requests: sender, view: watched, store: Arc::clone(&store), outbox };
+        let handle =
+            DriverHandle { requests: sender, view: watched, store: Arc::clone(&store), outbox };
         let listened = Listened::new(Instant::now());
         let lag_gauges = LagGauges::default();
         let (safe_gauges, crisis_gauges) = Default::default();
@@ -200,7 +201,7 @@ impl Driver {
             failover,
             stop,
         };
-        (driver, door)
+        (driver, handle)
     }
 
     /// Reigns, again and again, until it is stopped or something is beyond repair.
@@ -472,7 +473,7 @@ mod tests {
         let store = EmbeddedStore::open(dir.path()).unwrap();
         let store = Arc::new(Once { store, ended: Mutex::default() });
         let stop = CancellationToken::new();
-        let (driver, _door) = Driver::new(settings(), store.clone(), stop.clone());
+        let (driver, _handle) = Driver::new(settings(), store.clone(), stop.clone());
         let running = tokio::spawn(driver.run());
         shows("flotilla_pd_leads 1").await;
         shows("flotilla_pd_problems 1").await; // it waits for nodes

@@ -2,7 +2,7 @@
 //! standbys are alive, and this PD learns whether it is ready: whether a request that it receives
 //! now would be served, by itself or by the leader that it redirects to.
 
-use crate::driver::Door;
+use crate::driver::DriverHandle;
 use crate::server::MALFORMED;
 use crate::state::Input;
 use flotilla_net::http::Health;
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends the heartbeats, and keeps the outcome of the last one.
 pub(crate) struct Heartbeat {
-    door: Door,
+    driver: DriverHandle,
     tls: Tls,
     /// Whether other PDs can use the same store.
     shared: bool,
@@ -30,24 +30,24 @@ pub(crate) struct Heartbeat {
 }
 
 impl Heartbeat {
-    pub(crate) fn new(door: Door, tls: Tls, shared: bool) -> Arc<Heartbeat> {
+    pub(crate) fn new(driver: DriverHandle, tls: Tls, shared: bool) -> Arc<Heartbeat> {
         let outcome = Mutex::new(Err("this PD is starting".to_owned()));
-        Arc::new(Heartbeat { door, tls, shared, outcome })
+        Arc::new(Heartbeat { driver, tls, shared, outcome })
     }
 
     /// The answer of `/ready`.
     pub(crate) fn readiness(&self) -> Health {
         let reasons: Vec<String> = self.outcome.lock().clone().err().into_iter().collect();
         let details =
-            serde_json::json!({ "leads": self.door.view().is_some(), "reasons": reasons });
+            serde_json::json!({ "leads": self.driver.view().is_some(), "reasons": reasons });
         Health::new(reasons.is_empty(), details)
     }
 
     /// Sends heartbeats for as long as it is polled.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut view, mut client) = (self.door.watch(), None);
+        let (mut view, mut client) = (self.driver.watch(), None);
         loop {
-            let leads = self.door.view().is_some();
+            let leads = self.driver.view().is_some();
             let answer =
                 if leads { self.send_to_self().await } else { self.send(&mut client).await };
             *self.outcome.lock() = answer.and_then(|answer| match answer {
@@ -69,7 +69,7 @@ impl Heartbeat {
             certificate_seconds_left: certificate_seconds_left(),
             shared: self.shared,
         };
-        let answer = tokio::time::timeout(TIMEOUT, self.door.tell(input)).await;
+        let answer = tokio::time::timeout(TIMEOUT, self.driver.call(input)).await;
         answer
             .ok()
             .flatten()
@@ -78,7 +78,7 @@ impl Heartbeat {
 
     /// `client` is the connection to the leader of the last call.
     async fn send(&self, client: &mut Option<Client>) -> Result<PdResponse, String> {
-        let PdResponse::NotLeader { leader: Some(leader) } = self.door.not_leader() else {
+        let PdResponse::NotLeader { leader: Some(leader) } = self.driver.not_leader() else {
             return Err("no PD is known to lead: check the store".to_owned());
         };
         let me = self.tls.identity();

@@ -2,7 +2,7 @@
 
 use crate::config::{Config, Options, StoreConfig};
 use crate::definitions::Definitions;
-use crate::driver::{Door, Driver, Fatal};
+use crate::driver::{Driver, DriverHandle, Fatal};
 use crate::heartbeat::Heartbeat;
 use crate::history::Recorder;
 use crate::server::{PdService, is_welcome};
@@ -138,24 +138,24 @@ impl Pd {
         let store = open_store(&config, me.clone())?;
         let stop = CancellationToken::new();
         let directory = settings.voters.directory.clone();
-        let (driver, door) = Driver::new(settings, store, stop.clone());
-        crate::voting::start_gossip(&directory, &door, &tls, &stop);
-        let recorder = Recorder::start(&config, door.clone(), &tls, &stop)?;
-        let standby = Standby::new(door.clone(), &tls, config.dir.clone(), config.other_pds()?);
-        let returns = ReturnService::new(door.clone(), tls.clone());
+        let (owner, driver) = Driver::new(settings, store, stop.clone());
+        crate::voting::start_gossip(&directory, &driver, &tls, &stop);
+        let recorder = Recorder::start(&config, driver.clone(), &tls, &stop)?;
+        let standby = Standby::new(driver.clone(), &tls, config.dir.clone(), config.other_pds()?);
+        let returns = ReturnService::new(driver.clone(), tls.clone());
         let (follows, others) = (options.follow_definitions, config.other_pds()?);
-        let definitions = Definitions::new(follows, me, others, (door.clone(), tls.clone()));
+        let definitions = Definitions::new(follows, me, others, (driver.clone(), tls.clone()));
         let parts = (recorder.clone(), definitions.clone(), returns);
-        let service = PdService::new(config.cluster, door.clone(), parts, stop.clone());
+        let service = PdService::new(config.cluster, driver.clone(), parts, stop.clone());
         let service = Arc::new(service);
         let cluster = config.cluster;
         let welcome = move |peer: &Identity| is_welcome(cluster, peer);
         let rpc = Server::serve(listener, &tls, welcome, service).map_err(listen)?;
         let shared = config.store != StoreConfig::Embedded;
-        let heartbeat = Heartbeat::new(door.clone(), tls.clone(), shared);
+        let heartbeat = Heartbeat::new(driver.clone(), tls.clone(), shared);
         let http = match with_http {
             true => Some(
-                open_http(&config, &options, &door, &tls, &recorder, Arc::clone(&heartbeat))
+                open_http(&config, &options, &driver, &tls, &recorder, Arc::clone(&heartbeat))
                     .await?,
             ),
             false => None,
@@ -167,12 +167,12 @@ impl Pd {
             http,
             recorder,
             standby,
-            driver: Some(tokio::spawn(driver.run())),
+            driver: Some(tokio::spawn(owner.run())),
             _guard: stop.clone().drop_guard(),
             stop,
         };
         if config.store == StoreConfig::Embedded {
-            pd.wait_to_lead(&door).await?;
+            pd.wait_to_lead(&driver).await?;
         }
         tracing::info!(
             name = config.name, rpc = %pd.rpc_addr(), http = %pd.http_addr(), "PD is up"
@@ -224,8 +224,8 @@ impl Pd {
         self.recorder.save().await;
     }
 
-    async fn wait_to_lead(&mut self, door: &Door) -> Result<(), StartError> {
-        let mut view = door.watch();
+    async fn wait_to_lead(&mut self, driver: &DriverHandle) -> Result<(), StartError> {
+        let mut view = driver.watch();
         tokio::select! {
             reason = self.failed() => Err(StartError::Store(reason)),
             // The sender lives in the driver: its end is told by the other branch.
@@ -285,7 +285,7 @@ fn open_store(config: &Config, me: String) -> Result<Arc<dyn Store>, StartError>
 async fn open_http(
     config: &Config,
     options: &Options,
-    door: &Door,
+    driver: &DriverHandle,
     tls: &Tls,
     recorder: &Arc<Recorder>,
     heartbeat: Arc<Heartbeat>,
@@ -294,7 +294,7 @@ async fn open_http(
         config.name.clone(),
         config.cluster,
         config.cluster_name.clone(),
-        door.clone(),
+        driver.clone(),
         recorder.clone(),
         &config.other_pds()?,
         tls,

@@ -6,7 +6,7 @@
 //! view, so they put no load on the driver.
 
 use crate::definitions::Definitions;
-use crate::driver::{Door, encode};
+use crate::driver::{DriverHandle, encode};
 use crate::history::Recorder;
 use crate::standby::service::ReturnService;
 use crate::state::Input;
@@ -47,7 +47,7 @@ const NO_DEFINITIONS: u16 = RpcRefused::FIRST_FREE + 5;
 /// Authorizes RPC requests, serves watches, and passes everything else to the driver.
 pub(crate) struct PdService {
     cluster: ClusterId,
-    door: Door,
+    driver: DriverHandle,
     recorder: Arc<Recorder>,
     returns: Arc<ReturnService>,
     definitions: Arc<Definitions>,
@@ -58,12 +58,12 @@ pub(crate) struct PdService {
 impl PdService {
     pub(crate) fn new(
         cluster: ClusterId,
-        door: Door,
+        driver: DriverHandle,
         (recorder, definitions, returns): (Arc<Recorder>, Arc<Definitions>, Arc<ReturnService>),
         stop: CancellationToken,
     ) -> PdService {
         let room = Arc::new(Semaphore::new(REQUESTS_MAX));
-        PdService { cluster, door, recorder, definitions, returns, room, stop }
+        PdService { cluster, driver, recorder, definitions, returns, room, stop }
     }
 
     fn serve_definitions(&self, peer: Identity, payload: Bytes, reply: ReplyTo) {
@@ -84,9 +84,9 @@ impl Service for PdService {
             let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() else {
                 return reply.send(Err(busy()));
             };
-            let (own, peer, door) = (self.cluster, peer.clone(), self.door.clone());
+            let (own, peer, driver) = (self.cluster, peer.clone(), self.driver.clone());
             tokio::spawn(async move {
-                let answer = voting::serve(own, &peer, &payload, &door).await;
+                let answer = voting::serve(own, &peer, &payload, &driver).await;
                 reply.send(answer.and_then(|answer| answer.ok_or_else(busy)));
                 drop(permit);
             });
@@ -141,19 +141,19 @@ impl Service for PdService {
         let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() else {
             return reply.send(Err(busy()));
         };
-        let (door, stop) = (self.door.clone(), self.stop.clone());
-        if door.view().is_some_and(|view| view.map.epoch < seen_epoch) {
+        let (driver, stop) = (self.driver.clone(), self.stop.clone());
+        if driver.view().is_some_and(|view| view.map.epoch < seen_epoch) {
             // Watches too: all that there is here is older than what the caller has.
             let ahead = Input::Ahead { who: peer.clone(), epoch: seen_epoch };
             tokio::spawn(async move {
                 let _permit = permit;
-                let answer = door.tell(ahead).await;
+                let answer = driver.call(ahead).await;
                 reply.send(answer.as_ref().map(encode).ok_or_else(busy));
             });
             return;
         }
         tokio::spawn(serve(
-            door,
+            driver,
             self.recorder.clone(),
             (process, certificate_seconds_left, level, request),
             reply,
@@ -164,7 +164,7 @@ impl Service for PdService {
 }
 
 async fn serve(
-    door: Door,
+    driver: DriverHandle,
     recorder: Arc<Recorder>,
     (process, certificate_seconds_left, level, request): (u64, Option<i64>, FormatLevel, PdRequest),
     reply: ReplyTo,
@@ -173,12 +173,12 @@ async fn serve(
 ) {
     let method = method(&request);
     let answer = match request {
-        PdRequest::WatchMap { revision } => Some(watch_map(&door, revision, stop).await),
+        PdRequest::WatchMap { revision } => Some(watch_map(&driver, revision, stop).await),
         PdRequest::WatchAssignments { name, version } => {
-            Some(watch_assignments(&door, &name, version, stop).await)
+            Some(watch_assignments(&driver, &name, version, stop).await)
         }
-        request => door
-            .tell(Input::Request { process, certificate_seconds_left, level, request })
+        request => driver
+            .call(Input::Request { process, certificate_seconds_left, level, request })
             .await
             .map(|mut answer| {
                 if let PdResponse::Status { status } = &mut answer {
@@ -200,27 +200,28 @@ fn busy() -> RpcRefused {
     RpcRefused::new(BUSY, "PD is overloaded: try again")
 }
 
-async fn watch_map(door: &Door, revision: u64, stop: CancellationToken) -> Bytes {
-    let newer = |door: &Door| door.view().is_none_or(|view| view.map.revision > revision);
-    wait(door, newer, stop).await;
-    match door.view() {
+async fn watch_map(driver: &DriverHandle, revision: u64, stop: CancellationToken) -> Bytes {
+    let newer =
+        |driver: &DriverHandle| driver.view().is_none_or(|view| view.map.revision > revision);
+    wait(driver, newer, stop).await;
+    match driver.view() {
         Some(view) => view.map_answer(),
-        None => encode(&door.not_leader()),
+        None => encode(&driver.not_leader()),
     }
 }
 
 async fn watch_assignments(
-    door: &Door,
+    driver: &DriverHandle,
     name: &str,
     version: u64,
     stop: CancellationToken,
 ) -> Bytes {
-    let differs = |door: &Door| match door.view() {
+    let differs = |driver: &DriverHandle| match driver.view() {
         Some(view) => view.assigned.get(name).is_none_or(|assigned| assigned.version != version),
         None => true,
     };
-    wait(door, differs, stop).await;
-    let Some(view) = door.view() else { return encode(&door.not_leader()) };
+    wait(driver, differs, stop).await;
+    let Some(view) = driver.view() else { return encode(&driver.not_leader()) };
     encode(&match view.assigned.get(name) {
         Some(assigned) => {
             PdResponse::Assignments { version: assigned.version, groups: assigned.groups.clone() }
@@ -232,13 +233,17 @@ async fn watch_assignments(
 }
 
 /// Until it is so, or [`WATCH_MAX`], or PD stops.
-async fn wait(door: &Door, is_so: impl Fn(&Door) -> bool, stop: CancellationToken) {
-    let mut watch = door.watch();
+async fn wait(
+    driver: &DriverHandle,
+    is_so: impl Fn(&DriverHandle) -> bool,
+    stop: CancellationToken,
+) {
+    let mut watch = driver.watch();
     let watching = async {
         loop {
             // Marked before the look, so that no change falls between look and wait.
             watch.mark_unchanged();
-            if is_so(door) || watch.changed().await.is_err() {
+            if is_so(driver) || watch.changed().await.is_err() {
                 return;
             }
         }

@@ -1,7 +1,7 @@
 //! Connects this cluster's voter to the network: serves RPC kind 141, and exchanges gossip with the
 //! other voters.
 
-use crate::driver::Door;
+use crate::driver::DriverHandle;
 use bytes::Bytes;
 use flotilla_failover::client::VoterClient;
 use flotilla_failover::messages::{Directory, Reply, Request, decode_request, encode};
@@ -17,11 +17,11 @@ pub(crate) async fn serve(
     own: ClusterId,
     peer: &Identity,
     payload: &[u8],
-    door: &Door,
+    driver: &DriverHandle,
 ) -> Result<Option<Bytes>, RpcRefused> {
     let request = decode_request(payload)?;
     let reply = match is_allowed(own, peer, &request) {
-        true => door.ask_voter(peer.cluster, request).await,
+        true => driver.ask_voter(peer.cluster, request).await,
         false => Some(Reply::Refused(format!("{peer} may not send this request to a voter"))),
     };
     Ok(reply.as_ref().map(encode))
@@ -37,17 +37,22 @@ fn is_allowed(own: ClusterId, peer: &Identity, request: &Request) -> bool {
 }
 
 /// Sends the driver's gossip to each other voter, and passes the replies back, until `stop`.
-pub(crate) fn start_gossip(voters: &Directory, door: &Door, tls: &Tls, stop: &CancellationToken) {
+pub(crate) fn start_gossip(
+    voters: &Directory,
+    driver: &DriverHandle,
+    tls: &Tls,
+    stop: &CancellationToken,
+) {
     for (id, addresses) in voters {
-        let exchange = exchange(*id, VoterClient::new(*id, addresses, tls), door.clone());
+        let exchange = exchange(*id, VoterClient::new(*id, addresses, tls), driver.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(exchange));
     }
 }
 
-async fn exchange(id: ClusterId, voter: VoterClient, mut door: Door) {
+async fn exchange(id: ClusterId, voter: VoterClient, mut driver: DriverHandle) {
     let mut failing = false;
-    while door.outbox.changed().await.is_ok() {
-        let Some(gossip) = door.outbox.borrow_and_update().get(&id).cloned() else { continue };
+    while driver.outbox.changed().await.is_ok() {
+        let Some(gossip) = driver.outbox.borrow_and_update().get(&id).cloned() else { continue };
         // A cluster that has never voted may have peers of an earlier release.
         let matters = !gossip.entries.is_empty();
         let reply = voter.call(&Request::Gossip(gossip), Duration::from_millis(RECENT_MS)).await;
@@ -60,7 +65,7 @@ async fn exchange(id: ClusterId, voter: VoterClient, mut door: Door) {
         }
         if let Ok(Reply::Gossip(gossip)) = reply {
             // If PD is overloaded, the next exchange says the same.
-            door.ask_voter(id, Request::Gossip(gossip)).await;
+            driver.ask_voter(id, Request::Gossip(gossip)).await;
         }
     }
 }

@@ -4,8 +4,8 @@
 //! group is alone, and stops waiting once a majority has. When a peer keeps up again, the leader
 //! first waits again, and clears the mark once the peer has everything from before that point.
 
-use crate::messages::Mark;
-use crate::record::MarkOrder;
+use crate::messages::AloneFlag;
+use crate::record::FlagOrder;
 use crate::timing::ALONE_AFTER_MS;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::stamp::Hlc;
@@ -41,7 +41,7 @@ enum Mode {
 #[derive(Debug, Clone)]
 pub struct Confirmation {
     mode: Mode,
-    order: MarkOrder,
+    order: FlagOrder,
     /// The write whose delivery is being timed, and since when.
     probe: (Hlc, u64),
 }
@@ -61,24 +61,24 @@ pub struct Observed {
 
 impl Confirmation {
     /// The state of a new leader. Its predecessor may have been alone up to `written`.
-    pub fn new(order: MarkOrder, written: Hlc, now_ms: u64) -> Confirmation {
+    pub fn new(order: FlagOrder, written: Hlc, now_ms: u64) -> Confirmation {
         let mode = Mode::Waiting { unconfirmed: Some(written) };
         Confirmation { mode, order, probe: (written, now_ms) }
     }
 
     /// The order of the last mark.
-    pub fn order(&self) -> MarkOrder {
+    pub fn order(&self) -> FlagOrder {
         self.order
     }
 
     /// What the voters shall record. `None` leaves their record as it is.
-    pub fn mark(&self) -> Option<Mark> {
+    pub fn mark(&self) -> Option<AloneFlag> {
         let alone = match self.mode {
             Mode::Waiting { unconfirmed: Some(_) } => return None,
             Mode::Waiting { unconfirmed: None } => false,
             Mode::Leaving | Mode::Alone => true,
         };
-        Some(Mark { alone, order: self.order })
+        Some(AloneFlag { alone, order: self.order })
     }
 
     /// Whether writes are acknowledged without a peer.

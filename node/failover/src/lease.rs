@@ -1,6 +1,6 @@
 //! A node's side of a namespace's lease: the grants that it holds, and what follows from them.
 
-use crate::messages::{Claim, Grant, Mark, Terms};
+use crate::messages::{AloneFlag, Grant, LeaseRequest, Terms};
 use crate::policy::{Guard, Policy};
 use crate::timing::{LEASE_USED_MS, RECENT_MS};
 use flotilla_base::flaws::{self, Flaw};
@@ -35,7 +35,7 @@ struct Answer {
     version: u64,
     /// The assignment of the claim, if it was granted.
     granted: Option<Home>,
-    marks: BTreeMap<GroupId, Mark>,
+    marks: BTreeMap<GroupId, AloneFlag>,
 }
 
 /// What a node has heard from the voters about one namespace.
@@ -61,7 +61,7 @@ impl Holder {
     pub fn take(
         &mut self,
         voter: ClusterId,
-        (claim, asked_ms): (&Claim, u64),
+        (claim, asked_ms): (&LeaseRequest, u64),
         grant: Grant,
         now_ms: u64,
     ) {
@@ -108,7 +108,7 @@ impl Holder {
     }
 
     /// Whether a majority has recorded a group's mark under the assignment `home`.
-    pub fn has_recorded(&self, guard: &Guard, home: Home, group: GroupId, mark: Mark) -> bool {
+    pub fn has_recorded(&self, guard: &Guard, home: Home, group: GroupId, mark: AloneFlag) -> bool {
         guard.has_majority(|id| {
             let answer = self.answers.get(&id).filter(|it| it.granted == Some(home));
             answer.is_some_and(|it| it.marks.get(&group) == Some(&mark))

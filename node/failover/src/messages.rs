@@ -1,7 +1,7 @@
 //! The requests and replies of RPC kind 141, as JSON.
 
 use crate::policy::{Clusters, Policy};
-use crate::record::{MarkOrder, Record};
+use crate::record::{FlagOrder, Record};
 use crate::status::{FailoverStatus, Obstacle};
 use bytes::Bytes;
 use flotilla_net::transport::RpcRefused;
@@ -24,7 +24,7 @@ pub type Directory = BTreeMap<ClusterId, Vec<String>>;
 #[serde(rename_all = "kebab-case")]
 pub enum Request {
     /// From a node of any cluster.
-    Claims(ByNamespace<Claim>),
+    Claims(ByNamespace<LeaseRequest>),
     /// From a PD.
     Gossip(Gossip),
     /// From an operator, to the PD of the home.
@@ -56,7 +56,7 @@ pub enum Reply {
 
 /// What a node says about its cluster's copy of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
+pub struct LeaseRequest {
     /// What the node's replicas have adopted. If it names the node's cluster, the claim asks for
     /// the lease.
     pub terms: Terms,
@@ -103,16 +103,16 @@ pub struct LedGroup {
     /// In a standby: the age of its safe time with the home, if that is known.
     pub safe_age_ms: Option<u64>,
     /// In a home that waits for peers: what the voters shall record.
-    pub mark: Option<Mark>,
+    pub mark: Option<AloneFlag>,
 }
 
 /// Whether a group may acknowledge writes that no peer has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
+pub struct AloneFlag {
     /// `false` says that a peer has every write that the group has acknowledged.
     pub alone: bool,
     /// A mark cannot clear one of a greater order.
-    pub order: MarkOrder,
+    pub order: FlagOrder,
 }
 
 /// A voter's answer to one claim.

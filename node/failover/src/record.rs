@@ -14,7 +14,7 @@ pub type Records = BTreeMap<String, Record>;
 
 /// Orders the marks of one group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct MarkOrder {
+pub struct FlagOrder {
     /// The incarnation of the group's cluster.
     pub incarnation: u32,
     /// The Raft term of its leader.
@@ -58,7 +58,7 @@ pub struct Served {
     /// The clusters that it goes on without.
     pub without: Clusters,
     /// The groups that may have acknowledged writes which no peer has.
-    pub alone: BTreeMap<GroupId, MarkOrder>,
+    pub alone: BTreeMap<GroupId, FlagOrder>,
 }
 
 impl Record {

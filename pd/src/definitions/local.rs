@@ -1,7 +1,7 @@
 //! Reads and changes this cluster's definitions: the users in PD's state, and the function libraries
 //! and indexes through a node of each synced namespace's first group.
 
-use crate::driver::{Door, View};
+use crate::driver::{DriverHandle, View};
 use crate::state::Input;
 use crate::state::definitions::{DefinitionsInput, user_contents};
 use flotilla_definitions::messages::{
@@ -26,7 +26,7 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(30);
 const DEFAULT_USER: &str = "default";
 
 pub(super) struct Local {
-    door: Door,
+    driver: DriverHandle,
     tls: Tls,
     /// By name.
     nodes: Mutex<BTreeMap<String, Client>>,
@@ -48,8 +48,8 @@ fn locate<'a>(map: &'a ClusterMap, name: &str) -> Result<(&'a GroupInfo, &'a Nod
 }
 
 impl Local {
-    pub(super) fn new(door: Door, tls: Tls) -> Local {
-        Local { door, tls, nodes: Mutex::default() }
+    pub(super) fn new(driver: DriverHandle, tls: Tls) -> Local {
+        Local { driver, tls, nodes: Mutex::default() }
     }
 
     fn client(&self, map: &ClusterMap, node: &NodeInfo) -> Client {
@@ -152,7 +152,7 @@ impl Local {
         let rules = bodies.iter().map(|body| decode(&body.bytes())).collect::<Result<_, _>>()?;
         let update = Update { changes, ..Update::default() };
         let input = Input::Definitions(DefinitionsInput::Users { update, rules });
-        Ok(match self.door.tell(input).await {
+        Ok(match self.driver.call(input).await {
             Some(PdResponse::Users { applied: true, .. }) => Applied::Done,
             Some(PdResponse::Refused { reason }) => Applied::Refused(reason),
             _ => Applied::Outdated,

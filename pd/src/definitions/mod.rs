@@ -11,7 +11,7 @@
 mod local;
 mod round;
 
-use crate::driver::{Door, View};
+use crate::driver::{DriverHandle, View};
 use crate::state::Input;
 use crate::state::definitions::{DefinitionsInput, Findings};
 use bytes::Bytes;
@@ -41,7 +41,7 @@ pub(crate) struct Definitions {
     follows: bool,
     /// This PD's RPC address.
     address: String,
-    door: Door,
+    driver: DriverHandle,
     tls: Tls,
     local: Local,
     /// The PDs of the clusters in the topology file.
@@ -63,10 +63,10 @@ impl Definitions {
         follows: bool,
         address: String,
         configured: BTreeMap<ClusterId, Vec<String>>,
-        (door, tls): (Door, Tls),
+        (driver, tls): (DriverHandle, Tls),
     ) -> Arc<Definitions> {
-        let (local, peers) = (Local::new(door.clone(), tls.clone()), Mutex::default());
-        Arc::new(Definitions { follows, address, door, tls, local, configured, peers })
+        let (local, peers) = (Local::new(driver.clone(), tls.clone()), Mutex::default());
+        Arc::new(Definitions { follows, address, driver, tls, local, configured, peers })
     }
 
     /// Starts rounds whenever this PD leads. A slow peer delays no other.
@@ -91,7 +91,7 @@ impl Definitions {
     }
 
     fn view(&self) -> Result<Arc<View>, String> {
-        let view = self.door.view().ok_or("this PD is not the leader")?;
+        let view = self.driver.view().ok_or("this PD is not the leader")?;
         if view.map.level < FormatLevel::THREE {
             return Err(format!("`{}` is below format level 3", view.map.name));
         }
@@ -128,7 +128,7 @@ impl Definitions {
             findings.notices.extend(latest.incomplete_line().filter(|_| self.follows));
         }
         let report = DefinitionsInput::Report { follows: self.follows, findings };
-        self.door.tell(Input::Definitions(report)).await;
+        self.driver.call(Input::Definitions(report)).await;
     }
 
     /// Answers a [`PdQuery`].

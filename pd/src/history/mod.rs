@@ -22,7 +22,7 @@ pub(crate) use table::Row;
 pub(crate) use track::EVENTS_KEPT;
 
 use crate::config::Config;
-use crate::driver::Door;
+use crate::driver::DriverHandle;
 use crate::versions::Versions;
 use bytes::Bytes;
 use events::Watcher;
@@ -69,7 +69,7 @@ pub(crate) struct Recorder {
     /// The `rpo` of the topology file.
     pub rpo_seconds: Option<f64>,
     cluster: ClusterId,
-    door: Door,
+    driver: DriverHandle,
     journal: Mutex<Journal>,
     /// Clusters of which no PD has answered the last request.
     unreachable: Mutex<BTreeSet<ClusterId>>,
@@ -79,7 +79,7 @@ impl Recorder {
     /// Loads the saved history and starts the tasks, which end with `stop`.
     pub fn start(
         config: &Config,
-        door: Door,
+        driver: DriverHandle,
         tls: &Tls,
         stop: &CancellationToken,
     ) -> Result<Arc<Recorder>, ConfigError> {
@@ -91,7 +91,7 @@ impl Recorder {
             versions: Versions::default(),
             rpo_seconds: config.rpo_seconds()?,
             cluster: config.cluster,
-            door,
+            driver,
             unreachable: Mutex::default(),
         });
         let own = recorder.clone().record(config.name.clone(), tls.clone());
@@ -107,7 +107,7 @@ impl Recorder {
 
     /// Answers another PD's request for this cluster's track.
     pub fn serve(&self, request: &[u8]) -> Result<Bytes, String> {
-        self.door.view().ok_or("this PD is not the leader")?;
+        self.driver.view().ok_or("this PD is not the leader")?;
         exchange::respond(&self.history, self.cluster, request, now())
     }
 
@@ -129,10 +129,10 @@ impl Recorder {
     async fn record(self: Arc<Self>, pd: String, tls: Tls) {
         let (mut follower, mut client) = (Follower::new(self.cluster), None);
         loop {
-            if self.door.view().is_some() {
+            if self.driver.view().is_some() {
                 self.lead(&pd).await;
             }
-            if let PdResponse::NotLeader { leader: Some(leader) } = self.door.not_leader() {
+            if let PdResponse::NotLeader { leader: Some(leader) } = self.driver.not_leader() {
                 client.take_if(|client: &mut Client| client.addr() != leader);
                 let client = client.get_or_insert_with(|| dial(leader, self.cluster, &tls));
                 while follower.pull(client, &self.history).await == Pulled::Part {}
@@ -146,7 +146,7 @@ impl Recorder {
         let (mut sampler, mut watcher) = (Sampler::default(), Watcher::default());
         loop {
             sleep_until_in_second(SAMPLE_AT_MS).await;
-            let mut status = match self.door.ask(PdRequest::Status).await {
+            let mut status = match self.driver.ask(PdRequest::Status).await {
                 Some(PdResponse::Status { status }) => status,
                 Some(PdResponse::NotLeader { .. }) => return,
                 _ => continue,

@@ -10,7 +10,7 @@ pub(crate) mod service;
 
 pub use relayed::RelayedRead;
 
-use crate::driver::Door;
+use crate::driver::DriverHandle;
 use crate::state::Input;
 use bytes::Bytes;
 use flotilla_net::tls::Tls;
@@ -33,7 +33,7 @@ const DEADLINE: Duration = Duration::from_secs(3);
 /// A PD's access to its own cluster and to the PDs of the others. Clones share the connections.
 #[derive(Clone)]
 pub struct Standby {
-    door: Door,
+    driver: DriverHandle,
     tls: Tls,
     dir: PathBuf,
     peers: Arc<BTreeMap<ClusterId, Vec<Client>>>,
@@ -44,7 +44,7 @@ pub struct Standby {
 impl Standby {
     /// `pds` has the RPC addresses of the other clusters' PDs.
     pub(crate) fn new(
-        door: Door,
+        driver: DriverHandle,
         tls: &Tls,
         dir: PathBuf,
         pds: BTreeMap<ClusterId, Vec<String>>,
@@ -53,12 +53,12 @@ impl Standby {
             (id, addresses.into_iter().take(PDS_MAX).map(|it| dial(it, id, tls)).collect())
         });
         let peers = Arc::new(peers.collect());
-        Standby { door, tls: tls.clone(), dir, peers, leader: Arc::default() }
+        Standby { driver, tls: tls.clone(), dir, peers, leader: Arc::default() }
     }
 
     /// Whether this cluster takes the users of its peers.
     pub fn follows_definitions(&self) -> bool {
-        self.door.view().is_some_and(|view| !view.definitions.since.is_empty())
+        self.driver.view().is_some_and(|view| !view.definitions.since.is_empty())
     }
 
     /// This PD's certificate, which also names it and its cluster.
@@ -73,13 +73,13 @@ impl Standby {
 
     /// The map of this cluster, while this PD leads.
     pub fn map(&self) -> Option<Arc<ClusterMap>> {
-        self.door.view().map(|view| Arc::clone(&view.map))
+        self.driver.view().map(|view| Arc::clone(&view.map))
     }
 
     /// Asks this PD or the leading PD of another cluster, once. A refusal is an error.
     pub async fn call(&self, cluster: ClusterId, request: PdRequest) -> Result<PdResponse, String> {
         let answer = if cluster == self.tls.identity().cluster {
-            from_leader(self.door.ask(request).await.ok_or("this PD is overloaded")?)?
+            from_leader(self.driver.ask(request).await.ok_or("this PD is overloaded")?)?
         } else {
             let (class, kind) = match request {
                 PdRequest::Status => (Class::Bulk, kinds::PD_CALL),
@@ -113,7 +113,8 @@ impl Standby {
         let me = self.tls.identity();
         // A notice that is lost is sent again with the next ones.
         let input = Input::ReturnNotices { pd: me.name.clone(), lines: lines.clone() };
-        if let Some(PdResponse::NotLeader { leader: Some(address) }) = self.door.tell(input).await {
+        if let Some(PdResponse::NotLeader { leader: Some(address) }) = self.driver.call(input).await
+        {
             let client = {
                 let mut leader = self.leader.lock();
                 leader.take_if(|client| client.addr() != address);

@@ -1,7 +1,7 @@
 //! Serves the RPCs that other PDs send through a [`Standby`](super::Standby).
 
 use super::{RelayedRead, from_leader, permission_check};
-use crate::driver::{Door, encode};
+use crate::driver::{DriverHandle, encode};
 use crate::state::Input;
 use bytes::Bytes;
 use flotilla_net::tls::Tls;
@@ -25,16 +25,16 @@ const REFUSED: u16 = RpcRefused::FIRST_FREE + 8;
 
 /// The surviving side of a return, and the receiver of the notices of this cluster's other PDs.
 pub(crate) struct ReturnService {
-    door: Door,
+    driver: DriverHandle,
     tls: Tls,
     room: Arc<Semaphore>,
     nodes: Mutex<BTreeMap<String, Client>>,
 }
 
 impl ReturnService {
-    pub(crate) fn new(door: Door, tls: Tls) -> Arc<ReturnService> {
+    pub(crate) fn new(driver: DriverHandle, tls: Tls) -> Arc<ReturnService> {
         let room = Arc::new(Semaphore::new(REQUESTS_MAX));
-        Arc::new(ReturnService { door, tls, room, nodes: Mutex::default() })
+        Arc::new(ReturnService { driver, tls, room, nodes: Mutex::default() })
     }
 
     pub(crate) fn serves(kind: u16) -> bool {
@@ -73,17 +73,17 @@ impl ReturnService {
                 Input::ReturnNotices { pd: peer.name, lines }
             }
         };
-        self.tell(input).await.map(|answer| encode(&answer))
+        self.ask_driver(input).await.map(|answer| encode(&answer))
     }
 
-    async fn tell(&self, input: Input) -> Result<PdResponse, String> {
-        self.door.tell(input).await.ok_or_else(|| "PD is overloaded: try again".to_owned())
+    async fn ask_driver(&self, input: Input) -> Result<PdResponse, String> {
+        self.driver.call(input).await.ok_or_else(|| "PD is overloaded: try again".to_owned())
     }
 
     /// The node limits a PD's reads to the namespaces that have a home.
     async fn relay(&self, from: ClusterId, payload: &Bytes) -> Result<Bytes, String> {
         let check = Input::PeerRequest { from, request: permission_check(from) };
-        if let PdResponse::Refused { reason } = from_leader(self.tell(check).await?)? {
+        if let PdResponse::Refused { reason } = from_leader(self.ask_driver(check).await?)? {
             return Err(reason);
         }
         let RelayedRead { node, kind, payload } =
@@ -94,7 +94,7 @@ impl ReturnService {
     }
 
     fn client(&self, name: &str) -> Option<Client> {
-        let map = Arc::clone(&self.door.view()?.map);
+        let map = Arc::clone(&self.driver.view()?.map);
         let address = |name: &str| {
             map.nodes.iter().find(|node| node.name == name).map(|node| node.addresses.rpc.as_str())
         };

@@ -138,7 +138,7 @@ impl State {
             LinkOp::Resume => self.resume(peer)?,
             LinkOp::Rewind => self.rewind(peer)?,
             LinkOp::Merge => self.merge(peer)?,
-            LinkOp::Fence => self.fence(peer)?,
+            LinkOp::Fence => self.fence_on_request(peer)?,
             LinkOp::Return => self.take_back(peer)?,
             LinkOp::Rejoin { incarnation } => self.rejoin(peer, incarnation, dry_run)?,
         };
@@ -280,7 +280,7 @@ impl State {
         Ok(lines)
     }
 
-    fn fence(&mut self, peer: &str) -> Result<Vec<String>, Refusal> {
+    fn fence_on_request(&mut self, peer: &str) -> Result<Vec<String>, Refusal> {
         let PeerCluster { id, name, standing, .. } = self.find(peer)?.peer.clone();
         if standing == Standing::Fenced && self.find(peer)?.may_return {
             self.record_mut(id).may_return = false;
@@ -292,7 +292,7 @@ impl State {
         if standing == Standing::Fenced {
             return Ok(unchanged(&name, "is already fenced"));
         }
-        let others = self.give_up(id);
+        let others = self.fence(id);
         let mut lines = vec![
             format!("`{name}` is fenced: logs are no longer retained for it"),
             "its streams are refused here, and nothing is replicated to it".to_owned(),
@@ -316,7 +316,7 @@ impl State {
 
     /// Fences a peer; how many others are sent what they lack. Each of them may have more of what it
     /// sent last than we have.
-    pub(super) fn give_up(&mut self, peer: ClusterId) -> usize {
+    pub(super) fn fence(&mut self, peer: ClusterId) -> usize {
         self.peer_mut(peer).standing = Standing::Fenced;
         self.record_mut(peer).may_return = false;
         for record in self.durable_mut().peers.values_mut() {
@@ -370,7 +370,7 @@ impl State {
             self.is_levelled(id)?;
         }
         let waiting = self.waiting(id);
-        let others = if standing == Standing::Fenced { 0 } else { self.give_up(id) };
+        let others = if standing == Standing::Fenced { 0 } else { self.fence(id) };
         self.record_mut(id).gone = Some(Gone::Removed);
         let mut lines = vec![
             format!(

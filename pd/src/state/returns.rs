@@ -27,7 +27,7 @@ impl State {
     /// Fences a peer for an automatic failover. A fence that an operator has set stays theirs.
     pub(super) fn fence_until_return(&mut self, peer: ClusterId) {
         if self.durable.counting_peers().any(|it| it.id == peer) {
-            self.give_up(peer);
+            self.fence(peer);
             self.record_mut(peer).may_return = true;
         }
     }

@@ -6,7 +6,7 @@ mod overview;
 mod peers;
 mod stakes;
 
-use crate::driver::Door;
+use crate::driver::DriverHandle;
 use crate::history::{self, EVENTS_KEPT, Recorder, Row, Window};
 use axum::Router;
 use axum::extract::rejection::QueryRejection;
@@ -70,7 +70,7 @@ pub(crate) struct Web {
     name: String,
     cluster: ClusterId,
     cluster_name: String,
-    door: Door,
+    driver: DriverHandle,
     recorder: Arc<Recorder>,
     queries: Arc<Semaphore>,
     tls: Tls,
@@ -83,23 +83,23 @@ impl Web {
         name: String,
         cluster: ClusterId,
         cluster_name: String,
-        door: Door,
+        driver: DriverHandle,
         recorder: Arc<Recorder>,
         others: &BTreeMap<ClusterId, Vec<String>>,
         tls: &Tls,
     ) -> Arc<Web> {
         let (peers, tls) = (Peers::new(others, tls), tls.clone());
         let queries = Arc::new(Semaphore::new(QUERIES_MAX));
-        Arc::new(Web { name, cluster, cluster_name, door, recorder, queries, tls, peers })
+        Arc::new(Web { name, cluster, cluster_name, driver, recorder, queries, tls, peers })
     }
 
     /// The answer of `/health`. A standby is healthy while it knows the leader.
     pub(crate) fn health(&self) -> Health {
-        let leader = match self.door.not_leader() {
+        let leader = match self.driver.not_leader() {
             PdResponse::NotLeader { leader } => leader,
             _ => None,
         };
-        let view = self.door.view();
+        let view = self.driver.view();
         let details = json!({
             "leads": view.is_some(),
             "leader": leader,
@@ -122,7 +122,7 @@ impl Web {
 
     /// `Err` says which PD leads instead.
     async fn status(&self) -> Result<ClusterStatus, String> {
-        match self.door.ask(PdRequest::Status).await {
+        match self.driver.ask(PdRequest::Status).await {
             Some(PdResponse::Status { mut status }) => {
                 self.recorder.versions.add_to(&mut status);
                 Ok(*status)
@@ -140,7 +140,7 @@ impl Web {
     /// The status from whichever PD leads, so that an open page survives a change of leader.
     async fn status_of_leader(&self) -> Result<ClusterStatus, String> {
         let told = self.status().await;
-        match self.door.not_leader() {
+        match self.driver.not_leader() {
             PdResponse::NotLeader { leader: Some(leader) } if told.is_err() => {
                 let answer = peers::status_at(&leader, self.cluster, &self.tls).await;
                 answer.map_err(|_| format!("the leader at {leader} is not responding"))
@@ -170,7 +170,7 @@ async fn status(State(web): State<Arc<Web>>) -> Response {
 }
 
 async fn map(State(web): State<Arc<Web>>) -> Response {
-    match web.door.view() {
+    match web.driver.view() {
         Some(view) => Json(&*view.map).into_response(),
         None => unavailable(&web, "another PD is the leader, or there is none"),
     }
@@ -183,7 +183,7 @@ async fn everything(State(web): State<Arc<Web>>) -> Response {
     let stakes = stakes(&overview.clusters, rpo_seconds);
     let current = web.recorder.history.current(now_ms / 1000);
     let page = assets::FINGERPRINT.as_str();
-    let failover = web.door.failover_status().await;
+    let failover = web.driver.failover_status().await;
     Json(Shown { page, now_ms, rpo_seconds, stakes, failover, current, overview }).into_response()
 }
 

@@ -7,9 +7,9 @@ use super::cluster::{
 use super::history::{Acked, History, WRITES_MAX, Writes};
 use super::network::{Network, Traffic};
 use crate::confirmation::{Confirmation, Observed, Released};
-use crate::messages::{ByNamespace, Claim, Gossip, Grant, LedGroup, Terms};
+use crate::messages::{ByNamespace, Gossip, Grant, LeaseRequest, LedGroup, Terms};
 use crate::policy::Clusters;
-use crate::record::{MarkOrder, Records};
+use crate::record::{FlagOrder, Records};
 use crate::timing::{CLAIM_INTERVAL_MS, CLAIM_RETRY_MS, GOSSIP_INTERVAL_MS, LEASE_USED_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::api::Home;
@@ -28,14 +28,14 @@ pub(super) struct Asked {
     cluster: usize,
     node: usize,
     sent_ms: u64,
-    claims: ByNamespace<Claim>,
+    claims: ByNamespace<LeaseRequest>,
 }
 
 pub(super) enum Event {
     VoterTick(usize),
     NodeTick(usize, usize),
     DataTick(usize),
-    Claim { to: usize, asked: Rc<Asked> },
+    LeaseRequest { to: usize, asked: Rc<Asked> },
     Grant { from: usize, asked: Rc<Asked>, grant: Grant },
     Gossip { from: usize, to: usize, gossip: Box<Gossip>, is_reply: bool },
     Shipment { from: usize, to: usize, group: usize, body: Box<(Terms, Writes, Hlc, u64)> },
@@ -110,7 +110,7 @@ impl World {
     fn life(&self, event: &Event) -> Life {
         let node = |cluster: usize, node: usize| self.clusters[cluster].nodes[node].life;
         match event {
-            Event::VoterTick(to) | Event::Claim { to, .. } | Event::Gossip { to, .. } => {
+            Event::VoterTick(to) | Event::LeaseRequest { to, .. } | Event::Gossip { to, .. } => {
                 self.voters[*to].life
             }
             Event::NodeTick(cluster, index) => node(*cluster, *index),
@@ -139,7 +139,7 @@ impl World {
                 self.net.after(DATA_INTERVAL_MS, event);
                 (0..self.numbers.len()).for_each(|group| self.write_and_ship(cluster, group));
             }
-            Event::Claim { to, asked } => {
+            Event::LeaseRequest { to, asked } => {
                 let clock = self.voters[to].clock(now_ms);
                 let grants = self.voters[to].voter.claim(id(asked.cluster), &asked.claims, clock);
                 if let Some(grant) = grants.into_values().next() {
@@ -237,7 +237,7 @@ impl World {
                 safe_age_ms: it.received.get(&home.cluster).map(|(_, sent_ms)| now_ms - sent_ms),
                 mark: it.confirmation.as_ref().and_then(Confirmation::mark),
             });
-        let claim = Claim {
+        let claim = LeaseRequest {
             hears: groups.iter().any(|group| node.holder.hears(&group.guard, clock)),
             leased: is_home && leased,
             partitions: groups.len() as u32,
@@ -247,7 +247,8 @@ impl World {
         let claims = [(NAMESPACE.to_owned(), claim)].into();
         let asked = Rc::new(Asked { cluster: at, node: index, sent_ms: now_ms, claims });
         for to in 0..self.voters.len() {
-            self.net.send((at, to, Traffic::Votes), Event::Claim { to, asked: asked.clone() });
+            self.net
+                .send((at, to, Traffic::Votes), Event::LeaseRequest { to, asked: asked.clone() });
         }
     }
 
@@ -360,7 +361,7 @@ fn lead(
         group.confirmation = None;
         return;
     }
-    let order = MarkOrder { incarnation: 1, term: group.term, seq: clock << 24 };
+    let order = FlagOrder { incarnation: 1, term: group.term, seq: clock << 24 };
     let state = group.confirmation.get_or_insert_with(|| Confirmation::new(order, written, clock));
     let recorded = state.mark().is_some_and(|it| holder.has_recorded(&group.guard, home, id, it));
     let has_peer = group.terms.without.len() + 1 < clusters;

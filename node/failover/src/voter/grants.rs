@@ -1,7 +1,7 @@
 //! A voter's answers to the claims of nodes.
 
 use super::{Activity, Sighting, Voter};
-use crate::messages::{ByNamespace, Claim, Grant, LedGroup};
+use crate::messages::{ByNamespace, Grant, LeaseRequest, LedGroup};
 use crate::policy::Clusters;
 use crate::record::{Record, Served};
 use crate::timing::RECENT_MS;
@@ -17,7 +17,7 @@ impl Activity {
         (!recent.is_empty() && recent.len() >= self.partitions as usize).then_some(recent)
     }
 
-    fn note(&mut self, claim: &Claim, now_ms: u64) {
+    fn note(&mut self, claim: &LeaseRequest, now_ms: u64) {
         (self.claimed_ms, self.partitions) = (now_ms, claim.partitions);
         if claim.leased {
             self.leased_ms = Some(now_ms);
@@ -34,7 +34,7 @@ impl Voter {
     pub fn claim(
         &mut self,
         from: ClusterId,
-        claims: &ByNamespace<Claim>,
+        claims: &ByNamespace<LeaseRequest>,
         now_ms: u64,
     ) -> ByNamespace<Grant> {
         self.tick(now_ms);
@@ -61,13 +61,13 @@ impl Voter {
 }
 
 /// Applies rules 2 and 3.
-fn may_serve(record: &Record, claim: &Claim) -> bool {
+fn may_serve(record: &Record, claim: &LeaseRequest) -> bool {
     claim.hears
         && claim.terms.home >= record.floor()
         && (record.leased.is_disjoint(&claim.terms.without) || flaws::has(Flaw::LeaseNotAwaited))
 }
 
-fn record_grant(record: &mut Record, from: ClusterId, claim: &Claim) {
+fn record_grant(record: &mut Record, from: ClusterId, claim: &LeaseRequest) {
     let home = claim.terms.home;
     record.leased.insert(from);
     let served = record.served.take().filter(|served| served.home == home);

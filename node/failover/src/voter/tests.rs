@@ -1,9 +1,9 @@
 //! One witness, and what the home `EAST` and the standby `WEST` tell it.
 
 use super::*;
-use crate::messages::{Claim, Mark};
+use crate::messages::{AloneFlag, LeaseRequest};
 use crate::policy::Guard;
-use crate::record::MarkOrder;
+use crate::record::FlagOrder;
 use crate::status::Obstacle;
 
 const EAST: ClusterId = ClusterId(1);
@@ -28,8 +28,8 @@ fn witness() -> Voter {
 
 /// Returns whether the claim was granted.
 fn claim(voter: &mut Voter, from: ClusterId, mark: Option<(bool, u64)>, now_ms: u64) -> bool {
-    let mark =
-        mark.map(|(alone, seq)| Mark { alone, order: MarkOrder { seq, ..MarkOrder::default() } });
+    let mark = mark
+        .map(|(alone, seq)| AloneFlag { alone, order: FlagOrder { seq, ..FlagOrder::default() } });
     let open = from == EAST;
     let led = LedGroup {
         group: GroupId(1),
@@ -41,7 +41,7 @@ fn claim(voter: &mut Voter, from: ClusterId, mark: Option<(bool, u64)>, now_ms: 
         mark,
     };
     let terms = Terms { home: FIRST, without: Clusters::new() };
-    let claim = Claim { terms, hears: true, leased: open, partitions: 1, led: vec![led] };
+    let claim = LeaseRequest { terms, hears: true, leased: open, partitions: 1, led: vec![led] };
     voter.claim(from, &[(NAME.to_owned(), claim)].into(), now_ms)[NAME].granted
 }
 

@@ -4,8 +4,8 @@
 use crate::router::Places;
 use flotilla_failover::confirmation::{Confirmation, Observed};
 use flotilla_failover::lease::Holder;
-use flotilla_failover::messages::Mark;
-use flotilla_failover::record::MarkOrder;
+use flotilla_failover::messages::AloneFlag;
+use flotilla_failover::record::FlagOrder;
 use flotilla_group::messages::marks::{DeliveryRequest, POLL_MAX, Peers};
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::replica::Group;
@@ -41,7 +41,7 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    pub(super) fn mark(&self) -> Option<Mark> {
+    pub(super) fn mark(&self) -> Option<AloneFlag> {
         self.leader.as_ref()?.1.mark()
     }
 
@@ -82,7 +82,7 @@ impl Delivery {
             let (_, state) = delivery.leader.get_or_insert_with(|| {
                 let seq = LEADERS.fetch_add(1, Ordering::Relaxed) << 24;
                 let incarnation = group.context.origin.incarnation.0;
-                let order = MarkOrder { incarnation, term: tenure.1, seq };
+                let order = FlagOrder { incarnation, term: tenure.1, seq };
                 (tenure, Confirmation::new(order, written, now_ms))
             });
             let recorded =

@@ -13,7 +13,7 @@ use crate::router::Places;
 use flotilla_base::ticks::next_tick;
 use flotilla_failover::client::CallError;
 use flotilla_failover::clock::boot_ms;
-use flotilla_failover::messages::{ByNamespace, Claim, Reply, Request};
+use flotilla_failover::messages::{ByNamespace, LeaseRequest, Reply, Request};
 use flotilla_failover::policy::Clusters;
 use flotilla_failover::timing::{CLAIM_INTERVAL_MS, CLAIM_RETRY_MS, LEASE_USED_MS};
 use flotilla_net::tls::Tls;
@@ -107,7 +107,7 @@ impl Claimant {
 
     fn claim(&mut self, map: &ClusterMap, now_ms: u64) {
         let mut asked = Clusters::from([map.cluster]);
-        let mut claims = ByNamespace::<Claim>::new();
+        let mut claims = ByNamespace::<LeaseRequest>::new();
         for (name, namespace) in &self.namespaces {
             asked.extend(namespace.voters());
             claims.extend(namespace.claim(map, now_ms).map(|claim| (name.clone(), claim)));

@@ -4,7 +4,7 @@ use super::delivery::Delivery;
 use crate::router::{Places, has_working_leader};
 use flotilla_base::clock::wall_ms;
 use flotilla_failover::lease::Holder;
-use flotilla_failover::messages::{Claim, LedGroup, Terms};
+use flotilla_failover::messages::{LeaseRequest, LedGroup, Terms};
 use flotilla_failover::policy::Guard;
 use flotilla_group::replica::Group;
 use flotilla_group::sync::home::guard::{GuardReport, Guarded};
@@ -103,11 +103,11 @@ impl Namespace {
         Some(Terms { home, without: without.copied().collect() })
     }
 
-    pub(super) fn claim(&self, map: &ClusterMap, now_ms: u64) -> Option<Claim> {
+    pub(super) fn claim(&self, map: &ClusterMap, now_ms: u64) -> Option<LeaseRequest> {
         let terms = self.terms(map)?;
         let current =
             self.replicas.values().filter(|it| it.report.guarded.terms.home == terms.home);
-        Some(Claim {
+        Some(LeaseRequest {
             hears: self.guards().any(|guard| self.holder.hears(guard, now_ms)),
             leased: terms.home.cluster == map.cluster && self.missing.is_none(),
             partitions: self.partitions,

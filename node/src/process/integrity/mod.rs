@@ -2,7 +2,7 @@
 //!
 //! The log and RocksDB are shared by all groups, so damage anywhere costs the node all its
 //! replicas. The node records the damage (`state`), moves both stores aside (`stores`), and reports
-//! the lost replica ids to PD (`witness`), which gives it new ones. Invariants:
+//! the lost replica ids to PD (`directory_check`), which gives it new ones. Invariants:
 //! * A replica id that may have lost an acknowledged entry or a vote never runs again, unless an
 //!   operator has repaired it (`repair`).
 //! * The damage is on record before any file is moved, and each step can be repeated after a crash.
@@ -11,11 +11,11 @@
 //!
 //! A standalone node has nothing to rebuild from, and refuses to start.
 
+mod directory_check;
 pub mod repair;
 mod scrub;
 pub(super) mod state;
 mod stores;
-mod witness;
 
 #[cfg(test)]
 mod tests;

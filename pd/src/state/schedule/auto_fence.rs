@@ -53,7 +53,7 @@ impl State {
                 matches!(self.view(*other, id), Some(View::Overdue | View::Fenced))
             };
             if !others.is_empty() && others.iter().all(agree) {
-                self.give_up(id);
+                self.fence(id);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Reports the state of the data directory to PD, and acts on its verdict.
 //!
-//! An older copy of a directory is consistent in itself, so only a witness can recognise it. At each
+//! An older copy of a directory is consistent in itself, so only an outsider can recognise it. At each
 //! start the node shows PD the version that it found, and then raises the generation, before any
 //! replica runs. If PD is down, the replicas start anyway and the check follows when it is back,
 //! unless the files are visibly a copy.
@@ -141,7 +141,7 @@ impl Reporter {
         &mut self,
         report: StorageReport,
         verdict: StorageVerdict,
-        (witnessed, next_replica): (u64, ReplicaId),
+        (recorded, next_replica): (u64, ReplicaId),
     ) -> io::Result<bool> {
         let integrity = self.integrity.clone();
         let problem = match verdict {
@@ -163,7 +163,7 @@ impl Reporter {
             integrity.update(|state| {
                 // Damage that was recorded meanwhile is bounded by the next process.
                 if integrity.found.get().is_none() {
-                    state.generation = state.generation.max(witnessed) + 1;
+                    state.generation = state.generation.max(recorded) + 1;
                     state.unchecked = None;
                     state.lost_below =
                         if state.is_bounded() { state.lost_below } else { next_replica };
