@@ -10,7 +10,6 @@ mod cli;
 #[cfg_attr(not(feature = "lab"), allow(dead_code))]
 mod demo;
 #[cfg_attr(not(feature = "lab"), allow(dead_code))]
-mod exit;
 #[cfg(feature = "lab")]
 mod lab;
 mod logging;
@@ -18,6 +17,7 @@ mod progress;
 mod serve;
 
 use cli::Cli;
+use flotilla_client::exit;
 use logging::Kind;
 use std::process::ExitCode;
 

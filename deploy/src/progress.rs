@@ -15,7 +15,6 @@ pub struct Progress {
     unit: &'static str,
     bar: Option<ProgressBar>,
     last_line: Mutex<Option<(Instant, String)>>,
-    is_hidden: bool,
 }
 
 impl Progress {
@@ -28,13 +27,12 @@ impl Progress {
             bar.enable_steady_tick(TICK);
             bar
         });
-        Progress { label: label.into(), unit, bar, last_line: Mutex::new(None), is_hidden: false }
+        Progress { label: label.into(), unit, bar, last_line: Mutex::new(None) }
     }
 
-    /// A phase that prints nothing, for a server, whose standard error is its log.
-    pub fn hidden() -> Progress {
-        let (label, last_line) = Default::default();
-        Progress { label, unit: "", bar: None, last_line, is_hidden: true }
+    /// [`Progress::update`] as a function, for the crates below.
+    pub fn into_callback(self) -> Box<flotilla_cut_off::Progress> {
+        Box::new(move |done, total, detail| self.update(done, total, detail))
     }
 
     /// Reports the amount done so far. `detail` may be empty.
@@ -44,7 +42,7 @@ impl Progress {
             total.inspect(|&total| bar.set_length(total));
             bar.set_position(done);
             bar.set_message(line);
-        } else if !self.is_hidden && self.is_due(&line, Instant::now()) {
+        } else if self.is_due(&line, Instant::now()) {
             eprintln!("{line}");
         }
     }

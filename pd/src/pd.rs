@@ -6,8 +6,8 @@ use crate::driver::{Driver, DriverHandle, Fatal};
 use crate::heartbeat::Heartbeat;
 use crate::history::Recorder;
 use crate::server::{PdService, is_welcome};
-use crate::standby::Standby;
 use crate::standby::service::ReturnService;
+use crate::standby::{Standby, keeper};
 use crate::state::durable::{CHANGES_MAX, Durable};
 use crate::state::recover::recovered;
 use crate::store::Store;
@@ -78,6 +78,8 @@ pub struct Pd {
     http: Option<Http>,
     recorder: Arc<Recorder>,
     standby: Standby,
+    /// Woken when the thread of the automatic return has ended.
+    keeper: tokio::sync::oneshot::Receiver<()>,
     /// Taken when it ended: a task can be awaited once.
     driver: Option<JoinHandle<Result<(), Fatal>>>,
     stop: CancellationToken,
@@ -162,7 +164,9 @@ impl Pd {
         };
         tokio::spawn(stop.clone().run_until_cancelled_owned(heartbeat.run()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(definitions.run()));
+        let no_thread = |error| StartError::Store(format!("cannot start a thread: {error}"));
         let mut pd = Pd {
+            keeper: keeper::start(standby.clone(), stop.clone()).map_err(no_thread)?,
             rpc,
             http,
             recorder,
@@ -217,6 +221,7 @@ impl Pd {
         {
             tracing::error!("{fatal}");
         }
+        let _ = self.keeper.await;
         self.rpc.shutdown().await;
         if let Some(http) = self.http {
             http.shutdown().await;

@@ -3,8 +3,8 @@
 //! It is a Redis client, so a node's users and TLS apply. It sends `FLOTILLA CLEAN` step by step,
 //! so it can show progress, and the clean stops when the command does.
 
-use crate::admin::link::{self, Operator};
 use crate::admin::login::LoginArgs;
+use crate::admin::pds::{self, Operator};
 use crate::admin::period::parse_period;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
@@ -201,7 +201,7 @@ impl CleanArgs {
             return Ok(vec![Target { address: node.clone(), expected: None }]);
         }
         let (pds, files, _) = self.operator.find(None)?;
-        let status = serve::block_on(link::status(pds, files))?;
+        let status = serve::block_on(pds::status(pds, files))?;
         warn_of_stopped_links(&status, self.namespace_name());
         let map = status.map;
         let targets = map.nodes.into_iter().filter(|node| node.alive).map(|node| Target {

@@ -1,16 +1,15 @@
 //! `flotilla definitions`: compares the function libraries, indexes and users of clusters, and
 //! resolves their conflicts. The PDs do the work.
 
-use crate::admin::home::clusters::Clusters;
-use crate::admin::state::ClientFiles;
+use crate::admin::pds;
 use crate::exit::{self, Exit};
 use crate::serve;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use flotilla_definitions::messages::{PdQuery, Scope, decode, encode};
 use flotilla_definitions::report::{Comparison, Difference};
-use flotilla_net::tls::{Tls, TlsFiles};
 use flotilla_net::transport::{Class, Client, Expect, RpcError, RpcRefused, kinds};
+use flotilla_procedures::clusters::Clusters;
 use flotilla_topology::ids::{ClusterId, Role};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -56,7 +55,7 @@ enum Command {
 
 /// Runs `flotilla definitions`.
 pub fn run(args: DefinitionsArgs) -> anyhow::Result<ExitCode> {
-    let clusters = Clusters::load(args.state.as_ref())?;
+    let clusters = pds::clusters(args.state.as_ref())?;
     match args.command {
         Command::Diff => serve::block_on(diff(&clusters)),
         Command::Copy { names, from, dry_run } => {
@@ -72,8 +71,7 @@ async fn ask<T: DeserializeOwned>(
     query: &PdQuery,
     deadline: Duration,
 ) -> anyhow::Result<T> {
-    let (addresses, ClientFiles { ca, cert, key }) = clusters.access(cluster)?;
-    let tls = &Tls::load(&TlsFiles { ca, cert, key }).map_err(Exit::usage)?;
+    let (addresses, ref tls) = clusters.access(cluster)?;
     let call = |address: String| async move {
         let pd = Client::new(address, tls, Expect { cluster, role: Role::Pd, name: None });
         pd.call(Class::Bulk, kinds::PD_DEFINITIONS, encode(query), deadline).await

@@ -3,7 +3,7 @@
 mod rdb;
 
 use crate::admin::backup::access::{self, Bars, Common, Pace, exit};
-use crate::admin::link::print_plan;
+use crate::admin::pds::print_plan;
 use crate::admin::period::parse_period;
 use crate::exit::Exit;
 use crate::serve::Stop;

@@ -1,7 +1,7 @@
 //! Cluster discovery for CLI commands: from a state file, or from the HTTP addresses of PDs.
 
 use crate::admin::hints::Hints;
-use crate::admin::link;
+use crate::admin::pds;
 use crate::admin::state::{ClientFiles, StateFile};
 use crate::exit::{self, Exit};
 use clap::Args;
@@ -194,7 +194,7 @@ pub async fn status_of(pds: &[String]) -> Result<ClusterStatus, NoStatus> {
 
 /// Asks the PDs of one cluster by their internal ports, which pass a question on to the one that leads.
 async fn by_certificate(pds: &[String], files: &ClientFiles) -> Result<ClusterStatus, NoStatus> {
-    let asked = link::status(pds.to_vec(), files.clone()).await;
+    let asked = pds::status(pds.to_vec(), files.clone()).await;
     asked.map_err(|error| NoStatus::Unreachable(exit::in_a_line(&error)))
 }
 

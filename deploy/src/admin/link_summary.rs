@@ -1,6 +1,7 @@
 //! Per-link summaries for the CLI: aggregates the status of all groups on a link, and reports the
 //! worst state among them.
 
+pub use flotilla_procedures::report::long;
 use flotilla_topology::api::{
     ClusterStatus, LinkAudit, LinkLag, LinkState, LinkStatus, PeerCluster, Standing,
 };
@@ -181,16 +182,6 @@ fn summary(
 /// Seconds for people: milliseconds below ten seconds.
 pub fn shown(seconds: f64) -> String {
     if seconds < 10.0 { format!("{:.1} ms", seconds * 1e3) } else { format!("{seconds:.1} s") }
-}
-
-/// Seconds for people where only their order matters: `3 s`, `12 min`, `5 h`, `9 days`.
-pub fn long(seconds: f64) -> String {
-    match seconds {
-        s if s < 120.0 => format!("{s:.0} s"),
-        s if s < 7_200.0 => format!("{:.0} min", s / 60.0),
-        s if s < 172_800.0 => format!("{:.0} h", s / 3_600.0),
-        s => format!("{:.0} days", s / 86_400.0),
-    }
 }
 
 /// As `shown`, or a dash.

@@ -2,6 +2,9 @@
 
 use crate::exit::Exit;
 use clap::Args;
+use flotilla_client::blocking::Login;
+use flotilla_client::resp::Pipeline;
+use flotilla_client::tls;
 use flotilla_import::Access;
 use std::path::PathBuf;
 
@@ -25,6 +28,15 @@ pub struct LoginArgs {
 }
 
 impl LoginArgs {
+    /// Reads the password and the certificates.
+    pub fn load(&self) -> anyhow::Result<Login> {
+        let user = self.user.as_deref().map(str::as_bytes);
+        let Access { password, ca, identity } = self.access()?;
+        let auth = password.map(|password| Pipeline::login(user, &password));
+        let tls = ca.map(|ca| tls::config(tls::authorities(&ca)?, identity.as_ref()));
+        Ok(Login { auth, tls: tls.transpose().map_err(Exit::usage)? })
+    }
+
     /// Reads the password file.
     pub fn access(&self) -> anyhow::Result<Access> {
         let read = |file: &PathBuf| match std::fs::read_to_string(file) {

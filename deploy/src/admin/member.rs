@@ -9,8 +9,8 @@ mod ok_to_stop;
 
 use crate::admin::find::{self, Where};
 use crate::admin::lag::columns;
-use crate::admin::link::{self, Operator};
 use crate::admin::operations::{Submission, submit};
+use crate::admin::pds::{self, Operator};
 use crate::exit::Exit;
 use crate::serve;
 use clap::{Args, Subcommand, ValueEnum};
@@ -130,15 +130,15 @@ fn replace(args: &ReplaceArgs) -> anyhow::Result<ExitCode> {
     let dry_run = args.operator.dry_run;
     let (addresses, files, hints) = args.operator.find(None)?;
     let (changed, lines) = serve::block_on(async {
-        let status = link::status(addresses.clone(), files.clone()).await?;
+        let status = pds::status(addresses.clone(), files.clone()).await?;
         let mut all = Vec::new();
         loop {
             let request = PdRequest::ReplaceNode { name: args.name.clone(), dry_run };
             // PD does as much at a time as it can store at once.
-            let (lines, done) = link::ask(addresses.clone(), files.clone(), request).await?;
+            let (lines, done) = pds::ask(addresses.clone(), files.clone(), request).await?;
             let lines = hints.complete_all(&lines);
             if !args.json {
-                link::print_plan(&lines, !dry_run);
+                pds::print_plan(&lines, !dry_run);
             }
             all.extend(lines);
             if done || dry_run {
@@ -158,7 +158,7 @@ fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
     let RemoveArgs { name, role, json, operator } = args;
     let (addresses, files, hints) = operator.find(None)?;
     let (changed, line) = serve::block_on(async {
-        let status = link::status(addresses.clone(), files.clone()).await?;
+        let status = pds::status(addresses.clone(), files.clone()).await?;
         let cluster = &status.map.name;
         let Some(request) = removal(&status, &name, role)? else {
             let line = format!("`{name}` is not a member of cluster `{cluster}`: nothing changes");
@@ -168,13 +168,13 @@ fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
             check_removable(&status, &request)?;
             return Ok((true, format!("`{name}` can be removed from cluster `{cluster}`")));
         }
-        link::call(addresses, files, request).await?;
+        pds::call(addresses, files, request).await?;
         anyhow::Ok((true, format!("removed `{name}` from cluster `{cluster}`")))
     })
     .map_err(|error| hints.complete_error(error))?;
     match json {
         true => print_json(changed, operator.dry_run, &[line])?,
-        false => link::print_plan(&[line], !operator.dry_run),
+        false => pds::print_plan(&[line], !operator.dry_run),
     }
     Ok(ExitCode::SUCCESS)
 }

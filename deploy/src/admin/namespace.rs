@@ -6,10 +6,10 @@
 use crate::admin::find::{self, Where};
 use crate::admin::home;
 use crate::admin::lag::columns;
-use crate::admin::link::{self, Operator};
 use crate::admin::namespace_everywhere;
 use crate::admin::namespace_logs;
 use crate::admin::operations::{Submission, submit};
+use crate::admin::pds::{self, Operator};
 use crate::admin::restore::sync_guard;
 use crate::exit::Exit;
 use crate::serve;
@@ -241,9 +241,9 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
 /// Sends a request that PD answers with a plan, and prints the plan.
 fn change(operator: &Operator, request: PdRequest) -> anyhow::Result<ExitCode> {
     let (addresses, files, hints) = operator.find(None)?;
-    let asked = serve::block_on(link::ask(addresses, files, request));
+    let asked = serve::block_on(pds::ask(addresses, files, request));
     let (lines, done) = asked.map_err(|error| hints.complete_error(error))?;
-    link::print_plan(&hints.complete_all(&lines), done);
+    pds::print_plan(&hints.complete_all(&lines), done);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -301,12 +301,12 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
         None => PdRequest::CreateNamespaceWithOptions { spec, options },
     };
     if all_clusters {
-        let clusters = home::clusters::Clusters::load(operator.state())?;
+        let clusters = pds::clusters(operator.state())?;
         let describe = |answer| created(answer, options);
         return serve::block_on(namespace_everywhere::create(&clusters, &request, describe));
     }
     let (addresses, files, hints) = operator.find(None)?;
-    let answer = serve::block_on(link::call(addresses, files, request));
+    let answer = serve::block_on(pds::call(addresses, files, request));
     println!("{}", created(answer.map_err(|error| hints.complete_error(error))?, options)?);
     if let Some(home) = home {
         println!("`{home}` accepts writes once every linked cluster has the namespace");
@@ -335,18 +335,18 @@ fn drop_it(args: DropArgs) -> anyhow::Result<ExitCode> {
     let DropArgs { name, yes, operator } = args;
     let (addresses, files, _) = operator.find(None)?;
     let lines = serve::block_on(async {
-        let status = link::status(addresses.clone(), files.clone()).await?;
+        let status = pds::status(addresses.clone(), files.clone()).await?;
         let lines = what_goes(&status.map, &name);
         if yes && lines.is_some() {
             let request = PdRequest::DropNamespace { name: name.clone() };
-            link::call(addresses, files, request).await?;
+            pds::call(addresses, files, request).await?;
         }
         anyhow::Ok(lines)
     })?;
     match lines {
         None => println!("there is no namespace `{name}`: nothing changes"),
         Some(lines) => {
-            link::print_plan(&lines, yes);
+            pds::print_plan(&lines, yes);
             if !yes {
                 println!("pass --yes to delete it");
             }

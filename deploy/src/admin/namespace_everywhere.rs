@@ -2,9 +2,8 @@
 //!
 //! A cluster that fails does not stop the others, and the command is safe to repeat.
 
-use crate::admin::home::clusters::Clusters;
-use crate::admin::link;
 use crate::exit::{self, Exit};
+use flotilla_procedures::clusters::Clusters;
 use flotilla_topology::api::{PdRequest, PdResponse};
 use std::process::ExitCode;
 
@@ -14,7 +13,7 @@ pub async fn create(
     request: &PdRequest,
     describe: impl Fn(PdResponse) -> anyhow::Result<String>,
 ) -> anyhow::Result<ExitCode> {
-    let snapshot = clusters.ask(clusters.listed.iter().map(|cluster| cluster.id)).await;
+    let snapshot = clusters.ask_all().await;
     // Before anything changes: "all" must include every linked cluster.
     let peers = snapshot.statuses.values().flat_map(|status| &status.map.peers);
     let linked = peers.filter(|peer| peer.counts()).map(|peer| peer.id);
@@ -23,10 +22,9 @@ pub async fn create(
     }
     let (mut missing, mut is_refused) = (Vec::new(), false);
     for cluster in &clusters.listed {
-        let (addresses, files) = clusters.access(cluster.id)?;
         let answer = match snapshot.silent.get(&cluster.id) {
             Some(reason) => Err(Exit::error(exit::CANNOT_CONNECT, reason)),
-            None => link::call(addresses, files, request.clone()).await,
+            None => clusters.request(cluster.id, request.clone()).await,
         };
         match answer.and_then(&describe) {
             Ok(line) => println!("{}: {line}", cluster.name),

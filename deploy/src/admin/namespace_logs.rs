@@ -1,8 +1,8 @@
 //! `flotilla namespace snapshot` and `purge-log`: what nodes otherwise do by themselves, now.
 
 use crate::admin::lag::columns;
-use crate::admin::link::{self, Operator};
 use crate::admin::nodes;
+use crate::admin::pds::{self, Operator};
 use crate::exit::{self, Exit};
 use crate::serve;
 use clap::Args;
@@ -52,7 +52,7 @@ pub fn run(args: &LogArgs, action: LogAction) -> anyhow::Result<ExitCode> {
     let (addresses, files, _) = args.operator.find(None)?;
     let (tls, dry_run) = (nodes::load_tls(&files)?, args.operator.dry_run);
     let outcomes = serve::block_on(async {
-        let map = link::status(addresses, files).await?.map;
+        let map = pds::status(addresses, files).await?.map;
         if map.level < FormatLevel::TWO {
             anyhow::bail!("this needs format level 2: finish the upgrade of the cluster first");
         }
@@ -75,7 +75,7 @@ pub fn run(args: &LogArgs, action: LogAction) -> anyhow::Result<ExitCode> {
         println!("{}", serde_json::to_string_pretty(&outcomes)?);
     } else {
         print!("{}", table(action, &outcomes.replicas));
-        link::print_plan(&[], !dry_run);
+        pds::print_plan(&[], !dry_run);
     }
     outcomes.failures.iter().for_each(|line| eprintln!("flotilla: {line}"));
     Ok(if outcomes.failures.is_empty() { ExitCode::SUCCESS } else { exit::MOVING.into() })

@@ -5,13 +5,14 @@ mod rebuild;
 pub(super) mod sync_guard;
 
 use crate::admin::backup::access::{self, Bars, Common, S3Args, exit};
-use crate::admin::home::{self, clusters::Clusters};
-use crate::admin::link::print_plan;
+use crate::admin::home;
+use crate::admin::pds::{self, print_plan};
 use clap::Args;
 use flotilla_backup::cluster::Cluster;
 use flotilla_backup::restore::in_place::{self, Counts};
 use flotilla_backup::restore::{self, Action, Request, RestoredNamespace};
 use flotilla_base::time::parse_time;
+use flotilla_procedures::clusters::Clusters;
 use flotilla_topology::ids::ClusterId;
 use serde_json::json;
 use std::ffi::OsString;
@@ -110,8 +111,8 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
 /// Connects to a cluster of the state file, after checking that its PD is that cluster's.
 async fn connect_to(listed: &Clusters, id: ClusterId) -> anyhow::Result<Cluster> {
     listed.status(id).await?;
-    let (pds, files) = listed.access(id)?;
-    access::connect(pds, files).await
+    let (pds, tls) = listed.access(id)?;
+    Cluster::connect(pds, tls).await.map_err(access::exit)
 }
 
 async fn load(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
@@ -210,13 +211,13 @@ fn counts_in_words(counts: &Counts, dry_run: bool) -> String {
 
 async fn rebuild(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
     let (store, request) = (args.s3.open(from, false)?, args.request());
-    let listed = Clusters::load(args.common.operator.state())?;
-    let (mut steps, bars) =
-        (home::Report::with(args.common.json, request.dry_run), Bars::default());
-    let report = |phase, done, total| bars.update(phase, done, total);
-    rebuild::run(&listed, &store, (&request, args.force), (&mut steps, &report)).await?;
-    drop(bars);
-    steps.finish().map(drop)
+    let listed = pds::clusters(args.common.operator.state())?;
+    let rebuilt = home::reported(args.common.json, request.dry_run, async |steps| {
+        let bars = Bars::default();
+        let report = |phase, done, total| bars.update(phase, done, total);
+        rebuild::run(&listed, &store, (&request, args.force), (steps, &report)).await
+    });
+    rebuilt.await.map(drop)
 }
 
 async fn roll_back(args: &RestoreArgs) -> anyhow::Result<()> {

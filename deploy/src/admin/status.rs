@@ -2,7 +2,7 @@
 //! or 5 when `--wait` has timed out.
 
 use crate::admin::find::{self, Answers, Told, Where};
-use crate::admin::home::automatic;
+use crate::admin::home_status;
 use crate::admin::{fresh, link_summary, namespace, safe_time, transfers};
 use crate::{exit, serve};
 use clap::Args;
@@ -42,7 +42,7 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
             true => fresh::wait_until(&known, args.timeout, is_healthy).await,
             false => find::ask_all(known).await,
         };
-        let failover = join_all(answers.told.iter().map(automatic::status_of)).await;
+        let failover = join_all(answers.told.iter().map(home_status::status_of)).await;
         let transfers = join_all(answers.told.iter().map(|one| transfers::of(&one.status))).await;
         Ok((answers, failover, transfers))
     })?;
@@ -130,10 +130,10 @@ pub fn cluster(
         let role = if pd.leads { "leader" } else { "standby" };
         writeln!(out, "  pd {}: {}, {role}", pd.name, up(pd.alive))?;
     }
-    for line in [namespace::status_lines(map), super::home::status_lines(status)].concat() {
+    for line in [namespace::status_lines(map), home_status::homes(status)].concat() {
         writeln!(out, "  {line}")?;
     }
-    for line in failover.into_iter().flat_map(automatic::status_lines) {
+    for line in failover.into_iter().flat_map(home_status::automatic) {
         writeln!(out, "  {line}")?;
     }
     for link in link_summary::outgoing(status) {

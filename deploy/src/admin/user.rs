@@ -2,7 +2,7 @@
 //! a lock-out. It calls PD with a client certificate, or edits the directory of a stopped
 //! standalone node. Exit code 1 when refused, 2 for a bad rule, 3 when no PD responds.
 
-use crate::admin::link::{self, Operator};
+use crate::admin::pds::{self, Operator};
 use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::serve;
@@ -160,7 +160,7 @@ impl Store {
             return users::reset_directory(dir).map_err(explain);
         }
         let (addresses, files, _) = self.operator.find(None)?;
-        serve::block_on(link::call(addresses, files, PdRequest::ResetUsers)).map(drop)
+        serve::block_on(pds::call(addresses, files, PdRequest::ResetUsers)).map(drop)
     }
 }
 

@@ -66,7 +66,7 @@ pub enum Command {
     /// Bring a cluster back after a failover, and return its namespaces to it.
     Failback(home::FailbackArgs),
     /// Apply the writes that a failover cut off and a failback saved.
-    CutOff(home::cut_off::CutOffArgs),
+    CutOff(crate::admin::cut_off::CutOffArgs),
     /// List, set and delete the ACL users of Redis clients.
     User(user::UserArgs),
     /// Compare the functions, indexes and users of clusters, and resolve conflicts.
@@ -152,7 +152,7 @@ impl Command {
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
             Command::Node(args) => node::run(args),
-            Command::Pd(args) => pd::run(args, home::standby::run),
+            Command::Pd(args) => pd::run(args),
             Command::Syncer(args) => syncer::run(args),
             Command::Witness(args) => witness::run(args),
             Command::Status(args) => status::run(args),
@@ -164,7 +164,7 @@ impl Command {
             Command::Switchover(args) => home::switchover(args),
             Command::Failover(args) => home::failover(args),
             Command::Failback(args) => home::failback(args),
-            Command::CutOff(args) => home::cut_off::run(&args),
+            Command::CutOff(args) => crate::admin::cut_off::run(&args),
             Command::User(args) => user::run(args),
             Command::Definitions(args) => crate::admin::definitions::run(args),
             Command::Clean(args) => crate::admin::clean::run(&args),

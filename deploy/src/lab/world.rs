@@ -3,7 +3,7 @@
 use crate::admin::census::{self, Counted};
 use crate::admin::find::{self, Known};
 use crate::admin::verify::{self, Scope, Verdict};
-use crate::admin::{link, link_summary};
+use crate::admin::{link_summary, pds};
 use crate::demo::fleet::Fleet;
 use crate::demo::layout::{Layout, PORTS, Wish};
 use crate::exit::{self, Exit};
@@ -228,7 +228,7 @@ impl World for DemoWorld {
             let files =
                 self.fleet.client(cluster.id).context("the cluster has no client certificate")?;
             let request = PdRequest::Link { peer, op, dry_run: false };
-            Ok(link::ask(vec![cluster.pd.rpc.clone()], files, request).await?.0)
+            Ok(pds::ask(vec![cluster.pd.rpc.clone()], files, request).await?.0)
         })
     }
 

@@ -6,9 +6,7 @@ use crate::serve::{self, Stop, report};
 use anyhow::Context;
 use clap::Args;
 use flotilla_net::pd_client::read_map;
-use flotilla_pd::standby::Standby;
 use flotilla_pd::{Config, Pd, StartError};
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -24,12 +22,8 @@ pub struct PdArgs {
     recover_from: Option<PathBuf>,
 }
 
-/// Serves until it is told to end or cannot go on. `standby` runs on the main thread, so its file
-/// I/O delays no request.
-pub fn run(
-    args: PdArgs,
-    standby: impl AsyncFnOnce(Standby) -> Infallible,
-) -> anyhow::Result<ExitCode> {
+/// Serves until a signal or a fatal error.
+pub fn run(args: PdArgs) -> anyhow::Result<ExitCode> {
     let (config, options) = Config::load_with_options(&args.config).map_err(Exit::usage)?;
     serve::keep_files_private();
     serve::metric_help::install();
@@ -48,9 +42,7 @@ pub fn run(
         let mut stop = Stop::listen()?;
         reloader.spawn()?;
         let mut pd = Pd::start_with(config, options).await.map_err(explain)?;
-        let standby = standby(pd.standby());
         tokio::select! {
-            never = standby => match never {},
             signal = stop.asked() => tracing::info!(signal, "stopping"),
             reason = pd.failed() => anyhow::bail!("PD cannot continue: {reason}"),
         }

@@ -2,12 +2,16 @@
 //!
 //! * [`resp`] and [`tls`] talk to a Redis port, for imports, MIGRATE and standalone backups.
 //! * [`leader`] finds and reaches the leaders of Raft groups over the internal RPC transport.
+//! * [`blocking`] has pipelined connections to the Redis ports of a whole cluster.
+//! * [`exit`] gives an error the exit code that scripts expect.
 //!
-//! Nothing here retries a request or sets a deadline: only the caller knows whether a request with
-//! an unknown outcome is safe to repeat.
+//! Nothing here retries a request: only the caller knows whether a request with an unknown outcome
+//! is safe to repeat.
 //!
 //! This crate is internal to Flotilla: its API may change in any release.
 
+pub mod blocking;
+pub mod exit;
 #[cfg(feature = "lab")]
 pub mod fuzz;
 pub mod leader;

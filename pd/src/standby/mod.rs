@@ -1,10 +1,12 @@
 //! The access that a PD needs to bring its own cluster back as a standby after an automatic
-//! failover. The steps are those of `flotilla failback`, which the program passes a [`Standby`].
+//! failover. `keeper` takes the steps of `flotilla failback` through a [`Standby`].
 //!
 //! The PD changes its own cluster through its driver, so only while it leads. Its certificate
 //! gives it no access to another cluster's nodes: their PD relays the reads (`service`), and allows
 //! the few changes that `state::returns` lists.
 
+mod files;
+pub(crate) mod keeper;
 mod relayed;
 pub(crate) mod service;
 
@@ -15,9 +17,11 @@ use crate::state::Input;
 use bytes::Bytes;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, kinds};
+use flotilla_procedures::clusters::{OwnPd, Relay};
 use flotilla_topology::api::{ClusterMap, LinkOp, PdRequest, PdResponse};
 use flotilla_topology::ids::{ClusterId, Role};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -151,6 +155,36 @@ impl Standby {
             true => format!("the topology file lists no PD of cluster {cluster}"),
             false => errors.join("; "),
         })
+    }
+}
+
+impl OwnPd for Standby {
+    fn tls(&self) -> &Tls {
+        &self.tls
+    }
+
+    fn map(&self) -> Option<Arc<ClusterMap>> {
+        Standby::map(self)
+    }
+
+    fn request(
+        &self,
+        id: ClusterId,
+        request: PdRequest,
+    ) -> BoxFuture<'_, Result<PdResponse, String>> {
+        Box::pin(self.call(id, request))
+    }
+}
+
+impl Relay for Standby {
+    fn relay(
+        &self,
+        to: (ClusterId, &str),
+        kind: u16,
+        request: Bytes,
+    ) -> BoxFuture<'_, anyhow::Result<Bytes>> {
+        let (cluster, read) = (to.0, RelayedRead::new(to.1, kind, request));
+        Box::pin(async move { self.read(cluster, &read).await.map_err(anyhow::Error::msg) })
     }
 }
 

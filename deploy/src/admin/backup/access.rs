@@ -1,7 +1,7 @@
 //! What `flotilla backup`, `restore` and `export` share: how they reach a cluster or a standalone
 //! node and a location, how they follow logs, and how they report progress and errors.
 
-use crate::admin::link::{Operator, print_plan};
+use crate::admin::pds::{Operator, print_plan};
 use crate::admin::period::parse_period;
 use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};

@@ -1,7 +1,7 @@
 //! `flotilla export --format rdb`: writes one file that Redis loads.
 
 use crate::admin::backup::access::{Bars, Common, exit};
-use crate::admin::link::print_plan;
+use crate::admin::pds::print_plan;
 use flotilla_export::rdb::{self, Request, Summary};
 use flotilla_topology::database::join_names;
 use serde_json::json;

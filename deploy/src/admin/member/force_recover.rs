@@ -3,8 +3,8 @@
 //! The command collects the logs' positions from the surviving nodes. PD decides, and stores its
 //! decision, so the recovery continues if the command is interrupted.
 
-use crate::admin::link::{self, Operator};
 use crate::admin::nodes;
+use crate::admin::pds::{self, Operator};
 use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
@@ -66,7 +66,7 @@ pub(super) fn run(args: &ForceRecoverArgs) -> anyhow::Result<ExitCode> {
         });
         println!("{}", serde_json::to_string_pretty(&json)?);
     } else {
-        link::print_plan(&lines, args.yes);
+        pds::print_plan(&lines, args.yes);
     }
     if args.yes {
         serve::block_on(wait(&pd, args.timeout))?;
@@ -78,7 +78,7 @@ pub(super) fn run(args: &ForceRecoverArgs) -> anyhow::Result<ExitCode> {
 type Pds = (Vec<String>, ClientFiles);
 
 async fn ask(pd: &Pds, recovery: RecoveryRequest) -> anyhow::Result<RecoveryPlan> {
-    match link::call(pd.0.clone(), pd.1.clone(), PdRequest::ForceRecover { recovery }).await? {
+    match pds::call(pd.0.clone(), pd.1.clone(), PdRequest::ForceRecover { recovery }).await? {
         PdResponse::Recovery { plan } => Ok(plan),
         _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
     }
@@ -89,7 +89,7 @@ async fn recover(
     args: &ForceRecoverArgs,
     pd: &Pds,
 ) -> anyhow::Result<(ClusterMap, RecoveryPlan, Vec<String>)> {
-    let status = link::status(pd.0.clone(), pd.1.clone()).await?;
+    let status = pds::status(pd.0.clone(), pd.1.clone()).await?;
     let map = status.map;
     let tls = nodes::load_tls(&pd.1)?;
     let alive = map.nodes.iter().filter(|node| node.alive);
@@ -169,7 +169,7 @@ async fn check_not_listening(map: &ClusterMap, node: &NodeInfo) -> anyhow::Resul
 async fn wait(pd: &Pds, limit: Duration) -> anyhow::Result<()> {
     let (began, progress, mut total) = (Instant::now(), Progress::start("recovering", "groups"), 0);
     loop {
-        let left = link::status(pd.0.clone(), pd.1.clone()).await?.map.recoveries.len() as u64;
+        let left = pds::status(pd.0.clone(), pd.1.clone()).await?.map.recoveries.len() as u64;
         if left == 0 {
             return Ok(());
         }

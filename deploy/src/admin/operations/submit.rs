@@ -4,7 +4,7 @@
 //! follows it again.
 
 use super::{POLL_INTERVAL, SILENCE_MAX};
-use crate::admin::link::{self, Operator};
+use crate::admin::pds::{self, Operator};
 use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
@@ -38,14 +38,14 @@ pub fn submit(how: &Submission, request: ScheduleRequest) -> anyhow::Result<Exit
     let cancels =
         matches!(request, ScheduleRequest::Cancel { .. } | ScheduleRequest::Undrain { .. });
     let request = PdRequest::Schedule { request, dry_run };
-    let answer = serve::block_on(link::call(addresses.clone(), files.clone(), request));
+    let answer = serve::block_on(pds::call(addresses.clone(), files.clone(), request));
     let PdResponse::Scheduled { plan } = answer.map_err(|error| hints.complete_error(error))?
     else {
         anyhow::bail!("unexpected response from PD: check that it runs the same version");
     };
     let lines = hints.complete_all(&plan.lines);
     if !how.json {
-        link::print_plan(&lines, !dry_run);
+        pds::print_plan(&lines, !dry_run);
     }
     let follow = |id| serve::block_on(follow(how, (&addresses, &files), id));
     let operation = plan.operation.map(follow).transpose()?;
@@ -79,7 +79,7 @@ async fn follow(
 ) -> anyhow::Result<Operation> {
     let (began, mut heard, mut progress) = (Instant::now(), Instant::now(), None);
     loop {
-        let status = link::status(addresses.to_vec(), files.clone()).await;
+        let status = pds::status(addresses.to_vec(), files.clone()).await;
         let is_late = how.no_wait || how.timeout.is_some_and(|limit| began.elapsed() >= limit);
         match status {
             Ok(status) => {

@@ -6,8 +6,6 @@
 
 use super::connect_to;
 use crate::admin::backup::access::exit;
-use crate::admin::home::Report as Steps;
-use crate::admin::home::clusters::{Clusters, POLL_INTERVAL, link_fault, timed_out};
 use crate::exit::Exit;
 use anyhow::{Context, bail};
 use flotilla_backup::Report;
@@ -18,6 +16,8 @@ use flotilla_backup::replay::Replay;
 use flotilla_backup::restore::in_place::{Options, Target};
 use flotilla_backup::restore::{self, Request, settings};
 use flotilla_backup::store::Store;
+use flotilla_procedures::clusters::{Clusters, POLL_INTERVAL, link_fault, timed_out};
+use flotilla_procedures::report::Report as Steps;
 use flotilla_topology::api::{Home, PdRequest};
 use std::time::{Duration, Instant};
 
@@ -75,7 +75,7 @@ pub(super) async fn run(
         rebuild.add_users(&backup, steps).await?;
     }
     if !request.dry_run {
-        rebuild.prepare(&unfinished).await?;
+        rebuild.prepare(&unfinished, steps).await?;
     }
     for (namespace, stage) in stages {
         let outcome = if stage == Stage::Finished {
@@ -223,13 +223,13 @@ impl Rebuild<'_> {
     }
 
     /// Gives namespaces their settings and homes, and marks them as unfinished.
-    async fn prepare(&self, namespaces: &[&Namespace]) -> anyhow::Result<()> {
+    async fn prepare(&self, namespaces: &[&Namespace], steps: &Steps) -> anyhow::Result<()> {
         for namespace in namespaces {
             for cluster in self.holders(namespace) {
                 settings::apply(cluster, namespace).await.map_err(exit)?;
             }
         }
-        self.assign_homes(namespaces).await?;
+        self.assign_homes(namespaces, steps).await?;
         for namespace in namespaces {
             let target = self.target(self.writer(namespace), namespace).await?;
             target.begin().await.map_err(exit)?;
@@ -237,7 +237,7 @@ impl Rebuild<'_> {
         Ok(())
     }
 
-    async fn assign_homes(&self, namespaces: &[&Namespace]) -> anyhow::Result<()> {
+    async fn assign_homes(&self, namespaces: &[&Namespace], steps: &Steps) -> anyhow::Result<()> {
         for cluster in &self.clusters {
             let (map, mut homes) = (cluster.map(), Vec::new());
             let homed = namespaces.iter().filter(|it| it.home.is_some());
@@ -255,7 +255,7 @@ impl Rebuild<'_> {
             }
             if !homes.is_empty() {
                 self.listed
-                    .wait_until_open(map.cluster, &homes, Instant::now() + READY_TIMEOUT)
+                    .wait_until_open(map.cluster, &homes, Instant::now() + READY_TIMEOUT, steps)
                     .await?;
             }
         }

@@ -1,11 +1,11 @@
 //! Keeps `flotilla namespace sync` from merging a restored copy with another cluster's old one.
 
 use crate::admin::backup::access::{self, exit};
-use crate::admin::home::clusters::Clusters;
-use crate::admin::link::Operator;
+use crate::admin::pds::{self, Operator};
 use anyhow::bail;
 use flotilla_backup::cluster::Cluster;
 use flotilla_backup::restore::{self, Contents, settings};
+use flotilla_procedures::clusters::Clusters;
 use flotilla_topology::ids::ClusterId;
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub async fn check(operator: &Operator, name: &str) -> anyhow::Result<()> {
         eprintln!("warning: cannot check whether `{name}` was restored: {error}");
         Contents::default()
     });
-    let Ok(listed) = Clusters::load(operator.state()) else {
+    let Ok(listed) = pds::clusters(operator.state()) else {
         // No refusal: release 0.2.0 advised this command after a restore, also with --pd-rpc.
         if own.was_restored {
             eprintln!(

@@ -1,0 +1,35 @@
+//! Saves the writes that a failover cut off as JSON Lines, and applies such a file.
+//!
+//! * `save` reads both clusters (`nodes`), and `compare` turns the rows of each key (`key`) into
+//!   records.
+//! * `run` reads the `file` of `record`s, has `plan` decide on each key, and writes through
+//!   `apply`. The `journal` keeps a later run from repeating a write, and `report` prints.
+//!
+//! Both hold a batch of keys in memory, and all rows of one affected key.
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
+
+mod apply;
+mod compare;
+mod continuity;
+mod edits;
+mod file;
+mod journal;
+mod key;
+mod nodes;
+mod plan;
+mod record;
+mod report;
+mod run;
+mod save;
+#[cfg(test)]
+mod tests;
+
+pub use nodes::{Nodes, Relay};
+#[cfg(feature = "lab")]
+pub use record::fuzz_target;
+pub use run::{Input, Options};
+pub use save::{Diverged, Saved, save};
+
+/// Takes the amount done, the total if it is known, and a detail.
+pub type Progress = dyn Fn(u64, Option<u64>, &str);

@@ -1,0 +1,248 @@
+//! Reads rows from the sync snapshots of a cluster's groups.
+
+use super::key::KeyRows;
+use anyhow::{Context, bail};
+use bytes::Bytes;
+use flotilla_base::codec::Decoder;
+use flotilla_client::exit::{self, Exit};
+use flotilla_group::messages::sync::Answer;
+use flotilla_group::sync::full::compare::Wanted;
+use flotilla_group::sync::full::export_request::{PARTS_MAX, SourceAnswer, SourceRequest};
+use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
+use flotilla_group::sync::history::{Gap, History, HistoryRequest};
+use flotilla_model::full_state::{RangeRows, Resume, RowRange};
+use flotilla_model::{Effect, keys};
+use flotilla_net::tls::Tls;
+use flotilla_net::transport::{Class, Client, Expect, kinds};
+use flotilla_topology::api::{ClusterMap, GroupInfo, Home, NamespaceInfo};
+use flotilla_topology::ids::{ClusterId, LogId, Role};
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::slot::Slot;
+use futures::future::BoxFuture;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// The longest wait for one answer of a node.
+const DEADLINE: Duration = Duration::from_secs(60);
+/// The approximate bytes of the keys that one request names.
+const REQUEST_KEY_BYTES_MAX: usize = 256 << 10;
+
+/// Reaches the nodes of another cluster through that cluster's PD.
+pub trait Relay {
+    /// Sends a read of this RPC kind to a node of a cluster.
+    fn relay(
+        &self,
+        to: (ClusterId, &str),
+        kind: u16,
+        request: Bytes,
+    ) -> BoxFuture<'_, anyhow::Result<Bytes>>;
+}
+
+/// The live nodes of one cluster.
+pub struct Nodes<'a> {
+    pub(super) map: &'a ClusterMap,
+    clients: BTreeMap<&'a String, NodeClient<'a>>,
+}
+
+enum NodeClient<'a> {
+    Direct(Client),
+    Relayed(&'a dyn Relay, (ClusterId, &'a str)),
+}
+
+impl NodeClient<'_> {
+    async fn call(&self, class: Class, kind: u16, request: Bytes) -> anyhow::Result<Bytes> {
+        match self {
+            NodeClient::Direct(client) => Ok(client.call(class, kind, request, DEADLINE).await?),
+            NodeClient::Relayed(pd, to) => pd.relay(*to, kind, request).await,
+        }
+    }
+}
+
+impl<'a> Nodes<'a> {
+    /// Reaches the nodes through `relay`, or else directly.
+    pub fn new(map: &'a ClusterMap, tls: &Tls, relay: Option<&'a dyn Relay>) -> Nodes<'a> {
+        let clients = map.nodes.iter().filter(|node| node.alive).map(|node| {
+            let (cluster, name) = (map.cluster, &node.name);
+            let expect = Expect { cluster, role: Role::Node, name: Some(name.clone()) };
+            let client = match relay {
+                Some(pd) => NodeClient::Relayed(pd, (cluster, name)),
+                None => NodeClient::Direct(Client::new(node.addresses.rpc.clone(), tls, expect)),
+            };
+            (name, client)
+        });
+        Nodes { map, clients: clients.collect() }
+    }
+
+    pub(super) fn namespace(&self, name: &str) -> Option<&'a NamespaceInfo> {
+        self.map.namespaces.iter().find(|info| info.spec.name == name)
+    }
+
+    pub(super) fn groups(&self, namespace: &str) -> Vec<&'a GroupInfo> {
+        let id = self.namespace(namespace).map(|info| info.id);
+        self.map.groups.iter().filter(|group| Some(group.namespace) == id).collect()
+    }
+
+    /// The live replicas of a group, with its leader first.
+    fn replicas(
+        &self,
+        group: &'a GroupInfo,
+    ) -> impl Iterator<Item = (&'a String, &NodeClient<'a>)> {
+        let leader = group.leader.iter().map(|hint| &hint.node);
+        let names = leader.chain(group.replicas.iter().map(|replica| &replica.node));
+        names.filter_map(|name| Some((name, self.clients.get(name)?)))
+    }
+
+    /// The cold starts of a group. A node of an earlier release does not tell them.
+    pub(super) async fn gaps(&self, group: &'a GroupInfo) -> anyhow::Result<Vec<Gap>> {
+        if self.map.level < FormatLevel::THREE {
+            return Ok(Vec::new());
+        }
+        let request = HistoryRequest { group: group.id, peer: None }.encode();
+        for (_, client) in self.replicas(group) {
+            let answer = client.call(Class::Control, kinds::LINK_HISTORY, request.clone());
+            if let Ok(answer) = answer.await
+                && let Answer::Done(History { gaps, .. }) = Answer::decode(&answer)?
+            {
+                return Ok(gaps);
+            }
+        }
+        bail!("group {} of `{}` has no leader", group.id, self.map.name)
+    }
+
+    /// Takes a snapshot with every write that the group has acknowledged. It asks all live replicas
+    /// for their position first, because the leader in the map may be out of date.
+    pub(super) async fn current(&self, group: &'a GroupInfo) -> anyhow::Result<GroupSnapshot<'_>> {
+        let (mut after, peer) = (LogId::default(), ClusterId(0));
+        let request = SourceRequest::Cut { group: group.id, after, keep: false, peer, mesh: 0 };
+        for (node, client) in self.replicas(group) {
+            let failed =
+                |error| Exit::error(exit::CANNOT_CONNECT, format!("node `{node}`: {error}"));
+            if let SourceAnswer::Cut { state, .. } =
+                ask(client, request.encode()).await.map_err(failed)?
+                && state.position.index > after.index
+            {
+                after = state.position;
+            }
+        }
+        self.snapshot(group, after, None).await
+    }
+
+    /// Takes a snapshot at a replica that has applied `after`. With `closed_by`, it must also have
+    /// applied that assignment, and so has every write that the group will ever accept.
+    pub(super) async fn snapshot(
+        &self,
+        group: &'a GroupInfo,
+        after: LogId,
+        closed_by: Option<Home>,
+    ) -> anyhow::Result<GroupSnapshot<'_>> {
+        let peer = ClusterId(0);
+        let request = SourceRequest::Cut { group: group.id, after, keep: true, peer, mesh: 0 };
+        let mut last = "it has no live replica".to_owned();
+        for (node, client) in self.replicas(group) {
+            match ask(client, request.encode()).await {
+                Ok(SourceAnswer::Cut { cut, state }) => {
+                    let snapshot = GroupSnapshot { client, id: cut, meta: state };
+                    let closed = snapshot.meta.home.as_ref().filter(|row| row.open_in.is_none());
+                    if closed.map(|row| row.statement.home) >= closed_by {
+                        return Ok(snapshot);
+                    }
+                    snapshot.release().await;
+                    last = format!("{node} has not applied the new home yet");
+                }
+                Ok(_) => last = format!("{node} sent an unexpected response"),
+                Err(error) => last = format!("{node}: {error}"),
+            }
+        }
+        bail!("cannot read group {} of `{}`: {last}", group.id, self.map.name)
+    }
+}
+
+async fn ask(client: &NodeClient<'_>, request: Bytes) -> anyhow::Result<SourceAnswer> {
+    match Answer::decode(&client.call(Class::Bulk, kinds::FULL_STATE, request).await?)? {
+        Answer::Done(answer) => Ok(answer),
+        Answer::Refused { reason } => bail!(reason),
+        Answer::NotLeader(_) => bail!("it is not the leader"),
+    }
+}
+
+/// A sync snapshot that a node keeps.
+pub(super) struct GroupSnapshot<'a> {
+    client: &'a NodeClient<'a>,
+    id: u64,
+    pub(super) meta: SyncSnapshotMeta,
+}
+
+impl GroupSnapshot<'_> {
+    /// Reads every row.
+    pub(super) fn scan(&self) -> Reader<'_> {
+        let slots = self.meta.slots.first.0..=self.meta.slots.last.0;
+        let ranges = slots.map(|slot| RowRange::of_slot(Slot(slot))).collect();
+        Reader { snapshot: self, ranges, received: VecDeque::new() }
+    }
+
+    /// Reads only these keys, in this order.
+    pub(super) fn keys<'k>(&self, names: impl Iterator<Item = (Slot, &'k Bytes)>) -> Reader<'_> {
+        let ranges = names.map(|(slot, key)| {
+            let (head, elements) = (keys::head(slot, key), keys::elements(slot, key));
+            let to = Some(Resume::new(keys::behind(&head), elements.end));
+            RowRange { slot, from: Some(Resume::new(head, elements.start)), to }
+        });
+        Reader { snapshot: self, ranges: ranges.collect(), received: VecDeque::new() }
+    }
+
+    pub(super) async fn release(self) -> SyncSnapshotMeta {
+        let request = SourceRequest::Drop { cut: self.id }.encode();
+        // A node also releases a snapshot that is not read.
+        let _ = ask(self.client, request).await;
+        self.meta
+    }
+}
+
+/// Reads row ranges in order, many with one request.
+pub(super) struct Reader<'a> {
+    snapshot: &'a GroupSnapshot<'a>,
+    ranges: VecDeque<RowRange>,
+    received: VecDeque<RangeRows>,
+}
+
+impl Reader<'_> {
+    async fn fetch(&mut self) -> anyhow::Result<()> {
+        let mut bytes = 0;
+        let ranges = self.ranges.iter().take(PARTS_MAX).take_while(|range| {
+            let has_room = bytes < REQUEST_KEY_BYTES_MAX;
+            bytes += range.heads().start.len();
+            has_room
+        });
+        let wanted = ranges.cloned().map(Wanted::all).collect();
+        let request = SourceRequest::Rows { cut: self.snapshot.id, wanted }.encode();
+        let SourceAnswer::Rows(parts) = ask(self.snapshot.client, request).await? else {
+            bail!("unexpected response from a node: check that it runs the same version");
+        };
+        self.received = parts.into();
+        Ok(())
+    }
+
+    /// Some rows of the first unfinished range, or `None` after the last range.
+    pub(super) async fn next_rows(&mut self) -> anyhow::Result<Option<Vec<Effect>>> {
+        if self.received.is_empty() && !self.ranges.is_empty() {
+            self.fetch().await?;
+        }
+        let Some(range) = self.ranges.pop_front() else { return Ok(None) };
+        let part = self.received.pop_front().context("a node returned no rows")?;
+        if part.stretch.to != range.to {
+            self.ranges.push_front(RowRange { from: part.stretch.to, ..range });
+        }
+        let rows = part.effects.iter().map(|body| Effect::from_wire(&mut Decoder::shared(body)));
+        Ok(Some(rows.collect::<Result<_, _>>()?))
+    }
+
+    /// All rows of the next of [`GroupSnapshot::keys`].
+    pub(super) async fn next_key(&mut self) -> anyhow::Result<KeyRows> {
+        let (left, mut key) = (self.ranges.len(), KeyRows::default());
+        while self.ranges.len() == left {
+            let rows = self.next_rows().await?.context("no key is left to read")?;
+            rows.into_iter().for_each(|row| key.add(row));
+        }
+        Ok(key)
+    }
+}

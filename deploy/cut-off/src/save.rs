@@ -1,0 +1,255 @@
+//! Scans the returning cluster for keys with writes above the survivor's watermarks, fetches those
+//! keys from both, and writes their records to a new file.
+
+use super::compare::Comparison;
+use super::continuity::Continuity;
+use super::key::{element_stamps, head_stamps};
+use super::nodes::{GroupSnapshot, Nodes};
+use crate::Progress;
+use anyhow::Context;
+use bytes::Bytes;
+use flotilla_base::clock::wall_ms;
+use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
+use flotilla_group::sync::history::Gap;
+use flotilla_model::Effect;
+use flotilla_topology::api::{GroupInfo, Home};
+use flotilla_topology::ids::LogId;
+use flotilla_topology::slot::Slot;
+use serde::Serialize;
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+/// Numbered names that are tried when the file exists.
+const NAMES_MAX: usize = 1000;
+/// The approximate number of keys that are fetched together.
+const BATCH_KEYS_MAX: usize = 2048;
+
+/// A finished file.
+#[derive(Debug, Serialize)]
+pub struct Saved {
+    /// Its path.
+    pub file: String,
+    /// The number of its lines.
+    pub records: u64,
+}
+
+/// A namespace in which the returning cluster may have writes that the survivor lacks.
+pub struct Diverged<'a> {
+    /// Its name.
+    pub namespace: &'a str,
+    /// The assignment that has closed it in the returning cluster.
+    pub home: Home,
+    /// The cluster to compare with.
+    pub survivor: Nodes<'a>,
+    /// Whether a failover took the home from the returning cluster.
+    pub failed_over: bool,
+}
+
+/// Writes the file and syncs it. It has its final name only once it is complete.
+pub async fn save(
+    returning: &Nodes<'_>,
+    namespaces: Vec<Diverged<'_>>,
+    (path, bytes_max): (&Path, u64),
+    progress: &Progress,
+) -> anyhow::Result<Saved> {
+    let mut file = NewFile::create(path).with_context(|| cannot_write(path))?;
+    file.bytes_max = bytes_max;
+    for Diverged { namespace, home, ref survivor, failed_over } in namespaces {
+        let mut watermarks = Vec::new();
+        for group in survivor.groups(namespace) {
+            let rows = survivor.snapshot(group, LogId::default(), None).await?;
+            watermarks.push((group, rows.release().await, survivor.gaps(group).await?));
+        }
+        for group in returning.groups(namespace) {
+            let rows = returning.snapshot(group, LogId::default(), Some(home)).await?;
+            let shared = watermarks.iter().filter(|(it, ..)| it.slots.intersects(&group.slots));
+            let watermarks = shared
+                .map(|(it, meta, gaps)| (*it, without_lost(meta, gaps, &rows.meta)))
+                .collect();
+            let source = Source { namespace, rows, failed_over, survivor, watermarks };
+            let saved = source.save(&mut file, progress).await;
+            source.rows.release().await;
+            saved?;
+        }
+    }
+    file.finish().with_context(|| cannot_write(path))
+}
+
+/// A survivor that was restored or created again lacks writes of its own that the returning group has.
+fn without_lost(
+    survivor: &SyncSnapshotMeta,
+    gaps: &[Gap],
+    returning: &SyncSnapshotMeta,
+) -> SyncSnapshotMeta {
+    let heard = returning.watermarks_of(survivor.origin.cluster);
+    let shared = heard.filter(|it| it.slots.intersects(&survivor.slots));
+    let latest = shared.map(|it| it.closed.hlc).max().unwrap_or_default();
+    let mut meta = survivor.clone();
+    if let Some(gap) = gaps.iter().find(|gap| gap.contains(latest)) {
+        meta.closed.hlc = meta.closed.hlc.min(gap.after);
+    }
+    meta
+}
+
+fn cannot_write(path: &Path) -> String {
+    format!("cannot write {}, so nothing is discarded", path.display())
+}
+
+/// One group of the returning cluster.
+struct Source<'a> {
+    namespace: &'a str,
+    rows: GroupSnapshot<'a>,
+    /// Whether a failover took the home from the returning cluster.
+    failed_over: bool,
+    survivor: &'a Nodes<'a>,
+    /// The survivor's groups, and what each has received.
+    watermarks: Vec<(&'a GroupInfo, SyncSnapshotMeta)>,
+}
+
+impl Source<'_> {
+    /// The index of the survivor's group that has a slot.
+    fn owner(&self, slot: Slot) -> Option<usize> {
+        self.watermarks.iter().position(|(group, _)| group.slots.contains(slot))
+    }
+
+    fn is_cut_off(&self, row: &Effect) -> bool {
+        let meta = self.owner(row.slot()).map(|owner| &self.watermarks[owner].1);
+        let is_missing = |stamp| !meta.is_some_and(|meta| meta.had(row.slot(), stamp));
+        match row {
+            Effect::Head { head, .. } => {
+                head_stamps(head).chain(element_stamps(&head.string)).any(is_missing)
+            }
+            Effect::Element { element, .. } => element_stamps(element).any(is_missing),
+        }
+    }
+
+    async fn save(&self, file: &mut NewFile, progress: &Progress) -> anyhow::Result<()> {
+        let (mut scan, mut keys, mut last) = (self.rows.scan(), Vec::new(), None);
+        while let Some(rows) = scan.next_rows().await? {
+            for row in rows.iter().filter(|row| self.is_cut_off(row)) {
+                // A copy, because the row's key would keep the whole response in memory.
+                let key = Some((row.slot(), Bytes::copy_from_slice(row.key())));
+                if key != last {
+                    keys.extend(key.clone());
+                    last = key;
+                }
+            }
+            if keys.len() >= BATCH_KEYS_MAX {
+                self.save_keys(&std::mem::take(&mut keys), file).await?;
+            }
+            progress(file.records, None, self.namespace);
+        }
+        self.save_keys(&keys, file).await
+    }
+
+    async fn save_keys(&self, keys: &[(Slot, Bytes)], file: &mut NewFile) -> anyhow::Result<()> {
+        for keys in keys.chunk_by(|a, b| self.owner(a.0) == self.owner(b.0)) {
+            let missing =
+                || format!("`{}` has no namespace `{}`", self.survivor.map.name, self.namespace);
+            let (group, meta) = &self.watermarks[self.owner(keys[0].0).with_context(missing)?];
+            let continuity = Continuity::of(&self.rows.meta, meta, self.failed_over);
+            let snapshot = self.survivor.snapshot(group, meta.position, None).await?;
+            let names = keys.iter().map(|(slot, key)| (*slot, key));
+            let (mut ours, mut theirs) = (self.rows.keys(names.clone()), snapshot.keys(names));
+            for (slot, key) in keys {
+                let returning = &ours.next_key().await?;
+                let written = returning.latest();
+                let comparison = Comparison {
+                    returning,
+                    survivor: &theirs.next_key().await?,
+                    arrived: &|stamp| meta.had(*slot, stamp),
+                    seen: &|stamp| {
+                        self.rows.meta.had(*slot, stamp) && continuity.spans(stamp.hlc, written)
+                    },
+                    now_ms: wall_ms(),
+                };
+                for record in comparison.records(self.namespace, key) {
+                    file.write(&record).with_context(|| cannot_write(&file.path))?;
+                }
+            }
+            snapshot.release().await;
+        }
+        Ok(())
+    }
+}
+
+/// A file under a temporary name of its own, which is removed unless it is finished.
+pub(super) struct NewFile {
+    out: BufWriter<File>,
+    partial: PathBuf,
+    path: PathBuf,
+    records: u64,
+    bytes: u64,
+    pub(super) bytes_max: u64,
+}
+
+impl NewFile {
+    pub(super) fn create(path: &Path) -> io::Result<NewFile> {
+        if path.is_dir() {
+            return Err(io::ErrorKind::IsADirectory.into());
+        }
+        let partial = with_suffix(path, &format!(".{:016x}.partial", rand::random::<u64>()));
+        let out = BufWriter::new(create_new(&partial)?);
+        Ok(NewFile {
+            out,
+            partial,
+            path: path.to_owned(),
+            records: 0,
+            bytes: 0,
+            bytes_max: u64::MAX,
+        })
+    }
+
+    pub(super) fn write(&mut self, record: &serde_json::Value) -> io::Result<()> {
+        self.records += 1;
+        let line = format!("{record}\n");
+        self.bytes += line.len() as u64;
+        if self.bytes > self.bytes_max {
+            let limit = self.bytes_max;
+            return Err(io::Error::other(format!("there is room for only {limit} bytes")));
+        }
+        self.out.write_all(line.as_bytes())
+    }
+
+    /// Takes the first free name. An existing file may be the only copy of what an earlier failback
+    /// discarded.
+    pub(super) fn finish(mut self) -> io::Result<Saved> {
+        self.out.flush()?;
+        self.out.get_ref().sync_all()?;
+        let numbered = (1..NAMES_MAX).map(|number| with_suffix(&self.path, &format!(".{number}")));
+        for name in std::iter::once(self.path.clone()).chain(numbered) {
+            // On a file system without hard links, an empty file reserves the name.
+            let rename = |_| create_new(&name).and_then(|_| std::fs::rename(&self.partial, &name));
+            match std::fs::hard_link(&self.partial, &name).or_else(rename) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
+                result => result?,
+            }
+            sync_directory_of(&name)?;
+            return Ok(Saved { file: name.display().to_string(), records: self.records });
+        }
+        Err(io::ErrorKind::AlreadyExists.into())
+    }
+}
+
+impl Drop for NewFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.partial);
+    }
+}
+
+fn create_new(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+pub(super) fn sync_directory_of(path: &Path) -> io::Result<()> {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+}

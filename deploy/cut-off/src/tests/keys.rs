@@ -1,0 +1,286 @@
+//! Saves and applies the key `k` with two in-memory groups.
+
+use crate::compare::Comparison;
+use crate::edits::TRANSACTION_COMMANDS_MAX;
+use crate::journal::{Entry, State};
+use crate::key::KeyRows;
+use crate::plan::{Decision, Reason, SavedKey};
+use crate::record::Record;
+use flotilla_group::testing::{Solo, command};
+use flotilla_model::entry::RowOp;
+use flotilla_model::full_state::{Resume, Units};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::slot::SlotRange;
+use rand::prelude::{IndexedRandom, Rng, SeedableRng, StdRng};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const CUT_MS: u64 = 2000;
+const SAVE_MS: u64 = 3000;
+const CHANGED: Decision = Decision::Skip(Reason::Changed);
+
+fn run(solo: &mut Solo, lines: &str) {
+    lines.split_terminator("; ").for_each(|line| drop(solo.line(line)));
+}
+
+fn rows(solo: &Solo) -> KeyRows {
+    let (mut stored, mut key) = (BTreeMap::new(), KeyRows::default());
+    for op in solo.log.iter().flat_map(|entry| &entry.ops) {
+        match op {
+            RowOp::Put { key, value, .. } => drop(stored.insert(key.clone(), value.clone())),
+            RowOp::Delete { key } => drop(stored.remove(key)),
+            RowOp::DeleteRange { from, to } => stored.retain(|key, _| !(from..to).contains(&key)),
+            _ => {}
+        }
+    }
+    let units = Units::new(&stored, SlotRange::ALL, &Resume::at(SlotRange::ALL), 0);
+    units.for_each(|unit| key.add(unit.unwrap().effect));
+    key
+}
+
+fn parsed(records: &[Value]) -> SavedKey {
+    SavedKey::new(
+        records.iter().map(|it| Record::parse(it.to_string().as_bytes()).unwrap()).collect(),
+    )
+}
+
+struct Regions {
+    old: Solo,
+    home: Solo,
+    is_wiped: bool,
+}
+
+impl Regions {
+    fn new(shared: &str, cut_off: &str) -> Regions {
+        let [mut old, mut home] = [true; 2].map(Solo::new);
+        run(&mut old, shared);
+        run(&mut home, shared);
+        (old.wall_ms, home.wall_ms) = (CUT_MS, SAVE_MS);
+        run(&mut old, cut_off);
+        Regions { old, home, is_wiped: false }
+    }
+
+    fn records(&self) -> Vec<Value> {
+        let comparison = Comparison {
+            returning: &rows(&self.old),
+            survivor: &rows(&self.home),
+            arrived: &|stamp| stamp.hlc.ms() < CUT_MS,
+            seen: &|stamp| stamp.hlc.ms() < CUT_MS && !self.is_wiped,
+            now_ms: SAVE_MS,
+        };
+        comparison.records("jobs", b"k").collect()
+    }
+
+    fn save(&self) -> SavedKey {
+        parsed(&self.records())
+    }
+
+    fn decide(&self, saved: &SavedKey, last: Option<Entry>) -> Decision {
+        saved.decide(&rows(&self.home), last, false, self.home.wall_ms)
+    }
+
+    /// Runs the next transaction, if there is one, and loses its reply.
+    fn step(&mut self, saved: &SavedKey, last: Option<Entry>) -> Option<Entry> {
+        let Decision::Write(write) = self.decide(saved, last) else { return None };
+        let lines = write.commands.iter().map(|it| String::from_utf8(it.join(&b' ')).unwrap());
+        let replies = self.home.exec(lines.map(|line| command(&line)).collect());
+        assert!(!replies.iter().any(|it| matches!(it, Reply::Error(_))), "{replies:?}");
+        Some(write.entry)
+    }
+
+    fn are_equal(&self) -> bool {
+        rows(&self.old).contents(SAVE_MS).digest() == rows(&self.home).contents(SAVE_MS).digest()
+    }
+}
+
+#[test]
+fn cut_off_writes_are_readable_records() {
+    for (shared, line, expected) in [
+        ("", "SET k v", json!({ "op": "put", "type": "string", "value": "v" })),
+        ("SET k v", "DEL k", json!({ "op": "delete" })),
+        ("", "INCR k", json!({ "op": "increment", "type": "string", "value": "1", "amount": 1 })),
+        ("", "HSET k f v", json!({ "op": "put", "type": "hash", "field": "f", "value": "v" })),
+        ("HSET k f v", "HDEL k f", json!({ "op": "remove", "type": "hash", "field": "f" })),
+        ("", "ZADD k 1.5 m", json!({ "op": "put", "type": "zset", "member": "m", "value": "1.5" })),
+        (
+            "",
+            "XADD k 7-1 f v",
+            json!({ "op": "put", "type": "stream", "id": "7-1", "value": ["f", "v"] }),
+        ),
+        (
+            "SET k v",
+            "PEXPIREAT k 5000",
+            json!({ "op": "expire", "expires": "1970-01-01T00:00:05.000Z" }),
+        ),
+        (
+            "",
+            "SETBIT k 0 1",
+            json!({ "op": "put", "type": "string", "value": { "base64": "gA==" } }),
+        ),
+    ] {
+        let mut records = Regions::new(shared, line).records();
+        let fields = records[0].as_object_mut().unwrap();
+        for always in ["namespace", "key", "time", "timestamp", "base"] {
+            assert!(fields.remove(always).is_some());
+        }
+        assert_eq!(fields.remove("key_expires").as_ref(), expected.get("expires"));
+        assert_eq!(records, [expected], "{line}");
+        assert!(Regions::new(line, "").records().is_empty(), "{line} has arrived");
+    }
+}
+
+#[test]
+fn an_increment_has_its_lost_amount_if_that_can_be_known() {
+    for (shared, cut_off, later, amount) in [
+        ("INCRBY k 100", "INCRBY k 3; INCRBY k 4", "", json!(7)),
+        ("SET k 100", "DECRBY k 7", "DEL k", json!(-7)),
+        ("HINCRBY k f 100", "HINCRBY k f 7", "HSET k f 0", json!(7)),
+        ("INCRBY k 100", "INCRBY k 7", "SET k 0", Value::Null),
+    ] {
+        let mut regions = Regions::new(shared, cut_off);
+        run(&mut regions.home, later);
+        assert_eq!(regions.records()[0]["amount"], amount, "{shared}; {cut_off}; {later}");
+    }
+}
+
+#[test]
+fn random_writes_are_applied_exactly_once() {
+    let families = [
+        "SET k #|SET k # KEEPTTL|SET k # PXAT 900#|INCRBY k #|APPEND k #",
+        "HSET k # #|HSET k # # # #|HDEL k #|HINCRBY k # #|HPEXPIREAT k 900# FIELDS 1 #",
+        "SADD k # #|SREM k #",
+        "ZADD k #.5 # -inf #|ZREM k #|ZINCRBY k 0.# #",
+        "RPUSH k # # #|LPUSH k # #|LPOP k|RPOP k|LSET k # #|LREM k 1 #|LINSERT k AFTER # #",
+        "XADD k * # #|XTRIM k MAXLEN #",
+    ];
+    for seed in 0..3000 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut family = families.choose(&mut rng).unwrap();
+        let [shared, cut_off] = [(); 2].map(|()| {
+            let mut lines = String::new();
+            for _ in 0..rng.random_range(0..9) {
+                if rng.random_bool(0.05) {
+                    family = families.choose(&mut rng).unwrap();
+                    lines += "DEL k; ";
+                }
+                let choices: Vec<_> =
+                    family.split('|').chain(["PEXPIREAT k 900#", "PERSIST k"]).collect();
+                let line = choices.choose(&mut rng).unwrap().chars();
+                lines
+                    .extend(line.map(|it| if it == '#' { rng.random_range('1'..'5') } else { it }));
+                lines += "; ";
+            }
+            lines
+        });
+        let (mut regions, case) = (Regions::new(&shared, &cut_off), format!("{shared}| {cut_off}"));
+        if !regions.records().is_empty() {
+            let saved = regions.save();
+            let last = regions.step(&saved, None);
+            let again = regions.decide(&saved, last);
+            assert!(matches!(again, Decision::Present(_)), "{case}: {again:?}");
+            assert_eq!(regions.step(&saved, None), None, "without the journal: {case}");
+        }
+        assert!(regions.are_equal(), "{case}");
+    }
+}
+
+#[test]
+fn a_change_before_or_after_the_save_skips_the_key() {
+    for (shared, cut_off, change) in [
+        ("SET k a", "SET k b", "SET k a"),
+        ("SET k a", "SET k b", "DEL k"),
+        ("SET k a", "DEL k", "PEXPIREAT k 9000"),
+        ("", "SET k b", "SET k a; DEL k"),
+        ("SET k 100", "INCRBY k 7", "INCRBY k 7"),
+        ("HSET k a 1 b 2", "HSET k c 3", "HDEL k a"),
+        ("RPUSH k a", "RPUSH k b", "RPUSH k b; RPOP k"),
+    ] {
+        let mut regions = Regions::new(shared, cut_off);
+        let earlier = regions.save();
+        run(&mut regions.home, change);
+        assert_eq!(regions.decide(&earlier, None), CHANGED, "{change} after the save");
+        assert_eq!(regions.decide(&regions.save(), None), CHANGED, "{change} before the save");
+    }
+}
+
+#[test]
+fn a_collected_delete_and_a_value_from_before_a_wipe_are_changes() {
+    for (shared, cut_off) in [("SADD k a", "SADD k b"), ("INCR k", "INCR k")] {
+        let regions = Regions { home: Solo::new(true), ..Regions::new(shared, cut_off) };
+        assert_eq!(regions.decide(&regions.save(), None), CHANGED, "{cut_off}");
+    }
+    let old = Regions::new("", "SET k 0 NX").old;
+    let regions = Regions { old, is_wiped: true, ..Regions::new("SET k 500", "") };
+    assert_eq!(regions.decide(&regions.save(), None), CHANGED);
+}
+
+#[test]
+fn expired_writes_are_skipped_and_an_expiry_in_the_home_is_no_change() {
+    for (shared, cut_off, applies) in [
+        ("", "SET k v PXAT 2500", false),
+        ("", "SET k v PXAT 4000", false),
+        ("SADD k a; PEXPIREAT k 4000", "SADD k b", false),
+        ("SADD k a; PEXPIREAT k 4000", "SADD k b; PERSIST k", false),
+        ("SET k a PXAT 2500", "SET k b", true),
+        ("SET k a PXAT 4000", "SET k b PXAT 9000", true),
+    ] {
+        let mut regions = Regions::new(shared, cut_off);
+        let saved = regions.save();
+        regions.home.wall_ms = 5000;
+        assert_eq!(
+            regions.decide(&saved, None) == Decision::Skip(Reason::Expired),
+            !applies,
+            "{cut_off}"
+        );
+        assert_eq!(regions.step(&saved, None).is_some(), applies, "{cut_off}");
+    }
+}
+
+#[test]
+fn a_consumed_list_is_not_pushed_again() {
+    let mut regions = Regions::new("", "RPUSH k job");
+    let saved = regions.save();
+    let sent = regions.step(&saved, None).unwrap();
+    let decide = |state, retry| {
+        saved.decide(&KeyRows::default(), Some(Entry { state, ..sent }), retry, SAVE_MS)
+    };
+    assert_eq!(decide(State::Applied, true), Decision::Superseded);
+    assert_eq!(decide(State::Sent, false), Decision::Skip(Reason::Uncertain));
+    assert!(matches!(decide(State::Sent, true), Decision::Write(_)));
+    assert!(matches!(decide(State::NotApplied, false), Decision::Write(_)));
+}
+
+#[test]
+fn a_large_key_resumes_unless_it_has_changed() {
+    let list = (0..3).map(|n| format!("RPUSH k {}; ", n.to_string().repeat(3 << 20))).collect();
+    let stream = "XADD k * f v; ".repeat(TRANSACTION_COMMANDS_MAX + 5);
+    for (writes, change) in [(list, "RPOP k"), (stream, "XTRIM k MAXLEN 1")] {
+        for changes in [false, true] {
+            let mut regions = Regions::new("SET k v", &format!("DEL k; {writes}PEXPIREAT k 9000"));
+            let saved = regions.save();
+            let first = regions.step(&saved, None).unwrap();
+            assert!(!first.is_last);
+            if changes {
+                run(&mut regions.home, change);
+                let first = Some(Entry { state: State::Applied, ..first });
+                assert_eq!(regions.decide(&saved, first), Decision::Skip(Reason::Partial));
+            } else {
+                assert!(regions.step(&saved, Some(first)).unwrap().is_last && regions.are_equal());
+            }
+        }
+    }
+}
+
+#[test]
+fn records_without_a_base_apply_only_to_a_missing_key() {
+    let mut regions = Regions::new("", "SET k b");
+    let mut records = regions.records();
+    records[0].as_object_mut().unwrap().remove("base");
+    let saved = parsed(&records);
+    assert_eq!(
+        Regions::new("SET k a", "").decide(&saved, None),
+        Decision::Skip(Reason::Unverifiable)
+    );
+    assert!(regions.step(&saved, None).is_some() && regions.are_equal());
+    assert_eq!(regions.decide(&saved, None), Decision::Present(None));
+}

@@ -1,0 +1,64 @@
+//! The lines of `flotilla status` on homes and on automatic failover.
+
+use crate::admin::find::Told;
+use crate::admin::nodes::load_tls;
+use flotilla_failover::client::VoterClient;
+use flotilla_failover::messages::{Reply, Request};
+use flotilla_failover::status::FailoverStatus;
+use flotilla_procedures::clusters::ANSWER_MAX;
+use flotilla_topology::api::ClusterStatus;
+use flotilla_topology::database::join_names;
+use flotilla_topology::policy::FormatLevel;
+use std::collections::BTreeMap;
+
+/// One line for each namespace with a home.
+pub fn homes(status: &ClusterStatus) -> Vec<String> {
+    let line = |home: &flotilla_topology::api::HomeStatus| {
+        let (namespace, name, state) = (&home.namespace, &home.name, home.state.word());
+        format!("home of {namespace}: {name} (epoch {}), {state} here", home.home.epoch)
+    };
+    status.homes().iter().map(line).collect()
+}
+
+/// The state of automatic failover in a cluster, if it has homes and a certificate is at hand. Its
+/// problems are in the cluster's status either way.
+pub async fn status_of(told: &Told) -> Option<FailoverStatus> {
+    let map = &told.status.map;
+    let may_have_any = !map.homes.is_empty() && map.level >= FormatLevel::THREE;
+    let files = told.known.client.clone().filter(|_| may_have_any)?;
+    let client = VoterClient::new(map.cluster, &told.known.rpc, &load_tls(&files).ok()?);
+    match client.call(&Request::Status, ANSWER_MAX).await {
+        Ok(Reply::Status(status)) => Some(status),
+        _ => None,
+    }
+}
+
+/// One line for all automatic namespaces in the same state.
+pub fn automatic(status: &FailoverStatus) -> Vec<String> {
+    let mut namespaces: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for status in status.automatic() {
+        let voters = status.voters.iter().map(|voter| match (voter.reachable, voter.voting) {
+            (false, _) => format!("{} (DOWN)", voter.name),
+            (true, false) => format!("{} (learning)", voter.name),
+            (true, true) => voter.name.clone(),
+        });
+        let line = format!(
+            "{}, {} {}, voters {}; {}",
+            match status.wait_regions {
+                0 => format!("max loss {} s", status.max_loss_ms.div_ceil(1000)),
+                _ if status.alone => "NOT waiting for another region".to_owned(),
+                _ => "writes wait for another region".to_owned(),
+            },
+            status.home,
+            if status.leased { "holds the lease" } else { "has NO lease" },
+            voters.collect::<Vec<_>>().join(", "),
+            match &status.obstacle {
+                None => "a failover could happen now".to_owned(),
+                Some(obstacle) => format!("no failover now: {obstacle}"),
+            },
+        );
+        namespaces.entry(line).or_default().push(&status.namespace);
+    }
+    let line = |(line, names)| format!("automatic failover of {}: {line}", join_names(names));
+    namespaces.into_iter().map(line).collect()
+}

@@ -1,0 +1,280 @@
+//! The PDs of all clusters, as an operator or a PD reaches them, and what they report at one moment.
+
+use anyhow::{Context, bail};
+use flotilla_client::exit::{self, Exit};
+use flotilla_cut_off::Nodes;
+pub use flotilla_cut_off::Relay;
+use flotilla_net::pd_client::{PdClient, PdError};
+use flotilla_net::tls::{Tls, TlsFiles};
+use flotilla_topology::api::{ClusterMap, ClusterStatus, NamespaceHome, PdRequest, PdResponse};
+use flotilla_topology::database::database_name;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::Regions;
+use futures::future::{BoxFuture, join_all};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often a command asks while it waits. No write waits for this.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A PD that takes longer counts as unreachable.
+pub const ANSWER_MAX: Duration = Duration::from_secs(4);
+
+/// A PD that runs a procedure in place of an operator.
+pub trait OwnPd: Relay {
+    /// Its certificate, which also names its cluster.
+    fn tls(&self) -> &Tls;
+    /// The map of its cluster, while it leads.
+    fn map(&self) -> Option<Arc<ClusterMap>>;
+    /// Asks the leading PD of a cluster. A refusal is an error.
+    fn request(
+        &self,
+        id: ClusterId,
+        request: PdRequest,
+    ) -> BoxFuture<'_, Result<PdResponse, String>>;
+}
+
+/// A cluster in an operator's state file.
+pub struct Listed {
+    /// Its id.
+    pub id: ClusterId,
+    /// Its name.
+    pub name: String,
+    /// The RPC addresses of its PDs.
+    pub pds: Vec<String>,
+    /// The certificate for its internal ports.
+    pub client: Option<TlsFiles>,
+}
+
+/// The clusters of the state file, or a PD's own cluster and its peers.
+pub struct Clusters {
+    /// Empty for a PD, which has no state file.
+    pub listed: Vec<Listed>,
+    /// `None` for an operator.
+    pub pd: Option<Box<dyn OwnPd>>,
+}
+
+/// The status of every cluster that was asked and has answered.
+#[derive(Debug, Default)]
+pub struct Snapshot {
+    /// The answers.
+    pub statuses: BTreeMap<ClusterId, ClusterStatus>,
+    /// Why the others have not.
+    pub silent: BTreeMap<ClusterId, String>,
+}
+
+impl Clusters {
+    /// The cluster with this name or id.
+    pub fn find(&self, name: &str) -> anyhow::Result<ClusterId> {
+        let named = self.listed.iter().find(|one| one.name == name);
+        let found = named.or_else(|| self.listed.iter().find(|one| one.id.to_string() == name));
+        found.map(|one| one.id).ok_or_else(|| {
+            let names: Vec<&str> = self.listed.iter().map(|one| one.name.as_str()).collect();
+            let names = names.join(", ");
+            Exit::usage(format!("no cluster `{name}` in the state file: one of {names}"))
+        })
+    }
+
+    /// A cluster's name in the state file, or in the PD's map.
+    pub fn name(&self, id: ClusterId) -> String {
+        if let Some(map) = self.pd.as_ref().and_then(|pd| pd.map()) {
+            let peer = map.peers.iter().find(|peer| peer.id == id);
+            return peer.map_or(&map.name, |peer| &peer.name).clone();
+        }
+        let listed = self.listed.iter().find(|one| one.id == id);
+        listed.map_or_else(|| id.to_string(), |one| one.name.clone())
+    }
+
+    /// The addresses of a cluster's PDs, and the certificate for its internal ports.
+    pub fn access(&self, id: ClusterId) -> anyhow::Result<(Vec<String>, Tls)> {
+        let Some(cluster) = self.listed.iter().find(|one| one.id == id) else {
+            return Err(Exit::usage(format!("add cluster {id} to the state file")));
+        };
+        let name = &cluster.name;
+        let none = || Exit::usage(format!("the state file lists no client certificate for {name}"));
+        let tls = Tls::load(cluster.client.as_ref().ok_or_else(none)?).map_err(Exit::usage)?;
+        Ok((cluster.pds.clone(), tls))
+    }
+
+    /// Fails if there is a state file, and it lacks what is needed to reach this cluster.
+    pub fn check_listed(&self, id: ClusterId) -> anyhow::Result<()> {
+        if self.pd.is_some() { Ok(()) } else { self.access(id).map(drop) }
+    }
+
+    /// The certificate for a cluster's nodes.
+    pub fn tls(&self, id: ClusterId) -> anyhow::Result<Tls> {
+        match &self.pd {
+            Some(pd) => Ok(pd.tls().clone()),
+            None => Ok(self.access(id)?.1),
+        }
+    }
+
+    /// The nodes of a cluster. A PD reads those of another cluster through that cluster's PD.
+    pub fn nodes<'a>(&'a self, all: &'a Snapshot, id: ClusterId) -> anyhow::Result<Nodes<'a>> {
+        let fenced = || format!("cluster {id}, which has the data, is fenced in the returning one");
+        let (tls, status) = (self.tls(id)?, all.statuses.get(&id).with_context(fenced)?);
+        let relay = self.pd.as_deref().filter(|_| tls.identity().cluster != id);
+        Ok(Nodes::new(&status.map, &tls, relay.map(|pd| pd as &dyn Relay)))
+    }
+
+    /// Asks the leading PD of a cluster. A refusal is an error.
+    pub async fn request(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<PdResponse> {
+        if let Some(pd) = &self.pd {
+            return pd.request(id, request).await.map_err(anyhow::Error::msg);
+        }
+        let (addresses, tls) = self.access(id)?;
+        call(addresses, tls, request).await
+    }
+
+    /// As [`Clusters::request`], without the answer.
+    pub async fn call(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<()> {
+        self.request(id, request).await.map(drop)
+    }
+
+    /// The status of one cluster.
+    pub async fn status(&self, id: ClusterId) -> anyhow::Result<ClusterStatus> {
+        let asked = tokio::time::timeout(ANSWER_MAX, self.request(id, PdRequest::Status)).await;
+        let status = status_in(asked.unwrap_or_else(|_| {
+            let at = self.access(id).map_or_else(|_| self.name(id), |(pds, _)| pds.join(", "));
+            Err(Exit::error(exit::CANNOT_CONNECT, format!("no PD answers at {at}")))
+        })?)?;
+        if status.map.cluster != id {
+            let (listed, found) = (self.name(id), &status.map.name);
+            return Err(Exit::usage(format!(
+                "the state file lists the PD of `{found}` for `{listed}`"
+            )));
+        }
+        Ok(status)
+    }
+
+    /// Asks all clusters of the state file.
+    pub async fn ask_all(&self) -> Snapshot {
+        self.ask(self.listed.iter().map(|cluster| cluster.id)).await
+    }
+
+    /// Asks these clusters at once.
+    pub async fn ask(&self, ids: impl IntoIterator<Item = ClusterId>) -> Snapshot {
+        let asked = ids.into_iter().map(|id| async move { (id, self.status(id).await) });
+        let mut snapshot = Snapshot::default();
+        for (id, answer) in join_all(asked).await {
+            match answer {
+                Ok(status) => drop(snapshot.statuses.insert(id, status)),
+                Err(error) => drop(snapshot.silent.insert(id, exit::in_a_line(&error))),
+            }
+        }
+        snapshot
+    }
+
+    /// Asks a cluster, which must answer, and the peers that it has not fenced.
+    pub async fn around(&self, id: ClusterId) -> anyhow::Result<Snapshot> {
+        let own = self.status(id).await?;
+        let peers = own.map.peers.iter().filter(|peer| peer.counts()).map(|peer| peer.id);
+        let mut snapshot = self.ask(peers).await;
+        snapshot.statuses.insert(id, own);
+        Ok(snapshot)
+    }
+}
+
+/// Asks the PDs at these addresses. A refusal is an error.
+pub async fn call(
+    addresses: Vec<String>,
+    tls: Tls,
+    request: PdRequest,
+) -> anyhow::Result<PdResponse> {
+    PdClient::new(addresses, tls).call(request).await.map_err(|error| match error {
+        PdError::Refused(reason) => Exit::error(exit::FAILED, reason),
+        error @ PdError::Unavailable(_) => Exit::error(exit::CANNOT_CONNECT, error.to_string()),
+    })
+}
+
+/// The lines of an operation, and whether it was done.
+pub fn plan_in(answer: PdResponse) -> anyhow::Result<(Vec<String>, bool)> {
+    match answer {
+        PdResponse::LinkPlan { lines, done } => Ok((lines, done)),
+        _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
+    }
+}
+
+/// The answer to [`PdRequest::Status`].
+pub fn status_in(answer: PdResponse) -> anyhow::Result<ClusterStatus> {
+    match answer {
+        PdResponse::Status { status } => Ok(*status),
+        _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
+    }
+}
+
+/// The error of a procedure that has reached its deadline.
+pub fn timed_out(reason: &str) -> anyhow::Error {
+    Exit::error(exit::TIMED_OUT, format!("{reason}; run the command again to keep waiting"))
+}
+
+/// What a cluster calls itself or a peer.
+pub fn name_at(status: &ClusterStatus, id: ClusterId) -> String {
+    let peer = status.map.peers.iter().find(|peer| peer.id == id).map(|peer| &peer.name);
+    let own = (status.map.cluster == id).then_some(&status.map.name);
+    own.or(peer).cloned().unwrap_or_else(|| id.to_string())
+}
+
+/// Whether a cluster is another's peer, and not fenced there.
+pub fn counts(status: &ClusterStatus, id: ClusterId) -> bool {
+    status.map.peers.iter().any(|peer| peer.id == id && peer.counts())
+}
+
+/// Why a cluster's log of a namespace does not reach a peer, if it does not.
+pub fn link_fault(from: &ClusterStatus, to: ClusterId, namespace: &str) -> Option<String> {
+    let link = format!("the link {} -> {}", from.map.name, name_at(from, to));
+    from.groups_of(namespace).into_iter().find_map(|group| {
+        match from.links.iter().find(|it| it.peer == to && it.group == group) {
+            None => Some(format!("no syncer has reported {link} for `{namespace}`")),
+            Some(it) if it.state.is_served() => None,
+            Some(it) => Some(format!("{link} is {}: {}", it.state.word(), it.detail)),
+        }
+    })
+}
+
+impl Snapshot {
+    /// What the statuses say together.
+    pub fn regions(&self) -> Regions<'_> {
+        Regions::new(self.statuses.values())
+    }
+
+    /// The namespaces that a word names: itself, or else the databases `0` or `0-15`.
+    pub fn expand(&self, word: &str) -> Vec<String> {
+        let exists = |name: &str| {
+            self.statuses.values().flat_map(|it| &it.map.namespaces).any(|it| it.spec.name == name)
+        };
+        let (first, last) = word.split_once('-').unwrap_or((word, word));
+        let number = |text: &str| text.parse().ok().filter(|it| database_name(*it).is_some());
+        let numbers =
+            number(first).zip(number(last)).into_iter().flat_map(|(first, last)| first..=last);
+        let databases = numbers.filter_map(database_name).filter(|name| exists(name));
+        let databases: Vec<String> = databases.map(str::to_owned).collect();
+        if exists(word) || databases.is_empty() { vec![word.to_owned()] } else { databases }
+    }
+
+    /// The greatest assignment of a namespace in any map.
+    pub fn home(&self, namespace: &str) -> Option<&NamespaceHome> {
+        let homes = self.statuses.values().filter_map(|status| status.map.home_named(namespace));
+        homes.max_by_key(|home| (home.home, home.failed_over_from))
+    }
+
+    /// The namespaces that were named, which must have a home, or else all that have one.
+    pub fn select(&self, named: &[String]) -> anyhow::Result<Vec<String>> {
+        let named: Vec<String> = named.iter().flat_map(|word| self.expand(word)).collect();
+        let homes = self.statuses.values().flat_map(ClusterStatus::homes);
+        let all: BTreeSet<&String> = homes.map(|home| &home.namespace).collect();
+        if let Some(name) = named.iter().find(|name| !all.contains(name)) {
+            bail!(
+                "there is no namespace `{name}` with a home: `flotilla namespace home {name} \
+                 CLUSTER` gives it one"
+            );
+        }
+        if all.is_empty() {
+            bail!(
+                "no namespace has a home: assign one with `flotilla namespace home NAME CLUSTER`"
+            );
+        }
+        let chosen = all.into_iter().filter(|name| named.is_empty() || named.contains(name));
+        Ok(chosen.cloned().collect())
+    }
+}

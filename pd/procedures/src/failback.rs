@@ -1,0 +1,201 @@
+//! Brings a cluster back after a failover, and returns its homes to it.
+//!
+//! The cluster rejoins as in `flotilla link rejoin`, which saves and undoes the writes that were cut
+//! off (see `rewind`). A switchover then returns the namespaces that had failed over.
+
+use crate::clusters::{Clusters, Snapshot, timed_out};
+use crate::rejoin::{Rejoin, rewind};
+use crate::report::Report;
+use crate::switchover::{self, Checks};
+use anyhow::bail;
+use flotilla_client::exit::{self, Exit};
+use flotilla_topology::api::{ClusterStatus, HomeState, LinkOp};
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::Defect;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// How often the clusters are asked while the switchover is not possible yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What an operator asks of a failback.
+pub struct Failback<'a> {
+    /// The cluster to bring back. It is needed only if several were cut off.
+    pub to: Option<ClusterId>,
+    /// The namespaces to return to it; all if this is empty.
+    pub namespaces: &'a [String],
+    /// Where to save writes that were cut off.
+    pub out: Option<&'a Path>,
+    /// `None` leaves the homes where they are.
+    pub switch_back: Option<Checks>,
+}
+
+impl Failback<'_> {
+    /// Returns when the cluster has rejoined, and its homes accept writes.
+    pub async fn run(
+        &self,
+        clusters: &Clusters,
+        deadline: Instant,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let (all, named) = (clusters.ask_all().await, self.to);
+        if let Some(why) = all.silent.values().next().filter(|_| all.statuses.is_empty()) {
+            return Err(Exit::error(exit::CANNOT_CONNECT, why.clone()));
+        }
+        let namespaces = all.select(self.namespaces)?;
+        let returning = returning(&all, named)?;
+        // A silent cluster may be the one that waits, or the only one that knows of the failover.
+        if let Some((id, why)) = all.silent.iter().find(|(id, _)| match returning {
+            Some(cluster) => **id == cluster,
+            None => !all.statuses.values().any(|it| it.has_fenced(**id)),
+        }) {
+            let line = format!("start `{}` first: {why}", clusters.name(*id));
+            return Err(Exit::error(exit::CANNOT_CONNECT, line));
+        }
+        let Some(cluster) = returning else {
+            if let Some(name) = named.map(|id| clusters.name(id))
+                && !matches!(self::returning(&all, None), Ok(None))
+            {
+                bail!(
+                    "not `{name}` but another cluster is waiting for a failback, so nothing was \
+                     changed: `flotilla status` names it"
+                );
+            }
+            report.say("no cluster is waiting for a failback: nothing changes");
+            return wait_for_homes(clusters, &all, deadline, report).await;
+        };
+        let (out, out_bytes_max) = (self.out, None);
+        let rejoin = Rejoin { clusters, cluster, out, out_bytes_max, force: false, deadline };
+        rejoin.run(lift_fences(&rejoin, all, report).await?, report).await?;
+        if let Some(checks) = self.switch_back {
+            switch_back(&rejoin, &namespaces, checks, report).await?;
+        }
+        if report.changed && !report.dry_run {
+            report.say(
+                "`flotilla cut-off apply FILE` restores what this or an earlier run has saved",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// An interrupted failback may have made its last assignment, which has yet to take effect.
+async fn wait_for_homes(
+    clusters: &Clusters,
+    all: &Snapshot,
+    deadline: Instant,
+    report: &Report,
+) -> anyhow::Result<()> {
+    for (id, status) in all.statuses.iter().filter(|_| !report.dry_run) {
+        let homes = status.homes().iter().filter(|it| it.state == HomeState::Opening);
+        let shared = homes.filter(|it| rewind::is_shared(all, &it.namespace));
+        let opening: Vec<_> = shared.map(|it| (it.namespace.clone(), it.home)).collect();
+        clusters.wait_until_open(*id, &opening, deadline, report).await?;
+    }
+    Ok(())
+}
+
+/// The cluster to bring back: one that was cut off or is being rewound, or else a former home.
+pub(super) fn returning(
+    all: &Snapshot,
+    named: Option<ClusterId>,
+) -> anyhow::Result<Option<ClusterId>> {
+    let regions = all.regions();
+    let peers: BTreeSet<_> =
+        all.statuses.values().flat_map(|it| &it.map.peers).map(|it| it.id).collect();
+    let homes = || all.statuses.values().flat_map(ClusterStatus::homes);
+    let waits = |id: &ClusterId| {
+        homes().any(|home| match regions.defect(*id, &home.namespace) {
+            Some(Defect::CutOff | Defect::Rewinding) => true,
+            Some(Defect::Fenced | Defect::LostState) if named == Some(*id) => true,
+            _ => regions.home(&home.namespace).is_some_and(|it| it.failed_over_from == Some(*id)),
+        })
+    };
+    let found: Vec<ClusterId> = peers.into_iter().filter(waits).collect();
+    let names = || found.iter().map(|id| regions.name(*id)).collect::<Vec<_>>().join("`, `");
+    match named {
+        None if found.len() > 1 => {
+            bail!("`{}` all wait for a failback: choose one with --to", names())
+        }
+        None => Ok(found.first().copied()),
+        Some(named) => Ok(found.contains(&named).then_some(named)),
+    }
+}
+
+/// Lifts the cluster's own fences of peers that have gone on without it. Returns the status of the
+/// cluster and of the peers that it then counts.
+async fn lift_fences(
+    rejoin: &Rejoin<'_>,
+    mut all: Snapshot,
+    report: &mut Report,
+) -> anyhow::Result<Snapshot> {
+    let (own, regions) = (&all.statuses[&rejoin.cluster], all.regions());
+    let mut counted = BTreeSet::from([rejoin.cluster]);
+    for peer in &own.map.peers {
+        let is_whole = |status: &ClusterStatus| {
+            let mut homes = status.homes().iter();
+            status.has_fenced(rejoin.cluster)
+                && homes.any(|home| regions.defect(peer.id, &home.namespace).is_none())
+        };
+        if regions.rival(rejoin.cluster) == Some(peer.id) {
+            let (own, peer) = (&own.map.name, &peer.name);
+            bail!(
+                "refused: `{own}` and `{peer}` have each taken homes from the other: first move \
+                 them all with `flotilla failover --to {peer} --fence {own} --force`"
+            );
+        }
+        if peer.counts() {
+            rejoin.clusters.access(peer.id)?;
+        } else if all.statuses.get(&peer.id).is_some_and(is_whole) {
+            rejoin.operate(rejoin.cluster, peer.id, LinkOp::Return, report).await?;
+            report.say(format!(
+                "in namespaces without a home, keys that `{}` deleted during its fence of `{}` may \
+                 reappear",
+                own.map.name, peer.name
+            ));
+        } else {
+            continue;
+        }
+        counted.insert(peer.id);
+    }
+    all.statuses.retain(|id, _| counted.contains(id));
+    all.silent.retain(|id, _| counted.contains(id));
+    Ok(all)
+}
+
+/// Waits for what would refuse a switchover, since the cluster has only just rejoined.
+async fn switch_back(
+    rejoin: &Rejoin<'_>,
+    namespaces: &[String],
+    checks: Checks,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let Rejoin { clusters, cluster, deadline, .. } = *rejoin;
+    let progress = report.progress("switching back", "namespaces");
+    let plan = |snapshot: Snapshot| {
+        let returns = |namespace: &&String| {
+            let home = snapshot.home(namespace).filter(|_| rewind::is_shared(&snapshot, namespace));
+            home.is_some_and(|it| {
+                it.home.cluster == cluster || it.failed_over_from == Some(cluster)
+            })
+        };
+        let names: Vec<String> = namespaces.iter().filter(returns).cloned().collect();
+        switchover::plan(&snapshot, cluster, &names, checks)
+    };
+    loop {
+        match rejoin.read().await.map_err(|error| exit::in_a_line(&error)).and_then(plan) {
+            Ok(moves) => {
+                return switchover::execute(clusters, cluster, moves, deadline, report).await;
+            }
+            Err(_) if report.dry_run => {
+                report.changed = true;
+                report.say("a switchover then returns the namespaces that had failed over");
+                return Ok(());
+            }
+            Err(reason) if Instant::now() >= deadline => return Err(timed_out(&reason)),
+            Err(reason) => progress(0, None, &reason),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

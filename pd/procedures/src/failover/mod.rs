@@ -1,0 +1,172 @@
+//! Moves homes away from a lost cluster. Its writes after the safe time may be cut off.
+//!
+//! The assignment comes first and the fence second. The target cannot open before the fence, and
+//! its map then records which cluster an interrupted run still has to fence.
+
+mod plan;
+
+pub use plan::Consent;
+pub(crate) use plan::{Plan, plan};
+
+use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, name_at};
+use crate::report::Report;
+use crate::switchover::Move;
+use flotilla_base::clock::wall_ms;
+use flotilla_base::time::format_time;
+use flotilla_client::exit;
+use flotilla_topology::api::{Home, HomeState, LinkOp, PdRequest};
+use flotilla_topology::ids::ClusterId;
+use std::time::{Duration, Instant};
+
+/// How long a refusal is rechecked. A link shows the loss of its peer after about three seconds.
+const OBSTACLE_WAIT: Duration = Duration::from_secs(6);
+/// How long a home whose PD answers must have seemed lost. An election is over sooner.
+const CONFIRM_WAIT: Duration = Duration::from_secs(4);
+/// How long a reachable old home is given to stop accepting writes.
+const CLOSE_WAIT: Duration = Duration::from_secs(3);
+
+/// Moves the named namespaces to `target`, or else all whose home is lost.
+pub async fn run(
+    clusters: &Clusters,
+    target: ClusterId,
+    named: &[String],
+    consent: &Consent,
+    deadline: Instant,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let (began, began_ms) = (Instant::now(), wall_ms());
+    let mut seems_lost = None;
+    let (snapshot, plan) = loop {
+        let snapshot = clusters.around(target).await?;
+        match plan(&snapshot, target, &snapshot.select(named)?, consent, began_ms) {
+            Ok(plan) => {
+                let answers = plan.lost.iter().any(|id| snapshot.statuses.contains_key(id));
+                let since = *seems_lost.get_or_insert_with(Instant::now);
+                if consent.force || !answers || since.elapsed() >= CONFIRM_WAIT {
+                    break (snapshot, plan);
+                }
+            }
+            Err(why) if began.elapsed() >= OBSTACLE_WAIT => anyhow::bail!("refused: {why}"),
+            Err(_) => seems_lost = None,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    describe(&snapshot, target, &plan, report);
+    if !report.dry_run {
+        execute(clusters, &snapshot, target, &plan, deadline, report).await?;
+    }
+    Ok(())
+}
+
+/// States what the failover will do, and up to when the target has every write.
+pub(super) fn describe(snapshot: &Snapshot, target: ClusterId, plan: &Plan, report: &mut Report) {
+    let own = &snapshot.statuses[&target];
+    let (to, mut times) = (&own.map.name, Vec::new());
+    for Move { moved, failed_over_from, is_done, .. } in &plan.moves {
+        let namespace = &moved.namespace;
+        report.namespaces.push(moved.clone());
+        report.changed |= !is_done;
+        report.say(match is_done {
+            true => format!("`{to}` is the home of `{namespace}` already: nothing changes"),
+            false => format!("`{namespace}` moves to `{to}` (epoch {})", moved.epoch),
+        });
+        let is_cut_off = |id: &ClusterId| plan.lost.contains(id) || !counts(own, *id);
+        let awaited = plan.lost.first().copied().filter(|_| !is_done);
+        let Some(old) = failed_over_from.filter(is_cut_off).or(awaited) else { continue };
+        let id = own.map.namespaces.iter().find(|it| it.spec.name == *namespace).map(|it| it.id);
+        let (time, old) = (own.received_from(old, id), name_at(own, old));
+        times.push(time);
+        report.say(match time.map(format_time) {
+            Some(time) => format!(
+                "safe time of `{namespace}`: {time}; `{to}` has every write that `{old}` \
+                 acknowledged before that, and may lack later ones"
+            ),
+            None => format!(
+                "safe time of `{namespace}`: not known; `{to}` may lack any write of `{old}`"
+            ),
+        });
+    }
+    // `None` sorts first, so one unknown time makes the whole unknown.
+    report.safe_time_ms = times.into_iter().min().flatten();
+    report.safe_time = report.safe_time_ms.map(format_time);
+    let survivors = || snapshot.statuses.values().filter(|it| !plan.lost.contains(&it.map.cluster));
+    report.changed |= survivors().any(|it| plan.lost.iter().any(|lost| counts(it, *lost)));
+    report.fenced =
+        plan.lost.iter().filter(|_| report.changed).map(|id| name_at(own, *id)).collect();
+    for name in report.fenced.clone() {
+        report.say(format!(
+            "`{name}` is fenced in all other clusters, for all namespaces; keep clients away from \
+             it, and run `flotilla failback` once it has recovered"
+        ));
+    }
+    let is_moved = |name: &str| plan.moves.iter().any(|it| it.moved.namespace == name);
+    for left in own.homes().iter().filter(|it| plan.lost.contains(&it.home.cluster)) {
+        if !is_moved(&left.namespace) {
+            let (namespace, home) = (&left.namespace, &left.name);
+            report.say(format!("`{namespace}` stays at `{home}`, and is read-only elsewhere"));
+        }
+    }
+}
+
+async fn execute(
+    clusters: &Clusters,
+    snapshot: &Snapshot,
+    target: ClusterId,
+    plan: &Plan,
+    deadline: Instant,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let mut homes = Vec::new();
+    for Move { moved, home, failed_over_from, is_done } in &plan.moves {
+        let (name, home, failed_over_from) = (moved.namespace.clone(), *home, *failed_over_from);
+        if !is_done {
+            clusters.call(target, PdRequest::SetHome { name, home, failed_over_from }).await?;
+        }
+        homes.push((moved.namespace.clone(), home));
+    }
+    // This includes a cluster that an earlier run has fenced, and that may be back.
+    for old in plan.lost.iter().filter(|id| !snapshot.silent.contains_key(id)) {
+        let name = clusters.name(*old);
+        let closed = tokio::time::timeout(CLOSE_WAIT, close(clusters, *old, &homes));
+        report.say(match closed.await {
+            Ok(Ok(())) => format!("`{name}` has stopped accepting writes"),
+            Ok(Err(error)) => {
+                format!("`{name}` may still accept writes: {}", exit::in_a_line(&error))
+            }
+            Err(_) => format!("`{name}` may still accept writes: it has not responded"),
+        });
+    }
+    for survivor in snapshot.statuses.values().filter(|it| !plan.lost.contains(&it.map.cluster)) {
+        for lost in plan.lost.iter().filter(|id| counts(survivor, **id)) {
+            let (peer, op) = (lost.to_string(), LinkOp::Fence);
+            clusters
+                .call(survivor.map.cluster, PdRequest::Link { peer, op, dry_run: false })
+                .await?;
+        }
+    }
+    clusters.wait_until_open(target, &homes, deadline, report).await?;
+    report.say("the new home accepts writes");
+    Ok(())
+}
+
+/// Gives a cluster that the links do not reach the assignments, and waits until it refuses writes.
+async fn close(
+    clusters: &Clusters,
+    cluster: ClusterId,
+    homes: &[(String, Home)],
+) -> anyhow::Result<()> {
+    for (name, home) in homes.iter().cloned() {
+        clusters.call(cluster, PdRequest::SetHome { name, home, failed_over_from: None }).await?;
+    }
+    loop {
+        let status = clusters.status(cluster).await?;
+        let is_closed = |(name, _): &(String, Home)| {
+            let state = status.home(name).map(|home| home.state);
+            matches!(state, Some(HomeState::ReadOnly | HomeState::Loading))
+        };
+        if homes.iter().all(is_closed) {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,224 @@
+//! `flotilla link rejoin`, and the same steps in a failback: brings back a cluster that was wiped,
+//! restored or fenced.
+//!
+//! The command keeps no state. It reads the status of every cluster, takes the next step that
+//! follows from it, and repeats that until all links are live, so it can be interrupted and run
+//! again. It does not fence the cluster: the peers then keep their tombstones until the cluster has
+//! them, and the new incarnation alone makes them refuse the old one.
+
+mod plan;
+pub(crate) mod rewind;
+
+use crate::clusters::{Clusters, Snapshot, name_at, plan_in};
+use crate::report::Report;
+use anyhow::bail;
+use flotilla_client::exit::{self, Exit};
+use flotilla_topology::api::{ClusterStatus, LinkOp, PdRequest};
+use flotilla_topology::ids::ClusterId;
+use plan::{Mesh, Stage, Step, how_to_resume};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// How often the clusters are asked.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Polls in a row that must find every link live: a syncer reports once a second.
+const LIVE_POLLS: u32 = 4;
+/// Polls in a row that must find an obstacle to a rejoin that has begun. A stopped link is checked
+/// again after 5 s.
+const OBSTACLE_POLLS: u32 = 20;
+/// How often the reason for waiting is printed.
+const PRINT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a dry run waits for the links to report a verdict.
+const DRY_RUN_WAIT: Duration = Duration::from_secs(10);
+
+/// The rejoin of one cluster.
+pub struct Rejoin<'a> {
+    /// The access to all clusters.
+    pub clusters: &'a Clusters,
+    /// The cluster that rejoins.
+    pub cluster: ClusterId,
+    /// Where to save writes that were cut off.
+    pub out: Option<&'a Path>,
+    /// Returns the size limit of a new file at `out`.
+    pub out_bytes_max: Option<fn(&Path) -> std::io::Result<u64>>,
+    /// Raise the incarnation even if nothing shows the need.
+    pub force: bool,
+    /// When to stop waiting.
+    pub deadline: Instant,
+}
+
+impl Rejoin<'_> {
+    /// As [`Rejoin::run`], but refuses a cluster that needs a failback.
+    pub async fn run_unless_cut_off(&self, report: &mut Report) -> anyhow::Result<()> {
+        let snapshot = self.clusters.around(self.cluster).await?;
+        if rewind::awaits_failback(&snapshot, self.cluster) {
+            let name = &snapshot.statuses[&self.cluster].map.name;
+            bail!(
+                "refused: `{name}` was cut off by a failover: run `flotilla failback --to {name}`"
+            );
+        }
+        self.run(snapshot, report).await
+    }
+
+    /// Returns when all links are live. `first` has the cluster and the peers that it counts.
+    pub async fn run(&self, mut first: Snapshot, report: &mut Report) -> anyhow::Result<()> {
+        self.adopt_fences(&mut first, report).await?;
+        // Nothing else is changed unless every PD answers. Afterwards one may be restarting.
+        let mut snapshot = Ok(self.complete(first)?);
+        let (began, mut printed) = (Instant::now(), Instant::now());
+        let (mut stage, mut live_polls, mut obstacle_polls) = (Stage::Start, 0, 0);
+        loop {
+            let step = match &snapshot {
+                Ok(snapshot) => self.next(snapshot, &mut stage, report).await?,
+                Err(error) => Step::Wait(exit::in_a_line(error)),
+            };
+            live_polls = if matches!(step, Step::Done(_)) { live_polls + 1 } else { 0 };
+            obstacle_polls = if matches!(step, Step::Refuse(_)) { obstacle_polls + 1 } else { 0 };
+            let is_late = Instant::now() >= self.deadline;
+            match step {
+                Step::Refuse(why) if stage != Stage::Raised || obstacle_polls >= OBSTACLE_POLLS => {
+                    bail!("refused: {why}")
+                }
+                Step::Reconcile(pairs) => {
+                    for (from, to) in pairs {
+                        self.operate(from, to, LinkOp::Merge, report).await?;
+                    }
+                    stage = Stage::Reconciling;
+                }
+                Step::Raise { to, fenced_by } => {
+                    let own = self.cluster;
+                    self.operate(own, own, LinkOp::Rejoin { incarnation: to }, report).await?;
+                    for peer in fenced_by {
+                        self.operate(peer, own, LinkOp::Return, report).await?;
+                    }
+                    if report.dry_run {
+                        return Ok(());
+                    }
+                    stage = Stage::Raised;
+                }
+                Step::Done(lines) if live_polls >= LIVE_POLLS => {
+                    lines.into_iter().for_each(|line| report.say(line));
+                    return Ok(());
+                }
+                Step::Wait(why)
+                    if report.dry_run && (is_late || began.elapsed() >= DRY_RUN_WAIT) =>
+                {
+                    report.say(format!("it would now wait: {why}"));
+                    return Ok(());
+                }
+                Step::Wait(why) if is_late => {
+                    let line = format!("{why}; {}", how_to_resume(stage, self.force));
+                    return Err(Exit::error(exit::TIMED_OUT, line));
+                }
+                Step::Wait(why) if printed.elapsed() >= PRINT_INTERVAL => {
+                    printed = Instant::now();
+                    report.print(&format!("waiting: {why}"));
+                }
+                Step::Refuse(_) | Step::Done(_) | Step::Wait(_) => {}
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            snapshot = self.read().await;
+        }
+    }
+
+    /// The next step. Before one that starts a rejoin, this saves the writes that it will undo.
+    async fn next(
+        &self,
+        snapshot: &Snapshot,
+        stage: &mut Stage,
+        report: &mut Report,
+    ) -> anyhow::Result<Step> {
+        let own = snapshot.statuses[&self.cluster].clone();
+        let peers = snapshot.statuses.values().filter(|it| it.map.cluster != self.cluster);
+        let mesh = Mesh { own, peers: peers.cloned().collect() };
+        let due = rewind::due(snapshot, self.cluster);
+        if *stage == Stage::Raised && !due.is_empty() {
+            // A group has found only in its full sync that it had lost history.
+            *stage = Stage::Start;
+        }
+        let step = mesh.next(*stage, self.force || !due.is_empty());
+        let starts =
+            *stage == Stage::Start && matches!(step, Step::Reconcile(_) | Step::Raise { .. });
+        if starts && !due.is_empty() {
+            // A rewind stops reads until a peer has answered.
+            let is_lost = |peer: &&ClusterStatus| mesh.own.has_lost_link(peer.map.cluster);
+            if let Some(peer) = mesh.peers.iter().find(is_lost) {
+                let (own, peer) = (&mesh.own.map.name, &peer.map.name);
+                return Ok(Step::Wait(format!("{own} -> {peer} is down: repair that link")));
+            }
+            if let Err(error) = rewind::prepare(self, snapshot, &due, report).await {
+                // An operator and the cluster's own PD may both be at work: follow the faster one.
+                let now = self.clusters.status(self.cluster).await;
+                return match now.is_ok_and(|now| now.map.incarnation > mesh.own.map.incarnation) {
+                    true => Ok(Step::Wait("the rejoin was begun elsewhere meanwhile".to_owned())),
+                    false => Err(error),
+                };
+            }
+        }
+        let unfinished = rewind::unfinished(snapshot, self.cluster);
+        report.changed |= unfinished.is_some();
+        Ok(match (step, unfinished) {
+            (Step::Done(_), Some(reason)) => Step::Wait(reason),
+            (step, _) => step,
+        })
+    }
+
+    /// Fences here whatever the peers have fenced meanwhile, or the rejoin would wait for it.
+    async fn adopt_fences(
+        &self,
+        snapshot: &mut Snapshot,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let is_fenced = |id: ClusterId| snapshot.statuses.values().any(|it| it.has_fenced(id));
+        let peers = || snapshot.statuses.values().filter(|it| it.map.cluster != self.cluster);
+        let is_given_up = |id: &ClusterId| {
+            peers().any(|peer: &ClusterStatus| peer.has_fenced(*id) && !is_fenced(peer.map.cluster))
+        };
+        let counted = peers().map(|peer| peer.map.cluster).chain(snapshot.silent.keys().copied());
+        for id in counted.filter(is_given_up).collect::<Vec<_>>() {
+            self.operate(self.cluster, id, LinkOp::Fence, report).await?;
+            snapshot.statuses.remove(&id);
+            snapshot.silent.remove(&id);
+        }
+        Ok(())
+    }
+
+    /// The status of the cluster and of all its live peers.
+    pub async fn read(&self) -> anyhow::Result<Snapshot> {
+        self.complete(self.clusters.around(self.cluster).await?)
+    }
+
+    fn complete(&self, snapshot: Snapshot) -> anyhow::Result<Snapshot> {
+        let own = &snapshot.statuses[&self.cluster];
+        if let Some((id, why)) = snapshot.silent.iter().next() {
+            self.clusters.check_listed(*id)?;
+            let line = format!("cluster `{}`: {why}; see `flotilla status`", name_at(own, *id));
+            return Err(Exit::error(exit::CANNOT_CONNECT, line));
+        }
+        if snapshot.statuses.len() == 1 {
+            let name = &own.map.name;
+            bail!("`{name}` has no peer that it has not fenced: there is nothing to rejoin");
+        }
+        Ok(snapshot)
+    }
+
+    /// Has the PD of one cluster change its link to `peer`, and prints what it answers.
+    pub async fn operate(
+        &self,
+        at: ClusterId,
+        peer: ClusterId,
+        op: LinkOp,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        self.clusters.check_listed(at)?;
+        let name = self.clusters.name(at);
+        // The rest of these answers names steps that this command takes.
+        let shown = if matches!(op, LinkOp::Rejoin { .. }) { usize::MAX } else { 1 };
+        let request = PdRequest::Link { peer: peer.to_string(), op, dry_run: report.dry_run };
+        let asked = self.clusters.request(at, request).await.and_then(plan_in);
+        let (lines, _) = asked.map_err(|error| error.context(format!("cluster `{name}`")))?;
+        lines.iter().take(shown).for_each(|line| report.say(format!("{name}: {line}")));
+        report.changed = true;
+        Ok(())
+    }
+}

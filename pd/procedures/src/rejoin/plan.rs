@@ -1,0 +1,381 @@
+//! The next step of a rejoin, from the status of the cluster and its peers. No I/O.
+
+use flotilla_topology::api::{ClusterStatus, LinkReason, LinkState, LinkStatus, Standing};
+use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::refusal::RefusalKind;
+
+/// With `--force`, another run would raise the incarnation again.
+pub fn how_to_resume(stage: Stage, force: bool) -> &'static str {
+    if force && stage == Stage::Raised {
+        "run the command again without --force to keep waiting"
+    } else {
+        "run the command again to keep waiting"
+    }
+}
+
+/// What this run has asked for so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    Start,
+    Reconciling,
+    Raised,
+}
+
+/// What follows from the clusters' status.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Request a full sync from the first to the second peer of each pair. Each may hold a
+    /// different part of what the cluster lost, and a write that one of them lacks could be taken
+    /// for one that it has deleted.
+    Reconcile(Vec<(ClusterId, ClusterId)>),
+    /// Raise the incarnation unless it is `to` already, then let the cluster return where it is
+    /// fenced.
+    Raise {
+        to: Incarnation,
+        fenced_by: Vec<ClusterId>,
+    },
+    Wait(String),
+    /// Every link is live; lines for the operator.
+    Done(Vec<String>),
+    Refuse(String),
+}
+
+/// The status of the rejoining cluster and of its peers.
+pub struct Mesh {
+    pub own: ClusterStatus,
+    pub peers: Vec<ClusterStatus>,
+}
+
+fn links_to(from: &ClusterStatus, to: ClusterId) -> impl Iterator<Item = &LinkStatus> {
+    from.links.iter().filter(move |link| link.peer == to)
+}
+
+/// PD keeps the last report of a dead syncer, but not its state.
+fn reports(from: &ClusterStatus, to: &ClusterStatus, reason: LinkReason) -> bool {
+    let mut links = links_to(from, to.map.cluster);
+    links.any(|link| link.state == LinkState::Refused && link.reason == Some(reason))
+}
+
+fn must_rejoin(cluster: &ClusterStatus, peer: &ClusterStatus) -> bool {
+    reports(cluster, peer, LinkReason::SenderRolledBack)
+        || reports(cluster, peer, LinkReason::SenderFenced)
+        || reports(peer, cluster, LinkReason::ReceiverRolledBack)
+}
+
+fn standing_at(at: &ClusterStatus, of: &ClusterStatus) -> Option<Standing> {
+    at.map.peers.iter().find(|peer| peer.id == of.map.cluster).map(|peer| peer.standing)
+}
+
+impl Mesh {
+    pub fn next(&self, stage: Stage, force: bool) -> Step {
+        let (id, name) = (self.own.map.cluster, &self.own.map.name);
+        let mut fenced_by = Vec::new();
+        for peer in &self.peers {
+            let other = &peer.map.name;
+            let Some(record) = peer.map.peers.iter().find(|record| record.id == id) else {
+                return Step::Refuse(format!(
+                    "`{name}` is no peer of `{other}`: run \
+                     `flotilla link add {name} --cluster {other}` first"
+                ));
+            };
+            if must_rejoin(peer, &self.own) {
+                return Step::Refuse(format!(
+                    "it is `{other}` that must rejoin: run `flotilla link rejoin {other}`. If both \
+                     clusters were restored, empty the one with the older copy and rejoin that one"
+                ));
+            }
+            if record.standing == Standing::Fenced {
+                fenced_by.push(peer.map.cluster);
+            }
+        }
+        let diverged = self.peers.iter().any(|peer| must_rejoin(&self.own, peer));
+        let pairs: Vec<_> = self.pairs().map(|(a, b)| (a.map.cluster, b.map.cluster)).collect();
+        let only_fenced = !force && !diverged && !fenced_by.is_empty();
+        match stage {
+            Stage::Start if force || diverged || !fenced_by.is_empty() => {
+                return match self.obstacle() {
+                    Some(reason) => Step::Refuse(reason),
+                    None if pairs.is_empty() => self.raise(fenced_by, only_fenced),
+                    None => Step::Reconcile(pairs),
+                };
+            }
+            Stage::Reconciling => {
+                if let Some(reason) = self.obstacle() {
+                    return Step::Refuse(reason);
+                }
+                let reason = self.pairs().find_map(|(from, to)| waits(from, to, &mut Vec::new()));
+                return reason.map_or_else(|| self.raise(fenced_by, only_fenced), Step::Wait);
+            }
+            Stage::Start | Stage::Raised => {}
+        }
+        let mut lines = Vec::new();
+        for peer in &self.peers {
+            let ways = [(peer, &self.own), (&self.own, peer)];
+            if let Some(reason) = ways.iter().find_map(|(from, to)| waits(from, to, &mut lines)) {
+                return Step::Wait(reason);
+            }
+        }
+        let at = self.own.map.incarnation;
+        lines.push(match stage {
+            Stage::Raised => {
+                format!("`{name}` has rejoined at incarnation {at}: its links are live")
+            }
+            _ => {
+                format!(
+                    "`{name}` is at incarnation {at} and its links are live: nothing to do for them"
+                )
+            }
+        });
+        Step::Done(lines)
+    }
+
+    /// The links among the peers.
+    fn pairs(&self) -> impl Iterator<Item = (&ClusterStatus, &ClusterStatus)> {
+        let all = self.peers.iter().flat_map(|from| self.peers.iter().map(move |to| (from, to)));
+        all.filter(|(from, to)| {
+            from.map.peers.iter().any(|peer| peer.id == to.map.cluster && peer.counts())
+        })
+    }
+
+    /// Why a rejoin would be unsafe or would never finish.
+    fn obstacle(&self) -> Option<String> {
+        let name = &self.own.map.name;
+        if let Some(released) = self.peers.iter().find(|peer| peer.health.is_none()) {
+            let other = &released.map.name;
+            return Some(format!(
+                "the PD of `{other}` runs release 0.1.0 and does not report which incarnations of \
+                 `{name}` it has seen: upgrade it, or set `incarnation` in the pd.toml of `{name}` \
+                 above any that it has had, restart its PDs, and run `flotilla link return {name}` \
+                 wherever it is fenced"
+            ));
+        }
+        // A rejoining group needs the state of every live peer and gives its own to none until
+        // then, so two clusters that count each other as live cannot both rejoin.
+        let is_cut_off = |peer: &&ClusterStatus| {
+            self.peers.iter().any(|witness| {
+                must_rejoin(peer, witness) || standing_at(witness, peer) == Some(Standing::Fenced)
+            })
+        };
+        let second = self.peers.iter().find(is_cut_off)?;
+        let other = &second.map.name;
+        let fences: Vec<String> = std::iter::once(&self.own)
+            .chain(&self.peers)
+            .filter(|at| standing_at(at, second).is_some_and(|is| is != Standing::Fenced))
+            .map(|at| format!("`flotilla link fence {other} --cluster {}`", at.map.name))
+            .collect();
+        Some(format!(
+            "`{other}` must rejoin too, and clusters rejoin one at a time: run {}, then \
+             `flotilla link rejoin {name}`, then `flotilla link rejoin {other}`",
+            fences.join(" and ")
+        ))
+    }
+
+    /// A wiped cluster has forgotten its earlier incarnations, but its peers have not.
+    ///
+    /// A cluster that is `only_fenced` keeps an incarnation that no peer has seen, as after an
+    /// interrupted run: it has shipped nothing in it, and still needs the state of every peer.
+    /// That may not hold for a peer that it had fenced itself, which is then not live yet.
+    fn raise(&self, fenced_by: Vec<ClusterId>, only_fenced: bool) -> Step {
+        let present = self.own.map.incarnation;
+        let (mut highest, mut keep) = (present, only_fenced);
+        for peer in &self.peers {
+            let Some(link) = links_to(peer, self.own.map.cluster).next() else {
+                return Step::Wait(format!("no syncer of `{}` has reported", peer.map.name));
+            };
+            // Zero if the peer has no record of any.
+            let seen = link.peer_incarnation.unwrap_or(Incarnation(0));
+            highest = highest.max(seen);
+            keep &= (1..present.0).contains(&seen.0)
+                && standing_at(&self.own, peer) == Some(Standing::Live);
+        }
+        let to = if keep { present } else { Incarnation(highest.0.saturating_add(1)) };
+        Step::Raise { to, fenced_by }
+    }
+}
+
+/// Why one direction of a link is not live yet. Namespaces that it cannot carry go to `notes`.
+fn waits(from: &ClusterStatus, to: &ClusterStatus, notes: &mut Vec<String>) -> Option<String> {
+    let (sender, receiver) = (&from.map.name, &to.map.name);
+    let groups = from.map.namespaces.iter().map(|info| from.groups_of(&info.spec.name).len());
+    if standing_at(from, to).is_some() && links_to(from, to.map.cluster).count() < groups.sum() {
+        return Some(format!("the syncers of `{sender}` have not reported all groups"));
+    }
+    for link in links_to(from, to.map.cluster) {
+        let (state, detail) = (link.state.word(), &link.detail);
+        // A rejoin cannot make a peer create or sync a namespace.
+        if link.state == LinkState::Refused
+            && RefusalKind::of(detail).is_some_and(RefusalKind::is_not_replicated)
+        {
+            let note = format!("not replicated from `{sender}` to `{receiver}`: {detail}");
+            if !notes.contains(&note) {
+                notes.push(note);
+            }
+        } else if !link.state.is_served() {
+            return Some(format!("{sender} -> {receiver} is {state}: {detail}"));
+        } else if link.peer_incarnation.is_some_and(|seen| seen < to.map.incarnation) {
+            return Some(format!(
+                "`{sender}` has not seen the new incarnation of `{receiver}` yet"
+            ));
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::api::{ClusterHealth, ClusterMap, PeerCluster};
+    use flotilla_topology::ids::GroupId;
+
+    fn cluster(id: u8, name: &str, peer_name: &str) -> ClusterStatus {
+        let peer = ClusterId(3 - id);
+        let mut json = serde_json::json!({ "replicas": [], "links": [], "problems": [] });
+        json["map"] = serde_json::to_value(ClusterMap::new(ClusterId(id), name)).unwrap();
+        let mut status: ClusterStatus = serde_json::from_value(json).unwrap();
+        status.health = Some(ClusterHealth::default());
+        status.map.peers =
+            vec![PeerCluster { id: peer, name: peer_name.into(), ..Default::default() }];
+        let link = LinkStatus::new(GroupId(1), peer, LinkState::Live);
+        status.links = vec![LinkStatus { peer_incarnation: Some(Incarnation(1)), ..link }];
+        status
+    }
+
+    fn mesh() -> Mesh {
+        Mesh { own: cluster(2, "west", "east"), peers: vec![cluster(1, "east", "west")] }
+    }
+
+    fn stop(status: &mut ClusterStatus, reason: LinkReason) {
+        (status.links[0].state, status.links[0].reason) = (LinkState::Refused, Some(reason));
+    }
+
+    fn raise(to: u32, fenced_by: &[u8]) -> Step {
+        let fenced_by = fenced_by.iter().map(|id| ClusterId(*id)).collect();
+        Step::Raise { to: Incarnation(to), fenced_by }
+    }
+
+    #[test]
+    fn the_incarnation_is_raised_once_and_above_all_that_a_peer_has_seen() {
+        let mut mesh = mesh();
+        assert!(
+            matches!(mesh.next(Stage::Start, false), Step::Done(_)),
+            "a repeated run changes nothing"
+        );
+        assert_eq!(mesh.next(Stage::Start, true), raise(2, &[]));
+        stop(&mut mesh.own, LinkReason::SenderRolledBack);
+        mesh.peers[0].links[0].peer_incarnation = Some(Incarnation(4));
+        assert_eq!(mesh.next(Stage::Start, false), raise(5, &[]));
+        mesh.own.map.incarnation = Incarnation(5);
+        assert!(matches!(mesh.next(Stage::Raised, true), Step::Wait(_)));
+        mesh.own.links[0].state = LinkState::Disconnected;
+        assert!(
+            matches!(mesh.next(Stage::Start, false), Step::Wait(_)),
+            "an interrupted run resumes"
+        );
+        mesh.own.links[0].state = LinkState::Live;
+        assert!(matches!(mesh.next(Stage::Start, false), Step::Wait(_)), "east has not noticed");
+        mesh.peers[0].links[0].peer_incarnation = Some(Incarnation(5));
+        assert!(matches!(mesh.next(Stage::Start, false), Step::Done(_)));
+    }
+
+    #[test]
+    fn several_peers_reconcile_first() {
+        let mut mesh = mesh();
+        let mut north = cluster(1, "north", "west");
+        north.map.cluster = ClusterId(3);
+        north.map.peers.push(mesh.own.map.peers[0].clone());
+        north.links.push(LinkStatus::new(GroupId(1), ClusterId(1), LinkState::Merging));
+        mesh.peers.push(north);
+        let pairs = vec![(ClusterId(3), ClusterId(1))];
+        assert_eq!(mesh.next(Stage::Start, true), Step::Reconcile(pairs));
+        assert!(matches!(mesh.next(Stage::Reconciling, true), Step::Wait(_)));
+        mesh.peers[1].links[1].state = LinkState::Live;
+        assert_eq!(mesh.next(Stage::Reconciling, false), raise(2, &[]));
+    }
+
+    fn refusal(mesh: &Mesh, stage: Stage) -> String {
+        match mesh.next(stage, false) {
+            Step::Refuse(reason) => reason,
+            step => panic!("{step:?}"),
+        }
+    }
+
+    /// West and its peers east and north, in a full mesh.
+    fn three() -> Mesh {
+        let names = [(1, "east"), (2, "west"), (3, "north")];
+        let [east, west, north] = names.map(|(id, name)| {
+            let mut status = cluster(1, name, "");
+            status.map.cluster = ClusterId(id);
+            let link = status.links.remove(0);
+            status.map.peers.clear();
+            for (peer, name) in names.into_iter().filter(|(peer, _)| *peer != id) {
+                let id = ClusterId(peer);
+                status.map.peers.push(PeerCluster { id, name: name.into(), ..Default::default() });
+                status.links.push(LinkStatus { peer: id, ..link.clone() });
+            }
+            status
+        });
+        Mesh { own: west, peers: vec![east, north] }
+    }
+
+    #[test]
+    fn a_second_cluster_that_must_rejoin_is_to_be_fenced_first() {
+        let mut wiped = three();
+        stop(&mut wiped.own, LinkReason::SenderRolledBack);
+        assert!(matches!(wiped.next(Stage::Start, false), Step::Reconcile(_)));
+        stop(&mut wiped.peers[1], LinkReason::SenderRolledBack);
+        for stage in [Stage::Start, Stage::Reconciling] {
+            let why = refusal(&wiped, stage);
+            assert!(why.contains("fence north --cluster west"), "{why}");
+            assert!(why.contains("fence north --cluster east"), "{why}");
+        }
+
+        let mut fenced = three();
+        for peer in &mut fenced.peers[0].map.peers {
+            peer.standing = Standing::Fenced;
+        }
+        let why = refusal(&fenced, Stage::Start);
+        assert!(why.contains("fence north --cluster west"), "{why}");
+        assert!(!why.contains("--cluster east"), "{why}");
+        // Once west has fenced north, it is left out.
+        fenced.peers.truncate(1);
+        assert_eq!(fenced.next(Stage::Start, false), raise(2, &[1]));
+    }
+
+    #[test]
+    fn a_run_that_was_interrupted_before_the_return_does_not_raise_again() {
+        let mut mesh = mesh();
+        mesh.peers[0].map.peers[0].standing = Standing::Fenced;
+        mesh.own.map.incarnation = Incarnation(2);
+        assert_eq!(mesh.next(Stage::Start, false), raise(2, &[1]));
+        assert_eq!(mesh.next(Stage::Start, true), raise(3, &[1]));
+        mesh.own.map.peers[0].standing = Standing::Returning;
+        assert_eq!(mesh.next(Stage::Start, false), raise(3, &[1]), "west had fenced east");
+        mesh.own.map.peers[0].standing = Standing::Live;
+        for seen in [0, 2] {
+            mesh.peers[0].links[0].peer_incarnation = Some(Incarnation(seen));
+            assert_eq!(mesh.next(Stage::Start, false), raise(3, &[1]), "{seen}");
+        }
+        assert!(how_to_resume(Stage::Raised, true).contains("without --force"));
+        assert!(!how_to_resume(Stage::Reconciling, true).contains("--force"));
+    }
+
+    #[test]
+    fn a_peer_with_a_released_pd_is_refused() {
+        let mut mesh = mesh();
+        stop(&mut mesh.own, LinkReason::SenderRolledBack);
+        mesh.peers[0].health = None;
+        mesh.peers[0].links[0].peer_incarnation = None;
+        assert!(refusal(&mesh, Stage::Start).contains("pd.toml"));
+    }
+
+    #[test]
+    fn a_fenced_cluster_returns_and_the_intact_one_is_refused() {
+        let mut mesh = mesh();
+        mesh.peers[0].map.peers[0].standing = Standing::Fenced;
+        assert_eq!(mesh.next(Stage::Start, false), raise(2, &[1]));
+        stop(&mut mesh.own, LinkReason::ReceiverRolledBack);
+        assert!(
+            matches!(mesh.next(Stage::Start, true), Step::Refuse(why) if why.contains("rejoin east"))
+        );
+    }
+}

@@ -1,0 +1,206 @@
+//! Prepares the rewind of a rejoining cluster's home namespaces: closes them, saves the writes that
+//! the peers never got, and only then orders the rewind. It starts with the next incarnation.
+
+use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, timed_out};
+use crate::rejoin::Rejoin;
+use crate::report::Report;
+use anyhow::bail;
+use flotilla_client::leader::{self, NodeClients};
+use flotilla_cut_off::{Diverged, Saved};
+use flotilla_group::messages::sync::Answer;
+use flotilla_group::sync::home::Statement;
+use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
+use flotilla_net::transport::{Class, kinds};
+use flotilla_topology::api::{ClusterMap, ClusterStatus, GroupInfo, Home, HomeState, PdRequest};
+use flotilla_topology::database::join_names;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::FormatLevel;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// How long one node may take to commit a notice.
+const CALL_DEADLINE: Duration = Duration::from_secs(5);
+/// How long a group may take to find a leader.
+const LEADER_WAIT: Duration = Duration::from_secs(15);
+
+/// A namespace whose copy in the rejoining cluster must be rewound.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stale {
+    pub namespace: String,
+    /// The assignment among the other clusters.
+    pub home: Home,
+    /// The peer whose copy shows which writes were cut off.
+    pub survivor: ClusterId,
+    pub cut_off_ms: u64,
+}
+
+/// The times up to which a cluster has begun, and has been ordered, to undo cut-off writes.
+fn begun_and_ordered_ms(own: &ClusterStatus, namespace: &str) -> (u64, u64) {
+    let order = own.map.home_named(namespace).and_then(|home| home.discard);
+    (own.home(namespace).map_or(0, |it| it.discarded_ms), order.map_or(0, |it| it.cut_off_ms))
+}
+
+/// Whether a failover has cut a cluster off, and no failback has begun since.
+pub fn awaits_failback(snapshot: &Snapshot, cluster: ClusterId) -> bool {
+    let (own, regions) = (&snapshot.statuses[&cluster], snapshot.regions());
+    snapshot.statuses.values().flat_map(ClusterStatus::homes).any(|home| {
+        let (begun_ms, ordered_ms) = begun_and_ordered_ms(own, &home.namespace);
+        let mark_ms = regions.cut_off_ms(cluster, &home.namespace);
+        own.synced(&home.namespace).is_some() && mark_ms > Some(begun_ms.max(ordered_ms))
+    })
+}
+
+/// The namespaces of a cluster that need a rewind which is not running.
+pub fn due(snapshot: &Snapshot, cluster: ClusterId) -> Vec<Stale> {
+    let (own, regions) = (&snapshot.statuses[&cluster], snapshot.regions());
+    let peers = || snapshot.statuses.values().filter(|status| status.map.cluster != cluster);
+    let stale = |namespace: &String| {
+        let (begun_ms, ordered_ms) = begun_and_ordered_ms(own, namespace);
+        let answered_ms = begun_ms.max(ordered_ms);
+        let by_peers = regions.cut_off_ms(cluster, namespace).filter(|ms| *ms > answered_ms);
+        let by_itself = own.cut_off_ms(cluster, namespace).filter(|_| begun_ms >= ordered_ms);
+        // After an interruption the file is written again, since the peers may have changed.
+        let is_running = own.home(namespace).is_some_and(|it| it.state == HomeState::Loading)
+            && !peers().any(|peer| peer.has_fenced(cluster));
+        let resumed = Some(ordered_ms).filter(|ms| *ms > 0 && !is_running);
+        let cut_off_ms = by_peers.max(by_itself).max(resumed)?.max(answered_ms + 1);
+        let home = regions.home(namespace)?.home;
+        let rank = |id: &ClusterId| (regions.defect(*id, namespace).is_none(), *id == home.cluster);
+        let survivor = peers().map(|peer| peer.map.cluster).max_by_key(rank)?;
+        Some(Stale { namespace: namespace.clone(), home, survivor, cut_off_ms })
+    };
+    let synced = own.map.namespaces.iter().filter(|info| info.spec.synced);
+    synced.filter_map(|info| stale(&info.spec.name)).collect()
+}
+
+/// Whether every cluster has the namespace. No rejoin or switchover of another one can finish.
+pub fn is_shared(snapshot: &Snapshot, namespace: &str) -> bool {
+    snapshot.statuses.values().all(|status| status.synced(namespace).is_some())
+}
+
+/// Why a cluster whose links are live has not finished its rejoin, if it has not.
+pub fn unfinished(snapshot: &Snapshot, cluster: ClusterId) -> Option<String> {
+    let regions = snapshot.regions();
+    let home = snapshot.statuses[&cluster].homes().iter().find(|home| {
+        let is_opening = home.state == HomeState::Opening;
+        is_shared(snapshot, &home.namespace)
+            && (is_opening || regions.defect(cluster, &home.namespace).is_some())
+    })?;
+    Some(format!("the full syncs of `{}` have not finished", home.namespace))
+}
+
+/// Takes the three steps.
+pub async fn prepare(
+    rejoin: &Rejoin<'_>,
+    snapshot: &Snapshot,
+    due: &[Stale],
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let Rejoin { clusters, cluster, .. } = *rejoin;
+    let (own, regions) = (&snapshot.statuses[&cluster], snapshot.regions());
+    let name = &own.map.name;
+    if own.map.level < FormatLevel::THREE {
+        bail!(
+            "refused: `{name}` is at format level {}, and would delete its copy before it has \
+             another: upgrade all its members first",
+            own.map.level
+        );
+    }
+    for Stale { namespace, survivor, .. } in due {
+        if let Some(defect) = regions.defect(*survivor, namespace) {
+            let peer = regions.name(*survivor);
+            bail!(
+                "refused: `{name}` may have the last copy of `{namespace}`, because `{peer}` \
+                 {defect}: see `flotilla status`"
+            );
+        }
+    }
+    let path = rejoin.out.map_or_else(|| format!("cut-off-{name}.jsonl").into(), ToOwned::to_owned);
+    report.say(format!(
+        "`{name}` stops accepting writes in `{}`, saves those that were cut off to {}, and \
+         replaces only what differs from its peers",
+        join_names(due.iter().map(|it| it.namespace.as_str())),
+        path.display()
+    ));
+    if report.dry_run {
+        return Ok(());
+    }
+    let nodes = NodeClients::new(clusters.tls(cluster)?);
+    let mut homes = Vec::new();
+    for stale in due {
+        let home = outranking(clusters, own, stale).await?;
+        let assignment = Notice::Assignment(Statement { home, name: regions.name(home.cluster) });
+        let groups = own.groups_of(&stale.namespace);
+        for group in own.map.groups.iter().filter(|group| groups.contains(&group.id)) {
+            notify(&nodes, &own.map, group, assignment.clone()).await?;
+            notify(&nodes, &own.map, group, Notice::CutOff).await?;
+        }
+        homes.push(home);
+    }
+    let saved = save(rejoin, snapshot, due, &path, report).await?;
+    report.say(format!("saved {} records to {}", saved.records, saved.file));
+    report.saved.push(saved);
+    if clusters.status(cluster).await?.map.incarnation != own.map.incarnation {
+        bail!("refused: another command has begun the rejoin of `{name}` meanwhile");
+    }
+    for (Stale { namespace: name, cut_off_ms, .. }, home) in due.iter().cloned().zip(homes) {
+        let assignment = PdRequest::SetHome { name: name.clone(), home, failed_over_from: None };
+        clusters.call(cluster, assignment).await?;
+        clusters.call(cluster, PdRequest::DiscardCutOff { name, cut_off_ms }).await?;
+    }
+    Ok(())
+}
+
+async fn save(
+    rejoin: &Rejoin<'_>,
+    all: &Snapshot,
+    due: &[Stale],
+    path: &Path,
+    report: &Report,
+) -> anyhow::Result<Saved> {
+    let Rejoin { clusters, cluster, out_bytes_max, .. } = *rejoin;
+    let mut diverged = Vec::new();
+    for Stale { namespace, home, survivor, .. } in due {
+        let failed_over = all.home(namespace).and_then(|it| it.failed_over_from) == Some(cluster);
+        let survivor = clusters.nodes(all, *survivor)?;
+        diverged.push(Diverged { namespace, home: *home, survivor, failed_over });
+    }
+    let file = (path, out_bytes_max.map_or(Ok(u64::MAX), |room| room(path))?);
+    let progress = report.progress("saving", "records");
+    flotilla_cut_off::save(&clusters.nodes(all, cluster)?, diverged, file, &progress).await
+}
+
+/// The survivors' assignment, raised above one that only the rejoining cluster has heard of.
+async fn outranking(
+    clusters: &Clusters,
+    own: &ClusterStatus,
+    stale: &Stale,
+) -> anyhow::Result<Home> {
+    let later = own.map.home_named(&stale.namespace).filter(|known| known.home > stale.home);
+    let Some(later) = later else { return Ok(stale.home) };
+    let home = Home { epoch: later.home.epoch + 1, ..stale.home };
+    let (name, failed_over_from) = (stale.namespace.clone(), Some(own.map.cluster));
+    clusters.call(home.cluster, PdRequest::SetHome { name, home, failed_over_from }).await?;
+    Ok(home)
+}
+
+/// Has a group's leader commit a notice.
+async fn notify(
+    nodes: &NodeClients,
+    map: &ClusterMap,
+    group: &GroupInfo,
+    notice: Notice,
+) -> anyhow::Result<()> {
+    let payload = NoticeRequest { group: group.id, incarnation: map.incarnation, notice }.encode();
+    let began = Instant::now();
+    while began.elapsed() < LEADER_WAIT {
+        for client in leader::candidates(group).iter().filter_map(|node| nodes.get(map, node)) {
+            let answer = client.call(Class::Control, kinds::NOTICE, payload.clone(), CALL_DEADLINE);
+            if answer.await.is_ok_and(|it| matches!(Answer::decode(&it), Ok(Answer::Done(())))) {
+                return Ok(());
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Err(timed_out(&format!("group {} of `{}` has no leader", group.id, map.name)))
+}

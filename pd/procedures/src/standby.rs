@@ -1,0 +1,74 @@
+//! Whether a cluster may rejoin without an operator, from its status and its peers'. No I/O.
+
+use crate::clusters::{Snapshot, name_at};
+use flotilla_topology::api::{ClusterStatus, HomeState};
+use flotilla_topology::ids::ClusterId;
+
+/// What the PD of a cluster does about its return.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// No automatic failover has fenced the cluster, or it is live again.
+    NotExpected,
+    /// Ask again later, for this reason.
+    Wait(String),
+    /// Only an operator may go on, for this reason.
+    NeedsOperator(String),
+    /// Rejoin now.
+    Rejoin,
+}
+
+impl Decision {
+    /// `snapshot` has the cluster and the peers that it counts.
+    pub fn of(snapshot: &Snapshot, cluster: ClusterId) -> Decision {
+        let own = &snapshot.statuses[&cluster];
+        let peers = || snapshot.statuses.values().filter(|it| it.map.cluster != cluster);
+        if let Some(reason) = peers().find_map(|peer| disagreement(own, peer)) {
+            return Decision::NeedsOperator(reason);
+        }
+        if let Some((id, why)) = snapshot.silent.iter().next() {
+            return Decision::Wait(format!("`{}` is unreachable: {why}", name_at(own, *id)));
+        }
+        if !peers().any(|peer| peer.expects_return(cluster)) {
+            return Decision::NotExpected;
+        }
+        if own.health.iter().any(|health| !health.leaderless.is_empty()) {
+            return Decision::Wait("some groups here have no leader".to_owned());
+        }
+        // The survivors' groups record what was cut off when they adopt the new home.
+        let is_moving = |at: &&ClusterStatus| {
+            at.homes().iter().any(|home| match home.state {
+                HomeState::Closing => true,
+                HomeState::Opening => at.has_fenced(cluster),
+                _ => false,
+            })
+        };
+        match snapshot.statuses.values().find(is_moving) {
+            Some(at) => Decision::Wait(format!("`{}` has not finished the failover", at.map.name)),
+            None => Decision::Rejoin,
+        }
+    }
+
+    /// A wiped cluster that gets no users from its peers would serve their data to everybody.
+    pub fn without_following_users(snapshot: &Snapshot, cluster: ClusterId) -> Decision {
+        let has_users = |status: &&ClusterStatus| status.map.users_version > 0;
+        match snapshot.statuses.values().find(has_users) {
+            Some(peer) if !has_users(&&snapshot.statuses[&cluster]) => Decision::NeedsOperator(
+                format!("it has no users, unlike `{}`: create them first", peer.map.name),
+            ),
+            _ => Decision::Rejoin,
+        }
+    }
+}
+
+/// A fence that only an operator may lift or adopt.
+fn disagreement(own: &ClusterStatus, peer: &ClusterStatus) -> Option<String> {
+    let (cluster, name) = (own.map.cluster, &peer.map.name);
+    if peer.has_fenced(cluster) && !peer.expects_return(cluster) {
+        return Some(format!("`{name}` has fenced it, and not for an automatic failover"));
+    }
+    let mut others = peer.map.peers.iter().filter(|third| third.id != cluster);
+    let third = others.find(|third| {
+        own.map.peers.iter().any(|ours| ours.id == third.id && ours.counts() != third.counts())
+    })?;
+    Some(format!("only one of `{}` and `{name}` has fenced `{}`", own.map.name, third.name))
+}

@@ -1,0 +1,73 @@
+//! Asks a cluster's PD about automatic failover.
+
+use crate::clusters::{ANSWER_MAX, Clusters, POLL_INTERVAL, timed_out};
+use crate::report::Report;
+use flotilla_client::exit::{self, Exit};
+use flotilla_failover::client::{CallError, VoterClient};
+use flotilla_failover::messages::{Change, Reply, Request};
+use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
+use flotilla_topology::ids::ClusterId;
+use std::time::{Duration, Instant};
+
+/// How long a request is repeated, which outlasts a change of PD's leader.
+const RETRY_MAX: Duration = Duration::from_secs(8);
+
+/// The voter of a cluster.
+pub(super) struct Voter(VoterClient);
+
+impl Voter {
+    pub(super) fn of(clusters: &Clusters, id: ClusterId) -> anyhow::Result<Voter> {
+        let (addresses, tls) = clusters.access(id)?;
+        Ok(Voter(VoterClient::new(id, &addresses, &tls)))
+    }
+
+    async fn ask(&self, request: Request) -> anyhow::Result<FailoverStatus> {
+        let began = Instant::now();
+        loop {
+            match self.0.call(&request, ANSWER_MAX).await {
+                Ok(Reply::Status(status)) => return Ok(status),
+                Ok(_) => {
+                    anyhow::bail!("unexpected reply from PD: check that it runs the same version")
+                }
+                Err(CallError::Refused(reason)) => anyhow::bail!("refused: {reason}"),
+                Err(error) if began.elapsed() >= RETRY_MAX => {
+                    return Err(Exit::error(
+                        exit::CANNOT_CONNECT,
+                        format!("no PD answers: {error}"),
+                    ));
+                }
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    pub(super) async fn status(&self) -> anyhow::Result<FailoverStatus> {
+        self.ask(Request::Status).await
+    }
+
+    pub(super) async fn change(&self, change: Change) -> anyhow::Result<()> {
+        self.ask(Request::Change(change)).await.map(drop)
+    }
+}
+
+/// Waits until `pending` finds nothing in those of the namespaces that have a policy.
+pub(super) async fn wait_until(
+    voter: &Voter,
+    namespaces: &[String],
+    deadline: Instant,
+    report: &Report,
+    pending: fn(&NamespaceStatus) -> Option<String>,
+) -> anyhow::Result<()> {
+    let progress = report.progress("waiting for the voters", "namespaces");
+    loop {
+        let status = voter.status().await?;
+        let line = |name: &String| Some(format!("`{name}`: {}", pending(status.namespace(name)?)?));
+        let lines: Vec<String> = namespaces.iter().filter_map(line).collect();
+        let Some(first) = lines.first() else { return Ok(()) };
+        if Instant::now() >= deadline {
+            return Err(timed_out(first));
+        }
+        progress((namespaces.len() - lines.len()) as u64, Some(namespaces.len() as u64), first);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,214 @@
+//! Brings a cluster back as a standby after an automatic failover, without an operator.
+//!
+//! The cluster's leading PD takes the steps of `flotilla failback --keep-homes`. Like the command it
+//! keeps no state, so it may be killed at any step, another PD may continue, and an operator may
+//! run the command at the same time. It starts only if the peers allow that ([`Decision`]), and saves
+//! the cut-off writes in its own directory (`files`).
+
+use super::{Standby, files};
+use flotilla_base::backoff::Backoff;
+use flotilla_client::exit;
+use flotilla_procedures::clusters::Clusters;
+use flotilla_procedures::rejoin::Rejoin;
+use flotilla_procedures::report::Report;
+use flotilla_procedures::standby::Decision;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::REJOINING_NOTICE_PREFIX;
+use futures::future::join_all;
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// How often the links are checked, and the notices repeated.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause between two attempts. Each may read all data of the home namespaces.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// After this many failed attempts the status asks for an operator. The attempts go on.
+const QUIET_FAILURES_MAX: u32 = 3;
+/// An attempt starts again after this long, which repeats the full syncs among several survivors.
+const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+/// An attempt ends when the peers have counted the cluster as live for this many polls.
+const LIVE_POLLS_MAX: u32 = 10;
+
+/// Runs until `stop` on a thread of its own, so that its file I/O delays no request. The receiver
+/// is woken when it has ended.
+pub(crate) fn start(
+    pd: Standby,
+    stop: CancellationToken,
+) -> std::io::Result<oneshot::Receiver<()>> {
+    let (running, ended) = oneshot::channel();
+    std::thread::Builder::new().name("standby".to_owned()).spawn(move || {
+        match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => drop(runtime.block_on(stop.run_until_cancelled(Box::pin(run(pd))))),
+            Err(error) => tracing::error!("{}", obstacle_notice(&error.to_string())),
+        }
+        drop(running);
+    })?;
+    Ok(ended)
+}
+
+async fn run(pd: Standby) -> Infallible {
+    let cluster = pd.tls().identity().cluster;
+    let clusters = Clusters { listed: Vec::new(), pd: Some(Box::new(pd.clone())) };
+    let keeper = Keeper { pd, clusters, cluster, step: <_>::default(), obstacle: <_>::default() };
+    tokio::select! {
+        never = keeper.rejoin_whenever_expected() => never,
+        never = keeper.show_notices() => never,
+    }
+}
+
+struct Keeper {
+    pd: Standby,
+    clusters: Clusters,
+    cluster: ClusterId,
+    /// What the rejoin is doing. Empty while there is none.
+    step: watch::Sender<String>,
+    /// Why it needs an operator. Empty while it needs none.
+    obstacle: watch::Sender<String>,
+}
+
+impl Keeper {
+    async fn rejoin_whenever_expected(&self) -> Infallible {
+        let (mut pause, mut failures) = (Backoff::new(POLL_INTERVAL, RETRY_PAUSE_MAX), 0);
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let decision = match self.is_expected().await {
+                true => self.decide().await,
+                false => Decision::NotExpected,
+            };
+            if failures < QUIET_FAILURES_MAX && !matches!(decision, Decision::NeedsOperator(_)) {
+                self.set_obstacle(String::new());
+            }
+            match decision {
+                Decision::NotExpected => {
+                    self.step.send_replace(String::new());
+                    self.set_obstacle(String::new());
+                    pause.reset();
+                    failures = 0;
+                }
+                Decision::Wait(why) => self.report().print(&format!("waiting: {why}")),
+                Decision::NeedsOperator(why) => self.set_obstacle(why),
+                Decision::Rejoin => {
+                    if let Err(error) = self.attempt().await {
+                        let why = exit::in_a_line(&error);
+                        self.report().print(&format!("trying again: {why}"));
+                        failures += 1;
+                        if failures >= QUIET_FAILURES_MAX {
+                            self.set_obstacle(why);
+                        }
+                    } else {
+                        self.step.send_replace(String::new());
+                        self.set_obstacle(String::new());
+                    }
+                    sleep(pause.next_pause()).await;
+                }
+            }
+        }
+    }
+
+    /// Whether a peer lets this cluster rejoin. Only peers whose link does not work are asked.
+    async fn is_expected(&self) -> bool {
+        if self.pd.map().is_none_or(|map| map.peers.is_empty()) {
+            return false;
+        }
+        let Ok(own) = self.clusters.status(self.cluster).await else { return false };
+        let is_broken = |id| own.links.iter().any(|it| it.peer == id && !it.state.is_served());
+        let peers = own.map.peers.iter().filter(|peer| peer.counts() && is_broken(peer.id));
+        join_all(peers.map(|peer| self.pd.is_expected_at(peer.id))).await.contains(&true)
+    }
+
+    async fn decide(&self) -> Decision {
+        match self.clusters.around(self.cluster).await {
+            Ok(snapshot) => match Decision::of(&snapshot, self.cluster) {
+                Decision::Rejoin if !self.pd.follows_definitions() => {
+                    Decision::without_following_users(&snapshot, self.cluster)
+                }
+                decision => decision,
+            },
+            Err(error) => Decision::Wait(exit::in_a_line(&error)),
+        }
+    }
+
+    async fn attempt(&self) -> anyhow::Result<()> {
+        let (clusters, cluster) = (&self.clusters, self.cluster);
+        let snapshot = clusters.around(cluster).await?;
+        // The rejoin acts on this very snapshot, and could adopt a fence that has just appeared.
+        if Decision::of(&snapshot, cluster) != Decision::Rejoin {
+            return Ok(());
+        }
+        let out = files::prepare(self.pd.dir(), &clusters.name(cluster))?;
+        let rejoin = Rejoin {
+            clusters,
+            cluster,
+            out: Some(&out),
+            out_bytes_max: Some(files::room),
+            force: false,
+            deadline: Instant::now() + ATTEMPT_TIME_MAX,
+        };
+        let mut report = self.report();
+        report.print("the peers went on without this cluster, and allow it to rejoin");
+        tokio::select! {
+            result = rejoin.run(snapshot, &mut report) => result,
+            () = self.permission_ends() => Ok(()),
+        }
+    }
+
+    /// Returns when this PD no longer leads, or the peers no longer expect the cluster.
+    async fn permission_ends(&self) {
+        let mut live_polls = 0;
+        while self.pd.map().is_some() && live_polls < LIVE_POLLS_MAX {
+            sleep(POLL_INTERVAL).await;
+            let Ok(snapshot) = self.clusters.around(self.cluster).await else { continue };
+            match Decision::of(&snapshot, self.cluster) {
+                Decision::NeedsOperator(_) => return,
+                Decision::NotExpected => live_polls += 1,
+                Decision::Rejoin | Decision::Wait(_) => live_polls = 0,
+            }
+        }
+    }
+
+    fn report(&self) -> Report {
+        let step = self.step.clone();
+        let log = move |line: &str| {
+            if step.send_replace(line.to_owned()) != line {
+                tracing::info!("{REJOINING_NOTICE_PREFIX}{line}");
+            }
+        };
+        Report::new(log, false)
+    }
+
+    fn set_obstacle(&self, why: String) {
+        if self.obstacle.send_replace(why.clone()) != why && !why.is_empty() {
+            tracing::warn!("{}", obstacle_notice(&why));
+        }
+    }
+
+    /// Every PD does this, because a former leader may have the files.
+    async fn show_notices(&self) -> Infallible {
+        let (mut known_files, mut has_shown) = (Vec::new(), false);
+        loop {
+            let files = files::notices(self.pd.dir(), &self.pd.tls().identity().name);
+            for line in files.iter().filter(|line| !known_files.contains(*line)) {
+                tracing::warn!("{line}");
+            }
+            known_files.clone_from(&files);
+            let progress = match (&**self.obstacle.borrow(), &**self.step.borrow()) {
+                _ if self.pd.map().is_none() => None,
+                ("", "") => None,
+                ("", step) => Some(format!("{REJOINING_NOTICE_PREFIX}{step}")),
+                (why, _) => Some(obstacle_notice(why)),
+            };
+            let lines: Vec<String> = progress.into_iter().chain(files).collect();
+            if std::mem::replace(&mut has_shown, !lines.is_empty()) || has_shown {
+                self.pd.show(lines).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn obstacle_notice(why: &str) -> String {
+    format!("this cluster cannot rejoin as a standby by itself: {why}")
+}
