@@ -70,9 +70,9 @@ pub struct NodeAddresses {
 pub struct NodeInfo {
     /// Unique in the cluster, as in its certificate.
     pub name: String,
-    /// The failure domain that it stands in.
+    /// Its failure domain.
     pub datacenter: String,
-    /// Its addresses as most see them.
+    /// Its default addresses.
     pub addresses: NodeAddresses,
     /// Its addresses as seen from certain datacenters (NAT, VPN, the demo's WAN relay).
     #[serde(default)]
@@ -83,7 +83,7 @@ pub struct NodeInfo {
 }
 
 impl NodeInfo {
-    /// The addresses to use from a process that stands in `datacenter`.
+    /// The addresses that a process in `datacenter` should use.
     pub fn addresses_from(&self, datacenter: &str) -> &NodeAddresses {
         self.advertise.get(datacenter).unwrap_or(&self.addresses)
     }
@@ -94,7 +94,7 @@ impl NodeInfo {
 pub struct SyncerInfo {
     /// Unique in the cluster, as in its certificate.
     pub name: String,
-    /// The datacenter that it stands in.
+    /// Its datacenter.
     pub datacenter: String,
     /// Internal port (mutual TLS): the Raft traffic of its learners.
     pub rpc: String,
@@ -107,7 +107,7 @@ pub struct SyncerInfo {
     pub alive: bool,
 }
 
-/// What a namespace is asked to be.
+/// The requested settings of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceSpec {
@@ -117,19 +117,19 @@ pub struct NamespaceSpec {
     pub partitions: u32,
     /// Replicas of each group: 1, 3 or 5.
     pub replicas: u8,
-    /// Whether it is kept in step with the other clusters (stamps and tombstones are kept).
+    /// Whether it is replicated to other clusters, and so keeps HLC timestamps and tombstones.
     pub synced: bool,
 }
 
 /// A namespace in the map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceInfo {
-    /// Its number, never reused.
+    /// Its id, never reused.
     pub id: NamespaceId,
-    /// What it was asked to be.
+    /// Its requested settings.
     #[serde(flatten)]
     pub spec: NamespaceSpec,
-    /// It was born unsynced, and sync was switched on later: each group's log says where.
+    /// Sync was enabled after creation; each group's log records at which position.
     #[serde(default)]
     pub switched: bool,
     /// Its settings beyond the spec.
@@ -138,7 +138,7 @@ pub struct NamespaceInfo {
 }
 
 impl NamespaceInfo {
-    /// Whether its groups are synced since their birth.
+    /// Whether its groups have been synced since their creation.
     pub fn born_synced(&self) -> bool {
         self.spec.synced && !self.switched
     }
@@ -149,43 +149,44 @@ impl NamespaceInfo {
 pub struct ReplicaInfo {
     /// Its Raft node id.
     pub id: ReplicaId,
-    /// The node that carries it.
+    /// The node that hosts it.
     pub node: String,
 }
 
-/// One learner of a group: a syncer's tenure, published once the syncer is ready to be added.
+/// A syncer's learner in a group, published once the syncer is ready to be added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LearnerInfo {
-    /// Its Raft node id, new for every tenure.
+    /// Its Raft node id, new for every assignment.
     pub id: ReplicaId,
     /// The syncer that holds it.
     pub syncer: String,
 }
 
-/// Who leads a group, as last heard; a hint, never a promise.
+/// The last reported leader of a group. It may be out of date.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderHint {
     /// The node.
     pub node: String,
-    /// In which term; a hint of a higher term replaces this one.
+    /// The leader's term; a hint with a higher term replaces this one.
     pub term: u64,
 }
 
 /// A group in the map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupInfo {
-    /// Its number, never reused.
+    /// Its id, never reused.
     pub id: GroupId,
     /// The namespace that it belongs to.
     pub namespace: NamespaceId,
     /// The slots that it owns.
     pub slots: SlotRange,
-    /// First membership, fixed at birth: each of these may initialize the group with just this.
+    /// The initial membership, fixed at creation. Any of these replicas may initialize the group,
+    /// with exactly this membership.
     pub birth: Vec<ReplicaInfo>,
     /// Voters wanted now.
     pub replicas: Vec<ReplicaInfo>,
-    /// Replicas that were replaced, and vote until those that take their places have the data. Their nodes
-    /// go on with them: a majority may need them.
+    /// Replaced replicas, which vote until their successors have caught up. Their nodes keep
+    /// running them, because a quorum may need them.
     #[serde(default)]
     pub former: Vec<ReplicaInfo>,
     /// Learners wanted now.
@@ -193,7 +194,7 @@ pub struct GroupInfo {
     pub learners: Vec<LearnerInfo>,
     /// The node that should lead, so that leaders are spread and all nodes can reach them.
     pub preferred_leader: String,
-    /// The node that leads, as last heard.
+    /// The last reported leader.
     #[serde(default)]
     pub leader: Option<LeaderHint>,
 }
@@ -209,7 +210,7 @@ pub struct ClusterMap {
     pub incarnation: Incarnation,
     /// Version; rises with every change of anything below but liveness and leader hints.
     pub epoch: Epoch,
-    /// Version that rises with every change at all, hints too: what a watcher passes.
+    /// Rises with every change, including hints. Watch requests pass this version.
     pub revision: u64,
     /// All storage servers.
     pub nodes: Vec<NodeInfo>,
@@ -224,18 +225,19 @@ pub struct ClusterMap {
     pub groups: Vec<GroupInfo>,
     /// Clusters on the other end of links.
     pub peers: Vec<PeerCluster>,
-    /// Version of the set of (peer id, standing); rises with every change of it and never goes
-    /// back. 0 while there never was a peer.
+    /// Version of the set of peers and their statuses. It rises with every change and never falls;
+    /// 0 if there has never been a peer.
     #[serde(default)]
     pub mesh_version: u64,
     /// How much log each group keeps for a peer that lags.
     #[serde(default)]
     pub backlog: BacklogBudget,
-    /// Number that the next group gets: a group that is not listed was dropped if its number is below. What is
-    /// at or above it, PD never knew. 0: a PD that does not say.
+    /// The next group id. An unlisted group with a lower id was dropped; ids from this one on are
+    /// unknown to PD. 0 if PD does not report it.
     #[serde(default)]
     pub next_group: GroupId,
-    /// The number of each node's data directory, by name: a PD that lost its store learns them from here.
+    /// The id of each node's data directory, by node name. A PD that has lost its store recovers
+    /// them from here.
     #[serde(default)]
     pub directories: BTreeMap<String, u64>,
     /// Forced recoveries whose replicas do not lead yet.
@@ -266,7 +268,7 @@ fn levels_by_cluster<'de, D: serde::Deserializer<'de>>(
 }
 
 impl ClusterMap {
-    /// A cluster in its first life that has nothing yet.
+    /// The map of an empty cluster in its first incarnation.
     pub fn new(cluster: ClusterId, name: &str) -> ClusterMap {
         ClusterMap {
             cluster,
@@ -293,7 +295,8 @@ impl ClusterMap {
     }
 }
 
-/// How much log a group keeps for a peer that lags; beyond either, the peer merges a full state.
+/// How much log a group retains for a lagging peer. Beyond either limit, the peer needs a full
+/// sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BacklogBudget {
     /// The size limit, in bytes of entries.
@@ -309,7 +312,7 @@ impl Default for BacklogBudget {
     }
 }
 
-/// What a replica tells of itself in a heartbeat.
+/// A replica's status in a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStatus {
     /// The group.
@@ -318,14 +321,14 @@ pub struct ReplicaStatus {
     pub replica: ReplicaId,
     /// Its term.
     pub term: u64,
-    /// Whether it leads and may evaluate.
+    /// Whether it is the leader and may evaluate commands.
     pub leads: bool,
     /// Last applied position.
     pub applied: LogId,
-    /// Live peers to which the log no longer reaches back; told by who leads.
+    /// Live peers that are behind the retained log. Only the leader reports them.
     #[serde(default)]
     pub outrun: Vec<ClusterId>,
-    /// Who votes in its group, in either set while that changes; told by who leads.
+    /// The group's voters, from both sets during a membership change. Only the leader reports them.
     #[serde(default)]
     pub voters: Vec<ReplicaId>,
 }
@@ -339,8 +342,8 @@ pub struct ClusterStatus {
     pub replicas: Vec<ReplicaStatus>,
     /// Last heartbeat of every outgoing link and group.
     pub links: Vec<LinkStatus>,
-    /// Groups without a leader, placement rules that do not hold, processes not heard of; one line
-    /// each. Empty means healthy.
+    /// Leaderless groups, violated placement rules and silent processes, one line each. Empty means
+    /// healthy.
     pub problems: Vec<String>,
     /// Members, replicas and lags in detail. `None` from a PD of release 0.1.0.
     #[serde(default)]

@@ -6,18 +6,18 @@ use crate::policy::FormatLevel;
 use crate::slot::Slot;
 use serde::{Deserialize, Serialize};
 
-/// What a peer counts for here.
+/// A peer's status in this cluster.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum Standing {
-    /// It counts: collection and purge floors wait for it.
+    /// Garbage collection and log purging wait for the peer.
     #[default]
     Live,
-    /// The live clusters have given it up: its stream is not taken, and it holds nothing back.
+    /// The live clusters have fenced the peer: its stream is refused, and nothing waits for it.
     Fenced,
-    /// It counts again, and merges its state before it ships.
+    /// The peer is no longer fenced, and does a full sync before it ships its log.
     Returning,
 }
 
@@ -32,29 +32,30 @@ impl Standing {
     }
 }
 
-/// What a cluster says of one of its peers.
+/// A cluster's view of one of its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum View {
     /// The peer is not fenced: garbage collection waits for it.
     Counts,
-    /// It counts, and has been away beyond its backlog budget for so long that it may be fenced.
+    /// The peer is not fenced yet, but has been unreachable and beyond its backlog budget for long
+    /// enough to be fenced.
     Overdue,
     /// The peer is fenced.
     Fenced,
 }
 
-/// What a peer says of its peers, as it told last.
+/// A peer's last reported view of its own peers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerView {
     /// The reporting cluster.
     pub by: ClusterId,
-    /// Of all that it knows.
+    /// Its view of each cluster that it knows.
     pub of: Vec<(ClusterId, View)>,
-    /// Its present life; 0 if that was not told.
+    /// Its current incarnation; 0 if not reported.
     #[serde(default)]
     pub life: Incarnation,
-    /// Its mesh version: rises with every fence and return there. 0 if that was not told.
+    /// Its mesh version, which rises with every fence and return there; 0 if not reported.
     #[serde(default)]
     pub mesh: u64,
     /// Its format level.
@@ -77,28 +78,28 @@ pub struct PeerCluster {
     /// The peer's status in this cluster.
     #[serde(default)]
     pub standing: Standing,
-    /// Nothing is shipped to it, by an operator's wish. It counts as before.
+    /// An operator has paused shipping to it. Its `standing` is unaffected.
     #[serde(default)]
     pub paused: bool,
-    /// Rises when an operator asks for a merge of everything to that peer.
+    /// Rises when a full sync to this peer is requested.
     #[serde(default)]
     pub merge_epoch: u64,
-    /// Rises when an operator asks that all streams to it begin anew at the receiver's cursors.
+    /// Rises when an operator restarts all streams to it from the receiver's cursors.
     #[serde(default)]
     pub rewind_epoch: u64,
-    /// It has been away beyond its backlog budget for longer than the configuration allows: it is
-    /// fenced when all other clusters find so.
+    /// It has been unreachable and beyond its backlog budget for longer than the configuration
+    /// allows. It is fenced once all other clusters agree.
     #[serde(default)]
     pub overdue: bool,
 }
 
 impl PeerCluster {
-    /// Whether it counts here: collection and purge floors wait for it.
+    /// Whether it is unfenced, so that garbage collection and log purging wait for it.
     pub fn counts(&self) -> bool {
         self.standing != Standing::Fenced
     }
 
-    /// What this cluster says of it.
+    /// This cluster's view of the peer.
     pub fn view(&self) -> View {
         match self.standing {
             Standing::Fenced => View::Fenced,
@@ -108,7 +109,7 @@ impl PeerCluster {
     }
 }
 
-/// State of a link of one group, with a reason code. Numbers are of the sending side.
+/// The state of one group's link, with a reason code, as measured by the sender.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LinkStatus {
     /// The sending cluster's group.
@@ -117,7 +118,7 @@ pub struct LinkStatus {
     pub peer: ClusterId,
     /// Reason code, see [`LinkState`].
     pub state: LinkState,
-    /// One line for people: what was seen last.
+    /// A human-readable line about the latest observation.
     pub detail: String,
     /// Why the link has stopped, where `state` has several causes that need different remedies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,8 +135,8 @@ pub struct LinkStatus {
     /// The highest incarnation of the peer that this cluster has seen. Filled in by PD.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_incarnation: Option<Incarnation>,
-    /// Median over the last minute of the time from commit here to acknowledged commit there minus
-    /// the way back, in seconds, by stamps. `None` when nothing was sent.
+    /// Median over the last minute of the time from the local commit to the peer's acknowledgement,
+    /// minus the return trip. In seconds, from HLC timestamps; `None` if nothing was sent.
     pub lag_p50_seconds: Option<f64>,
     /// 99th percentile of the same.
     pub lag_p99_seconds: Option<f64>,
@@ -148,49 +149,49 @@ pub struct LinkStatus {
     pub backlog_bytes: u64,
     /// What the receiver has committed.
     pub cursor: LogId,
-    /// Mean size of a log entry for this link, as far as its syncer has read the log: PD takes it
-    /// for what the syncer has not read yet. 0 while it has read nothing.
+    /// Mean size of the log entries that the syncer has read for this link; 0 before the first. PD
+    /// uses it to estimate the unread backlog.
     #[serde(default)]
     pub entry_bytes: f64,
-    /// Time until the backlog budget would force a merge, at the rate of the last minute. `None`
-    /// when the backlog does not grow. Told by PD, which knows the budget.
+    /// Time until the backlog budget would force a full sync, at the last minute's rate; `None` if
+    /// the backlog is not growing. Filled in by PD, which knows the budget.
     #[serde(default)]
     pub runway_seconds: Option<f64>,
-    /// Share of a full-state merge that is done, 0 to 1. `None` when none is under way.
+    /// Progress of the running full sync, 0 to 1; `None` if there is none.
     #[serde(default)]
     pub merge_done: Option<f64>,
-    /// The last merge that was asked for (`PeerCluster::merge_epoch`) and is done. `None` from a
-    /// syncer that does not tell.
+    /// The `PeerCluster::merge_epoch` of the last completed full sync; `None` if the syncer does
+    /// not report it.
     #[serde(default)]
     pub merged: Option<u64>,
-    /// How long ago the receiver acknowledged anything last: the group keeps its log from there.
-    /// `None` before the first time in a tenure.
+    /// Time since the receiver's last acknowledgement, from which the group retains its log. `None`
+    /// before the first one in an assignment.
     #[serde(default)]
     pub floor_age_seconds: Option<f64>,
     /// Milliseconds that the peer's clock is ahead of ours. `None` without a connection.
     #[serde(default)]
     pub clock_offset_ms: Option<i64>,
-    /// What comparing the group with the peer's has shown. `None` when nothing is compared.
+    /// The result of the anti-entropy check; `None` if nothing is compared.
     #[serde(default)]
     pub audit: Option<LinkAudit>,
 }
 
-/// What comparing a group with a peer's has shown so far.
+/// The results so far of the anti-entropy check between a group and a peer.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct LinkAudit {
-    /// Slots that both sides hold differently although nothing is under way between them.
+    /// Slots that differ between the two sides although no writes are in flight.
     pub different_slots: u64,
     /// The first of them.
     pub first_slots: Vec<Slot>,
-    /// Slots of the last whole pass that were written too often to tell, or of which one side had
-    /// not seen what the other has.
+    /// Slots that the last full pass could not compare: they were written too often, or one side
+    /// had not received all of the other's writes.
     pub undecided_slots: u64,
     /// Slots of the last whole pass that were compared.
     pub compared_slots: u64,
     /// How long ago a pass over the whole group ended. `None` before the first.
     #[serde(default)]
     pub age_seconds: Option<f64>,
-    /// Why nothing is compared now; none while it is.
+    /// What the check is waiting for; `None` while it runs.
     #[serde(default)]
     pub waits_for: Option<String>,
 }
@@ -224,24 +225,24 @@ impl LinkStatus {
         }
     }
 
-    /// Whether the merge that was asked for last is done. A syncer that does not tell shows only
-    /// whether one is under way.
+    /// Whether the last requested full sync is done. If the syncer does not report that, whether
+    /// none is running or needed.
     pub fn has_merged(&self, asked: u64) -> bool {
         let merges = matches!(self.state, LinkState::Merging | LinkState::NeedsMerge);
         self.merged.map_or(!merges, |done| done == asked)
     }
 }
 
-/// Why a link of one group is as it is, from best to worst: of several groups the last one in this
-/// order speaks for all.
+/// The state of one group's link, ordered from best to worst. A link of several groups has the
+/// worst of their states.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LinkState {
-    /// The receiver has everything but what is under way.
+    /// The receiver has everything except the entries in flight.
     Live,
-    /// Connected and moving, behind.
+    /// Connected and making progress, but lagging.
     CatchingUp,
-    /// The group's whole state travels, since the log alone no longer does.
+    /// A full sync is running, because the log alone is not enough.
     Merging,
     /// An operator has paused it.
     Paused,
@@ -249,13 +250,13 @@ pub enum LinkState {
     Fenced,
     /// No connection to any syncer of the receiving cluster.
     Disconnected,
-    /// Connected, but nothing moved for a while although something waits.
+    /// Connected, with a backlog, but without recent progress.
     Stalled,
-    /// Stamps run ahead of the receiver's clock.
+    /// Held for clock skew: HLC timestamps are ahead of the receiver's clock.
     Parked,
     /// The receiver refuses the stream; `detail` says why.
     Refused,
-    /// The log no longer reaches back to the cursor: a full-state merge is needed.
+    /// The receiver's cursor is behind the retained log, so it needs a full sync.
     NeedsMerge,
 }
 
@@ -276,12 +277,12 @@ impl LinkState {
         }
     }
 
-    /// Whether news travel, or will without anybody doing anything.
+    /// Whether writes are being replicated, or will be without intervention.
     pub fn moves(self) -> bool {
         self.is_served() || self == LinkState::Merging
     }
 
-    /// Whether the log alone brings the receiver what it lacks.
+    /// Whether the receiver is being served from the log alone.
     pub fn is_served(self) -> bool {
         matches!(self, LinkState::Live | LinkState::CatchingUp)
     }
@@ -304,7 +305,7 @@ pub enum LinkReason {
     Unknown,
 }
 
-/// What an operator does with the link to a peer. All of it may be repeated.
+/// An operator's action on the link to a peer. Each is safe to repeat.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LinkOp {
@@ -316,7 +317,7 @@ pub enum LinkOp {
     Rewind,
     /// Compare all rows with the peer's and send what it lacks.
     Merge,
-    /// Forget the peer. It must be paused or fenced.
+    /// Remove the peer. It must be paused or fenced.
     Remove,
     /// A new peer.
     Add {
@@ -325,7 +326,7 @@ pub enum LinkOp {
     },
     /// Fence the peer: nothing is retained for it any more, and its streams are refused.
     Fence,
-    /// Let a fenced peer come back: it merges its state first.
+    /// Let a fenced peer return, starting with a full sync.
     Return,
     /// Raise this cluster's own incarnation, so that it rejoins its peers. The request names this
     /// cluster instead of a peer.
