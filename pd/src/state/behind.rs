@@ -10,12 +10,13 @@ use super::{Done, State};
 use flotilla_topology::api::PdRequest;
 use flotilla_topology::ids::{Epoch, Identity, Role};
 
-/// After a start PD hears all nodes that are alive within this; before, it may be behind and not know it.
+/// PD hears from every live node within this time after it starts. Until then, its store may be
+/// stale without PD knowing.
 const FIRST_WORDS_MS: u64 = 1_500;
 
 impl State {
-    /// Somebody has seen a newer map than there is here. Only nodes stop PD: the directory of a syncer may be
-    /// left from a cluster that was begun anew.
+    /// Handles a caller that has seen a newer map than PD's. Only a node can halt PD: a syncer's
+    /// directory may be left over from before the cluster was recreated.
     pub(super) fn hear_ahead(&mut self, who: &Identity, epoch: Epoch) -> Done {
         let ahead = Ahead { who: who.to_string(), epoch };
         let reason = self.what_to_do(&ahead);
@@ -25,7 +26,7 @@ impl State {
         Done::Behind(reason)
     }
 
-    /// Why PD decides nothing, if it does not.
+    /// The explanation for operators, if PD has halted because its store is stale.
     pub fn behind(&self) -> Option<String> {
         self.live.ahead.as_ref().map(|ahead| self.what_to_do(ahead))
     }
@@ -40,8 +41,8 @@ impl State {
         )
     }
 
-    /// Whether a request must wait until PD has heard the nodes: it gives out numbers of groups, and nodes
-    /// may carry groups with these numbers.
+    /// Whether a request must wait until PD has heard from the nodes. It may allocate group ids
+    /// that they already use.
     pub(super) fn must_listen_first(&self, request: &PdRequest) -> bool {
         // An old copy of the store must not acknowledge a change of users either.
         let changes_users =
@@ -55,7 +56,7 @@ impl State {
         (changes_users || creates) && self.listens()
     }
 
-    /// Whether PD has just begun, and not heard yet of a node that may be alive.
+    /// Whether PD has just started and has yet to hear from a node that may be alive.
     pub(super) fn listens(&self) -> bool {
         let unheard = |name: &String| self.live.shown.nodes.contains(name);
         self.live.now_ms.saturating_sub(self.live.began_ms) < FIRST_WORDS_MS

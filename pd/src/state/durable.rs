@@ -26,8 +26,8 @@ pub const FORMAT: u32 = flotilla_topology::policy::FormatLevel::CURRENT.0 as u32
 /// 1,024 partitions are 32 records, well within one transaction.
 pub const GROUPS_PER_CHUNK: u32 = 32;
 
-/// Most records that one step changes: etcd takes 128 operations in a transaction as it comes,
-/// and the guard is among them.
+/// The most records that one step may change. By default etcd allows 128 operations per
+/// transaction, including the leader guard.
 pub const CHANGES_MAX: usize = 120;
 
 /// One record to write or, without a value, to delete.
@@ -45,7 +45,7 @@ pub type Records = BTreeMap<String, Vec<u8>>;
 /// Why a store cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The store is of another cluster.
+    /// The store belongs to another cluster.
     #[error(
         "the store belongs to cluster {found} `{found_name}`, but the configuration is for cluster \
          {configured}: point PD at its own store"
@@ -67,13 +67,13 @@ pub enum LoadError {
         /// The store's format version.
         found: u32,
     },
-    /// The peers of the topology file and those added while PD ran do not go together.
+    /// The peers in the topology file conflict with those added at runtime.
     #[error("{0}")]
     Peers(String),
-    /// No store can be made of a map.
+    /// The store cannot be rebuilt from the given map.
     #[error("cannot rebuild the store from this map: {0}; use another node's map")]
     Map(String),
-    /// The configured incarnation is of a former life.
+    /// The configured incarnation is lower than the stored one.
     #[error(
         "incarnation {configured} in the configuration is below {found} in the store: an \
          incarnation cannot decrease, set it to {found} or higher"
@@ -97,7 +97,7 @@ pub enum LoadError {
     },
 }
 
-/// Whose store it is.
+/// The store's owner and format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Meta {
     /// Layout of the records.
@@ -117,7 +117,7 @@ pub struct Meta {
     pub pds: Vec<String>,
 }
 
-/// Numbers that were given out so far.
+/// Id allocators and version counters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// Next namespace.
@@ -126,17 +126,17 @@ pub struct Counters {
     pub group: u32,
     /// Next replica or learner, in any group.
     pub replica: u64,
-    /// Next life of a syncer, of any one: a name that is removed and comes back must not find its
-    /// old tenures valid.
+    /// Next syncer registration number. All syncers share the counter, so that a name that is
+    /// removed and registers again cannot regain its old assignments.
     pub syncer_life: u64,
     /// Version of the map.
     pub epoch: Epoch,
-    /// How often a PD has taken up this store. The upper half of every revision, so that revisions
-    /// rise over restarts although they are not written one by one.
+    /// How many times a PD has taken over this store. It forms the upper half of every revision, so
+    /// revisions rise across restarts without being persisted individually.
     pub life: u64,
     /// Whether the namespace `default` was created once; if it is dropped it stays dropped.
     pub bootstrapped: bool,
-    /// Version of the set of peers and their standings.
+    /// Version of the set of peers and their statuses.
     #[serde(default)]
     pub mesh: u64,
 }
@@ -161,7 +161,7 @@ impl Default for Counters {
 pub struct NodeRecord {
     /// As it registered; `alive` is always false here.
     pub info: NodeInfo,
-    /// The number of its data directory.
+    /// The id of its data directory.
     pub directory: u64,
     /// The latest generation of that directory, if the node has reported one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -182,16 +182,16 @@ pub struct Witnessed {
 pub struct SyncerRecord {
     /// As it registered; `alive` is always false here.
     pub info: SyncerInfo,
-    /// New with every registration. A tenure given in a former life has ended.
+    /// The registration number. Assignments made under an earlier one have ended.
     pub life: u64,
 }
 
-/// A syncer's hold on a group, under one Raft node id.
+/// The assignment of a group to a syncer, with its own Raft node id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenure {
     /// Name of the syncer.
     pub syncer: String,
-    /// In which life of the syncer.
+    /// The syncer's registration number when the assignment was made.
     pub life: u64,
     /// The Raft node id.
     pub learner: ReplicaId,
@@ -216,15 +216,15 @@ pub struct NamespaceRecord {
 pub struct GroupRecord {
     /// Group id.
     pub id: GroupId,
-    /// Whose slots it carries.
+    /// Its namespace.
     pub namespace: NamespaceId,
     /// The group's slot range.
     pub slots: SlotRange,
-    /// First membership.
+    /// The initial membership.
     pub birth: Vec<ReplicaInfo>,
     /// Voters wanted now.
     pub replicas: Vec<ReplicaInfo>,
-    /// Replicas that were replaced and may vote still.
+    /// Replaced replicas that may still vote.
     #[serde(default)]
     pub former: Vec<ReplicaInfo>,
     /// A forced recovery that its survivor has not completed yet.
@@ -232,18 +232,18 @@ pub struct GroupRecord {
     pub forced: Option<flotilla_topology::api::ForcedRecovery>,
     /// The node that should lead.
     pub preferred_leader: String,
-    /// The present or last hold of a syncer.
+    /// The current or last assignment to a syncer.
     pub tenure: Option<Tenure>,
-    /// How many tenures there were: the epoch of the present one.
+    /// The number of assignments so far, which is the epoch of the current one.
     pub tenures: u64,
 }
 
-/// All that PD keeps.
+/// All of PD's persistent state.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Durable {
     /// The store's owner and format.
     pub meta: Meta,
-    /// Numbers given out.
+    /// Id allocators and version counters.
     pub counters: Counters,
     /// By name.
     pub nodes: BTreeMap<String, NodeRecord>,
@@ -251,11 +251,11 @@ pub struct Durable {
     pub schedule: Schedule,
     /// By name.
     pub syncers: BTreeMap<String, SyncerRecord>,
-    /// By number.
+    /// By id.
     pub namespaces: BTreeMap<NamespaceId, NamespaceRecord>,
-    /// By number.
+    /// By id.
     pub groups: BTreeMap<GroupId, GroupRecord>,
-    /// Clusters on the other end of links, those that were removed too.
+    /// Peer clusters, including removed ones.
     pub peers: BTreeMap<ClusterId, PeerRecord>,
     /// The ACL users.
     pub users: UsersRecord,
@@ -272,7 +272,7 @@ impl Durable {
         if let Some(bytes) = records.get("meta") {
             durable.meta = decode("meta", bytes)?;
         }
-        // Before anything else is looked at: what follows may mean something else by then.
+        // Checked first, because a newer format may give the other records another meaning.
         if durable.meta.format > FORMAT {
             return Err(LoadError::NewerFormat { found: durable.meta.format });
         }
@@ -317,8 +317,8 @@ impl Durable {
         Ok(())
     }
 
-    /// Whether the counters are above all that is in use: a number that is given out twice lets a
-    /// replica vote twice.
+    /// Checks that the counters exceed all ids in use. An id that is allocated twice lets a replica
+    /// vote twice.
     pub(super) fn check(&self) -> Result<(), LoadError> {
         for group in self.groups.values() {
             let known = self.namespaces.contains_key(&group.namespace);
@@ -340,7 +340,7 @@ impl Durable {
         }
     }
 
-    /// What must be written to come from `self` to `next`.
+    /// The writes that turn `self` into `next`.
     pub fn changes(&self, next: &Durable) -> Vec<Change> {
         let mut changes = Vec::new();
         put_if_changed(&mut changes, "meta", &self.meta, &next.meta);
@@ -358,12 +358,12 @@ impl Durable {
         changes
     }
 
-    /// The peers that are none no more are left out.
+    /// The peers that have not been removed.
     pub fn present_peers(&self) -> impl Iterator<Item = &PeerCluster> {
         self.peers.values().filter(|record| record.gone.is_none()).map(|record| &record.peer)
     }
 
-    /// Those of them that were not given up.
+    /// The peers that are neither removed nor fenced.
     pub fn counting_peers(&self) -> impl Iterator<Item = &PeerCluster> {
         self.present_peers().filter(|peer| peer.counts())
     }

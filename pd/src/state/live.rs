@@ -17,29 +17,29 @@ use flotilla_topology::runway::Growth;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A node that sent no heartbeat for this long is not alive. They are sent about once a second: two
-/// may be lost or late.
+/// A node without a heartbeat for this long is down. Nodes send about one a second, so two may be
+/// lost or late.
 pub const SILENCE_MS: u64 = 3_000;
 
-/// The same for a syncer, which sends four in a second: another one takes over its groups within
-/// three, and nothing is lost when it was alive after all.
+/// The same for a syncer, which sends four a second. Another syncer takes over its groups within
+/// three seconds, and a false alarm loses no data.
 pub const SYNCER_SILENCE_MS: u64 = 1_000;
 
-/// When PD begins, syncers have as long as nodes to find it.
+/// After PD starts, syncers get as much time as nodes to reach it.
 const FIRST_GRACE_MS: u64 = SILENCE_MS - SYNCER_SILENCE_MS;
 
-/// A syncer gets groups of another live one only when it has been alive this long, so that one
-/// that comes and goes does not drag groups along.
+/// A syncer must be up this long before it takes groups from another live one, so that a flapping
+/// syncer does not keep moving groups.
 pub const STEADY_MS: u64 = 5_000;
 
-/// What is in the map although it is not stored.
+/// The parts of the map that are not persisted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Shown {
     /// Nodes that are alive.
     pub nodes: BTreeSet<String>,
     /// Syncers that are alive.
     pub syncers: BTreeSet<String>,
-    /// Who leads, by the highest term heard.
+    /// Each group's leader in the highest reported term.
     pub leaders: BTreeMap<GroupId, LeaderHint>,
     /// Peers that have been away beyond their backlog budget for longer than is configured.
     pub overdue: BTreeSet<ClusterId>,
@@ -52,11 +52,11 @@ pub(super) struct Shown {
 pub(super) struct NodeLive {
     /// When it arrived.
     pub heard_ms: u64,
-    /// Who has its name.
+    /// The process registered under its name.
     pub speaker: Speaker,
-    /// Replicas of the map that it carries.
+    /// The replicas that it hosts and that the map lists.
     pub replicas: Arc<Vec<ReplicaStatus>>,
-    /// A replica with a number that this PD never gave out, if it told of one.
+    /// A replica that it reported with an id that this PD never allocated.
     pub foreign: Option<ReplicaStatus>,
 }
 
@@ -65,19 +65,20 @@ pub(super) struct NodeLive {
 pub(super) struct SyncerLive {
     /// When it arrived.
     pub heard_ms: u64,
-    /// Who has its name.
+    /// The process registered under its name.
     pub speaker: Speaker,
-    /// It did not follow groups that it held: until then others come first, see `stuck`.
+    /// Other syncers are preferred until this time, because this one failed to follow its groups;
+    /// see `stuck`.
     pub barred_until_ms: u64,
     /// Since when it has been alive without a break.
     pub since_ms: u64,
     /// Its links, and how their backlogs grow.
     pub links: Arc<Vec<(LinkStatus, Growth)>>,
-    /// What peers told it of each other.
+    /// The peers' views of each other, as reported to this syncer.
     pub views: Arc<Vec<PeerView>>,
 }
 
-/// Who has seen a newer map than PD has.
+/// A process that has seen a newer map than PD's.
 #[derive(Debug, Clone)]
 pub(super) struct Ahead {
     /// Identity of the process.
@@ -89,17 +90,17 @@ pub(super) struct Ahead {
 /// All state that is derived from heartbeats.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Live {
-    /// Monotonic, of this process.
+    /// This process's monotonic clock.
     pub now_ms: u64,
     /// The wall clock, for the versions of users.
     pub wall_ms: u64,
     /// How the definitions differ from those of the peers.
     pub definitions: Arc<super::definitions::Findings>,
-    /// When this began.
+    /// When PD loaded its state.
     pub began_ms: u64,
-    /// Nodes that were known then and have not been heard of since.
+    /// Nodes that were registered at that time and have not been heard from since.
     pub unheard: BTreeSet<String>,
-    /// Set once and for all.
+    /// Evidence that the store is stale. Never cleared once set.
     pub ahead: Option<Ahead>,
     /// By name.
     pub nodes: BTreeMap<String, NodeLive>,
@@ -123,15 +124,15 @@ pub(super) struct Live {
     pub waits: Waits,
     /// Since when peers are away beyond their backlog budget.
     pub away_since: BTreeMap<ClusterId, u64>,
-    /// Since when a peer (first) says that it has fenced a cluster (second) that is fenced here, in this
-    /// version of its mesh.
+    /// Since when a peer has reported fencing a cluster that is also fenced here. The key is the
+    /// peer, the fenced cluster and the peer's mesh version.
     pub agree_since: BTreeMap<(ClusterId, ClusterId, u64), u64>,
-    /// What the map shows of it.
+    /// The part that appears in the map.
     pub shown: Arc<Shown>,
 }
 
 impl Live {
-    /// Everybody known was heard of just now.
+    /// The initial state, in which every known member counts as just heard from.
     pub fn after_load(durable: &Durable, now_ms: u64) -> Live {
         let mut live = Live { now_ms, began_ms: now_ms, ..Live::default() };
         for name in durable.nodes.keys() {
@@ -150,7 +151,7 @@ impl Live {
         PeerCluster { overdue, ..peer.clone() }
     }
 
-    /// A node gave a sign of life.
+    /// Records that a node is alive.
     pub fn hear_node(&mut self, name: &str) -> &mut NodeLive {
         if !self.shown.nodes.contains(name) {
             Arc::make_mut(&mut self.shown).nodes.insert(name.to_owned());
@@ -167,7 +168,7 @@ impl Live {
         node
     }
 
-    /// A node has said that it stops.
+    /// Records that a node has announced its shutdown.
     pub fn node_leaves(&mut self, name: &str) {
         if self.shown.nodes.contains(name) {
             Arc::make_mut(&mut self.shown).nodes.remove(name);
@@ -175,7 +176,7 @@ impl Live {
         self.unheard.remove(name);
     }
 
-    /// A syncer gave a sign of life.
+    /// Records that a syncer is alive.
     pub fn hear_syncer(&mut self, name: &str) -> &mut SyncerLive {
         let now_ms = self.now_ms;
         let returned = !self.shown.syncers.contains(name);
@@ -195,7 +196,7 @@ impl Live {
         syncer
     }
 
-    /// Takes note of a leader; a hint of an older term, or the same again, changes nothing.
+    /// Records a group's leader, unless one of the same or a later term is known.
     pub fn hear_leader(&mut self, group: GroupId, node: &str, term: u64) {
         if self.shown.leaders.get(&group).is_none_or(|known| known.term < term) {
             let hint = LeaderHint { node: node.to_owned(), term };
@@ -203,7 +204,7 @@ impl Live {
         }
     }
 
-    /// Those who are silent for too long are not alive.
+    /// Marks members as down that have been silent for too long.
     pub fn notice_silence(&mut self) {
         let (mut gone_nodes, mut gone_syncers) = (Vec::new(), Vec::new());
         let now_ms = self.now_ms;
@@ -216,7 +217,7 @@ impl Live {
         for (name, _) in syncers.filter(|(name, _)| self.shown.syncers.contains(*name)) {
             gone_syncers.push(name.clone());
         }
-        // Not touched without need: who compares old with new sees at once that nothing changed.
+        // Copy only on change, so that comparing the old and new state stays cheap.
         if !gone_nodes.is_empty() || !gone_syncers.is_empty() {
             let shown = Arc::make_mut(&mut self.shown);
             shown.nodes.retain(|name| !gone_nodes.contains(name));
@@ -231,7 +232,7 @@ impl Live {
         }
     }
 
-    /// Whether a syncer has been alive for long enough to be given more.
+    /// Whether a syncer may get more groups: it has been up long enough and is not barred.
     pub fn is_steady(&self, syncer: &str) -> bool {
         self.shown.syncers.contains(syncer)
             && !self.is_barred(syncer)
@@ -248,7 +249,7 @@ impl Live {
 }
 
 impl SyncerLive {
-    /// The last word on a link, or, from a syncer that fell silent, what follows from that.
+    /// The link's last reported status, or `Disconnected` if the syncer has gone silent.
     pub fn as_seen_now(&self, link: &LinkStatus, name: &str, now_ms: u64) -> LinkStatus {
         let silent_ms = now_ms.saturating_sub(self.heard_ms);
         let mut link = link.clone();
@@ -256,7 +257,7 @@ impl SyncerLive {
             let seconds = silent_ms as f64 / 1000.0;
             link.state = LinkState::Disconnected;
             link.detail = format!("syncer `{name}` has sent no heartbeat for {seconds:.0} s");
-            // What was behind gets older; what was not may be by now, and nobody would know.
+            // An existing backlog ages, and a new one may have formed unreported.
             link.lag_seconds += seconds;
         }
         link

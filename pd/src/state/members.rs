@@ -9,16 +9,16 @@ use flotilla_topology::runway::Growth;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Longest address that is taken, `host:port`: a DNS name has 253 characters at most.
+/// The longest accepted `host:port`. A DNS name has at most 253 characters.
 const ADDRESS_BYTES_MAX: usize = 260;
 
-/// Viewing datacenters that a node may have addresses for.
+/// The most datacenters for which a node may advertise separate addresses.
 const ADVERTISE_MAX: usize = 64;
 
 /// Links that a syncer may report: every group to every other cluster of a large installation.
 const LINKS_MAX: usize = 16_384;
 
-/// What a syncer may tell of what clusters say of each other: all of 255 of all others.
+/// The most peer views that a syncer may report: each of 255 clusters about all others.
 const VIEWS_MAX: usize = 65_536;
 
 impl State {
@@ -98,8 +98,8 @@ impl State {
         Ok(Done::Registered)
     }
 
-    /// Whether another process than this one is alive as that node. One that comes back where the known one was
-    /// is the next one: two cannot listen there.
+    /// Whether another live process owns this node name. A new process at the registered address is
+    /// a restart, since two processes cannot listen there.
     fn is_anothers(&self, process: u64, node: &NodeInfo, known: &NodeRecord) -> bool {
         let was = self.live.nodes.get(&node.name).is_some_and(|it| it.speaker.was(process));
         self.live.shown.nodes.contains(&node.name)
@@ -128,8 +128,8 @@ impl State {
             refuse!("node `{name}` is not registered: register first");
         }
         let durable = Arc::clone(&self.durable);
-        // Replicas of a dropped namespace go on for a moment; those of numbers that were never
-        // given out can only come from another store.
+        // Replicas of a dropped namespace keep running briefly, but ids that were never allocated
+        // can only come from another store.
         let foreign = replicas
             .iter()
             .find(|r| {
@@ -280,8 +280,8 @@ impl State {
     }
 }
 
-/// The backlog of a link as far as the syncer has read the log, or, when that is more, as long as
-/// the log is by what nodes say: a syncer reads no further than its memory goes.
+/// A link's backlog: the syncer's figure, or an estimate from the log end that the nodes report if
+/// that is larger. A syncer reads only as much log as fits in its memory.
 fn backlog_bytes(link: &LinkStatus, log_end: Option<u64>) -> u64 {
     let behind = log_end.unwrap_or(0).saturating_sub(link.cursor.index);
     let guessed = behind as f64 * link.entry_bytes.max(0.0);

@@ -145,7 +145,7 @@ impl State {
         Ok(Done::Plan { lines: what_options_mean(&info, options), done: !dry_run })
     }
 
-    /// Numbers that this PD never gave out are in use: it must not give them out now.
+    /// Refuses to allocate ids while a node uses some that this PD never allocated.
     pub(super) fn check_no_foreign_replicas(&self) -> Result<(), Refusal> {
         for (name, node) in &self.live.nodes {
             if let Some(foreign) = &node.foreign {
@@ -160,7 +160,7 @@ impl State {
         Ok(())
     }
 
-    /// For every group the nodes that carry it and the one that should lead it.
+    /// Chooses the nodes and the preferred leader of each new group.
     fn place_groups(&self, spec: &NamespaceSpec) -> Result<Vec<Placed>, Refusal> {
         let hosts = self.hosts();
         let replicas = usize::from(spec.replicas);
@@ -181,8 +181,8 @@ impl State {
             voters: nodes.clone(),
             preferred: None,
         });
-        // Leaders of groups that exist are counted and stay where they are: moving them is not
-        // what was asked for.
+        // The leaders of existing groups count towards the balance, but creating a namespace does
+        // not move them.
         let leaders = spread_leaders(&hosts, &known.chain(new).collect::<Vec<_>>());
         let with_leader = |(id, nodes): (u32, Vec<String>)| {
             let leader = leaders.get(&GroupId(id)).or_else(|| nodes.first()).cloned();
@@ -191,8 +191,8 @@ impl State {
         Ok((first..).zip(placed).map(with_leader).collect())
     }
 
-    /// All nodes as placement sees them, and one that is not there for every datacenter that the
-    /// topology file gives the cluster and that has none yet: it counts for the spread.
+    /// All nodes as placement sees them, plus a dead placeholder for each configured datacenter
+    /// without nodes, so that it counts for the spread rule.
     pub(super) fn hosts(&self) -> Vec<Host> {
         let mut carried: BTreeMap<&str, usize> = BTreeMap::new();
         for replica in self.durable.groups.values().flat_map(|group| &group.replicas) {
@@ -262,7 +262,8 @@ impl State {
         info
     }
 
-    /// Switches sync on, or tells what that would do. Each group's leader does it when it sees the map.
+    /// Enables sync, or describes what that would do. Each group's leader applies the change when
+    /// it sees the map.
     pub(super) fn sync_namespace(&mut self, name: &str, dry_run: bool) -> Result<Done, Refusal> {
         let info = self.find_namespace(name)?;
         if info.spec.synced {
@@ -399,8 +400,8 @@ impl State {
         Ok(())
     }
 
-    /// What the namespace `default` waits for: `None` when for nothing, `Some("")` when it has
-    /// been created.
+    /// What delays the creation of the namespace `default`: `None` if nothing does, `Some("")` if
+    /// it was already created.
     pub(super) fn waits_for(&self) -> Option<String> {
         if self.durable.counters.bootstrapped {
             return Some(String::new());
@@ -420,7 +421,7 @@ impl State {
     }
 }
 
-/// Where a group stands.
+/// The placement of one group.
 struct Placed {
     nodes: Vec<String>,
     leader: String,

@@ -15,12 +15,12 @@ use flotilla_topology::api::{ClusterMap, GroupInfo, NodeInfo, PeerCluster, Synce
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, NamespaceId};
 use std::collections::BTreeMap;
 
-/// So many numbers are left out, since they may have been given out after the map was made.
+/// How many ids are skipped, because they may have been allocated after the map was written.
 const MARGIN: u64 = 1 << 20;
-/// The same for namespaces, whose numbers are smaller.
+/// The same for namespaces, whose ids are smaller.
 const NAMESPACES_MARGIN: u32 = 1 << 10;
 
-/// What to store, and what people should know of it.
+/// The rebuilt state, and notes about it for the operator.
 pub fn recovered(
     map: &ClusterMap,
     settings: &Settings,
@@ -106,7 +106,8 @@ fn next_epoch(map: &ClusterMap) -> Epoch {
     Epoch(map.epoch.0 + MARGIN)
 }
 
-/// With its directory: one that has lost it must not vote in the name of its replicas.
+/// Keeps the node's directory id: a node that has lost its directory must not vote as its old
+/// replicas.
 fn node(info: &NodeInfo, map: &ClusterMap) -> (String, NodeRecord) {
     let directory = map.directories.get(&info.name).copied().unwrap_or_default();
     let info = NodeInfo { alive: false, ..info.clone() };
@@ -145,13 +146,13 @@ fn group(info: &GroupInfo, map: &ClusterMap) -> GroupRecord {
         preferred_leader: info.preferred_leader.clone(),
         forced: map.recoveries.iter().find(|order| order.group == info.id).copied(),
         tenure: None,
-        // Above all that there were, also after a second recovery.
+        // Higher than any earlier assignment epoch, even after a second recovery.
         tenures: next_epoch(map).0 * 1024,
     }
 }
 
-/// Those of the map, and as removed those that only the topology file has: rows may have been collected
-/// without them.
+/// The map's peers. Those listed only in the topology file are recorded as removed, because rows
+/// may have been garbage-collected without waiting for them.
 fn peers(map: &ClusterMap, settings: &Settings) -> BTreeMap<ClusterId, PeerRecord> {
     let listed = |id| settings.peers.iter().any(|peer| peer.id == id);
     let known = |id| map.peers.iter().any(|peer| peer.id == id);

@@ -11,17 +11,17 @@
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::PdRequest;
 
-/// Who has a member's name.
+/// The process registered under a member's name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Speaker {
-    /// The number of its process; 0: of a release that tells none. `None` until this PD has heard it.
+    /// Its process id; 0 if its release sends none. `None` until this PD has heard from it.
     now: Option<u64>,
-    /// Who had it before.
+    /// The previous owner of the name.
     former: Option<u64>,
 }
 
 impl Speaker {
-    /// Whether this process has the name. The first one that is heard has it.
+    /// Whether this process owns the name. The first process to be heard from becomes the owner.
     fn is(&mut self, process: u64) -> bool {
         *self.now.get_or_insert(process) == process
     }
@@ -31,7 +31,7 @@ impl Speaker {
         process != 0 && self.former == Some(process)
     }
 
-    /// This process has the name from now on.
+    /// Makes this process the owner of the name.
     pub fn registers(&mut self, process: u64) {
         if self.now != Some(process) {
             self.former = self.now.replace(process);
@@ -40,7 +40,7 @@ impl Speaker {
 }
 
 impl State {
-    /// Refuses who speaks for a member while another process has its name.
+    /// Refuses a member's request if another process owns the member's name.
     pub(super) fn check_speaker(
         &mut self,
         process: u64,
@@ -67,7 +67,8 @@ impl State {
     }
 }
 
-/// A node's name is another one's. Releases that tell no number of their process know no word for that.
+/// The response when a node's name is taken. Releases that send no process id cannot decode
+/// `Taken`, so they get a plain refusal.
 pub(super) fn taken(process: u64, may_pass: bool, reason: String) -> Result<Done, Refusal> {
     match process {
         0 => Err(Refusal(reason)),

@@ -117,7 +117,7 @@ struct World {
     now_ms: u64,
     /// A node that leads nothing.
     follower: String,
-    /// Who votes, if not who should.
+    /// The actual voters, where they differ from the map.
     voters: BTreeMap<GroupId, Vec<ReplicaId>>,
 }
 
@@ -138,7 +138,7 @@ impl World {
         step.answer
     }
 
-    /// A process of an older release asks.
+    /// Sends a request as a process of an older release.
     fn ask(&mut self, request: PdRequest) -> PdResponse {
         self.ask_as(0, request)
     }
@@ -166,8 +166,8 @@ impl World {
         self.ask(PdRequest::RegisterSyncer { syncer: syncer(name) })
     }
 
-    /// Everybody named sends a heartbeat now; the first replica of each group leads if it is
-    /// among them, the second where the first is on the follower.
+    /// Sends a heartbeat from each named member. A group's first replica claims to lead, or its
+    /// second if the first is on `follower`.
     fn beat(&mut self, nodes: &[&str], syncers: &[&str]) {
         for name in nodes {
             let replicas = self.statuses(name);
@@ -206,13 +206,13 @@ impl World {
         self.voters.get(&group.id).cloned().unwrap_or_else(wanted)
     }
 
-    /// From now on nobody else is let in.
+    /// Freezes the voters of every group.
     fn keep_voters(&mut self) {
         let groups = self.state.map().groups.clone();
         self.voters = groups.iter().map(|group| (group.id, self.voters(group))).collect();
     }
 
-    /// Time passes while those named go on sending heartbeats.
+    /// Advances time while the named members keep sending heartbeats.
     fn pass(&mut self, ms: u64, nodes: &[&str], syncers: &[&str]) {
         let end = self.now_ms + ms;
         while self.now_ms < end {
@@ -430,7 +430,7 @@ fn tenures_end_when_a_syncer_comes_back_and_move_when_it_does_not() {
     world.pass(250, &nodes, &["s2"]);
     assert_eq!((world.held("s1").len(), world.held("s2").len()), (0, 8));
 
-    // With nobody else there, a silent syncer keeps what it has: it may come back any moment.
+    // Without another syncer, a silent one keeps its groups: it may return at any moment.
     world.pass(SILENCE_MS + 500, &nodes, &[]);
     assert_eq!(world.held("s2").len(), 8);
     let problems = world.state.status().problems;

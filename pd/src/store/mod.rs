@@ -17,13 +17,13 @@ pub mod embedded;
 
 pub mod etcd;
 
-/// What went wrong, by what to do next.
+/// Store errors, classified by how the caller recovers.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// Nothing was written, another PD leads: campaign again.
     #[error("another PD is the leader")]
     Deposed,
-    /// The outcome is unknown or the store cannot be reached: end the reign, campaign and load.
+    /// The outcome is unknown or the store cannot be reached: end the term, campaign and load.
     #[error("the store is unavailable: {0}")]
     Unavailable(String),
     /// The disk failed or the store cannot be used at all: stop the process.
@@ -34,15 +34,15 @@ pub enum StoreError {
 /// PD leadership: the right to write to the store. Dropping it stops its renewal.
 #[derive(Debug)]
 pub struct Reign {
-    /// Names this reign to the store.
+    /// The fencing token that identifies this term to the store.
     token: i64,
-    /// The store's handle on what keeps the reign alive.
+    /// The lease that keeps the term alive.
     lease: i64,
-    /// The number of commits in this reign, for a store that repeats them.
+    /// The number of commits in this term, for a store that retries them.
     commits: AtomicI64,
-    /// When the reign expires unless it is renewed, for a store that other PDs share.
+    /// When the term expires unless it is renewed, for a store that other PDs share.
     expires: Arc<Mutex<Option<Instant>>>,
-    /// Cancelled when the reign has ended or may have.
+    /// Cancelled when the term has ended or may have.
     pub ended: CancellationToken,
     _guard: DropGuard,
 }
@@ -71,7 +71,7 @@ pub trait Store: Send + Sync + 'static {
     /// Waits until this PD may write.
     fn campaign(&self) -> BoxFuture<'_, Result<Reign, StoreError>>;
 
-    /// All records, as of within the reign.
+    /// Reads all records at a point within the term.
     fn load<'a>(&'a self, reign: &'a Reign) -> BoxFuture<'a, Result<Records, StoreError>>;
 
     /// Writes all changes or none. They are durable when this returns.
@@ -81,7 +81,7 @@ pub trait Store: Send + Sync + 'static {
         changes: Vec<Change>,
     ) -> BoxFuture<'a, Result<(), StoreError>>;
 
-    /// Gives the reign up, so that another PD need not wait for it to run out.
+    /// Ends the term, so that another PD need not wait for it to expire.
     fn resign(&self, reign: Reign) -> BoxFuture<'_, ()>;
 
     /// RPC address of the PD that leads, as far as is known.

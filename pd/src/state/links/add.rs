@@ -8,7 +8,7 @@ use flotilla_topology::api::PeerCluster;
 /// Addresses of syncers that a peer may have.
 const ADDRESSES_MAX: usize = 64;
 
-/// Longest round trip time that is taken: what goes twice around the earth takes less.
+/// The longest accepted round-trip time. Even twice around the earth takes less.
 const RTT_MS_MAX: f64 = 10_000.0;
 
 impl State {
@@ -47,7 +47,8 @@ impl State {
                 format!("it first gets a full sync of {}", groups(self.synced_groups())),
             ],
         };
-        // What was deleted before it came may be forgotten: logs alone would bring it back there.
+        // Earlier tombstones may be collected already, so the log alone could resurrect deleted
+        // data at the new peer.
         let merge_epoch = 1;
         let fresh =
             PeerCluster { syncers, rtt_ms, id, name, merge_epoch, ..PeerCluster::default() };
@@ -56,7 +57,7 @@ impl State {
         if record.gone.is_some() {
             record.comes_back();
         }
-        // The file wins on what it lists, also when it comes back.
+        // The topology file takes precedence for a peer that it lists, even a re-added one.
         if !listed {
             let PeerCluster { name, syncers, rtt_ms, .. } = fresh;
             record.added = true;
@@ -67,19 +68,19 @@ impl State {
         Ok(lines)
     }
 
-    /// With what is known already of a cluster of that name, as far as it was not given.
+    /// Fills in omitted fields from the record of a known cluster with that name.
     fn completed(&self, new: PeerCluster) -> PeerCluster {
         let is_it =
             |known: &&PeerCluster| known.name == new.name && (new.id.0 == 0 || new.id == known.id);
         let mut all = self.durable.peers.values().map(|record| &record.peer).filter(is_it);
-        // Of several former clusters of one name the operator must say which.
+        // If several former clusters had this name, the operator must choose one.
         let (Some(known), None) = (all.next(), all.next()) else { return new };
         let given = !new.syncers.is_empty();
         let syncers = if given { new.syncers } else { known.syncers.clone() };
         PeerCluster { id: known.id, syncers, rtt_ms: new.rtt_ms.or(known.rtt_ms), ..new }
     }
 
-    /// What can be known here of a cluster that is to be added. Other clusters cannot be seen.
+    /// Validates a new peer against local state. Other clusters are not consulted.
     fn check_new(&self, asked: &str, new: &PeerCluster) -> Result<(), Refusal> {
         let (id, name) = (new.id, &new.name);
         check_name("cluster", name)?;

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 const TENURES_PER_STEP: usize = 64;
 const _: () = assert!(TENURES_PER_STEP + 8 <= CHANGES_MAX);
 
-/// The tenure of a group, if it has not ended.
+/// A group's assignment, unless it has ended.
 pub(in crate::state) fn valid<'a>(durable: &Durable, group: &'a GroupRecord) -> Option<&'a Tenure> {
     let tenure = group.tenure.as_ref()?;
     let syncer = durable.syncers.get(&tenure.syncer)?;
@@ -62,8 +62,8 @@ impl State {
         }
     }
 
-    /// A new tenure of one group for the syncer that holds it. Asked with a learner that has ended
-    /// already this changes nothing: the answer to the first time was lost, or the group has moved.
+    /// Gives a group a new assignment to the same syncer. Does nothing if the assignment of
+    /// `learner` has already ended: the first response was lost, or the group has moved.
     pub(in crate::state) fn renew_tenure(
         &mut self,
         name: &str,
@@ -86,7 +86,7 @@ impl State {
         Ok(Done::Plain)
     }
 
-    /// Gives groups without a live syncer that follows them to one, and evens out what the live ones hold.
+    /// Assigns the groups that no live syncer follows, and balances groups among the live syncers.
     pub(in crate::state) fn tend_tenures(&mut self) {
         if self.live.shown.syncers.is_empty() {
             return;
@@ -138,7 +138,7 @@ impl State {
         record.tenure = Some(Tenure { syncer: syncer.to_owned(), life, learner, ready: false });
     }
 
-    /// What every syncer shall serve; a list that differs from the present one gets `version`.
+    /// The assignments of each syncer. A list that has changed gets `version`.
     pub(in crate::state) fn assignments(&self, version: u64) -> BTreeMap<String, Assigned> {
         let mut all: BTreeMap<String, Assigned> =
             self.durable.syncers.keys().map(|name| (name.clone(), Assigned::default())).collect();

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl State {
-    /// Notes since when peers are away beyond their budget, and who is overdue.
+    /// Tracks how long each peer has been away beyond its budget, and which peers are overdue.
     pub(in crate::state) fn notice_overdue(&mut self) {
         let now_ms = self.live.now_ms;
         let away = self.away_beyond_budget();
@@ -43,7 +43,7 @@ impl State {
         }
     }
 
-    /// Fences who is overdue here and everywhere else.
+    /// Fences each overdue peer that all other clusters also find overdue or have fenced.
     pub(in crate::state) fn fence_together(&mut self) {
         let overdue: Vec<ClusterId> = self.live.shown.overdue.iter().copied().collect();
         for id in overdue {
@@ -58,8 +58,8 @@ impl State {
         }
     }
 
-    /// Live peers that some group's log no longer reaches, and to which nothing moves, if all other
-    /// links are well.
+    /// Live peers that are behind some group's retained log and whose links make no progress,
+    /// provided that all other links are healthy.
     fn away_beyond_budget(&self) -> BTreeSet<ClusterId> {
         let nodes = &self.live.nodes;
         let alive = nodes.iter().filter(|(name, _)| self.live.shown.nodes.contains(*name));
@@ -81,7 +81,8 @@ impl State {
         all.iter().filter(is_away).map(|peer| peer.id).collect()
     }
 
-    /// Whether all links to a peer move (true), none does (false), or neither.
+    /// For each peer, whether all its links make progress (true) or none does (false). Peers with
+    /// links of both kinds are omitted.
     fn moving(&self) -> BTreeMap<ClusterId, bool> {
         let (mut some, mut none) = (BTreeSet::new(), BTreeSet::new());
         let syncers = &self.live.syncers;
@@ -94,23 +95,23 @@ impl State {
         clear.map(|peer| (*peer, some.contains(peer))).collect()
     }
 
-    /// Whether a peer has fenced a cluster, other than `but`, that counts here.
+    /// Whether `peer` has fenced a cluster, other than `but`, that is not fenced here.
     fn gives_up_another(&self, peer: ClusterId, but: ClusterId) -> bool {
         let mut others = self.durable.counting_peers().filter(|other| other.id != but);
         others.any(|other| self.view(peer, other.id) == Some(View::Fenced))
     }
 
-    /// Whether a peer has told a syncer that is alive of any other cluster.
+    /// Whether a peer has reported its view to a live syncer.
     pub(in crate::state) fn is_heard(&self, by: ClusterId) -> bool {
         self.views(by).next().is_some()
     }
 
-    /// The life in which a peer was heard last, by syncers that are alive; 0 if it is not heard.
+    /// A peer's latest incarnation according to the live syncers; 0 if unknown.
     pub(in crate::state) fn life_of(&self, peer: ClusterId) -> Incarnation {
         self.views(peer).map(|view| view.life).max().unwrap_or_default()
     }
 
-    /// The version of a peer's mesh, as syncers that are alive heard it last; 0 if it is not told.
+    /// A peer's latest mesh version according to the live syncers; 0 if unknown.
     pub(in crate::state) fn mesh_of(&self, peer: ClusterId) -> u64 {
         self.views(peer).map(|view| view.mesh).max().unwrap_or_default()
     }
@@ -121,10 +122,10 @@ impl State {
         alive.flat_map(|(_, syncer)| syncer.views.iter()).filter(move |view| view.by == by)
     }
 
-    /// What a peer said last of a cluster, to a syncer that is alive.
+    /// A peer's view of another cluster, as last reported to a live syncer.
     pub(in crate::state) fn view(&self, by: ClusterId, of: ClusterId) -> Option<View> {
         let said = self.views(by).flat_map(|view| &view.of).filter(|(cluster, _)| *cluster == of);
-        // Of several the mildest: they were heard at different times.
+        // The reports are from different times, so use the least severe.
         said.map(|(_, view)| *view).min()
     }
 }

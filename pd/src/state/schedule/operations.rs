@@ -175,7 +175,7 @@ pub(super) struct Backlog(Vec<Remaining>);
 struct Remaining {
     kind: OperationKind,
     steps: u64,
-    /// Why the first step that is blocked is so.
+    /// What blocks the first blocked step.
     obstacle: Option<String>,
 }
 

@@ -24,7 +24,8 @@ use std::collections::BTreeMap;
 pub(super) const REPLACED_PER_STEP: usize = 16;
 const _: () = assert!(3 * REPLACED_PER_STEP + 72 <= CHANGES_MAX);
 
-/// Who votes in each group, as its leader says: the one of the highest term, if several claim to lead.
+/// The term and voters of each group, as its leader reports them. If several replicas claim to
+/// lead, the highest term wins.
 pub(super) type Voters<'a> = BTreeMap<GroupId, (u64, &'a [ReplicaId])>;
 
 /// One replica, and what takes its place.
@@ -35,9 +36,9 @@ struct Replacement {
 }
 
 enum Successor {
-    /// A new one, on this node.
+    /// A new replica on this node.
     New(String),
-    /// A former one that votes still.
+    /// A former replica that is still a voter.
     Back(ReplicaInfo),
 }
 
@@ -51,7 +52,7 @@ impl Successor {
 }
 
 impl GroupRecord {
-    /// Who votes as long as no successor does: numbers only rise.
+    /// The voters before any successor is promoted. Ids only rise, so these have the lowest ids.
     pub(in crate::state) fn voting(&self) -> Vec<&ReplicaInfo> {
         let mut all: Vec<&ReplicaInfo> = self.replicas.iter().chain(&self.former).collect();
         all.sort_by_key(|replica| replica.id);
@@ -61,8 +62,8 @@ impl GroupRecord {
 }
 
 impl State {
-    /// Replaces the replicas of a node, or tells what that would do. Not done as long as some are left that can be
-    /// replaced: then it is to be asked again.
+    /// Replaces the replicas of a node, or describes what that would do. While replaceable replicas
+    /// remain, the result is not `done` and the caller must repeat the request.
     pub(in crate::state) fn replace_node(
         &mut self,
         name: &str,
@@ -84,7 +85,7 @@ impl State {
         Ok(Done::Plan { lines, done: !dry_run && is_last })
     }
 
-    /// Who takes the place of each replica of a node, and why some are left as they are.
+    /// The successor of each of a node's replicas, and the reasons why some cannot be replaced.
     fn replacements(&self, name: &str) -> Result<(Vec<Replacement>, Vec<String>), Refusal> {
         if !self.durable.nodes.contains_key(name) {
             refuse!("there is no node `{name:.80}`: see `flotilla member list`");
@@ -126,8 +127,8 @@ impl State {
         Ok((all, left))
     }
 
-    /// A former replica that votes still, on a node that is alive again and stands where that of `lost` does, if
-    /// `lost` does not vote yet.
+    /// If `lost` is not a voter yet: a former replica that still is one, on a live node in the same
+    /// datacenter.
     fn returned(
         &self,
         group: &GroupRecord,
@@ -168,7 +169,7 @@ impl State {
         }
     }
 
-    /// Forgets replicas that were replaced and vote no more.
+    /// Drops replaced replicas that no longer vote.
     pub(in crate::state) fn forget_former(&mut self) {
         if self.durable.groups.values().all(|group| group.former.is_empty()) {
             return;
@@ -191,13 +192,13 @@ impl State {
         }
     }
 
-    /// How many replicas of a node were replaced and count still.
+    /// How many replaced replicas of a node may still vote.
     pub(in crate::state) fn former_on(&self, name: &str) -> usize {
         let former = self.durable.groups.values().flat_map(|group| &group.former);
         former.filter(|replica| replica.node == name).count()
     }
 
-    /// Groups that are letting another replica in, in a line.
+    /// Adds one line about the groups that are replacing a replica.
     pub(in crate::state) fn replacement_problems(&self, lines: &mut Vec<String>) {
         let changing = self.durable.groups.values().filter(|group| !group.former.is_empty());
         // A move is an operation, and its group has as many voters as before.
@@ -248,7 +249,8 @@ impl State {
     }
 }
 
-/// A live node that has and had no replica of the group, for the one that it has on `gone`.
+/// Chooses a node for the successor of the replica on `gone`: a live one without a current or
+/// former replica of the group.
 fn choose(
     hosts: &mut [Host],
     (group, placement): (&GroupRecord, &Placement),
@@ -257,7 +259,7 @@ fn choose(
     let stay = group.replicas.iter().map(|replica| &replica.node).filter(|node| *node != gone);
     let stay: Vec<String> = stay.cloned().collect();
     let had = |host: &Host| group.former.iter().any(|replica| replica.node == host.name);
-    // Datacenters count also where nobody can be placed.
+    // A datacenter counts for the spread rule even if none of its nodes is eligible.
     let allowed = hosts.iter().filter(|host| placement.allows(&host.datacenter));
     let free = allowed.map(|host| Host { alive: host.alive && !had(host), ..host.clone() });
     let chosen = add_voter(&free.collect::<Vec<_>>(), &stay)?;
@@ -267,7 +269,7 @@ fn choose(
     Ok(chosen)
 }
 
-/// `former`: how many replicas of the node were replaced before and count still.
+/// Describes the plan. `former` counts the node's previously replaced replicas that may still vote.
 fn what_it_means(
     (name, former): (&str, usize),
     all: &[Replacement],

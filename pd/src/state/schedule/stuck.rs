@@ -11,16 +11,16 @@ use crate::state::problems::count_groups;
 use flotilla_topology::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A syncer follows a group some seconds after it was given it.
+/// A healthy syncer follows a group within seconds of its assignment.
 pub const STUCK_MS: u64 = 20_000;
 
-/// Half of that is worth a word.
+/// The wait after which the status reports a problem.
 const TOLD_MS: u64 = STUCK_MS / 2;
 
 /// How long a stuck syncer takes over no groups from other syncers.
 pub const BARRED_MS: u64 = 600_000;
 
-/// How often groups are looked at.
+/// How often groups are checked.
 const LOOK_MS: u64 = 1_000;
 
 /// Groups that have a leader, and that their syncers do not follow.
@@ -32,13 +32,14 @@ pub(in crate::state) struct Waits {
 
 #[derive(Debug, Clone, Copy)]
 struct Wait {
-    /// In which life of a syncer.
+    /// The syncer's registration number.
     life: u64,
     since_ms: u64,
 }
 
 impl State {
-    /// Groups that are to be taken from their syncers now, since others can follow them. These syncers are barred.
+    /// The stuck groups to reassign now, provided that another syncer can take them. Bars their
+    /// current syncers.
     pub(in crate::state) fn stuck(&mut self) -> BTreeSet<GroupId> {
         let now_ms = self.live.now_ms;
         if now_ms.saturating_sub(self.live.waits.looked_ms) < LOOK_MS {
@@ -65,7 +66,8 @@ impl State {
         groups
     }
 
-    /// Groups that have a leader and are not followed by the live syncer that holds them, with its life.
+    /// Groups that have a leader but are not followed by their live syncer, each with that syncer's
+    /// registration number.
     fn unfollowed(&self) -> BTreeMap<GroupId, u64> {
         if self.durable.present_peers().next().is_none() {
             return BTreeMap::new(); // they are followed for somebody
@@ -86,7 +88,7 @@ impl State {
         waiting
     }
 
-    /// Those that have waited for so long, and how many each syncer has of them.
+    /// The groups that have waited at least `ms`, as a set and by syncer.
     fn waiting_for(&self, ms: u64) -> (BTreeSet<GroupId>, BTreeMap<String, Vec<GroupId>>) {
         let long = |wait: &Wait| self.live.now_ms.saturating_sub(wait.since_ms) >= ms;
         let mut holders: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
@@ -99,7 +101,8 @@ impl State {
         (holders.values().flatten().copied().collect(), holders)
     }
 
-    /// A line for each syncer that does not get to follow what it holds. Links that were followed tell it themselves.
+    /// A line for each syncer that has not started to follow its groups. A group that was followed
+    /// before reports the problem in its link status.
     pub(in crate::state) fn stuck_problems(&self, lines: &mut Vec<String>) {
         let (_, holders) = self.waiting_for(TOLD_MS);
         for (name, mut groups) in holders {

@@ -7,27 +7,27 @@ use flotilla_topology::ids::Incarnation;
 const WEST: ClusterId = ClusterId(2);
 const NORTH: ClusterId = ClusterId(3);
 
-/// What an operator does with north.
+/// An operator's request about the link to north.
 fn link(op: LinkOp) -> PdRequest {
     PdRequest::Link { peer: "north".into(), op, dry_run: false }
 }
 
-/// One cluster of three, with the two others as it finds them.
+/// One of three clusters, and its view of the other two.
 struct Three {
     world: World,
-    /// How the links to west and north stand.
+    /// The states of the links to west and north.
     links: [LinkState; 2],
-    /// To whom the logs no longer reach back.
+    /// The peers that are behind the retained log.
     outrun: Vec<ClusterId>,
-    /// What west and north say of each other; nothing when they are not heard.
+    /// West's and north's views of each other; `None` if not reported.
     views: [Option<View>; 2],
-    /// Who says nothing is heard, and does not know the other one.
+    /// A peer without a view still reports, but does not know the other peer.
     strangers: bool,
-    /// In which life west and north are.
+    /// The incarnation of west and north.
     life: Incarnation,
     /// The version of their meshes.
     mesh: u64,
-    /// The merges that were asked for are not done.
+    /// Requested full syncs stay unfinished.
     merges_wait: bool,
 }
 
@@ -251,7 +251,7 @@ fn who_fences_later_is_sent_once_more_what_the_others_had() {
     assert!(reason.contains("`west` is receiving our copy"), "{reason}");
     three.pass(20);
     assert_eq!(merges(&three), 2);
-    // It takes the fence back, and fences once more.
+    // West lifts the fence, and then fences again.
     three.views[0] = Some(View::Counts);
     three.pass(1);
     three.views[0] = Some(View::Fenced);
@@ -264,7 +264,7 @@ fn who_fences_later_is_sent_once_more_what_the_others_had() {
     assert_eq!(three.world.state.map().peers.len(), 1);
 }
 
-/// Its groups have forgotten what they were sent, and nobody heard why.
+/// The peer's groups have dropped their record of the full sync, and PD has not seen why.
 #[test]
 fn a_fence_that_was_taken_back_unheard_and_set_anew_is_answered_again() {
     let mut three = Three::new(None);
@@ -409,7 +409,8 @@ fn what_syncers_have_not_told_yet_is_no_problem() {
     assert_eq!(three.world.state.map().peers.len(), 1);
 }
 
-/// An operator may take it back before it has begun its new life: what it was sent then is of the former one.
+/// An operator may let a peer return before it raises its incarnation. The full sync sent then
+/// belongs to the previous one.
 #[test]
 fn who_begins_another_life_is_sent_everything() {
     let mut three = Three::new(None);
@@ -428,7 +429,7 @@ fn who_begins_another_life_is_sent_everything() {
     assert_eq!(merges(&three), 2, "once for each life");
 }
 
-/// After an upgrade nobody knows in which life a peer was before.
+/// After an upgrade, a peer's previous incarnation is unknown.
 #[test]
 fn who_is_first_heard_in_a_later_life_is_sent_everything() {
     let mut three = Three::new(None);

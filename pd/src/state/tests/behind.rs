@@ -45,7 +45,7 @@ fn groups_are_given_out_only_when_the_nodes_were_heard() {
     assert!(matches!(world.ask(jobs()), PdResponse::Namespace { .. }));
     assert_eq!(world.state.map().next_group, GroupId(11));
 
-    // Who says nothing is not waited for.
+    // PD stops waiting for a silent node.
     world.restart();
     world.pass(2_000, &["n1", "n2"], &[]);
     let more = PdRequest::CreateNamespace { spec: spec("more", 2, 3) };
@@ -79,7 +79,7 @@ fn a_store_that_is_made_of_a_map_has_all_that_the_map_tells_and_gives_no_number_
     let problems = world.state.status().problems;
     assert!(problems.iter().any(|line| line.contains("`north`") && line.contains("was removed")));
 
-    // Who has lost its directory with its votes is refused as before.
+    // A node that has lost its directory, and so its votes, is still refused.
     for name in ["n1", "n2", "n3"] {
         assert!(matches!(world.register(name, "e1"), PdResponse::Registered { .. }));
     }

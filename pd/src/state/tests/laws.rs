@@ -52,7 +52,7 @@ fn any_move() -> impl Strategy<Value = Move> {
 /// What an observer remembers of all maps and assignments.
 #[derive(Default)]
 struct Memory {
-    /// Whose a replica number is: group and carrier.
+    /// The group and host of each replica id.
     replicas: BTreeMap<ReplicaId, (GroupId, String)>,
     births: BTreeMap<GroupId, GroupInfo>,
     gone: BTreeSet<GroupId>,
@@ -63,7 +63,7 @@ struct Memory {
     /// Merge and rewind epochs.
     peer_epochs: BTreeMap<ClusterId, (u64, u64)>,
     ever_peers: BTreeSet<ClusterId>,
-    /// Whether it was born synced, and whether it is.
+    /// Whether each namespace was created synced, and whether it is synced now.
     synced: BTreeMap<NamespaceId, (bool, bool)>,
 }
 
@@ -196,7 +196,7 @@ fn make(world: &mut World, step: Move) {
     }
 }
 
-/// Switches sync on; what is asked again at once must not be refused.
+/// Enables sync. An accepted request must be accepted again if repeated at once.
 fn sync(world: &mut World, name: String, dry_run: bool) {
     let before = world.state.map().namespaces.clone();
     let asked = PdRequest::SyncNamespace { name, dry_run };
@@ -217,7 +217,7 @@ fn cluster(id: u8) -> PeerCluster {
     PeerCluster { id: ClusterId(id), name, syncers, ..PeerCluster::default() }
 }
 
-/// An operation; what is asked again at once must not be refused if it was not the first time.
+/// Runs a link operation. An accepted request must be accepted again if repeated at once.
 fn link(world: &mut World, id: u8, op: u8, dry_run: bool) {
     let op = match op {
         0 => LinkOp::Pause,
@@ -230,7 +230,7 @@ fn link(world: &mut World, id: u8, op: u8, dry_run: bool) {
         7 => LinkOp::Return,
         _ => return drop(world.ask(PdRequest::PeerLive { peer: ClusterId(id) })),
     };
-    // What else is due may go on in the same step.
+    // Other due work may run in the same step.
     let peers =
         |world: &World| (world.records.get("peers").cloned(), world.state.map().mesh_version);
     let before = peers(world);

@@ -17,7 +17,7 @@ impl World {
         self.ask(PdRequest::Link { peer: peer.into(), op, dry_run: false })
     }
 
-    /// Done; answers its lines as one text.
+    /// Runs an operation that must succeed, and returns its lines joined.
     fn does(&mut self, peer: &str, op: LinkOp) -> String {
         match self.link(peer, op) {
             PdResponse::LinkPlan { lines, done: true } => lines.join("\n"),
@@ -197,7 +197,7 @@ fn a_peer_stays_when_the_file_of_the_pd_that_leads_now_lacks_it() {
         assert_eq!(told(&world), lacks_it);
     }
 
-    // Whoever means it says so, and then it is gone for all PDs.
+    // An explicit removal drops the peer for all PDs.
     world.settings.peers.pop();
     world.restart();
     world.does("north", LinkOp::Remove);
@@ -229,7 +229,7 @@ fn a_removed_peer_comes_back_by_the_command_that_its_problem_names() {
         world.does(name, LinkOp::Remove);
         let reason = world.refuses(name, LinkOp::Resume);
         assert!(reason.contains(&format!("with `flotilla link add {name}`")), "{reason}");
-        // As that command asks: nothing but the name.
+        // Pass only the name, as that command does.
         let said = world.does(name, LinkOp::Add { peer: named(name) });
         assert!(said.contains(&format!("flotilla link return {name}")), "{said}");
         let back = world.peer(name).unwrap();

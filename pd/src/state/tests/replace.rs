@@ -78,7 +78,7 @@ fn a_former_replica_counts_until_its_successor_votes() {
     world.pass(1_000, &["n1", "n2", "n5"], &[]);
     assert_eq!(former(&world), [""; 0]);
 
-    // Without a majority nobody can be let in.
+    // Without a majority, no voter can be added.
     world.keep_voters();
     world.pass(SILENCE_MS + 500, &["n1"], &[]);
     let reason = world.refused(replace("n5", false));

@@ -32,7 +32,7 @@ fn refused(answer: &PdResponse) -> bool {
     matches!(answer, PdResponse::Refused { .. })
 }
 
-/// Refused because another one lives.
+/// Whether the request was refused because the name's owner is alive.
 fn taken(answer: &PdResponse) -> bool {
     matches!(answer, PdResponse::Taken { may_pass: true, .. })
 }
@@ -99,7 +99,7 @@ fn a_pd_that_has_just_begun_decides_by_the_address_that_others_know() {
     let mut world = east();
     assert!(registered(&world.ask_as(1, n1(&world, 3))));
     world.restart();
-    // Whether the known one is alive is not known yet: who asks tries again.
+    // PD does not know yet whether the registered process is alive, so the caller must retry.
     let moved = n1(&world, 98);
     assert_eq!(world.ask_as(2, moved.clone()), PdResponse::NotLeader { leader: None });
     assert_eq!(world.ask_as(1, node_beat()), PdResponse::Done);
@@ -139,7 +139,7 @@ fn another_directory_must_wait_while_the_known_process_is_alive() {
 #[test]
 fn releases_that_tell_no_number_go_on_beside_those_that_do() {
     let mut world = east();
-    // Each is restarted where it was, first up and then down.
+    // Restarts at the same address: an upgrade, then a downgrade.
     for process in [0, 1, 0] {
         assert!(registered(&world.ask_as(process, n1(&world, 3))));
         assert_eq!(world.ask_as(process, node_beat()), PdResponse::Done);

@@ -17,7 +17,7 @@ impl World {
         }
     }
 
-    /// Time passes; those who can, follow what they are given.
+    /// Advances time while the syncers in `following` follow their assigned groups.
     fn pass_following(&mut self, ms: u64, syncers: &[&str], following: &[&str]) {
         for _ in 0..ms.div_ceil(1_000) {
             self.pass(1_000, &NODES, syncers);
@@ -53,7 +53,7 @@ fn groups_that_a_live_syncer_does_not_follow_are_given_to_another_one() {
     assert_eq!(world.counts(), [0, 8]);
     assert!(!world.told("not followed"));
 
-    // They do not come back before it may have changed, and then evenly, if it has.
+    // The groups return only after the bar expires, and are balanced if `s1` has recovered.
     world.pass_following(BARRED_MS / 2, &BOTH, &["s2"]);
     assert_eq!(world.counts(), [0, 8]);
     world.pass_following(BARRED_MS / 2, &BOTH, &BOTH);
@@ -72,7 +72,7 @@ fn who_cannot_follow_takes_over_when_nobody_else_is_there() {
     assert_eq!(world.counts(), [8, 0], "better than none");
     assert!(world.told("8 groups"), "{:?}", world.state.status().problems);
 
-    // Started again it is as good as any other.
+    // A restart lifts the bar.
     world.register_syncer("s1");
     world.pass_following(STEADY_MS + 2_000, &BOTH, &BOTH);
     assert_eq!(world.counts(), [4, 4]);

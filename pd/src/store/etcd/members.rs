@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// One call with all its attempts. Longer than an election in etcd, which is therefore sat out.
+/// The deadline of one call with all its attempts. It outlasts an election in etcd.
 pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(6);
 
 /// How long an attempt may stay unanswered before the next member is asked as well.
@@ -139,7 +139,7 @@ where
     }
 }
 
-/// An error with its innermost cause, which alone tells why a TLS handshake failed.
+/// An error with its innermost cause, which alone explains why a TLS handshake failed.
 fn describe(error: &Error) -> String {
     let (message, inner): (String, &dyn std::error::Error) = match error {
         Error::GRpcStatus(status) => (status.message().to_owned(), status),

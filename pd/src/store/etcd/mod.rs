@@ -9,7 +9,7 @@
 //!   version of the leader key, so it takes effect once, and a delayed attempt cannot overwrite a
 //!   later commit.
 //! * A term ends as soon as the lease may have expired by this process's monotonic clock, measured
-//!   from before the last renewal was sent. If no member tells the outcome of a commit, the PD
+//!   from before the last renewal was sent. If no member gives the outcome of a commit, the PD
 //!   resigns: a transaction that is still in flight then finds a different leader key, or none.
 
 pub mod access;
@@ -41,13 +41,13 @@ const WARN_INTERVAL: Duration = Duration::from_secs(60);
 const OPERATIONS_MAX: usize = 128;
 const _: () = assert!(CHANGES_MAX < OPERATIONS_MAX);
 
-/// Between looks at the leader key, and after an error.
+/// The pause between polls of the leader key, and after an error.
 const CAMPAIGN_PAUSE: Duration = Duration::from_millis(300);
 
 /// Renewals per TTL of the lease. The rest of the TTL is for an election in etcd.
 const RENEWALS_PER_LEASE: u32 = 5;
 
-/// Largest answer that is taken: the records of the largest cluster many times over.
+/// The largest accepted response: many times the records of the largest cluster.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// A store in etcd, with lease-based leader election.
@@ -131,7 +131,7 @@ impl EtcdStore {
         let free = Compare::create_revision(self.leader_key(), CompareOp::Equal, 0);
         let take = [TxnOp::put(self.leader_key(), self.me.clone(), Some(put)), self.get_leader()];
         let race = Txn::new().when([free]).and_then(take).or_else([self.get_leader()]);
-        // The lease on the key tells who won, also if an earlier attempt took it.
+        // The key's lease identifies the winner, even if an earlier attempt created the key.
         let holder = rows(&self.txn(&race).await?).pop();
         let Some(mine) = holder.filter(|holder| holder.lease() == lease.id()) else {
             self.revoke(lease.id()).await;
@@ -247,7 +247,7 @@ fn rows(answer: &TxnResponse) -> Vec<KeyValue> {
     answer.op_responses().into_iter().flat_map(read).collect()
 }
 
-/// Renews a lease that was requested at `renewed`, and ends the reign once it may have expired.
+/// Renews a lease that was requested at `renewed`, and ends the term once it may have expired.
 async fn keep_alive(
     members: Arc<Members>,
     lease: i64,
