@@ -16,7 +16,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long anything may take on a machine that is busy with other things.
+/// The timeout of every wait, long enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 /// How often a condition is checked.
 const PERIOD: Duration = Duration::from_millis(25);
@@ -39,7 +39,7 @@ pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -
     }
 }
 
-/// The values of a metric, one for each set of labels, of a process as the demo's state describes it.
+/// The values of a metric, one per label set. `process` is an entry of the demo's state file.
 pub fn metric(process: &Json, name: &str) -> Vec<f64> {
     let address = process["http"].as_str().expect("an address");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -50,7 +50,7 @@ pub fn metric(process: &Json, name: &str) -> Vec<f64> {
     lines.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
 }
 
-/// Runs `flotilla` to its end.
+/// Runs `flotilla` to completion.
 pub fn flotilla(args: &[&str]) -> Output {
     let mut command = Command::new(binary());
     // A test must not reach the deployment of the user who runs it.
@@ -78,11 +78,11 @@ pub fn signal(name: &str, pid: u64) {
 /// Whether the process with this pid runs.
 pub fn runs(pid: u64) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // A zombie has ended; only its parent has not noticed.
+    // A zombie has exited, but has not been reaped yet.
     stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with('Z'))
 }
 
-/// A process of ours that ends with the test.
+/// A child process that does not outlive the test.
 pub struct Process {
     child: Child,
     /// Where its output goes.
@@ -127,7 +127,7 @@ impl Process {
         text
     }
 
-    /// How it ended, if it has.
+    /// Its exit status, if it has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         let status = self.child.try_wait().expect("a child can be waited for");
         self.must_run &= status.is_none();
@@ -137,7 +137,7 @@ impl Process {
         status
     }
 
-    /// SIGTERM, and how it ended.
+    /// Sends SIGTERM, and waits for the exit status.
     pub fn terminate(&mut self) -> ExitStatus {
         signal("-TERM", self.pid());
         eventually("the process ends", || self.ended().ok_or_else(|| self.output()))
@@ -283,7 +283,7 @@ impl Demo {
         flotilla(&[words, &["--state", &self.state]].concat())
     }
 
-    /// Runs a tool that must succeed; what it prints.
+    /// Runs a tool that must succeed, and returns its standard output.
     pub fn does(&self, words: &[&str]) -> String {
         let output = self.tool(words);
         assert!(output.status.success(), "{words:?}: {}", said(&output));
@@ -300,7 +300,7 @@ impl Demo {
         self.does(words)
     }
 
-    /// The link that leaves a cluster, as `flotilla link list` shows it.
+    /// A cluster's outgoing link, as `flotilla link list` shows it.
     fn link(&self, from: &str) -> Json {
         let links: Json =
             serde_json::from_str(&self.does(&["link", "list", "--json"])).expect("JSON");
@@ -308,7 +308,7 @@ impl Demo {
         found.unwrap_or_else(|| panic!("no link from {from}: {links}")).clone()
     }
 
-    /// Waits until the link that leaves a cluster is so.
+    /// Waits until a cluster's outgoing link satisfies `is_so`.
     pub fn link_becomes(&self, from: &str, what: &str, is_so: impl Fn(&Json) -> bool) {
         eventually(&format!("the link from {from} {what}"), || {
             let link = self.link(from);
@@ -423,7 +423,7 @@ impl Redis {
         }
     }
 
-    /// The reply, as text; must be one.
+    /// The reply as text. Panics on an error reply or a failed connection.
     pub fn call(&mut self, args: &[&str]) -> String {
         match self.try_call(args) {
             Ok(reply) => show(&reply),
@@ -431,7 +431,7 @@ impl Redis {
         }
     }
 
-    /// Waits until the reply is this one.
+    /// Repeats a command until its reply is `wanted`.
     pub fn becomes(&mut self, args: &[&str], wanted: &str) {
         let what = format!("{args:?} at {} becomes {wanted}", self.address);
         eventually(&what, || match self.try_call(args).map(|reply| show(&reply)) {

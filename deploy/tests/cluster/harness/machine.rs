@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-/// What two cores carry without elections that no test has asked for.
+/// The load that two cores can take without spurious elections.
 const MACHINE: Slots = Slots { busy: 1, light: 2 };
 /// Below the ports that Linux gives to outgoing connections.
 const PORTS: Range<u16> = 10_000..31_000;
