@@ -1,7 +1,7 @@
-//! Small file systems that can be filled from outside, and whose power can be cut: an image with ext4 in a
-//! file, mounted by a loop device. Only root may mount.
+//! Small file systems that can be filled externally or lose power: ext4 images on loop devices.
+//! Mounting requires root.
 //!
-//! What is not to be had is taken by a file beside the data, the ballast.
+//! A ballast file beside the data takes up the space that should be unavailable.
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
@@ -17,10 +17,10 @@ const PIECE_MAX: u64 = 16 << 20;
 /// Smallest piece: a block.
 const PIECE_MIN: u64 = 4 << 10;
 
-/// How long it may take until nobody uses a file system whose process is dead.
+/// How long a file system may stay busy after its process has died.
 const UNMOUNT_PATIENCE: Duration = Duration::from_secs(10);
 const UNMOUNT_PERIOD: Duration = Duration::from_millis(50);
-/// `EXT4_IOC_SHUTDOWN`, and the flag by which not even the journal is written before.
+/// `EXT4_IOC_SHUTDOWN`, and its flag that skips flushing even the journal.
 const SHUTDOWN: libc::c_ulong = 0x8004_587d;
 const NO_LOG_FLUSH: u32 = 2;
 
@@ -31,7 +31,7 @@ pub struct SmallDisk {
     image: PathBuf,
 }
 
-/// Why there is none.
+/// Why the file system could not be mounted.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot mount a small file system at {mount}: {why}; this requires root and loop devices")]
 pub struct NoDisk {
@@ -40,8 +40,8 @@ pub struct NoDisk {
 }
 
 impl SmallDisk {
-    /// Makes a file system of so many bytes and mounts it at `mount`, a directory that is created. Its
-    /// image stands beside it.
+    /// Creates a file system of `bytes` and mounts it at the new directory `mount`. The image file
+    /// is stored next to that directory.
     pub fn mount(mount: &Path, bytes: u64) -> Result<SmallDisk, NoDisk> {
         let failed = |why: String| NoDisk { mount: mount.display().to_string(), why };
         let image = mount.with_extension("img");
@@ -50,7 +50,7 @@ impl SmallDisk {
             File::create(&image)?.set_len(bytes)
         };
         made().map_err(|error| failed(error.to_string()))?;
-        // All blocks for everybody: what is free for us is free for the node.
+        // No reserved blocks, so the harness and the node see the same free space.
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image)).map_err(failed)?;
         let disk = SmallDisk { mount: mount.to_owned(), image };
         disk.attach().map_err(failed)?;
@@ -61,8 +61,8 @@ impl SmallDisk {
         run(Command::new("mount").args(["-o", "loop"]).args([&self.image, &self.mount]))
     }
 
-    /// From now on nothing reaches the disk, as when its power is cut: what was written to files but never
-    /// synced, and does not happen to be on the disk, is lost. Whoever uses it gets errors.
+    /// Simulates a power cut: unsynced data that has not reached the disk is lost, and further I/O
+    /// fails.
     #[allow(unsafe_code)]
     pub fn cut_power(&self) -> io::Result<()> {
         let top = File::open(&self.mount)?;
@@ -73,7 +73,7 @@ impl SmallDisk {
         }
     }
 
-    /// Mounts it anew, as the disk is; nobody may use it any more. Its journal is replayed.
+    /// Remounts the file system, which replays its journal. It must no longer be in use.
     pub fn power_on(&self) -> io::Result<()> {
         let deadline = Instant::now() + UNMOUNT_PATIENCE;
         while let Err(why) = run(Command::new("umount").arg(&self.mount)) {
@@ -116,7 +116,7 @@ impl SmallDisk {
         Ok(())
     }
 
-    /// Gives all of the ballast back.
+    /// Deletes the ballast.
     pub fn give_back(&self) -> io::Result<()> {
         match std::fs::remove_file(self.ballast()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

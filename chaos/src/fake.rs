@@ -1,5 +1,5 @@
-//! A Redis of a hundred lines that can lose connections and lie: what the workloads and scenarios
-//! are tested against.
+//! A minimal Redis that can drop connections and give wrong replies, for testing the workloads and
+//! scenarios.
 
 use crate::resp::{self, Value};
 use bytes::{Buf, BytesMut};
@@ -33,7 +33,7 @@ pub(crate) struct FakeRedis {
     pub(crate) err_every: Arc<AtomicU64>,
     /// Whether every write is answered with TRYAGAIN, while reads go on.
     pub(crate) refuse_writes: Arc<AtomicBool>,
-    /// Whether what clusters count together is answered, but not kept.
+    /// Whether increments of shared counters are acknowledged but discarded.
     pub(crate) lose_shared: Arc<AtomicBool>,
 }
 

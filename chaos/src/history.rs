@@ -4,7 +4,7 @@
 //! Invariants:
 //! * An operation whose outcome is not known stays open: it may take effect at any time after its
 //!   invocation, or never. It is never dropped and never taken for failed.
-//! * An operation that was certainly not carried out is not in the history.
+//! * An operation that was certainly not executed is not in the history.
 //! * All times of one history come from one clock.
 
 use parking_lot::Mutex;
@@ -63,7 +63,7 @@ pub struct Record {
     pub key: String,
     /// The command.
     pub op: Op,
-    /// When it was asked, in nanoseconds since the history began.
+    /// When it was invoked, in nanoseconds since the history began.
     pub invoked: u64,
     /// When it returned, and what; `None` while or for ever open.
     pub returned: Option<(u64, Answer)>,

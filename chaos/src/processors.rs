@@ -1,15 +1,15 @@
-//! What the machine's processors did: how much of their time nobody wanted, and how much of it a virtual
-//! machine was not given. Without the second a slow minute of the host looks like one of ours.
+//! The machine's CPU idle time and steal time. Without the latter, a slow minute on the host would
+//! look like a slowdown of Flotilla.
 
 use std::fmt;
 
-/// Fields of /proc/stat's first line that make up all time; those behind them are parts of the first two
-/// (proc_stat(5)).
+/// Fields of /proc/stat's first line that make up all time; those after them are parts of the first
+/// two (proc_stat(5)).
 const FIELDS: usize = 8;
 /// User, nice, system, idle, waiting for the disk, interrupts, soft interrupts, stolen.
 type Ticks = [u64; FIELDS];
 
-/// All processors, followed from look to look.
+/// Tracks the time of all CPUs between samples.
 #[derive(Debug)]
 pub struct Processors {
     last: Option<Ticks>,
@@ -18,19 +18,20 @@ pub struct Processors {
 /// Parts of the processors' time, from 0 to 1.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Shares {
-    /// Nobody wanted it, or all waited for the disk.
+    /// Idle or waiting for I/O.
     pub idle: f64,
-    /// Somebody wanted it, and the hypervisor gave it to others.
+    /// Steal time: the hypervisor ran other guests instead.
     pub stolen: f64,
 }
 
 impl Processors {
-    /// Looks for the first time.
+    /// Takes the first sample.
     pub fn new() -> Processors {
         Processors { last: ticks() }
     }
 
-    /// What they did since the last look; `None` where the system does not tell, and for less than a tick.
+    /// The shares since the last sample; `None` if the OS reports none or less than a tick has
+    /// passed.
     pub fn look(&mut self) -> Option<Shares> {
         let now = ticks();
         let last = std::mem::replace(&mut self.last, now);

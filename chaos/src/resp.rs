@@ -49,7 +49,7 @@ impl Value {
 /// Why there is no reply.
 #[derive(Debug, thiserror::Error)]
 pub enum RespError {
-    /// No connection: the command was certainly not carried out.
+    /// No connection: the command was certainly not executed.
     #[error("cannot connect to {address}: {cause}")]
     NotSent {
         /// The server's address.
@@ -57,7 +57,7 @@ pub enum RespError {
         /// The connection error.
         cause: std::io::Error,
     },
-    /// The command may or may not have been carried out. The connection is unusable.
+    /// The command may or may not have been executed. The connection is unusable.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }
@@ -89,7 +89,7 @@ impl Client {
         replies.pop().ok_or_else(|| RespError::Unknown("no reply".into()))
     }
 
-    /// A number that the server is set to, as `CONFIG GET` tells it.
+    /// Reads a numeric setting with `CONFIG GET`.
     pub async fn setting(&mut self, name: &str) -> Result<u64, RespError> {
         let told = self.call(&["CONFIG", "GET", name]).await?;
         let number = match &told {
@@ -106,7 +106,7 @@ impl Client {
         C: AsRef<[A]>,
         A: AsRef<[u8]>,
     {
-        // Stays so when this future is dropped half way.
+        // The flag stays set if this future is cancelled.
         if std::mem::replace(&mut self.broken, true) {
             return Err(RespError::Unknown(
                 "the connection failed earlier and cannot be reused".into(),

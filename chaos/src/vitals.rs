@@ -1,4 +1,4 @@
-//! Looks at processes while they run, for `checkers::bounded`: memory from /proc, the size of data
+//! Samples running processes for `checkers::bounded`: memory from /proc, the size of data
 //! directories, and gauges from `/metrics`.
 
 use crate::checkers::bounded::{Measure, Peaks};
@@ -9,21 +9,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// How often all processes are looked at.
+/// The sampling interval.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Directories are walked only every so many times: that costs a call per file.
+/// Directories are walked only once in this many samples, since that costs a system call per file.
 const WALK_EVERY: u64 = 5;
-/// How long a process may take to tell its metrics; one that is stopped tells none.
+/// The timeout of a metrics request. A paused process does not answer.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// Directories below a data directory.
 pub(crate) const DEPTH_MAX: usize = 8;
 
-/// A process and its things.
+/// A process to sample.
 #[derive(Debug, Clone)]
 pub struct Vital {
     /// Process name.
     pub name: String,
-    /// Its number just now.
+    /// Its current process ID.
     pub pid: u32,
     /// `host:port` of its metrics.
     pub http: String,
@@ -31,17 +31,17 @@ pub struct Vital {
     pub data: PathBuf,
 }
 
-/// Says which processes there are just now: numbers change with every restart.
+/// Lists the current processes, whose PIDs change with every restart.
 pub type Census = Box<dyn Fn() -> Vec<Vital> + Send + Sync>;
 
-/// Looks on until it is stopped.
+/// Samples the processes until it is dropped.
 pub struct Watch {
     peaks: Arc<Mutex<Peaks>>,
     _stop: DropGuard,
 }
 
 impl Watch {
-    /// Begins to look. Must be called inside a tokio runtime.
+    /// Starts sampling. Must be called inside a tokio runtime.
     pub fn start(census: Census) -> Watch {
         let stop = CancellationToken::new();
         let peaks = Arc::new(Mutex::new(Peaks::default()));
@@ -92,7 +92,7 @@ async fn look(vital: &Vital, peaks: &Mutex<Peaks>) {
     }
 }
 
-/// The memory that a process has of the machine's; `None` while it is dead.
+/// The resident memory of a process; `None` if it is dead.
 pub fn resident_bytes(vital: &Vital) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", vital.pid)).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
@@ -100,14 +100,14 @@ pub fn resident_bytes(vital: &Vital) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// The sum of a gauge or counter over all its labels, in the Prometheus text format; `None` where it
-/// is not told.
+/// The sum of a gauge or counter over all its labels, in the Prometheus text format; `None` if it
+/// is absent.
 pub fn metric(text: &str, name: &str) -> Option<u64> {
     let samples: Vec<f64> = samples(text, name).map(|(_, value)| value).collect();
     (!samples.is_empty()).then(|| samples.iter().sum::<f64>().max(0.0) as u64)
 }
 
-/// A counter that has no label but `peer`, by that.
+/// The values by peer of a counter whose only label is `peer`.
 pub fn by_peer(text: &str, name: &str) -> Vec<(String, u64)> {
     let peers = samples(text, name).filter_map(|(labels, value)| {
         let peer = labels.strip_prefix("peer=\"")?.strip_suffix('"')?;
@@ -128,7 +128,7 @@ pub(crate) fn samples<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = 
     })
 }
 
-/// What the data directory of a process takes, by a walk.
+/// The total size of a process's data directory.
 pub fn data_bytes(vital: &Vital) -> u64 {
     directory_bytes(&vital.data, DEPTH_MAX)
 }

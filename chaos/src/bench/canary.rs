@@ -1,5 +1,4 @@
-//! What the disk does without us: how often a small block can be written and synced, and how long
-//! one such write takes.
+//! The disk's baseline: the rate and latency of writing and syncing a small block.
 
 use anyhow::{Context, Result};
 use std::fs::OpenOptions;
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Size of a block, as of a small log entry.
 const BLOCK_BYTES: usize = 128;
-/// The file is written in a circle of this size, allocated before: as a recycled log.
+/// The file is preallocated at this size and overwritten cyclically, like a recycled log.
 const FILE_BYTES: u64 = 1 << 20;
 /// How long it is measured: long enough for a thousand syncs of a good disk.
 const DURATION: Duration = Duration::from_millis(200);
@@ -23,7 +22,7 @@ pub(super) struct Canary {
     pub(super) p50_us: f64,
 }
 
-/// Asks the disk of this directory.
+/// Measures the disk that holds this directory.
 pub(super) fn ask(dir: &Path) -> Result<Canary> {
     let path = dir.join("canary");
     let file = OpenOptions::new()

@@ -1,4 +1,4 @@
-//! What is asked: commands, and their bytes.
+//! The benchmarked commands and their encoding.
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -52,7 +52,7 @@ pub enum Command {
     Mget,
     /// MSET of ten keys, wherever they lie.
     Mset,
-    /// One of the five of a mixed load, by chance.
+    /// A random one of the five commands of a mixed load.
     Mixed,
     /// EVALSHA of a script that increments one key and gives a new one an expiry.
     EvalSha,
@@ -60,7 +60,7 @@ pub enum Command {
     Publish,
 }
 
-/// What a mixed load asks, each as often as the number says.
+/// The commands of a mixed load, with their weights.
 const MIX: [(Command, u32); 5] = [
     (Command::Get, 4),
     (Command::Set, 3),
@@ -112,7 +112,7 @@ impl Command {
     }
 }
 
-/// One way to ask.
+/// A command with its concurrency and pipeline depth.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Case {
     /// The command to send.
@@ -134,7 +134,7 @@ pub(super) fn key(number: u32) -> String {
     format!("bench:{number:08}")
 }
 
-/// A value that changes with each use, and the dice that all else is chosen by.
+/// A value that changes with each use, and the RNG for all other choices.
 pub(super) struct Material {
     pub(super) dice: SmallRng,
     value: Vec<u8>,
@@ -163,8 +163,8 @@ impl Material {
     }
 }
 
-/// Appends one command to `out`; `key_number` chooses keys. Returns the bytes of keys, fields,
-/// members and values in it: what the user gave.
+/// Appends one command to `out`; `key_number` chooses keys. Returns its payload size: the bytes of
+/// keys, fields, members and values.
 pub(super) fn append(
     command: Command,
     mut key_number: impl FnMut(&mut SmallRng) -> u32,
@@ -255,7 +255,7 @@ impl Words<'_> {
     }
 }
 
-/// What must be there before a case is measured, as whole commands. SET's keys are not among it.
+/// The commands that create the data a case needs, apart from SET's keys.
 pub(super) fn before(command: Command, value_bytes: usize) -> Vec<Vec<Vec<u8>>> {
     let value = vec![b'x'; value_bytes];
     let many = |family: char, name: &str, words: &dyn Fn() -> Vec<Vec<u8>>| {

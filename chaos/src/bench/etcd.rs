@@ -1,8 +1,8 @@
-//! Three etcd nodes: starts them, fills them and asks them, by the `etcd-client` crate.
+//! Starts, fills and queries three etcd nodes with the `etcd-client` crate.
 //!
 //! A connection is an HTTP/2 connection to one node. With a pipeline of 16 it has 16 requests in
-//! flight at any time, each answered by itself: RESP waits for a whole batch, so this is the kinder
-//! of the two.
+//! flight at any time, each answered independently. RESP waits for a whole batch, so this favours
+//! etcd.
 
 use super::case::{self, Command, Material};
 use super::generator::{Door, Measured, Target};
@@ -20,7 +20,8 @@ pub(super) use etcd_client::KvClient;
 
 /// Size of the etcd cluster.
 const NODES: usize = 3;
-/// Bytes that a node may keep: all versions of all values of a run. Its default of 2 GiB is for less.
+/// A node's storage quota in bytes. The default of 2 GiB cannot hold all versions of a run's
+/// values.
 const QUOTA: &str = "8589934592";
 /// Puts of one transaction while keys are written before the measurement: its default limit is 128.
 const LOAD_PUTS: usize = 100;
@@ -29,7 +30,7 @@ const LOAD_BYTES: usize = 1 << 20;
 /// Such transactions in flight.
 const LOAD_INFLIGHT: usize = 8;
 
-/// Starts three nodes that sync each write, as etcd does by itself, and waits until they serve.
+/// Starts three nodes that sync each write, as etcd does by default, and waits until they serve.
 pub(super) async fn start(runner: &Runner, config: &Config) -> Result<Server> {
     let dir = empty_dir(config.dir.join("etcd"))?;
     let mut ports = Vec::new();
@@ -109,7 +110,7 @@ pub(super) async fn connect(address: &str) -> Result<KvClient> {
     Ok(keys)
 }
 
-/// What a request came to.
+/// The result of a request.
 pub(super) struct Done {
     /// Bytes of key and value.
     pub(super) user_bytes: usize,

@@ -1,7 +1,7 @@
-//! What Flotilla is held to: ratios and times that are passed or missed.
+//! Flotilla's performance targets, as ratios and latencies.
 //!
-//! All are of the door `flotilla-one`: the load comes to one node, while the leaders of the groups
-//! are spread over all. Numbers are medians over the rounds, of ratios within each round.
+//! All apply to `flotilla-one`: one node receives the load, while the group leaders are spread over
+//! all nodes. Ratios are computed within each round, and the median of the rounds is reported.
 
 use super::case::{Case, Command};
 use super::kind::Kind;
@@ -11,22 +11,22 @@ use super::table::NONE;
 use serde::{Deserialize, Serialize};
 use std::fmt::Write;
 
-/// The door that is held to the gates.
+/// The endpoint that the targets apply to.
 const DOOR: Kind = Kind::FlotillaOne;
-/// Connections of all gates.
+/// The number of connections for every target.
 const CONNECTIONS: usize = 50;
 
-/// How a gate ended.
+/// The result of checking a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GateResult {
-    /// Also as good as it is aimed to be.
+    /// Meets both the requirement and the aim.
     AimMet,
-    /// As good as needed.
+    /// Meets the requirement.
     Passed,
     /// Worse than required.
     Missed,
-    /// There is no number, or there were errors in what it comes from.
+    /// The measurement is missing or had errors.
     NotMeasured,
 }
 
@@ -47,13 +47,13 @@ impl GateResult {
 pub struct Gate {
     /// What is measured.
     pub name: String,
-    /// True: the more the better. False: the less the better.
+    /// Whether higher values are better.
     pub at_least: bool,
     /// The number that passes.
     pub needed: f64,
-    /// The number that is aimed at, if it is a better one.
+    /// A goal that is stricter than the requirement, if there is one.
     pub aim: Option<f64>,
-    /// What was measured: median, least and most of the rounds.
+    /// The median, minimum and maximum of the rounds.
     pub measured: Option<[f64; 3]>,
     /// Whether the target was met.
     pub result: GateResult,
@@ -83,7 +83,7 @@ impl Gate {
         matches!(self.result, GateResult::AimMet | GateResult::Passed)
     }
 
-    /// All gates, of the closed loop's cases and the open loop.
+    /// Evaluates all targets from the closed-loop and open-loop results.
     pub fn all(closed: &Samples, open: &[OpenRow]) -> Vec<Gate> {
         let mut gates = throughput(closed);
         gates.push(tail_latency(open));
@@ -91,7 +91,7 @@ impl Gate {
         gates
     }
 
-    /// What must be measured for them: servers, and the closed loop's cases.
+    /// The servers and closed-loop cases that the targets need.
     pub fn needs() -> ([Kind; 4], Vec<Case>) {
         let commands = [Command::Set, Command::Get];
         let cases = commands.into_iter().flat_map(|command| [case(command, 1), case(command, 16)]);
@@ -103,7 +103,7 @@ fn case(command: Command, pipeline: usize) -> Case {
     Case { command, connections: CONNECTIONS, pipeline }
 }
 
-/// A ratio, unless anything went wrong in what it comes from.
+/// A ratio, unless one of its measurements failed.
 fn ratio(
     samples: &Samples,
     case: Case,
@@ -151,7 +151,7 @@ fn cpu(closed: &Samples) -> Vec<Gate> {
     [1, 16].map(gate).into()
 }
 
-/// The table for people.
+/// The table as Markdown.
 pub(super) fn markdown(gates: &[Gate]) -> String {
     let mut text = "### Performance targets for `flotilla-one`\n\n\
          | target | required | aim | measured | result |\n\

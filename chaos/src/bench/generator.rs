@@ -22,15 +22,15 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// Longest time that the histogram keeps apart.
+/// The highest latency that the histogram can record.
 pub(super) const LATENCY_MAX_US: u64 = 20_000_000;
 /// How the keys are written before the measurement.
 const LOAD_CONNECTIONS: usize = 8;
 const LOAD_PIPELINE: usize = 64;
-/// The same of values of any size: a batch has so many bytes at most, or one value.
+/// A preload batch holds at most this many bytes, or one larger value.
 const LOAD_BYTES: usize = 1 << 20;
 
-/// How a target is spoken to.
+/// The protocol used with a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Door {
     /// RESP.
@@ -58,14 +58,14 @@ pub(super) struct Load {
     /// Keys for targets that have none of their own.
     pub(super) keys: Keys,
     pub(super) value_bytes: usize,
-    /// Where times are noted by when each request was due; of the open loop only.
+    /// Records latencies by each request's scheduled time. Open loop only.
     pub(super) timeline: Option<Timeline>,
 }
 
 /// When to send, and when to stop.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Pace {
-    /// The next batch when the last one is answered, for so long.
+    /// Send each batch when the previous one is answered, for this long.
     Closed(Duration),
     /// Each request when it is due.
     Open(Schedule),
@@ -136,7 +136,7 @@ struct Seat {
     bulk: Option<(u64, f64)>,
 }
 
-/// Measures one case. With fewer connections than targets, each `round` asks others.
+/// Measures one case. With fewer connections than targets, each `round` uses different targets.
 pub(super) async fn run(
     targets: &[Target],
     load: &Load,
@@ -212,7 +212,7 @@ async fn in_own_thread(
             .build()
             .context("cannot start the load generator")
             .and_then(|runtime| runtime.block_on(work));
-        // Nobody waits any more: then nobody wants it.
+        // The caller may have stopped waiting for the result.
         let _ = done.send(measured);
     };
     std::thread::Builder::new().name("generator".into()).spawn(run)?;

@@ -9,13 +9,13 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Connections that can be asked for: from one address to one port Linux has 28,000 by itself.
+/// The most connections allowed. By default Linux has about 28,000 ephemeral ports per destination.
 pub const IDLE_MAX: usize = 25_000;
 /// Files that a server, or the benchmark, has open besides.
 const OTHER_FILES: u64 = 512;
-/// Clients that a standalone node lets in, less some for others.
+/// A standalone node's client limit, minus a reserve for other clients.
 const STANDALONE_MAX: usize = 9_900;
-/// How long a server has to come to rest before its memory is looked at.
+/// How long a server may settle before its memory is sampled.
 const REST: Duration = Duration::from_millis(500);
 
 /// Memory of idle connections of one server.
@@ -56,11 +56,11 @@ pub fn check(count: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a server can be asked for so many.
+/// Whether this server is measured with `count` connections.
 pub(super) fn applies(kind: Kind, count: usize) -> bool {
     match kind {
         Kind::Standalone => count <= STANDALONE_MAX,
-        // The other doors have the same connections.
+        // The cluster's other endpoints have the same kind of connection.
         kind => kind.takes_all() && kind != Kind::Flotilla,
     }
 }
@@ -101,7 +101,7 @@ async fn ping(address: &str) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// The table for people.
+/// The table as Markdown.
 pub(super) fn markdown(rows: &[IdleRow]) -> String {
     let mut text = "### Memory of idle connections\n\n\
         | server | connections | RSS MiB before | after | bytes per connection |\n\

@@ -1,4 +1,4 @@
-//! Which keys are asked for: all alike, Zipf, or those that one node leads.
+//! Key distributions: uniform, Zipfian, or the keys that one node leads.
 
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -12,9 +12,9 @@ const SCATTER: u64 = 4_294_967_311;
 /// A choice of keys.
 #[derive(Debug, Clone)]
 pub(super) enum Keys {
-    /// Any below this number, all alike.
+    /// Uniform over the keys below this number.
     Below(u32),
-    /// Any of these, all alike.
+    /// Uniform over these keys.
     These(Arc<[u32]>),
     /// Some far more often than others.
     Zipf(Arc<Zipf>),
@@ -33,7 +33,7 @@ impl Keys {
 /// The rank `n` (from 1) comes with a likelihood of `1 / n^0.99`.
 #[derive(Debug)]
 pub(super) struct Zipf {
-    /// Up to each rank: the sum of likelihoods, which ends at 1.
+    /// The cumulative probability up to each rank.
     sums: Vec<f64>,
 }
 

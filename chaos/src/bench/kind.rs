@@ -62,7 +62,7 @@ impl Kind {
         found.ok_or_else(|| format!("unknown server `{name}`; valid servers: {}", names.join(", ")))
     }
 
-    /// Whether it is a door of the cluster, and not a process of its own.
+    /// Whether it is an endpoint of the cluster, and not a process of its own.
     pub fn is_cluster(self) -> bool {
         use Kind::{Flotilla, FlotillaCluster, FlotillaOne, FlotillaReadonly};
         matches!(self, Flotilla | FlotillaOne | FlotillaCluster | FlotillaReadonly)

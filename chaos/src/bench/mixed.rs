@@ -12,12 +12,12 @@ use std::time::Duration;
 
 /// Connections, spread over the nodes.
 const CONNECTIONS: usize = 50;
-/// Commands that are sent at once to write what is read.
+/// The pipeline depth for preloading data.
 const PREPARE_PIPELINE: usize = 16;
-/// How long those may take.
+/// The timeout of one such batch.
 const PREPARE_PATIENCE: Duration = Duration::from_secs(30);
 
-/// GET, SET, HGET, HSET and INCR, by chance.
+/// A random mix of GET, SET, HGET, HSET and INCR.
 pub struct MixedLoad {
     targets: Vec<Target>,
     keys: u32,
@@ -44,7 +44,7 @@ impl MixedLoad {
         MixedLoad { targets: addresses.iter().map(target).collect(), keys }
     }
 
-    /// Writes what is read.
+    /// Preloads the data that the load reads.
     pub async fn fill(&self) -> Result<()> {
         fine(generator::load(&self.targets, self.keys, VALUE_BYTES).await?)?;
         let mut client = Client::connect(&self.targets[0].address, PREPARE_PATIENCE).await?;
@@ -65,7 +65,7 @@ impl MixedLoad {
         Ok(measured.operations as f64 / measured.took.as_secs_f64())
     }
 
-    /// Asks at a fixed rate per second; times are noted as they come.
+    /// Sends `rate` requests per second, and records their latencies in `timeline`.
     pub async fn hold(&self, rate: f64, duration: Duration, timeline: &Timeline) -> Result<Held> {
         let pace = Pace::Open(Schedule { rate, duration });
         let load = self.load(Some(timeline.clone()));

@@ -66,7 +66,7 @@ use generator::Target;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Bytes of a value where they are not what varies.
+/// The default value size in bytes.
 pub const VALUE_BYTES: usize = 128;
 
 /// Groups of the server `standalone`.

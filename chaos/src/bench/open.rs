@@ -14,7 +14,7 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 use tokio::io::unix::AsyncFd;
 
-/// After so many times the planned duration, what is still due is not sent any more.
+/// Sending stops after this multiple of the planned duration, even if requests are still due.
 const OVERRUN: u32 = 3;
 
 /// When requests are due.

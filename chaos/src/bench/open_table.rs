@@ -1,4 +1,4 @@
-//! An open loop as rows: times, and the same in syncs of the disk.
+//! Open-loop results: latencies, absolute and as multiples of the disk's fsync time.
 
 use super::case::Case;
 use super::kind::Kind;
@@ -66,7 +66,7 @@ impl OpenRow {
     }
 }
 
-/// The table for people.
+/// The table as Markdown.
 pub(super) fn markdown(rows: &[OpenRow]) -> String {
     let mut text = "### Open loop: latency from each request's scheduled time\n\n\
         | case | server | scheduled/s | answered/s | p50 ms | p99 ms | p99.9 ms \

@@ -20,7 +20,7 @@ const STANDALONE_PORTS: u16 = 3;
 /// Makes kvrocks sync its log before it acknowledges a write, as redis-server is asked to.
 pub(super) const KVROCKS_SYNC: &str = "rocksdb.write_options.sync yes\n";
 
-/// Starts a server that is no door of the Flotilla cluster.
+/// Starts a server that is not part of the Flotilla cluster.
 pub(super) async fn start(kind: Kind, runner: &Runner, config: &Config) -> Result<Server> {
     match kind {
         Kind::Redis => redis(kind, true, runner, config).await,

@@ -12,12 +12,12 @@ pub(super) struct Replies {
     buffer: Vec<u8>,
     pub(super) errors: u64,
     pub(super) first_error: Option<String>,
-    /// Strings and arrays that are not there, elements of arrays included.
+    /// Null strings and arrays, including array elements.
     pub(super) nothing: u64,
 }
 
 impl Replies {
-    /// Reads so many replies, and nothing behind them.
+    /// Reads exactly `count` replies.
     pub(super) async fn read(
         &mut self,
         stream: &mut TcpStream,
@@ -67,7 +67,7 @@ impl Replies {
 
 fn end_of(buffer: &[u8], at: usize, nothing: &mut u64) -> std::io::Result<Option<usize>> {
     let mut at = at;
-    // One reply, and for each array so many more.
+    // One reply is expected, and each array adds its elements.
     let mut wanted = 1usize;
     while wanted > 0 {
         let rest = buffer.get(at..).unwrap_or_default();

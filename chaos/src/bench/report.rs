@@ -1,4 +1,4 @@
-//! All that a run showed, as one document.
+//! The results of a run, as one document.
 
 use super::Config;
 use super::gates::{self, Gate};
@@ -29,7 +29,7 @@ pub struct Report {
     pub canary_per_second: [f64; 3],
     /// Median time of one of them, in microseconds.
     pub canary_p50_us: [f64; 3],
-    /// Percent of the processors' time that the hypervisor gave to others; what slows everybody down.
+    /// CPU steal time in percent, which slows all servers down.
     pub stolen_percent: [f64; 3],
     /// Closed loops.
     pub tables: Vec<Table>,
@@ -37,12 +37,12 @@ pub struct Report {
     pub open: Vec<OpenRow>,
     /// Idle connections, if there were any.
     pub idle: Vec<IdleRow>,
-    /// The gates, if they were asked for.
+    /// The performance targets, if requested.
     pub gates: Vec<Gate>,
 }
 
 impl Report {
-    /// One of nothing yet.
+    /// An empty report.
     pub fn new(config: &Config, cluster: String) -> Report {
         Report {
             schema: 3,
@@ -62,7 +62,7 @@ impl Report {
         }
     }
 
-    /// Notes what disk and processors did beside all measurements.
+    /// Records the disk baseline and CPU steal time over all measurements.
     pub fn set_machine(&mut self, all: &Samples) {
         let canaries = || all.0.iter().map(|one| one.canary);
         let per_second = spread(canaries().map(|canary| canary.per_second));

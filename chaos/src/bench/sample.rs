@@ -1,4 +1,4 @@
-//! One measurement, and how many become medians.
+//! Single measurements, and their aggregation into medians.
 
 use super::canary::Canary;
 use super::case::Case;
@@ -12,7 +12,7 @@ pub(super) struct Sample {
     pub(super) label: String,
     pub(super) case: Case,
     pub(super) round: usize,
-    /// Per second that were due, in an open loop.
+    /// Scheduled requests per second, in an open loop.
     pub(super) rate: Option<f64>,
     pub(super) per_second: f64,
     pub(super) operations: u64,
@@ -27,13 +27,13 @@ pub(super) struct Sample {
     pub(super) cpu: Vec<(String, f64)>,
     /// The same of the generator.
     pub(super) generator_cpu: f64,
-    /// Bytes that the disk was given to write meanwhile, where /proc tells.
+    /// Bytes written to the disk meanwhile, if /proc reports them.
     pub(super) written: Option<u64>,
     /// Bytes of keys, fields, members and values that were sent.
     pub(super) user_bytes: u64,
     /// Part of the processors' time, from 0 to 1, that the hypervisor gave to others meanwhile.
     pub(super) stolen: Option<f64>,
-    /// The disk right before.
+    /// The disk's baseline just before the measurement.
     pub(super) canary: Canary,
 }
 
@@ -44,7 +44,7 @@ impl Sample {
         (self.operations > 0).then(|| sum * 1e6 / self.operations as f64)
     }
 
-    /// Whether it proves nothing.
+    /// Whether it is invalid: it had errors, read misses or no operations.
     pub(super) fn failed(&self) -> bool {
         self.errors > 0 || self.nothing > 0 || self.operations == 0
     }
@@ -117,7 +117,7 @@ impl Samples {
     }
 }
 
-/// Median, least and most; `None` of nothing.
+/// The median, minimum and maximum; `None` if there are no values.
 pub(super) fn spread(values: impl Iterator<Item = f64>) -> Option<[f64; 3]> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);

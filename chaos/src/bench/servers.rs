@@ -1,4 +1,4 @@
-//! The doors of the Flotilla cluster, and which keys to send where.
+//! The endpoints of the Flotilla cluster, and which keys to send where.
 
 use super::case;
 use super::generator::{Door, Target};
@@ -11,7 +11,7 @@ use flotilla_topology::slot::Slot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The cluster through one of its doors. `keys`: how many there are.
+/// The cluster as reached through one kind of endpoint. `keys` is the number of keys.
 pub(super) async fn door(kind: Kind, fleet: &Fleet, keys: u32) -> Result<Server> {
     let nodes = fleet.nodes.iter().map(|node| (node.name.clone(), node.pid));
     let processes = nodes.chain(fleet.others.iter().cloned()).collect();

@@ -46,8 +46,8 @@ pub struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    /// Starts the servers among `kinds` that are no doors of the cluster. `tell` is handed a line
-    /// about each measurement as it is made.
+    /// Starts the servers among `kinds` that are not part of the cluster. `tell` receives a
+    /// progress line for each measurement.
     pub async fn start(
         config: &'a Config,
         kinds: &[Kind],
@@ -63,7 +63,7 @@ impl<'a> Session<'a> {
         Ok(Session { config, runner, servers, tell: Box::new(tell) })
     }
 
-    /// From now on the cluster is this one, through those of `kinds` that are its doors.
+    /// Switches to this cluster, reached through the cluster endpoints among `kinds`.
     pub async fn use_fleet(&mut self, fleet: &Fleet, kinds: &[Kind]) -> Result<()> {
         self.servers.retain(|server| !server.kind.is_cluster());
         let doors = kinds.iter().filter(|kind| kind.is_cluster() && **kind != Kind::Flotilla);
@@ -93,8 +93,8 @@ impl<'a> Session<'a> {
         self.measure(variation, |_, _| Some(pace)).await
     }
 
-    /// Measures in an open loop, each case on each server at the rate per second that `rate` says;
-    /// what it says nothing for is left out.
+    /// Measures each case on each server in an open loop, at `rate` requests per second. Skips
+    /// those for which `rate` returns `None`.
     pub async fn open(
         &mut self,
         variation: &Variation,
@@ -105,7 +105,7 @@ impl<'a> Session<'a> {
         self.measure(variation, pace).await
     }
 
-    /// What idle connections cost those of `kinds` that can be asked for it.
+    /// Measures the memory of idle connections on the applicable servers among `kinds`.
     pub async fn idle(&mut self, kinds: &[Kind], count: usize) -> Result<Vec<idle::IdleRow>> {
         let mut rows = Vec::new();
         for server in self.servers.iter().filter(|server| kinds.contains(&server.kind)) {
@@ -138,7 +138,7 @@ impl<'a> Session<'a> {
         for round in 0..self.config.rounds {
             for case in &variation.cases {
                 let mut order = self.among(&variation.kinds)?;
-                // Who goes first in a round has no lasting advantage.
+                // Rotate the order, so that no server always goes first.
                 let turn = round % order.len();
                 order.rotate_left(turn);
                 for server in order {
@@ -160,7 +160,7 @@ impl<'a> Session<'a> {
         Ok(Samples(samples))
     }
 
-    /// Where the servers of these kinds stand.
+    /// The indexes of the servers of these kinds.
     fn among(&self, kinds: &[Kind]) -> Result<Vec<usize>> {
         let places = kinds.iter().map(|kind| {
             let place = self.servers.iter().position(|server| server.kind == *kind);
@@ -170,11 +170,11 @@ impl<'a> Session<'a> {
         if places.is_empty() { bail!("there is no server to measure") } else { Ok(places) }
     }
 
-    /// Sees to it that each server holds the keys, with values of that size.
+    /// Ensures that each server holds the variation's keys, with values of its size.
     async fn fill(&mut self, variation: &Variation) -> Result<()> {
         let wanted = (variation.keys, variation.value_bytes);
         for place in self.among(&variation.kinds)? {
-            // All doors of the cluster lead to the same data, and this one takes any key.
+            // All cluster endpoints share the same data, and this one accepts any key.
             let place = match self.servers[place].kind {
                 kind if kind.is_cluster() => self.among(&[Kind::Flotilla])?[0],
                 _ => place,

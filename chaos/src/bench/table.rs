@@ -123,7 +123,7 @@ impl Table {
         Table { title: title.to_owned(), axis: axis.to_owned(), rows: rows.collect(), costs }
     }
 
-    /// The table for people.
+    /// The table as Markdown.
     pub fn markdown(&self) -> String {
         let mut text = format!("### {}\n\n", self.title);
         self.head(&mut text, &["ops/s", "x redis", "p50 ms", "p99 ms"]);

@@ -1,4 +1,4 @@
-//! Times of an open loop, part by part: each request is noted in the part in which it was due.
+//! Open-loop latencies per interval. A request counts in the interval in which it was due.
 
 use super::generator::LATENCY_MAX_US;
 use hdrhistogram::Histogram;
@@ -6,17 +6,17 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Parts that are kept; what is due later counts to the last one.
+/// The most intervals kept. Later requests count in the last one.
 const PARTS_MAX: usize = 2000;
 
-/// Times under way. Clones are the same.
+/// A latency recorder. Clones share its data.
 #[derive(Debug, Clone)]
 pub struct Timeline {
     part: Duration,
     parts: Arc<Mutex<Vec<Histogram<u64>>>>,
 }
 
-/// What requests took, counted from when each was due.
+/// Request latencies, measured from each request's scheduled time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Times {
     /// Requests that were answered.
@@ -32,13 +32,13 @@ pub struct Times {
 }
 
 impl Timeline {
-    /// Parts of this length, from the start of the load on.
+    /// Intervals of this length, counted from the start of the load.
     pub fn new(part: Duration) -> Timeline {
         assert!(!part.is_zero(), "a part takes time");
         Timeline { part, parts: Arc::default() }
     }
 
-    /// Notes a request that was due so long after the start.
+    /// Records a request that was scheduled `due` after the start.
     pub(super) fn note(&self, due: Duration, took: Duration) {
         let number = due.as_nanos() / self.part.as_nanos();
         let number = usize::try_from(number).unwrap_or(usize::MAX).min(PARTS_MAX - 1);
@@ -50,7 +50,7 @@ impl Timeline {
         parts[number].saturating_record(micros.max(1));
     }
 
-    /// What was due in one part, from 0; `None` where nothing was answered yet.
+    /// The latencies of one interval, numbered from 0; `None` if it has no replies yet.
     pub fn part(&self, number: usize) -> Option<Times> {
         self.parts.lock().get(number).and_then(Times::of)
     }

@@ -28,9 +28,9 @@ pub(super) fn seconds_of_this_thread() -> Result<f64> {
     seconds("/proc/thread-self/stat")
 }
 
-/// Bytes that the disk of a directory has been given to write, by everybody: what processes are charged
-/// with in /proc/PID/io counts whole folios, megabytes for a synced block, where a file system has such.
-/// An error where the directory is on no disk of its own, as in memory or an overlay.
+/// Bytes that all processes have written to a directory's disk. /proc/PID/io is unsuitable: it
+/// counts whole folios, which on some file systems means megabytes per synced block. Fails if the
+/// directory is not on a block device, as with tmpfs or an overlay.
 pub(super) fn written_to_disk_of(dir: &Path) -> Result<u64> {
     let device = std::fs::metadata(dir).with_context(|| dir.display().to_string())?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
@@ -45,7 +45,7 @@ fn written_to(disks: &str, major: u32, minor: u32) -> Option<u64> {
     let mut lines = disks.lines().map(|line| line.split_ascii_whitespace());
     lines.find_map(|mut words| {
         let mine = words.next()?.parse() == Ok(major) && words.next()?.parse() == Ok(minor);
-        // Behind the name: four fields of reads, then writes, merged writes, sectors written.
+        // After the name: four fields of reads, then writes, merged writes, sectors written.
         let sectors: u64 = words.nth(7).filter(|_| mine)?.parse().ok()?;
         Some(sectors * SECTOR_BYTES)
     })
@@ -79,7 +79,7 @@ pub(super) fn open_files_max() -> Result<u64> {
     field("/proc/self/limits", "Max open files")
 }
 
-/// The first number behind a name that begins a line.
+/// The first number after a name that begins a line.
 fn field(path: &str, name: &str) -> Result<u64> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
     number_of(&text, name).with_context(|| format!("{path} has no numeric value for {name}"))
@@ -97,7 +97,7 @@ fn seconds(path: &str) -> Result<f64> {
 }
 
 fn parse(stat: &str) -> Option<f64> {
-    // The name, in parentheses, may contain anything; the fields behind it do not.
+    // The name, in parentheses, may contain anything; the fields after it do not.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;

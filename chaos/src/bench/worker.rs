@@ -18,7 +18,7 @@ const BULK_PATIENCE: Duration = Duration::from_micros(LATENCY_MAX_US);
 /// Waits until the connection's writes are synced on the primary and on one replica.
 const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
 
-/// What requests go through.
+/// The connection that carries the requests.
 pub(super) enum Line {
     Resp(TcpStream),
     Etcd(Box<KvClient>),
@@ -78,8 +78,8 @@ impl Worker {
         (self.with.is_fresh, self.writes, self.patience) = (true, writes, BULK_PATIENCE);
     }
 
-    /// Works until its pace says that it is over, or the connection fails. `place` is its number
-    /// and how many there are.
+    /// Runs until `pace` ends or the connection fails. `place` is this worker's index and the
+    /// number of workers.
     pub(super) async fn run(
         mut self,
         pace: Pace,
@@ -131,7 +131,8 @@ impl Worker {
         }
     }
 
-    /// Sends one batch and waits for its end; its time counts from `since`. False: no more.
+    /// Sends one batch and awaits its replies, timed from `since`. Returns false if the worker must
+    /// stop.
     async fn batch(&mut self, since: Instant) -> bool {
         let patience = self.patience;
         let exchange = tokio::time::timeout(patience, self.exchange());
@@ -174,7 +175,7 @@ impl Worker {
                 self.user_bytes += user_bytes as u64;
                 self.replies.nothing += u64::from(!found);
             }
-            // As an error reply of RESP: the connection goes on.
+            // Treated like a RESP error reply: the connection stays in use.
             Err(error) => self.replies.failed(error.to_string()),
         }
         Ok(1)

@@ -40,7 +40,7 @@ impl<'a> Cells<'a> {
         cells
     }
 
-    /// All but deletes, and the deletes.
+    /// A cell's writes other than deletes, and the deletes of its key.
     fn of_cell<'b>(
         &'b self,
         key: &'b str,
@@ -79,8 +79,8 @@ fn broken(writes: &[&Record], deletes: &[&Record], found: &Option<String>) -> Op
     }
 }
 
-/// The value read in the end must have been written, and not be covered by an acknowledged write
-/// that began after it had returned.
+/// The value read in the end must have been written, and not be overwritten by an acknowledged
+/// write that began after it had returned.
 fn broken_value(writes: &[&Record], deletes: &[&Record], value: &str) -> Option<String> {
     let source = writes
         .iter()
@@ -107,7 +107,8 @@ fn missing(writes: &[&Record], deletes: &[&Record]) -> Option<String> {
     (!deleted).then(|| format!("reads nothing, so the acknowledged {} is lost", told(lost)))
 }
 
-/// A key on which there were increments only ends between the acknowledged ones and all.
+/// The final value of a key that was only incremented must lie between the number of acknowledged
+/// increments and the number attempted.
 fn broken_counter(
     writes: &[&Record],
     deletes: &[&Record],

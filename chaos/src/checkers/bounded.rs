@@ -29,7 +29,7 @@ impl Measure {
     pub const ALL: [Measure; 5] =
         [Measure::Memory, Measure::Data, Measure::Log, Measure::LogTail, Measure::Backlog];
 
-    /// The metric that says it, summed over its labels; `None` where the system is asked.
+    /// The metric that reports it, summed over its labels; `None` if it comes from the OS.
     pub fn metric(self) -> Option<&'static str> {
         match self {
             Measure::Memory | Measure::Data => None,
@@ -66,8 +66,8 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// Far above what the processes of a demo need under the load of a trial, so that only what
-    /// grows without end passes them.
+    /// Far above what a demo's processes need during a trial, so only unbounded growth exceeds
+    /// them.
     fn default() -> Self {
         Limits {
             memory_max: 1536 * MIB,
@@ -91,11 +91,11 @@ impl Limits {
     }
 }
 
-/// The most that was seen of each process.
+/// The peak values of each process.
 #[derive(Debug, Clone, Default)]
 pub struct Peaks {
     most: BTreeMap<(Measure, String), u64>,
-    /// How often the processes were looked at.
+    /// The number of samples taken.
     pub samples: u64,
 }
 
@@ -106,7 +106,7 @@ impl Peaks {
         *most = bytes.max(*most);
     }
 
-    /// What passed its limit.
+    /// A violation for each peak above its limit.
     pub fn check(&self, limits: &Limits) -> Vec<Violation> {
         let over = self.most.iter().filter(|((measure, _), most)| **most > limits.of(*measure));
         let told = over.map(|((measure, process), most)| {

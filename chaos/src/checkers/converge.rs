@@ -6,7 +6,7 @@
 use super::{Finals, Violation, shown};
 
 pub(crate) const INVARIANT: &str = "converge";
-/// Differences that are told one by one; the rest is counted.
+/// The most differences that are listed; the rest are only counted.
 const TOLD_MAX: usize = 10;
 
 /// What `flotilla verify` says.
@@ -14,7 +14,7 @@ const TOLD_MAX: usize = 10;
 pub enum Verified {
     /// All clusters hold the same.
     Equal,
-    /// They differ, and nothing is under way.
+    /// They differ, and nothing is in flight.
     Different(String),
     /// Not comparable yet: something moves or cannot be reached.
     Moving(String),

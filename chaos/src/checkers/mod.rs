@@ -16,12 +16,12 @@ use std::fmt;
 /// What was read in the end: key and, in a hash, field; with the value or its absence.
 pub type Finals = BTreeMap<(String, Option<String>), Option<String>>;
 
-/// A promise that was broken.
+/// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The invariant, by its name.
     pub invariant: &'static str,
-    /// What was seen that must not be.
+    /// A description of the offending observation.
     pub what: String,
 }
 

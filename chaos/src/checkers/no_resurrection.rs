@@ -1,11 +1,11 @@
-//! `no_resurrection`: what was deleted, or has expired, and was seen gone in every cluster is never
-//! seen again in any.
+//! `no_resurrection`: once a deleted or expired key or field has been seen absent in every cluster,
+//! it never reappears in any.
 //!
-//! It relies on what the workload takes care of: a subject is written once, with a known outcome,
-//! and is deleted only when every cluster has shown it, so that nothing of it is still under way.
+//! The workload guarantees that a subject is written once, with a known outcome, and is deleted
+//! only after every cluster has returned it, so no write of it is still in flight.
 //!
-//! Memory is bounded: above a number of gone subjects some, by chance, are forgotten, so that both
-//! old and new ones stay under watch.
+//! To bound memory, subjects above a limit are evicted at random, so that both old and new ones
+//! stay under watch.
 
 use super::Violation;
 use rand::rngs::SmallRng;
@@ -15,15 +15,15 @@ use std::time::Duration;
 
 pub(crate) const INVARIANT: &str = "no_resurrection";
 
-/// What can be gone: a key, or a field of one.
+/// A key, or one of its fields.
 pub type Subject = (String, Option<String>);
 
-/// Who is dying and who is gone. All times are of one clock, since any moment.
+/// Tracks deleted subjects. All times come from one clock with an arbitrary origin.
 pub struct Deaths {
     clusters: usize,
     gone_max: usize,
     dice: SmallRng,
-    /// Deleted, with the clusters that were seen without them.
+    /// Deleted subjects, each with the clusters in which it was seen absent.
     dying: BTreeMap<Subject, BTreeSet<String>>,
     /// Seen gone everywhere, with the time at which that was known.
     gone: BTreeMap<Subject, Duration>,
@@ -32,7 +32,7 @@ pub struct Deaths {
 }
 
 impl Deaths {
-    /// Nobody is dying yet. At most `gone_max` gone subjects are remembered.
+    /// An empty tracker that remembers at most `gone_max` subjects that are absent everywhere.
     pub fn new(clusters: usize, gone_max: usize, seed: u64) -> Deaths {
         Deaths {
             clusters,
@@ -90,7 +90,7 @@ impl Deaths {
         self.gone.insert(subject, now);
     }
 
-    /// Whether a cluster has yet to be seen without a subject that is dying.
+    /// Whether a deleted subject has yet to be seen absent in this cluster.
     pub fn is_missing(&self, cluster: &str, subject: &Subject) -> bool {
         self.dying.get(subject).is_some_and(|absent| !absent.contains(cluster))
     }
@@ -100,7 +100,7 @@ impl Deaths {
         self.dying.contains_key(subject)
     }
 
-    /// All that are gone and remembered. They must be absent wherever one looks.
+    /// The remembered subjects that must stay absent in every cluster.
     pub fn gone(&self) -> &[Subject] {
         &self.watched
     }

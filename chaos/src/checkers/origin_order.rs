@@ -23,8 +23,7 @@ pub struct Progress {
     pub open: bool,
 }
 
-/// What one cluster has shown of one pair, read by read, each begun after the one before had
-/// ended.
+/// What one cluster has returned for one pair, over reads that do not overlap.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Seen {
     x: u64,
@@ -78,7 +77,7 @@ pub fn check_final(
     Some(violation(pair, cluster, &what))
 }
 
-/// A value that no client of ours writes.
+/// Parses a value that was read. The workload writes only numbers, so anything else is a violation.
 pub fn check_text(pair: &str, cluster: &str, text: Option<&str>) -> Result<u64, Violation> {
     let Some(text) = text else { return Ok(0) };
     text.parse()

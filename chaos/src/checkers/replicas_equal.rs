@@ -9,7 +9,7 @@ const INVARIANT: &str = "replicas_equal";
 /// Pause between two samples.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(100);
 
-/// What one replica says of itself.
+/// The digest that one replica reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaDigest {
     /// The cluster and group, as shown in messages.
@@ -22,7 +22,7 @@ pub struct ReplicaDigest {
     pub digest: String,
 }
 
-/// Compares the replicas of each group that stand at the same index.
+/// Compares the replicas of each group that are at the same index.
 pub fn check(sample: &[ReplicaDigest]) -> Vec<Violation> {
     let mut points: BTreeMap<(&str, u64), &ReplicaDigest> = BTreeMap::new();
     let mut violations = Vec::new();
@@ -39,10 +39,10 @@ pub fn check(sample: &[ReplicaDigest]) -> Vec<Violation> {
     violations
 }
 
-/// Samples until all replicas of every group stood at the same index, and compares every sample on
-/// the way. A sample is asked to leave out groups that met in an earlier one: reading all rows of all
-/// replicas takes longer than a group stands still. Groups that do not meet in time are a violation too:
-/// a replica is stuck.
+/// Samples until each group's replicas have been seen at the same index, and checks every sample.
+/// Later samples skip the groups that already have, because reading all replicas takes longer than
+/// a group stays unchanged. A group that does not get there in time is a violation too: a replica
+/// is stuck.
 pub async fn check_until_level<F, S>(mut sample: F, patience: Duration) -> Vec<Violation>
 where
     F: FnMut(BTreeSet<String>) -> S,
@@ -73,7 +73,7 @@ where
     }
 }
 
-/// Groups whose replicas are at one index, and what to say of the others.
+/// The groups whose replicas are at one index, and a description of each other group.
 fn sorted(sample: &[ReplicaDigest]) -> (Vec<String>, Vec<String>) {
     let mut groups: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for one in sample {

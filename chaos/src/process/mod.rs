@@ -62,7 +62,7 @@ pub struct Plan {
     pub health: Option<String>,
 }
 
-/// What a process does.
+/// The state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
     /// It runs, or is stopped by SIGSTOP.
@@ -72,23 +72,23 @@ pub enum State {
     },
     /// The process has exited.
     Ended {
-        /// The number it had.
+        /// Its former process ID.
         pid: u32,
         /// Exit status.
         status: ExitStatus,
     },
 }
 
-/// A process ended that was not told to.
+/// An unexpected process exit.
 #[derive(Debug, Clone)]
 pub struct Death {
     /// Process name.
     pub name: String,
-    /// The number it had.
+    /// Its former process ID.
     pub pid: u32,
     /// Exit status.
     pub status: ExitStatus,
-    /// Where it may have said why.
+    /// Its log file.
     pub log: PathBuf,
 }
 
@@ -99,7 +99,7 @@ impl std::fmt::Display for Death {
     }
 }
 
-/// Why a process could not be started or told something.
+/// Why a process could not be started or signalled.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
     /// There is none of that name.
@@ -118,14 +118,14 @@ pub enum ProcessError {
         /// Process ID.
         pid: u32,
     },
-    /// It must run to be told something.
+    /// The operation needs a running process.
     #[error("{name} is not running ({status}); its log is {}", .log.display())]
     Ended {
         /// Process name.
         name: String,
         /// Exit status.
         status: ExitStatus,
-        /// Where it may have said why.
+        /// Its log file.
         log: PathBuf,
     },
     /// It runs, but does not answer.
@@ -137,7 +137,7 @@ pub enum ProcessError {
         patience: Duration,
         /// What it answered last.
         last: String,
-        /// Where it may have said why.
+        /// Its log file.
         log: PathBuf,
     },
     /// A system call failed.
@@ -172,20 +172,19 @@ struct Process {
 
 struct Life {
     ended: bool,
-    /// It was told to end, so its end is no news.
+    /// Its exit was requested, and so is not reported.
     told: bool,
 }
 
 impl Runner {
-    /// A runner without processes, and where it reports the deaths of processes that were not told
-    /// to end.
+    /// An empty runner, and the channel on which it reports unexpected exits.
     pub fn new() -> (Runner, mpsc::Receiver<Death>) {
         let (deaths, reports) = mpsc::channel(DEATHS_MAX);
         let shared = Shared { processes: Mutex::default(), deaths };
         (Runner { shared: Arc::new(shared) }, reports)
     }
 
-    /// Starts a process and returns its number. It is not ready then: see `ready`.
+    /// Starts a process and returns its PID. Use `ready` to wait until it serves.
     pub fn start(&self, plan: Plan) -> Result<u32, ProcessError> {
         let mut processes = self.shared.processes.lock();
         if let Some(known) = processes.get(&plan.name)
@@ -202,7 +201,7 @@ impl Runner {
         Ok(pid)
     }
 
-    /// Starts a process again that has ended, in whatever way.
+    /// Restarts a process that has exited for any reason.
     pub fn restart(&self, name: &str) -> Result<u32, ProcessError> {
         let plan = self.process(name)?.plan.clone();
         self.start(plan)
@@ -235,8 +234,8 @@ impl Runner {
         }
     }
 
-    /// Kills a process (SIGKILL), and waits until it is gone. What it has written, synced or not, stays with
-    /// the kernel: what a power cut takes besides is in `disk::SmallDisk::cut_power`.
+    /// Kills a process (SIGKILL), and waits for its exit. Unsynced writes survive in the page
+    /// cache; `disk::SmallDisk::cut_power` discards those too.
     pub async fn kill(&self, name: &str) -> Result<(), ProcessError> {
         let process = self.process(name)?;
         self.tell(&process, Signal::Kill, true)?;
@@ -267,12 +266,12 @@ impl Runner {
         self.tell(&*self.process(name)?, Signal::Continue, false)
     }
 
-    /// What a process does.
+    /// The state of a process.
     pub fn state(&self, name: &str) -> Result<State, ProcessError> {
         Ok(*self.process(name)?.state.borrow())
     }
 
-    /// All processes by name, with what they do.
+    /// The states of all processes, by name.
     pub fn states(&self) -> BTreeMap<String, State> {
         let processes = self.shared.processes.lock();
         processes.iter().map(|(name, process)| (name.clone(), *process.state.borrow())).collect()
@@ -342,7 +341,7 @@ impl Process {
         let mut life = self.life.lock();
         life.told = true;
         if !life.ended {
-            // It is our child and not collected yet, so the signal can only succeed.
+            // It is our child and not reaped yet, so the signal can only succeed.
             let _ = os::signal(self.pid, Signal::Kill);
         }
     }
@@ -396,7 +395,7 @@ fn spawn(plan: Plan, deaths: mpsc::Sender<Death>) -> io::Result<Arc<Process>> {
         process.state.send_replace(State::Ended { pid, status });
         if !life.told {
             let Plan { name, log, .. } = process.plan.clone();
-            // Nobody listens any more: then nobody misses it.
+            // The receiver may have been dropped.
             let _ = deaths.try_send(Death { name, pid, status, log });
         }
     };

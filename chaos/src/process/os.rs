@@ -1,5 +1,5 @@
 //! The system calls that the standard library does not offer: signals, dying with the parent, and
-//! waiting for a child without collecting it.
+//! waiting for a child without reaping it.
 
 #![allow(unsafe_code)]
 
@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// What a process can be told.
+/// The signals that the runner sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Signal {
     Kill,
@@ -16,8 +16,8 @@ pub(super) enum Signal {
     Continue,
 }
 
-/// Signals a child. The caller holds the lock under which the child is collected, so that the
-/// number cannot belong to another process by now.
+/// Signals a child. The caller holds the lock under which the child is reaped, so that the PID
+/// cannot belong to another process by now.
 pub(super) fn signal(pid: u32, signal: Signal) -> io::Result<()> {
     let number = match signal {
         Signal::Kill => libc::SIGKILL,
@@ -33,7 +33,7 @@ pub(super) fn signal(pid: u32, signal: Signal) -> io::Result<()> {
     }
 }
 
-/// Waits until a child has exited, and leaves it to be collected: its number stays its own.
+/// Waits for a child's exit without reaping it, so that its PID cannot be reused yet.
 pub(super) fn wait_exited(pid: u32) -> io::Result<()> {
     loop {
         // SAFETY: siginfo_t is plain data for which all zeroes are valid, and it outlives the call.

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 /// Where free ports are looked for. Linux gives 32768 and above to outgoing connections.
 const PORTS: Range<u16> = 10_000..32_000;
-/// Ports that are tried before giving up: with half of them taken, failing is out of the question.
+/// The most ports to try. Even with half of all ports taken, failure is practically impossible.
 const TRIES_MAX: usize = 200;
 
 /// A port that somebody else uses.

@@ -126,7 +126,7 @@ async fn nothing_survives_a_crash_of_the_runners_process() {
         .unwrap();
     assert_eq!(output.status.signal(), Some(6), "{output:?}");
     let pid = std::fs::read_to_string(dir.path().join("pid")).unwrap().parse().unwrap();
-    // Whoever inherits the dead one may take its time to collect it.
+    // The orphan's new parent may be slow to reap it.
     becomes(|| matches!(stat_of(pid).as_str(), "" | "Z")).await;
 }
 
@@ -147,7 +147,7 @@ async fn readiness_is_asked_for_and_failures_are_explained() {
             assert!(request.starts_with(b"GET /health "));
             stream.write_all(answer.as_bytes()).await.unwrap();
         }
-        // Dropped: whoever asks now is refused.
+        // The listener is dropped, so further connections are refused.
     });
     let plan = shell(&dir, "a", "exec sleep 1000");
     runner.start(Plan { health: health.clone(), ..plan }).unwrap();

@@ -1,5 +1,5 @@
-//! `collected`: what was deleted or has ended leaves nothing behind, on no replica of any cluster,
-//! once all is quiet.
+//! `collected`: once writes stop, deleted and expired keys leave no rows on any replica of any
+//! cluster.
 
 use super::Report;
 use super::trial::{Settings, Trial};
@@ -14,7 +14,7 @@ const INVARIANT: &str = "collected";
 const PERIOD: Duration = Duration::from_secs(2);
 /// One key in so many stays.
 const STAYS: u64 = 50;
-/// How long those live that are written with an end, in milliseconds.
+/// The TTL of keys that are written with one, in milliseconds.
 const LIFE_MS: &str = "2000";
 /// The same for those that get one later.
 const REST_MS: &str = "500";
@@ -22,7 +22,7 @@ const REST_MS: &str = "500";
 /// How much is deleted.
 #[derive(Debug, Clone, Copy)]
 pub struct Collect {
-    /// Keys that are written; nearly all of them end.
+    /// The number of keys written; nearly all are deleted or expire.
     pub keys: u64,
     /// How long collection may take after that.
     pub patience: Duration,
@@ -73,15 +73,15 @@ impl Fate {
             Fate::TextDeleted | Fate::HashDeleted => &["DEL", key],
             Fate::TextEnds | Fate::HashEnds => &["PEXPIRE", key, REST_MS],
             Fate::FieldsDeleted => &["HDEL", key, "f", "g"],
-            // Nothing is to be done: a look.
+            // These need no change, so only read them.
             Fate::TextStays | Fate::HashStays | Fate::TextWrittenWithEnd => &["EXISTS", key],
         };
         words(line)
     }
 }
 
-/// Writes keys in all clusters, ends nearly all of them in all clusters, and waits until scans of
-/// all replicas find nothing of them.
+/// Writes keys in all clusters, deletes or expires nearly all of them, and waits until no replica
+/// has rows of those.
 pub async fn collect(world: &dyn World, seed: u64, size: &Collect, settings: &Settings) -> Report {
     let mut trial = Trial::idle(world, "collect", seed, settings).await;
     let clusters = trial.clusters();
@@ -136,7 +136,8 @@ impl Trial<'_> {
         }
     }
 
-    /// One command for each key, each cluster its part of them; which part turns.
+    /// Sends one command per key. Each cluster takes a share of the keys, which rotates with
+    /// `turn`.
     async fn everywhere(&mut self, size: &Collect, turn: u64) {
         let clusters = self.clusters();
         let count = clusters.len() as u64;
@@ -157,13 +158,13 @@ impl Trial<'_> {
         }
     }
 
-    /// What was not ended is there, and nothing else is.
+    /// Checks that only the keys that were neither deleted nor expired remain.
     fn judge_survivors(&mut self, before: &[Rows], after: &[Rows], stay: u64) {
         let keys = |rows: &[Rows]| -> BTreeMap<String, u64> {
             rows.iter().map(|one| (one.node.clone(), one.keys)).collect()
         };
         let (before, after) = (keys(before), keys(after));
-        // Those that were written to see others arrive stay too: as many everywhere.
+        // The replication markers remain too, in the same number on every node.
         let more: Vec<u64> = after
             .iter()
             .map(|(node, keys)| keys.saturating_sub(before.get(node).copied().unwrap_or_default()))

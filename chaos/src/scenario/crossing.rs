@@ -1,14 +1,14 @@
-//! How long it takes until what is written in one cluster is seen in another: by keys that are
-//! spread evenly over all slots, so that every group has one.
+//! Measures how long writes in one cluster take to appear in another. The keys are spread evenly
+//! over the slots, so that every group has one.
 
 use crate::resp::{Client, Value};
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Keys, each in another part of the slots: as many groups of equal size are told apart.
+/// The number of keys, each in its own slot range. It covers up to this many equal groups.
 pub(super) const KEYS: u32 = 16;
-/// Pause between two looks.
+/// The polling interval.
 const PERIOD: Duration = Duration::from_millis(10);
 /// How long one exchange may take.
 const EXCHANGE_PATIENCE: Duration = Duration::from_secs(2);

@@ -17,13 +17,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 const INVARIANT: &str = "disk_full";
-/// What is left of each disk at first.
+/// The initial free space of each disk.
 const SPACE: u64 = 320 << 20;
 /// Bytes of each value that fills.
 const VALUE_BYTES: usize = 64 << 10;
 /// Values that are written at most until writes are refused: several times what fits.
 const FILL_MAX: u64 = 4 * SPACE / VALUE_BYTES as u64;
-/// Values that are written through those that stay while a disk is full: they must fit there.
+/// The most values written through the other nodes while one disk is full. They must fit there.
 const THROUGH_MAX: u64 = 1600;
 /// How long a command may take.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -31,13 +31,13 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const REFUSED_MIN: Duration = Duration::from_secs(5);
 /// How long a node whose disk is full may go on, while others send it what they write.
 const STOPS_WITHIN: Duration = Duration::from_secs(60);
-/// How long all disks are kept full: who has not stopped by then refuses writes.
+/// How long all disks stay full. A node that has not exited by then refuses writes.
 const ALL_FULL_FOR: Duration = Duration::from_secs(15);
-/// Values that are read in a probe: by chance of all groups.
+/// The number of values that a probe reads, which probably covers all groups.
 const PROBED: usize = 64;
-/// How long a node may go by what its disk had: it looks every second.
+/// How long a node may act on a stale free-space figure. It checks every second.
 const LOOKS_WITHIN: Duration = Duration::from_secs(3);
-/// Pause between two looks.
+/// The polling interval.
 const PERIOD: Duration = Duration::from_millis(100);
 
 /// Fills disks from inside and from outside, and gives them back.
@@ -56,13 +56,13 @@ pub async fn disk_full(world: &dyn World, seed: u64, settings: &Settings) -> Rep
     trial.finish().await
 }
 
-/// What a node says to a write.
+/// The outcome of a write.
 #[derive(Debug, PartialEq, Eq)]
 enum Said {
     Done,
-    /// Its disk has too little left; the whole line.
+    /// Refused because the disk is nearly full, with the error text.
     Full(String),
-    /// Certainly not carried out, or it is not known.
+    /// Any other failure, including an unknown outcome.
     Other(String),
 }
 
@@ -77,7 +77,7 @@ fn understood(reply: Result<Value, RespError>) -> Said {
     }
 }
 
-/// A node that is written through, and whose disk is looked at.
+/// A node that is written through, and whose disk is sampled.
 #[derive(Clone, Copy)]
 struct Node<'a> {
     world: &'a dyn World,
@@ -121,8 +121,8 @@ impl Filler {
         said
     }
 
-    /// Writes through one node until it refuses for lack of disk; what it says then. It must have refused as
-    /// soon as it could know that less than its reserve was free.
+    /// Writes through one node until it refuses for lack of space, and returns that error. The node
+    /// must refuse as soon as it can know that less than its reserve is free.
     async fn until_refused(&self, node: Node<'_>, patience: Duration) -> Result<String, String> {
         let address = node.address;
         let deadline = Instant::now() + patience;
@@ -138,7 +138,7 @@ impl Filler {
             if free >= reserve {
                 had_enough = Instant::now();
             }
-            // As of when it is asked: a write that was rightly taken may be slow.
+            // Measured before sending, because a correctly accepted write may be slow.
             let age = had_enough.elapsed();
             match self.write(&mut line).await {
                 Said::Full(line) => return Ok(line),
@@ -248,7 +248,8 @@ impl Trial<'_> {
         self.expect_deaths(&[]);
     }
 
-    /// Each node must read, and refuse to write before its disk is full. What deletes are told is told in the story.
+    /// Each node must serve reads, and refuse writes before its disk is full. The outcome of
+    /// deletes goes to the event log.
     async fn probe(&mut self, nodes: &[Node<'_>], filler: &Filler) {
         let numbers: Vec<u64> = filler.acked.lock().iter().copied().take(PROBED).collect();
         if numbers.is_empty() {
@@ -312,7 +313,7 @@ impl Trial<'_> {
         for node in victims {
             self.squeeze(node, None);
         }
-        // Some may have stopped by what was under way.
+        // Writes in flight may have made more nodes exit.
         dead.extend(self.expect_deaths(victims));
         for node in &dead {
             self.restart(node).await;
@@ -322,7 +323,7 @@ impl Trial<'_> {
         self.tell(format!("writes resumed on all nodes; free: {}", self.free(nodes)));
     }
 
-    /// Who has died since this was last asked; a death of anybody else breaks a promise.
+    /// The processes in `may` that have exited since the last call. Any other exit is a violation.
     fn expect_deaths(&mut self, may: &[String]) -> Vec<String> {
         let mut found = Vec::new();
         for death in self.world.unexpected_deaths() {

@@ -1,4 +1,4 @@
-//! The end of a trial: the load stops, everything comes to rest, and the checkers judge.
+//! The end of a trial: stops the load, waits for the clusters to settle, and runs the checkers.
 
 use super::probes::Probes;
 use super::report::Report;
@@ -9,7 +9,7 @@ use crate::workload::{Counts, Ran};
 use converge::Verified;
 use std::time::{Duration, Instant};
 
-/// Pause between two questions whether all is at rest.
+/// The polling interval while waiting for the clusters to settle.
 const SETTLE_PERIOD: Duration = Duration::from_millis(200);
 
 impl Trial<'_> {
@@ -52,8 +52,8 @@ impl Trial<'_> {
         self.report.clone()
     }
 
-    /// A probe that has seen nothing finds nothing: a short trial, or one that was cut off for most of its
-    /// time, goes on until all have seen enough.
+    /// Extends the trial until every probe has enough observations. A short or mostly partitioned
+    /// trial would otherwise pass vacuously.
     async fn let_probes_see(&mut self) {
         let until = Instant::now() + self.settings.settle;
         while self.is_sound()
@@ -109,7 +109,7 @@ impl Trial<'_> {
         }
     }
 
-    /// All clusters must become equal: by their own word, and by what is read there.
+    /// All clusters must converge, according to both `flotilla verify` and client reads.
     async fn check_convergence(&mut self, ran: &[(String, Ran, Ran)]) {
         if self.addresses.len() < 2 {
             return;
@@ -154,7 +154,7 @@ impl Trial<'_> {
         }
     }
 
-    /// What is to be seen in the end of what the probes saw while they ran.
+    /// Runs the probes' final checks.
     async fn check_probes(&mut self, probes: super::probes::Stopped) {
         let checked = probes.check(&self.addresses, &self.settings).await;
         for line in checked.story {

@@ -1,6 +1,6 @@
-//! `flood`: clients that send without reading, and clients that send half of huge values, against one
-//! node: they are delayed, told so or closed, its memory stays within what its configuration says, and
-//! everybody else is served, through the same node.
+//! `flood`: clients flood one node without reading replies, or send incomplete huge values. The
+//! node must throttle, refuse or disconnect them, stay within its configured memory, and keep
+//! serving other clients.
 
 use super::Report;
 use super::trial::{Settings, Trial};
@@ -24,9 +24,9 @@ const INVARIANT: &str = "flood";
 const GREEDY: usize = 8;
 /// Clients that write small values and read nothing.
 const DEAF: usize = 4;
-/// Halves of what clients may hold that are sent by clients which send a huge value but for its last byte.
+/// The total size of the incomplete huge values, in halves of the clients' memory limit.
 const HUGE_HALVES: u64 = 3;
-/// Bytes that each client may hold beside.
+/// Bytes that each client may buffer outside that limit.
 const FREE_BYTES: u64 = 64 << 10;
 /// Bytes of a huge value: the largest that a node takes.
 const HUGE_BYTES: usize = 16 << 20;
@@ -34,18 +34,18 @@ const HUGE_BYTES: usize = 16 << 20;
 const LARGE_BYTES: usize = 1 << 20;
 /// Bytes that a flooder hands over at once.
 const PIECE_BYTES: usize = 64 << 10;
-/// How long others may wait meanwhile: nothing that is promised by figure, but served is not stalled.
+/// The longest wait allowed for other clients. It detects stalls, and is not a latency guarantee.
 const OTHERS_WAIT_MAX: Duration = Duration::from_millis(500);
-/// Who moved nothing for so long is held back.
+/// A client that could send nothing for this long counts as throttled.
 const HELD_BACK: Duration = Duration::from_secs(1);
-/// How often memory is looked at.
+/// How often memory is sampled.
 const PERIOD: Duration = Duration::from_millis(50);
 /// How long a line is waited for, and a command of ours.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Writes of each group before and behind the flood.
+/// Writes of each group before and after the flood.
 const WRITES: usize = 50;
 
-/// How much of it.
+/// The parameters of the scenario.
 #[derive(Debug, Clone, Copy)]
 pub struct Flood {
     /// How long clients flood.
@@ -194,7 +194,7 @@ impl Trial<'_> {
     }
 }
 
-/// Bytes that all clients of a node together may hold beyond what each has free.
+/// A node's memory limit for all clients together, beyond each client's own allowance.
 async fn clients_max(address: &str) -> Result<u64, RespError> {
     Client::connect(address, PATIENCE).await?.setting("maxmemory-clients").await
 }
@@ -209,9 +209,10 @@ async fn fill(address: &str, key: &str) -> Result<(), String> {
     }
 }
 
-/// All who flood, on a thread of their own: who measures how long others wait must not wait for them.
+/// The flooding clients. They have their own thread, so that they do not delay the clients that
+/// measure latency.
 struct Flooders {
-    /// There until they are dropped.
+    /// `Some` until dropped.
     thread: Option<Runtime>,
     all: Vec<Arc<Progress>>,
 }
@@ -270,7 +271,7 @@ async fn pour(address: &str, command: &[&str], progress: &Progress) -> String {
     sent.map_or_else(|error| format!("closed: {error}"), |()| String::new())
 }
 
-/// Sends a value but for its last byte, and waits for what it is told.
+/// Sends all but the last byte of a value, and waits for a reply.
 async fn send_half(address: &str, key: &str, progress: &Progress) -> String {
     let head = format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${HUGE_BYTES}\r\n", key.len());
     let piece = vec![b'x'; PIECE_BYTES];
@@ -292,7 +293,7 @@ async fn send_half(address: &str, key: &str, progress: &Progress) -> String {
             while !said.ends_with(b"\r\n") && read.read_buf(&mut said).await? > 0 {}
             Ok::<_, std::io::Error>(())
         };
-        // Who is told something while it sends is told, whatever becomes of the sending.
+        // A reply that arrives during the send counts, even if the send fails.
         tokio::pin!(listening);
         tokio::select! {
             heard = &mut listening => heard?,
@@ -313,8 +314,8 @@ async fn send_half(address: &str, key: &str, progress: &Progress) -> String {
     }
 }
 
-/// A line about each kind, and what is wrong with it: nobody may go on unhindered, but who writes small
-/// values and is merely answered; and who holds a huge value must be told when there is no room.
+/// A summary of each kind of flooder, with its violation if any. Only writers of small values may
+/// continue unthrottled, and a sender of a huge value must get an error when memory runs out.
 fn tell_of(all: &[Arc<Progress>]) -> Vec<(String, Option<String>)> {
     let mut lines = Vec::new();
     for kind in [Kind::Greedy, Kind::Deaf, Kind::Huge] {

@@ -1,5 +1,4 @@
-//! A cluster that is away for so long that the others give it up by themselves, together; and how it
-//! comes back, with its data.
+//! Automatic fencing of a cluster after a long outage, and its return with its data.
 
 use super::overrun::Away;
 use super::trial::Trial;
@@ -8,14 +7,14 @@ use crate::checkers::Violation;
 use flotilla_topology::api::{LinkOp, LinkState};
 use std::time::{Duration, Instant};
 
-/// Pause between two looks.
+/// The polling interval.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Of what was deleted so little may still wait to be collected: the load goes on deleting.
+/// One in this many deleted keys may still await garbage collection, as the load keeps deleting.
 const LEFT_SHARE: u64 = 10;
 
 impl Trial<'_> {
-    /// Waits until all the living have fenced the one that is away, and until what they deleted does not
-    /// wait for it any more.
+    /// Waits until all surviving clusters have fenced the absent one, and their garbage collection
+    /// no longer waits for it.
     pub(super) async fn await_given_up(&mut self, away: &Away) {
         let began = Instant::now();
         while !self.is_given_up(away).await {
@@ -64,8 +63,8 @@ impl Trial<'_> {
         to.filter(|link| link.is_all(LinkState::Fenced)).count() == away.living.len()
     }
 
-    /// The operators' part: a higher incarnation, everything started again with its data, and the others
-    /// let it return.
+    /// The operator's steps: raise the cluster's incarnation, restart it with its data, and let it
+    /// return at the other clusters.
     pub(super) async fn begin_another_life(&mut self, away: &Away) {
         let names = world::names_of(&self.world.members(), &away.victim);
         self.tell(format!("{} restarts with its data under a new incarnation", away.victim));

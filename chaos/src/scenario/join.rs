@@ -1,5 +1,5 @@
-//! A cluster joins others that are full and under load: the whole state is merged into it, while
-//! processes of both sides are killed again and again, and nothing stops for the clients.
+//! A new cluster joins clusters that hold data and are under load. Processes on both sides are
+//! killed repeatedly during its full sync, and clients must keep being served.
 
 use super::Report;
 use super::meters::{MERGED_BYTES, MERGED_ROWS, Meters, SHIPPED_BYTES};
@@ -15,7 +15,7 @@ use flotilla_topology::ids::Role;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Pause between two looks at links and metrics.
+/// The polling interval for links and metrics.
 const PERIOD: Duration = Duration::from_millis(200);
 /// Long enough for a cluster that does not know the newcomer yet to delete keys and collect their
 /// tombstones.
@@ -26,7 +26,7 @@ const SAMPLE: u64 = 20_000;
 const TEXTS_OF_TEN: u64 = 7;
 const MIB: f64 = (1 << 20) as f64;
 
-/// How much joins, and what is done to it.
+/// The parameters of the scenario.
 #[derive(Debug, Clone)]
 pub struct Join {
     /// Keys that the others hold before.
@@ -35,9 +35,9 @@ pub struct Join {
     pub value_bytes: usize,
     /// The cluster that joins; the others must not know it yet.
     pub newcomer: String,
-    /// How often something is killed while rows travel.
+    /// The number of kills during the full sync.
     pub kills: usize,
-    /// Bits per second on each way to it, as long as it merges.
+    /// The bandwidth to and from the newcomer during its full sync, in bits per second.
     pub rate: Option<u64>,
     /// How long clients are measured before.
     pub before: Duration,
@@ -47,8 +47,8 @@ pub struct Join {
     pub silence_max: Duration,
 }
 
-/// Fills all clusters but one, adds that one while clients write, kills as it merges, and checks
-/// that all are equal in the end.
+/// Fills all clusters but one, adds that one while clients write, kills processes during its full
+/// sync, and checks that all are equal in the end.
 pub async fn join(world: &dyn World, seed: u64, size: &Join, settings: &Settings) -> Report {
     let mut trial = Trial::idle(world, "join", seed, settings).await;
     let all = trial.addresses.clone();
@@ -163,7 +163,7 @@ impl Joining<'_> {
         }
     }
 
-    /// Limits what travels to the newcomer. Returns what was usual.
+    /// Limits the bandwidth to and from the newcomer. Returns the previous settings.
     fn narrow(&self, trial: &mut Trial<'_>) -> Vec<((String, String), Path)> {
         let Some(rate) = self.size.rate else { return vec![] };
         trial.tell(format!(
@@ -198,7 +198,7 @@ impl Joining<'_> {
         }
     }
 
-    /// Kills something of the links to the newcomer whenever another part of the rows has come.
+    /// Kills a process involved in the full sync each time another share of the rows has arrived.
     async fn kill_and_resume(&mut self, trial: &mut Trial<'_>, began: Instant) {
         for kill in 0..self.size.kills {
             let part = (kill as u64 + 1) * self.size.keys / (self.size.kills as u64 + 2);
@@ -247,8 +247,8 @@ impl Joining<'_> {
         links
     }
 
-    /// Waits until so many rows have come and more travel. False, with a violation, when all is over
-    /// before, or when it takes too long.
+    /// Waits until `part` rows have arrived and more are being sent. Records a violation and
+    /// returns false if the full sync ends first or the wait times out.
     async fn await_rows(
         &mut self,
         trial: &mut Trial<'_>,
@@ -320,7 +320,7 @@ impl Joining<'_> {
     }
 }
 
-/// Nothing stops for the clients of the others.
+/// Checks that the existing clusters kept acknowledging writes.
 fn judge_silence(report: &mut Report, old: &[String], most: Duration) {
     let silent = report.counts.iter().filter(|(cluster, _, _)| old.contains(cluster));
     let silent = silent.filter(|(_, _, silence)| *silence > most);

@@ -21,13 +21,13 @@ const INVARIANT: &str = "large";
 const CHUNK: u64 = 100;
 /// Elements that one range or one step of a scan reads.
 const RANGE: u64 = 1000;
-/// How often the memory of all nodes is looked at.
+/// How often the memory of all nodes is sampled.
 const PERIOD: Duration = Duration::from_millis(500);
-/// How long a node may take to tell its metrics.
+/// The timeout of a metrics request.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Pause between two scans of everything.
 const SCAN_PERIOD: Duration = Duration::from_secs(2);
-/// How long one question may take. To load five million elements takes several times as long.
+/// The time limit of one query. Loading five million elements would take several times as long.
 const QUESTION_MAX: Duration = Duration::from_secs(1);
 
 /// Sizes and limits of the `large` scenario.
@@ -42,7 +42,8 @@ pub struct Large {
 }
 
 impl Large {
-    /// So many elements, rounded up: whole commands add them, and a range stands behind their middle.
+    /// Rounds `elements` up, so that whole commands add them and a full range fits after the
+    /// middle.
     pub fn new(elements: u64, growth_max: u64, patience: Duration) -> Large {
         let elements = elements.max(1).next_multiple_of(2 * RANGE);
         Large { elements, growth_max, patience }
@@ -90,7 +91,7 @@ impl Kind {
         command
     }
 
-    /// Questions about a collection of so many elements, and their answers.
+    /// Queries on a collection of `size` elements, with the expected replies.
     fn questions(self, key: &str, size: u64) -> Vec<(Vec<String>, Value)> {
         let (last, middle) = (size - 1, size / 2);
         let ask = |line: String| words(&line.replace('*', key).split(' ').collect::<Vec<_>>());
@@ -221,7 +222,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// A question must be answered so, and soon.
+    /// Checks that a query returns `answer` within the time limit.
     async fn question(&mut self, cluster: &str, question: Vec<String>, answer: &Value) {
         let began = Instant::now();
         let line = question.join(" ");
@@ -284,7 +285,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// The most rows of a node, and what all have.
+    /// The highest row count of any node, and a description of all nodes' counts.
     async fn most_rows(&mut self) -> (u64, String) {
         let rows = self.scan().await;
         let each = rows.iter().map(|rows| format!("{}: {}", rows.node, rows.told));
@@ -314,14 +315,14 @@ fn short(value: &Value) -> String {
     format!("{value:?}").chars().take(120).collect()
 }
 
-/// What the memory of each node was first and at most, besides its block cache.
+/// Each node's initial and peak memory, excluding its block cache.
 struct Memory {
     seen: Arc<Mutex<BTreeMap<String, (u64, u64)>>>,
     _stop: DropGuard,
 }
 
 impl Memory {
-    /// Looks at all nodes until it is asked.
+    /// Samples all nodes until `grown` is called.
     fn watch(world: &dyn World) -> Memory {
         let members = world.members().into_iter().filter(|member| member.role == Role::Node);
         let nodes: Vec<String> = members.map(|member| member.name).collect();

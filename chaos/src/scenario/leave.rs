@@ -1,9 +1,9 @@
-//! `failover` and `drain`: how long groups take no writes when a node that leads them is killed, or
-//! told to leave.
+//! `failover` and `drain`: how long groups accept no writes when their leader's node is killed or
+//! shut down gracefully.
 //!
-//! In each round a node goes, and all its groups with it, to others. A client for each group writes
-//! through a node that stays (`Pulses`), so what it sees is the silence of the group. Everything that
-//! was acknowledged must be there in the end, and be linearizable.
+//! Each round stops one node, and others take over its groups. One client per group writes through
+//! a surviving node (`Pulses`), so the gap that it sees is the group's. All acknowledged writes
+//! must survive and be linearizable.
 
 use super::Report;
 use super::takeover::summary;
@@ -21,24 +21,24 @@ use std::time::{Duration, Instant};
 
 /// Writes of each group before a node goes, and those that show that a group serves again.
 const WRITES: usize = 50;
-/// How long it is looked on before a node goes: what is usual.
+/// How long the baseline is measured before a node stops.
 const USUAL: Duration = Duration::from_secs(1);
-/// How long groups must have been led by whom PD wants before they count as spread; nodes tell PD twice
-/// a second who leads.
+/// How long all groups must have their preferred leaders to count as balanced. Nodes report leaders
+/// to PD twice a second.
 const SPREAD_FOR: Duration = Duration::from_millis(1200);
 const SPREAD_PERIOD: Duration = Duration::from_millis(100);
 
-/// How a node goes.
+/// How a node is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leave {
     /// kill -9: others must notice, and elect.
     Killed,
-    /// SIGTERM: it hands its groups over first.
+    /// SIGTERM: it transfers its leaderships first.
     Told,
 }
 
 impl Leave {
-    /// The scenario's word on the command line; also that of what it promises.
+    /// The name of the scenario on the command line, and of its invariant.
     pub fn name(self) -> &'static str {
         match self {
             Leave::Killed => "failover",
@@ -62,26 +62,26 @@ impl Leave {
     }
 }
 
-/// The longest silence of a group as a node went.
+/// A group's longest gap between writes when a node stopped.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Gap {
     length: Duration,
     group: String,
-    /// Whether the node that went led it.
+    /// Whether the stopped node was its leader.
     led: bool,
 }
 
-/// The longest silences of one round.
+/// The longest gaps of one round.
 struct Round {
-    /// Of each group that counts: those that the killed node led, and all when it was told to leave.
+    /// The gap of each group that the killed node led, or of every group after a graceful shutdown.
     gone: Vec<Gap>,
-    /// Of any group, while nothing happened before.
+    /// The longest gap during the baseline.
     usual: Duration,
-    /// Of any group, as the node came back and was given its groups again.
+    /// The longest gap while the node returned and regained its leaderships.
     back: Duration,
 }
 
-/// Lets nodes go and come back, so many times, under load.
+/// Stops and restarts nodes repeatedly under load.
 pub async fn leave(
     world: &dyn World,
     seed: u64,
@@ -108,7 +108,7 @@ pub async fn leave(
     trial.finish().await
 }
 
-/// Those that lead most groups.
+/// The nodes that lead the most groups.
 fn leaders(groups: &[GroupView]) -> Vec<String> {
     let mut led: BTreeMap<&String, usize> = BTreeMap::new();
     for leader in groups.iter().filter_map(|group| group.leader.as_ref()) {
@@ -123,7 +123,8 @@ fn ms(time: Duration) -> String {
 }
 
 impl Trial<'_> {
-    /// One node goes and comes back. Nothing when that could not be measured, which is a violation.
+    /// Stops and restarts one node. Records a violation and returns `None` if the measurement
+    /// fails.
     async fn leave_once(
         &mut self,
         how: Leave,
@@ -216,7 +217,7 @@ impl Trial<'_> {
         }
     }
 
-    /// Waits until the cluster is whole, and each group is and stays led by whom PD prefers.
+    /// Waits until the cluster is healthy and every group keeps its preferred leader.
     pub(super) async fn await_spread(&mut self, cluster: &str) -> Option<Vec<GroupView>> {
         self.settle().await;
         let deadline = Instant::now() + self.settings.patience;
@@ -248,7 +249,7 @@ impl Trial<'_> {
         }
     }
 
-    /// Tells medians and worst of all rounds, and holds them to the promise.
+    /// Logs the median and worst gaps of all rounds, and checks them against the limit.
     fn judge(&mut self, how: Leave, rounds: &[Round]) {
         let max = how.gap_max();
         let worst = rounds.iter().filter_map(|round| round.gone.iter().max());

@@ -1,9 +1,9 @@
 //! `local_never_waits`: no remote cluster, link or syncer can slow or stop local writes.
 //!
-//! Measured: what clients wait for in each cluster while the WAN is whole and while it is cut in both
-//! directions, round after round. The median of the ratios counts, so that one hiccup of the machine
-//! decides nothing. Who is refused at once, or waits for ever, waits for no answer: so writes are counted as
-//! well, and the longest time without one, which counts in each round.
+//! Each round compares client latency in every cluster with the WAN intact and cut in both
+//! directions. The median ratio counts, so that one hiccup of the machine decides nothing. Latency
+//! misses immediate refusals and hung requests, so acknowledged writes are counted too, and the
+//! longest gap between them is checked in every round.
 
 use super::Report;
 use super::trial::{Settings, Trial};
@@ -20,9 +20,9 @@ const INVARIANT: &str = "local_never_waits";
 pub struct Cuts {
     /// How often the WAN is cut.
     pub rounds: usize,
-    /// How long it is cut, and how long it is measured whole before.
+    /// The duration of each cut, and of the baseline before it.
     pub duration: Duration,
-    /// How many times as long clients may wait meanwhile.
+    /// The highest allowed ratio of latency during a cut to the baseline.
     pub ratio_max: f64,
     /// The part of the usual writes that must be acknowledged meanwhile.
     pub writes_min: f64,
@@ -45,7 +45,7 @@ impl Default for Cuts {
 /// What the rounds showed of a cluster.
 #[derive(Default)]
 struct Compared {
-    /// The 99th percentile while cut, by that while whole.
+    /// The p99 latency during each cut, divided by that of its baseline.
     waits: Vec<f64>,
     /// Acknowledged writes, likewise.
     writes: Vec<f64>,
@@ -78,7 +78,7 @@ pub async fn local_never_waits(
             let line = compared.add(&whole, cut);
             trial.tell(format!("round {round}, {cluster}: {line}"));
         }
-        // The backlog must be gone before the next round measures what is usual.
+        // The backlog must be gone before the next round measures its baseline.
         trial.settle().await;
     }
     for (cluster, compared) in found {
@@ -102,7 +102,7 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 impl Compared {
-    /// Takes one round, and answers how it is told.
+    /// Adds one round, and returns its line for the event log.
     fn add(&mut self, whole: &Latency, cut: &Latency) -> String {
         let ratio = cut.p99.as_secs_f64() / whole.p99.as_secs_f64().max(1e-6);
         self.waits.push(ratio);

@@ -1,5 +1,4 @@
-//! What processes count, over a whole trial: a counter begins anew with each life of its process,
-//! the sum here does not.
+//! Sums metric counters over a whole trial, although each resets when its process restarts.
 
 use crate::processors::{Processors, Shares};
 use crate::vitals::{self, Census, Vital};
@@ -7,9 +6,9 @@ use flotilla_net::http_client;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Rows that full-state merges have brought, at the syncers that receive.
+/// Rows that syncers have received in full syncs.
 pub(super) const MERGED_ROWS: &str = "flotilla_merge_received_rows_total";
-/// Bytes that full-state merges have sent, at the syncers that send.
+/// Bytes that syncers have sent in full syncs.
 pub(super) const MERGED_BYTES: &str = "flotilla_merge_sent_bytes_total";
 /// Bytes that links have sent of logs.
 pub(super) const SHIPPED_BYTES: &str = "flotilla_link_sent_bytes_total";
@@ -17,7 +16,7 @@ pub(super) const SHIPPED_BYTES: &str = "flotilla_link_sent_bytes_total";
 pub(super) const LOGGED_BYTES: &str = "flotilla_log_bytes_total";
 /// Bytes of snapshots that nodes have taken from others.
 pub(super) const SNAPSHOT_BYTES: &str = "flotilla_raft_snapshot_received_bytes_total";
-/// How often nodes began to tell a syncer that their log does not reach back to it.
+/// How often nodes began to notify a syncer that it is behind the retained log.
 pub(super) const SYNCER_SNAPSHOTS: &str = "flotilla_syncer_snapshots_total";
 const COUNTERS: [&str; 6] =
     [MERGED_ROWS, MERGED_BYTES, SHIPPED_BYTES, LOGGED_BYTES, SNAPSHOT_BYTES, SYNCER_SNAPSHOTS];
@@ -26,13 +25,13 @@ pub(super) const LOG_DISK: &str = "flotilla_log_disk_bytes";
 /// What RocksDB would compact just now.
 pub(super) const UNCOMPACTED: &str = "flotilla_storage_pending_compaction_bytes";
 const GAUGES: [&str; 2] = [LOG_DISK, UNCOMPACTED];
-/// How long a process may take to tell; one that is busy or stopped is asked again later.
+/// The timeout of a metrics request. A busy or paused process is scraped again later.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Kept {
     pid: u32,
-    /// Sum over earlier lives.
+    /// The sum over earlier runs of the process.
     before: u64,
     last: u64,
 }
@@ -65,7 +64,7 @@ impl Meters {
         meters
     }
 
-    /// Asks all processes that run.
+    /// Scrapes all running processes.
     pub async fn look(&mut self) {
         let vitals = (self.census)();
         let asked = vitals.iter().map(|vital| http_client::get(&vital.http, "/metrics", PATIENCE));
@@ -93,18 +92,18 @@ impl Meters {
         }
     }
 
-    /// What the machine's processors did since this was last asked.
+    /// The CPU idle and steal time since the last call.
     pub fn processors(&mut self) -> Option<Shares> {
         self.processors.look()
     }
 
-    /// Whether no process can be looked at.
+    /// Whether there are no processes to scrape.
     pub fn is_blind(&self) -> bool {
         (self.census)().is_empty()
     }
 
-    /// A counter over all lives of these processes. What was counted between the last look and a
-    /// death is missing.
+    /// A counter's sum over these processes, across restarts. Increments between the last scrape
+    /// and an exit are missing.
     pub fn total(&self, name: &str, processes: &[String]) -> u64 {
         let found = self
             .counters
@@ -113,7 +112,7 @@ impl Meters {
         found.map(|(_, kept)| kept.before + kept.last).sum()
     }
 
-    /// Bytes of full state that these processes have sent to these peers, over all their lives.
+    /// Bytes of full state that these processes have sent to these peers, across restarts.
     pub fn merged_between(&self, processes: &[String], peers: &[String]) -> u64 {
         let found = self
             .merged

@@ -81,7 +81,8 @@ pub enum Scenario {
     KillDatacenter,
     /// SIGSTOP of the node that leads most groups: it wakes up as a stale leader.
     PauseLeader,
-    /// SIGSTOP of a syncer: another one takes over, and it wakes up with tenures that have ended.
+    /// SIGSTOP of a syncer: another one takes over, and it wakes up with assignments that have
+    /// ended.
     PauseSyncer,
     /// The WAN is cut in one direction between two datacenters, and then in the other.
     CutOneWay,
@@ -95,7 +96,7 @@ pub enum Scenario {
     LinkOps,
     /// One datacenter is cut off until the others' logs no longer reach back to it.
     Overrun,
-    /// A cluster dies and is given up by all others; later it returns, empty.
+    /// A cluster dies and is fenced by all others; later it returns, empty.
     FenceReturn,
 }
 
@@ -118,7 +119,7 @@ impl Scenario {
         Scenario::Overrun,
         Scenario::FenceReturn,
     ];
-    /// Those that a storm adds to its kills: nobody dies of them.
+    /// The faults that a storm adds between its kills. They kill no process.
     const SQUALLS: [Scenario; 3] = [Scenario::CutOneWay, Scenario::BadWan, Scenario::ClockJump];
 
     /// The word on the command line and in reports.
@@ -142,12 +143,13 @@ impl Scenario {
         }
     }
 
-    /// Whether this world has what it breaks.
+    /// Whether its fault can be injected into this world.
     pub fn applies(self, world: &dyn World) -> bool {
         self.fits(&world.members(), world.backlog().is_some())
     }
 
-    /// Whether these processes are what it breaks; `backlog`: whether logs are kept within a small budget.
+    /// Whether its fault can be injected into these processes. `backlog`: whether the backlog
+    /// budget is small.
     pub fn fits(self, members: &[Member], backlog: bool) -> bool {
         let has = |role: Role| members.iter().any(|member| member.role == role);
         match self {
@@ -159,7 +161,7 @@ impl Scenario {
             Scenario::KillCluster | Scenario::ClockJump => has(Role::Node),
             Scenario::KillDatacenter => !world::spanning_clusters(members).is_empty(),
             Scenario::CutOneWay | Scenario::BadWan => world::datacenters(members).len() > 1,
-            // A part of a spanning cluster has no quorum of its own: that is another promise.
+            // A part of a spanning cluster has no quorum of its own: that is another guarantee.
             Scenario::LongCut | Scenario::LinkOps | Scenario::FenceReturn => {
                 world::clusters(members).len() > 1
             }
@@ -227,7 +229,7 @@ pub async fn run(world: &dyn World, scenario: Scenario, seed: u64, settings: &Se
     trial.finish().await
 }
 
-/// Before one kill in so many a storm does something else besides.
+/// A storm injects an extra fault before one in this many kills.
 const KILLS_PER_SQUALL: u32 = 8;
 
 /// Kills one process at a time, any of nodes, syncers and placement drivers, until there were that

@@ -12,9 +12,9 @@ use rand::seq::IndexedRandom;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// Pause between two looks at links.
+/// The polling interval for links.
 const PERIOD: Duration = Duration::from_millis(100);
-/// Keys that are deleted while a cluster is given up.
+/// Keys that are deleted while a cluster is fenced.
 const FALLEN: Range<u64> = 0..200;
 
 impl Trial<'_> {
@@ -62,7 +62,7 @@ impl Trial<'_> {
         }
     }
 
-    /// Waits until a link is so, by its sender's word; a violation when it does not become so.
+    /// Waits until the sender reports the wanted link state. A timeout is a violation.
     async fn await_link(
         &mut self,
         from: &str,
@@ -87,9 +87,9 @@ impl Trial<'_> {
         }
     }
 
-    /// A cluster dies when all that it has acknowledged has arrived elsewhere; the others fence it,
-    /// delete what it has seen, and take it back: empty, under a higher incarnation. What it missed
-    /// must be there then, also its own former writes, and nothing of what was deleted.
+    /// Kills a cluster once all its acknowledged writes are replicated. The others fence it, delete
+    /// keys that it has seen, and let it return empty with a higher incarnation. It must then have
+    /// the writes that it missed and its own earlier ones, but none of the deleted keys.
     pub(super) async fn fence_and_return(&mut self, cluster: &str) {
         let mut others = self.clusters();
         others.retain(|other| other != cluster);

@@ -1,4 +1,4 @@
-//! A cluster that is away within the backlog budget: the logs bring it back.
+//! An outage within the backlog budget, after which the cluster catches up from the logs.
 
 use super::Report;
 use super::meters::{MERGED_BYTES, MERGED_ROWS, Meters, SHIPPED_BYTES};
@@ -13,18 +13,18 @@ use rand::seq::IndexedRandom;
 use std::time::{Duration, Instant};
 
 const BUDGET: &str = "backlog_budget";
-/// Pause between two looks at links and metrics.
+/// The polling interval for links and metrics.
 pub(super) const PERIOD: Duration = Duration::from_millis(200);
-/// How soon what one living cluster writes must be in the others, whoever is away, comes back or is
-/// restarted: they wait ten seconds at most for who is away, and a few for a new tenure.
+/// The lag limit between the connected clusters, during any outage, return or restart. They wait at
+/// most ten seconds for an absent cluster, and a few for a new syncer assignment.
 const LIVING_LAG_MAX: Duration = Duration::from_secs(20);
-/// Pause between two looks at that.
+/// The interval between checks of that lag.
 pub(super) const LOOK_PERIOD: Duration = Duration::from_secs(5);
 pub(super) const MIB: f64 = (1 << 20) as f64;
 
-/// Cuts one cluster off from all others for so long, under load everywhere, within the budget, and
-/// restarts processes in the middle. Of two clusters the logs must bring it back, without any merge; of
-/// more the others may not wait for it, neither meanwhile nor when it comes back.
+/// Isolates one cluster for `cut`, under load and within the backlog budget, and restarts processes
+/// halfway. With two clusters, it must catch up without a full sync. With more, the others must not
+/// wait for it, either during the cut or on its return.
 pub async fn outage(world: &dyn World, seed: u64, cut: Duration, settings: &Settings) -> Report {
     let mut dice = SmallRng::seed_from_u64(seed);
     let mut trial = Trial::begin(world, "outage", seed, settings).await;
@@ -80,8 +80,8 @@ pub async fn outage(world: &dyn World, seed: u64, cut: Duration, settings: &Sett
     trial.finish().await
 }
 
-/// Whether a link merges that has no reason to, within the budget: any one of two clusters; of more one
-/// between the living, who do not wait for the log of the victim.
+/// Whether a link does a needless full sync. With two clusters, any is needless. With more, only
+/// one between the connected clusters is, because they do not wait for the victim's log.
 fn merges_in_vain(link: &LinkView, victim: &str, living: &[String]) -> bool {
     let apart = link.from != victim && link.to != victim;
     link.merges() && (living.len() < 2 || apart)
@@ -98,8 +98,8 @@ impl Trial<'_> {
         self.violation(Violation { invariant: BUDGET, what });
     }
 
-    /// Lets a cut last, with restarts in its middle; answers the largest backlog that was told, and a link
-    /// that merged in vain. All the while what one living cluster writes must soon be in the others.
+    /// Holds a cut, with restarts halfway, and checks the lag between the connected clusters
+    /// throughout. Returns the largest reported backlog, and any link with a needless full sync.
     async fn hold_outage(
         &mut self,
         (victim, living): (&str, &[String]),
@@ -116,7 +116,7 @@ impl Trial<'_> {
             backlog = links.iter().map(|link| link.backlog).max().unwrap_or_default().max(backlog);
             let in_vain = |link: &LinkView| merges_in_vain(link, victim, living);
             merging = merging.or_else(|| links.into_iter().find(in_vain));
-            // What a process has counted dies with it.
+            // Scrape first, because a restart resets the counters.
             meters.look().await;
             if began.elapsed() > cut / 2
                 && let Some(name) = restarts.next()
@@ -133,7 +133,7 @@ impl Trial<'_> {
         (backlog, merging)
     }
 
-    /// A syncer and a node of one that lives, and a node of the one that is cut off.
+    /// A syncer and a node of a connected cluster, and a node of the isolated one.
     fn to_restart(&self, victim: &str, living: &[String], dice: &mut SmallRng) -> Vec<String> {
         let members = self.world.members();
         let alive = living.choose(dice).cloned().unwrap_or_default();
@@ -144,8 +144,8 @@ impl Trial<'_> {
         wanted.into_iter().filter_map(one).collect()
     }
 
-    /// Waits until all links are live after a cut. Answers one that merged although the log was enough:
-    /// to or from the victim only if nobody else would have waited for the log.
+    /// Waits until all links are live after a cut. Returns any link with a needless full sync; see
+    /// `merges_in_vain`.
     async fn await_links(&mut self, victim: &str, living: &[String]) -> Option<LinkView> {
         let (healed, mut merging, mut looked) = (Instant::now(), None, Instant::now());
         loop {

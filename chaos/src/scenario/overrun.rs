@@ -1,4 +1,5 @@
-//! A cluster that is away beyond the backlog budget: the others forget their logs, and its state is merged.
+//! An outage beyond the backlog budget: the other clusters purge their logs, so a full sync is
+//! needed.
 
 use super::Report;
 use super::meters::{LOG_DISK, LOGGED_BYTES, MERGED_ROWS, Meters, SYNCER_SNAPSHOTS};
@@ -23,7 +24,7 @@ const LOOKS: u64 = 200;
 /// What each living cluster writes for a group whose budget is an age: logs are purged in steps of
 /// this order, and syncers hold some tens of mebibytes for a peer.
 const AGED_BYTES: u64 = 24 << 20;
-/// Written so many times beyond the budget, disks have no reason to grow any more.
+/// Disk usage must level off once this multiple of the budget has been written.
 const LEVEL_FROM: f64 = 2.0;
 /// How much the later half of the samples may be above the earlier half: files of the log are
 /// recycled, those of the data compacted, both in steps of tens of mebibytes.
@@ -48,14 +49,14 @@ pub struct Overrun {
 }
 
 impl Default for Overrun {
-    /// Just enough that the logs must go.
+    /// Just enough to force a log purge.
     fn default() -> Self {
         let (keys, value_bytes, deletes) = (1000, 32 << 10, 1000);
         Overrun { keys, value_bytes, deletes, times: 1.5, hold: Duration::ZERO }
     }
 }
 
-/// One look at the living while they overwrite.
+/// One sample of the connected clusters while they overwrite keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Sample {
     /// Payload written so far.
@@ -67,7 +68,7 @@ struct Sample {
 }
 
 /// Cuts one cluster off until its budget is exceeded, under load: the others' disks must stop
-/// growing, its state is merged when it is back, and nothing deleted comes back.
+/// growing, it must get a full sync on its return, and nothing deleted may reappear.
 pub async fn overrun(world: &dyn World, seed: u64, size: &Overrun, settings: &Settings) -> Report {
     let mut dice = SmallRng::seed_from_u64(seed);
     let mut trial = Trial::begin(world, "overrun", seed, settings).await;
@@ -75,7 +76,7 @@ pub async fn overrun(world: &dyn World, seed: u64, size: &Overrun, settings: &Se
     trial.finish().await
 }
 
-/// What one outage beyond the budget is about.
+/// The state of one outage beyond the budget.
 pub(super) struct Away {
     pub(super) victim: String,
     pub(super) living: Vec<String>,
@@ -138,7 +139,7 @@ impl Trial<'_> {
         if together {
             self.await_given_up(&away).await;
         }
-        // Who was not given up has no reason to begin another life: all that follows would be wrong.
+        // A cluster that was not fenced needs no new incarnation, so those steps would be wrong.
         let together = together && self.fenced;
         self.tell(format!("heal, {:.1?} after the cut", cut.elapsed()));
         self.done(self.world.heal());
@@ -158,7 +159,7 @@ impl Trial<'_> {
                 "no full sync was needed although {written:.0} MiB were written during the cut"
             ));
         }
-        // What has not arrived is no resurrection.
+        // A key whose delete has not arrived yet is not a resurrection.
         for place in if back { self.clusters() } else { away.living.clone() } {
             self.look_for_doomed(&away, &place, 0..size.deletes).await;
         }
@@ -181,7 +182,7 @@ impl Trial<'_> {
         ));
     }
 
-    /// The living delete them, each its part, and see them gone.
+    /// Each connected cluster deletes its share of the keys, and sees them absent.
     async fn delete_doomed(&mut self, away: &Away) {
         let share = away.size.deletes.div_ceil(away.living.len() as u64);
         for (place, cluster) in (0..).zip(&away.living) {
@@ -214,7 +215,8 @@ impl Trial<'_> {
         }
     }
 
-    /// The living overwrite the same keys until so much is written and it is so late.
+    /// The connected clusters overwrite the same keys until both the volume and the time are
+    /// reached.
     async fn overwrite(
         &mut self,
         away: &Away,
@@ -265,8 +267,9 @@ impl Trial<'_> {
         }
     }
 
-    /// A syncer whose only peer is away stands still, and a purge waits for it a while. Writes on, slowly, until a log
-    /// has left it behind: until there are more than `before` of [`SYNCER_SNAPSHOTS`].
+    /// A syncer stalls when its only peer is away, and a purge waits for it for a while. Keeps
+    /// writing slowly until it is behind a retained log: until [`SYNCER_SNAPSHOTS`] exceeds
+    /// `before`.
     async fn await_purge(&mut self, away: &Away, meters: &mut Meters, before: u64) {
         let began = Instant::now();
         while meters.total(SYNCER_SNAPSHOTS, &away.nodes) == before {
@@ -361,7 +364,7 @@ mod tests {
         assert_eq!(judged(&grows(1 << 20)).await, Vec::<String>::new(), "within a step");
         let told = judged(&grows(64 << 20)).await;
         assert!(told.len() == 1 && told[0].starts_with("log keeps growing, from"), "{told:?}");
-        // Growth up to the budget is what it is there for.
+        // Growth up to the budget is expected.
         assert_eq!(judged(&grows(64 << 20)[..4]).await, Vec::<String>::new());
     }
 }

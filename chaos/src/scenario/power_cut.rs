@@ -1,15 +1,15 @@
-//! `power-cut`: the power of all nodes of a cluster is cut at once, again and again, under load. What was
-//! written and never synced is lost by all of them; what was acknowledged may not be.
+//! `power-cut`: all nodes of a cluster lose power at once, repeatedly and under load. Unsynced data
+//! is lost on all of them, but acknowledged writes must survive.
 //!
-//! kill -9 leaves what a node wrote with the kernel, synced or not. Here each node has a disk of its own
-//! (`disk::SmallDisk`), which is stopped first, so that nobody can write what only the kernel had.
+//! After kill -9, unsynced writes survive in the page cache. So each node has its own disk here
+//! (`disk::SmallDisk`), which is shut down first to keep the kernel from flushing them.
 
 use super::Report;
 use super::trial::{Settings, Trial};
 use super::world::{self, World};
 use flotilla_topology::ids::Role;
 
-/// Cuts the power so often. Everything is checked in the end.
+/// Cuts the power `rounds` times. Everything is checked in the end.
 pub async fn power_cut(world: &dyn World, seed: u64, rounds: usize, settings: &Settings) -> Report {
     let mut trial = Trial::begin(world, "power-cut", seed, settings).await;
     let Some(cluster) = trial.cluster_of_three() else { return trial.finish().await };
@@ -26,7 +26,7 @@ pub async fn power_cut(world: &dyn World, seed: u64, rounds: usize, settings: &S
 }
 
 impl Trial<'_> {
-    /// All of these nodes at once, and on again.
+    /// Cuts the power of all these nodes at once, and restores it.
     async fn cut_power(&mut self, nodes: &[String]) {
         // Stopped, so that none sees the errors of its disk: a machine without power sees nothing.
         for node in nodes {

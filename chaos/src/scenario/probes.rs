@@ -1,4 +1,4 @@
-//! What runs besides the load of every trial, for the checkers that judge while it runs.
+//! The workloads that run beside every trial's load, for the online checkers.
 
 use super::trial::Settings;
 use super::world::World;
@@ -8,9 +8,9 @@ use crate::vitals::Watch;
 use crate::workload::{Doorway, Graves, GravesRan, Pairs, PairsRan};
 use std::collections::BTreeMap;
 
-/// Fewer looks at pairs that had arrived say nothing: some tenths of a second of them.
+/// The fewest reads of replicated pairs for a verdict: a few tenths of a second's worth.
 const LOOKS_MIN: u64 = 100;
-/// Fewer subjects of one kind that were seen gone everywhere say nothing either.
+/// The fewest subjects of each kind that must have been seen absent everywhere.
 const BURIED_MIN: u64 = 2;
 
 /// The running probes.
@@ -52,17 +52,17 @@ impl Probes {
         }
     }
 
-    /// Whether nothing was seen broken so far.
+    /// Whether no violation has been seen so far.
     pub(super) fn is_sound(&self) -> bool {
         !self.pairs.is_broken() && !self.graves.is_broken()
     }
 
-    /// What was seen broken so far.
+    /// The violations so far.
     pub(super) fn violations(&self) -> Vec<Violation> {
         [self.pairs.violations(), self.graves.violations()].concat()
     }
 
-    /// What has been seen too seldom up to now for a verdict, if anything.
+    /// A violation if there are still too few observations for a verdict.
     pub(super) fn too_few(&self) -> Option<Violation> {
         let (looks, buried) = (self.pairs.looks(), self.graves.least_buried());
         // Pairs are read in other clusters than their own.
@@ -87,7 +87,7 @@ impl Probes {
         self.graves.buried()
     }
 
-    /// Ends the load, but goes on looking at the processes.
+    /// Stops the load, but keeps sampling the processes.
     pub(super) async fn stop(self) -> Stopped {
         let (pairs, graves) = tokio::join!(self.pairs.stop(), self.graves.stop());
         Stopped { pairs, graves, watch: self.watch }
@@ -95,12 +95,12 @@ impl Probes {
 }
 
 impl Stopped {
-    /// What was seen broken while they ran.
+    /// The violations seen while the probes ran.
     pub(super) fn violations(&self) -> Vec<Violation> {
         [&self.pairs.violations[..], &self.graves.violations].concat()
     }
 
-    /// Looks once more. Everything must be at rest.
+    /// Runs the final checks. The clusters must have settled.
     pub(super) async fn check(
         &self,
         addresses: &BTreeMap<String, Vec<String>>,

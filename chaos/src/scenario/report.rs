@@ -18,13 +18,13 @@ const SHOWN_MAX: usize = 10;
 pub struct Report {
     /// The scenario's name.
     pub scenario: String,
-    /// What to give to see it again.
+    /// The seed for replaying the trial.
     pub seed: u64,
-    /// What happened when, since the start of the trial.
+    /// The event log, with times since the start of the trial.
     pub story: Vec<(Duration, String)>,
     /// Invariant violations.
     pub violations: Vec<Violation>,
-    /// Keys whose search was given up.
+    /// Keys whose linearizability search hit the step limit.
     pub undecided: Vec<String>,
     /// How the operations ended, per cluster, with the longest time without an acknowledged write.
     pub counts: Vec<(String, Counts, Duration)>,
@@ -33,7 +33,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Whether all promises were kept, and all could be checked.
+    /// Whether every invariant could be checked, and held.
     pub fn passed(&self) -> bool {
         self.violations.is_empty() && self.undecided.is_empty()
     }

@@ -1,10 +1,10 @@
 //! `steady`: every request is answered during compactions, log purges, and while a node leaves and
 //! catches up again. Latencies are reported but have no target, because the run has no control.
 //!
-//! A mixed load comes at half of the rate that was measured before, through the nodes that stay; its times
-//! count from when each request was due (`bench::Timeline`). Large values are written over and over
-//! beside it, and the last node goes and comes back by turns. It is told to leave (SIGTERM), so
-//! that it follows when it goes.
+//! A mixed load comes at half of the rate that was measured before, through the nodes that stay;
+//! its times count from when each request was due (`bench::Timeline`). Large values are written
+//! over and over beside it, and the last node is stopped and restarted repeatedly. It gets SIGTERM,
+//! so it is a follower by the time it exits.
 
 use super::Report;
 use super::meters::{LOG_DISK, LOGGED_BYTES, Meters, SNAPSHOT_BYTES, UNCOMPACTED};
@@ -23,22 +23,22 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 const INVARIANT: &str = "steady";
-/// A line of the story, where there is time for some of them.
+/// The interval per line of the event log, unless the run is too short for `PARTS_MIN` of them.
 const PART: Duration = Duration::from_secs(60);
 const PARTS_MIN: u32 = 8;
 /// How long the maximum is measured.
 const MAXIMUM: Duration = Duration::from_secs(10);
 /// Keys of the load.
 const KEYS: u32 = 100_000;
-/// Large values that are written over and over, in turn: so many of so many bytes, so many a second.
+/// The large values that are overwritten in rotation: their number, size and write rate.
 const LARGE_KEYS: u64 = 500;
 const LARGE_BYTES: usize = 64 << 10;
 const LARGE_PER_SECOND: u32 = 32;
 /// How long one of them may take; the load beside is what is judged.
 const LARGE_PATIENCE: Duration = Duration::from_secs(10);
-/// How often processes are looked at.
+/// How often processes are sampled.
 const PERIOD: Duration = Duration::from_millis(500);
-/// How long the node is away, and how long it has come back for, as parts of the whole; at most.
+/// The node's downtime as a divisor of the run's duration, and the caps on its downtime and uptime.
 const AWAY_PART: u32 = 4;
 const AWAY_MAX: Duration = Duration::from_secs(120);
 const HERE_MAX: Duration = Duration::from_secs(180);
@@ -50,14 +50,14 @@ enum Guest {
     Here(Instant),
     /// It has been away since then.
     Away(Instant),
-    /// It was started then, and is not whole yet.
+    /// It was restarted at that time, and has not caught up yet.
     Coming(Instant),
 }
 
 /// How long to hold.
 #[derive(Debug, Clone, Copy)]
 pub struct Steady {
-    /// Of the load at a fixed rate.
+    /// The duration of the fixed-rate load.
     pub duration: Duration,
 }
 
@@ -70,13 +70,13 @@ impl Steady {
         AWAY_MAX.min(self.duration / AWAY_PART)
     }
 
-    /// Before it goes, and between two times.
+    /// The node's uptime before each stop.
     fn here(&self) -> Duration {
         HERE_MAX.min(self.duration / AWAY_PART / 2)
     }
 }
 
-/// Holds a load, and tells what it took minute by minute.
+/// Holds a load, and logs its latencies minute by minute.
 pub async fn steady(world: &dyn World, seed: u64, size: &Steady, settings: &Settings) -> Report {
     let mut trial = Trial::begin(world, INVARIANT, seed, settings).await;
     let Some(cluster) = &trial.cluster_of_three() else { return trial.finish().await };
@@ -126,8 +126,8 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Tells each part as it ends, and has the guest go and come, until the load has ended and the guest
-    /// is back.
+    /// Logs each interval as it ends, and stops and restarts `guest`, until the load has ended and
+    /// that node is back.
     async fn watch(
         &mut self,
         size: &Steady,
@@ -186,7 +186,7 @@ impl Trial<'_> {
                 Guest::Coming(Instant::now())
             }
             Guest::Coming(since) => {
-                // A node is given its groups back when it has all that happened meanwhile.
+                // A node regains its leaderships once it has caught up.
                 let leads = |groups: &[GroupView]| groups.iter().all(GroupView::is_in_place);
                 let waited = tokio::time::timeout(PERIOD, self.world.settled()).await;
                 let whole = matches!(waited, Ok(Ok(())));

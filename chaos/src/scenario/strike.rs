@@ -81,7 +81,7 @@ impl Trial<'_> {
         victims.into_iter().map(|one| one.name).collect()
     }
 
-    /// What breaks between clusters, and clocks.
+    /// Injects a fault into the links or clocks.
     async fn strike_links(&mut self, scenario: Scenario, dice: &mut SmallRng) {
         let members = self.world.members();
         match scenario {
@@ -116,7 +116,7 @@ impl Trial<'_> {
                 let cluster = self.clusters().choose(dice).cloned();
                 self.jump_clocks(cluster, dice).await;
             }
-            // Those of processes.
+            // Process faults are handled by the caller.
             _ => {}
         }
     }
@@ -191,7 +191,7 @@ impl Trial<'_> {
         self.more_writes(&self.clusters(), self.settings.writes).await;
     }
 
-    /// Waits for rest, and tells how long that took.
+    /// Waits for the clusters to settle, and logs how long that took.
     async fn settle_and_tell(&mut self) {
         let began = Instant::now();
         self.settle().await;
@@ -251,7 +251,7 @@ impl Trial<'_> {
     }
 
     /// Kills a syncer. Where its cluster has another one, its links must move again before it is
-    /// back, and the story tells when.
+    /// back, and the event log records when.
     async fn strike_syncer(&mut self, name: &str) {
         let Some(cluster) = self.doubled(name) else {
             return self.kill_and_restart(&[name.to_owned()]).await;
@@ -262,8 +262,8 @@ impl Trial<'_> {
         self.more_writes(&self.clusters(), self.settings.writes).await;
     }
 
-    /// Pauses a syncer. Where its cluster has another one, it stays so until that one has taken over:
-    /// it wakes up with tenures that have ended.
+    /// Pauses a syncer. Where its cluster has another one, it stays so until that one has taken
+    /// over: it wakes up with assignments that have ended.
     async fn pause_syncer(&mut self, name: &str) {
         let Some(cluster) = self.doubled(name) else { return self.pause_and_resume(name).await };
         self.tell(format!("pause {name}"));

@@ -8,11 +8,11 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use std::time::{Duration, Instant};
 
-/// Pause between two looks whether a syncer has got its part.
+/// The polling interval while waiting for a syncer to be assigned groups.
 const PERIOD: Duration = Duration::from_millis(100);
 
 /// Kills one of the syncers of a cluster that has several, again and again, restarting it after
-/// each time. The story ends with the times until writes were seen again.
+/// each time. The event log ends with the times until writes were seen again.
 pub async fn syncer_takeover(
     world: &dyn World,
     seed: u64,
@@ -37,7 +37,7 @@ pub async fn syncer_takeover(
             times.push(took);
         }
         trial.restart(victim).await;
-        // What is not whole again would be measured in the next round.
+        // An unfinished recovery would distort the next round.
         trial.settle().await;
         if !trial.is_sound() {
             break;
@@ -50,7 +50,7 @@ pub async fn syncer_takeover(
     trial.finish().await
 }
 
-/// A syncer that carries nothing is missed by nobody: waits until PD has given it a part.
+/// Waits until PD has assigned groups to a syncer. Killing an idle one would test nothing.
 async fn await_part(trial: &mut Trial<'_>, syncer: &str) {
     let patience = trial.settings.patience;
     let deadline = Instant::now() + patience;

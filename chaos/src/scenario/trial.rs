@@ -2,9 +2,8 @@
 //! (`finish`).
 //!
 //! Two kinds of load run in each cluster: one on keys of its own, whose history must be
-//! linearizable there, and a light one on keys that all clusters write at once, which must become
-//! equal everywhere, and what merging promises. Besides them run the probes, which check while they
-//! run.
+//! linearizable there, and a light one on keys that all clusters write at once, which must converge
+//! according to the merge rules. Besides them run the probes, which check while they run.
 
 use super::crossing;
 use super::overrun::Overrun;
@@ -28,7 +27,7 @@ const SHARED_CLIENTS: usize = 2;
 /// Longer than links wait for a peer that says nothing (5 s), so that each side must notice.
 const ONE_WAY: Duration = Duration::from_secs(7);
 
-/// How much of everything.
+/// The sizes, durations and limits of a trial.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// Acknowledged writes of each cluster before, during and after a fault.
@@ -51,7 +50,7 @@ pub struct Settings {
     pub limits: Limits,
     /// What a scenario writes beyond a backlog budget.
     pub overrun: Overrun,
-    /// Where trials note what they find broken.
+    /// Where trials record their violations.
     pub broken: Broken,
 }
 
@@ -73,7 +72,7 @@ impl Default for Settings {
     }
 }
 
-/// A trial under way.
+/// A running trial.
 pub struct Trial<'a> {
     pub(super) world: &'a dyn World,
     pub(super) settings: Settings,
@@ -90,16 +89,16 @@ pub struct Trial<'a> {
     pub(super) gates: BTreeMap<String, Gate>,
     /// Keys that were written to see them arrive.
     pub(super) crossed: u64,
-    /// Whether a cluster was given up by the others.
+    /// Whether a cluster was fenced by the others.
     pub(super) fenced: bool,
 }
 
-/// What trials have found broken, also one that was dropped half way. Clones are the same.
+/// The violations of all trials, including cancelled ones. Clones share the list.
 #[derive(Debug, Clone, Default)]
 pub struct Broken(Arc<Mutex<Vec<String>>>);
 
 impl Broken {
-    /// One line for each broken promise.
+    /// One line for each violation.
     pub fn told(&self) -> Vec<String> {
         self.0.lock().clone()
     }
@@ -120,7 +119,7 @@ impl Drop for Trial<'_> {
 }
 
 impl<'a> Trial<'a> {
-    /// Waits until the world is at rest, and starts the load in all clusters.
+    /// Waits until the world has settled, and starts the load in all clusters.
     pub async fn begin(
         world: &'a dyn World,
         scenario: &str,
@@ -132,7 +131,7 @@ impl<'a> Trial<'a> {
         trial
     }
 
-    /// Waits until the world is at rest.
+    /// Waits until the world has settled.
     pub(super) async fn idle(
         world: &'a dyn World,
         scenario: &str,
@@ -250,7 +249,7 @@ impl<'a> Trial<'a> {
         self.loads.values().map(|(own, _)| own.counts().writes).sum()
     }
 
-    /// Whether nothing was found broken so far.
+    /// Whether no violation has been found so far.
     pub fn is_sound(&self) -> bool {
         self.report.violations.is_empty() && self.probes.as_ref().is_none_or(Probes::is_sound)
     }
@@ -264,7 +263,7 @@ impl<'a> Trial<'a> {
         cluster
     }
 
-    /// Notes what happens.
+    /// Adds a line to the event log.
     pub fn tell(&mut self, what: impl Into<String>) {
         let what = what.into();
         tracing::info!(scenario = self.report.scenario, seed = self.report.seed, "{what}");
@@ -275,7 +274,7 @@ impl<'a> Trial<'a> {
         self.violation(Violation { invariant: SERVES, what });
     }
 
-    /// Waits for more acknowledged writes in each of the clusters; a violation when they stay out.
+    /// Waits for `count` more acknowledged writes in each cluster. A timeout is a violation.
     pub async fn more_writes(&mut self, clusters: &[String], count: u64) {
         let patience = self.settings.patience;
         let waits = clusters
@@ -293,7 +292,7 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// What the clients of each cluster waited for since this was last asked.
+    /// Each cluster's client latencies since the last call.
     pub fn take_latency(&self) -> BTreeMap<String, Latency> {
         let loads = self.loads.iter();
         loads.map(|(cluster, (own, _))| (cluster.clone(), own.take_latency())).collect()
@@ -310,14 +309,14 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// The same after a full state had to travel, which takes the longer the more there is.
+    /// Waits for the clusters to settle after a full sync, whose duration grows with the data.
     pub(super) async fn settle_merged(&mut self) {
         let (began, patience) = (Instant::now(), self.settings.settle);
         loop {
             let left = patience.saturating_sub(began.elapsed());
             match tokio::time::timeout(left, self.world.settled()).await {
                 Ok(Ok(())) => break,
-                // The world has a patience of its own.
+                // The world's own timeout may be shorter, so retry.
                 Ok(Err(_)) if began.elapsed() < patience => {}
                 Ok(Err(error)) => return self.violated(format!("{error:#}")),
                 Err(_) => {

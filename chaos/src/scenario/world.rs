@@ -23,13 +23,13 @@ pub struct Member {
     pub role: Role,
     /// The cluster that it belongs to.
     pub cluster: String,
-    /// The datacenter that it stands in.
+    /// Its datacenter.
     pub datacenter: String,
     /// `host:port` where clients reach it; nodes only.
     pub resp: Option<String>,
 }
 
-/// A link as its sender tells it.
+/// A link as its sender reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkView {
     /// The sending cluster.
@@ -40,7 +40,7 @@ pub struct LinkView {
     pub states: Vec<LinkState>,
     /// Groups that should report.
     pub wanted: usize,
-    /// What waits, in bytes.
+    /// The backlog in bytes.
     pub backlog: u64,
 }
 
@@ -50,7 +50,7 @@ impl LinkView {
         self.states.len() >= self.wanted && self.states.iter().all(|one| *one == state)
     }
 
-    /// Whether the full state of any group travels, or must.
+    /// Whether any group is running or needs a full sync.
     pub fn merges(&self) -> bool {
         let merging = [LinkState::Merging, LinkState::NeedsMerge];
         self.states.iter().any(|state| merging.contains(state))
@@ -62,18 +62,18 @@ impl LinkView {
 pub struct Backlog {
     /// Bytes of each group.
     pub bytes: u64,
-    /// How old it gets.
+    /// The age limit.
     pub age: Duration,
     /// Groups of each cluster.
     pub groups: u64,
 }
 
-/// A group of the namespace that clients use, by its PD's word.
+/// A group of the namespace that clients use, as PD reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupView {
     /// As it is shown in messages.
     pub name: String,
-    /// Whose keys it carries.
+    /// The slots that it owns.
     pub slots: SlotRange,
     /// The node that leads it, as PD has heard.
     pub leader: Option<String>,
@@ -113,7 +113,7 @@ pub trait World: Send + Sync {
     /// The node that leads most groups of a cluster.
     fn leader(&self, cluster: &str) -> BoxFuture<'_, Result<String>>;
 
-    /// The groups of a cluster, with who leads them.
+    /// The groups of a cluster, with their leaders.
     fn groups(&self, cluster: &str) -> BoxFuture<'_, Result<Vec<GroupView>>>;
 
     /// Waits until all groups have leaders and all links are live, or says why not.
@@ -134,7 +134,7 @@ pub trait World: Send + Sync {
     /// SIGCONT.
     fn resume(&self, name: &str) -> Result<()>;
 
-    /// Drops what travels from one datacenter to another.
+    /// Drops traffic from one datacenter to another.
     fn cut(&self, from: &str, to: &str) -> Result<()>;
 
     /// Lifts all cuts.
@@ -143,14 +143,14 @@ pub trait World: Send + Sync {
     /// What the network is like from one datacenter to another.
     fn path(&self, from: &str, to: &str) -> Path;
 
-    /// Changes it, but for cuts: those stay as they are.
+    /// Changes a path's settings, except whether it is cut.
     fn set_path(&self, from: &str, to: &str, path: Path) -> Result<()>;
 
     /// Lets the wall clock of a process run so far ahead of the machine's, or behind it, from about
     /// now on, also after a restart.
     fn shift_clock(&self, name: &str, ms: i64) -> Result<()>;
 
-    /// How many groups a syncer carries, by its PD's word.
+    /// How many groups are assigned to a syncer, according to PD.
     fn carried(&self, syncer: &str) -> BoxFuture<'_, Result<usize>>;
 
     /// All links, as far as their senders can be asked.
@@ -159,11 +159,11 @@ pub trait World: Send + Sync {
     /// An operator does something with the link from a cluster to a peer. Returns what PD answers.
     fn operate(&self, cluster: &str, peer: &str, op: LinkOp) -> BoxFuture<'_, Result<Vec<String>>>;
 
-    /// A cluster as another one must be told of it.
+    /// The peer entry with which `viewer` can add `cluster`.
     fn as_seen(&self, viewer: &str, cluster: &str) -> Result<PeerCluster>;
 
-    /// Gives a cluster, whose processes must be dead, a higher incarnation; takes all data from them if
-    /// it is to be empty.
+    /// Raises the incarnation of a cluster whose processes are dead. With `empty`, also deletes
+    /// their data.
     fn begin_life(&self, cluster: &str, empty: bool) -> Result<()>;
 
     /// What groups keep for a peer that lags, where that is little enough to be exceeded.
@@ -181,7 +181,8 @@ pub trait World: Send + Sync {
         bail!("{node} has no dedicated disk")
     }
 
-    /// Takes the disk of a node away but for so many bytes, or gives back what was taken.
+    /// Fills a node's disk until only the given number of bytes is free. `None` frees the space
+    /// again.
     fn squeeze_disk(&self, node: &str, _leave: Option<u64>) -> Result<()> {
         bail!("{node} has no dedicated disk")
     }
@@ -200,7 +201,7 @@ pub trait World: Send + Sync {
     /// Scans all replicas.
     fn rows(&self) -> BoxFuture<'_, Result<Vec<Rows>>>;
 
-    /// Where the processes can be looked at; empty where they cannot.
+    /// Lists the processes to sample; empty if they cannot be sampled.
     fn census(&self) -> Census {
         Box::new(Vec::new)
     }
@@ -208,8 +209,8 @@ pub trait World: Send + Sync {
     /// Compares the clusters, once. With one cluster there is nothing to compare: equal.
     fn verify(&self) -> BoxFuture<'_, Result<Verified>>;
 
-    /// What the replicas of all groups but those in `met` say of themselves, those of one group at the
-    /// same moment; empty where they cannot be asked.
+    /// The replica digests of all groups not in `met`, taken concurrently within each group; empty
+    /// if the world cannot provide them.
     fn replica_digests<'a>(
         &'a self,
         _met: &'a BTreeSet<String>,
@@ -217,7 +218,7 @@ pub trait World: Send + Sync {
         Box::pin(std::future::ready(Ok(vec![])))
     }
 
-    /// Processes that died without being told to, since this was last asked.
+    /// Unexpected process exits since the last call.
     fn unexpected_deaths(&self) -> Vec<String>;
 
     /// Where each cluster's status comes from. Without it, `status_is_true` is not checked.
@@ -263,7 +264,7 @@ pub trait Machines: Send + Sync {
     fn rejoin<'a>(&'a self, cluster: &'a str) -> BoxFuture<'a, Result<()>>;
 }
 
-/// Whose death this is, of these processes.
+/// Which of these processes an exit report is about.
 pub(super) fn who_died<'a>(death: &str, names: &'a [String]) -> Option<&'a String> {
     // The name ends with the word: `west-syncer2` is not `west-syncer`.
     names.iter().find(|name| death.split(' ').next() == Some(name))
@@ -303,7 +304,7 @@ pub(super) fn clusters_with_quorum(members: &[Member]) -> Vec<String> {
     clusters.filter(|(_, nodes)| nodes.len() >= 3).map(|(name, _)| name).collect()
 }
 
-/// Clusters whose nodes stand in several datacenters.
+/// Clusters whose nodes are in several datacenters.
 pub(super) fn spanning_clusters(members: &[Member]) -> Vec<String> {
     let mut found: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for member in members.iter().filter(|member| member.role == Role::Node) {

@@ -1,8 +1,8 @@
-//! How fast the processors are from second to second: the CPU time of some work that is always the same.
+//! CPU calibration: measures the CPU time of a fixed piece of work, second by second.
 //!
-//! A virtual machine shares cores and caches with others, and may be half as fast for a minute.
-//! Half of the maximum rate is then all of it. The work is what a server does most: to wake, to send
-//! and to receive. It also depends on what runs here beside it, so only seconds under like load compare.
+//! A virtual machine shares cores and caches, and may run at half speed for a minute. A load at
+//! half the maximum rate then saturates it. The work resembles a server's: waking, sending and
+//! receiving. Its cost also depends on the local load, so only seconds under similar load compare.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::io::{self, Read, Write};
@@ -10,9 +10,9 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::mpsc::{self, Receiver, TrySendError};
 use std::time::Duration;
 
-/// Times that it is done in a second.
+/// Repetitions of the work per second.
 const ROUNDS: u32 = 50;
-/// Seconds that wait to be told, at most.
+/// The most unread samples that are buffered.
 const SECONDS_MAX: usize = 3600;
 
 /// Measures until it is dropped.

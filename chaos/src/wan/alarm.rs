@@ -31,8 +31,8 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Deadlines with the number of their waiter. A waiter that gave up leaves its deadline here
-    /// until it is due. A connection leaves one at most, a lane one per flight under way.
+    /// Deadlines with their waiter ids. A cancelled waiter's deadline stays until it is due. A
+    /// connection leaves at most one such entry, and a lane one per batch in flight.
     due: BinaryHeap<Reverse<(Instant, u64)>>,
     waiting: HashMap<u64, Waker>,
     next: u64,
@@ -85,7 +85,7 @@ fn run(shared: &Shared) {
             None => shared.changed.wait(&mut state),
         }
     }
-    // Nobody may wait forever for a clock that stopped.
+    // Wake the remaining waiters, which would otherwise hang.
     state.waiting.drain().for_each(|(_, waker)| waker.wake());
 }
 

@@ -1,5 +1,5 @@
-//! One direction between two datacenters: its live settings, its counters, and the datagrams under
-//! way on it. What happens to each is decided by its `Shaper`.
+//! One direction between two datacenters: its live settings, its counters, and the datagrams in
+//! flight on it. What happens to each is decided by its `Shaper`.
 //!
 //! TCP connections keep their own queues, since each must be able to push back on its own sender,
 //! but they share the lane's bandwidth.
@@ -19,11 +19,11 @@ use tokio_util::sync::CancellationToken;
 /// A TCP reader stops this far ahead of the lane's bandwidth: far enough to keep the lane busy
 /// between two wake-ups, near enough that connections share it fairly.
 pub(super) const TCP_AHEAD_MAX: Duration = Duration::from_millis(20);
-/// Bytes of datagrams under way on one lane: 500 MB/s at a delay of 100 ms and more.
+/// Bytes of datagrams in flight on one lane: 500 MB/s at a delay of 100 ms and more.
 pub(super) const UDP_LANE_BYTES_MAX: usize = 64 << 20;
-/// Batches of datagrams under way on one lane.
+/// Batches of datagrams in flight on one lane.
 pub(super) const UDP_LANE_FLIGHTS_MAX: usize = 64 << 10;
-/// Batches that land in one go, before others get their turn.
+/// The most batches delivered before yielding to other tasks.
 const LANDINGS_MAX: usize = 64;
 
 /// What one direction carried since it exists.
@@ -59,12 +59,12 @@ struct Counters {
     cut: AtomicU64,
 }
 
-/// Datagrams under way, the next to land first.
+/// Datagrams in flight, ordered by delivery time.
 #[derive(Default)]
 struct UnderWay {
     flights: BinaryHeap<Ticket>,
     bytes: usize,
-    /// Flights that were ever launched: those that land at the same time do so in this order.
+    /// The number of batches sent so far. It orders batches that are due at the same time.
     launched: u64,
 }
 
@@ -80,7 +80,7 @@ impl Ticket {
 }
 
 impl Ord for Ticket {
-    /// The heap gives out its greatest: that is the one to land first.
+    /// Reversed, so that the max-heap yields the earliest batch.
     fn cmp(&self, other: &Ticket) -> Ordering {
         other.place().cmp(&self.place())
     }
@@ -106,7 +106,7 @@ pub(super) struct Lane {
     shaper: Mutex<Shaper>,
     counters: Counters,
     under_way: Mutex<UnderWay>,
-    /// A flight was launched that lands before all others.
+    /// Signalled when a new batch is due before all others.
     earlier: Notify,
     /// The task that delivers starts with the first datagram.
     delivering: AtomicBool,
@@ -234,13 +234,13 @@ impl Lane {
         under_way.bytes = bytes;
         under_way.flights.push(Ticket { number, flight });
         drop(under_way);
-        // Who waits for an earlier one anyway need not be woken: in order, that is nearly always.
+        // Wake the delivery task only if this batch is due first, which is rare without reordering.
         if first {
             self.earlier.notify_one();
         }
     }
 
-    /// Lets flights land when they are due, for ever.
+    /// Delivers batches as they become due. Never returns.
     async fn deliver(&self) {
         let mut due = Vec::with_capacity(LANDINGS_MAX);
         loop {
@@ -293,6 +293,6 @@ enum Wait {
     Not,
     /// The next one is due then.
     Until(Instant),
-    /// Nothing is under way.
+    /// Nothing is in flight.
     ForOne,
 }

@@ -119,7 +119,7 @@ impl Relay {
         Ok(address)
     }
 
-    /// The settings of what travels from one datacenter to another.
+    /// The settings of the path from one datacenter to another.
     pub fn path(&self, from: &str, to: &str) -> Path {
         self.lane(from, to).path()
     }
@@ -140,7 +140,7 @@ impl Relay {
         self.update_both(a, b, |path| path.delay = rtt / 2);
     }
 
-    /// Drops what travels in one direction (TCP: holds it back) until `heal`.
+    /// Drops traffic in one direction (TCP: holds it back) until `heal`.
     pub fn cut(&self, from: &str, to: &str) {
         self.update(from, to, |path| path.cut = true);
     }

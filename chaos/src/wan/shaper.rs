@@ -1,9 +1,9 @@
-//! What one direction does to what travels on it. Arithmetic and dice: time is an argument.
+//! The impairments of one direction, computed from an RNG and a time that the caller passes in.
 //!
 //! Invariants:
-//! * A knob at zero rolls no dice: what it does not touch is the same with it and without it, and
-//!   the same seed gives the same datagrams the same fate.
-//! * Datagrams arrive in order unless jitter or a hold says otherwise, also when the delay shrinks.
+//! * An impairment set to zero draws no random numbers, so it does not affect the others. The same
+//!   seed gives the same datagrams the same fate.
+//! * Datagrams arrive in order, even when the delay shrinks, unless jitter or reordering applies.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 /// Datagrams that wait for bandwidth longer than this are dropped, as a router's queue does.
 pub(super) const UDP_QUEUE_TIME_MAX: Duration = Duration::from_millis(50);
-/// What is reordered arrives so much later than it would have ...
+/// The minimum extra delay of a reordered datagram.
 pub(super) const HOLD_MIN: Duration = Duration::from_millis(2);
-/// ... up to so much; a copy arrives behind its original by up to this.
+/// The maximum extra delay of a reordered datagram, or of a duplicate.
 pub(super) const HOLD_MAX: Duration = Duration::from_millis(8);
 
 /// What the network is like in one direction. Shares are probabilities, 0 to 1, of one datagram;
@@ -23,8 +23,8 @@ pub(super) const HOLD_MAX: Duration = Duration::from_millis(8);
 pub struct Path {
     /// One way delay: half of a round trip.
     pub delay: Duration,
-    /// Each datagram takes up to this longer, by chance, so that datagrams may overtake each
-    /// other. A connection's bytes are late too, but stay in order.
+    /// Each datagram gets a random extra delay of up to this, so datagrams may overtake each other.
+    /// A connection's bytes are late too, but stay in order.
     pub jitter: Duration,
     /// Share of the datagrams that are lost.
     pub loss: f64,
@@ -35,7 +35,7 @@ pub struct Path {
     /// Share of the datagrams that arrive with one bit flipped. Of one that arrives twice, the
     /// copy is whole.
     pub corrupt: f64,
-    /// Bandwidth in bits per second, shared by all that travels in this direction.
+    /// Bandwidth in bits per second, shared by all traffic in this direction.
     pub rate: Option<u64>,
     /// Nothing passes: datagrams are dropped, TCP stalls.
     pub cut: bool,
@@ -90,13 +90,13 @@ pub(super) struct Arrival {
     pub(super) flip: Option<usize>,
 }
 
-/// When the line is free again, what arrives last, and the dice.
+/// The state of one direction: when it is free again, its latest arrival, and its RNGs.
 pub(super) struct Shaper {
     free_at: Instant,
     /// When the last datagram that was not held back arrives: later ones stay behind it.
     newest: Instant,
     dice: SmallRng,
-    /// Of their own for connections, so that those do not change what happens to datagrams.
+    /// A separate RNG for TCP, so that connections do not affect the fate of datagrams.
     stream_dice: SmallRng,
 }
 
@@ -119,7 +119,7 @@ impl Shaper {
             return Fate::Overflows;
         }
         let left = self.transmit(path, now, bytes);
-        // Loss strikes on the way: a lost datagram has used its bandwidth.
+        // Loss happens in transit: a lost datagram has used its bandwidth.
         if self.strikes(path.loss) {
             return Fate::Lost;
         }

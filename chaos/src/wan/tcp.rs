@@ -18,9 +18,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
-/// Bytes under way in one direction of one connection: 100 MB/s at a delay of 150 ms.
+/// Bytes in flight in one direction of one connection: 100 MB/s at a delay of 150 ms.
 pub(super) const STREAM_BYTES_MAX: usize = 16 << 20;
-/// Pieces under way in one direction of one connection. Small writes make small pieces.
+/// Pieces in flight in one direction of one connection. Small writes make small pieces.
 const STREAM_PIECES_MAX: usize = 16 << 10;
 /// Largest piece that is read at once.
 const PIECE_BYTES_MAX: usize = 64 << 10;
@@ -28,7 +28,7 @@ const PIECE_BYTES_MAX: usize = 64 << 10;
 const PIECE_BYTES_MIN: usize = 1460;
 /// Connections of one forward at a time; further ones wait in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 4096;
-/// Pause after a failed accept: out of descriptors does not get better by asking at once.
+/// The pause after a failed accept. An immediate retry does not help when descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Where the connections of one forward go.

@@ -233,7 +233,8 @@ async fn udp_takes_the_round_trip_time_and_knows_its_clients() {
     assert!(median < 26 * MS, "median {median:?} at a round trip of 20 ms");
 }
 
-/// Sends numbered datagrams at a pace that no buffer minds, and returns the numbers that arrived.
+/// Sends numbered datagrams slowly enough not to overflow a buffer, and returns the numbers that
+/// arrived.
 async fn numbered(relay: &Relay, count: u32) -> Vec<u32> {
     let sink = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = relay.forward_udp("east", "west", sink.local_addr().unwrap()).await.unwrap();

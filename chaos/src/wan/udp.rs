@@ -30,7 +30,7 @@ const BATCH_TIME_MAX: Duration = Duration::from_millis(1);
 /// Pause after a failed receive, which is not expected to happen.
 const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Datagrams of equal size (the last may be shorter) under way to one socket.
+/// Datagrams of equal size (the last may be shorter) in flight to one socket.
 pub(super) struct Flight {
     due: Instant,
     bytes: Vec<u8>,
@@ -49,7 +49,7 @@ impl Flight {
         self.bytes.len()
     }
 
-    /// Whether a datagram that is due then may travel along, behind the others.
+    /// Whether a datagram that is due at that time may be appended to this batch.
     fn takes(&self, due: Instant) -> bool {
         due >= self.due && due <= self.due + BATCH_TIME_MAX
     }
@@ -199,7 +199,7 @@ async fn answer(
     loop {
         let received = inbox.receive(&port).await;
         for batch in 0..received {
-            // Like a NAT: only whom the client wrote to may answer.
+            // Like a NAT, accept replies only from the client's target.
             if inbox.metas[batch].addr == target {
                 inbox.pass(batch, &back, &front, client);
             }

@@ -1,5 +1,5 @@
 //! Many commands quickly: pipelined, one for each number of a range, repeated until each was
-//! answered. For commands that may be carried out more than once.
+//! answered. For commands that may be executed more than once.
 
 use super::client::{Outcome, error_means};
 use crate::resp::{Client, Value};
@@ -19,7 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub struct Bulk {
     /// `host:port` of the nodes; clients are spread over them.
     pub addresses: Vec<String>,
-    /// Clients, each with one batch under way.
+    /// Clients, each with one batch in flight.
     pub clients: usize,
     /// Commands in a batch.
     pub batch: u64,
@@ -145,7 +145,7 @@ fn sort(
     Ok((again, why))
 }
 
-/// A text of so many bytes that hardly compresses: the same for the same number, and no other.
+/// A nearly incompressible string of length `bytes`, determined by `number` and unique to it.
 pub fn text(number: u64, bytes: usize) -> String {
     let mut state = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ 0xD1B5_4A32_D192_ED03;
     let mut text = String::with_capacity(bytes + 16);

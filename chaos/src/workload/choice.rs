@@ -1,10 +1,10 @@
-//! What a client does next: a function of its dice and of how much all clients have done.
+//! Chooses a client's next operation from its RNG and the operation count of all clients.
 
 use crate::history::Op;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-/// Keys of one family that are in use at a time: few, so that clients meet on them.
+/// Keys of one family that are in use at a time: few, so that clients contend for them.
 const KEYS_IN_USE: u64 = 3;
 /// Operations on one key before the next ones are used: its history stays easy to check.
 const OPERATIONS_PER_KEY: u64 = 60;

@@ -16,14 +16,14 @@ const OPERATIONS_PER_NODE: u32 = 50;
 /// Pause after no node could be reached or it refused, so that an outage is not a busy loop.
 const REFUSED_PAUSE: Duration = Duration::from_millis(10);
 
-/// Errors that say that the command was not carried out.
+/// Errors that say that the command was not executed.
 const NOT_APPLIED: &[&str] =
     &["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY", "NOREPLICAS", "MOVED", "ASK"];
 
-/// So begins the answer to a write where the disk has too little left.
+/// The prefix of the error for a write to a nearly full disk.
 pub(crate) const DISK_FULL: &str = "ERR the disk is nearly full";
 
-/// Runs until stopped; the operation under way is finished.
+/// Runs until stopped; the operation in flight is finished.
 pub(super) async fn run(shared: Arc<Shared>, number: u32, stop: CancellationToken) {
     let config = &shared.config;
     let seed = config.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(number.into());

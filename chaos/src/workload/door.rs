@@ -1,5 +1,4 @@
-//! The way into one cluster: a connection to any of its nodes, another one after a failure and now
-//! and then by itself.
+//! A connection to any node of one cluster. It switches nodes after a failure, and at random.
 
 use super::UNEXPECTED_MAX;
 use super::client::{Outcome, error_means};
@@ -11,7 +10,7 @@ use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a reply is waited for: probes would rather look elsewhere than wait.
+/// The reply timeout. It is short, so that a probe tries another node instead of waiting.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Exchanges with one node on average.
 const EXCHANGES_PER_NODE: u32 = 50;
@@ -25,7 +24,7 @@ pub struct Doorway {
     pub gate: Gate,
 }
 
-/// Errors that no server should give, as the doors that share it were told them: the first of them.
+/// The first unexpected errors received by the connections that share this list.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Oddities(Arc<Mutex<Vec<String>>>);
 
@@ -57,7 +56,7 @@ pub(super) struct Door {
 pub(super) enum Closed {
     /// Nothing was sent.
     NotSent,
-    /// Everything may or may not have been carried out.
+    /// Everything may or may not have been executed.
     Unknown,
 }
 
@@ -100,8 +99,8 @@ impl Door {
         }
     }
 
-    /// Pauses for about so long. By chance, since writers and readers in step with each other
-    /// would see the same moment of every write, and no other.
+    /// Sleeps for a random time around `about`. Writers and readers in lockstep would always
+    /// observe the same phase of a write.
     pub(super) async fn pause(&mut self, about: Duration) {
         tokio::time::sleep(self.dice.random_range(about / 4..about * 7 / 4)).await;
     }

@@ -1,4 +1,4 @@
-//! Reads in the end what a history has touched.
+//! Reads the final value of every cell that a history touched.
 
 use super::client::{Outcome, command, understand};
 use crate::checkers::Finals;

@@ -1,4 +1,4 @@
-//! Holds the clients of one cluster back, for scenarios in which it must not be asked for a while.
+//! Pauses the clients of one cluster, for scenarios in which it must get no requests for a while.
 
 use std::sync::Arc;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
@@ -12,7 +12,7 @@ pub struct Gate {
 /// Held by a client while its operation is in flight.
 pub type Pass = OwnedRwLockReadGuard<()>;
 
-/// Nobody is inside, and nobody comes in, until this is dropped.
+/// While this is held, no operation is in flight and none can start.
 pub type Shut = OwnedRwLockWriteGuard<()>;
 
 impl Gate {
@@ -21,7 +21,7 @@ impl Gate {
         Arc::clone(&self.lock).read_owned().await
     }
 
-    /// Lets nobody in, and waits until all who are inside have left.
+    /// Blocks new operations, and waits for those in flight.
     pub async fn shut(&self) -> Shut {
         Arc::clone(&self.lock).write_owned().await
     }

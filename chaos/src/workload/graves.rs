@@ -1,9 +1,9 @@
-//! Load for `checkers::no_resurrection`: keys that are written once, seen everywhere, deleted, seen
-//! gone everywhere, and looked for ever after.
+//! The deleted-key workload for `checkers::no_resurrection`. Each key is written once, seen in
+//! every cluster, deleted, seen absent in every cluster, and then read repeatedly.
 //!
-//! Each subject is worked on by one cluster at a time: one writes it, and when all have shown it one
-//! of them deletes it. A write whose outcome is unknown may take effect behind the deletion, so such
-//! a subject is given up. A deletion may be repeated as often as it takes.
+//! One cluster at a time changes a subject: one writes it, and once all have returned it, one
+//! deletes it. A write with an unknown outcome could take effect after the delete, so its subject
+//! is abandoned. A delete can be retried any number of times.
 
 use super::client::Outcome;
 use super::door::{Closed, Door, Doorway, Oddities, meaning, words};
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Subjects between birth and being gone: a cut link holds them all up.
+/// The most subjects that are not yet absent everywhere. A cut link stalls them all.
 const ALIVE_MAX: usize = 64;
 /// Gone subjects that stay under watch.
 const GONE_MAX: usize = 2000;
@@ -28,21 +28,21 @@ const GONE_MAX: usize = 2000;
 const LOOKS_PER_ROUND: usize = 20;
 /// Pause of each cluster's task between two rounds, about.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long those live that expire, after all have seen them, in milliseconds.
+/// The TTL in milliseconds that an expiring key gets once all clusters have returned it.
 const EXPIRY_MS: &str = "200";
-/// Violations that are kept; one that is seen is seen again and again.
+/// The most violations kept, since each tends to recur.
 const VIOLATIONS_MAX: usize = 20;
 
-/// Tasks under way, one in each cluster.
+/// The running workload, with one task per cluster.
 pub struct Graves {
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
     stop: CancellationToken,
 }
 
-/// What they have left behind.
+/// The workload's results.
 pub struct GravesRan {
-    /// What was seen again while they ran.
+    /// The resurrections seen during the run.
     pub violations: Vec<Violation>,
     /// Subjects that were seen gone everywhere.
     pub buried: u64,
@@ -51,7 +51,7 @@ pub struct GravesRan {
     gone: Vec<Subject>,
 }
 
-/// Ways to come and go.
+/// How a subject is created and removed.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     /// SET, DEL.
@@ -74,7 +74,7 @@ struct Life {
 enum Stage {
     /// This cluster shall write it.
     Unborn(String),
-    /// These have shown it.
+    /// These clusters have returned it.
     Spreading(BTreeSet<String>),
     /// This cluster shall delete it.
     Condemned(String),
@@ -104,7 +104,7 @@ struct Yard {
     alive: BTreeMap<Subject, Life>,
     deaths: Deaths,
     violations: Vec<Violation>,
-    /// Where each cluster goes on looking among the gone.
+    /// Each cluster's read position in the list of absent subjects.
     rounds: BTreeMap<String, usize>,
 }
 
@@ -138,7 +138,7 @@ impl Graves {
         Graves { shared, tasks, stop }
     }
 
-    /// Whether somebody was seen again so far.
+    /// Whether a resurrection has been seen.
     pub fn is_broken(&self) -> bool {
         !self.shared.yard.lock().violations.is_empty()
     }
@@ -148,12 +148,12 @@ impl Graves {
         self.shared.buried.iter().map(|count| count.load(Relaxed)).sum()
     }
 
-    /// The same of the kind of which there were fewest: strings, fields, counters, and keys that expire.
+    /// The lowest such count among strings, fields, counters and expiring keys.
     pub fn least_buried(&self) -> u64 {
         self.shared.buried.iter().map(|count| count.load(Relaxed)).min().unwrap_or_default()
     }
 
-    /// What was seen again so far.
+    /// The resurrections seen so far.
     pub fn violations(&self) -> Vec<Violation> {
         self.shared.yard.lock().violations.clone()
     }
@@ -183,7 +183,7 @@ impl GravesRan {
         patience: Duration,
     ) -> Result<Vec<Violation>, String> {
         let found = finals::read(None, &self.gone, addresses, patience).await?;
-        // A checker that has just seen them all gone: all that is found is found again.
+        // Use a checker that has seen them all absent, so any value found is a resurrection.
         let mut deaths = Deaths::new(1, self.gone.len().max(1), 0);
         let later = Duration::from_nanos(1);
         let check = |subject: &Subject| {

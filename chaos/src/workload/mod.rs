@@ -53,7 +53,7 @@ const LATENCY_MAX_US: u64 = 600_000_000;
 /// What load to make.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Decides what is done.
+    /// The seed for the choice of operations.
     pub seed: u64,
     /// Concurrent clients, each with a connection at a time.
     pub clients: usize,
@@ -69,8 +69,8 @@ pub struct Config {
     pub families: Vec<Family>,
     /// Holds all clients back while it is shut.
     pub gate: Gate,
-    /// Number of the first client. Loads that write the same keys have other clients each, so that their
-    /// texts differ.
+    /// The id of the first client. Loads that write the same keys use distinct client ids, so that
+    /// their values differ.
     pub first_client: u32,
     /// Operations begun by the clients of all loads that share it; decides which keys are in use. Loads of
     /// several clusters that share it meet on the same keys, however long one of them was away.
@@ -95,14 +95,14 @@ impl Config {
     }
 }
 
-/// How many operations ended how.
+/// Operation counts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Writes that were acknowledged, including conditional ones whose condition was unmet.
     pub writes: u64,
     /// Reads that were answered.
     pub reads: u64,
-    /// Operations that were certainly not carried out: no connection, or refused.
+    /// Operations that were certainly not executed: no connection, or refused.
     pub refused: u64,
     /// Operations whose outcome is unknown.
     pub unknown: u64,
@@ -110,8 +110,8 @@ pub struct Counts {
     pub unexpected: u64,
 }
 
-/// What clients waited for during a while. Refused operations count, and those without a known outcome: a
-/// client has waited for them as well.
+/// Client latencies over an interval, including refused operations and those with an unknown
+/// outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Latency {
     /// How many operations ended, in whatever way.
@@ -135,7 +135,7 @@ pub struct Load {
     stop: CancellationToken,
 }
 
-/// What a load has left behind.
+/// The results of a load.
 pub struct Ran {
     /// How the operations ended.
     pub counts: Counts,
@@ -157,7 +157,7 @@ struct Shared {
     longest_silence: AtomicU64,
 }
 
-/// What happened since it was last asked for.
+/// Statistics since the last `take_latency`.
 struct Window {
     times: Histogram<u64>,
     writes: u64,
@@ -207,7 +207,7 @@ impl Load {
         self.shared.counts()
     }
 
-    /// What clients waited for since this was last asked.
+    /// The client latencies since the last call.
     pub fn take_latency(&self) -> Latency {
         let mut window = self.shared.window.lock();
         let now = self.shared.recorder.now();

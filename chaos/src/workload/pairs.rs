@@ -1,10 +1,9 @@
-//! Load for `checkers::origin_order`: rising numbers, written by one client of one cluster to two
-//! keys of one slot, and read in all other clusters all the time.
+//! The workload for `checkers::origin_order`. One client writes increasing numbers to two keys of
+//! one slot, and all other clusters read them continuously.
 //!
-//! A write whose outcome is unknown may still take effect later, behind newer ones, which would be
-//! no fault of anybody: so nothing is written to such a pair any more, and a new one takes its
-//! place. The last of those retired are read on for a while, and all that are remembered once more
-//! in the end.
+//! A write with an unknown outcome may legitimately take effect after newer ones, so its pair is
+//! retired and replaced. The most recently retired pairs are still read for a while, and all
+//! remembered pairs are read once more at the end.
 
 use super::client::Outcome;
 use super::door::{Door, Doorway, Oddities, words};
@@ -20,28 +19,28 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Pairs that each cluster writes at a time: over slots by chance, so that several groups are seen.
+/// Pairs that each cluster writes at a time. Their slots are random, to cover several groups.
 const PAIRS_PER_CLUSTER: usize = 4;
 /// Retired pairs that are remembered, of all clusters together.
 const RETIRED_MAX: usize = 200;
-/// Of those, the newest that are read on.
+/// How many of the most recently retired pairs are still read.
 const RETIRED_READ_MAX: usize = 8;
-/// Pause of a writer after each number, and of a reader after each look, about: enough to see an order,
-/// little enough to leave the machine to the servers.
+/// The mean pause of a writer after each number, and of a reader after each round. It is short
+/// enough to observe the order, and long enough to leave CPU time for the servers.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Violations that are kept; one that is seen is seen again and again.
+/// The most violations kept, since each tends to recur.
 const VIOLATIONS_MAX: usize = 20;
 
-/// Writers and readers under way.
+/// The running writers and readers.
 pub struct Pairs {
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
     stop: CancellationToken,
 }
 
-/// What they have left behind.
+/// The workload's results.
 pub struct PairsRan {
-    /// Orders that were broken while they ran.
+    /// The ordering violations seen during the run.
     pub violations: Vec<Violation>,
     /// Acknowledged writes.
     pub writes: u64,
@@ -54,7 +53,7 @@ pub struct PairsRan {
 
 struct Pair {
     origin: String,
-    /// `x` or `y` behind it is a key. The hash tag keeps both in one slot.
+    /// Appending `x` or `y` gives a key. The hash tag keeps both in one slot.
     name: String,
     progress: Mutex<Progress>,
 }
@@ -103,7 +102,7 @@ impl Pairs {
         Pairs { shared, tasks, stop }
     }
 
-    /// Whether an order was seen broken so far.
+    /// Whether an ordering violation has been seen.
     pub fn is_broken(&self) -> bool {
         !self.shared.violations.lock().is_empty()
     }
@@ -113,7 +112,7 @@ impl Pairs {
         self.shared.looks.load(Relaxed)
     }
 
-    /// Orders that were broken so far.
+    /// The ordering violations so far.
     pub fn violations(&self) -> Vec<Violation> {
         self.shared.violations.lock().clone()
     }
@@ -267,7 +266,7 @@ async fn read(shared: Arc<Shared>, cluster: String, mut door: Door, stop: Cancel
     while !stop.is_cancelled() {
         let inside = door.gate.pass().await;
         let pairs = shared.foreign(&cluster);
-        // Read again under another name only: a pair that left never comes back.
+        // Pair names are never reused, so the state of a dropped pair can go.
         seen.retain(|name, _| pairs.iter().any(|pair| pair.name == *name));
         shared.keep(look(&shared, &cluster, &pairs, &mut seen, &mut door).await);
         drop(inside);
@@ -302,7 +301,7 @@ async fn look(
         };
         match (number(y), number(x)) {
             (Ok(y), Ok(x)) => {
-                // Who finds nothing has seen no order.
+                // A read that finds nothing does not test the order.
                 shared.looks.fetch_add(u64::from(x > 0), Relaxed);
                 let sent = pair.progress.lock().sent;
                 let seen = seen.entry(pair.name.clone()).or_default();

@@ -1,8 +1,8 @@
-//! A client for each group that writes to keys of that group all the time: it is seen how long a
-//! group acknowledged no write.
+//! The availability probe: one client per group writes continuously, to measure how long the group
+//! acknowledges no write.
 //!
-//! All that is written is in one history, over all rounds. A client goes through one node, which must be
-//! one that stays: what is measured is then the silence of the group, not that of a connection.
+//! All rounds share one history. Each client uses one node, which must stay up, so that a gap is
+//! the group's and not the connection's.
 
 use super::client::{Outcome, understand};
 use super::{Counts, Ran, UNEXPECTED_MAX};
@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Pause of a client behind each write: short beside every gap that matters, and long enough to leave
-/// the machine to the servers.
+/// Pause of a client after each write: short compared with every gap that matters, and long enough
+/// to leave the machine to the servers.
 const PAUSE: Duration = Duration::from_millis(2);
 /// Pause after a failure.
 const FAILED_PAUSE: Duration = Duration::from_millis(5);
@@ -28,7 +28,7 @@ const WRITES_PER_KEY: u64 = 100;
 /// How often it is asked whether all groups take writes.
 const LOOK_PERIOD: Duration = Duration::from_millis(5);
 
-/// Clients that write at some times and rest at others.
+/// Probe clients that can be started and stopped repeatedly.
 pub struct Pulses {
     shared: Arc<Shared>,
     round: u64,
@@ -48,9 +48,9 @@ struct Shared {
 pub struct Beats(BTreeMap<String, Vec<u64>>);
 
 impl Beats {
-    /// The longest time without an acknowledged write of a group that overlaps `from..to`: from the
-    /// last write before `from` at the earliest, to the first one behind `to` at the latest. Where there is
-    /// no such write the window ends it.
+    /// A group's longest gap between acknowledged writes that overlaps `from..to`. It may extend to
+    /// the last write before `from` or the first after `to`; without such a write, the window
+    /// bounds it.
     pub fn longest_gap(&self, group: &str, from: u64, to: u64) -> Duration {
         let beats = self.0.get(group).map(Vec::as_slice).unwrap_or_default();
         let first = beats.partition_point(|beat| *beat <= from);
@@ -66,7 +66,7 @@ impl Beats {
         Duration::from_nanos(longest.max(to.saturating_sub(last)))
     }
 
-    /// The longest of all groups, and whose it is.
+    /// The longest gap of any group, with that group's name.
     pub fn worst(&self, from: u64, to: u64) -> Option<(Duration, String)> {
         self.0.keys().map(|group| (self.longest_gap(group, from, to), group.clone())).max()
     }
@@ -91,7 +91,7 @@ pub(super) fn tag_in(slots: &SlotRange, prefix: &str) -> String {
 }
 
 impl Pulses {
-    /// Clients at rest, whose keys all begin with `prefix`.
+    /// A stopped probe, whose keys all begin with `prefix`.
     pub fn new(prefix: impl Into<String>) -> Pulses {
         let shared = Arc::new(Shared {
             prefix: prefix.into(),
@@ -143,8 +143,8 @@ impl Pulses {
         self.shared.beats.lock().clone()
     }
 
-    /// Waits until each of these groups has acknowledged so many more writes; the first that does not
-    /// within `patience`.
+    /// Waits until each group has acknowledged `count` more writes. Reports the first group that
+    /// does not within `patience`.
     pub async fn more(
         &self,
         groups: &[(String, SlotRange)],
@@ -222,7 +222,7 @@ impl Writer {
         }
     }
 
-    /// False when the connection is to be given up.
+    /// Returns false if the connection must be dropped.
     async fn write(&self, client: &mut Client, turn: u64) -> bool {
         let Writer { shared, tag, round, .. } = self;
         let key = format!("{{{tag}}}:{round}-{}", turn / WRITES_PER_KEY);

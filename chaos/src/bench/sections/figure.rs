@@ -168,7 +168,7 @@ impl Section {
         self.error.is_none() && results.all(|result| result == GateResult::Passed)
     }
 
-    /// The table for people.
+    /// The table as Markdown.
     pub fn markdown(&self) -> String {
         let Section { name, setup, description, canary_p50_us, .. } = self;
         let title = if setup.is_empty() { name.clone() } else { format!("{name}, {setup}") };

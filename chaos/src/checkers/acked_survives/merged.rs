@@ -1,9 +1,9 @@
-//! The same for keys that several clusters write at once. What all have agreed on in the end must be what
-//! merging promises: increments of all clusters add up, and of all other writes the one with the latest stamp
-//! stands. How clusters' stamps compare nobody outside knows, but those of one cluster follow its order: what
-//! stands is never covered by a later write of the same cluster.
+//! `acked_survives` for keys that several clusters write concurrently. The converged value must
+//! follow the merge rules: increments add up, and other writes are last-writer-wins. Clients cannot
+//! compare HLC timestamps across clusters, but within a cluster they follow the write order. So the
+//! winning write must not have been overwritten in its own cluster.
 //!
-//! It relies on each text being written once in all histories together.
+//! This relies on each value being written only once across all histories.
 
 use super::{Cells, INVARIANT, broken_counter, broken_value, missing, named, written};
 use crate::checkers::{Finals, Violation};
@@ -97,7 +97,7 @@ mod tests {
             "{one_side}"
         );
         assert!(verdict(&[&east, &west], None).is_some());
-        // What a delete takes along nobody outside can tell.
+        // Clients cannot know which increments a delete removed.
         let deletes = [record(Op::Del, 5, Some(Answer::Int(1)))];
         assert_eq!(verdict(&[&east, &west, &deletes], Some("3")), None);
     }

@@ -43,7 +43,7 @@ pub struct Report {
     pub open: usize,
     /// Keys without a linearization.
     pub violations: Vec<Violation>,
-    /// Keys whose search was given up. Not a pass.
+    /// Keys whose search hit the step limit. They do not count as passed.
     pub undecided: Vec<String>,
 }
 

@@ -3,7 +3,7 @@
 use crate::history::{Answer, Op, Record};
 use std::collections::{HashMap, HashSet};
 
-/// Text that no answer contains: all such texts are one, since nobody could tell them apart.
+/// Stands for every value that no reply contains, since such values are indistinguishable.
 const UNREAD: u32 = 0;
 
 /// A stored string.

@@ -17,7 +17,7 @@ use std::collections::HashSet;
 pub(super) enum Found {
     /// An order that explains all answers.
     Order,
-    /// There is none; the operation before whose return the longest attempts stood.
+    /// No order exists. The deepest attempts stopped at the return of operation `stuck`.
     NoOrder { stuck: usize },
     /// More steps than allowed.
     GaveUp,
@@ -42,7 +42,7 @@ struct Events {
 
 impl Events {
     fn new(model: &Model) -> Events {
-        // At equal times calls stand before returns: then the two operations overlap.
+        // At equal times calls sort before returns, so the two operations overlap.
         let mut order: Vec<(u64, bool, usize)> = Vec::new();
         for (number, operation) in model.operations.iter().enumerate() {
             order.push((operation.invoked, false, number));
@@ -117,13 +117,13 @@ pub(super) fn search(model: &Model, steps_max: u64) -> Found {
     let mut taken: Vec<(usize, State)> = Vec::new();
     let mut state = State::Absent;
     let mut at = events.next[HEAD];
-    // How far the best attempt came, and before whose return it stood.
+    // The depth of the best attempt, and the operation at whose return it stopped.
     let (mut farthest, mut stuck) = (0, 0);
     for _ in 0..steps_max {
         if to_place == 0 {
             return Found::Order;
         }
-        // Behind the last return there is nothing that must be placed.
+        // After the last return there is nothing that must be placed.
         let Event { operation, is_call } = events.events[at];
         if at != HEAD && is_call {
             let next = step(model, &state, operation, taken.last(), &placed);
@@ -163,12 +163,12 @@ fn step(
         return None;
     }
     let next = model.step(state, operation)?;
-    // It changes nothing and nobody waits for it.
+    // An open operation that changes nothing need not be placed.
     if is_open(operation) && next == *state {
         return None;
     }
-    // The open operation before this one was placed in vain: without it all is the same, and it
-    // remains for later. That road is tried too, so this one need not be.
+    // Prune if the previous, open operation made no difference to the result. The search also tries
+    // the branch that leaves it for later.
     if let Some((last, before)) = last
         && is_open(*last)
         && model.step(before, operation).as_ref() == Some(&next)
@@ -178,7 +178,7 @@ fn step(
     Some(next)
 }
 
-/// Marks an operation as placed, unless that leads to where the search has been.
+/// Marks an operation as placed, unless the resulting search state was already visited.
 fn enter(
     operation: usize,
     next: &State,

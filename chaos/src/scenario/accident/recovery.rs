@@ -174,7 +174,7 @@ impl Trial<'_> {
             let get = |number| keys.command("GET", number, &[]);
             match self.bulk(&cluster).each(keys.numbers.clone(), get, judge).await {
                 Ok(wrong) => {
-                    // The keys were written together, so one example tells the story.
+                    // The keys were written together, so one example is enough.
                     if let Some(what) = wrong.into_iter().next() {
                         self.violation(Violation { invariant, what });
                     }

@@ -55,7 +55,7 @@ pub(super) enum Step {
     Unthrottle,
     /// Writes enough data to make the next throttled full sync slow.
     Ballast(Name),
-    /// Waits until a full sync to the region is under way.
+    /// Waits until a full sync to the region is running.
     AwaitFullSync(Name),
     /// The next step takes the automatic home away.
     LoseHome,

@@ -29,7 +29,8 @@ fn understood(bytes: &[u8], sent: &[Instant]) -> Arrived {
     Arrived { number, flipped, took: sent[number as usize].elapsed() }
 }
 
-/// Sends `COUNT` datagrams at a pace that no buffer minds; returns what arrived, in that order.
+/// Sends `COUNT` datagrams slowly enough not to overflow a buffer; returns what arrived, in that
+/// order.
 async fn travel(path: Path) -> (Vec<Arrived>, Traffic) {
     let relay = Relay::new(12).unwrap();
     relay.update("east", "west", |now| *now = path);
@@ -93,7 +94,7 @@ async fn some_are_held_back_behind_later_ones() {
         highest = highest.max(**number);
         highest > **number
     });
-    // One that nothing followed for some milliseconds is not behind anything.
+    // A delayed datagram stays in order if no other follows within a few milliseconds.
     let behind = behind.count() as u64;
     assert!(behind <= traffic.reordered && behind > traffic.reordered * 8 / 10, "{behind}");
     found.sort();
@@ -135,7 +136,7 @@ async fn tcp_with_jitter_is_late_and_in_order() {
     }
     let (least, most) = (times.iter().min().unwrap(), times.iter().max().unwrap());
     assert!(*least >= 5 * MS && *most > 15 * MS, "{least:?} to {most:?}");
-    // Pieces that are under way together do not overtake each other.
+    // Pieces that are in flight together do not overtake each other.
     let (mut read, mut write) = stream.split();
     let numbers = async {
         for number in 0..200u32 {
