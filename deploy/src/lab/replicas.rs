@@ -7,9 +7,10 @@ use anyhow::{Context, Result};
 use flotilla_chaos::checkers::replicas_equal::ReplicaDigest;
 use std::collections::BTreeSet;
 
-/// Asks every replica of every group of every cluster, except groups named in `but`: group by group, the
-/// replicas of one at once, so that each reads what stood at about the same moment and answers in time,
-/// however many there are. All must answer: one that cannot be asked could be the one that differs.
+/// Collects the digests of all groups in all clusters, except those in `but`. It queries one group
+/// at a time and its replicas concurrently, so they read at about the same moment and answer in
+/// time however many groups there are. Every replica must answer: an unreachable one could be the
+/// one that differs.
 pub async fn replicas(known: Vec<Known>, but: &BTreeSet<String>) -> Result<Vec<ReplicaDigest>> {
     let mut all = Vec::new();
     for told in find::ask_all(known).await.all()? {

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Between two lines that tell how far it is.
+/// The interval between progress lines.
 const TELL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Arguments of `flotilla simulate`.
@@ -115,7 +115,7 @@ fn search(args: &SimulateArgs, flaw: Option<Flaw>) -> (u64, Option<(u64, simulat
     })
 }
 
-/// The calibration table; whether every flaw was found.
+/// Prints the calibration table. Succeeds if every injected bug was found.
 fn calibrated(args: &SimulateArgs) -> ExitCode {
     let mut all = true;
     println!("{:<20} {:>10} {:>12}  invariant", "injected bug", "histories", "seed");

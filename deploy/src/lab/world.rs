@@ -27,13 +27,13 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How long a world may take to be at rest, if nobody else limits it.
+/// How long a world may take to settle, unless the caller has a shorter timeout.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(60);
-/// How long one comparison of the clusters may take, unless told otherwise: long enough to see a difference twice.
+/// The default timeout of one comparison of the clusters: long enough to see a difference twice.
 const VERIFY_PATIENCE: Duration = Duration::from_secs(2);
 /// Where worlds look for free ports: below those that Linux gives to outgoing connections.
 const PORT_RANGE: Range<u16> = 10_000..31_000;
-/// Places that are tried.
+/// The most port ranges to try.
 const PLACES_MAX: usize = 50;
 
 /// Processes of a demo, without its prompt.
@@ -46,7 +46,7 @@ pub struct DemoWorld {
 }
 
 impl DemoWorld {
-    /// Starts one at free ports, whatever port is wished for, and waits until it is at rest.
+    /// Starts a world on free ports, ignoring the port in `wish`, and waits until it has settled.
     pub async fn start(wish: Wish, rtt: Duration, dir: &Path) -> Result<DemoWorld> {
         let layout = free_layout(wish)?;
         let (fleet, deaths) = Fleet::start(layout, dir, rtt).await?;
@@ -63,7 +63,7 @@ impl DemoWorld {
 }
 
 impl DemoWorld {
-    /// Its clusters, with what it takes to ask them.
+    /// Its clusters, with the details needed to query them.
     fn known(&self) -> Vec<Known> {
         let clusters = self.fleet.layout.clusters.iter();
         let known = clusters.map(|cluster| Known {

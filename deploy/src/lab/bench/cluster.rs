@@ -26,8 +26,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts nodes and their placement driver, and waits until they are at rest and, if it comes
-    /// to that in time, each node leads a group.
+    /// Starts the nodes and their PD, and waits until they have settled. Also waits a limited time
+    /// for each node to lead a group.
     pub(super) async fn start(
         program: &Path,
         nodes: usize,
@@ -55,7 +55,7 @@ impl Cluster {
         fleet_of(&self.world)
     }
 
-    /// A line about it, with who leads.
+    /// A one-line description, including the distribution of leaders.
     pub(super) async fn describe(&self) -> String {
         let led = self.led().await;
         let by: Vec<String> = led.iter().map(|(node, groups)| format!("{node} {groups}")).collect();

@@ -319,7 +319,7 @@ impl Run<'_> {
         Ok(report)
     }
 
-    /// All that is measured on one cluster, or on none.
+    /// Runs the measurements that share one cluster or need none.
     async fn standing(
         &self,
         session: &mut Session<'_>,
@@ -364,7 +364,7 @@ impl Run<'_> {
         session.closed(&self.variation(self.plan.cases.clone(), &self.plan.main)).await
     }
 
-    /// Clusters of different makes, one after the other, each beside redis.
+    /// Measures differently configured clusters one after the other, each against Redis.
     async fn clusters(
         &self,
         session: &mut Session<'_>,
@@ -393,7 +393,7 @@ impl Run<'_> {
     }
 }
 
-/// Refuses what cannot be, in one line.
+/// Rejects invalid arguments with a one-line error.
 fn check(args: &BenchArgs) -> anyhow::Result<()> {
     if let Some(count) = args.idle {
         check_idle(count).map_err(Exit::usage)?;

@@ -5,7 +5,7 @@ use crate::demo::layout::Make;
 use crate::exit::Exit;
 use flotilla_chaos::bench::{Case, Command, Gate, Kind, VALUE_BYTES, Variation};
 
-/// Bytes of all values together where values are large: fewer keys then.
+/// The limit on the total size of all values. Large values get fewer keys.
 const VALUES_BYTES_MAX: usize = 64 << 20;
 /// Keys at least, however large the values.
 const KEYS_MIN: u32 = 100;
@@ -20,7 +20,7 @@ pub(super) struct Matrix {
     /// What they differ in.
     pub(super) axis: String,
     pub(super) variations: Vec<Variation>,
-    /// Nodes and make of the cluster of each variation, where they have one of their own.
+    /// The node count and configuration of each variation's cluster, if it has its own.
     pub(super) makes: Vec<(usize, Make)>,
     /// Whether costs are shown.
     pub(super) costs: bool,
@@ -35,7 +35,7 @@ pub(super) struct Plan {
     pub(super) rate: Option<f64>,
     pub(super) idle: Option<usize>,
     pub(super) gates: bool,
-    /// Of the cluster that these and `matrices` are measured on.
+    /// The configuration of the cluster for these cases and for `matrices`.
     pub(super) make: Make,
     pub(super) matrices: Vec<Matrix>,
     /// Matrices that start clusters of their own.
@@ -65,7 +65,7 @@ fn usual_cases() -> Vec<Case> {
 }
 
 impl Plan {
-    /// What was asked for, or why it cannot be.
+    /// Validates the arguments and builds the plan.
     pub(super) fn new(args: &BenchArgs) -> anyhow::Result<Plan> {
         super::check(args)?;
         let mut asked = args.servers.clone();
@@ -141,15 +141,15 @@ impl Plan {
     }
 }
 
-/// Servers, where nothing is asked for.
+/// The default servers.
 const MAIN: [Kind; 4] = [Kind::Redis, Kind::Standalone, Kind::Flotilla, Kind::FlotillaOne];
-/// The same of matrices.
+/// The default servers for matrices.
 const MATRIX: [Kind; 2] = [Kind::Redis, Kind::FlotillaOne];
 /// All ways to read the cluster.
 const READS: [Kind; 5] =
     [Kind::Redis, Kind::Flotilla, Kind::FlotillaOne, Kind::FlotillaCluster, Kind::FlotillaReadonly];
 
-/// Takes out what is there already.
+/// Removes duplicates, keeping the order.
 fn once(kinds: &mut Vec<Kind>) {
     let mut seen = Vec::new();
     kinds.retain(|kind| {
@@ -169,7 +169,8 @@ fn matrices(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
         kinds.iter().copied().filter(|kind| may(*kind)).collect()
     };
     if args.zipf {
-        // At the leaders' doors the keys are told by their leaders.
+        // On the cluster ports each node gets the keys that it leads, which overrides the
+        // distribution.
         let kinds = only(|kind| kind != Kind::FlotillaCluster);
         let uniform = variation("uniform", usual_cases(), &kinds, args.keys);
         let zipf = Variation { label: "zipf".to_owned(), zipf: true, ..uniform.clone() };
@@ -210,7 +211,7 @@ fn make(args: &BenchArgs) -> Make {
 }
 
 fn clusters(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
-    // Beside the cluster only what it is compared with: nothing else is different.
+    // Only the cluster varies, so measure just it and its baseline, Redis.
     let beside = |kind: &Kind| kind.is_cluster() || *kind == Kind::Redis;
     let kinds: Vec<Kind> = kinds.iter().copied().filter(beside).collect();
     let of = |label: String| variation(&label, usual_cases(), &kinds, args.keys);

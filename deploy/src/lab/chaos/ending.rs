@@ -6,17 +6,17 @@ use flotilla_chaos::scenario::Broken;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Directories of one process number that are tried.
+/// The most directory names to try for one PID.
 const FRESH_MAX: usize = 1000;
 
 /// What a run has shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// All promises were kept.
+    /// All invariants held.
     Passed,
     /// An invariant was violated.
     Failed,
-    /// It was told to end before there was a verdict, and nothing had been found broken.
+    /// A signal stopped the run before a verdict, with no violation so far.
     Interrupted,
 }
 
@@ -25,7 +25,8 @@ impl Verdict {
         if passed { Verdict::Passed } else { Verdict::Failed }
     }
 
-    /// After a signal: what was found broken until then stays so, and is told here, since no report will.
+    /// The verdict after a signal. Earlier violations still count, and are printed here because
+    /// there will be no report.
     pub(super) fn interrupted(broken: &Broken) -> Verdict {
         let told = broken.told();
         told.iter().for_each(|line| println!("  {line}"));
@@ -41,8 +42,7 @@ impl Verdict {
     }
 }
 
-/// Makes a directory that nobody has used: one of the same name may be left by a run that failed and had our
-/// process number.
+/// Creates a new directory. A failed run with the same PID may have left one of the same name.
 pub(super) fn fresh_dir(parent: &Path) -> anyhow::Result<PathBuf> {
     let name = format!("flotilla-chaos-{}", std::process::id());
     for number in 0..FRESH_MAX {

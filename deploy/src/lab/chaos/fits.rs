@@ -7,7 +7,7 @@ use crate::exit::Exit;
 use crate::lab::{machines, world};
 use flotilla_chaos::scenario::Scenario;
 
-/// Exit code 2 with what it needs. Nothing is started for that.
+/// Fails with exit code 2 and the scenario's requirements if they are not met. Starts no process.
 pub(super) fn check(args: &ChaosArgs, wanted: Option<Scenario>) -> anyhow::Result<()> {
     let layout = Layout::new(&args.wish())?;
     let needs = match (wanted, args.scenario.as_deref()) {

@@ -47,26 +47,26 @@ const ALONE: [&str; 10] = [
     LARGE,
     DRILL,
 ];
-/// The scenario that can be made larger than a hunt's.
+/// The scenario that can run at a larger size than in the random mix.
 const OVERRUN: &str = "overrun";
-/// Keys of each scenario unless told otherwise.
+/// The default number of keys in each scenario.
 const JOIN_KEYS: u64 = 5_000_000;
 const COLLECT_KEYS: u64 = 1_000_000;
 const OVERRUN_KEYS: u64 = 4000;
-/// Elements of each collection of `large`, unless told otherwise, and what a node's memory may grow by
-/// besides its block cache.
+/// The default collection size in `large`, and how much a node's memory may grow apart from its
+/// block cache.
 const LARGE_ELEMENTS: u64 = 5_000_000;
 const LARGE_GROWTH_MIB: u64 = 300;
-/// A hunt exceeds it, so it must be little: the least that PD takes.
+/// The smallest backlog budget that PD accepts, so that the random mix can exceed it.
 const SMALL_BUDGET_MIB: u64 = 64;
-/// How long to hunt unless told otherwise.
+/// The default duration of the random mix.
 const HUNT_MINUTES: u64 = 10;
-/// Kills of a storm, and of a join, unless told otherwise.
+/// The default number of kills in `storm` and in `join`.
 const STORM_KILLS: usize = 100;
 const JOIN_KILLS: usize = 5;
 /// A comparison of millions of keys takes its time.
 const LONG_VERIFY: Duration = Duration::from_secs(120);
-/// So many keys that join are worth a second of measuring clients before.
+/// `join` measures the clients' baseline for one second per this many keys.
 const JOIN_KEYS_PER_SECOND: u64 = 100_000;
 const JOIN_BEFORE_MAX: u64 = 30;
 const MIB: u64 = 1 << 20;
@@ -242,7 +242,7 @@ impl ChaosArgs {
         self.scenario.as_deref() == Some(scenario)
     }
 
-    /// One that takes as long as it is made large.
+    /// Whether the scenario's duration grows with its configured size.
     fn is_long(&self) -> bool {
         [JOIN, OUTAGE, COLLECT, OVERRUN, LARGE].into_iter().any(|name| self.is(name))
     }
@@ -257,7 +257,7 @@ impl ChaosArgs {
         })
     }
 
-    /// What `--settle` says, or what is usual.
+    /// The value of `--settle`, or the scenario's default.
     fn settle(&self) -> Duration {
         match self.settle {
             Some(seconds) => Duration::from_secs(seconds),
@@ -324,7 +324,7 @@ impl ChaosArgs {
     }
 }
 
-/// A rate that is a limit.
+/// Parses a rate, which must not be unlimited.
 fn parse_bits(text: &str) -> Result<u64, String> {
     let rate = parse_rate(text).map_err(|error| error.to_string())?;
     rate.ok_or_else(|| "omit --rate for unlimited bandwidth".to_owned())
@@ -378,7 +378,7 @@ async fn hunt(args: &ChaosArgs, wanted: Option<Scenario>, dir: &Path) -> anyhow:
         world.verify_patience = LONG_VERIFY;
     }
     let settings = args.settings();
-    // What was under way is dropped before a signal is answered, and has noted what it found broken.
+    // The running trial is dropped before a signal is handled, so it has recorded its violations.
     let verdict = tokio::select! {
         passed = work(args, wanted, (seed, &settings), &world) => Verdict::of(passed),
         signal = stop.asked() => {
@@ -397,7 +397,7 @@ async fn work(
     world: &DemoWorld,
 ) -> bool {
     let tell = |report: &Report| {
-        // A story is for those who look for what broke.
+        // The event log is needed only to investigate a failure.
         if report.passed() { println!("{}", report.summary()) } else { println!("{report}") }
     };
     let time = Duration::from_secs(args.minutes.unwrap_or(HUNT_MINUTES) * 60);

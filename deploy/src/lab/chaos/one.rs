@@ -12,12 +12,12 @@ const PARTITIONS: u32 = 12;
 /// Pause of each client of the usual load: these scenarios measure times, and the machine is shared.
 pub(super) const PAUSE: Duration = Duration::from_millis(5);
 
-/// How long `steady` holds its load unless told otherwise.
+/// How long `steady` holds its load by default.
 const STEADY_MINUTES: u64 = 30;
 /// Memory of a node in `steady`: caches smaller than the data, logs as large as those of a server.
 const STEADY_MEMORY: u64 = 512 << 20;
-/// The disk of each node in `disk-full` and `power-cut`, of which the first takes a part away, and what a node keeps
-/// free of it: room for what compaction writes anew, and for the seconds until it is noticed.
+/// Each node's disk size in `disk-full` (which fills part of it) and `power-cut`, and the node's
+/// reserve. The reserve covers compaction output and the seconds until low space is noticed.
 const DISK: u64 = 768 << 20;
 const DISK_RESERVE: u64 = 128 << 20;
 /// Memory of a node in `flood` for caches, buffers and logs; clients have a limit of their own.
@@ -30,9 +30,9 @@ const FLOOD: Duration = Duration::from_secs(75);
 pub(super) enum One {
     /// Nodes are killed: how long their groups take no writes.
     Failover,
-    /// Nodes are told to leave: the same.
+    /// The same for graceful shutdowns.
     Drain,
-    /// A load is held for minutes, with all that is done now and then beside it.
+    /// A load is held for minutes, during compactions, log purges and node restarts.
     Steady,
     /// Disks are filled up to their reserve, and to the last block.
     DiskFull,
@@ -62,7 +62,7 @@ impl One {
         One::ALL.into_iter().find(|one| one.name() == name)
     }
 
-    /// The cluster that it takes. What `--datacenters` and `--mode` say does not matter.
+    /// The cluster that the scenario needs. `--datacenters` and `--mode` are ignored.
     pub(super) fn wish(self, args: &ChaosArgs) -> Wish {
         let usual = Make { partitions: Some(PARTITIONS), ..Make::default() };
         let make = match self {
