@@ -36,5 +36,5 @@ mod compat;
 
 #[doc(hidden)]
 pub use compat::*;
-pub use config::{Config, ConfigError};
+pub use config::{Config, ConfigError, Settings};
 pub use process::{Embedding, Node, Repair, StartError, repair};

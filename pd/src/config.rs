@@ -4,15 +4,15 @@
 //! when two conflict. Checks against the topology file are in [`Config::settings`], because all
 //! clusters share that file.
 
-mod options;
 mod schedule;
+mod settings;
 
 pub use crate::store::etcd::access::{EtcdAccess, EtcdTls, Password};
-pub use options::Options;
 pub use schedule::ScheduleConfig;
+pub use settings::{Options, Settings};
 
 use crate::state::failover::Voters;
-use crate::state::{Bootstrap, PARTITIONS_MAX, Settings};
+use crate::state::{self, Bootstrap, PARTITIONS_MAX};
 use flotilla_base::config::{ConfigError, Source, path, read_text};
 use flotilla_net::tls::TlsFiles;
 use flotilla_topology::Topology;
@@ -333,17 +333,9 @@ impl Config {
         Config::from_source(&Source::read(path)?, &[])
     }
 
-    /// Reads and validates a file with all keys that `flotilla pd` takes.
+    /// As [`Settings::load`], in two parts.
     pub fn load_with_options(path: &Path) -> Result<(Config, Options), ConfigError> {
-        let source = Source::read(path)?;
-        let options: Options = source.parse()?;
-        let config = Config::from_source(&source, &Options::KEYS)?;
-        let problems = flotilla_net::hosts::problems("http_hosts", &options.http_hosts);
-        if problems.is_empty() {
-            Ok((config, options))
-        } else {
-            Err(ConfigError::Invalid(problems))
-        }
+        Settings::load(path).map(|settings| (settings.config, settings.options))
     }
 
     fn from_source(source: &Source, other_keys: &[&str]) -> Result<Config, ConfigError> {
@@ -451,7 +443,7 @@ impl Config {
     }
 
     /// What the state works with: this configuration and what the topology file says of it.
-    pub fn settings(&self) -> Result<Settings, ConfigError> {
+    pub fn settings(&self) -> Result<state::Settings, ConfigError> {
         if self.peers.is_some() {
             tracing::warn!("`peers` is obsolete and ignored: remove it from the configuration");
         }
@@ -467,7 +459,7 @@ impl Config {
                     .to_owned(),
             ));
         }
-        Ok(Settings {
+        Ok(state::Settings {
             cluster: self.cluster,
             name: self.cluster_name.clone(),
             incarnation: self.incarnation,

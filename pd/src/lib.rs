@@ -30,5 +30,5 @@ mod state;
 
 mod store;
 
-pub use config::Config;
+pub use config::{Config, Settings};
 pub use pd::{Pd, StartError, recover};

@@ -1,6 +1,6 @@
 //! A running PD: wires together the store, the driver, and the RPC and HTTP ports.
 
-use crate::config::{Config, Options, StoreConfig};
+use crate::config::{Config, Options, Settings, StoreConfig};
 use crate::definitions::Definitions;
 use crate::driver::{Driver, DriverHandle, Fatal};
 use crate::heartbeat::Heartbeat;
@@ -89,33 +89,38 @@ pub struct Pd {
 impl Pd {
     /// Starts a PD. With the embedded store it leads when this returns; with etcd it may follow.
     pub async fn start(config: Config) -> Result<Pd, StartError> {
-        Pd::start_with(config, Options::default()).await
+        Pd::start_from(config.into()).await
     }
 
-    /// As [`Pd::start`], with the settings that [`Config`] lacks.
+    /// As [`Pd::start_from`], with the settings in two parts.
     pub async fn start_with(config: Config, options: Options) -> Result<Pd, StartError> {
+        Pd::start_from(Settings { config, options }).await
+    }
+
+    /// As [`Pd::start`], with the keys that [`Config`] lacks.
+    pub async fn start_from(settings: Settings) -> Result<Pd, StartError> {
         install_metrics();
-        Pd::open_boxed(config, options, true).await
+        Pd::open_boxed(settings, true).await
     }
 
     /// As [`Pd::start`], inside another program: installs no metrics recorder, and opens
     /// `listen.http` only `with_http`.
     pub async fn start_embedded(config: Config, with_http: bool) -> Result<Pd, StartError> {
-        Pd::open_boxed(config, Options::default(), with_http).await
+        Pd::open_boxed(config.into(), with_http).await
     }
 
     /// Boxed, so that the future is compiled here and not again in every crate that awaits it.
     fn open_boxed(
-        config: Config,
-        options: Options,
+        settings: Settings,
         with_http: bool,
     ) -> BoxFuture<'static, Result<Pd, StartError>> {
-        Box::pin(Pd::open(config, options, with_http))
+        Box::pin(Pd::open(settings, with_http))
     }
 
-    async fn open(config: Config, options: Options, with_http: bool) -> Result<Pd, StartError> {
+    async fn open(settings: Settings, with_http: bool) -> Result<Pd, StartError> {
+        let Settings { config, options } = &settings;
         config.validate()?;
-        let settings = config.settings()?;
+        let state_settings = config.settings()?;
         let tls = Tls::load(&config.tls)?;
         let identity = tls.identity();
         if (identity.cluster, identity.role, &identity.name)
@@ -137,12 +142,12 @@ impl Pd {
             Some(address) => address.clone(),
             None => listener.local_addr().map_err(listen)?.to_string(),
         };
-        let store = open_store(&config, me.clone())?;
+        let store = open_store(config, me.clone())?;
         let stop = CancellationToken::new();
-        let directory = settings.voters.directory.clone();
-        let (owner, driver) = Driver::new(settings, store, stop.clone());
+        let directory = state_settings.voters.directory.clone();
+        let (owner, driver) = Driver::new(state_settings, store, stop.clone());
         crate::voting::start_gossip(&directory, &driver, &tls, &stop);
-        let recorder = Recorder::start(&config, driver.clone(), &tls, &stop)?;
+        let recorder = Recorder::start(config, driver.clone(), &tls, &stop)?;
         let standby = Standby::new(driver.clone(), &tls, config.dir.clone(), config.other_pds()?);
         let returns = ReturnService::new(driver.clone(), tls.clone());
         let (follows, others) = (options.follow_definitions, config.other_pds()?);
@@ -156,10 +161,9 @@ impl Pd {
         let shared = config.store != StoreConfig::Embedded;
         let heartbeat = Heartbeat::new(driver.clone(), tls.clone(), shared);
         let http = match with_http {
-            true => Some(
-                open_http(&config, &options, &driver, &tls, &recorder, Arc::clone(&heartbeat))
-                    .await?,
-            ),
+            true => {
+                Some(open_http(&settings, &driver, &tls, &recorder, Arc::clone(&heartbeat)).await?)
+            }
             false => None,
         };
         tokio::spawn(stop.clone().run_until_cancelled_owned(heartbeat.run()));
@@ -288,13 +292,13 @@ fn open_store(config: &Config, me: String) -> Result<Arc<dyn Store>, StartError>
 }
 
 async fn open_http(
-    config: &Config,
-    options: &Options,
+    settings: &Settings,
     driver: &DriverHandle,
     tls: &Tls,
     recorder: &Arc<Recorder>,
     heartbeat: Arc<Heartbeat>,
 ) -> Result<Http, StartError> {
+    let config = &settings.config;
     let web = Web::new(
         config.name.clone(),
         config.cluster,
@@ -306,7 +310,7 @@ async fn open_http(
     );
     let well = Arc::clone(&web);
     let address = &config.listen.http;
-    let routes = guard::check_hosts(web.router(), config, options);
+    let routes = guard::check_hosts(web.router(), settings);
     let routes = routes.merge(ready_route(move || heartbeat.readiness()));
     let http = Http::bind_embedded(address, move || well.health(), routes).await;
     http.map_err(|source| StartError::Listen {

@@ -546,7 +546,7 @@ mod tests {
             let layout = Layout::new(&Wish { make, ..Wish::default() }).unwrap();
             prepare(dir, &layout).unwrap();
             write(dir, &layout, &Roads::default(), Duration::ZERO).unwrap();
-            let (pd, _) = flotilla_pd::Config::load_with_options(&config(dir, "east-pd")).unwrap();
+            let pd = flotilla_pd::Settings::load(&config(dir, "east-pd")).unwrap().config;
             let bootstrap = pd.bootstrap;
             let databases = if partitions.is_none() { 16 } else { 1 };
             assert_eq!((bootstrap.partitions, bootstrap.databases), (groups, databases));

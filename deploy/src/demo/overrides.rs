@@ -106,7 +106,7 @@ impl Overrides {
                 ("--set-syncer", flotilla_syncer::Config::load(file).err().map(|e| e.to_string()))
             }
             _ => {
-                let loaded = flotilla_node::config::Config::load_with_options(file);
+                let loaded = flotilla_node::Settings::load(file);
                 ("--set", loaded.err().map(|error| error.to_string()))
             }
         };

@@ -10,7 +10,7 @@ use crate::serve::{self, Stop, report};
 use clap::Args;
 use flotilla_base::threads;
 use flotilla_node::config::{ApiConfig, Config, Scheduling};
-use flotilla_node::{Node, StartError};
+use flotilla_node::{Node, Settings, StartError};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -59,8 +59,8 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
     if let Some(command) = args.command {
         return repair::run(command);
     }
-    let ((config, options), standalone) = match (&args.config, args.dir) {
-        (Some(file), _) => (Config::load_with_options(file).map_err(Exit::usage)?, false),
+    let (settings, standalone) = match (&args.config, args.dir) {
+        (Some(file), _) => (Settings::load(file).map_err(Exit::usage)?, false),
         (None, Some(dir)) => {
             let config = args.security.apply(Config::standalone(dir, args.port));
             let api = standalone_api(args.port, args.api_port, args.no_api);
@@ -71,22 +71,22 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
     };
     serve::metric_help::install();
     let reloader = Reloader::new(args.config.as_deref())?;
-    report::node(&config, &options).log(args.config.as_deref());
-    if config.scheduling == Scheduling::Batch {
+    report::node(&settings).log(args.config.as_deref());
+    if settings.config.scheduling == Scheduling::Batch {
         threads::schedule_as_batch(); // where it is not to be had, nothing is lost but speed
     }
-    let runtime = serve::runtime(config.threads)?;
+    let runtime = serve::runtime(settings.config.threads)?;
     runtime.block_on(async {
         let mut stop = Stop::listen()?;
         reloader.spawn()?;
-        let dir = config.dir.clone();
-        let scheme = if config.client_tls.is_some() { "https" } else { "http" };
+        let dir = settings.config.dir.clone();
+        let scheme = if settings.config.client_tls.is_some() { "https" } else { "http" };
         let node = tokio::select! {
             signal = stop.asked() => {
                 tracing::info!(signal, "stopped during startup");
                 return Ok(ExitCode::SUCCESS);
             }
-            node = Node::start_with(config, options, standalone) => node.map_err(explain)?,
+            node = Node::start_from(settings, standalone) => node.map_err(explain)?,
         };
         if standalone {
             let at = node.addresses();
@@ -153,6 +153,7 @@ fn explain(error: StartError) -> anyhow::Error {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_node::Settings;
     use flotilla_topology::Topology;
     use std::path::PathBuf;
 
@@ -162,10 +163,10 @@ mod tests {
         // Not `env!`: two checkouts may share what is built.
         let root = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap());
         let file = |name| root.join("examples").join(name);
-        let (node, options) = super::Config::load_with_options(&file("node.toml")).unwrap();
+        let Settings { config: node, options, .. } = Settings::load(&file("node.toml")).unwrap();
         assert!(options.protected_mode);
         let syncer = flotilla_syncer::Config::load(&file("syncer.toml")).unwrap();
-        let (mut pd, _) = flotilla_pd::Config::load_with_options(&file("pd.toml")).unwrap();
+        let mut pd = flotilla_pd::Settings::load(&file("pd.toml")).unwrap().config;
         assert_eq!((node.cluster, syncer.cluster), (pd.cluster, pd.cluster));
         assert_eq!((&node.pd, &syncer.pd), (&vec![pd.listen.rpc.clone()], &node.pd));
 

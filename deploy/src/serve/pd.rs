@@ -6,7 +6,7 @@ use crate::serve::{self, Stop, report};
 use anyhow::Context;
 use clap::Args;
 use flotilla_net::pd_client::read_map;
-use flotilla_pd::{Config, Pd, StartError};
+use flotilla_pd::{Pd, Settings, StartError};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -24,15 +24,17 @@ pub struct PdArgs {
 
 /// Serves until a signal or a fatal error.
 pub fn run(args: PdArgs) -> anyhow::Result<ExitCode> {
-    let (config, options) = Config::load_with_options(&args.config).map_err(Exit::usage)?;
+    let settings = Settings::load(&args.config).map_err(Exit::usage)?;
     serve::keep_files_private();
     serve::metric_help::install();
     let reloader = Reloader::new(Some(&args.config))?;
-    report::pd(&config, &options).log(Some(&args.config));
+    report::pd(&settings).log(Some(&args.config));
     let runtime = serve::runtime(None)?;
     if let Some(file) = args.recover_from {
         let map = read_map(&file).with_context(|| format!("cannot read {}", file.display()))?;
-        for line in runtime.block_on(flotilla_pd::recover(&config, &map)).map_err(explain)? {
+        for line in
+            runtime.block_on(flotilla_pd::recover(&settings.config, &map)).map_err(explain)?
+        {
             println!("{line}");
         }
         println!("start PD now, without --recover-from");
@@ -41,7 +43,7 @@ pub fn run(args: PdArgs) -> anyhow::Result<ExitCode> {
     runtime.block_on(async {
         let mut stop = Stop::listen()?;
         reloader.spawn()?;
-        let mut pd = Pd::start_with(config, options).await.map_err(explain)?;
+        let mut pd = Pd::start_from(settings).await.map_err(explain)?;
         tokio::select! {
             signal = stop.asked() => tracing::info!(signal, "stopping"),
             reason = pd.failed() => anyhow::bail!("PD cannot continue: {reason}"),

@@ -3,7 +3,9 @@
 
 use flotilla_base::config::{ConfigError, path, read_toml};
 use flotilla_net::tls::TlsFiles;
-use flotilla_node::config::{ApiConfig, ClientTlsFiles, Limits, Storage};
+use flotilla_node::config::{
+    ApiConfig, ClientTlsFiles, ClusterPortKeys, Limits, Settings, Storage,
+};
 use flotilla_pd::config::{BootstrapConfig, ScheduleConfig, StoreConfig};
 use flotilla_topology::api::NodeAddresses;
 use flotilla_topology::ids::{ClusterId, Identity, Incarnation, Role};
@@ -38,7 +40,7 @@ pub struct Config {
     /// Bytes for caches and write buffers. Default: 256 MiB.
     #[serde(default = "memory_default", deserialize_with = "lenient::size")]
     pub memory: u64,
-    /// Threads that execute commands. Raft has one or two more. Default: 2.
+    /// Threads that execute commands. Default: 2.
     #[serde(default = "threads_default", deserialize_with = "lenient::number")]
     pub threads: usize,
     /// Ports for other programs. All are closed by default.
@@ -59,6 +61,19 @@ pub struct Config {
     /// Sizes of the store and the log, as in a node's file.
     #[serde(default)]
     pub storage: Storage,
+    /// Whether only clients on loopback may log in as a user that has no password.
+    #[serde(default, deserialize_with = "lenient::flag")]
+    pub protected_mode: bool,
+    /// What `listen.cluster_resp` answers for, as in a node's file.
+    #[serde(default, deserialize_with = "some_word")]
+    pub cluster_port_keys: Option<ClusterPortKeys>,
+    /// Threads that run Raft. Default: a quarter of `threads`, and at least 1.
+    #[serde(default, deserialize_with = "lenient::number")]
+    pub raft_threads: Option<usize>,
+    /// Threads that compact RocksDB's files. All nodes of a process share them, and the last to
+    /// start sets their number. Default: half of `threads`, from 2 to 16.
+    #[serde(default, deserialize_with = "lenient::number")]
+    pub compaction_threads: Option<usize>,
 }
 
 /// The table `raft`: how a node takes part in its cluster.
@@ -136,6 +151,12 @@ pub struct Listen {
     /// Health, readiness and metrics, without authentication.
     #[serde(deserialize_with = "lenient::address")]
     pub http: Option<String>,
+}
+
+fn some_word<'de, D: serde::Deserializer<'de>>(
+    from: D,
+) -> Result<Option<ClusterPortKeys>, D::Error> {
+    lenient::word(from).map(Some)
 }
 
 fn memory_default() -> u64 {
@@ -265,6 +286,10 @@ impl Config {
             api: ApiConfig::default(),
             limits: Limits::default(),
             storage: Storage::default(),
+            protected_mode: false,
+            cluster_port_keys: None,
+            raft_threads: None,
+            compaction_threads: None,
         }
     }
 
@@ -324,8 +349,17 @@ impl Config {
         own.into_iter().filter_map(|(key, address)| Some((key, address?))).chain(join)
     }
 
-    /// The node's configuration. `own_pd` is where the PD beside it listens.
-    pub(crate) fn for_node(&self, own_pd: Option<String>) -> flotilla_node::Config {
+    /// The node's settings. `own_pd` is where the PD beside it listens.
+    pub(crate) fn for_node(&self, own_pd: Option<String>) -> Settings {
+        let mut settings = Settings::from(self.node_config(own_pd));
+        settings.options.protected_mode = self.protected_mode;
+        settings.options.cluster_port_keys = self.cluster_port_keys;
+        settings.options.raft_threads = self.raft_threads;
+        settings.options.compaction_threads = self.compaction_threads;
+        settings
+    }
+
+    fn node_config(&self, own_pd: Option<String>) -> flotilla_node::Config {
         let mut node = flotilla_node::Config::standalone(self.dir.join("node"), 0);
         // An empty address keeps a port closed.
         node.listen = NodeAddresses {
@@ -420,6 +454,23 @@ mod tests {
     }
 
     #[test]
+    fn every_option_of_a_node_reaches_the_embedded_node() {
+        let text = "
+            dir = 'data'
+            protected_mode = 'yes'
+            cluster_port_keys = 'All'
+            raft_threads = 3
+            compaction_threads = '5'
+        ";
+        for key in flotilla_base::config::field_names::<flotilla_node::config::Options>() {
+            assert!(text.contains(key), "add {key} to the embedded configuration and to this test");
+        }
+        let options = load(text).unwrap().for_node(None).options;
+        assert!(options.protected_mode);
+        assert_eq!(options, toml::from_str::<flotilla_node::config::Options>(text).unwrap());
+    }
+
+    #[test]
     fn a_bad_file_is_refused_with_the_key_at_fault() {
         let joins = format!("{MEMBER}join = ['a:7000']\n");
         let founds = format!("{MEMBER}[pd]\naddress = 7000\n");
@@ -434,6 +485,7 @@ mod tests {
             (format!("{joins}cluster = 0"), "cluster (0)"),
             (format!("{joins}jion = 1"), "unknown field `jion`"),
             (format!("threads = 0\n{joins}"), "threads (0)"),
+            (format!("raft_threads = 0\n{joins}"), "raft_threads (0)"),
             (format!("memory = '1MiB'\n{joins}"), "memory must be at least"),
             (format!("{founds}replicas = 2"), "pd.replicas (2)"),
             (format!("{founds}partitions = 0"), "[pd] partitions (0)"),
@@ -451,7 +503,7 @@ mod tests {
         );
         let config = load(&text).unwrap();
         assert_eq!(config.for_pd().unwrap().advertise.as_deref(), Some("[fd00::1]:7000"));
-        let node = config.for_node(Some("a:7000".to_owned()));
+        let node = config.for_node(Some("a:7000".to_owned())).config;
         assert_eq!(node.pd, ["a:7000", "b:7000"]);
         assert_eq!(node.advertise.unwrap().rpc, "[fd00::1]:0");
     }

@@ -44,7 +44,9 @@ pub use certificates::issue_certificates;
 pub use config::{Config, Listen, PdConfig, RaftConfig};
 pub use error::{StartError, StopError};
 pub use flotilla_net::http::install_metrics;
-pub use flotilla_node::config::{ApiConfig, ClientTlsFiles, ConfigError, Limits, Storage};
+pub use flotilla_node::config::{
+    ApiConfig, ClientTlsFiles, ClusterPortKeys, ConfigError, Limits, Storage,
+};
 pub use flotilla_node::kv::{
     Compare, Condition, Error, Kv, Member, MemberChange, MemberState, Page, Reason, Scan, Txn,
     TxnResult, Write,

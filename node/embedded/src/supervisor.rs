@@ -54,6 +54,7 @@ pub(crate) struct Supervisor {
 
 impl Supervisor {
     pub async fn start(config: Config) -> Result<(Supervisor, Started), StartError> {
+        config.validate()?;
         let ((order, orders), (end, ending)) = (watch::channel(Order::Run), watch::channel(None));
         let (start, started) = oneshot::channel();
         let thread = std::thread::Builder::new().name("flotilla-node".to_owned());
@@ -98,11 +99,8 @@ fn runtime(name: &str, threads: usize) -> io::Result<Runtime> {
 /// The body of the thread. An error at the start is sent only after everything is released, so that
 /// the program can try again at once.
 fn run(config: &Config, orders: &watch::Receiver<Order>, start: StartedSender) -> Ending {
-    let runtimes = runtime(
-        "flotilla-raft",
-        flotilla_base::threads::default_raft_threads(config.threads).max(1),
-    )
-    .and_then(|raft| Ok((raft, runtime("flotilla-work", config.threads)?)));
+    let runtimes = runtime("flotilla-raft", config.for_node(None).raft_threads().max(1))
+        .and_then(|raft| Ok((raft, runtime("flotilla-work", config.threads)?)));
     let (raft, workers) = match runtimes {
         Ok(runtimes) => runtimes,
         Err(error) => {
@@ -197,11 +195,10 @@ async fn start_both(
     config: &Config,
     embedding: &Embedding,
 ) -> Result<(Node, Option<Pd>), StartError> {
-    config.validate()?;
     certificates::check_present(config)?;
     let pd = placement::start(config).await?;
     let node = config.for_node(pd.as_ref().map(placement::local_address));
-    Ok((embedding.start(node, config.raft.is_none()).await?, pd))
+    Ok((embedding.start_from(node, config.raft.is_none()).await?, pd))
 }
 
 /// What a node process does beside its node.

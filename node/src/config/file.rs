@@ -1,8 +1,8 @@
 //! Loads a node's configuration file, and resolves the values that depend on the machine or on
 //! other keys.
 
-use super::{Config, ConfigError, Options, available_memory_bytes};
-use flotilla_base::config::{Source, absolute};
+use super::{Config, ConfigError, Options, Settings, available_memory_bytes};
+use flotilla_base::config::{Source, absolute, field_names};
 use std::path::Path;
 
 /// Sizes whose percentages refer to the available memory.
@@ -28,18 +28,25 @@ struct Bases {
     memory: Option<u64>,
 }
 
+impl Settings {
+    /// Reads and validates a file.
+    pub fn load(path: &Path) -> Result<Settings, ConfigError> {
+        let source = Source::read(path)?;
+        let options: Options = source.parse()?;
+        options.validate()?;
+        Ok(Settings { config: Config::from_source(source, field_names::<Options>())?, options })
+    }
+}
+
 impl Config {
     /// Reads and validates a file. It refuses the keys of [`Options`], which would have no effect.
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
         Config::from_source(Source::read(path)?, &[])
     }
 
-    /// Reads and validates a file with all keys that `flotilla node` takes.
+    /// As [`Settings::load`], in two parts.
     pub fn load_with_options(path: &Path) -> Result<(Config, Options), ConfigError> {
-        let source = Source::read(path)?;
-        let options: Options = source.parse()?;
-        options.validate()?;
-        Ok((Config::from_source(source, &Options::KEYS)?, options))
+        Settings::load(path).map(|settings| (settings.config, settings.options))
     }
 
     fn from_source(mut source: Source, other_keys: &[&str]) -> Result<Config, ConfigError> {

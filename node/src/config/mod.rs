@@ -6,7 +6,7 @@
 mod addresses;
 mod api;
 mod file;
-mod options;
+mod settings;
 mod sizes;
 
 pub use api::ApiConfig;
@@ -16,7 +16,7 @@ pub use flotilla_base::config::read_toml;
 pub use flotilla_base::config::{password_from_environment, password_from_file};
 pub use flotilla_base::memory::{available_memory_bytes, machine_memory_bytes};
 pub use flotilla_net::tls::client_port::ClientTlsFiles;
-pub use options::{ClusterPortKeys, Options};
+pub use settings::{ClusterPortKeys, Options, Settings};
 pub use sizes::Storage;
 
 pub(crate) use addresses::with_bound_ports;

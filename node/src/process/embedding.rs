@@ -5,7 +5,7 @@
 use super::groups::GroupKeeper;
 use super::integrity::Integrity;
 use super::{Node, StartError};
-use crate::config::{Config, Options};
+use crate::config::{Config, Settings};
 use crate::router::Places;
 use flotilla_base::threads::NodeThreads;
 use flotilla_engine::rocks::Engine;
@@ -72,7 +72,17 @@ impl Embedding {
     /// Like [`Node::start`], but commands run on the current runtime. A client or HTTP port whose
     /// address is empty stays closed. Call it once.
     pub async fn start(&self, config: Config, standalone: bool) -> Result<Node, StartError> {
-        Node::start_in(config, Options::default(), standalone, Some(self)).await
+        self.start_from(config.into(), standalone).await
+    }
+
+    /// As [`Embedding::start`], with the keys that [`Config`] lacks. The program sizes the runtime
+    /// for Raft itself: see [`Settings::raft_threads`].
+    pub async fn start_from(
+        &self,
+        settings: Settings,
+        standalone: bool,
+    ) -> Result<Node, StartError> {
+        Node::start_in(settings, standalone, Some(self)).await
     }
 
     /// Returns the reason once the node has met an error at which a node process would exit.

@@ -26,7 +26,7 @@ mod standalone;
 pub use embedding::Embedding;
 pub use integrity::repair::{Repair, repair};
 
-use crate::config::{Config, Options};
+use crate::config::{Config, Options, Settings};
 use crate::kv::Kv;
 use crate::process::access::{Access, ApiPort};
 use crate::process::groups::GroupKeeper;
@@ -145,57 +145,58 @@ impl Node {
     /// Starts a cluster member or a standalone node. Returns once its ports are open; groups start
     /// in the background as the map assigns them.
     pub async fn start(config: Config, standalone: bool) -> Result<Node, StartError> {
-        Node::start_with(config, Options::default(), standalone).await
+        Node::start_from(config.into(), standalone).await
     }
 
-    /// As [`Node::start`], with the settings that [`Config`] lacks.
+    /// As [`Node::start_from`], with the settings in two parts.
     pub async fn start_with(
         config: Config,
         options: Options,
         standalone: bool,
     ) -> Result<Node, StartError> {
+        Node::start_from(Settings { config, options }, standalone).await
+    }
+
+    /// As [`Node::start`], with the keys that [`Config`] lacks.
+    pub async fn start_from(settings: Settings, standalone: bool) -> Result<Node, StartError> {
         // This comes first, because a metric handle that is taken earlier records nothing.
         flotilla_net::http::install_metrics();
-        Node::start_in(config, options, standalone, None).await
+        Node::start_in(settings, standalone, None).await
     }
 
     /// Boxed, so that the future is compiled here and not again in every crate that awaits it.
     fn start_in(
-        config: Config,
-        options: Options,
+        settings: Settings,
         standalone: bool,
         embedding: Option<&Embedding>,
     ) -> BoxFuture<'_, Result<Node, StartError>> {
-        Box::pin(Node::open(config, options, standalone, embedding))
+        Box::pin(Node::open(settings, standalone, embedding))
     }
 
     async fn open(
-        config: Config,
-        options: Options,
+        settings: Settings,
         standalone: bool,
         embedding: Option<&Embedding>,
     ) -> Result<Node, StartError> {
-        config.validate(standalone)?;
-        options.validate()?;
-        flotilla_engine::background::set_compactions(options.compaction_threads(&config));
+        settings.validate(standalone)?;
+        flotilla_engine::background::set_compactions(settings.compaction_threads());
         host::warn_about_the_machine();
-        let (config, open_files) = host::fit(config);
+        let (config, open_files) = host::fit(settings.config);
+        let settings = Settings { config, ..settings };
+        let config = &settings.config;
         let partitions =
-            if standalone { standalone::partitions_wanted(&config) } else { config.partitions };
+            if standalone { standalone::partitions_wanted(config) } else { config.partitions };
         let identity = identity::open(&config.dir, config.cluster, &config.name, partitions)?;
-        let tls = load_tls(&config, standalone)?;
-        let client_tls = security::client_tls(&config)?;
-        let integrity = open_checked(&config, standalone).await?;
+        let tls = load_tls(config, standalone)?;
+        let client_tls = security::client_tls(config)?;
+        let integrity = open_checked(config, standalone).await?;
         // The directory is locked by now, so `flotilla user --dir` cannot run concurrently.
-        let users = security::open_users(&config, &options, tls.as_ref()).await?;
+        let users = security::open_users(&settings, tls.as_ref()).await?;
         let (engine, logs) = (integrity.engine.clone(), integrity.logs.clone());
         let threads = match embedding {
             Some(embedding) => embedding.threads(),
-            None => NodeThreads::start_with_raft(
-                config.command_threads(),
-                options.raft_threads(&config),
-            )
-            .map_err(StartError::Threads)?,
+            None => NodeThreads::start_with_raft(config.command_threads(), settings.raft_threads())
+                .map_err(StartError::Threads)?,
         };
         let raft_handle = threads.raft();
         logs.call_back_on(&raft_handle);
@@ -208,25 +209,25 @@ impl Node {
             threads.workers(),
             Pace::new(config.raft.catch_up_bytes_per_second),
         );
-        if let Some(keys) = options.cluster_port_keys {
+        if let Some(keys) = settings.options.cluster_port_keys {
             places.cluster_port.configured.get_or_init(|| keys);
         }
         places.backups.attach(&engine, &logs, standalone);
         let raft = RaftGroups::default();
-        let router = Router::new(places.clone(), &config);
-        let server = Server::with_users(router.clone(), server_config(&config), users.clone())?;
-        let api_port = ApiPort::bind(&config, client_tls.clone()).await?;
+        let router = Router::new(places.clone(), config);
+        let server = Server::with_users(router.clone(), server_config(config), users.clone())?;
+        let api_port = ApiPort::bind(config, client_tls.clone()).await?;
         let server = server.with_tls(client_tls).on(threads.workers());
         let listen = &config.listen;
         let resp = listen_on(&server, ClientPort::Plain, &listen.resp).await?;
         let cluster_resp = listen_on(&server, ClientPort::Cluster, &listen.cluster_resp).await?;
-        listen_as_replica(&server, &config, &places).await?;
+        listen_as_replica(&server, config, &places).await?;
         let (rpc, rpc_address) = match &tls {
             Some(tls) => {
                 let service = NodeService::new(places.clone(), raft.clone(), Handle::current());
                 let service = logs::LogService::around(service, &places, (&engine, &logs));
                 let service = definitions::DefinitionService::around(service, &places, &router);
-                let server = bind_rpc(&config, tls, service, &raft_handle).await?;
+                let server = bind_rpc(config, tls, service, &raft_handle).await?;
                 server.limit_connections(open_files.incoming);
                 let address = server.local_addr().to_string();
                 (Some(server), address)
@@ -235,7 +236,7 @@ impl Node {
         };
         let stop = CancellationToken::new();
         raft.park_idle(&raft_handle, stop.clone());
-        let keeper = GroupKeeper::new(&config, places.clone(), raft, engine, logs, raft_handle);
+        let keeper = GroupKeeper::new(config, places.clone(), raft, engine, logs, raft_handle);
         keeper.integrity.get_or_init(|| integrity.clone());
         if let Some(embedding) = embedding {
             embedding.attach(&keeper, &integrity);
@@ -259,14 +260,14 @@ impl Node {
             |source| StartError::Directory { dir: config.dir.display().to_string(), source };
         let mut own_pd = None;
         if standalone {
-            let mut map = standalone::map(&config, &addresses, identity.partitions());
+            let mut map = standalone::map(config, &addresses, identity.partitions());
             // Exports identify a standalone node by its directory id, because all such nodes share
             // one cluster id and name.
             map.directories.insert(config.name.clone(), identity.directory);
             integrity.admit_added(standalone::database_replicas()).map_err(unusable)?;
             standalone::serve(map, &places, &keeper, stop.clone());
         } else if let Some(tls) = &tls {
-            let info = node_info(&config, &addresses);
+            let info = node_info(config, &addresses);
             let cache = config.dir.join("map.json");
             let pd = PdClient::new(config.pd.clone(), tls.clone()).with_map_file(cache);
             let pd = pd.with_own_process_id();
@@ -275,15 +276,15 @@ impl Node {
             security::follow_users(users.clone(), pd.clone(), keeper.clone(), stop.clone());
             own_pd = Some(pd.clone());
             groups::join(keeper.clone(), pd, info, identity.directory, stop.clone()).await?;
-            home_lease::start(&config, places.clone(), tls.clone(), &stop);
+            home_lease::start(config, places.clone(), tls.clone(), &stop);
         }
-        if let Some(warning) = options.warning_without_password(&config) {
+        if let Some(warning) = settings.warning_without_password() {
             let warn = security::warn_while_unprotected(users, warning, own_pd.clone());
             tokio::spawn(stop.clone().run_until_cancelled_owned(warn));
         }
-        let access = Access::start(&config, api_port, (&server, &router, &keeper), own_pd);
-        report::start(&config, &keeper, &router, server.activity(), &stop);
-        maintenance::start(&config, keeper.clone(), router, stop.clone());
+        let access = Access::start(config, api_port, (&server, &router, &keeper), own_pd);
+        report::start(config, &keeper, &router, server.activity(), &stop);
+        maintenance::start(config, keeper.clone(), router, stop.clone());
         tracing::info!(
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,
             cluster_resp = %addresses.cluster_resp, http = %addresses.http, "node started"

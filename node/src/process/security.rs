@@ -2,7 +2,7 @@
 
 use super::StartError;
 use super::groups::GroupKeeper;
-use crate::config::{Config, Options};
+use crate::config::{Config, Settings};
 use crate::users::Users;
 use flotilla_net::pd_client::{PdClient, read_map};
 use flotilla_net::tls::Tls;
@@ -17,12 +17,11 @@ pub(super) fn client_tls(config: &Config) -> Result<Option<ClientTls>, StartErro
 
 /// The node's users, under its `protected_mode`.
 pub(super) async fn open_users(
-    config: &Config,
-    options: &Options,
+    settings: &Settings,
     tls: Option<&Tls>,
 ) -> Result<Arc<Users>, StartError> {
-    let mut users = read_users(config, tls).await?;
-    users.protected_mode = options.protected_mode;
+    let mut users = read_users(&settings.config, tls).await?;
+    users.protected_mode = settings.options.protected_mode;
     Ok(Arc::new(users))
 }
 

@@ -1,6 +1,6 @@
 //! Keeps web pages from reading the dashboard's data through DNS rebinding.
 
-use crate::config::{Config, Options};
+use crate::config::Settings;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
@@ -10,11 +10,12 @@ use flotilla_net::hosts::is_allowed;
 use flotilla_topology::lenient::split_address;
 use std::sync::Arc;
 
-/// Makes `routes` refuse foreign hosts, if [`Options::checks_hosts`] says so.
-pub(crate) fn check_hosts(routes: Router, config: &Config, options: &Options) -> Router {
-    if !options.checks_hosts(config) {
+/// Makes `routes` refuse foreign hosts, if [`Settings::checks_hosts`] says so.
+pub(crate) fn check_hosts(routes: Router, settings: &Settings) -> Router {
+    if !settings.checks_hosts() {
         return routes;
     }
+    let Settings { config, options } = settings;
     let own = [&config.listen.http, &config.listen.rpc].into_iter().chain(&config.advertise);
     let own = own.map(|address| split_address(address).0.to_owned());
     let hosts: Arc<[String]> = own.chain(options.http_hosts.iter().cloned()).collect();

@@ -43,11 +43,8 @@ impl Report {
     }
 }
 
-pub(super) fn node(
-    report: &mut Report,
-    config: &flotilla_node::config::Config,
-    options: &flotilla_node::config::Options,
-) {
+pub(super) fn node(report: &mut Report, settings: &flotilla_node::Settings) {
+    let config = &settings.config;
     if let Some(files) = &config.tls {
         report.certificate(files, (config.cluster, Role::Node, Some(&config.name)));
     }
@@ -58,7 +55,7 @@ pub(super) fn node(
         }
     }
     let password = config.password();
-    if let (Ok(None), Some(warning)) = (&password, options.warning_without_password(config)) {
+    if let (Ok(None), Some(warning)) = (&password, settings.warning_without_password()) {
         report.warnings.push(format!("unless ACL rules protect the user `default`, {warning}"));
     }
     let error = password.err().map(|error| error.to_string());

@@ -92,12 +92,12 @@ fn check(kind: Kind, file: &Path, text: &str) -> Result<Report, ConfigError> {
         Kind::Topology => return Ok(clusters::topology(text)),
         Kind::State => return clusters::state(file),
         Kind::Node => {
-            let (config, options) = flotilla_node::Config::load_with_options(file)?;
-            node(&config, &options).with(|report| certificates::node(report, &config, &options))
+            let settings = flotilla_node::Settings::load(file)?;
+            node(&settings).with(|report| certificates::node(report, &settings))
         }
         Kind::Pd => {
-            let (config, options) = flotilla_pd::Config::load_with_options(file)?;
-            pd(&config, &options).with(|report| certificates::pd(report, &config))
+            let settings = flotilla_pd::Settings::load(file)?;
+            pd(&settings).with(|report| certificates::pd(report, &settings.config))
         }
         Kind::Syncer => {
             let config = flotilla_syncer::Config::load(file)?;

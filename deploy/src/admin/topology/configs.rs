@@ -122,12 +122,10 @@ pub fn problems(deployment: &Deployment) -> Vec<Problem> {
     for host in &deployment.hosts.all {
         for process in &host.processes {
             let load = |path: &Path| match process.role {
-                Role::Pd => flotilla_pd::Config::load_with_options(path)
-                    .map(|(config, _)| pds.push((host, config))),
+                Role::Pd => flotilla_pd::Settings::load(path)
+                    .map(|settings| pds.push((host, settings.config))),
                 Role::Syncer => flotilla_syncer::Config::load(path).map(drop),
-                Role::Node | Role::Client => {
-                    flotilla_node::Config::load_with_options(path).map(drop)
-                }
+                Role::Node | Role::Client => flotilla_node::Settings::load(path).map(drop),
             };
             let causes = match text(deployment, host, process).and_then(|it| in_memory(&it, load)) {
                 Ok(loaded) => loaded.err().map(causes).unwrap_or_default(),

@@ -3,7 +3,7 @@ use crate::admin::state::StateFile;
 use crate::serve::witness::WitnessConfig;
 use flotilla_net::tls::Tls;
 use flotilla_net::tls::issue::{Authority, Request};
-use flotilla_node::config::{Config, password_from_file};
+use flotilla_node::config::{Settings, password_from_file};
 use flotilla_topology::Topology;
 use flotilla_topology::ids::ClusterId;
 use serde_json::{Value, json};
@@ -77,15 +77,16 @@ fn trusts((bundle, _): &(String, String), (_, pem): &(String, String)) -> bool {
 fn two_regions_get_files_that_their_servers_and_tools_accept() {
     let folder = Folder::with(TWO_REGIONS);
     assert!(folder.render("").changed);
-    let (node, _) = Config::load_with_options(&folder.path("hosts/virginia-3/node.toml")).unwrap();
+    let node = Settings::load(&folder.path("hosts/virginia-3/node.toml")).unwrap().config;
     assert_eq!((node.cluster, node.replica_port), (ClusterId(2), Some(6381)));
     assert_eq!(node.pd, ["10.0.2.11:7400"]);
     assert_eq!(node.advertised().resp, "10.0.2.13:6379");
     let file = folder.path("hosts/paris-1/pd.toml");
-    let (pd, options) = flotilla_pd::Config::load_with_options(&file).unwrap();
-    let warns = |options| crate::serve::report::pd(&pd, options).text().contains("DNS rebinding");
-    let unset = Default::default();
-    assert_eq!([warns(&options), warns(&unset)], [false, true]);
+    let settings = flotilla_pd::Settings::load(&file).unwrap();
+    let pd = &settings.config;
+    let warns = |settings| crate::serve::report::pd(settings).text().contains("DNS rebinding");
+    let unset = flotilla_pd::Settings::from(pd.clone());
+    assert_eq!([warns(&settings), warns(&unset)], [false, true]);
     assert_eq!((pd.bootstrap.nodes, pd.bootstrap.colocated, pd.bootstrap.databases), (3, true, 16));
     let topology = Topology::parse(&folder.read("hosts/paris-1/topology.toml")).unwrap();
     assert_eq!(topology.peers_of(ClusterId(1))[0].syncers, ["10.0.2.12:7601"]);
@@ -136,13 +137,14 @@ fn a_witness_gets_its_files_and_only_the_topology_changes_on_other_hosts() {
 fn a_stretched_cluster_gets_its_round_trip_time_and_all_its_pds() {
     let folder = Folder::with(STRETCHED);
     folder.render("");
-    let (node, _) = Config::load_with_options(&folder.path("hosts/amsterdam-1/node.toml")).unwrap();
+    let node = Settings::load(&folder.path("hosts/amsterdam-1/node.toml")).unwrap().config;
     assert_eq!((node.raft.rtt_ms, node.threads, node.limits.connections_max), (9.0, Some(2), 5000));
     assert_eq!(node.pd, ["10.0.1.11:7400", "10.0.2.11:7400"]);
     assert_eq!([node.advertised().resp, node.listen.resp], ["10.0.3.11:6390", "0.0.0.0:6390"]);
     let file = folder.path("hosts/frankfurt-1/pd.toml");
-    let (pd, options) = flotilla_pd::Config::load_with_options(&file).unwrap();
-    assert!(options.checks_hosts(&pd));
+    let settings = flotilla_pd::Settings::load(&file).unwrap();
+    let pd = &settings.config;
+    assert!(settings.checks_hosts());
     assert_eq!((pd.bootstrap.colocated, pd.bootstrap.partitions), (false, 8));
     assert!(folder.read("hosts/paris-1/pd.conf").contains("ReadWritePaths=/srv/flotilla/pd\n"));
     assert!(!folder.path("hosts/amsterdam-1/node.conf").exists());
@@ -243,7 +245,7 @@ fn passwords_and_settings_stay_text() {
     folder.render("");
     assert_eq!(password_from_file(&folder.path("hosts/paris-1/password")).unwrap(), secret);
     assert_eq!(folder.read("hosts/virginia-2/extra.key"), "extra");
-    let (node, _) = Config::load_with_options(&folder.path("hosts/paris-1/node.toml")).unwrap();
+    let node = Settings::load(&folder.path("hosts/paris-1/node.toml")).unwrap().config;
     assert_eq!(node.requirepass_file.unwrap(), Path::new("/etc/flotilla/password"));
     assert_eq!(node.client_tls.unwrap().cert, Path::new(&format!("/{secret}\n[listen]")));
     assert!(!folder.read("inventory.json").contains("{{"));

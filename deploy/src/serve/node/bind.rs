@@ -1,7 +1,7 @@
 //! The flags that open a standalone node to other machines.
 
 use clap::Args;
-use flotilla_node::config::{Config, Options};
+use flotilla_node::config::{Config, Settings};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// Where a standalone node listens.
@@ -19,9 +19,7 @@ pub struct BindArgs {
 
 impl BindArgs {
     /// Moves the ports of a standalone configuration from loopback to the chosen address.
-    pub fn apply(self, mut config: Config) -> (Config, Options) {
-        let mut options = Options::default();
-        options.protected_mode = self.bind.is_some() && !self.no_protected_mode;
+    pub fn apply(self, mut config: Config) -> Settings {
         let ip = self.bind.unwrap_or(Ipv4Addr::LOCALHOST.into());
         if ip.is_unspecified() {
             // Redis Cluster clients dial the advertised address, which cannot be a wildcard.
@@ -34,7 +32,9 @@ impl BindArgs {
                 *address = SocketAddr::new(ip, local.port()).to_string();
             }
         }
-        (config, options)
+        let mut settings = Settings::from(config);
+        settings.options.protected_mode = self.bind.is_some() && !self.no_protected_mode;
+        settings
     }
 }
 
@@ -48,13 +48,13 @@ mod tests {
             let args = BindArgs { bind: bind.map(|ip| ip.parse().unwrap()), no_protected_mode };
             args.apply(Config::standalone("data".into(), 7379))
         };
-        let (config, options) = apply(Some("0.0.0.0"), false);
+        let Settings { config, options, .. } = apply(Some("0.0.0.0"), false);
         assert_eq!([&config.listen.resp, &config.listen.http], ["0.0.0.0:7379", "0.0.0.0:7381"]);
         assert_eq!(config.advertised().cluster_resp, "127.0.0.1:7380");
         assert!(options.protected_mode);
         for (bind, warns) in [(Some("::"), true), (None, false)] {
-            let (config, options) = apply(bind, bind.is_some());
-            assert_eq!(options.warning_without_password(&config).is_some(), warns, "{bind:?}");
+            let settings = apply(bind, bind.is_some());
+            assert_eq!(settings.warning_without_password().is_some(), warns, "{bind:?}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::exit::Exit;
 use clap::{Args, Subcommand};
-use flotilla_node::config::Config;
+use flotilla_node::config::{Config, Settings};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -34,7 +34,7 @@ pub struct RepairArgs {
 
 pub fn run(Command::Repair(args): Command) -> anyhow::Result<ExitCode> {
     let (config, standalone) = match (args.config, args.dir) {
-        (Some(file), _) => (Config::load_with_options(&file).map_err(Exit::usage)?.0, false),
+        (Some(file), _) => (Settings::load(&file).map_err(Exit::usage)?.config, false),
         (None, Some(dir)) => (Config::standalone(dir, 0), true),
         (None, None) => return Err(Exit::usage("pass --config or --dir")),
     };

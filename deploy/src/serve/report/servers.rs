@@ -70,7 +70,8 @@ impl Report {
 }
 
 /// The report on a node's configuration.
-pub fn node(config: &NodeConfig, options: &flotilla_node::config::Options) -> Report {
+pub fn node(settings: &flotilla_node::Settings) -> Report {
+    let (config, options) = (&settings.config, &settings.options);
     let mut report = Report::default();
     report.name("name", &config.name);
     report.set("cluster", config.cluster);
@@ -80,8 +81,8 @@ pub fn node(config: &NodeConfig, options: &flotilla_node::config::Options) -> Re
     config.addresses().iter().for_each(|(key, address)| report.address(key, address));
     report.set("cluster_port_keys", options.cluster_port_keys.map(|keys| keys.word()));
     report.set("protected_mode", options.protected_mode);
-    report.set("raft_threads", Some(options.raft_threads(config)).filter(|count| *count > 0));
-    report.set("compaction_threads", options.compaction_threads(config));
+    report.set("raft_threads", Some(settings.raft_threads()).filter(|count| *count > 0));
+    report.set("compaction_threads", settings.compaction_threads());
     report.set("replica_port", config.replica_port);
     config.tls.iter().for_each(|files| report.tls(files));
     let (file, env) = (config.requirepass_file.as_deref(), config.requirepass_env.as_deref());
@@ -135,7 +136,8 @@ fn node_resources(report: &mut Report, config: &NodeConfig) {
 }
 
 /// The report on a PD's configuration.
-pub fn pd(config: &flotilla_pd::Config, options: &flotilla_pd::config::Options) -> Report {
+pub fn pd(settings: &flotilla_pd::Settings) -> Report {
+    let (config, options) = (&settings.config, &settings.options);
     let mut report = Report::default();
     report.name("name", &config.name);
     report.set("cluster", config.cluster);
@@ -147,7 +149,7 @@ pub fn pd(config: &flotilla_pd::Config, options: &flotilla_pd::config::Options) 
     report.address("listen.http", &config.listen.http);
     report.set("follow_definitions", options.follow_definitions);
     report.set("http_hosts", &options.http_hosts);
-    if !options.checks_hosts(config) {
+    if !settings.checks_hosts() {
         let line = "the dashboard answers to any host name, which allows DNS rebinding: list its \
                     names in http_hosts, or only \"localhost\" if it is opened by IP address";
         report.warnings.push(line.to_owned());

@@ -1,6 +1,7 @@
 //! Reads TOML configuration files, with errors that name the file and the line. The readers for
 //! single values are in [`flotilla_topology::lenient`].
 
+mod fields;
 #[cfg(feature = "lab")]
 pub mod fuzz;
 mod password;
@@ -8,6 +9,7 @@ mod paths;
 mod source;
 mod text;
 
+pub use fields::field_names;
 pub use password::{
     hide_credentials, password_from_environment, password_from_file, placeholder_warning,
 };

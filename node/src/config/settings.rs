@@ -1,5 +1,5 @@
-//! The keys of a node's file that are newer than [`Config`]. Programs build that
-//! struct with literals, so it cannot get more fields.
+//! A node's [`Settings`]. Programs build [`Config`] with literals, so it cannot get more fields,
+//! and new keys go into [`Options`].
 
 use super::{Config, ConfigError};
 use flotilla_base::threads::default_raft_threads;
@@ -7,6 +7,50 @@ use flotilla_engine::background::default_compactions;
 use flotilla_net::hosts::is_loopback;
 use flotilla_topology::lenient;
 use serde::Deserialize;
+
+/// Everything that configures a node: all keys of the file that `flotilla node` takes.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The keys whose set is fixed.
+    pub config: Config,
+    /// All newer keys.
+    pub options: Options,
+}
+
+impl From<Config> for Settings {
+    fn from(config: Config) -> Settings {
+        Settings { config, options: Options::default() }
+    }
+}
+
+impl Settings {
+    /// Checks the values, for a standalone node or a cluster member.
+    pub fn validate(&self, standalone: bool) -> Result<(), ConfigError> {
+        self.config.validate(standalone)?;
+        self.options.validate()
+    }
+
+    /// `raft_threads`, or a quarter of `threads`. 0 means that Raft shares the first of them, which
+    /// is the default for one or two.
+    pub fn raft_threads(&self) -> usize {
+        self.options
+            .raft_threads
+            .unwrap_or_else(|| default_raft_threads(self.config.command_threads()))
+    }
+
+    /// `compaction_threads`, or half of `threads`, from 2 to 16.
+    pub fn compaction_threads(&self) -> usize {
+        self.options
+            .compaction_threads
+            .unwrap_or_else(|| default_compactions(self.config.command_threads()))
+    }
+
+    /// See [`Options::warning_without_password`].
+    pub fn warning_without_password(&self) -> Option<String> {
+        self.options.warning_without_password(&self.config)
+    }
+}
 
 /// Further settings of a node. Field names are top-level keys of its file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
@@ -21,10 +65,10 @@ pub struct Options {
     #[serde(deserialize_with = "lenient::flag")]
     pub protected_mode: bool,
     /// Threads that run Raft apart from those that serve clients. Default: see
-    /// [`Options::raft_threads`].
+    /// [`Settings::raft_threads`].
     #[serde(deserialize_with = "lenient::number")]
     pub raft_threads: Option<usize>,
-    /// Threads that compact RocksDB's files. Default: see [`Options::compaction_threads`].
+    /// Threads that compact RocksDB's files. Default: see [`Settings::compaction_threads`].
     #[serde(deserialize_with = "lenient::number")]
     pub compaction_threads: Option<usize>,
 }
@@ -33,22 +77,7 @@ pub struct Options {
 const THREADS_MAX: usize = 256;
 
 impl Options {
-    pub(super) const KEYS: [&str; 4] =
-        ["cluster_port_keys", "protected_mode", "raft_threads", "compaction_threads"];
-
-    /// `raft_threads`, or a quarter of `threads`. 0 means that Raft shares the first of them, which
-    /// is the default for one or two.
-    pub fn raft_threads(&self, config: &Config) -> usize {
-        self.raft_threads.unwrap_or_else(|| default_raft_threads(config.command_threads()))
-    }
-
-    /// `compaction_threads`, or half of `threads`, from 2 to 16.
-    pub fn compaction_threads(&self, config: &Config) -> usize {
-        self.compaction_threads.unwrap_or_else(|| default_compactions(config.command_threads()))
-    }
-
-    /// Validates the settings.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    pub(super) fn validate(&self) -> Result<(), ConfigError> {
         let counts =
             [("raft_threads", self.raft_threads), ("compaction_threads", self.compaction_threads)];
         let problems = counts.into_iter().filter_map(|(key, count)| {
