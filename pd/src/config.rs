@@ -15,9 +15,8 @@ use crate::state::failover::Voters;
 use crate::state::{self, Bootstrap, PARTITIONS_MAX};
 use flotilla_base::config::{ConfigError, Source, path, read_text};
 use flotilla_net::tls::TlsFiles;
-use flotilla_topology::Topology;
+use flotilla_topology::Site;
 use flotilla_topology::database::DATABASES;
-use flotilla_topology::file::witness::Witness;
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::lenient;
 use flotilla_topology::policy::Expiration;
@@ -486,7 +485,7 @@ impl Config {
     /// the other direction of the links.
     pub fn other_pds(&self) -> Result<BTreeMap<ClusterId, Vec<String>>, ConfigError> {
         let Some(path) = &self.topology else { return Ok(BTreeMap::new()) };
-        let others = read_topology(path)?.clusters.into_iter();
+        let others = read_site(path)?.topology.clusters.into_iter();
         let others = others.filter(|cluster| cluster.id != self.cluster);
         Ok(others.map(|cluster| (cluster.id, cluster.pd)).collect())
     }
@@ -494,14 +493,14 @@ impl Config {
     /// The name and the RPC address of each witness in the topology file.
     pub fn witnesses(&self) -> Result<BTreeMap<ClusterId, (String, String)>, ConfigError> {
         let Some(path) = &self.topology else { return Ok(BTreeMap::new()) };
-        let (_, witnesses) = read_topology_with_witnesses(path)?;
+        let witnesses = read_site(path)?.witnesses;
         Ok(witnesses.into_iter().map(|it| (it.id, (it.name, it.rpc))).collect())
     }
 
     /// The `rpo` of the topology file, in seconds: the dashboard compares the lag with it.
     pub(crate) fn rpo_seconds(&self) -> Result<Option<f64>, ConfigError> {
         let Some(path) = &self.topology else { return Ok(None) };
-        Ok(read_topology(path)?.file.wants.rpo.map(|rpo| rpo.ms() / 1000.0))
+        Ok(read_site(path)?.topology.file.wants.rpo.map(|rpo| rpo.ms() / 1000.0))
     }
 
     fn look_up(
@@ -509,7 +508,7 @@ impl Config {
         path: &Path,
     ) -> Result<(Vec<String>, Vec<flotilla_topology::api::PeerCluster>), ConfigError> {
         let shown = path.display().to_string();
-        let topology = read_topology(path)?;
+        let topology = read_site(path)?.topology;
         let invalid = |line: String| Err(ConfigError::Invalid(vec![line]));
         let found = topology.cluster(self.cluster).filter(|_| !topology.proposed);
         let Some(cluster) = found else {
@@ -528,12 +527,8 @@ impl Config {
     }
 }
 
-fn read_topology(path: &Path) -> Result<Topology, ConfigError> {
-    read_topology_with_witnesses(path).map(|(topology, _)| topology)
-}
-
-fn read_topology_with_witnesses(path: &Path) -> Result<(Topology, Vec<Witness>), ConfigError> {
-    Topology::parse_with_witnesses(&read_text(path)?).map_err(|problems| ConfigError::Parse {
+fn read_site(path: &Path) -> Result<Site, ConfigError> {
+    Site::parse(&read_text(path)?).map_err(|problems| ConfigError::Parse {
         path: path.to_owned(),
         message: problems.to_string(),
     })

@@ -42,7 +42,7 @@ pub mod plan;
 pub mod check;
 
 pub use file::{Mode, TopologyFile};
-pub use plan::Topology;
+pub use plan::{Site, Topology};
 
 #[cfg(test)]
 mod testing;

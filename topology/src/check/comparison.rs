@@ -2,7 +2,7 @@
 
 use super::{latency, lost_writes, table};
 use crate::file::witness::Witness;
-use crate::plan::{Setup, SetupKind, Topology};
+use crate::plan::{Setup, SetupKind, Site};
 use serde::Serialize;
 use std::fmt;
 
@@ -19,7 +19,7 @@ pub struct Comparison {
 impl Comparison {
     /// The comparison for the text of a file; empty if that is invalid.
     pub fn of(text: &str) -> Comparison {
-        let Ok((topology, witnesses)) = Topology::parse_with_witnesses(text) else {
+        let Ok(Site { topology, witnesses, .. }) = Site::parse(text) else {
             return Comparison::default();
         };
         Comparison { setups: topology.setups(&witnesses), witnesses }

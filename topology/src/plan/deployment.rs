@@ -1,9 +1,9 @@
 //! A topology together with the hosts that run it.
 
-use super::Topology;
+use super::{Site, Topology};
 use crate::file::deployment::Hosts;
 use crate::file::witness::Witness;
-use crate::file::{Problem, Problems, validate};
+use crate::file::{Problem, Problems};
 
 /// A validated topology file with hosts.
 #[derive(Debug, Clone, PartialEq)]
@@ -23,9 +23,7 @@ impl Deployment {
     /// # Errors
     /// Everything that is wrong, each with its line and remedy.
     pub fn parse(text: &str) -> Result<Deployment, Problems> {
-        let topology = Topology::parse(text)?;
-        let validate::Draft { hosts, witnesses, .. } =
-            validate::read(text, &mut Vec::new()).map_err(Problems::one)?;
+        let Site { topology, hosts, witnesses } = Site::parse(text)?;
         if hosts.all.is_empty() {
             return Err(Problems::one(Problem {
                 line: 1,

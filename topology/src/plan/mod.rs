@@ -12,23 +12,25 @@
 mod deployment;
 mod select;
 mod setups;
+mod site;
 
 mod latency;
 
 mod survival;
 
 mod wants;
-mod witnesses;
 
 pub use deployment::Deployment;
 
 pub use latency::{Distances, LOCAL_RTT_MS, Range, SHIP_MS, SYNC_MS};
 pub use setups::{Setup, SetupKind};
+pub use site::Site;
 pub use survival::{ClusterFate, Fate, Loss, Outcome, Report};
 
 use crate::api::PeerCluster;
 use crate::election::Timing;
 use crate::file::validate::{self, Draft};
+use crate::file::witness::Witness;
 use crate::file::{Cluster, FILE_BYTES_MAX, Link, Mode, Problem, Problems, TopologyFile};
 use crate::ids::ClusterId;
 
@@ -58,11 +60,15 @@ impl Topology {
     /// # Errors
     /// Everything that is wrong, each with its line and what to do.
     pub fn parse(text: &str) -> Result<Topology, Problems> {
-        let mut problems = Vec::new();
-        match draft(text, &mut problems).and_then(|draft| resolve(draft, &mut problems)) {
-            Some(topology) if problems.is_empty() => Ok(topology),
-            _ => Err(Problems::new(problems).expect("no topology, so there was a problem")),
-        }
+        Site::parse(text).map(|site| site.topology)
+    }
+
+    /// The topology and the witnesses of [`Site::parse`].
+    ///
+    /// # Errors
+    /// As [`Topology::parse`].
+    pub fn parse_with_witnesses(text: &str) -> Result<(Topology, Vec<Witness>), Problems> {
+        Site::parse(text).map(|site| (site.topology, site.witnesses))
     }
 
     /// The cluster of that id.
@@ -132,7 +138,7 @@ fn draft(text: &str, problems: &mut Vec<Problem>) -> Option<Draft> {
 }
 
 /// Decides what was left open and asks whether the wants hold. `None` when too little is known.
-fn resolve(draft: Draft, problems: &mut Vec<Problem>) -> Option<Topology> {
+fn resolve(draft: Draft, problems: &mut Vec<Problem>) -> Option<Site> {
     if !draft.shape_known {
         return None;
     }
@@ -148,7 +154,7 @@ fn resolve(draft: Draft, problems: &mut Vec<Problem>) -> Option<Topology> {
     }?;
     wants::check(&draft, &selected.clusters, &distances, problems);
     let links = if file.links.is_empty() { mesh(&selected.clusters) } else { file.links.clone() };
-    Some(Topology {
+    let topology = Topology {
         mode: selected.mode,
         why: selected.why,
         proposed: file.clusters.is_empty(),
@@ -156,7 +162,8 @@ fn resolve(draft: Draft, problems: &mut Vec<Problem>) -> Option<Topology> {
         links,
         distances,
         file: draft.file,
-    })
+    };
+    Some(Site { topology, hosts: draft.hosts, witnesses: draft.witnesses })
 }
 
 /// Every cluster to every other.

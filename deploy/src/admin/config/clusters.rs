@@ -4,7 +4,7 @@ use super::Report;
 use crate::admin::state::{ClientFiles, StateFile};
 use flotilla_base::config::ConfigError;
 use flotilla_net::tls::TlsFiles;
-use flotilla_topology::Topology;
+use flotilla_topology::Site;
 use flotilla_topology::ids::Role;
 use std::path::Path;
 
@@ -21,7 +21,7 @@ pub(super) fn topology(text: &str) -> Report {
         report.set(&key("syncers"), &cluster.syncers);
         report.set(&key("replicas"), cluster.replicas);
     }
-    for witness in Topology::parse_with_witnesses(text).into_iter().flat_map(|(_, all)| all) {
+    for witness in Site::parse(text).into_iter().flat_map(|site| site.witnesses) {
         let key = |key: &str| format!("witness.{}.{key}", witness.name);
         report.set(&key("id"), witness.id);
         report.set(&key("datacenter"), &witness.datacenter);

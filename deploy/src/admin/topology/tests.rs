@@ -4,8 +4,8 @@ use crate::serve::witness::WitnessConfig;
 use flotilla_net::tls::Tls;
 use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_node::config::{Settings, password_from_file};
-use flotilla_topology::Topology;
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::{Site, Topology};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
@@ -127,7 +127,7 @@ fn a_witness_gets_its_files_and_only_the_topology_changes_on_other_hosts() {
     let tls = Tls::from_pem(&folder.credentials().0, &pem, &pem).unwrap();
     assert_eq!(*tls.identity(), config.identity());
     let topology = folder.read("hosts/paris-1/topology.toml");
-    assert_eq!(Topology::parse_with_witnesses(&topology).unwrap().1[0].rpc, config.listen.rpc);
+    assert_eq!(Site::parse(&topology).unwrap().witnesses[0].rpc, config.listen.rpc);
     assert_eq!(folder.json("prometheus-targets.json")[10]["targets"], json!(["10.0.9.11:7701"]));
     let host = &folder.json("inventory.json")["all"]["children"]["flotilla"]["hosts"]["london-1"];
     assert_eq!(host["flotilla_processes"]["witness"]["rpc"], 7700);

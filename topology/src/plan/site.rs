@@ -1,0 +1,33 @@
+//! Everything that a topology file declares.
+
+use super::Topology;
+use crate::file::Problems;
+use crate::file::deployment::Hosts;
+use crate::file::witness::Witness;
+
+/// A validated topology file. Programs build [`Topology`] with literals, so it cannot get more
+/// fields, and newer tables of the file go here.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Site {
+    /// The clusters and their links.
+    pub topology: Topology,
+    /// The machines, if the file lists any.
+    pub hosts: Hosts,
+    /// The voters that are not clusters.
+    pub witnesses: Vec<Witness>,
+}
+
+impl Site {
+    /// Reads and checks a topology file, and decides what it leaves open.
+    ///
+    /// # Errors
+    /// Everything that is wrong, each with its line and remedy.
+    pub fn parse(text: &str) -> Result<Site, Problems> {
+        let mut problems = Vec::new();
+        match super::draft(text, &mut problems).and_then(|it| super::resolve(it, &mut problems)) {
+            Some(site) if problems.is_empty() => Ok(site),
+            _ => Err(Problems::new(problems).expect("no topology, so there was a problem")),
+        }
+    }
+}
