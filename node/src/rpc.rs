@@ -420,107 +420,129 @@ async fn read_here(
     }
 }
 
-impl Service for NodeService {
-    fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
-        use kinds::{
-            APPLIED, ASK, CENSUS, CURSORS, DIGEST, EXEC, FULL_STATE, LINK_FLOOR, LINK_SEED,
-            MERGE_STEP, RAFT_APPEND, RAFT_PARKED, READ_INDEX, READ_INDEXES, READ_LEASES,
-            REMOTE_BATCH, TICK, WAIT,
-        };
-        let allowed = match kind {
-            RAFT_APPEND..=RAFT_PARKED
-            | EXEC
-            | READ_INDEX
-            | READ_INDEXES
-            | READ_LEASES
-            | TICK
-            | ASK
-            | WAIT
-            | APPLIED => peer.role == Role::Node,
+impl NodeService {
+    /// Whether a peer with this role may send the request.
+    fn is_allowed(&self, role: Role, kind: u16, payload: &Bytes) -> bool {
+        match kind {
+            kinds::RAFT_APPEND..=kinds::RAFT_PARKED
+            | kinds::EXEC
+            | kinds::READ_INDEX
+            | kinds::READ_INDEXES
+            | kinds::READ_LEASES
+            | kinds::TICK
+            | kinds::ASK
+            | kinds::WAIT
+            | kinds::APPLIED => role == Role::Node,
             // `flotilla failback` reads the writes that it is about to undo.
-            FULL_STATE | kinds::LINK_HISTORY if peer.role == Role::Client => true,
+            kinds::FULL_STATE | kinds::LINK_HISTORY if role == Role::Client => true,
             // PD takes the same steps after an automatic failover.
-            FULL_STATE | kinds::LINK_HISTORY | kinds::NOTICE if peer.role == Role::Pd => {
-                self.concerns_a_home(kind, &payload)
+            kinds::FULL_STATE | kinds::LINK_HISTORY | kinds::NOTICE if role == Role::Pd => {
+                self.concerns_a_home(kind, payload)
             }
-            REMOTE_BATCH | CURSORS | LINK_FLOOR | LINK_SEED | MERGE_STEP | FULL_STATE => {
-                peer.role == Role::Syncer
-            }
-            kinds::KEY_COUNTS | kinds::PENALTY => peer.role == Role::Node,
-            kinds::BACKUP => peer.role == Role::Client,
-            kinds::LINK_HISTORY => peer.role == Role::Syncer,
-            kinds::MARK | kinds::ARRIVAL => matches!(peer.role, Role::Node | Role::Syncer),
+            kinds::REMOTE_BATCH
+            | kinds::CURSORS
+            | kinds::LINK_FLOOR
+            | kinds::LINK_SEED
+            | kinds::MERGE_STEP
+            | kinds::FULL_STATE => role == Role::Syncer,
+            kinds::KEY_COUNTS | kinds::PENALTY => role == Role::Node,
+            kinds::BACKUP => role == Role::Client,
+            kinds::LINK_HISTORY => role == Role::Syncer,
+            kinds::MARK | kinds::ARRIVAL => matches!(role, Role::Node | Role::Syncer),
             kinds::REPLICATED | kinds::REPLICA_PORT | kinds::CLUSTER_PORT_KEYS => {
-                peer.role == Role::Node
+                role == Role::Node
             }
-            kinds::FEED_POLL => peer.role == Role::Node,
-            kinds::SCRIPTS => peer.role == Role::Node,
-            DIGEST | CENSUS => peer.role != Role::Node,
+            kinds::FEED_POLL => role == Role::Node,
+            kinds::SCRIPTS => role == Role::Node,
+            kinds::DIGEST | kinds::CENSUS => role != Role::Node,
             _ => true,
-        };
-        if !allowed {
-            let line = format!("{peer} may not send requests of kind {kind}");
-            return reply.send(Err(RpcRefused::new(REFUSED_ROLE, line)));
         }
-        let pending = match kind {
-            RAFT_APPEND..=RAFT_PARKED => {
-                return self.raft.handle(kind, &payload, reply);
-            }
-            EXEC => {
-                if let Err((reply, refused)) = self.exec(&peer.name, &payload, reply) {
-                    reply.send(Err(refused));
-                }
-                return;
-            }
-            READ_INDEXES | READ_LEASES => {
-                return reply.send(self.barriers(&peer.name, kind, &payload));
-            }
-            kinds::FEED_POLL => return self.poll_feeds(&peer.name, &payload, reply),
-            APPLIED => return reply.send(self.applied(&payload)),
-            kinds::REPLICATED => return reply.send(self.replicated(&payload)),
+    }
+
+    /// Answers a request of a kind that never waits. `None` for all other kinds.
+    fn answer_inline(
+        &self,
+        peer: &Identity,
+        kind: u16,
+        payload: &Bytes,
+    ) -> Option<Result<Bytes, RpcRefused>> {
+        Some(match kind {
+            kinds::READ_INDEXES | kinds::READ_LEASES => self.barriers(&peer.name, kind, payload),
+            kinds::APPLIED => self.applied(payload),
+            kinds::REPLICATED => self.replicated(payload),
             kinds::CLUSTER_PORT_KEYS => {
                 let word = self.places.cluster_port.default.get().map_or("", |keys| keys.word());
-                return reply.send(Ok(word.into()));
+                Ok(word.into())
             }
             kinds::PENALTY => {
                 let penalty = self.places.penalty.load(Ordering::Relaxed);
-                return reply.send(Ok(Bytes::copy_from_slice(&penalty.to_be_bytes())));
+                Ok(Bytes::copy_from_slice(&penalty.to_be_bytes()))
             }
             kinds::REPLICA_PORT => {
                 let port = self.places.replica_ports.get(&self.places.node).map(u64::from);
-                return reply.send(Ok(encode_applied(port.as_slice())));
+                Ok(encode_applied(port.as_slice()))
             }
-            READ_INDEX | TICK => self.barrier(peer.name.clone(), &payload),
-            ASK => self.ask(&payload),
             kinds::SCRIPTS => {
-                let request = CacheRequest::decode(&payload).map_err(|e| bad_payload(&e));
-                return reply.send(request.map(|request| self.places.scripts.serve(&request)));
+                let request = CacheRequest::decode(payload).map_err(|e| bad_payload(&e));
+                request.map(|request| self.places.scripts.serve(&request))
             }
-            WAIT => self.wait(&payload),
-            REMOTE_BATCH => self.remote(&payload),
-            CURSORS => self.cursors(&payload),
-            LINK_FLOOR => self.floor(&payload),
-            kinds::NOTICE => self.notice(&payload),
-            LINK_SEED => self.seed(&payload),
-            kinds::LINK_HISTORY => self.history(peer.role, &payload),
-            kinds::MARK => self.mark(peer.role, &payload),
-            kinds::ARRIVAL => self.arrival(&payload),
-            kinds::KEY_COUNTS => self.key_counts(&payload),
-            DIGEST => self.digest(&payload),
-            CENSUS => self.census(&payload),
-            kinds::BACKUP => self.backup(&payload),
-            MERGE_STEP => self.merge_step(&payload),
-            FULL_STATE => self.full_state(&payload),
+            _ => return None,
+        })
+    }
+
+    /// Accepts a request that may have to wait, and returns the rest of its work.
+    fn accept(&self, peer: &Identity, kind: u16, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        match kind {
+            kinds::READ_INDEX | kinds::TICK => self.barrier(peer.name.clone(), payload),
+            kinds::ASK => self.ask(payload),
+            kinds::WAIT => self.wait(payload),
+            kinds::REMOTE_BATCH => self.remote(payload),
+            kinds::CURSORS => self.cursors(payload),
+            kinds::LINK_FLOOR => self.floor(payload),
+            kinds::NOTICE => self.notice(payload),
+            kinds::LINK_SEED => self.seed(payload),
+            kinds::LINK_HISTORY => self.history(peer.role, payload),
+            kinds::MARK => self.mark(peer.role, payload),
+            kinds::ARRIVAL => self.arrival(payload),
+            kinds::KEY_COUNTS => self.key_counts(payload),
+            kinds::DIGEST => self.digest(payload),
+            kinds::CENSUS => self.census(payload),
+            kinds::BACKUP => self.backup(payload),
+            kinds::MERGE_STEP => self.merge_step(payload),
+            kinds::FULL_STATE => self.full_state(payload),
             _ => Err(RpcRefused::new(
                 RpcRefused::UNKNOWN_KIND,
                 format!("this node does not support requests of kind {kind}: upgrade it"),
             )),
-        };
-        match pending {
-            Ok(pending) => {
-                self.runtime.spawn(async move { reply.send(pending.await) });
+        }
+    }
+}
+
+impl Service for NodeService {
+    fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
+        if !self.is_allowed(peer.role, kind, &payload) {
+            let line = format!("{peer} may not send requests of kind {kind}");
+            return reply.send(Err(RpcRefused::new(REFUSED_ROLE, line)));
+        }
+        match kind {
+            kinds::RAFT_APPEND..=kinds::RAFT_PARKED => self.raft.handle(kind, &payload, reply),
+            kinds::EXEC => {
+                if let Err((reply, refused)) = self.exec(&peer.name, &payload, reply) {
+                    reply.send(Err(refused));
+                }
             }
-            Err(refused) => reply.send(Err(refused)),
+            kinds::FEED_POLL => self.poll_feeds(&peer.name, &payload, reply),
+            _ => {
+                if let Some(answer) = self.answer_inline(peer, kind, &payload) {
+                    return reply.send(answer);
+                }
+                match self.accept(peer, kind, &payload) {
+                    Ok(pending) => {
+                        self.runtime.spawn(async move { reply.send(pending.await) });
+                    }
+                    Err(refused) => reply.send(Err(refused)),
+                }
+            }
         }
     }
 }

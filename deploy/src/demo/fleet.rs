@@ -296,11 +296,7 @@ impl Fleet {
     /// Lets the wall clock of a process run so many milliseconds ahead from now on.
     pub fn shift_clock(&self, name: &str, ms: i64) -> anyhow::Result<()> {
         let path = files::clock(&self.dir, name);
-        let beside = path.with_extension("new");
-        std::fs::write(&beside, ms.to_string())?;
-        // In one step: half a number is another number.
-        std::fs::rename(&beside, &path)?;
-        Ok(())
+        Ok(flotilla_base::files::replace(&path, ms.to_string().as_bytes())?)
     }
 
     /// A cluster as another one must be told of it: behind the relay.

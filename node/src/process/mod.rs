@@ -19,6 +19,7 @@ mod integrity;
 mod local_expiry;
 mod logs;
 mod maintenance;
+mod member;
 mod report;
 mod security;
 mod standalone;
@@ -31,6 +32,7 @@ use crate::kv::Kv;
 use crate::process::access::{Access, ApiPort};
 use crate::process::groups::GroupKeeper;
 use crate::process::integrity::Integrity;
+use crate::process::member::Member;
 use crate::router::{FORWARD_DEADLINE, Places, Router};
 use crate::rpc::{self, NodeService};
 use crate::server::{ClientPort, Server, ServerConfig, ServerConfigError};
@@ -38,15 +40,14 @@ use flotilla_base::config::ConfigError;
 use flotilla_base::threads::NodeThreads;
 use flotilla_engine::rocks::EngineError;
 use flotilla_net::http::Http;
-use flotilla_net::pd_client::PdClient;
 use flotilla_net::tls::{Tls, TlsError};
 use flotilla_net::transport;
 use flotilla_raft::log::LogError;
 use flotilla_raft::{Pace, RaftGroups};
-use flotilla_topology::api::{NodeAddresses, NodeInfo};
+use flotilla_topology::api::NodeAddresses;
 use flotilla_topology::ids::Role;
 use futures::future::BoxFuture;
-use identity::IdentityError;
+use identity::{DirectoryIdentity, IdentityError};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -179,60 +180,34 @@ impl Node {
         embedding: Option<&Embedding>,
     ) -> Result<Node, StartError> {
         settings.validate(standalone)?;
-        flotilla_engine::background::set_compactions(settings.compaction_threads());
-        host::warn_about_the_machine();
-        let (config, open_files) = host::fit(settings.config);
-        let settings = Settings { config, ..settings };
+        let (settings, open_files) = fit_to_host(settings);
         let config = &settings.config;
-        let partitions =
-            if standalone { standalone::partitions_wanted(config) } else { config.partitions };
-        let identity = identity::open(&config.dir, config.cluster, &config.name, partitions)?;
+        let identity = open_directory(config, standalone)?;
         let tls = load_tls(config, standalone)?;
         let client_tls = security::client_tls(config)?;
         let integrity = open_checked(config, standalone).await?;
         // The directory is locked by now, so `flotilla user --dir` cannot run concurrently.
         let users = security::open_users(&settings, tls.as_ref()).await?;
         let (engine, logs) = (integrity.engine.clone(), integrity.logs.clone());
-        let threads = match embedding {
-            Some(embedding) => embedding.threads(),
-            None => NodeThreads::start_with_raft(config.command_threads(), settings.raft_threads())
-                .map_err(StartError::Threads)?,
-        };
+        let threads = start_threads(&settings, embedding)?;
         let raft_handle = threads.raft();
         logs.call_back_on(&raft_handle);
-        let places = Places::new(
-            config.name.clone(),
-            config.datacenter.clone(),
-            config.cluster,
-            tls.clone(),
-            raft_handle.clone(),
-            threads.workers(),
-            Pace::new(config.raft.catch_up_bytes_per_second),
-        );
-        if let Some(keys) = settings.options.cluster_port_keys {
-            places.cluster_port.configured.get_or_init(|| keys);
-        }
+        let places = new_places(&settings, tls.clone(), &threads);
         places.backups.attach(&engine, &logs, standalone);
         let raft = RaftGroups::default();
         let router = Router::new(places.clone(), config);
         let server = Server::with_users(router.clone(), server_config(config), users.clone())?;
         let api_port = ApiPort::bind(config, client_tls.clone()).await?;
         let server = server.with_tls(client_tls).on(threads.workers());
-        let listen = &config.listen;
-        let resp = listen_on(&server, ClientPort::Plain, &listen.resp).await?;
-        let cluster_resp = listen_on(&server, ClientPort::Cluster, &listen.cluster_resp).await?;
-        listen_as_replica(&server, config, &places).await?;
-        let (rpc, rpc_address) = match &tls {
+        let (resp, cluster_resp) = listen_for_clients(&server, config, &places).await?;
+        let rpc = match &tls {
             Some(tls) => {
-                let service = NodeService::new(places.clone(), raft.clone(), Handle::current());
-                let service = logs::LogService::around(service, &places, (&engine, &logs));
-                let service = definitions::DefinitionService::around(service, &places, &router);
+                let service = rpc_service(&places, &raft, &router, &integrity);
                 let server = bind_rpc(config, tls, service, &raft_handle).await?;
                 server.limit_connections(open_files.incoming);
-                let address = server.local_addr().to_string();
-                (Some(server), address)
+                Some(server)
             }
-            None => (None, String::new()),
+            None => None,
         };
         let stop = CancellationToken::new();
         raft.park_idle(&raft_handle, stop.clone());
@@ -243,40 +218,20 @@ impl Node {
         }
         keeper.keep_format(config.dir.clone(), identity.level()).await;
         integrity.clone().scrub(places.clone(), stop.clone());
-        let health = keeper.clone();
-        let ready = keeper.clone();
-        let routes =
-            flotilla_net::http::ready_route(move || ready.readiness()).merge(api_port.routes());
-        let routes = routes.merge(report::serving::route(keeper.clone()));
-        let routes = routes.merge(report::availability::routes(keeper.clone(), stop.clone()));
-        let http = bind_http(&listen.http, health, routes).await?;
+        let routes = http_routes(&keeper, &api_port, &stop);
+        let http = bind_http(&config.listen.http, keeper.clone(), routes).await?;
         let addresses = NodeAddresses {
             resp,
             cluster_resp,
-            rpc: rpc_address,
+            rpc: rpc.as_ref().map(|rpc| rpc.local_addr().to_string()).unwrap_or_default(),
             http: http.as_ref().map_or(CLOSED.to_owned(), |http| http.local_addr().to_string()),
         };
-        let unusable =
-            |source| StartError::Directory { dir: config.dir.display().to_string(), source };
+        let member = Member { config, addresses: &addresses, identity: &identity, keeper: &keeper };
         let mut own_pd = None;
         if standalone {
-            let mut map = standalone::map(config, &addresses, identity.partitions());
-            // Exports identify a standalone node by its directory id, because all such nodes share
-            // one cluster id and name.
-            map.directories.insert(config.name.clone(), identity.directory);
-            integrity.admit_added(standalone::database_replicas()).map_err(unusable)?;
-            standalone::serve(map, &places, &keeper, stop.clone());
+            member.serve_standalone(&integrity, &stop)?;
         } else if let Some(tls) = &tls {
-            let info = node_info(config, &addresses);
-            let cache = config.dir.join("map.json");
-            let pd = PdClient::new(config.pd.clone(), tls.clone()).with_map_file(cache);
-            let pd = pd.with_own_process_id();
-            cluster_port::start(&config.dir, pd.map().as_deref(), &places, &stop)
-                .map_err(unusable)?;
-            security::follow_users(users.clone(), pd.clone(), keeper.clone(), stop.clone());
-            own_pd = Some(pd.clone());
-            groups::join(keeper.clone(), pd, info, identity.directory, stop.clone()).await?;
-            home_lease::start(config, places.clone(), tls.clone(), &stop);
+            own_pd = Some(member.join_cluster(tls, users.clone(), &stop).await?);
         }
         if let Some(warning) = settings.warning_without_password() {
             let warn = security::warn_while_unprotected(users, warning, own_pd.clone());
@@ -354,6 +309,20 @@ impl Drop for Node {
     }
 }
 
+/// Sizes the process's compaction pool, and lowers the limits to what the machine allows.
+fn fit_to_host(settings: Settings) -> (Settings, host::OpenFiles) {
+    flotilla_engine::background::set_compactions(settings.compaction_threads());
+    host::warn_about_the_machine();
+    let (config, open_files) = host::fit(settings.config);
+    (Settings { config, ..settings }, open_files)
+}
+
+fn open_directory(config: &Config, standalone: bool) -> Result<DirectoryIdentity, IdentityError> {
+    let partitions =
+        if standalone { standalone::partitions_wanted(config) } else { config.partitions };
+    identity::open(&config.dir, config.cluster, &config.name, partitions)
+}
+
 fn load_tls(config: &Config, standalone: bool) -> Result<Option<Tls>, StartError> {
     let Some(files) = config.tls.as_ref().filter(|_| !standalone) else { return Ok(None) };
     let tls = Tls::load(files)?;
@@ -375,6 +344,34 @@ async fn open_checked(config: &Config, standalone: bool) -> Result<Arc<Integrity
     opened.await.map_err(|error| StartError::Threads(io::Error::other(error)))?
 }
 
+fn start_threads(
+    settings: &Settings,
+    embedding: Option<&Embedding>,
+) -> Result<NodeThreads, StartError> {
+    if let Some(embedding) = embedding {
+        return Ok(embedding.threads());
+    }
+    NodeThreads::start_with_raft(settings.config.command_threads(), settings.raft_threads())
+        .map_err(StartError::Threads)
+}
+
+fn new_places(settings: &Settings, tls: Option<Tls>, threads: &NodeThreads) -> Arc<Places> {
+    let config = &settings.config;
+    let places = Places::new(
+        config.name.clone(),
+        config.datacenter.clone(),
+        config.cluster,
+        tls,
+        threads.raft(),
+        threads.workers(),
+        Pace::new(config.raft.catch_up_bytes_per_second),
+    );
+    if let Some(keys) = settings.options.cluster_port_keys {
+        places.cluster_port.configured.get_or_init(|| keys);
+    }
+    places
+}
+
 fn server_config(config: &Config) -> ServerConfig {
     let limits = &config.limits;
     let defaults = ServerConfig::default();
@@ -388,6 +385,19 @@ fn server_config(config: &Config) -> ServerConfig {
         clients_memory_max: limits.clients_memory_max,
         ..defaults
     }
+}
+
+/// Opens the RESP ports. Returns the addresses of the plain port and the cluster port.
+async fn listen_for_clients(
+    server: &Server,
+    config: &Config,
+    places: &Places,
+) -> Result<(String, String), StartError> {
+    let listen = &config.listen;
+    let resp = listen_on(server, ClientPort::Plain, &listen.resp).await?;
+    let cluster_resp = listen_on(server, ClientPort::Cluster, &listen.cluster_resp).await?;
+    listen_as_replica(server, config, places).await?;
+    Ok((resp, cluster_resp))
 }
 
 async fn listen_on(
@@ -406,6 +416,19 @@ async fn listen_on(
         Ok(local) => Ok(local.to_string()),
         Err(source) => Err(StartError::Listen { address: address.to_owned(), what, source }),
     }
+}
+
+/// The routes of the HTTP port besides health and metrics.
+fn http_routes(
+    keeper: &Arc<GroupKeeper>,
+    api_port: &ApiPort,
+    stop: &CancellationToken,
+) -> axum::Router {
+    let ready = keeper.clone();
+    flotilla_net::http::ready_route(move || ready.readiness())
+        .merge(api_port.routes())
+        .merge(report::serving::route(keeper.clone()))
+        .merge(report::availability::routes(keeper.clone(), stop.clone()))
 }
 
 async fn bind_http(
@@ -435,6 +458,17 @@ async fn listen_as_replica(
     Ok(())
 }
 
+fn rpc_service(
+    places: &Arc<Places>,
+    raft: &RaftGroups,
+    router: &Arc<Router>,
+    stores: &Integrity,
+) -> Arc<dyn transport::Service> {
+    let service = NodeService::new(places.clone(), raft.clone(), Handle::current());
+    let service = logs::LogService::around(service, places, (&stores.engine, &stores.logs));
+    definitions::DefinitionService::around(service, places, router)
+}
+
 async fn bind_rpc(
     config: &Config,
     tls: &Tls,
@@ -452,21 +486,4 @@ async fn bind_rpc(
         .await
         .map_err(|error| failed(io::Error::other(error)))?
         .map_err(failed)
-}
-
-/// The node's registration with PD: its advertised addresses, with port 0 replaced by the port that
-/// was bound.
-fn node_info(config: &Config, bound: &NodeAddresses) -> NodeInfo {
-    let with_ports = |addresses: &NodeAddresses| crate::config::with_bound_ports(addresses, bound);
-    NodeInfo {
-        name: config.name.clone(),
-        datacenter: config.datacenter.clone(),
-        addresses: config.advertise.as_ref().map_or_else(|| bound.clone(), with_ports),
-        advertise: config
-            .advertise_to
-            .iter()
-            .map(|(to, it)| (to.clone(), with_ports(it)))
-            .collect(),
-        alive: true,
-    }
 }

@@ -61,13 +61,12 @@ pub(crate) fn evaluate_batch(
         "remote writes never share an entry with local ones"
     );
     let source = (batch.origin, batch.source_group);
-    let key = keys::cursor(batch.origin, batch.source_group);
     if let Some(reason) = source_refusal(context, proposer, rows, batch)? {
         return Ok(Merge::Answer(Answer::Refused { reason }));
     }
     let moment = Moment::new(proposer, proposer.clock_at(wall_ms));
     let view = View::new(rows, &mut proposer.overlay);
-    let mut ahead_ms = batch.closed.hlc.ms().saturating_sub(wall_ms);
+    let key = keys::cursor(batch.origin, batch.source_group);
     let stored = view.get(&key)?.map(|value| Cursor::decode(&value)).transpose();
     let cursor = stored.map_err(io::Error::other)?;
     if let Some(reason) =
@@ -76,33 +75,17 @@ pub(crate) fn evaluate_batch(
         return Ok(Merge::Answer(Answer::Refused { reason }));
     }
     let position = cursor.as_ref().map_or(LogId::default(), |cursor| cursor.position);
-    if batch.from.index > position.index && !flaws::has(Flaw::GapTaken) {
-        let gap = sync::BatchResult::Gap { cursor: position };
-        return Ok(Merge::Answer(Answer::Done(gap)));
+    if let Some(result) = out_of_sequence(batch, position) {
+        return Ok(Merge::Answer(Answer::Done(result)));
     }
-    let again = flaws::has(Flaw::JoinedAgain);
-    if batch.to.index <= position.index && !again && !flaws::has(Flaw::CursorBack) {
-        let known = sync::BatchResult::Accepted { cursor: position };
-        return Ok(Merge::Answer(Answer::Done(known)));
-    }
-    let fresh = batch.effects.iter().filter(|effect| effect.index > position.index || again);
-    let bodies = fresh.map(|effect| &effect.body);
-    let rows_only =
-        bodies.clone().filter(|body| !ShippedMessage::is_one(body) && !Statement::is_one(body));
-    let statement = match last_statement(bodies.clone(), level) {
-        Ok(statement) => statement,
+    let contents = match decode_after(context, proposer, batch, position, wall_ms, level) {
+        Ok(contents) => contents,
         Err(reason) => return Ok(Merge::Answer(Answer::Refused { reason })),
     };
-    let decoded = (decode_effects(context, proposer, rows_only), decode_messages(bodies, wall_ms));
-    let (effects, messages) = match decoded {
-        (Ok(effects), Ok(messages)) => (effects, messages),
-        (Err(reason), _) | (_, Err(reason)) => {
-            return Ok(Merge::Answer(Answer::Refused { reason }));
-        }
-    };
+    let effects = &contents.effects;
     let highest = effects.iter().map(Effect::max_stamp).max().unwrap_or(batch.closed);
     let lowest = effects.iter().map(Effect::max_stamp).min().unwrap_or(batch.closed);
-    ahead_ms = ahead_ms.max(highest.hlc.ms().saturating_sub(wall_ms));
+    let ahead_ms = highest.hlc.ms().max(batch.closed.hlc.ms()).saturating_sub(wall_ms);
     if ahead_ms > context.max_skew_ms {
         let mut view = View::new(rows, &mut proposer.overlay);
         receipts::clock_ran_ahead(&mut view, batch.origin, wall_ms + ahead_ms)?;
@@ -112,12 +95,71 @@ pub(crate) fn evaluate_batch(
     if !flaws::has(Flaw::ClockBehind) {
         proposer.observe(highest.max(batch.closed));
     }
-    match join(context, proposer, rows, wall_ms, &effects, &VersionVector::new()) {
+    match join(context, proposer, rows, wall_ms, effects, &VersionVector::new()) {
         Err(error) if MissingBase::caused(&error) => {
             return Ok(Merge::Answer(Answer::Refused { reason: error.to_string() }));
         }
         joined => joined?,
     }
+    let cursor = finish_entry(context, proposer, rows, wall_ms, batch, cursor, contents)?;
+    Ok(Merge::Entry { cursor, first: lowest, last: highest.max(batch.closed) })
+}
+
+/// The result for a batch that leaves a gap after the cursor, or has nothing beyond it.
+fn out_of_sequence(batch: &RemoteBatch, cursor: LogId) -> Option<sync::BatchResult> {
+    if batch.from.index > cursor.index && !flaws::has(Flaw::GapTaken) {
+        return Some(sync::BatchResult::Gap { cursor });
+    }
+    let is_known = batch.to.index <= cursor.index
+        && !flaws::has(Flaw::JoinedAgain)
+        && !flaws::has(Flaw::CursorBack);
+    is_known.then_some(sync::BatchResult::Accepted { cursor })
+}
+
+/// What a batch has beyond the cursor.
+struct Contents {
+    effects: Vec<Effect>,
+    messages: Vec<Message>,
+    statement: Option<Statement>,
+}
+
+/// Decodes the part of a batch after `cursor`. The error is the reason to refuse the batch.
+fn decode_after(
+    context: &GroupContext,
+    proposer: &Proposer,
+    batch: &RemoteBatch,
+    cursor: LogId,
+    wall_ms: u64,
+    level: FormatLevel,
+) -> Result<Contents, String> {
+    let again = flaws::has(Flaw::JoinedAgain);
+    let fresh = batch.effects.iter().filter(|effect| effect.index > cursor.index || again);
+    let bodies = fresh.map(|effect| &effect.body);
+    let rows_only =
+        bodies.clone().filter(|body| !ShippedMessage::is_one(body) && !Statement::is_one(body));
+    let statement = last_statement(bodies.clone(), level)?;
+    let effects = decode_effects(context, proposer, rows_only);
+    let messages = decode_messages(bodies, wall_ms);
+    let mut contents = Contents { effects: effects?, messages: messages?, statement };
+    // Below level 2 this cluster has no subscribers, and a replica might not read the entry.
+    if level < FormatLevel::TWO {
+        contents.messages.clear();
+    }
+    Ok(contents)
+}
+
+/// Adds the advanced cursor, the messages and the home statement to the entry of a merged batch.
+/// Returns the cursor's new position.
+fn finish_entry(
+    context: &GroupContext,
+    proposer: &mut Proposer,
+    rows: &dyn Rows,
+    wall_ms: u64,
+    batch: &RemoteBatch,
+    cursor: Option<Cursor>,
+    contents: Contents,
+) -> io::Result<LogId> {
+    let source = (batch.origin, batch.source_group);
     let to = Cursor {
         position: batch.to,
         closed: batch.closed,
@@ -135,16 +177,13 @@ pub(crate) fn evaluate_batch(
     if first {
         import::abort_superseded(&mut view, source, batch.source_slots)?;
     }
-    // Below level 2 this cluster has no subscribers, and a replica might not read the entry.
-    if level >= FormatLevel::TWO {
-        messages.into_iter().for_each(|message| view.publish(message));
-    }
-    view.put(key, next.encode(), Parts::NONE);
+    contents.messages.into_iter().for_each(|message| view.publish(message));
+    view.put(keys::cursor(batch.origin, batch.source_group), next.encode(), Parts::NONE);
     import::overtaken(&mut view, batch.origin, batch.source_group, next.position)?;
-    if let Some(statement) = &statement {
+    if let Some(statement) = &contents.statement {
         home::stated(&mut view, context, moment, source, statement)?;
     }
-    Ok(Merge::Entry { cursor: next.position, first: lowest, last: highest.max(batch.closed) })
+    Ok(next.position)
 }
 
 /// The reason to refuse the source group of this batch, if there is one.
