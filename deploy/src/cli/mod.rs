@@ -16,6 +16,12 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::ExitCode;
 
 /// A Redis-protocol store that spans datacenters.
+///
+/// To try it, run `flotilla demo`, which starts several datacenters on this machine.
+///
+/// Linked clusters all accept writes to a namespace, unless it has a home: the one cluster that
+/// accepts its writes, while the others keep read-only copies. Set it with `flotilla namespace
+/// home`.
 #[derive(Debug, Parser)]
 #[command(name = "flotilla", version, max_term_width = 100, after_help = EXIT_CODES)]
 pub struct Cli {
@@ -27,7 +33,8 @@ pub struct Cli {
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 success, or the answer is yes; 1 failure, or the answer is no; 2 usage error;
-3 cannot connect; 5 timeout; 6 still converging, or partly unreachable; 7 interrupted.";
+3 cannot connect; 5 timeout; 6 still converging, or partly unreachable; 7 interrupted;
+8 finished, but skipped the keys that it listed.";
 
 impl Cli {
     /// Parses the arguments of this process. Prints help or a usage error and exits if need be.

@@ -34,10 +34,16 @@ static SET_FILTER: OnceLock<SetFilter> = OnceLock::new();
 #[derive(Debug, Clone, Args)]
 pub struct LogArgs {
     /// Log levels, optionally per crate or module: `info`, `warn,flotilla_raft=debug`.
-    #[arg(long, global = true, value_name = "LEVELS")]
+    #[arg(long, global = true, help_heading = "Logging", value_name = "LEVELS")]
     log: Option<String>,
     /// Format of log lines.
-    #[arg(long, global = true, value_name = "FORMAT", default_value = "text")]
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Logging",
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     log_format: Format,
 }
 

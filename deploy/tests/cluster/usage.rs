@@ -111,13 +111,25 @@ fn exit_codes_tell_usage_from_failure_from_silence() {
 fn help_lists_each_subcommand_under_its_heading() {
     let help = String::from_utf8(flotilla(&["--help"]).stdout).unwrap();
     let list = help.split("Commands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
-    let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    let entries = list.lines().filter(|line| !line.starts_with("   "));
+    let words: Vec<&str> = entries.filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer witness \
-        Operating status lag link member namespace operations switchover failover failback \
-        cut-off user definitions clean backup restore export verify census import cert config \
-        topology completions man \
+        Inspect status lag operations verify census \
+        Regions link switchover failover failback cut-off definitions \
+        Data namespace backup restore export import clean \
+        Setup topology config cert member user completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
+}
+
+#[test]
+fn help_is_wrapped_and_lists_the_logging_flags_apart() {
+    for args in [&["--help"][..], &["node", "--help"]] {
+        let help = String::from_utf8(flotilla(args).stdout).unwrap();
+        assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
+        let (before, logging) = help.split_once("\nLogging:\n").unwrap();
+        assert!(logging.contains("--log-format") && !before.contains("--log-format"), "{help}");
+    }
 }
 
 #[test]
