@@ -82,6 +82,18 @@ impl Holder {
         if self.policy.as_ref().is_none_or(|known| known.guard.version < version) {
             self.policy = Some(grant.policy);
         }
+        debug_assert!(
+            self.grants_run_from_claims() || flaws::has(Flaw::LeaseFromReply),
+            "rule 1: a node stops relying on a grant before its voter counts it as expired"
+        );
+    }
+
+    /// Whether no grant outlasts the latest claim that its voter has answered by more than a lease.
+    fn grants_run_from_claims(&self) -> bool {
+        self.lease.0.iter().all(|held| {
+            let answer = self.answers.get(&held.voter);
+            answer.is_some_and(|it| held.until_ms <= it.asked_ms + LEASE_USED_MS)
+        })
     }
 
     /// Whether a majority has answered recently, of a group's voters or of the latest policy's.
@@ -104,7 +116,18 @@ impl Holder {
         let allows = |guard: &Guard| !guard.automatic || guard.has_majority(agrees);
         let is_forced =
             policy.forced.is_some_and(|from| home >= from) || flaws::has(Flaw::GuardDroppedEarly);
-        (is_forced || (allows(guard) && allows(next))).then_some(next)
+        let is_agreed = allows(guard) && allows(next);
+        debug_assert!(
+            !is_agreed || [guard, next].iter().all(|it| self.every_majority_has(it, next.version)),
+            "rule 6: no majority of the old or the new voters can still act on an older policy"
+        );
+        (is_forced || is_agreed).then_some(next)
+    }
+
+    /// Whether each majority that a guard relies on has a voter with this version of the policy.
+    fn every_majority_has(&self, guard: &Guard, version: u64) -> bool {
+        let lags = |id| self.answers.get(&id).is_none_or(|it| it.version < version);
+        !guard.automatic || !guard.has_majority(lags)
     }
 
     /// Whether a majority has recorded a group's mark under the assignment `home`.

@@ -93,12 +93,14 @@ impl Record {
 
     /// Takes note of an assignment that some cluster has made.
     pub(crate) fn learn(&mut self, home: Home, replaced: Option<ClusterId>) {
+        let floor = self.floor();
         if home > self.known {
             (self.known, self.replaced, self.followed) = (home, replaced, false);
             self.promises.retain(|&cluster, &mut epoch| Home { epoch, cluster } > home);
         } else if home == self.known {
             self.replaced = self.replaced.or(replaced);
         }
+        debug_assert_eq!(self.floor(), floor.max(home), "rule 2: no greater promise is dropped");
     }
 
     /// The assignments that were promised.

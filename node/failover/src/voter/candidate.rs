@@ -3,8 +3,9 @@
 //! The own vote comes last, and is stored together with the assignment and the fence. A bid that
 //! does not win is withdrawn in the same store, so no promise is both used and released.
 
-use super::{Heard, Voter};
+use super::{Heard, Voter, Watch};
 use crate::messages::{Intent, Verdict};
+use crate::record::Record;
 use crate::timing::{BID_MS, BID_STAGGER_MS, RECENT_MS};
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::ClusterId;
@@ -52,6 +53,7 @@ impl Voter {
             if let Some((home, replaces)) = takeover {
                 record.learn(home, Some(replaces));
                 watch.follow(record, now_ms);
+                check_takeover(record, watch, home);
                 won.push(Takeover { namespace, home, replaces });
             }
             // This also releases the promises that an earlier PD leader has collected.
@@ -142,4 +144,20 @@ impl Voter {
         }
         all
     }
+}
+
+/// Asserts rule 4 for a takeover that the voter's cluster has just recorded.
+fn check_takeover(record: &Record, watch: &Watch, home: Home) {
+    let has_promised = |id: ClusterId| {
+        let heard = watch.heard.get(&id);
+        heard.is_some_and(|heard| heard.entry.record.promised().any(|it| it == home))
+    };
+    debug_assert!(
+        record.policy.guard.has_majority(|id| id == home.cluster || has_promised(id)),
+        "rule 4: a majority has promised the new assignment"
+    );
+    debug_assert!(
+        record.floor() == home && home.epoch > record.withdrawn,
+        "rule 4: a bid that was outbid or withdrawn does not win"
+    );
 }

@@ -1,10 +1,10 @@
 //! A voter's answers to the claims of nodes.
 
-use super::{Activity, Sighting, Voter};
-use crate::messages::{ByNamespace, Grant, LeaseRequest, LedGroup};
+use super::{Activity, Sighting, Voter, Watch};
+use crate::messages::{ByNamespace, Grant, LeaseRequest, LedGroup, Terms};
 use crate::policy::Clusters;
 use crate::record::{Record, Served};
-use crate::timing::RECENT_MS;
+use crate::timing::{LEASE_MS, RECENT_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::ids::ClusterId;
 use std::collections::BTreeMap;
@@ -54,6 +54,9 @@ impl Voter {
                 }
                 survey(record, from, activity, now_ms);
             }
+            if is_home && granted {
+                check_grant(record, watch, &claim.terms, now_ms);
+            }
             grants.insert(namespace.clone(), Grant { policy: record.policy.clone(), granted });
         }
         grants
@@ -65,6 +68,23 @@ fn may_serve(record: &Record, claim: &LeaseRequest) -> bool {
     claim.hears
         && claim.terms.home >= record.floor()
         && (record.leased.is_disjoint(&claim.terms.without) || flaws::has(Flaw::LeaseNotAwaited))
+}
+
+/// Asserts what holds after every grant to a home.
+fn check_grant(record: &Record, watch: &Watch, terms: &Terms, now_ms: u64) {
+    let home = terms.home;
+    debug_assert_eq!(record.floor(), home, "rule 2: only the greatest assignment is granted");
+    debug_assert!(record.leased.contains(&home.cluster), "rule 3: every grant is stored");
+    // This uses the times of the grants, whereas the decision used the stored set.
+    let has_expired = |cluster: &ClusterId| {
+        let granted_ms = watch.clusters.get(cluster).and_then(|it| it.granted_ms);
+        granted_ms.is_none_or(|at_ms| at_ms + LEASE_MS <= now_ms)
+    };
+    debug_assert!(
+        terms.without.iter().filter(|it| **it != home.cluster).all(has_expired)
+            || flaws::has(Flaw::LeaseNotAwaited),
+        "rule 3: the grants to a home and to a cluster that it has fenced never overlap"
+    );
 }
 
 fn record_grant(record: &mut Record, from: ClusterId, claim: &LeaseRequest) {
@@ -85,6 +105,10 @@ fn record_grant(record: &mut Record, from: ClusterId, claim: &LeaseRequest) {
         } else if !mark.alone && is_later {
             served.alone.remove(&group);
         }
+        debug_assert!(
+            !mark.alone || served.alone.get(&group) >= Some(&mark.order),
+            "rule 5: a grant records that a group is alone"
+        );
     }
 }
 
