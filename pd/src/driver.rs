@@ -18,7 +18,7 @@ use bytes::Bytes;
 use flotilla_failover::clock::Listened;
 use flotilla_failover::messages::{Reply, Request};
 use flotilla_failover::status::FailoverStatus;
-use flotilla_topology::api::{ClusterMap, PdRequest, PdResponse, UserTable};
+use flotilla_topology::api::{ClusterMap, PdRequest, PdResponse, Response, UserTable};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
@@ -27,18 +27,18 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Requests that wait for the driver. Heartbeats of the largest cluster for some seconds; more is
-/// refused, and those who asked try again.
+/// The length of the request queue: a few seconds of heartbeats of the largest cluster. Further
+/// requests are refused, and their senders retry.
 const REQUESTS_MAX: usize = 1_024;
 
-/// How often time is noticed: a small part of the silence that counts.
+/// The interval between ticks: a small fraction of the heartbeat timeout.
 const TICK: Duration = Duration::from_millis(100);
 
-/// After a reign that ended in trouble, before the next campaign: a store that is reachable and yet
-/// cannot be used must not be asked in a tight loop.
+/// The pause after losing the leadership. A store that is reachable but unusable must not be
+/// asked in a tight loop.
 const REST: Duration = Duration::from_millis(500);
 
-/// How often troubles are counted for metrics, which looks at every group.
+/// How often the gauges are updated, which visits every group.
 const MEASURE: Duration = Duration::from_secs(1);
 
 /// Why PD cannot go on.
@@ -84,17 +84,17 @@ impl View {
     }
 }
 
-/// An answer as it travels.
-pub fn encode(answer: &PdResponse) -> Bytes {
+/// Encodes an answer for the wire.
+pub fn encode(answer: &impl serde::Serialize) -> Bytes {
     // Answers are plain structs with text keys: writing them as JSON into memory cannot fail.
     Bytes::from(serde_json::to_vec(answer).expect("answers are always valid JSON"))
 }
 
 /// What the state answers, and the reply of its voter.
-type Answered = (Option<PdResponse>, Option<Reply>);
+type Answered = (Option<Response>, Option<Reply>);
 type Asked = (Input, oneshot::Sender<Answered>);
 
-/// Where requests are handed in and views are seen. Cheap to clone.
+/// Submits requests to the driver, and reads its published views. Cheap to clone.
 #[derive(Clone)]
 pub struct DriverHandle {
     requests: mpsc::Sender<Asked>,
@@ -115,28 +115,30 @@ impl DriverHandle {
         self.view.clone()
     }
 
-    /// Answers while this PD does not lead.
+    /// The answer while this PD does not lead.
     pub fn not_leader(&self) -> PdResponse {
         PdResponse::NotLeader { leader: self.store.leader() }
     }
 
-    /// Asks anything but watches, for this process itself. `None` when too many wait.
-    pub async fn ask(&self, request: PdRequest) -> Option<PdResponse> {
+    /// Submits a request of this process itself, which must not be a watch.
+    pub async fn ask(&self, request: PdRequest) -> Option<Response> {
         let level = FormatLevel::CURRENT;
         self.call(Input::Request { process: 0, certificate_seconds_left: None, level, request })
             .await
     }
 
-    /// The same with what others ask, and with what is no request, but answered.
-    pub async fn call(&self, input: Input) -> Option<PdResponse> {
-        Some(self.submit(input).await?.0.unwrap_or_else(|| self.not_leader()))
+    /// Submits an input, and returns its answer. `None` if the queue is full.
+    pub async fn call(&self, input: Input) -> Option<Response> {
+        Some(self.submit(input).await?.0.unwrap_or_else(|| self.not_leader().into()))
     }
 
     /// Asks this cluster's voter on behalf of the cluster `from`. `None` when too many wait.
     pub async fn ask_voter(&self, from: ClusterId, request: Request) -> Option<Reply> {
         Some(match self.submit(Input::Failover { from, request }).await? {
             (_, Some(reply)) => reply,
-            (Some(PdResponse::Refused { reason }), _) => Reply::Refused(reason),
+            (Some(Response { answer: PdResponse::Refused { reason }, .. }), _) => {
+                Reply::Refused(reason)
+            }
             _ => Reply::NotLeader(self.store.leader()),
         })
     }
@@ -204,7 +206,7 @@ impl Driver {
         (driver, handle)
     }
 
-    /// Reigns, again and again, until it is stopped or something is beyond repair.
+    /// Campaigns and leads repeatedly, until it is stopped or an error is fatal.
     pub async fn run(mut self) -> Result<(), Fatal> {
         loop {
             let Some(reign) = self.campaign().await? else { return Ok(()) };
@@ -246,7 +248,7 @@ impl Driver {
         }
     }
 
-    /// Serves until stopped (`Ok`) or no longer entitled to.
+    /// Serves until stopped (`Ok`) or deposed.
     async fn reign(&mut self, reign: &Reign) -> Result<(), Fatal> {
         let records = self.store.load(reign).await?;
         let now_ms = self.now_ms();
@@ -302,7 +304,7 @@ impl Driver {
             self.publish(&state);
             self.failover.publish(&state, changed);
             if let Some(reply) = reply {
-                // Whoever asked may have gone; the change stands.
+                // The caller may have gone; the change stands.
                 let _ = reply.send((step.answer, step.vote));
             }
             if changed {
@@ -335,8 +337,8 @@ impl Driver {
     }
 }
 
-/// Tells metrics of the map, and of nothing at all while this PD does not lead: what it said last would stand
-/// beside what the leading one says.
+/// Sets the gauges of the map. A standby resets them, or its last values would appear beside the
+/// leader's.
 fn measure(map: Option<&Arc<ClusterMap>>) {
     let (mut nodes, mut syncers) = ([0, 0], [0, 0]);
     if let Some(map) = map {

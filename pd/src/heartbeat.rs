@@ -8,9 +8,8 @@ use crate::state::Input;
 use flotilla_net::http::Health;
 use flotilla_net::tls::{Tls, certificate_seconds_left};
 use flotilla_net::transport::{Class, Client, Expect, RpcError, kinds};
-use flotilla_topology::api::{PdCall, PdRequest, PdResponse, Versioned};
-use flotilla_topology::ids::{Epoch, Role};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::api::{Call, PdRequest, PdResponse};
+use flotilla_topology::ids::Role;
 use futures::TryFutureExt;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -73,6 +72,7 @@ impl Heartbeat {
         answer
             .ok()
             .flatten()
+            .map(|it| it.answer)
             .ok_or_else(|| "this PD is overloaded or waits for its store".to_owned())
     }
 
@@ -85,16 +85,10 @@ impl Heartbeat {
         client.take_if(|client| client.addr() != leader);
         let expect = Expect { cluster: me.cluster, role: Role::Pd, name: None };
         let client = client.get_or_insert_with(|| Client::new(leader.clone(), &self.tls, expect));
-        let call = PdCall {
-            seen_epoch: Epoch(0),
-            process: 0,
-            certificate_seconds_left: certificate_seconds_left(),
-            level: FormatLevel::CURRENT,
-            request: PdRequest::PdHeartbeat { name: me.name.clone() },
-        };
+        let mut call = Call::new(PdRequest::PdHeartbeat { name: me.name.clone() });
+        call.base.certificate_seconds_left = certificate_seconds_left();
         let failed = |error: &dyn std::fmt::Display| format!("the leading PD at {leader}: {error}");
-        let payload =
-            serde_json::to_vec(&Versioned::current(&call)).map_err(|error| failed(&error))?;
+        let payload = serde_json::to_vec(&call).map_err(|error| failed(&error))?;
         match client.call(Class::Control, kinds::PD_CALL, payload.into(), TIMEOUT).await {
             Ok(answer) => serde_json::from_slice(&answer).map_err(|error| failed(&error)),
             // A leader of release 0.1.0 does not know the request, but it is up.

@@ -13,29 +13,28 @@ use crate::state::Input;
 use crate::voting;
 use bytes::Bytes;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
-use flotilla_topology::api::{PdCall, PdRequest, PdResponse, ScheduleRequest};
+use flotilla_topology::api::{Call, PdCall, PdRequest, PdResponse, ScheduleRequest};
 use flotilla_topology::ids::{ClusterId, Epoch, Identity, Role};
-use flotilla_topology::policy::FormatLevel;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 /// A watch is answered after this long at the latest, so that a client notices a PD that hangs.
 pub const WATCH_MAX: Duration = Duration::from_secs(20);
 
-/// Requests in hand, most of them watches: two for each process of the largest cluster, with room
-/// for command lines. More are refused.
+/// Requests in progress, most of them watches: two for each process of the largest cluster, and
+/// some for operators. More are refused.
 pub const REQUESTS_MAX: usize = 1_024;
 
 /// Bytes of a request: the heartbeat of a syncer with all links of the largest cluster is about half
 /// of it.
 pub const REQUEST_BYTES_MAX: usize = 8 << 20;
 
-/// A refusal because too much is in hand already.
+/// The refusal when too many requests are in progress.
 pub const BUSY: u16 = RpcRefused::FIRST_FREE;
 
-/// A request that is no request.
+/// The refusal of a request that cannot be decoded.
 pub const MALFORMED: u16 = RpcRefused::FIRST_FREE + 1;
 
 /// A request for history that is malformed, or that reached a PD which does not lead.
@@ -51,7 +50,7 @@ pub(crate) struct PdService {
     recorder: Arc<Recorder>,
     returns: Arc<ReturnService>,
     definitions: Arc<Definitions>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     stop: CancellationToken,
 }
 
@@ -62,138 +61,126 @@ impl PdService {
         (recorder, definitions, returns): (Arc<Recorder>, Arc<Definitions>, Arc<ReturnService>),
         stop: CancellationToken,
     ) -> PdService {
-        let room = Arc::new(Semaphore::new(REQUESTS_MAX));
-        PdService { cluster, driver, recorder, definitions, returns, room, stop }
+        let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
+        PdService { cluster, driver, recorder, definitions, returns, permits, stop }
+    }
+
+    /// Sends the reply that `answer` computes, unless too many requests are in progress.
+    fn spawn(&self, reply: ReplyTo, answer: impl Future<Output = Answer> + Send + 'static) {
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
+            return reply.send(Err(busy()));
+        };
+        tokio::spawn(async move {
+            reply.send(answer.await);
+            drop(permit);
+        });
     }
 
     fn serve_definitions(&self, peer: Identity, payload: Bytes, reply: ReplyTo) {
-        let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() else {
-            return reply.send(Err(busy()));
-        };
-        let definitions = self.definitions.clone();
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(async move {
-            let (answer, _permit) = (definitions.serve(&peer, &payload).await, permit);
-            reply.send(answer.map_err(|reason| RpcRefused::new(NO_DEFINITIONS, reason)));
-        }));
+        let (definitions, stop) = (self.definitions.clone(), self.stop.clone());
+        self.spawn(reply, async move {
+            let answer = stop.run_until_cancelled(definitions.serve(&peer, &payload)).await;
+            let stopping = || RpcRefused::new(RpcRefused::DROPPED, "PD is stopping");
+            answer.ok_or_else(stopping)?.map_err(|reason| RpcRefused::new(NO_DEFINITIONS, reason))
+        });
     }
-}
 
-impl Service for PdService {
-    fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
-        if kind == kinds::FAILOVER {
-            let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() else {
-                return reply.send(Err(busy()));
-            };
-            let (own, peer, driver) = (self.cluster, peer.clone(), self.driver.clone());
-            tokio::spawn(async move {
-                let answer = voting::serve(own, &peer, &payload, &driver).await;
-                reply.send(answer.and_then(|answer| answer.ok_or_else(busy)));
-                drop(permit);
-            });
-            return;
-        }
-        if peer.cluster != self.cluster && peer.role != Role::Pd {
-            let message = format!("{peer} belongs to another cluster: it may only ask for votes");
-            return reply.send(Err(RpcRefused::new(RpcRefused::UNKNOWN_KIND, message)));
-        }
-        if ReturnService::serves(kind) {
-            return self.returns.call(peer, kind, payload, reply);
-        }
-        if kind == kinds::PD_HISTORY {
-            let answer = self.recorder.serve(&payload);
-            return reply.send(answer.map_err(|reason| RpcRefused::new(NO_HISTORY, reason)));
-        }
-        if kind == kinds::PD_DEFINITIONS {
-            return self.serve_definitions(peer.clone(), payload, reply);
-        }
-        if kind != kinds::PD_CALL {
-            let message = format!("PD serves RPC kind {}, not {kind}", kinds::PD_CALL);
-            return reply.send(Err(RpcRefused::new(RpcRefused::UNKNOWN_KIND, message)));
-        }
-        if payload.len() > REQUEST_BYTES_MAX {
-            let message = format!(
-                "request of {} bytes exceeds PD's limit of {REQUEST_BYTES_MAX}",
-                payload.len()
-            );
-            return reply.send(Err(RpcRefused::new(MALFORMED, message)));
-        }
-        let call: PdCall = match serde_json::from_slice(&payload) {
-            Ok(call) => call,
-            Err(error) => {
-                let message = format!("malformed or unknown PD request: {error}");
-                return reply.send(Err(RpcRefused::new(MALFORMED, message)));
-            }
-        };
-        let PdCall { seen_epoch, process, certificate_seconds_left, level, request } = call;
-        let method = method(&request);
+    fn serve_call(&self, peer: &Identity, call: Call, reply: ReplyTo) {
+        let (request, method) = (&call.base.request, method(&call.base.request));
         metrics::counter!("flotilla_pd_requests_total", "method" => method).increment(1);
-        let (allowed, seen_epoch) = if peer.cluster == self.cluster {
-            (authorize(peer, &request), seen_epoch)
+        let (allowed, epoch) = if peer.cluster == self.cluster {
+            (authorize(peer, request), call.base.seen_epoch)
         } else {
-            // It counts its own epochs: they say nothing of this PD's store.
-            (authorize_other_cluster(peer, &request), Epoch(0))
+            // The epochs of another cluster say nothing about this PD's store.
+            (authorize_other_cluster(peer, request), Epoch(0))
         };
         if let Err(reason) = allowed {
             metrics::counter!("flotilla_pd_refused_total", "method" => method).increment(1);
             return reply.send(Ok(encode(&PdResponse::Refused { reason })));
         }
-        self.recorder.versions.note(peer, &request, &payload);
-        let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() else {
-            return reply.send(Err(busy()));
-        };
-        let (driver, stop) = (self.driver.clone(), self.stop.clone());
-        if driver.view().is_some_and(|view| view.map.epoch < seen_epoch) {
-            // Watches too: all that there is here is older than what the caller has.
-            let ahead = Input::Ahead { who: peer.clone(), epoch: seen_epoch };
-            tokio::spawn(async move {
-                let _permit = permit;
-                let answer = driver.call(ahead).await;
-                reply.send(answer.as_ref().map(encode).ok_or_else(busy));
-            });
-            return;
+        self.recorder.versions.note(peer, &call);
+        let driver = self.driver.clone();
+        if driver.view().is_some_and(|view| view.map.epoch < epoch) {
+            // This includes watches: the caller has a newer map than this PD.
+            let ahead = Input::Ahead { who: peer.clone(), epoch };
+            let answer =
+                async move { driver.call(ahead).await.as_ref().map(encode).ok_or_else(busy) };
+            return self.spawn(reply, answer);
         }
-        tokio::spawn(serve(
-            driver,
-            self.recorder.clone(),
-            (process, certificate_seconds_left, level, request),
-            reply,
-            permit,
-            stop,
-        ));
+        self.spawn(reply, answer(driver, self.recorder.clone(), call, self.stop.clone()));
     }
 }
 
-async fn serve(
+type Answer = Result<Bytes, RpcRefused>;
+
+impl Service for PdService {
+    fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
+        match kind {
+            kinds::FAILOVER => {
+                let (own, peer, driver) = (self.cluster, peer.clone(), self.driver.clone());
+                self.spawn(reply, async move {
+                    voting::serve(own, &peer, &payload, &driver).await?.ok_or_else(busy)
+                });
+            }
+            _ if peer.cluster != self.cluster && peer.role != Role::Pd => {
+                let message =
+                    format!("{peer} belongs to another cluster: it may only ask for votes");
+                reply.send(Err(RpcRefused::new(RpcRefused::UNKNOWN_KIND, message)));
+            }
+            _ if ReturnService::serves(kind) => self.returns.call(peer, kind, payload, reply),
+            kinds::PD_HISTORY => {
+                let answer = self.recorder.serve(&payload);
+                reply.send(answer.map_err(|reason| RpcRefused::new(NO_HISTORY, reason)));
+            }
+            kinds::PD_DEFINITIONS => self.serve_definitions(peer.clone(), payload, reply),
+            kinds::PD_CALL => match decode(&payload) {
+                Ok(call) => self.serve_call(peer, call, reply),
+                Err(message) => reply.send(Err(RpcRefused::new(MALFORMED, message))),
+            },
+            _ => {
+                let message = format!("PD serves RPC kind {}, not {kind}", kinds::PD_CALL);
+                reply.send(Err(RpcRefused::new(RpcRefused::UNKNOWN_KIND, message)));
+            }
+        }
+    }
+}
+
+fn decode(payload: &[u8]) -> Result<Call, String> {
+    let bytes = payload.len();
+    if bytes > REQUEST_BYTES_MAX {
+        return Err(format!("request of {bytes} bytes exceeds PD's limit of {REQUEST_BYTES_MAX}"));
+    }
+    serde_json::from_slice(payload)
+        .map_err(|error| format!("malformed or unknown PD request: {error}"))
+}
+
+async fn answer(
     driver: DriverHandle,
     recorder: Arc<Recorder>,
-    (process, certificate_seconds_left, level, request): (u64, Option<i64>, FormatLevel, PdRequest),
-    reply: ReplyTo,
-    _permit: OwnedSemaphorePermit,
+    call: Call,
     stop: CancellationToken,
-) {
+) -> Answer {
+    let PdCall { process, certificate_seconds_left, level, request, .. } = call.base;
     let method = method(&request);
-    let answer = match request {
-        PdRequest::WatchMap { revision } => Some(watch_map(&driver, revision, stop).await),
+    let input = match request {
+        PdRequest::WatchMap { revision } => return Ok(watch_map(&driver, revision, stop).await),
         PdRequest::WatchAssignments { name, version } => {
-            Some(watch_assignments(&driver, &name, version, stop).await)
+            return Ok(watch_assignments(&driver, &name, version, stop).await);
         }
-        request => driver
-            .call(Input::Request { process, certificate_seconds_left, level, request })
-            .await
-            .map(|mut answer| {
-                if let PdResponse::Status { status } = &mut answer {
-                    recorder.versions.add_to(status);
-                }
-                if let PdResponse::Refused { reason } | PdResponse::Taken { reason, .. } = &answer {
-                    metrics::counter!("flotilla_pd_refused_total", "method" => method).increment(1);
-                    // A reason may quote the caller, whose line break would forge a log line.
-                    let reason = reason.replace(char::is_control, "\u{fffd}");
-                    tracing::info!(method, "refused: {reason}");
-                }
-                encode(&answer)
-            }),
+        request => Input::Request { process, certificate_seconds_left, level, request },
     };
-    reply.send(answer.ok_or_else(busy));
+    let mut response = driver.call(input).await.ok_or_else(busy)?;
+    match &mut response.answer {
+        PdResponse::Status { status } => recorder.versions.add_to(status),
+        PdResponse::Refused { reason } | PdResponse::Taken { reason, .. } => {
+            metrics::counter!("flotilla_pd_refused_total", "method" => method).increment(1);
+            // A reason may quote the caller, whose line break would forge a log line.
+            let reason = reason.replace(char::is_control, "\u{fffd}");
+            tracing::info!(method, "refused: {reason}");
+        }
+        _ => {}
+    }
+    Ok(encode(&response))
 }
 
 fn busy() -> RpcRefused {
@@ -232,7 +219,7 @@ async fn watch_assignments(
     })
 }
 
-/// Until it is so, or [`WATCH_MAX`], or PD stops.
+/// Waits until the condition holds, [`WATCH_MAX`] has passed, or PD stops.
 async fn wait(
     driver: &DriverHandle,
     is_so: impl Fn(&DriverHandle) -> bool,
@@ -241,7 +228,7 @@ async fn wait(
     let mut watch = driver.watch();
     let watching = async {
         loop {
-            // Marked before the look, so that no change falls between look and wait.
+            // Marked before the check, so that no change is missed.
             watch.mark_unchanged();
             if is_so(driver) || watch.changed().await.is_err() {
                 return;
@@ -270,7 +257,7 @@ fn authorize_other_cluster(peer: &Identity, request: &PdRequest) -> Result<(), S
     }
 }
 
-/// Whether this peer, who is of this cluster, may ask this.
+/// Whether a process of this cluster may make this request.
 fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
     let (role, speaks_for) = match request {
         PdRequest::RegisterNode { node, .. } => (Role::Node, &node.name),

@@ -2,10 +2,9 @@
 //! depends on these, so they are kept beside the state machine and added to the status on the way
 //! out.
 
-use flotilla_topology::api::{ClusterStatus, MemberVersion, PdRequest, VERSION};
+use flotilla_topology::api::{Call, ClusterStatus, MemberVersion, PdRequest, VERSION};
 use flotilla_topology::ids::{Identity, Role};
 use parking_lot::Mutex;
-use serde::Deserialize;
 use std::collections::BTreeMap;
 
 /// More than a cluster can have. A standby prunes nothing, so it needs a limit.
@@ -14,10 +13,8 @@ const MEMBERS_MAX: usize = 512;
 const VERSION_CHARS_MAX: usize = 64;
 
 /// What a member adds to a call.
-#[derive(Deserialize)]
 struct Caller {
     release: String,
-    #[serde(default)]
     unprotected: bool,
 }
 
@@ -26,18 +23,20 @@ struct Caller {
 pub(crate) struct Versions(Mutex<BTreeMap<(Role, String), Caller>>);
 
 impl Versions {
-    /// Notes the version in the `payload` of an authorized request, if that is a heartbeat.
-    pub(crate) fn note(&self, member: &Identity, request: &PdRequest, payload: &[u8]) {
+    /// Notes the version in an authorized call, if that is a heartbeat.
+    pub(crate) fn note(&self, member: &Identity, call: &Call) {
         use PdRequest::{NodeHeartbeat, PdHeartbeat, SyncerHeartbeat};
-        if !matches!(request, NodeHeartbeat { .. } | SyncerHeartbeat { .. } | PdHeartbeat { .. }) {
+        if !matches!(
+            call.base.request,
+            NodeHeartbeat { .. } | SyncerHeartbeat { .. } | PdHeartbeat { .. }
+        ) {
             return;
         }
-        let caller = serde_json::from_slice::<Caller>(payload).ok();
         let (mut known, key) = (self.0.lock(), (member.role, member.name.clone()));
         known.remove(&key);
-        if let Some(caller) = caller.filter(|_| known.len() < MEMBERS_MAX) {
-            let release = caller.release.chars().take(VERSION_CHARS_MAX).collect();
-            known.insert(key, Caller { release, ..caller });
+        if let Some(release) = call.release.as_ref().filter(|_| known.len() < MEMBERS_MAX) {
+            let release = release.chars().take(VERSION_CHARS_MAX).collect();
+            known.insert(key, Caller { release, unprotected: call.unprotected });
         }
     }
 

@@ -13,13 +13,14 @@ mod links;
 mod operations;
 mod recovery;
 mod safe_time;
+mod status;
 mod storage;
 mod transfers;
 mod usage;
 mod users;
 
 pub use archives::ArchiveStatus;
-pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
+pub use calls::{Assignment, Call, PdCall, PdRequest, PdResponse, Response};
 pub use health::{
     ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport, RESTORE_PROBLEM_PREFIX,
 };
@@ -38,6 +39,7 @@ pub use recovery::{
     RecoveryRequest, ReplicaLog,
 };
 pub use safe_time::{GroupSafeTime, SafeTime};
+pub use status::{Facts, LostLease, Status};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
 pub use transfers::{Outrun, OutrunCause, Transfer, TransferKind};
 pub use usage::{

@@ -17,6 +17,9 @@ pub mod api;
 
 pub mod refusal;
 
+#[doc(hidden)]
+pub mod older_peers;
+
 pub mod regions;
 
 pub mod policy;

@@ -1,8 +1,8 @@
 //! The refusals that the receiving process acts on.
 //!
 //! A refusal is sent as a line for the operator, and every release recognises its kind by a marker
-//! in that line. The markers are therefore part of the wire format. This module writes and parses
-//! these lines; other code matches on [`RefusalKind`].
+//! in that line. The markers are therefore part of the wire format. This module writes these
+//! lines, `older_peers` parses them, and other code matches on [`RefusalKind`].
 
 use crate::ids::{ClusterId, GroupId};
 
@@ -38,32 +38,6 @@ use RefusalKind::{
 };
 
 impl RefusalKind {
-    /// The kind of a refusal; `None` if it needs no special handling.
-    pub fn of(reason: &str) -> Option<RefusalKind> {
-        let all = [
-            PdTooOld,
-            NodeTooOld,
-            NoNamespace,
-            NotSynced,
-            Fenced,
-            MissingPatchBase,
-            Busy,
-            NeedsFullSync,
-            CutOff,
-            Unfinished,
-        ];
-        all.into_iter().find(|kind| match kind {
-            PdTooOld => reason.starts_with(kind.marker()),
-            NodeTooOld => reason == kind.marker(),
-            Busy => reason.ends_with(kind.marker()),
-            Unfinished => reason.contains(kind.marker()),
-            // These cross a link, and gain context on the way.
-            NoNamespace | NotSynced | Fenced | MissingPatchBase | NeedsFullSync | CutOff => {
-                reason.contains(kind.marker())
-            }
-        })
-    }
-
     /// Whether the receiving cluster takes no part in replicating the namespace.
     pub fn is_not_replicated(self) -> bool {
         matches!(self, NoNamespace | NotSynced)

@@ -203,7 +203,7 @@ impl CleanArgs {
         let (pds, files, _) = self.operator.find(None)?;
         let status = serve::block_on(pds::status(pds, files))?;
         warn_of_stopped_links(&status, self.namespace_name());
-        let map = status.map;
+        let map = status.cluster.map;
         let targets = map.nodes.into_iter().filter(|node| node.alive).map(|node| Target {
             address: node.addresses.resp,
             expected: Some([map.name.clone(), node.name]),

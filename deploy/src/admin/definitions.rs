@@ -129,7 +129,7 @@ async fn copy(
     names: &[String],
     dry_run: bool,
 ) -> anyhow::Result<ExitCode> {
-    let source = clusters.status(from).await?.map;
+    let source = clusters.status(from).await?.cluster.map;
     let peers = Vec::from_iter(source.peers.iter().filter(|peer| peer.counts()));
     let query = |dry_run| PdQuery::Copy { from, names: names.to_vec(), dry_run };
     let (plan, act) = (query(true), query(false));

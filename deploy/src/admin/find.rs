@@ -6,7 +6,7 @@ use crate::admin::state::{ClientFiles, StateFile};
 use crate::exit::{self, Exit};
 use clap::Args;
 use flotilla_net::http_client;
-use flotilla_topology::api::ClusterStatus;
+use flotilla_topology::api::Status;
 use flotilla_topology::ids::ClusterId;
 use serde::Deserialize;
 use std::path::PathBuf;
@@ -88,7 +88,7 @@ pub struct Told {
     /// How it was found.
     pub known: Known,
     /// The status that its PD reported.
-    pub status: ClusterStatus,
+    pub status: Status,
 }
 
 /// The results of querying all clusters.
@@ -135,7 +135,7 @@ pub async fn ask_all(known: Vec<Known>) -> Answers {
 
 /// A PD that does not lead is left out when the one that leads its cluster has answered. Else that
 /// cluster is silent, whatever others say: its store may have lost its quorum.
-fn gather(answers: Vec<(Known, Result<ClusterStatus, NoStatus>)>) -> Answers {
+fn gather(answers: Vec<(Known, Result<Status, NoStatus>)>) -> Answers {
     let (mut told, mut silent, mut follow): (Vec<Told>, Vec<String>, Vec<_>) = Default::default();
     let knows = |told: &[Told], id| told.iter().any(|one| one.status.map.cluster == id);
     for (known, status) in answers {
@@ -181,7 +181,7 @@ struct Refusal {
 }
 
 /// Asks the PDs of one cluster, until one answers.
-pub async fn status_of(pds: &[String]) -> Result<ClusterStatus, NoStatus> {
+pub async fn status_of(pds: &[String]) -> Result<Status, NoStatus> {
     let mut last = NoStatus::Unreachable("no PD address is known".to_owned());
     for pd in pds {
         match ask(pd).await {
@@ -193,12 +193,12 @@ pub async fn status_of(pds: &[String]) -> Result<ClusterStatus, NoStatus> {
 }
 
 /// Asks the PDs of one cluster by their internal ports, which pass a question on to the one that leads.
-async fn by_certificate(pds: &[String], files: &ClientFiles) -> Result<ClusterStatus, NoStatus> {
+async fn by_certificate(pds: &[String], files: &ClientFiles) -> Result<Status, NoStatus> {
     let asked = pds::status(pds.to_vec(), files.clone()).await;
     asked.map_err(|error| NoStatus::Unreachable(exit::in_a_line(&error)))
 }
 
-async fn ask(pd: &str) -> Result<ClusterStatus, NoStatus> {
+async fn ask(pd: &str) -> Result<Status, NoStatus> {
     let unreachable = |why: String| NoStatus::Unreachable(format!("PD at http://{pd}: {why}"));
     let answer = http_client::get(pd, "/api/v1/status", PATIENCE).await.map_err(|error| {
         unreachable(format!("{error}; is it running, and is this its `listen.http` port?"))
@@ -232,12 +232,19 @@ mod tests {
     use super::*;
     use flotilla_topology::api::ClusterMap;
 
-    fn leads(id: u8) -> Result<ClusterStatus, NoStatus> {
+    fn leads(id: u8) -> Result<Status, NoStatus> {
         let map = ClusterMap::new(ClusterId(id), &format!("c{id}"));
-        Ok(ClusterStatus { map, replicas: vec![], links: vec![], problems: vec![], health: None })
+        Ok(flotilla_topology::api::ClusterStatus {
+            map,
+            replicas: vec![],
+            links: vec![],
+            problems: vec![],
+            health: None,
+        }
+        .into())
     }
 
-    fn asked(answers: Vec<Result<ClusterStatus, NoStatus>>) -> (usize, Vec<String>) {
+    fn asked(answers: Vec<Result<Status, NoStatus>>) -> (usize, Vec<String>) {
         let known = |n| Known {
             name: format!("pd{n}"),
             pds: vec![],

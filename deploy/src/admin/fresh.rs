@@ -24,7 +24,7 @@ pub async fn ask_all(known: &[Known]) -> Answers {
         let mut answers = find::ask_all(known.to_vec()).await;
         let mut confirmed = true;
         for one in &mut answers.told {
-            let mut earlier = first.told.iter().map(|one| &one.status);
+            let mut earlier = first.told.iter().map(|one| &one.status.cluster);
             let earlier = earlier.find(|it| it.map.cluster == one.status.map.cluster);
             confirmed &= discount_unconfirmed(&mut one.status, earlier);
         }

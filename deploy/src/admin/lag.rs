@@ -75,7 +75,7 @@ fn summaries(told: &[Told]) -> Vec<LinkSummary> {
 }
 
 fn safe_times(told: &[Told], by_namespace: bool) -> String {
-    safe_time::table(told.iter().map(|one| &one.status), by_namespace)
+    safe_time::table(told.iter().map(|one| &one.status.cluster), by_namespace)
 }
 
 fn table(all: &[LinkSummary]) -> String {

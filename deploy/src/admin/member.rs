@@ -238,7 +238,7 @@ fn pds(status: &ClusterStatus) -> impl Iterator<Item = &MemberHealth> {
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
-    let all: Vec<&ClusterStatus> = answers.told.iter().map(|one| &one.status).collect();
+    let all: Vec<&ClusterStatus> = answers.told.iter().map(|one| &one.status.cluster).collect();
     if args.json {
         let of = |status: &&ClusterStatus| {
             let (map, pds) = (&status.map, pds(status).collect::<Vec<_>>());

@@ -380,7 +380,7 @@ fn what_goes(map: &ClusterMap, name: &str) -> Option<Vec<String>> {
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
-    let all: Vec<&ClusterStatus> = answers.told.iter().map(|one| &one.status).collect();
+    let all: Vec<&ClusterStatus> = answers.told.iter().map(|one| &one.status.cluster).collect();
     if args.json {
         let of = |status: &&ClusterStatus| {
             let (map, homes) = (&status.map, status.homes());

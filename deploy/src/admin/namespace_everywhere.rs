@@ -26,7 +26,7 @@ pub async fn create(
             Some(reason) => Err(Exit::error(exit::CANNOT_CONNECT, reason)),
             None => clusters.request(cluster.id, request.clone()).await,
         };
-        match answer.and_then(&describe) {
+        match answer.and_then(|it| describe(it.answer)) {
             Ok(line) => println!("{}: {line}", cluster.name),
             Err(error) => {
                 eprintln!("flotilla: {}: {}", cluster.name, exit::in_a_line(&error));

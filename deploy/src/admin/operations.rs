@@ -153,7 +153,7 @@ async fn poll(args: &OperationsArgs, known: &[Known]) -> Answers {
 }
 
 fn listed(args: &OperationsArgs, answers: &Answers) -> Vec<Listed> {
-    let statuses = answers.told.iter().map(|one| &one.status);
+    let statuses = answers.told.iter().map(|one| &one.status.cluster);
     let chosen =
         statuses.filter(|it| args.cluster.as_ref().is_none_or(|name| it.map.name == *name));
     let of = |status: &ClusterStatus| Listed {

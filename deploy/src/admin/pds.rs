@@ -6,8 +6,8 @@ use crate::admin::state::{ClientFiles, StateFile};
 use crate::exit::Exit;
 use clap::Args;
 use flotilla_net::tls::TlsFiles;
-use flotilla_procedures::clusters::{Clusters, Listed, plan_in, status_in};
-use flotilla_topology::api::{ClusterStatus, PdRequest, PdResponse};
+use flotilla_procedures::clusters::{self, Clusters, Listed, plan_in, status_in};
+use flotilla_topology::api::{PdRequest, PdResponse, Status};
 use std::path::PathBuf;
 
 /// How to reach and authenticate to the PD of the cluster to change (for a link, the sender).
@@ -66,12 +66,12 @@ pub async fn ask(
     files: ClientFiles,
     request: PdRequest,
 ) -> anyhow::Result<(Vec<String>, bool)> {
-    plan_in(call(addresses, files, request).await?)
+    plan_in(clusters::call(addresses, load_tls(&files)?, request).await?)
 }
 
 /// Asks the PDs of a cluster for its status.
-pub async fn status(addresses: Vec<String>, files: ClientFiles) -> anyhow::Result<ClusterStatus> {
-    status_in(call(addresses, files, PdRequest::Status).await?)
+pub async fn status(addresses: Vec<String>, files: ClientFiles) -> anyhow::Result<Status> {
+    status_in(clusters::call(addresses, load_tls(&files)?, PdRequest::Status).await?)
 }
 
 /// Asks the PDs of a cluster; what they refuse is an error.
@@ -80,7 +80,7 @@ pub async fn call(
     files: ClientFiles,
     request: PdRequest,
 ) -> anyhow::Result<PdResponse> {
-    flotilla_procedures::clusters::call(addresses, load_tls(&files)?, request).await
+    Ok(clusters::call(addresses, load_tls(&files)?, request).await?.answer)
 }
 
 impl Operator {

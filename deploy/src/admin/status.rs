@@ -7,7 +7,7 @@ use crate::admin::{fresh, link_summary, namespace, safe_time, transfers};
 use crate::{exit, serve};
 use clap::Args;
 use flotilla_failover::status::FailoverStatus;
-use flotilla_topology::api::{ClusterStatus, NodeInfo};
+use flotilla_topology::api::{ClusterStatus, NodeInfo, Status};
 use flotilla_topology::ids::Role;
 use flotilla_topology::regions::{Crisis, Regions};
 use flotilla_topology::units::parse_duration;
@@ -48,7 +48,7 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     })?;
     let (told, healthy) = (&answers.told, is_healthy(&answers));
     if args.json {
-        let clusters: Vec<&ClusterStatus> = told.iter().map(|one| &one.status).collect();
+        let clusters: Vec<&Status> = told.iter().map(|one| &one.status).collect();
         let (crises, silent) = (crises(told), &answers.silent);
         let names = told.iter().map(|one| &one.status.map.name);
         let by_name = || names.clone().zip(&transfers);
@@ -77,7 +77,7 @@ fn is_healthy(answers: &Answers) -> bool {
 }
 
 fn crises(told: &[Told]) -> Vec<Crisis> {
-    Regions::new(told.iter().map(|one| &one.status)).crises()
+    Regions::of(told.iter().map(|one| &one.status)).crises()
 }
 
 fn text(

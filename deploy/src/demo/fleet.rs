@@ -195,7 +195,7 @@ impl Fleet {
             .iter()
             .map(|cluster| async { find::status_of(std::slice::from_ref(&cluster.pd.http)).await });
         let answers = futures::future::join_all(asked).await;
-        let told: Vec<&ClusterStatus> = answers.iter().flatten().collect();
+        let told: Vec<&ClusterStatus> = answers.iter().flatten().map(|it| &it.cluster).collect();
         let mut missing = Vec::new();
         for (cluster, answer) in layout.clusters.iter().zip(&answers) {
             match answer {
@@ -220,7 +220,7 @@ impl Fleet {
         let asked = self.layout.clusters.iter().map(|cluster| async {
             find::status_of(std::slice::from_ref(&cluster.pd.http)).await.ok()
         });
-        futures::future::join_all(asked).await.into_iter().flatten().collect()
+        futures::future::join_all(asked).await.into_iter().flatten().map(|it| it.cluster).collect()
     }
 
     /// The processes that `name` means: one, or all in a datacenter.

@@ -134,7 +134,7 @@ impl World for DemoWorld {
         let cluster = self.fleet.layout.clusters.iter().find(|known| known.name == cluster);
         let pd = cluster.map(|cluster| cluster.pd.http.clone());
         Box::pin(async move {
-            let map = find::status_of(pd.as_slice()).await?.map;
+            let map = find::status_of(pd.as_slice()).await?.cluster.map;
             let views = map.groups.into_iter().map(|group| GroupView {
                 name: group.id.to_string(),
                 slots: group.slots,

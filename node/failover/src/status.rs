@@ -106,6 +106,18 @@ pub struct NamespaceStatus {
     pub obstacle: Option<String>,
 }
 
+impl NamespaceStatus {
+    /// The names of the voters that do not vote.
+    pub fn absent(&self) -> Vec<String> {
+        self.voters.iter().filter(|it| !it.voting).map(|it| it.name.clone()).collect()
+    }
+
+    /// Whether the other voters are a majority.
+    pub fn has_majority(&self) -> bool {
+        2 * self.absent().len() < self.voters.len()
+    }
+}
+
 /// One voter of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

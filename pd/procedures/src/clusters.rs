@@ -6,7 +6,7 @@ use flotilla_cut_off::Nodes;
 pub use flotilla_cut_off::Relay;
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_net::tls::{Tls, TlsFiles};
-use flotilla_topology::api::{ClusterMap, ClusterStatus, NamespaceHome, PdRequest, PdResponse};
+use flotilla_topology::api::{ClusterMap, NamespaceHome, PdRequest, PdResponse, Response, Status};
 use flotilla_topology::database::database_name;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Regions;
@@ -19,6 +19,8 @@ use std::time::Duration;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A PD that takes longer counts as unreachable.
 pub const ANSWER_MAX: Duration = Duration::from_secs(4);
+pub(crate) const UNEXPECTED: &str =
+    "unexpected response from PD: check that it runs the same version";
 
 /// A PD that runs a procedure in place of an operator.
 pub trait OwnPd: Relay {
@@ -27,11 +29,8 @@ pub trait OwnPd: Relay {
     /// The map of its cluster, while it leads.
     fn map(&self) -> Option<Arc<ClusterMap>>;
     /// Asks the leading PD of a cluster. A refusal is an error.
-    fn request(
-        &self,
-        id: ClusterId,
-        request: PdRequest,
-    ) -> BoxFuture<'_, Result<PdResponse, String>>;
+    fn request(&self, id: ClusterId, request: PdRequest)
+    -> BoxFuture<'_, Result<Response, String>>;
 }
 
 /// A cluster in an operator's state file.
@@ -58,7 +57,7 @@ pub struct Clusters {
 #[derive(Debug, Default)]
 pub struct Snapshot {
     /// The answers.
-    pub statuses: BTreeMap<ClusterId, ClusterStatus>,
+    pub statuses: BTreeMap<ClusterId, Status>,
     /// Why the others have not.
     pub silent: BTreeMap<ClusterId, String>,
 }
@@ -118,7 +117,7 @@ impl Clusters {
     }
 
     /// Asks the leading PD of a cluster. A refusal is an error.
-    pub async fn request(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<PdResponse> {
+    pub async fn request(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<Response> {
         if let Some(pd) = &self.pd {
             return pd.request(id, request).await.map_err(anyhow::Error::msg);
         }
@@ -132,7 +131,7 @@ impl Clusters {
     }
 
     /// The status of one cluster.
-    pub async fn status(&self, id: ClusterId) -> anyhow::Result<ClusterStatus> {
+    pub async fn status(&self, id: ClusterId) -> anyhow::Result<Status> {
         let asked = tokio::time::timeout(ANSWER_MAX, self.request(id, PdRequest::Status)).await;
         let status = status_in(asked.unwrap_or_else(|_| {
             let at = self.access(id).map_or_else(|_| self.name(id), |(pds, _)| pds.join(", "));
@@ -180,27 +179,22 @@ pub async fn call(
     addresses: Vec<String>,
     tls: Tls,
     request: PdRequest,
-) -> anyhow::Result<PdResponse> {
-    PdClient::new(addresses, tls).call(request).await.map_err(|error| match error {
+) -> anyhow::Result<Response> {
+    PdClient::new(addresses, tls).ask(request).await.map_err(|error| match error {
         PdError::Refused(reason) => Exit::error(exit::FAILED, reason),
         error @ PdError::Unavailable(_) => Exit::error(exit::CANNOT_CONNECT, error.to_string()),
     })
 }
 
 /// The lines of an operation, and whether it was done.
-pub fn plan_in(answer: PdResponse) -> anyhow::Result<(Vec<String>, bool)> {
-    match answer {
-        PdResponse::LinkPlan { lines, done } => Ok((lines, done)),
-        _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
-    }
+pub fn plan_in(response: Response) -> anyhow::Result<(Vec<String>, bool)> {
+    let PdResponse::LinkPlan { lines, done } = response.answer else { bail!(UNEXPECTED) };
+    Ok((lines, done))
 }
 
 /// The answer to [`PdRequest::Status`].
-pub fn status_in(answer: PdResponse) -> anyhow::Result<ClusterStatus> {
-    match answer {
-        PdResponse::Status { status } => Ok(*status),
-        _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
-    }
+pub fn status_in(response: Response) -> anyhow::Result<Status> {
+    response.into_status().context(UNEXPECTED)
 }
 
 /// The error of a procedure that has reached its deadline.
@@ -209,19 +203,19 @@ pub fn timed_out(reason: &str) -> anyhow::Error {
 }
 
 /// What a cluster calls itself or a peer.
-pub fn name_at(status: &ClusterStatus, id: ClusterId) -> String {
+pub fn name_at(status: &Status, id: ClusterId) -> String {
     let peer = status.map.peers.iter().find(|peer| peer.id == id).map(|peer| &peer.name);
     let own = (status.map.cluster == id).then_some(&status.map.name);
     own.or(peer).cloned().unwrap_or_else(|| id.to_string())
 }
 
 /// Whether a cluster is another's peer, and not fenced there.
-pub fn counts(status: &ClusterStatus, id: ClusterId) -> bool {
+pub fn counts(status: &Status, id: ClusterId) -> bool {
     status.map.peers.iter().any(|peer| peer.id == id && peer.counts())
 }
 
 /// Why a cluster's log of a namespace does not reach a peer, if it does not.
-pub fn link_fault(from: &ClusterStatus, to: ClusterId, namespace: &str) -> Option<String> {
+pub fn link_fault(from: &Status, to: ClusterId, namespace: &str) -> Option<String> {
     let link = format!("the link {} -> {}", from.map.name, name_at(from, to));
     from.groups_of(namespace).into_iter().find_map(|group| {
         match from.links.iter().find(|it| it.peer == to && it.group == group) {
@@ -235,7 +229,7 @@ pub fn link_fault(from: &ClusterStatus, to: ClusterId, namespace: &str) -> Optio
 impl Snapshot {
     /// What the statuses say together.
     pub fn regions(&self) -> Regions<'_> {
-        Regions::new(self.statuses.values())
+        Regions::of(self.statuses.values())
     }
 
     /// The namespaces that a word names: itself, or else the databases `0` or `0-15`.
@@ -261,7 +255,7 @@ impl Snapshot {
     /// The namespaces that were named, which must have a home, or else all that have one.
     pub fn select(&self, named: &[String]) -> anyhow::Result<Vec<String>> {
         let named: Vec<String> = named.iter().flat_map(|word| self.expand(word)).collect();
-        let homes = self.statuses.values().flat_map(ClusterStatus::homes);
+        let homes = self.statuses.values().flat_map(|it| it.homes());
         let all: BTreeSet<&String> = homes.map(|home| &home.namespace).collect();
         if let Some(name) = named.iter().find(|name| !all.contains(name)) {
             bail!(

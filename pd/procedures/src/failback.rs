@@ -9,7 +9,7 @@ use crate::report::Report;
 use crate::switchover::{self, Checks};
 use anyhow::bail;
 use flotilla_client::exit::{self, Exit};
-use flotilla_topology::api::{ClusterStatus, HomeState, LinkOp};
+use flotilla_topology::api::{HomeState, LinkOp, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Defect;
 use std::collections::BTreeSet;
@@ -104,7 +104,7 @@ pub(super) fn returning(
     let regions = all.regions();
     let peers: BTreeSet<_> =
         all.statuses.values().flat_map(|it| &it.map.peers).map(|it| it.id).collect();
-    let homes = || all.statuses.values().flat_map(ClusterStatus::homes);
+    let homes = || all.statuses.values().flat_map(|it| it.homes());
     let waits = |id: &ClusterId| {
         homes().any(|home| match regions.defect(*id, &home.namespace) {
             Some(Defect::CutOff | Defect::Rewinding) => true,
@@ -133,7 +133,7 @@ async fn lift_fences(
     let (own, regions) = (&all.statuses[&rejoin.cluster], all.regions());
     let mut counted = BTreeSet::from([rejoin.cluster]);
     for peer in &own.map.peers {
-        let is_whole = |status: &ClusterStatus| {
+        let is_whole = |status: &Status| {
             let mut homes = status.homes().iter();
             status.has_fenced(rejoin.cluster)
                 && homes.any(|home| regions.defect(peer.id, &home.namespace).is_none())

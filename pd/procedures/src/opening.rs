@@ -6,7 +6,7 @@ use crate::voter::{Voter, wait_until};
 use anyhow::bail;
 use flotilla_client::exit;
 use flotilla_failover::status::NamespaceStatus;
-use flotilla_topology::api::{ClusterStatus, Home, HomeState, PdRequest};
+use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use futures::future::join_all;
@@ -15,7 +15,7 @@ use std::time::Instant;
 impl Clusters {
     /// Tells the PDs of the target's peers at once what their groups will report within a second.
     /// Routers check commands of several steps, such as FLUSHALL, against the map.
-    async fn announce(&self, target: &ClusterStatus, homes: &[(String, Home)]) {
+    async fn announce(&self, target: &Status, homes: &[(String, Home)]) {
         let tell = |id: ClusterId| async move {
             for (name, home) in homes.iter().cloned() {
                 self.call(id, PdRequest::SetHome { name, home, failed_over_from: None }).await?;
@@ -58,10 +58,7 @@ impl Clusters {
 }
 
 /// How many of the namespaces are open in their new home, and what the last other one waits for.
-pub fn count_open(
-    target: &ClusterStatus,
-    homes: &[(String, Home)],
-) -> anyhow::Result<(usize, String)> {
+pub fn count_open(target: &Status, homes: &[(String, Home)]) -> anyhow::Result<(usize, String)> {
     let (mut open, mut reason) = (0, String::new());
     for (namespace, wanted) in homes {
         let Some(now) = target.home(namespace) else { bail!("namespace `{namespace}` is gone") };
@@ -87,7 +84,7 @@ pub fn count_open(
 /// An automatic home that is open accepts writes only once it has its lease.
 async fn wait_for_leases(
     clusters: &Clusters,
-    target: &ClusterStatus,
+    target: &Status,
     homes: &[(String, Home)],
     deadline: Instant,
     report: &Report,

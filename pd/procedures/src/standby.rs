@@ -1,7 +1,7 @@
 //! Whether a cluster may rejoin without an operator, from its status and its peers'. No I/O.
 
 use crate::clusters::{Snapshot, name_at};
-use flotilla_topology::api::{ClusterStatus, HomeState};
+use flotilla_topology::api::{HomeState, Status};
 use flotilla_topology::ids::ClusterId;
 
 /// What the PD of a cluster does about its return.
@@ -28,14 +28,14 @@ impl Decision {
         if let Some((id, why)) = snapshot.silent.iter().next() {
             return Decision::Wait(format!("`{}` is unreachable: {why}", name_at(own, *id)));
         }
-        if !peers().any(|peer| peer.expects_return(cluster)) {
+        if !peers().any(|peer| peer.facts.expected_returns.contains(&cluster)) {
             return Decision::NotExpected;
         }
         if own.health.iter().any(|health| !health.leaderless.is_empty()) {
             return Decision::Wait("some groups here have no leader".to_owned());
         }
         // The survivors' groups record what was cut off when they adopt the new home.
-        let is_moving = |at: &&ClusterStatus| {
+        let is_moving = |at: &&Status| {
             at.homes().iter().any(|home| match home.state {
                 HomeState::Closing => true,
                 HomeState::Opening => at.has_fenced(cluster),
@@ -50,7 +50,7 @@ impl Decision {
 
     /// A wiped cluster that gets no users from its peers would serve their data to everybody.
     pub fn without_following_users(snapshot: &Snapshot, cluster: ClusterId) -> Decision {
-        let has_users = |status: &&ClusterStatus| status.map.users_version > 0;
+        let has_users = |status: &&Status| status.map.users_version > 0;
         match snapshot.statuses.values().find(has_users) {
             Some(peer) if !has_users(&&snapshot.statuses[&cluster]) => Decision::NeedsOperator(
                 format!("it has no users, unlike `{}`: create them first", peer.map.name),
@@ -61,9 +61,9 @@ impl Decision {
 }
 
 /// A fence that only an operator may lift or adopt.
-fn disagreement(own: &ClusterStatus, peer: &ClusterStatus) -> Option<String> {
+fn disagreement(own: &Status, peer: &Status) -> Option<String> {
     let (cluster, name) = (own.map.cluster, &peer.map.name);
-    if peer.has_fenced(cluster) && !peer.expects_return(cluster) {
+    if peer.has_fenced(cluster) && !peer.facts.expected_returns.contains(&cluster) {
         return Some(format!("`{name}` has fenced it, and not for an automatic failover"));
     }
     let mut others = peer.map.peers.iter().filter(|third| third.id != cluster);

@@ -6,9 +6,7 @@
 
 use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, link_fault, name_at};
 use crate::report::{Moved, Report};
-use flotilla_topology::api::{
-    ClusterStatus, HOME_PROBLEM_PREFIX, Home, HomeState, PdRequest, RESTORE_PROBLEM_PREFIX,
-};
+use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Defect;
 use std::time::{Duration, Instant};
@@ -139,7 +137,7 @@ fn is_stuck(snapshot: &Snapshot, namespace: &str) -> bool {
 }
 
 /// What no flag overrides: the switchover could not finish, or would lose writes.
-fn check_possible(snapshot: &Snapshot, own: &ClusterStatus, namespace: &str) -> Result<(), String> {
+fn check_possible(snapshot: &Snapshot, own: &Status, namespace: &str) -> Result<(), String> {
     let (target, name) = (own.map.cluster, &own.map.name);
     for status in snapshot.statuses.values() {
         let (at, mut all) = (&status.map.name, status.map.namespaces.iter());
@@ -172,7 +170,7 @@ fn check_possible(snapshot: &Snapshot, own: &ClusterStatus, namespace: &str) -> 
 
 fn check_links(
     snapshot: &Snapshot,
-    own: &ClusterStatus,
+    own: &Status,
     namespace: &str,
     max_lag: Duration,
 ) -> Result<(), String> {
@@ -201,14 +199,8 @@ fn check_links(
 
 /// Problems with homes and fenced peers do not count: they may be why the operator switches. Nor
 /// does a restore that a failover has interrupted, which only the home can resume.
-fn check_health(own: &ClusterStatus) -> Result<(), String> {
-    let fenced = own.map.peers.iter().filter(|peer| !peer.counts());
-    let fenced: Vec<String> = fenced.map(|peer| format!("`{}`", peer.name)).collect();
-    let is_expected = |problem: &&String| {
-        [HOME_PROBLEM_PREFIX, RESTORE_PROBLEM_PREFIX].iter().any(|it| problem.starts_with(it))
-            || fenced.iter().any(|it| problem.contains(it))
-    };
-    match own.problems.iter().find(|problem| !is_expected(problem)) {
+fn check_health(own: &Status) -> Result<(), String> {
+    match own.facts.first_local_problem.and_then(|index| own.problems.get(index)) {
         Some(problem) => Err(format!("`{}` is unhealthy: {problem}", own.map.name)),
         None => Ok(()),
     }

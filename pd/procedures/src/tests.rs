@@ -6,12 +6,11 @@ use crate::rejoin::rewind;
 use crate::report::Report;
 use crate::switchover::Checks;
 use flotilla_topology::api::{
-    ClusterHealth, ClusterMap, ClusterStatus, CutOff, Discard, GroupInfo, Home, HomeState,
-    HomeStatus, LinkState, LinkStatus, NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster,
-    SafeTime, Standing,
+    ClusterHealth, ClusterMap, CutOff, Discard, GroupInfo, Home, HomeState, HomeStatus, LinkState,
+    LinkStatus, NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster, SafeTime, Standing,
+    Status,
 };
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, NamespaceId};
-use flotilla_topology::regions::REJOINING_NOTICE_PREFIX;
 use flotilla_topology::slot::SlotRange;
 use serde_json::json;
 use std::time::Duration;
@@ -23,7 +22,7 @@ const NAMES: [(ClusterId, &str); 3] = [(EAST, "east"), (WEST, "west"), (NORTH, "
 const SAFE_MS: u64 = 1_700_000_000_123;
 const CHECKS: Checks = Checks { max_lag: Duration::from_secs(5), force: false };
 
-fn cluster(id: ClusterId, name: &str) -> ClusterStatus {
+fn cluster(id: ClusterId, name: &str) -> Status {
     let mut map = ClusterMap::new(id, name);
     let spec = NamespaceSpec { name: "jobs".into(), partitions: 1, replicas: 1, synced: true };
     let (namespace, options) = (NamespaceId(1), Default::default());
@@ -34,7 +33,7 @@ fn cluster(id: ClusterId, name: &str) -> ClusterStatus {
     });
     map.groups.push(serde_json::from_value::<GroupInfo>(group).unwrap());
     let status = json!({ "map": map, "replicas": [], "links": [], "problems": [] });
-    let mut status: ClusterStatus = serde_json::from_value(status).unwrap();
+    let mut status: Status = serde_json::from_value(status).unwrap();
     for (peer, name) in NAMES.into_iter().filter(|(peer, _)| *peer != id) {
         status.map.peers.push(PeerCluster { id: peer, name: name.into(), ..Default::default() });
         status.links.push(LinkStatus::new(GroupId(1), peer, LinkState::Live));
@@ -61,7 +60,7 @@ impl Snapshot {
         all
     }
 
-    fn at(&mut self, id: ClusterId) -> &mut ClusterStatus {
+    fn at(&mut self, id: ClusterId) -> &mut Status {
         self.statuses.get_mut(&id).unwrap()
     }
 
@@ -106,7 +105,7 @@ impl Snapshot {
     /// Adds the namespace `mail` to all clusters, with this home.
     fn add_mail(&mut self, cluster: ClusterId) {
         let (id, home) = (NamespaceId(2), Home { epoch: 1, cluster });
-        for status in self.statuses.values_mut() {
+        for Status { cluster: status, .. } in self.statuses.values_mut() {
             let (map, health) = (&mut status.map, status.health.as_mut().unwrap());
             let spec = NamespaceSpec { name: "mail".into(), ..map.namespaces[0].spec.clone() };
             map.namespaces.push(NamespaceInfo { id, spec, ..map.namespaces[0].clone() });
@@ -157,12 +156,16 @@ fn a_switchover_is_refused_with_the_reason() {
         assert_eq!(all.switch(Checks { force: true, ..CHECKS }).is_ok(), may_be_forced);
         all.switch(CHECKS).unwrap_err()
     };
+    let fill_disk = |all: &mut Snapshot| {
+        all.at(WEST).problems = vec!["about a home".into(), "no disk".into()];
+        all.at(WEST).facts.first_local_problem = Some(1);
+    };
     for (why, words) in [
         (refusal(|all| all.at(NORTH).links[0].state = LinkState::Paused, true), "north -> east is"),
         (refusal(|all| all.at(EAST).links.clear(), true), "no syncer has reported"),
         (refusal(|all| all.at(EAST).links[0].lag_seconds = 9.0, true), "lags by 9.0 s"),
         (refusal(|all| all.lose(NORTH), true), "PD of `north` is unreachable"),
-        (refusal(|all| all.at(WEST).problems.push("no disk".into()), true), "unhealthy: no disk"),
+        (refusal(fill_disk, true), "unhealthy: no disk"),
         (refusal(|all| all.at(NORTH).map.namespaces.clear(), false), "no namespace `jobs` in"),
         (refusal(|all| all.at(WEST).map.peers[0].standing = Standing::Fenced, false), "be lost"),
         (refusal(|all| all.at(EAST).map.peers[0].standing = Standing::Fenced, false), "fenced"),
@@ -323,13 +326,9 @@ impl Snapshot {
             all.assign(id, home, state);
             all.state_at(id).cut_off.push(CutOff { cluster: EAST, at_ms: SAFE_MS });
             all.at(id).map.peers[0].standing = Standing::Fenced;
-            all.notices_at(id).push(flotilla_topology::regions::expected_return_notice("east"));
+            all.at(id).facts.expected_returns.push(EAST);
         }
         all
-    }
-
-    fn notices_at(&mut self, id: ClusterId) -> &mut Vec<String> {
-        &mut self.at(id).health.as_mut().unwrap().notices
     }
 }
 
@@ -351,7 +350,7 @@ fn a_cluster_rejoins_by_itself_only_if_every_fence_is_that_of_a_finished_automat
         assert!(matches!(waits, Decision::Wait(_)), "{waits:?}");
     }
     for stops in [
-        decide(|all| all.notices_at(NORTH).clear()),
+        decide(|all| all.at(NORTH).facts.expected_returns.clear()),
         decide(|all| all.at(WEST).map.peers[1].standing = Standing::Fenced),
         decide(|all| all.at(EAST).map.peers[1].standing = Standing::Fenced),
     ] {
@@ -364,10 +363,10 @@ fn the_status_names_a_failback_only_if_the_cluster_does_not_rejoin_by_itself() {
     let command = |all: &Snapshot| all.regions().crises()[0].remedy.command.clone();
     let mut all = Snapshot::after_takeover();
     assert_eq!(command(&all).unwrap()[0], "failback");
-    all.notices_at(EAST).push(format!("{REJOINING_NOTICE_PREFIX}waiting"));
+    all.at(EAST).facts.rejoining = true;
     assert_eq!(command(&all), None);
     all.lose(EAST);
     assert_eq!(command(&all), None);
-    all.notices_at(NORTH).clear();
+    all.at(NORTH).facts.expected_returns.clear();
     assert_eq!(command(&all).unwrap()[0], "failback");
 }

@@ -1,6 +1,6 @@
 //! Asks a cluster's PD about automatic failover.
 
-use crate::clusters::{ANSWER_MAX, Clusters, POLL_INTERVAL, timed_out};
+use crate::clusters::{ANSWER_MAX, Clusters, POLL_INTERVAL, UNEXPECTED, timed_out};
 use crate::report::Report;
 use flotilla_client::exit::{self, Exit};
 use flotilla_failover::client::{CallError, VoterClient};
@@ -26,9 +26,7 @@ impl Voter {
         loop {
             match self.0.call(&request, ANSWER_MAX).await {
                 Ok(Reply::Status(status)) => return Ok(status),
-                Ok(_) => {
-                    anyhow::bail!("unexpected reply from PD: check that it runs the same version")
-                }
+                Ok(_) => anyhow::bail!(UNEXPECTED),
                 Err(CallError::Refused(reason)) => anyhow::bail!("refused: {reason}"),
                 Err(error) if began.elapsed() >= RETRY_MAX => {
                     return Err(Exit::error(

@@ -152,7 +152,7 @@ impl Local {
         let rules = bodies.iter().map(|body| decode(&body.bytes())).collect::<Result<_, _>>()?;
         let update = Update { changes, ..Update::default() };
         let input = Input::Definitions(DefinitionsInput::Users { update, rules });
-        Ok(match self.driver.call(input).await {
+        Ok(match self.driver.call(input).await.map(|it| it.answer) {
             Some(PdResponse::Users { applied: true, .. }) => Applied::Done,
             Some(PdResponse::Refused { reason }) => Applied::Refused(reason),
             _ => Applied::Outdated,

@@ -1,6 +1,6 @@
 //! The gauges of crises and open homes, as far as this cluster's own status shows them.
 
-use flotilla_topology::api::{ClusterStatus, HomeState};
+use flotilla_topology::api::{HomeState, Status};
 use flotilla_topology::regions::{CrisisKind, Regions};
 use std::collections::BTreeSet;
 
@@ -10,8 +10,8 @@ pub(super) struct CrisisGauges(BTreeSet<String>);
 
 impl CrisisGauges {
     /// Sets the gauges. Without a status, as in a standby PD, all become 0.
-    pub fn set(&mut self, status: Option<&ClusterStatus>) {
-        let crises = Regions::new(status).crises();
+    pub fn set(&mut self, status: Option<&Status>) {
+        let crises = Regions::of(status).crises();
         let kinds =
             [(CrisisKind::WritesStopped, "writes-stopped"), (CrisisKind::OneCopy, "one-copy")];
         for (kind, label) in kinds {
@@ -19,7 +19,7 @@ impl CrisisGauges {
             let count: usize = of_kind.map(|crisis| crisis.namespaces.len()).sum();
             metrics::gauge!("flotilla_pd_crisis_namespaces", "kind" => label).set(count as f64);
         }
-        let homes = status.into_iter().flat_map(ClusterStatus::homes);
+        let homes = status.into_iter().flat_map(|it| it.homes());
         let open = homes.filter(|home| home.state == HomeState::Open);
         let before = std::mem::replace(&mut self.0, open.map(|it| it.namespace.clone()).collect());
         for namespace in before.union(&self.0) {

@@ -62,8 +62,7 @@ impl Publisher {
             metrics::gauge!("flotilla_pd_home_alone", &label).set(value(|it| it.alone));
             let possible = value(|it| it.obstacle.is_none());
             metrics::gauge!("flotilla_pd_failover_possible", &label).set(possible);
-            let absent = status.map(|it| it.voters.iter().filter(|voter| !voter.voting).count());
-            let absent = absent.map_or(f64::NAN, |count| count as f64);
+            let absent = status.map_or(f64::NAN, |it| it.absent().len() as f64);
             metrics::gauge!("flotilla_pd_voters_absent", &label).set(absent);
         }
     }

@@ -146,7 +146,7 @@ impl Recorder {
         let (mut sampler, mut watcher) = (Sampler::default(), Watcher::default());
         loop {
             sleep_until_in_second(SAMPLE_AT_MS).await;
-            let mut status = match self.driver.ask(PdRequest::Status).await {
+            let mut status = match self.driver.ask(PdRequest::Status).await.map(|it| it.answer) {
                 Some(PdResponse::Status { status }) => status,
                 Some(PdResponse::NotLeader { .. }) => return,
                 _ => continue,

@@ -200,9 +200,10 @@ impl Keeper {
                 ("", step) => Some(format!("{REJOINING_NOTICE_PREFIX}{step}")),
                 (why, _) => Some(obstacle_notice(why)),
             };
+            let rejoining = progress.is_some() && self.obstacle.borrow().is_empty();
             let lines: Vec<String> = progress.into_iter().chain(files).collect();
             if std::mem::replace(&mut has_shown, !lines.is_empty()) || has_shown {
-                self.pd.show(lines).await;
+                self.pd.report(rejoining, lines).await;
             }
             sleep(POLL_INTERVAL).await;
         }

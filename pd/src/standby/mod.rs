@@ -18,8 +18,9 @@ use bytes::Bytes;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_procedures::clusters::{OwnPd, Relay};
-use flotilla_topology::api::{ClusterMap, LinkOp, PdRequest, PdResponse};
+use flotilla_topology::api::{ClusterMap, LinkOp, PdRequest, PdResponse, Response};
 use flotilla_topology::ids::{ClusterId, Role};
+use flotilla_topology::older_peers::announces_rejoin;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -82,7 +83,11 @@ impl Standby {
 
     /// Asks this PD or the leading PD of another cluster, once. A refusal is an error.
     pub async fn call(&self, cluster: ClusterId, request: PdRequest) -> Result<PdResponse, String> {
-        let answer = if cluster == self.tls.identity().cluster {
+        Ok(self.ask(cluster, request).await?.answer)
+    }
+
+    async fn ask(&self, cluster: ClusterId, request: PdRequest) -> Result<Response, String> {
+        let response = if cluster == self.tls.identity().cluster {
             from_leader(self.driver.ask(request).await.ok_or("this PD is overloaded")?)?
         } else {
             let (class, kind) = match request {
@@ -95,9 +100,9 @@ impl Standby {
             };
             self.first_answer(cluster, (class, kind, payload.into()), DEADLINE, decode).await?
         };
-        match answer {
+        match response.answer {
             PdResponse::Refused { reason } => Err(reason),
-            answer => Ok(answer),
+            _ => Ok(response),
         }
     }
 
@@ -114,11 +119,15 @@ impl Standby {
 
     /// Shows these notices in the cluster's status for a few seconds, whichever PD leads.
     pub async fn show(&self, lines: Vec<String>) {
+        self.report(announces_rejoin(&lines), lines).await;
+    }
+
+    async fn report(&self, rejoining: bool, lines: Vec<String>) {
         let me = self.tls.identity();
         // A notice that is lost is sent again with the next ones.
-        let input = Input::ReturnNotices { pd: me.name.clone(), lines: lines.clone() };
-        if let Some(PdResponse::NotLeader { leader: Some(address) }) = self.driver.call(input).await
-        {
+        let input = Input::ReturnNotices { pd: me.name.clone(), lines: lines.clone(), rejoining };
+        let answer = self.driver.call(input).await.map(|it| it.answer);
+        if let Some(PdResponse::NotLeader { leader: Some(address) }) = answer {
             let client = {
                 let mut leader = self.leader.lock();
                 leader.take_if(|client| client.addr() != address);
@@ -171,8 +180,8 @@ impl OwnPd for Standby {
         &self,
         id: ClusterId,
         request: PdRequest,
-    ) -> BoxFuture<'_, Result<PdResponse, String>> {
-        Box::pin(self.call(id, request))
+    ) -> BoxFuture<'_, Result<Response, String>> {
+        Box::pin(self.ask(id, request))
     }
 }
 
@@ -198,10 +207,10 @@ fn permission_check(cluster: ClusterId) -> PdRequest {
 }
 
 /// The answer, unless it comes from a PD that cannot decide.
-fn from_leader(answer: PdResponse) -> Result<PdResponse, String> {
-    match answer {
+fn from_leader(response: Response) -> Result<Response, String> {
+    match response.answer {
         PdResponse::NotLeader { .. } => Err("it is not the leading PD".to_owned()),
         PdResponse::Behind { reason } => Err(reason),
-        answer => Ok(answer),
+        _ => Ok(response),
     }
 }

@@ -6,7 +6,7 @@ use crate::state::Input;
 use bytes::Bytes;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, ReplyTo, RpcRefused, kinds};
-use flotilla_topology::api::PdResponse;
+use flotilla_topology::api::{PdResponse, Response};
 use flotilla_topology::ids::{ClusterId, Identity, Role};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -70,20 +70,20 @@ impl ReturnService {
             }
             _ => {
                 let lines = serde_json::from_slice(&payload).map_err(malformed)?;
-                Input::ReturnNotices { pd: peer.name, lines }
+                Input::ReturnNotices { pd: peer.name, lines, rejoining: false }
             }
         };
         self.ask_driver(input).await.map(|answer| encode(&answer))
     }
 
-    async fn ask_driver(&self, input: Input) -> Result<PdResponse, String> {
+    async fn ask_driver(&self, input: Input) -> Result<Response, String> {
         self.driver.call(input).await.ok_or_else(|| "PD is overloaded: try again".to_owned())
     }
 
     /// The node limits a PD's reads to the namespaces that have a home.
     async fn relay(&self, from: ClusterId, payload: &Bytes) -> Result<Bytes, String> {
         let check = Input::PeerRequest { from, request: permission_check(from) };
-        if let PdResponse::Refused { reason } = from_leader(self.ask_driver(check).await?)? {
+        if let PdResponse::Refused { reason } = from_leader(self.ask_driver(check).await?)?.answer {
             return Err(reason);
         }
         let RelayedRead { node, kind, payload } =

@@ -98,10 +98,13 @@ impl State {
 
     /// The state of automatic failover.
     pub fn failover_status(&self) -> FailoverStatus {
+        self.voter.status(&self.voter_names(), self.live.now_ms)
+    }
+
+    pub(super) fn voter_names(&self) -> Names {
         let witnesses = &self.settings.voters.witnesses;
         let names = self.clusters().into_iter().chain(witnesses.clone()).collect();
-        let names = Names { names, witnesses: witnesses.keys().copied().collect() };
-        self.voter.status(&names, self.live.now_ms)
+        Names { names, witnesses: witnesses.keys().copied().collect() }
     }
 
     /// An old copy of the store may lack promises.

@@ -50,8 +50,8 @@ mod tests;
 
 use durable::{Change, Durable, FORMAT, LoadError, Meta, Records};
 use flotilla_topology::api::{
-    Assignment, BacklogBudget, ClusterMap, ClusterStatus, GroupInfo, LearnerInfo, LinkLag,
-    LinkStatus, NamespaceInfo, PdRequest, PdResponse, PeerCluster, ReplicaStatus,
+    Assignment, BacklogBudget, ClusterMap, ClusterStatus, Facts, GroupInfo, LearnerInfo, LinkLag,
+    LinkStatus, NamespaceInfo, PdRequest, PdResponse, PeerCluster, ReplicaStatus, Response, Status,
 };
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Identity, Incarnation};
 use flotilla_topology::policy::FormatLevel;
@@ -132,9 +132,9 @@ impl Settings {
 #[derive(Debug, Clone)]
 #[allow(clippy::large_enum_variant, reason = "an input is handled at once, and never stored")]
 pub enum Input {
-    /// Somebody asks. Watches are not asked here but answered from published views.
+    /// A request. Watches do not come here: they are answered from published views.
     Request {
-        /// Number of the asking process, 0 if it tells none.
+        /// Number of the asking process, or 0.
         process: u64,
         /// Time until the caller's certificate expires, if it reports that.
         certificate_seconds_left: Option<i64>,
@@ -152,7 +152,7 @@ pub enum Input {
         /// Whether other PDs can use the same store.
         shared: bool,
     },
-    /// Somebody has seen a newer map than this PD has, and is answered by that alone.
+    /// A caller has seen a newer map than this PD has, so its request is not handled.
     Ahead {
         /// The process that has seen it.
         who: Identity,
@@ -179,6 +179,8 @@ pub enum Input {
         pd: String,
         /// The notices, which replace its earlier ones.
         lines: Vec<String>,
+        /// It is rejoining the cluster, and needs no operator so far. Only a leader does that.
+        rejoining: bool,
     },
     /// From the replication of definitions.
     Definitions(definitions::DefinitionsInput),
@@ -186,7 +188,7 @@ pub enum Input {
     Tick,
 }
 
-/// What came of an input.
+/// The result of an input.
 #[derive(Debug, Clone)]
 pub struct Step {
     /// The state from now on, once `changes` are stored.
@@ -194,7 +196,7 @@ pub struct Step {
     /// To be stored in one transaction; empty when nothing durable changed.
     pub changes: Vec<Change>,
     /// To be sent afterwards; `None` for a tick.
-    pub answer: Option<PdResponse>,
+    pub answer: Option<Response>,
     /// In its place, for an [`Input::Failover`] that was not refused.
     pub vote: Option<flotilla_failover::messages::Reply>,
 }
@@ -204,7 +206,7 @@ pub struct Step {
 pub struct Assigned {
     /// Rises with every change.
     pub version: u64,
-    /// What it shall serve.
+    /// The groups that it must serve.
     pub groups: Vec<Assignment>,
 }
 
@@ -331,7 +333,9 @@ impl State {
             Input::Tick => Ok(None),
             Input::Failover { from, request } => next.ask_voter(from, request).map(Some),
             Input::PeerRequest { from, request } => next.request_of_peer(from, request).map(Some),
-            Input::ReturnNotices { pd, lines } => Ok(Some(next.take_return_notices(pd, &lines))),
+            Input::ReturnNotices { pd, lines, rejoining } => {
+                Ok(Some(next.take_return_notices(pd, &lines, rejoining)))
+            }
             Input::Definitions(input) => next.take_definitions(input).map(Some),
             Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
             Input::OwnHeartbeat { name, certificate_seconds_left, shared } => {
@@ -360,14 +364,14 @@ impl State {
                 None
             }
             Ok(done) => done.map(|done| next.answer(done)),
-            Err(Refusal(reason)) => Some(PdResponse::Refused { reason }),
+            Err(Refusal(reason)) => Some(PdResponse::Refused { reason }.into()),
         };
         Step { state: next, changes, answer, vote }
     }
 
     /// How many groups have no leader, and how many problems there are.
     pub fn troubles(&self) -> (usize, usize) {
-        (self.leaderless().len(), self.problems().len())
+        (self.leaderless().len(), self.problems().lines.len())
     }
 
     /// The lag of the link to each peer, by the peer's name; `None` where it is unknown.
@@ -378,14 +382,29 @@ impl State {
     }
 
     /// The full status of the cluster.
-    pub fn status(&self) -> ClusterStatus {
-        ClusterStatus {
+    pub fn status(&self) -> Status {
+        let (mut facts, problems) = (Facts::default(), self.problems());
+        facts.store_lost = self.behind().is_some();
+        facts.expected_returns = self.expected_peers().map(|peer| peer.id).collect();
+        facts.rejoining = self.return_reports().any(|report| report.rejoining);
+        facts.lost_leases =
+            self.voter.lost_leases(&self.voter_names(), self.live.now_ms, self.live.wall_ms);
+        for report in self.durable.nodes.keys().filter_map(|node| self.report_of(node)) {
+            facts.restoring.extend(&report.restoring);
+        }
+        for (group, (node, _)) in self.leaders() {
+            let is_stalled = self.report_of(node).is_some_and(|it| it.stalled.contains(&group));
+            facts.stalled.extend(is_stalled.then_some(group));
+        }
+        facts.first_local_problem = problems.first_local;
+        let cluster = ClusterStatus {
             map: (*self.map).clone(),
             replicas: self.replicas(),
             links: self.with_true_lag(self.links_shown()),
-            problems: self.problems(),
+            problems: problems.lines,
             health: Some(self.health()),
-        }
+        };
+        Status::new(cluster, Some(facts))
     }
 
     /// Last heartbeat of every replica that the map knows. Only a leader with a quorum `leads`.
@@ -554,15 +573,15 @@ impl State {
         old.durable.changes(&self.durable)
     }
 
-    fn answer(&self, done: Done) -> PdResponse {
-        match done {
+    fn answer(&self, done: Done) -> Response {
+        Response::from(match done {
             Done::Plain => PdResponse::Done,
             Done::Registered => PdResponse::Registered { map: Box::new((*self.map).clone()) },
             Done::Namespace(namespace) => PdResponse::Namespace { namespace },
             Done::Plan { lines, done } => PdResponse::LinkPlan { lines, done },
             Done::Recovery(plan) => PdResponse::Recovery { plan },
             Done::Scheduled(plan) => PdResponse::Scheduled { plan },
-            Done::Status => PdResponse::Status { status: Box::new(self.status()) },
+            Done::Status => return self.status().into(),
             Done::Users { applied } => {
                 PdResponse::Users { table: Arc::clone(&self.durable.users.table), applied }
             }
@@ -573,7 +592,7 @@ impl State {
                 PdResponse::Storage { verdict, generation, next_replica }
             }
             Done::NotYet | Done::Vote(_) => PdResponse::NotLeader { leader: None },
-        }
+        })
     }
 
     fn durable_mut(&mut self) -> &mut Durable {

@@ -11,7 +11,7 @@ use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Lines at most; more is one more line that says how many.
+/// The limit on lines. One further line counts the rest.
 const PROBLEMS_MAX: usize = 100;
 
 /// Groups named in a line.
@@ -20,43 +20,72 @@ const NAMED_MAX: usize = 8;
 /// How the lines about link states begin. Their first `": "` follows the name of the peer.
 const LINK_PREFIX: &str = "link to cluster ";
 
+/// What a check is about. A switchover ignores the second kind, which may be its very reason.
+#[derive(PartialEq)]
+enum Topic {
+    Local,
+    Regions,
+}
+
+type Check = fn(&State, &mut Vec<String>);
+
+const CHECKS: &[(Topic, Check)] = &[
+    (Topic::Local, State::bootstrap_problems),
+    (Topic::Local, State::silence_problems),
+    (Topic::Local, State::foreign_problems),
+    (Topic::Local, State::storage_problems),
+    (Topic::Local, State::leader_problems),
+    (Topic::Local, State::node_problems),
+    (Topic::Local, State::archive_problems),
+    (Topic::Regions, State::restore_problems),
+    (Topic::Local, State::replacement_problems),
+    (Topic::Local, State::replica_problems),
+    (Topic::Local, State::failure_problems),
+    (Topic::Local, State::placement_problems),
+    (Topic::Local, State::syncer_problems),
+    (Topic::Local, State::stuck_problems),
+    (Topic::Regions, |state, lines| state.peer_problems(lines, true)),
+    (Topic::Local, |state, lines| state.peer_problems(lines, false)),
+    (Topic::Regions, State::home_problems),
+    (Topic::Regions, State::failover_problems),
+    (Topic::Regions, State::level_problems),
+    (Topic::Local, State::link_problems),
+    (Topic::Local, State::lag_problems),
+    (Topic::Regions, |state, lines| state.audit_problems(lines, true)),
+    (Topic::Local, |state, lines| state.audit_problems(lines, false)),
+    (Topic::Local, State::pd_problems),
+    (Topic::Local, |state, lines| lines.extend(state.users_problem())),
+    (Topic::Local, |state, lines| lines.extend_from_slice(&state.live.definitions.problems)),
+    (Topic::Local, State::certificate_problems),
+];
+
+pub(super) struct Problems {
+    pub lines: Vec<String>,
+    /// The index of the first line with [`Topic::Local`].
+    pub first_local: Option<usize>,
+}
+
 impl State {
     /// All current problems, one line each.
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(super) fn problems(&self) -> Problems {
         if let Some(reason) = self.behind() {
-            return vec![reason]; // all else that it could tell is of former times
+            // Every other problem would be out of date.
+            return Problems { lines: vec![reason], first_local: Some(0) };
         }
-        let mut lines = Vec::new();
-        self.bootstrap_problems(&mut lines);
-        self.silence_problems(&mut lines);
-        self.foreign_problems(&mut lines);
-        self.storage_problems(&mut lines);
-        self.leader_problems(&mut lines);
-        self.node_problems(&mut lines);
-        self.archive_problems(&mut lines);
-        self.replacement_problems(&mut lines);
-        self.replica_problems(&mut lines);
-        self.failure_problems(&mut lines);
-        self.placement_problems(&mut lines);
-        self.syncer_problems(&mut lines);
-        self.stuck_problems(&mut lines);
-        self.peer_problems(&mut lines);
-        self.home_problems(&mut lines);
-        self.failover_problems(&mut lines);
-        self.level_problems(&mut lines);
-        self.link_problems(&mut lines);
-        self.lag_problems(&mut lines);
-        self.audit_problems(&mut lines);
-        self.pd_problems(&mut lines);
-        lines.extend(self.users_problem());
-        lines.extend(self.live.definitions.problems.iter().cloned());
-        self.certificate_problems(&mut lines);
+        let (mut lines, mut first_local) = (Vec::new(), None);
+        for (topic, check) in CHECKS {
+            let start = lines.len();
+            check(self, &mut lines);
+            if *topic == Topic::Local && lines.len() > start {
+                first_local.get_or_insert(start.min(PROBLEMS_MAX));
+            }
+        }
         if lines.len() > PROBLEMS_MAX {
             let more = lines.len() - PROBLEMS_MAX;
             lines.truncate(PROBLEMS_MAX);
             lines.push(format!("{more} more problems are not shown: fix the ones above first"));
         }
-        lines
+        Problems { lines, first_local }
     }
 
     fn bootstrap_problems(&self, lines: &mut Vec<String>) {
@@ -66,7 +95,7 @@ impl State {
                 lines.push(format!("namespace `default` is not created yet: {reason}"));
             }
             None => {
-                // It waits for nothing and yet does not exist: try it and tell what is refused.
+                // It waits for nothing and yet does not exist: try to create it, to get the reason.
                 if let Err(refusal) = self.clone().create_initial_namespaces() {
                     lines.push(format!("namespace `default` cannot be created: {}", refusal.0));
                 }
@@ -199,7 +228,7 @@ impl State {
             let allowed = hosts.iter().filter(|host| placement.allows(&host.datacenter));
             all.extend(violations(&allowed.cloned().collect::<Vec<_>>(), &groups));
         }
-        // A dead node is told once, and a group that it stops is told as one without a leader.
+        // A dead node is reported once, and a group that it stops is reported as leaderless.
         let told = |violation: &&Violation| !matches!(violation, Violation::DeadVoters { .. });
         lines.extend(all.iter().filter(told).map(Violation::to_string));
     }
@@ -225,8 +254,10 @@ impl State {
         }
     }
 
-    fn peer_problems(&self, lines: &mut Vec<String>) {
-        for peer in self.durable.present_peers() {
+    /// The problems of the peers that are `fenced`, or of the others.
+    fn peer_problems(&self, lines: &mut Vec<String>, fenced: bool) {
+        let is_meant = |id: ClusterId| self.is_fenced(id) == fenced;
+        for peer in self.durable.present_peers().filter(|it| is_meant(it.id)) {
             let name = &peer.name;
             match peer.standing {
                 // With homes, the remedy depends on the other clusters' status.
@@ -245,7 +276,7 @@ impl State {
                 _ => {}
             }
         }
-        for (id, since_ms) in &self.live.away_since {
+        for (id, since_ms) in self.live.away_since.iter().filter(|(id, _)| is_meant(**id)) {
             let Some(record) = self.durable.peers.get(id) else { continue };
             let (name, now_ms) = (&record.peer.name, self.live.now_ms);
             let together = match self.settings.fence_after_seconds {
@@ -262,7 +293,7 @@ impl State {
                 now_ms.saturating_sub(*since_ms) / 1000
             ));
         }
-        for peer in self.present_and_unlisted() {
+        for peer in self.present_and_unlisted().filter(|it| is_meant(it.id)) {
             lines.push(format!(
                 "cluster `{0}` is not in the topology file of this PD but is still a peer: correct \
                  the file and restart PD; if the cluster is permanently gone, run \
@@ -270,7 +301,7 @@ impl State {
                 peer.name
             ));
         }
-        for peer in self.removed_and_listed() {
+        for peer in self.removed_and_listed().filter(|it| is_meant(it.id)) {
             lines.push(format!(
                 "cluster `{0}` was removed but is still in the topology file: take it out of the \
                  file, or re-add it with `flotilla link add {0}`",
@@ -282,7 +313,7 @@ impl State {
     fn link_problems(&self, lines: &mut Vec<String>) {
         let mut bad: BTreeMap<(ClusterId, LinkState), (Vec<GroupId>, String)> = BTreeMap::new();
         for link in self.with_true_lag(self.links()) {
-            // What an operator wanted is told once for the peer.
+            // A pause or a fence is reported once for the peer.
             if link.state.moves() || matches!(link.state, LinkState::Paused | LinkState::Fenced) {
                 continue;
             }
@@ -304,10 +335,10 @@ impl State {
 }
 
 impl State {
-    /// What an audit found: nothing is under way, and yet clusters hold different things.
-    fn audit_problems(&self, lines: &mut Vec<String>) {
+    /// The differences that anti-entropy has found with the `fenced` peers, or with the others.
+    fn audit_problems(&self, lines: &mut Vec<String>, fenced: bool) {
         let mut differ: BTreeMap<(ClusterId, String), (u64, Vec<Slot>)> = BTreeMap::new();
-        for link in self.links() {
+        for link in self.links().into_iter().filter(|it| self.is_fenced(it.peer) == fenced) {
             let Some(audit) = link.audit.filter(|audit| audit.different_slots > 0) else {
                 continue;
             };

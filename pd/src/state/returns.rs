@@ -20,8 +20,15 @@ const NOTICES_MAX: usize = 16;
 /// Longer notices are cut off.
 const NOTICE_CHARS_MAX: usize = 2_000;
 
-/// The notices of each PD of this cluster about its own return, and when they arrived.
-pub(super) type Notices = BTreeMap<String, (u64, Arc<Vec<String>>)>;
+/// What each PD of this cluster has reported about the cluster's own return.
+pub(super) type Notices = BTreeMap<String, Arc<ReturnReport>>;
+
+#[derive(Debug)]
+pub(super) struct ReturnReport {
+    at_ms: u64,
+    lines: Vec<String>,
+    pub(super) rejoining: bool,
+}
 
 impl State {
     /// Fences a peer for an automatic failover. A fence that an operator has set stays theirs.
@@ -32,7 +39,7 @@ impl State {
         }
     }
 
-    fn expected_peers(&self) -> impl Iterator<Item = &PeerCluster> {
+    pub(super) fn expected_peers(&self) -> impl Iterator<Item = &PeerCluster> {
         let allowed = self.durable.peers.values().filter(|it| it.may_return && it.gone.is_none());
         allowed.map(|record| &record.peer).filter(|peer| peer.standing != Standing::Live)
     }
@@ -67,22 +74,28 @@ impl State {
         self.request(0, request)
     }
 
-    pub(super) fn take_return_notices(&mut self, pd: String, lines: &[String]) -> Done {
+    pub(super) fn take_return_notices(
+        &mut self,
+        pd: String,
+        lines: &[String],
+        rejoining: bool,
+    ) -> Done {
         let (now_ms, known) = (self.live.now_ms, &mut self.live.return_notices);
-        known.retain(|name, (at_ms, _)| *name != pd && now_ms - *at_ms < NOTICES_KEPT_MS);
+        known.retain(|name, it| *name != pd && now_ms - it.at_ms < NOTICES_KEPT_MS);
         if known.len() < REPORTERS_MAX {
             let cut = |line: &String| line.chars().take(NOTICE_CHARS_MAX).collect();
-            known.insert(pd, (now_ms, Arc::new(lines.iter().take(NOTICES_MAX).map(cut).collect())));
+            let lines = lines.iter().take(NOTICES_MAX).map(cut).collect();
+            known.insert(pd, Arc::new(ReturnReport { at_ms: now_ms, lines, rejoining }));
         }
         Done::Plain
     }
 
     pub(super) fn return_notices(&self, lines: &mut Vec<String>) {
         lines.extend(self.expected_peers().map(|peer| expected_return_notice(&peer.name)));
-        for (at_ms, reported) in self.live.return_notices.values() {
-            if self.live.now_ms - at_ms < NOTICES_KEPT_MS {
-                lines.extend(reported.iter().cloned());
-            }
-        }
+        lines.extend(self.return_reports().flat_map(|report| report.lines.clone()));
+    }
+
+    pub(super) fn return_reports(&self) -> impl Iterator<Item = &Arc<ReturnReport>> {
+        self.live.return_notices.values().filter(|it| self.live.now_ms - it.at_ms < NOTICES_KEPT_MS)
     }
 }

@@ -17,7 +17,7 @@ use axum::routing::get;
 use flotilla_failover::status::FailoverStatus;
 use flotilla_net::http::Health;
 use flotilla_net::tls::Tls;
-use flotilla_topology::api::{ClusterStatus, PdRequest, PdResponse};
+use flotilla_topology::api::{PdRequest, PdResponse, Status};
 use flotilla_topology::ids::ClusterId;
 use futures::future::join_all;
 use overview::{Overview, Source, overview};
@@ -121,24 +121,19 @@ impl Web {
     }
 
     /// `Err` says which PD leads instead.
-    async fn status(&self) -> Result<ClusterStatus, String> {
-        match self.driver.ask(PdRequest::Status).await {
-            Some(PdResponse::Status { mut status }) => {
-                self.recorder.versions.add_to(&mut status);
-                Ok(*status)
-            }
-            Some(PdResponse::NotLeader { leader: Some(leader) }) => {
-                Err(format!("the leader is at {leader}"))
-            }
-            Some(PdResponse::NotLeader { leader: None }) => {
-                Err("there is no leader at the moment, check the PD store".to_owned())
-            }
-            _ => Err("it is overloaded".to_owned()),
+    async fn status(&self) -> Result<Status, String> {
+        let response = self.driver.ask(PdRequest::Status).await.ok_or("it is overloaded")?;
+        if let PdResponse::NotLeader { leader: Some(leader) } = &response.answer {
+            return Err(format!("the leader is at {leader}"));
         }
+        let no_leader = "there is no leader at the moment, check the PD store";
+        let mut status = response.into_status().ok_or(no_leader)?;
+        self.recorder.versions.add_to(&mut status);
+        Ok(status)
     }
 
     /// The status from whichever PD leads, so that an open page survives a change of leader.
-    async fn status_of_leader(&self) -> Result<ClusterStatus, String> {
+    async fn status_of_leader(&self) -> Result<Status, String> {
         let told = self.status().await;
         match self.driver.not_leader() {
             PdResponse::NotLeader { leader: Some(leader) } if told.is_err() => {

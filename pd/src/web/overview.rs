@@ -3,7 +3,7 @@
 
 use crate::history::Link;
 use crate::state::summary;
-use flotilla_topology::api::{ClusterMap, ClusterStatus, LinkState, LinkStatus, Standing};
+use flotilla_topology::api::{ClusterMap, LinkState, LinkStatus, Standing, Status};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId};
 use flotilla_topology::regions::{Crisis, CrisisKind, Regions};
 use serde::Serialize;
@@ -75,7 +75,7 @@ pub struct ClusterView {
     /// Why there is no status, or none of now; one line that says what to do.
     pub error: Option<String>,
     /// What its PD says.
-    pub status: Option<ClusterStatus>,
+    pub status: Option<Status>,
     /// The node that leads each group.
     pub leaders: BTreeMap<GroupId, String>,
     /// Groups that nobody leads.
@@ -86,7 +86,7 @@ pub struct ClusterView {
 
 impl ClusterView {
     /// Its status, unless its PD has stopped answering since.
-    pub fn current(&self) -> Option<&ClusterStatus> {
+    pub fn current(&self) -> Option<&Status> {
         self.status.as_ref().filter(|_| self.error.is_none())
     }
 }
@@ -160,7 +160,7 @@ pub struct Source {
     /// Why there is no status, or none of now.
     pub error: Option<String>,
     /// What its PD says.
-    pub status: Option<ClusterStatus>,
+    pub status: Option<Status>,
 }
 
 /// Puts it together; the first source is the cluster that this PD serves.
@@ -173,7 +173,7 @@ pub fn overview(pd: &str, sources: Vec<Source>) -> Overview {
             links.extend(link_between(from, to));
         }
     }
-    let crises = Regions::new(clusters.iter().filter_map(ClusterView::current)).crises();
+    let crises = Regions::of(clusters.iter().filter_map(ClusterView::current)).crises();
     let verdict = verdict(&clusters, &links, crises.first());
     Overview { pd: pd.to_owned(), verdict, crises, clusters, links }
 }
@@ -208,7 +208,7 @@ fn look_into(source: Source, here: bool) -> ClusterView {
 }
 
 /// The node that leads each group by the last heartbeats of live nodes.
-fn leaders_of(status: &ClusterStatus) -> BTreeMap<GroupId, String> {
+fn leaders_of(status: &Status) -> BTreeMap<GroupId, String> {
     let alive: BTreeSet<&str> =
         status.map.nodes.iter().filter(|node| node.alive).map(|node| node.name.as_str()).collect();
     let placed = status.map.groups.iter().flat_map(|group| {
@@ -375,11 +375,7 @@ fn first_problem(cluster: &ClusterView) -> Option<&str> {
 
 /// Whether the cluster's PD has lost its store. It then sees no members, though all may be serving.
 fn has_lost_store(cluster: &ClusterView) -> bool {
-    cluster.status.as_ref().is_some_and(|status| match &status.health {
-        Some(health) => health.store_lost,
-        // Release 0.1.0 says so only in words.
-        None => status.problems.iter().any(|line| line.contains(" has seen map epoch ")),
-    })
+    cluster.status.as_ref().is_some_and(|status| status.facts.store_lost)
 }
 
 fn leaderless_sentence(clusters: &[ClusterView]) -> Option<String> {

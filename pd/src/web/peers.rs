@@ -8,8 +8,8 @@ use super::overview::Source;
 use bytes::Bytes;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, kinds};
-use flotilla_topology::api::{ClusterStatus, PdCall, PdRequest, PdResponse, PeerCluster};
-use flotilla_topology::ids::{ClusterId, Epoch, Role};
+use flotilla_topology::api::{Call, PdRequest, PdResponse, PeerCluster, Response, Status};
+use flotilla_topology::ids::{ClusterId, Role};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ struct Seen {
     /// When that was, or when it was clear that nobody answers.
     at: Instant,
     /// The last answer, and when it came.
-    status: Option<(Instant, Arc<ClusterStatus>)>,
+    status: Option<(Instant, Arc<Status>)>,
     /// Why there is no newer one.
     error: Option<String>,
 }
@@ -136,7 +136,7 @@ async fn look(pds: Vec<Client>, wanted: Arc<Notify>, seen: watch::Sender<Option<
 }
 
 /// All at once, so that one that is dead does not hide the one that leads.
-async fn ask(pds: &[Client]) -> Result<ClusterStatus, String> {
+async fn ask(pds: &[Client]) -> Result<Status, String> {
     let mut answers: FuturesUnordered<_> = pds.iter().map(ask_one).collect();
     let mut error = "no address of its PD is known".to_owned();
     while let Some(answer) = answers.next().await {
@@ -153,28 +153,22 @@ pub(super) async fn status_at(
     address: &str,
     cluster: ClusterId,
     tls: &Tls,
-) -> Result<ClusterStatus, String> {
+) -> Result<Status, String> {
     let expect = Expect { cluster, role: Role::Pd, name: None };
     ask_one(&Client::new(address.to_owned(), tls, expect)).await
 }
 
-async fn ask_one(pd: &Client) -> Result<ClusterStatus, String> {
+async fn ask_one(pd: &Client) -> Result<Status, String> {
     let failed = |why: &dyn std::fmt::Display| format!("its PD at {}: {why}", pd.addr());
-    // The epoch is of this cluster, and says nothing to another one.
-    let call = PdCall {
-        seen_epoch: Epoch(0),
-        process: 0,
-        certificate_seconds_left: None,
-        level: flotilla_topology::policy::FormatLevel::CURRENT,
-        request: PdRequest::Status,
-    };
-    let call = serde_json::to_vec(&call).map_err(|error| failed(&error))?;
+    let call = serde_json::to_vec(&Call::new(PdRequest::Status)).map_err(|error| failed(&error))?;
     let answer = pd.call(Class::Bulk, kinds::PD_CALL, Bytes::from(call), DEADLINE).await;
-    match serde_json::from_slice(&answer.map_err(|error| failed(&error))?) {
-        Ok(PdResponse::Status { status }) => Ok(*status),
-        Ok(PdResponse::NotLeader { .. }) => Err(failed(&"not the leader")),
-        Ok(PdResponse::Refused { reason }) => Err(failed(&reason)),
-        _ => Err(failed(&"cannot parse the response; it may run a different version")),
+    let unreadable = || failed(&"cannot parse the response; it may run a different version");
+    let response = serde_json::from_slice(&answer.map_err(|error| failed(&error))?);
+    let response: Response = response.map_err(|_| unreadable())?;
+    match &response.answer {
+        PdResponse::NotLeader { .. } => Err(failed(&"not the leader")),
+        PdResponse::Refused { reason } => Err(failed(reason)),
+        _ => response.into_status().ok_or_else(unreadable),
     }
 }
 
@@ -198,9 +192,16 @@ mod tests {
         }
     }
 
-    fn status() -> ClusterStatus {
+    fn status() -> Status {
         let map = ClusterMap::new(WEST, "west");
-        ClusterStatus { map, replicas: vec![], links: vec![], problems: vec![], health: None }
+        flotilla_topology::api::ClusterStatus {
+            map,
+            replicas: vec![],
+            links: vec![],
+            problems: vec![],
+            health: None,
+        }
+        .into()
     }
 
     fn west() -> PeerCluster {
@@ -231,7 +232,7 @@ mod tests {
         };
         let answers = [
             PdResponse::NotLeader { leader: None },
-            PdResponse::Status { status: Box::new(status()) },
+            PdResponse::Status { status: Box::new(status().cluster) },
         ];
         // It takes connections and says nothing.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,7 +1,7 @@
 //! What would be lost if a cluster or a datacenter were lost now. No I/O.
 
 use super::overview::{ClusterView, Level};
-use flotilla_topology::api::{ClusterStatus, GroupInfo, LinkLag, NodeInfo};
+use flotilla_topology::api::{GroupInfo, LinkLag, NodeInfo, Status};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::regions::{Defect, Regions};
 use serde::Serialize;
@@ -83,13 +83,13 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
     let safest = safe_times.max();
     let namespaces = own.iter().flat_map(|status| &status.map.namespaces);
     let (synced, unsynced): (Vec<_>, Vec<_>) = namespaces.partition(|it| it.spec.synced);
-    let has_peer = |status: &ClusterStatus| status.map.peers.iter().any(|peer| peer.counts());
+    let has_peer = |status: &Status| status.map.peers.iter().any(|peer| peer.counts());
     let replicated = own.is_none_or(|status| has_peer(status) && !synced.is_empty());
     let exposure = own.filter(|_| replicated).map(exposure);
-    let homes = own.or_else(|| others().find_map(ClusterView::current)).map(ClusterStatus::homes);
+    let homes = own.or_else(|| others().find_map(ClusterView::current)).map(|it| it.homes());
     let homes = homes.unwrap_or_default().iter().filter(|home| home.home.cluster == lost.id);
     let is_within_rpo = |lag: LinkLag| lag.complete && rpo.is_none_or(|rpo| lag.at_least <= rpo);
-    let regions = Regions::new(all.iter().filter_map(ClusterView::current));
+    let regions = Regions::of(all.iter().filter_map(ClusterView::current));
     let is_last = |namespace: &str| others().all(|it| regions.defect(it.id, namespace).is_some());
     let last_copy = all.len() > 1 && synced.iter().any(|info| is_last(&info.spec.name));
     let known = all.iter().filter_map(ClusterView::current).flat_map(|it| &it.map.namespaces);
@@ -114,7 +114,7 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
 
 /// After a fence the survivors exchange what they have, so a write survives if any peer has it:
 /// each group counts with its best peer, and the cluster with its worst group.
-fn exposure(status: &ClusterStatus) -> LinkLag {
+fn exposure(status: &Status) -> LinkLag {
     let Some(health) = &status.health else { return LinkLag::default() };
     let mut best = BTreeMap::<GroupId, _>::new();
     for lag in &health.lags {
@@ -125,7 +125,7 @@ fn exposure(status: &ClusterStatus) -> LinkLag {
 }
 
 /// Empty unless the cluster's nodes are in several datacenters.
-fn datacenter_stakes(status: &ClusterStatus) -> Vec<DatacenterStake> {
+fn datacenter_stakes(status: &Status) -> Vec<DatacenterStake> {
     let map = &status.map;
     let datacenters: BTreeSet<&String> = map.nodes.iter().map(|node| &node.datacenter).collect();
     if datacenters.len() < 2 {

@@ -4,23 +4,82 @@ use super::recovery::{RecoveryPlan, RecoveryRequest};
 use super::storage::{StorageReport, StorageVerdict};
 use super::users::{UserChange, UserTable};
 use super::{
-    ClusterMap, ClusterStatus, LinkOp, LinkStatus, NamespaceInfo, NamespaceSpec, NodeInfo,
-    NodeReport, PeerView, ReplicaStatus, SyncerInfo,
+    ClusterMap, ClusterStatus, Facts, LinkOp, LinkStatus, NamespaceInfo, NamespaceSpec, NodeInfo,
+    NodeReport, PeerView, ReplicaStatus, Status, SyncerInfo, VERSION,
 };
 use crate::ids::{ClusterId, Epoch, GroupId, ReplicaId};
 use crate::policy::{FormatLevel, NamespaceOptions, PublishScope};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A request as it travels.
+/// A request on the wire: the successor of [`PdCall`]. Earlier releases ignore the other fields.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Call<R = PdRequest> {
+    /// The caller's [`VERSION`]; `None` from release 0.1.0.
+    pub release: Option<String>,
+    /// The caller is a node that serves remote clients without a password.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unprotected: bool,
+    /// What every release sends.
+    #[serde(flatten)]
+    pub base: PdCall<R>,
+}
+
+impl<R> Call<R> {
+    /// A call of this release, from a process that has seen no map of the PD's cluster.
+    pub fn new(request: R) -> Call<R> {
+        let (seen_epoch, level) = (Epoch(0), FormatLevel::CURRENT);
+        let base =
+            PdCall { seen_epoch, process: 0, certificate_seconds_left: None, level, request };
+        Call { release: Some(VERSION.to_owned()), unprotected: false, base }
+    }
+}
+
+/// An answer on the wire: the successor of [`PdResponse`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Response {
+    /// What every release sends.
+    #[serde(flatten)]
+    pub answer: PdResponse,
+    /// The rest of a [`Status`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub facts: Option<Box<Facts>>,
+}
+
+impl Response {
+    /// `None` unless this answers [`PdRequest::Status`].
+    pub fn into_status(self) -> Option<Status> {
+        let PdResponse::Status { status } = self.answer else { return None };
+        Some(Status::new(*status, self.facts.map(|facts| *facts)))
+    }
+}
+
+impl From<PdResponse> for Response {
+    fn from(answer: PdResponse) -> Response {
+        Response { answer, facts: None }
+    }
+}
+
+impl From<Status> for Response {
+    fn from(Status { cluster, facts }: Status) -> Response {
+        Response {
+            answer: PdResponse::Status { status: cluster.into() },
+            facts: Some(facts.into()),
+        }
+    }
+}
+
+/// A request with the fields that every release knows. See [`Call`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PdCall<R = PdRequest> {
     /// Epoch of the newest map that the caller has seen, 0 for none. A PD that is behind it works on an
     /// old copy of its store, or on an empty one, and answers [`PdResponse::Behind`].
     #[serde(default)]
     pub seen_epoch: Epoch,
-    /// Random number of the calling process, 0 from releases that tell none. By it PD knows whether the name
-    /// that the caller speaks for has been taken over by another process.
+    /// A random number for the calling process, or 0. It shows PD when another process has taken
+    /// over the caller's name.
     #[serde(default)]
     pub process: u64,
     /// Time until the caller's certificate expires; `None` from release 0.1.0.

@@ -85,7 +85,8 @@ pub struct MemberVersion {
     pub version: String,
 }
 
-/// A call to PD with the caller's version, which a PD of release 0.1.0 ignores.
+/// The released predecessor of [`Call`](super::Call).
+#[doc(hidden)]
 #[derive(Debug, Serialize)]
 pub struct Versioned<'a, C> {
     release: &'static str,
@@ -116,7 +117,7 @@ mod tests {
         let report = Some(NodeReport { usage: Some(usage.into()), ..NodeReport::default() });
         let heartbeat = PdRequest::NodeHeartbeat { name: "n1".into(), replicas: vec![], report };
         for request in [PdRequest::Status, heartbeat] {
-            let text = serde_json::to_string(&Versioned::current(&request)).unwrap();
+            let text = serde_json::to_string(&crate::api::Call::new(&request)).unwrap();
             assert!(text.starts_with(&format!(r#"{{"release":"{VERSION}","#)), "{text}");
             assert_eq!(serde_json::from_str::<PdCall>(&text).unwrap().request, request);
         }

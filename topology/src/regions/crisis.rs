@@ -299,8 +299,9 @@ impl Regions<'_> {
         }
         let start = self.to_start(|it| it == id || !self.is_fenced(it));
         let fencing = || self.others(id).filter(|other| other.has_fenced(id));
-        let is_expected = fencing().count() > 0 && fencing().all(|it| it.expects_return(id));
-        let has_begun = self.statuses.get(&id).is_some_and(|own| own.is_rejoining_by_itself());
+        let is_expected = fencing().count() > 0
+            && fencing().all(|it| self.facts[&it.map.cluster].expected_returns.contains(&id));
+        let has_begun = self.facts.get(&id).is_some_and(|own| own.rejoining);
         if has_begun || (is_expected && start.is_some()) {
             return Remedy { start, command: None };
         }

@@ -5,12 +5,13 @@
 //! command accepts what the others advise.
 
 mod crisis;
-mod standby;
 
+pub use crate::older_peers::{REJOINING_NOTICE_PREFIX, expected_return_notice};
 pub use crisis::{Crisis, CrisisKind, Remedy};
-pub use standby::{REJOINING_NOTICE_PREFIX, expected_return_notice};
 
-use crate::api::{ClusterStatus, LinkReason, LinkState, LinkStatus, NamespaceHome, NamespaceInfo};
+use crate::api::{
+    ClusterStatus, Facts, LinkReason, LinkState, LinkStatus, NamespaceHome, NamespaceInfo, Status,
+};
 use crate::ids::{ClusterId, GroupId};
 use crate::refusal::RefusalKind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ pub const KNOWN_LAG_MAX_MS: u64 = 60_000;
 #[derive(Debug, Clone)]
 pub struct Regions<'a> {
     statuses: BTreeMap<ClusterId, &'a ClusterStatus>,
+    facts: BTreeMap<ClusterId, Facts>,
 }
 
 /// Why a cluster's copy of a namespace cannot be relied on.
@@ -100,15 +102,25 @@ fn is_down(link: &LinkStatus) -> bool {
 }
 
 fn reports_fence(link: &LinkStatus) -> bool {
-    RefusalKind::of(&link.detail) == Some(RefusalKind::Fenced)
+    link.refusal() == Some(RefusalKind::Fenced)
 }
 
 impl<'a> Regions<'a> {
     /// A PD that has lost its store counts as one that has not answered.
+    pub fn of(statuses: impl IntoIterator<Item = &'a Status>) -> Regions<'a> {
+        Regions::with(statuses.into_iter().map(|it| (&it.cluster, it.facts.clone())))
+    }
+
+    /// As [`Regions::of`], without the facts that only a [`Status`] has.
     pub fn new(statuses: impl IntoIterator<Item = &'a ClusterStatus>) -> Regions<'a> {
-        let is_current = |it: &&ClusterStatus| it.health.as_ref().is_none_or(|it| !it.store_lost);
-        let current = statuses.into_iter().filter(is_current);
-        Regions { statuses: current.map(|status| (status.map.cluster, status)).collect() }
+        Regions::with(statuses.into_iter().map(|it| (it, Facts::from_words(it))))
+    }
+
+    fn with(all: impl Iterator<Item = (&'a ClusterStatus, Facts)>) -> Regions<'a> {
+        let current = all.filter(|(_, facts)| !facts.store_lost);
+        let (statuses, facts) =
+            current.map(|(it, facts)| ((it.map.cluster, it), (it.map.cluster, facts))).unzip();
+        Regions { statuses, facts }
     }
 
     /// The name of a cluster.

@@ -89,7 +89,7 @@ async fn recover(
     args: &ForceRecoverArgs,
     pd: &Pds,
 ) -> anyhow::Result<(ClusterMap, RecoveryPlan, Vec<String>)> {
-    let status = pds::status(pd.0.clone(), pd.1.clone()).await?;
+    let status = pds::status(pd.0.clone(), pd.1.clone()).await?.cluster;
     let map = status.map;
     let tls = nodes::load_tls(&pd.1)?;
     let alive = map.nodes.iter().filter(|node| node.alive);

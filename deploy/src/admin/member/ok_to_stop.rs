@@ -82,7 +82,7 @@ pub fn run(args: &OkToStopArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn answer(args: &OkToStopArgs, answers: &Answers) -> anyhow::Result<Decision> {
-    let statuses = answers.told.iter().map(|one| &one.status);
+    let statuses = answers.told.iter().map(|one| &one.status.cluster);
     let statuses: Vec<&ClusterStatus> = statuses
         .filter(|it| args.cluster.as_ref().is_none_or(|name| it.map.name == *name))
         .collect();

@@ -1,10 +1,11 @@
 //! A voter's view as a status for operators.
 
-use super::{Voter, Watch};
+use super::{Activity, Voter, Watch};
 use crate::policy::Clusters;
 use crate::record::Record;
 use crate::status::{FailoverStatus, NamespaceStatus, Obstacle, StandbyStatus, VoterStatus};
-use crate::timing::{IMPAIRED_MS, LEASE_MS};
+use crate::timing::{CLAIM_INTERVAL_MS, IMPAIRED_MS, LEASE_MS, RECENT_MS};
+use flotilla_topology::api::LostLease;
 use flotilla_topology::ids::ClusterId;
 use std::collections::BTreeMap;
 
@@ -23,7 +24,30 @@ impl Names {
     }
 }
 
+impl Activity {
+    /// Whether a node says that it lacks the lease, and no other has lately said that it holds it.
+    fn lacks_lease(&self, now_ms: u64) -> bool {
+        let said_ms = self.unleased_ms.filter(|at_ms| now_ms < at_ms + RECENT_MS);
+        said_ms > self.leased_ms.map(|at_ms| at_ms + 2 * CLAIM_INTERVAL_MS)
+    }
+}
+
 impl Voter {
+    /// The leases that the voter's own cluster lacks. `wall_ms` is the time of day at `now_ms`.
+    pub fn lost_leases(&self, names: &Names, now_ms: u64, wall_ms: u64) -> Vec<LostLease> {
+        let all = self.records.iter().zip(self.watches.values());
+        let lost = all.filter_map(|((name, record), watch)| {
+            let own = watch.clusters.get(&self.me).filter(|it| it.lacks_lease(now_ms))?;
+            let status = self.describe(name, record, watch, names, now_ms);
+            let mut lost = LostLease::default();
+            lost.held_ms = own.leased_ms.map(|at_ms| wall_ms.saturating_sub(now_ms - at_ms));
+            lost.absent_voters = if status.has_majority() { Vec::new() } else { status.absent() };
+            lost.namespace = status.namespace;
+            Some(lost)
+        });
+        lost.collect()
+    }
+
     /// The state of every namespace that the voter has a record of.
     pub fn status(&self, names: &Names, now_ms: u64) -> FailoverStatus {
         let all = self.records.iter().zip(self.watches.values());
@@ -65,7 +89,8 @@ impl Voter {
         };
         let standbys = voters.iter().filter(|voter| !voter.witness && voter.id != home);
         let standbys: Vec<StandbyStatus> = standbys.map(standby).collect();
-        let leased_ms = watch.clusters.get(&home).and_then(|activity| activity.leased_ms);
+        let activity = watch.clusters.get(&home).filter(|it| !it.lacks_lease(now_ms));
+        let leased_ms = activity.and_then(|it| it.leased_ms);
         let served = record.served.as_ref();
         NamespaceStatus {
             namespace: namespace.to_owned(),

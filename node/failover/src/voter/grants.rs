@@ -45,6 +45,9 @@ impl Voter {
             record.learn(claim.terms.home, None);
             watch.follow(record, now_ms);
             let granted = !record.learning && (!is_home || may_serve(record, claim));
+            if is_home && !claim.leased {
+                watch.clusters.entry(from).or_default().unleased_ms = Some(now_ms);
+            }
             if claim.hears {
                 let activity = watch.clusters.entry(from).or_default();
                 activity.note(claim, now_ms);

@@ -55,6 +55,8 @@ struct Activity {
     claimed_ms: u64,
     granted_ms: Option<u64>,
     leased_ms: Option<u64>,
+    /// When one of them last said that it lacks the lease of its home.
+    unleased_ms: Option<u64>,
     /// When all its groups last served the current assignment.
     healthy_ms: u64,
     partitions: u32,

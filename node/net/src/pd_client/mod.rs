@@ -15,9 +15,8 @@ use crate::transport::{Class, Client, Expect, RpcError, kinds};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::{checked_json, files};
-use flotilla_topology::api::{ClusterMap, PdCall, PdRequest, PdResponse, Versioned};
+use flotilla_topology::api::{Call, ClusterMap, PdRequest, PdResponse, Response};
 use flotilla_topology::ids::{Epoch, GroupId, Role};
-use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -106,15 +105,6 @@ struct Core {
     map: watch::Sender<Option<Arc<ClusterMap>>>,
 }
 
-/// A call with what [`PdClient::report_unprotected`] has set, which earlier releases ignore.
-#[derive(serde::Serialize)]
-struct Envelope<'a> {
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    unprotected: bool,
-    #[serde(flatten)]
-    call: Versioned<'a, PdCall<&'a PdRequest>>,
-}
-
 /// Orders saved maps: the epoch, then the next group id.
 type MapVersion = (Epoch, GroupId);
 
@@ -192,8 +182,13 @@ impl PdClient {
 
     /// Sends a request to PD's leader. Tries every PD, follows redirects, and retries for some
     /// seconds.
-    pub async fn call(&self, request: PdRequest) -> Result<PdResponse, PdError> {
+    pub async fn ask(&self, request: PdRequest) -> Result<Response, PdError> {
         self.core.call(&request).await
+    }
+
+    /// As [`PdClient::ask`], with only the part of the answer that every release sends.
+    pub async fn call(&self, request: PdRequest) -> Result<PdResponse, PdError> {
+        Ok(self.ask(request).await?.answer)
     }
 
     /// The map, now and whenever it changes; `None` until the first one is known.
@@ -224,7 +219,7 @@ fn dial(addr: String, tls: &Tls) -> Client {
 
 /// The result of one attempt.
 enum Try {
-    Answer(PdResponse),
+    Answer(Response),
     /// Try another PD: the leader's address if it is known, and the reason.
     Elsewhere(Option<String>, String),
     /// This PD's store is older than a map that the cluster has seen. Unless another PD is current,
@@ -237,7 +232,7 @@ impl Core {
         self.map.borrow().as_ref().map_or(Epoch(0), |map| map.epoch)
     }
 
-    async fn call(&self, request: &PdRequest) -> Result<PdResponse, PdError> {
+    async fn call(&self, request: &PdRequest) -> Result<Response, PdError> {
         let (class, try_deadline, deadline) = match request {
             PdRequest::WatchMap { .. } | PdRequest::WatchAssignments { .. } => {
                 (Class::Bulk, WATCH_DEADLINE, WATCH_DEADLINE)
@@ -248,17 +243,12 @@ impl Core {
             | PdRequest::RestoreUsers { .. } => (Class::Bulk, TRY_DEADLINE, CALL_DEADLINE),
             _ => (Class::Control, TRY_DEADLINE, CALL_DEADLINE),
         };
-        let call = PdCall {
-            seen_epoch: self.seen_epoch(),
-            process: self.process,
-            certificate_seconds_left: crate::tls::certificate_seconds_left(),
-            level: FormatLevel::CURRENT,
-            request,
-        };
-        let unprotected = self.unprotected.load(Ordering::Relaxed);
-        let payload =
-            serde_json::to_vec(&Envelope { unprotected, call: Versioned::current(&call) })
-                .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
+        let mut call = Call::new(request);
+        (call.base.seen_epoch, call.base.process) = (self.seen_epoch(), self.process);
+        call.base.certificate_seconds_left = crate::tls::certificate_seconds_left();
+        call.unprotected = self.unprotected.load(Ordering::Relaxed);
+        let payload = serde_json::to_vec(&call)
+            .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
         let payload = Bytes::from(payload);
         let end = Instant::now() + deadline;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
@@ -303,14 +293,16 @@ impl Core {
         let addr = client.addr();
         match client.call(class, kinds::PD_CALL, payload, deadline).await {
             Ok(answer) => match serde_json::from_slice(&answer) {
-                Ok(PdResponse::NotLeader { leader }) => {
+                Ok(Response { answer: PdResponse::NotLeader { leader }, .. }) => {
                     let why = match &leader {
                         Some(leader) => format!("{addr} redirects to {leader}"),
                         None => format!("{addr} is not the leader and knows of no leader"),
                     };
                     Try::Elsewhere(leader, why)
                 }
-                Ok(PdResponse::Behind { reason }) => Try::Behind(format!("{addr}: {reason}")),
+                Ok(Response { answer: PdResponse::Behind { reason }, .. }) => {
+                    Try::Behind(format!("{addr}: {reason}"))
+                }
                 Ok(answer) => Try::Answer(answer),
                 Err(error) => Try::Elsewhere(
                     None,
@@ -322,29 +314,23 @@ impl Core {
             },
             Err(RpcError::Refused(refused)) if refused.code == MALFORMED => {
                 let reason = flotilla_topology::refusal::pd_too_old(&refused.message);
-                Try::Answer(PdResponse::Refused { reason })
+                Try::Answer(PdResponse::Refused { reason }.into())
             }
             Err(RpcError::Refused(refused)) => Try::Elsewhere(None, format!("{addr}: {refused}")),
             Err(error) => Try::Elsewhere(None, format!("{addr}: {error}")),
         }
     }
 
-    async fn accept(&self, answer: PdResponse) -> Result<PdResponse, PdError> {
-        if let PdResponse::Map { map } | PdResponse::Registered { map } = &answer {
-            map.check_level().map_err(PdError::Refused)?;
-        }
-        match answer {
-            PdResponse::Refused { reason } => Err(PdError::Refused(reason)),
-            PdResponse::Map { map } => {
-                self.offer(&map).await;
-                Ok(PdResponse::Map { map })
+    async fn accept(&self, response: Response) -> Result<Response, PdError> {
+        match &response.answer {
+            PdResponse::Refused { reason } => return Err(PdError::Refused(reason.clone())),
+            PdResponse::Map { map } | PdResponse::Registered { map } => {
+                map.check_level().map_err(PdError::Refused)?;
+                self.offer(map).await;
             }
-            PdResponse::Registered { map } => {
-                self.offer(&map).await;
-                Ok(PdResponse::Registered { map })
-            }
-            answer => Ok(answer),
+            _ => {}
         }
+        Ok(response)
     }
 
     /// Publishes a map to watchers if it is newer. A map of a new cluster incarnation is saved
@@ -400,7 +386,7 @@ impl Core {
         let mut revision = 0; // of the leading PD; a file's revision is no reason to wait
         let mut serving = true;
         loop {
-            match self.call(&PdRequest::WatchMap { revision }).await {
+            match self.call(&PdRequest::WatchMap { revision }).await.map(|it| it.answer) {
                 Ok(PdResponse::Map { map }) => {
                     if !serving {
                         tracing::info!("PD is available again, map epoch {}", map.epoch);

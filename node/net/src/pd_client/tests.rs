@@ -3,7 +3,9 @@
 use super::testing::{map, play, tls};
 use super::*;
 use crate::tls::issue::Authority;
+use flotilla_topology::api::PdCall;
 use flotilla_topology::ids::Incarnation;
+use flotilla_topology::policy::FormatLevel;
 
 #[tokio::test]
 async fn the_map_of_a_pd_with_an_old_store_is_not_taken_though_its_epoch_has_caught_up() {

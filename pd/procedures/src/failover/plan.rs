@@ -5,7 +5,7 @@ use crate::report::Moved;
 use crate::report::long;
 use crate::switchover::Move;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_topology::api::{ClusterStatus, Home, HomeState};
+use flotilla_topology::api::{Home, HomeState, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::{Defect, KNOWN_LAG_MAX_MS, Regions};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ pub struct Plan {
 struct Planner<'a> {
     snapshot: &'a Snapshot,
     regions: Regions<'a>,
-    own: &'a ClusterStatus,
+    own: &'a Status,
     namespaces: &'a [String],
     consent: &'a Consent,
     force: bool,
@@ -188,7 +188,7 @@ impl Planner<'_> {
         let survivors =
             self.snapshot.statuses.values().filter(|it| !lost.contains(&it.map.cluster));
         let has_peer = survivors.clone().count() > 1;
-        match Regions::new(survivors).defect(target, namespace).filter(|_| has_peer) {
+        match Regions::of(survivors).defect(target, namespace).filter(|_| has_peer) {
             Some(defect) => Err(format!("`{name}` {defect}: see `flotilla status`")),
             None => Ok(()),
         }

@@ -13,7 +13,7 @@ use crate::clusters::{Clusters, Snapshot, name_at, plan_in};
 use crate::report::Report;
 use anyhow::bail;
 use flotilla_client::exit::{self, Exit};
-use flotilla_topology::api::{ClusterStatus, LinkOp, PdRequest};
+use flotilla_topology::api::{LinkOp, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
 use plan::{Mesh, Stage, Step, how_to_resume};
 use std::path::Path;
@@ -141,7 +141,7 @@ impl Rejoin<'_> {
             *stage == Stage::Start && matches!(step, Step::Reconcile(_) | Step::Raise { .. });
         if starts && !due.is_empty() {
             // A rewind stops reads until a peer has answered.
-            let is_lost = |peer: &&ClusterStatus| mesh.own.has_lost_link(peer.map.cluster);
+            let is_lost = |peer: &&Status| mesh.own.has_lost_link(peer.map.cluster);
             if let Some(peer) = mesh.peers.iter().find(is_lost) {
                 let (own, peer) = (&mesh.own.map.name, &peer.map.name);
                 return Ok(Step::Wait(format!("{own} -> {peer} is down: repair that link")));
@@ -172,7 +172,7 @@ impl Rejoin<'_> {
         let is_fenced = |id: ClusterId| snapshot.statuses.values().any(|it| it.has_fenced(id));
         let peers = || snapshot.statuses.values().filter(|it| it.map.cluster != self.cluster);
         let is_given_up = |id: &ClusterId| {
-            peers().any(|peer: &ClusterStatus| peer.has_fenced(*id) && !is_fenced(peer.map.cluster))
+            peers().any(|peer: &Status| peer.has_fenced(*id) && !is_fenced(peer.map.cluster))
         };
         let counted = peers().map(|peer| peer.map.cluster).chain(snapshot.silent.keys().copied());
         for id in counted.filter(is_given_up).collect::<Vec<_>>() {

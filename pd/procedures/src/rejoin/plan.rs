@@ -1,6 +1,6 @@
 //! The next step of a rejoin, from the status of the cluster and its peers. No I/O.
 
-use flotilla_topology::api::{ClusterStatus, LinkReason, LinkState, LinkStatus, Standing};
+use flotilla_topology::api::{LinkReason, LinkState, LinkStatus, Standing, Status};
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::refusal::RefusalKind;
 
@@ -42,27 +42,27 @@ pub enum Step {
 
 /// The status of the rejoining cluster and of its peers.
 pub struct Mesh {
-    pub own: ClusterStatus,
-    pub peers: Vec<ClusterStatus>,
+    pub own: Status,
+    pub peers: Vec<Status>,
 }
 
-fn links_to(from: &ClusterStatus, to: ClusterId) -> impl Iterator<Item = &LinkStatus> {
+fn links_to(from: &Status, to: ClusterId) -> impl Iterator<Item = &LinkStatus> {
     from.links.iter().filter(move |link| link.peer == to)
 }
 
 /// PD keeps the last report of a dead syncer, but not its state.
-fn reports(from: &ClusterStatus, to: &ClusterStatus, reason: LinkReason) -> bool {
+fn reports(from: &Status, to: &Status, reason: LinkReason) -> bool {
     let mut links = links_to(from, to.map.cluster);
     links.any(|link| link.state == LinkState::Refused && link.reason == Some(reason))
 }
 
-fn must_rejoin(cluster: &ClusterStatus, peer: &ClusterStatus) -> bool {
+fn must_rejoin(cluster: &Status, peer: &Status) -> bool {
     reports(cluster, peer, LinkReason::SenderRolledBack)
         || reports(cluster, peer, LinkReason::SenderFenced)
         || reports(peer, cluster, LinkReason::ReceiverRolledBack)
 }
 
-fn standing_at(at: &ClusterStatus, of: &ClusterStatus) -> Option<Standing> {
+fn standing_at(at: &Status, of: &Status) -> Option<Standing> {
     at.map.peers.iter().find(|peer| peer.id == of.map.cluster).map(|peer| peer.standing)
 }
 
@@ -130,7 +130,7 @@ impl Mesh {
     }
 
     /// The links among the peers.
-    fn pairs(&self) -> impl Iterator<Item = (&ClusterStatus, &ClusterStatus)> {
+    fn pairs(&self) -> impl Iterator<Item = (&Status, &Status)> {
         let all = self.peers.iter().flat_map(|from| self.peers.iter().map(move |to| (from, to)));
         all.filter(|(from, to)| {
             from.map.peers.iter().any(|peer| peer.id == to.map.cluster && peer.counts())
@@ -151,7 +151,7 @@ impl Mesh {
         }
         // A rejoining group needs the state of every live peer and gives its own to none until
         // then, so two clusters that count each other as live cannot both rejoin.
-        let is_cut_off = |peer: &&ClusterStatus| {
+        let is_cut_off = |peer: &&Status| {
             self.peers.iter().any(|witness| {
                 must_rejoin(peer, witness) || standing_at(witness, peer) == Some(Standing::Fenced)
             })
@@ -194,7 +194,7 @@ impl Mesh {
 }
 
 /// Why one direction of a link is not live yet. Namespaces that it cannot carry go to `notes`.
-fn waits(from: &ClusterStatus, to: &ClusterStatus, notes: &mut Vec<String>) -> Option<String> {
+fn waits(from: &Status, to: &Status, notes: &mut Vec<String>) -> Option<String> {
     let (sender, receiver) = (&from.map.name, &to.map.name);
     let groups = from.map.namespaces.iter().map(|info| from.groups_of(&info.spec.name).len());
     if standing_at(from, to).is_some() && links_to(from, to.map.cluster).count() < groups.sum() {
@@ -204,7 +204,7 @@ fn waits(from: &ClusterStatus, to: &ClusterStatus, notes: &mut Vec<String>) -> O
         let (state, detail) = (link.state.word(), &link.detail);
         // A rejoin cannot make a peer create or sync a namespace.
         if link.state == LinkState::Refused
-            && RefusalKind::of(detail).is_some_and(RefusalKind::is_not_replicated)
+            && link.refusal().is_some_and(RefusalKind::is_not_replicated)
         {
             let note = format!("not replicated from `{sender}` to `{receiver}`: {detail}");
             if !notes.contains(&note) {
@@ -227,11 +227,11 @@ mod tests {
     use flotilla_topology::api::{ClusterHealth, ClusterMap, PeerCluster};
     use flotilla_topology::ids::GroupId;
 
-    fn cluster(id: u8, name: &str, peer_name: &str) -> ClusterStatus {
+    fn cluster(id: u8, name: &str, peer_name: &str) -> Status {
         let peer = ClusterId(3 - id);
         let mut json = serde_json::json!({ "replicas": [], "links": [], "problems": [] });
         json["map"] = serde_json::to_value(ClusterMap::new(ClusterId(id), name)).unwrap();
-        let mut status: ClusterStatus = serde_json::from_value(json).unwrap();
+        let mut status: Status = serde_json::from_value(json).unwrap();
         status.health = Some(ClusterHealth::default());
         status.map.peers =
             vec![PeerCluster { id: peer, name: peer_name.into(), ..Default::default() }];
@@ -244,7 +244,7 @@ mod tests {
         Mesh { own: cluster(2, "west", "east"), peers: vec![cluster(1, "east", "west")] }
     }
 
-    fn stop(status: &mut ClusterStatus, reason: LinkReason) {
+    fn stop(status: &mut Status, reason: LinkReason) {
         (status.links[0].state, status.links[0].reason) = (LinkState::Refused, Some(reason));
     }
 

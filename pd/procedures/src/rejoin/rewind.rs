@@ -11,7 +11,7 @@ use flotilla_group::messages::sync::Answer;
 use flotilla_group::sync::home::Statement;
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
 use flotilla_net::transport::{Class, kinds};
-use flotilla_topology::api::{ClusterMap, ClusterStatus, GroupInfo, Home, HomeState, PdRequest};
+use flotilla_topology::api::{ClusterMap, GroupInfo, Home, HomeState, PdRequest, Status};
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
@@ -35,7 +35,7 @@ pub struct Stale {
 }
 
 /// The times up to which a cluster has begun, and has been ordered, to undo cut-off writes.
-fn begun_and_ordered_ms(own: &ClusterStatus, namespace: &str) -> (u64, u64) {
+fn begun_and_ordered_ms(own: &Status, namespace: &str) -> (u64, u64) {
     let order = own.map.home_named(namespace).and_then(|home| home.discard);
     (own.home(namespace).map_or(0, |it| it.discarded_ms), order.map_or(0, |it| it.cut_off_ms))
 }
@@ -43,7 +43,7 @@ fn begun_and_ordered_ms(own: &ClusterStatus, namespace: &str) -> (u64, u64) {
 /// Whether a failover has cut a cluster off, and no failback has begun since.
 pub fn awaits_failback(snapshot: &Snapshot, cluster: ClusterId) -> bool {
     let (own, regions) = (&snapshot.statuses[&cluster], snapshot.regions());
-    snapshot.statuses.values().flat_map(ClusterStatus::homes).any(|home| {
+    snapshot.statuses.values().flat_map(|it| it.homes()).any(|home| {
         let (begun_ms, ordered_ms) = begun_and_ordered_ms(own, &home.namespace);
         let mark_ms = regions.cut_off_ms(cluster, &home.namespace);
         own.synced(&home.namespace).is_some() && mark_ms > Some(begun_ms.max(ordered_ms))
@@ -171,11 +171,7 @@ async fn save(
 }
 
 /// The survivors' assignment, raised above one that only the rejoining cluster has heard of.
-async fn outranking(
-    clusters: &Clusters,
-    own: &ClusterStatus,
-    stale: &Stale,
-) -> anyhow::Result<Home> {
+async fn outranking(clusters: &Clusters, own: &Status, stale: &Stale) -> anyhow::Result<Home> {
     let later = own.map.home_named(&stale.namespace).filter(|known| known.home > stale.home);
     let Some(later) = later else { return Ok(stale.home) };
     let home = Home { epoch: later.home.epoch + 1, ..stale.home };

@@ -20,6 +20,9 @@ impl State {
 
     pub(in crate::state) fn archive_problems(&self, lines: &mut Vec<String>) {
         lines.extend(self.archives().iter().filter_map(problem));
+    }
+
+    pub(in crate::state) fn restore_problems(&self, lines: &mut Vec<String>) {
         let groups = self.node_reports().flat_map(|report| &report.restoring);
         let groups = groups.filter_map(|id| self.durable.groups.get(id));
         let namespaces = groups.filter_map(|group| self.durable.namespaces.get(&group.namespace));

@@ -131,7 +131,7 @@ impl State {
     ) -> impl Iterator<Item = &'a LinkStatus> {
         let lacks = |link: &LinkStatus| {
             link.state == LinkState::Refused
-                && RefusalKind::of(&link.detail).is_some_and(RefusalKind::is_not_replicated)
+                && link.refusal().is_some_and(RefusalKind::is_not_replicated)
         };
         links.iter().filter(move |link| {
             link.peer == by.id && !link.has_merged(by.merge_epoch) && !lacks(link)

@@ -76,7 +76,7 @@ fn a_store_that_is_made_of_a_map_has_all_that_the_map_tells_and_gives_no_number_
     assert!(map.mesh_version > lost.mesh_version);
     assert_eq!((&map.groups, &map.namespaces), (&lost.groups, &lost.namespaces));
     assert_eq!((&map.peers, map.next_group), (&lost.peers, lost.next_group));
-    let problems = world.state.status().problems;
+    let problems = world.state.problems().lines;
     assert!(problems.iter().any(|line| line.contains("`north`") && line.contains("was removed")));
 
     // A node that has lost its directory, and so its votes, is still refused.

@@ -37,7 +37,10 @@ impl World {
     }
 
     fn expects_west(&self) -> bool {
-        self.state.status().expects_return(WEST)
+        let status = self.state.status();
+        let expects = status.facts.expected_returns.contains(&WEST);
+        assert_eq!(status.expects_return(WEST), expects, "release 0.3.0 reads the notice");
+        expects
     }
 }
 
@@ -79,9 +82,13 @@ fn an_operators_fence_holds_whether_it_comes_before_or_after_the_failover() {
 fn the_notices_of_a_pd_are_shown_while_it_repeats_them() {
     let mut world = east();
     let is_shown = |world: &World| world.state.health().notices.contains(&"saved".to_owned());
-    world.input(Input::ReturnNotices { pd: "p2".into(), lines: vec!["saved".into()] });
-    world.input(Input::ReturnNotices { pd: "p1".into(), lines: Vec::new() });
-    assert!(is_shown(&world));
+    world.input(Input::ReturnNotices {
+        rejoining: true,
+        pd: "p2".into(),
+        lines: vec!["saved".into()],
+    });
+    world.input(Input::ReturnNotices { rejoining: true, pd: "p1".into(), lines: Vec::new() });
+    assert!(is_shown(&world) && world.state.status().facts.rejoining);
     world.pass(6_000, &["n1", "n2", "n3"], &[]);
-    assert!(!is_shown(&world));
+    assert!(!is_shown(&world) && !world.state.status().facts.rejoining);
 }

@@ -3,8 +3,8 @@
 use super::*;
 use crate::web::stakes::{ClusterStake, Stake, stakes};
 use flotilla_topology::api::{
-    ClusterHealth, ClusterMap, GroupInfo, GroupLag, LinkAudit, NamespaceInfo, NamespaceSpec,
-    NodeAddresses, NodeInfo, PeerCluster, ReplicaInfo, ReplicaStatus, SafeTime,
+    ClusterHealth, ClusterMap, ClusterStatus, GroupInfo, GroupLag, LinkAudit, NamespaceInfo,
+    NamespaceSpec, NodeAddresses, NodeInfo, PeerCluster, ReplicaInfo, ReplicaStatus, SafeTime,
 };
 use flotilla_topology::ids::{LogId, NamespaceId};
 use flotilla_topology::slot::SlotRange;
@@ -88,6 +88,7 @@ fn status(id: ClusterId, peer: ClusterId, links: Vec<LinkStatus>) -> ClusterStat
 }
 
 fn source(id: ClusterId, name: &str, status: Option<ClusterStatus>) -> Source {
+    let status = status.map(Status::from);
     Source { id, name: name.into(), asked: true, age_seconds: 0.0, error: None, status }
 }
 

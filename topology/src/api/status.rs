@@ -1,0 +1,145 @@
+//! [`Status`], the successor of [`ClusterStatus`], which cannot get more fields.
+
+use super::ClusterStatus;
+use crate::ids::{ClusterId, GroupId};
+use serde::{Deserialize, Serialize};
+use std::ops::{Deref, DerefMut};
+
+/// All that PD reports. Its JSON is that of the [`ClusterStatus`], with one more field.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "Received")]
+#[non_exhaustive]
+pub struct Status {
+    /// What every release reports.
+    #[serde(flatten)]
+    pub cluster: ClusterStatus,
+    /// What earlier releases report only in words, or not at all.
+    pub facts: Facts,
+}
+
+/// The facts behind a status's problems and notices. Every field is optional in JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Facts {
+    /// PD's store was lost or is an old copy, so the rest of the status is out of date.
+    pub store_lost: bool,
+    /// The peers that an automatic failover has fenced, which may rejoin without an operator.
+    pub expected_returns: Vec<ClusterId>,
+    /// This cluster is rejoining its peers by itself, and needs no operator so far.
+    pub rejoining: bool,
+    /// The homes in this cluster that lack their lease.
+    pub lost_leases: Vec<LostLease>,
+    /// Groups whose leader commits nothing.
+    pub stalled: Vec<GroupId>,
+    /// Groups with an unfinished restore.
+    pub restoring: Vec<GroupId>,
+    /// The index of the first problem that is not about homes, restores or fenced peers.
+    pub first_local_problem: Option<usize>,
+}
+
+/// An automatic home that accepts no writes, because no majority renews its lease.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LostLease {
+    /// The name of the namespace.
+    pub namespace: String,
+    /// When it was last known to hold the lease, in milliseconds since 1970.
+    pub held_ms: Option<u64>,
+    /// The voters that do not vote, if the others are no majority.
+    pub absent_voters: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Received {
+    #[serde(flatten)]
+    cluster: ClusterStatus,
+    facts: Option<Facts>,
+}
+
+impl Status {
+    /// Without `facts`, they are derived from the words of an earlier release.
+    pub fn new(cluster: ClusterStatus, facts: Option<Facts>) -> Status {
+        Status { facts: facts.unwrap_or_else(|| Facts::from_words(&cluster)), cluster }
+    }
+}
+
+impl From<Received> for Status {
+    fn from(received: Received) -> Status {
+        Status::new(received.cluster, received.facts)
+    }
+}
+
+impl From<ClusterStatus> for Status {
+    fn from(cluster: ClusterStatus) -> Status {
+        Status::new(cluster, None)
+    }
+}
+
+impl Deref for Status {
+    type Target = ClusterStatus;
+
+    fn deref(&self) -> &ClusterStatus {
+        &self.cluster
+    }
+}
+
+impl DerefMut for Status {
+    fn deref_mut(&mut self) -> &mut ClusterStatus {
+        &mut self.cluster
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{ClusterHealth, ClusterMap, PdResponse, PeerCluster, Response, Standing};
+    use serde::de::DeserializeOwned;
+
+    fn sent<T: DeserializeOwned>(value: &impl Serialize) -> T {
+        serde_json::from_str(&serde_json::to_string(value).unwrap()).unwrap()
+    }
+
+    /// A status in the words of release 0.3.0.
+    fn released() -> ClusterStatus {
+        let (mut map, id) = (ClusterMap::new(ClusterId(1), "west"), ClusterId(2));
+        let (name, standing) = ("east".into(), Standing::Fenced);
+        map.peers.push(PeerCluster { id, name, standing, ..Default::default() });
+        map.peer_levels.insert(id, map.level);
+        let notices = [
+            "`east` was fenced by an automatic failover, and may rejoin as a standby by itself",
+            "rejoining as a standby: waiting",
+        ];
+        let problems = [
+            "home namespace `a` lacks the vote of `witness`",
+            "a restore into namespace `a` has not finished",
+            "cluster `east` is fenced and receives no writes",
+            "node `n1` refuses writes",
+        ];
+        let (notices, problems) =
+            (notices.map(String::from).into(), problems.map(String::from).into());
+        let health = Some(ClusterHealth { notices, ..Default::default() });
+        ClusterStatus { map, replicas: vec![], links: vec![], problems, health }
+    }
+
+    #[test]
+    fn the_words_of_an_earlier_release_become_facts() {
+        let status: Status = sent(&released());
+        let Facts { expected_returns, rejoining, first_local_problem, .. } = status.facts.clone();
+        assert_eq!((expected_returns, rejoining), (vec![ClusterId(2)], true));
+        assert_eq!(first_local_problem, Some(3));
+        let answer = PdResponse::Status { status: released().into() };
+        assert_eq!(sent::<Response>(&answer).into_status(), Some(status));
+    }
+
+    #[test]
+    fn reported_facts_outrank_words_and_earlier_releases_ignore_them() {
+        let status = Status::new(released(), Some(Facts::default()));
+        assert_eq!((sent(&status), sent(&status)), (status.clone(), released()));
+        let response = Response::from(status.clone());
+        assert_eq!(sent::<PdResponse>(&response), response.answer);
+        assert_eq!(sent::<Response>(&response).into_status(), Some(status));
+        assert_eq!(sent::<Response>(&PdResponse::Done).answer, PdResponse::Done);
+    }
+}
