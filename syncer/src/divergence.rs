@@ -22,6 +22,7 @@ use flotilla_net::transport::kinds;
 use flotilla_topology::api::LinkReason;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId};
 use flotilla_topology::refusal::RefusalKind;
+use flotilla_topology::regions::Action;
 use futures::future::try_join_all;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -60,7 +61,7 @@ impl Diverged {
             LinkReason::SenderFenced => (own, "has been fenced"),
             _ => (own, "was wiped or restored from an older copy"),
         };
-        format!("`{name}` {what}: run `flotilla link rejoin {name}` ({})", self.evidence)
+        format!("`{name}` {what}: run {} ({})", Action::Rejoin(name.to_string()), self.evidence)
     }
 }
 

@@ -3,15 +3,18 @@
 //! All snapshots are taken before any is read, so their times are close together however long the
 //! reading takes. Nothing is written to the cluster.
 
-use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, Shortfall, groups_of, unexpected};
+use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, groups_of, unexpected};
 use crate::error::{Error, Result};
 use crate::progress::{Phase, Report};
 use bytes::Bytes;
+use flotilla_base::time::format_time;
 use flotilla_group::messages::backup::{Answer, Call, Position};
 use flotilla_model::view::Row;
 use flotilla_topology::api::{GroupInfo, NamespaceInfo};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::refusal::RefusalKind;
+use flotilla_topology::regions::Answer::{No, Warn};
+use flotilla_topology::regions::{Defect, Question, Reason};
 use futures::{StreamExt, TryStreamExt, future, stream};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,9 +32,27 @@ const FIRST_SYNC_PAUSE: Duration = Duration::from_millis(250);
 
 /// A warning for each peer whose recent writes a namespace lacks.
 pub fn warnings(cluster: &Cluster, namespace: &NamespaceInfo) -> Vec<String> {
-    let line =
-        |it: &Shortfall| format!("namespace `{}` is stale: {}", namespace.spec.name, it.reason());
-    cluster.shortfalls(namespace).iter().map(line).collect()
+    let (name, condition) = (&namespace.spec.name, cluster.condition(namespace));
+    let line = |reason| format!("namespace `{name}` is stale: {}", describe(cluster, reason));
+    condition.reasons(Question::Backup, Warn).map(line).collect()
+}
+
+fn describe(cluster: &Cluster, Reason { defect, peer, through_ms, .. }: Reason) -> String {
+    let map = cluster.map();
+    let Some(name) = map.peers.iter().find(|it| Some(it.id) == peer).map(|peer| &peer.name) else {
+        return format!("this cluster {defect}");
+    };
+    let lacks = match through_ms.map(format_time) {
+        Some(time) => format!("has the writes of `{name}` only up to {time}"),
+        None => format!("may lack any write of `{name}`"),
+    };
+    match defect {
+        Defect::Behind => format!("it {lacks}"),
+        Defect::Fenced => format!("`{name}` has fenced this cluster, which {lacks}"),
+        Defect::Filling => format!("its first sync from `{name}` has not finished"),
+        Defect::LostState => format!("this cluster was wiped or restored, and {lacks}"),
+        _ => format!("this cluster {defect}, and {lacks}"),
+    }
 }
 
 /// Fails if the cluster was replaced, or if PD shows one of these namespaces to be incomplete.
@@ -50,13 +71,26 @@ pub async fn check_source(cluster: &Cluster, namespaces: &[&NamespaceInfo]) -> R
     Ok(())
 }
 
+/// The time after which these namespaces may lack writes of their homes, if one is stale. It is 0
+/// if no such time is known.
+pub async fn current_through_ms(cluster: &Cluster, all: &[&NamespaceInfo]) -> Result<Option<u64>> {
+    let mut homed = all.to_vec();
+    homed.retain(|it| cluster.map().home_of(it.id).is_some());
+    if !homed.is_empty() {
+        await_first_syncs(cluster, &homed).await?;
+        cluster.probe_idle_links(&homed).await;
+    }
+    Ok(homed.iter().filter_map(|it| cluster.condition(it).current_through_ms()).min())
+}
+
 async fn await_first_syncs(cluster: &Cluster, namespaces: &[&NamespaceInfo]) -> Result<()> {
     let began = Instant::now();
     loop {
         cluster.check_not_replaced().await?;
-        let mut all = namespaces.iter().flat_map(|it| cluster.shortfalls(it));
+        let mut all = namespaces.iter().map(|it| cluster.condition(it));
+        // PD learns of the end of a restore or a rewind a second late.
         if began.elapsed() >= FIRST_SYNC_TIMEOUT
-            || !all.any(|it| matches!(it, Shortfall::Filling(_)))
+            || !all.any(|it| it.has(Defect::Filling) || it.has(Defect::Restoring))
         {
             return Ok(());
         }
@@ -65,12 +99,16 @@ async fn await_first_syncs(cluster: &Cluster, namespaces: &[&NamespaceInfo]) -> 
 }
 
 fn check_whole(cluster: &Cluster, namespace: &NamespaceInfo) -> Result<()> {
-    match cluster.shortfalls(namespace).iter().find(|it| !matches!(it, Shortfall::Stale(_))) {
+    match cluster
+        .condition(namespace)
+        .reasons(Question::Backup, No)
+        .find(|_| !cluster.allows_incomplete)
+    {
         None => Ok(()),
-        Some(shortfall) => Err(Error::Incomplete(format!(
-            "{}: copy that cluster instead, or save what is here with `flotilla backup \
+        Some(reason) => Err(Error::Incomplete(format!(
+            "{}: copy a peer instead, or save what is here with `flotilla backup \
              --allow-incomplete`",
-            shortfall.reason()
+            describe(cluster, reason)
         ))),
     }
 }
@@ -146,7 +184,8 @@ pub async fn copy_all<T>(
     // A snapshot may have waited for its node, and that may have returned with other data.
     cluster.check_not_replaced().await?;
     for namespace in namespaces {
-        if cluster.shortfalls(namespace).iter().any(|it| matches!(it, Shortfall::Lost(_))) {
+        let condition = cluster.condition(namespace);
+        if condition.has(Defect::LostState) || condition.has(Defect::Suspect) {
             check_whole(cluster, namespace).map_err(|error| in_namespace(namespace, error))?;
         }
     }

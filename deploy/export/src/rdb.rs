@@ -93,9 +93,11 @@ pub async fn export(cluster: &Cluster, request: &Request, report: Report<'_>) ->
     let map = cluster.map();
     let namespaces = request.plan(&map)?;
     let rows = Replay::new(request.dir())?;
+    // Before the snapshots: a source that catches up later does not complete them.
+    let stale_ms = snapshots::current_through_ms(cluster, &namespaces).await?;
     let databases = copy(cluster, (&map, &namespaces), &rows, report).await?;
     let times_ms = databases.iter().flat_map(|it| &it.groups).map(|(_, time_ms)| *time_ms);
-    let complete_until = format_time(times_ms.min().unwrap_or(0));
+    let complete_until = format_time(times_ms.chain(stale_ms).min().unwrap_or(0));
 
     let (activity, request) = (CancelOnDrop::default(), request.clone());
     let Request { drop_field_expiry, stream_encoding, .. } = request;

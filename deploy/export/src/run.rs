@@ -92,7 +92,14 @@ pub async fn export(
     let activity: Arc<Activity> = Arc::default();
     let opening = (dir.clone(), export.files, activity.clone());
     let output = blocking(move || Output::open(opening.0, opening.1, opening.2)).await?;
-    let first_seq = output.state.last_seq;
+    let (first_seq, map) = (output.state.last_seq, cluster.map());
+    let namespace = [export.namespace_in(&map, &request.dir)?];
+    // A source that catches up later does not complete the snapshot.
+    let before_ms = if options.follow {
+        None
+    } else {
+        snapshots::current_through_ms(cluster, &namespace).await?
+    };
     let mut exporter = Exporter {
         cluster,
         options,
@@ -111,7 +118,11 @@ pub async fn export(
         ended = exporter.run(stop) => ended?,
         replaced = cluster.watch() => return Err(replaced),
     }
-    let summary = exporter.summary(first_seq);
+    let stale_ms = match before_ms {
+        None => snapshots::current_through_ms(cluster, &namespace).await?,
+        known => known,
+    };
+    let summary = exporter.summary(first_seq, stale_ms);
     drop(exporter);
     if !summary.follows {
         blocking(move || crate::output::drop_rows(&dir)).await?;
@@ -380,9 +391,10 @@ impl Exporter<'_> {
         self.holds_moved = Some(Instant::now());
     }
 
-    fn summary(&mut self, first_seq: u64) -> Summary {
+    fn summary(&mut self, first_seq: u64, stale_ms: Option<u64>) -> Summary {
         let is_whole = self.missing_groups().is_ok_and(|missing| missing.is_empty());
-        let complete_ms = self.state.groups.values().map(|cursor| cursor.complete_ms).min();
+        let times_ms = self.state.groups.values().map(|cursor| cursor.complete_ms);
+        let complete_ms = times_ms.chain(stale_ms).min().filter(|ms| *ms > 0);
         Summary {
             id: format!("{:016x}", self.export.id),
             location: self.dir.path.clone(),

@@ -9,8 +9,8 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use flotilla_cut_off::{Input, Options};
 use flotilla_procedures::clusters::Snapshot;
-use flotilla_topology::api::HomeState;
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::Question;
 use futures::FutureExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -86,9 +86,9 @@ fn open_home(all: &Snapshot, namespace: &str, line: u64) -> anyhow::Result<Clust
     };
     let unlisted = || Exit::usage(format!("add cluster {id} to the state file"));
     let status = all.statuses.get(&id).ok_or_else(unlisted)?;
-    if status.home(namespace).is_none_or(|home| home.state != HomeState::Open) {
+    if let Some(defect) = all.regions().condition(id, namespace).obstacle(Question::Write) {
         let name = &status.map.name;
-        bail!("refused: `{name}`, the home of `{namespace}`, is not open: see `flotilla status`");
+        bail!("refused: `{name}`, the home of `{namespace}`, {defect}: see `flotilla status`");
     }
     Ok(id)
 }

@@ -55,8 +55,9 @@ struct Checks {
     /// Refuse while a link lags by more than this, since writes would pause for as long.
     #[arg(long, value_parser = parse_duration, default_value = "5s")]
     max_lag: Duration,
-    /// Switch although a link is down or the target is unhealthy. Nothing is lost, but writes may
-    /// stop until all links are live.
+    /// Switch although a link is down or the target is unhealthy. The switch loses nothing, but
+    /// writes may stop until all links are live. With `namespace home --manual`, this flag permits
+    /// two writers.
     #[arg(long)]
     force: bool,
 }

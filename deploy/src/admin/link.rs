@@ -34,16 +34,20 @@ enum Command {
     Pause(PeerArgs),
     /// Resume replication to a paused peer.
     Resume(PeerArgs),
-    /// Reopen all streams to a peer, at the positions that the peer reports. This is cheap.
+    /// Reopen all streams to a peer, at the positions that the peer reports. It undoes nothing.
+    #[command(visible_alias = "reconnect")]
     Rewind(PeerArgs),
     /// Run a full sync: compare all rows with a peer's and send those it is missing.
+    #[command(visible_alias = "full-sync")]
     Merge(PeerArgs),
-    /// Fence a peer: stop retaining logs and tombstones for it, and refuse its streams.
+    /// Fence a peer: stop retaining logs and tombstones for it, and refuse its streams. This moves
+    /// no home: if a region with homes is down, follow `flotilla status` instead.
     Fence(PeerArgs),
-    /// Let a fenced peer rejoin, starting with a full sync.
+    /// Lift this cluster's fence of a peer. This is one step of `link rejoin`: prefer that.
     Return(PeerArgs),
     /// Bring back a cluster that was wiped, restored from an older copy or fenced: raise its
-    /// incarnation, let it return everywhere, and wait until all its links are live.
+    /// incarnation, let it return everywhere, and wait until all its links are live. After a
+    /// failover, use `flotilla failback` instead.
     Rejoin(home::RejoinArgs),
     /// Add a peer without restarting PD, or re-add one that was removed.
     Add(AddArgs),
@@ -189,6 +193,8 @@ mod tests {
             "return west --pd-rpc h:1 --ca a --cert b --key c",
             "add west --id 2 --syncer h:1 --syncer h:2 --rtt 60ms --state s.json",
             "add west --state s.json",
+            "reconnect west",
+            "full-sync west",
             "rejoin west --state s.json --dry-run --force --timeout 60s",
             // The environment may name the file.
             "list",

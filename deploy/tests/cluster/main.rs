@@ -11,6 +11,7 @@ mod chaos;
 mod clean;
 mod clients;
 mod clock_jump;
+mod conditions;
 mod configuration;
 mod conflicts;
 mod cut_off;

@@ -11,6 +11,7 @@ use flotilla_group::sync::home::peer_nodes::{ClientNode, PeerReport};
 use flotilla_net::transport::Class;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::Role;
+use flotilla_topology::regions::Defect;
 use std::time::Duration;
 
 /// A leader counts for one lease and this much longer after the last contact.
@@ -59,7 +60,7 @@ impl Places {
                 let leading = nodes.clone().find(|it| it.leads.contains(&namespace.spec.name));
                 let master = leading.or(nodes.clone().next()).map(|node| endpoint(home, node));
                 let is_loading =
-                    map.home_of(namespace.id).is_some_and(|it| it.is_loading(map.incarnation));
+                    self.condition(map, namespace).is_some_and(|(_, it)| it.has(Defect::Rewinding));
                 (master, if is_loading { Vec::new() } else { local.clone() })
             }
         };

@@ -18,6 +18,7 @@
 
 mod barrier;
 mod commands;
+mod condition;
 mod directory;
 mod exec;
 mod failures;
@@ -32,7 +33,6 @@ mod split;
 mod tests;
 mod transact;
 mod wait;
-mod writability;
 mod write_batching;
 
 pub(crate) use commands::marks::arrival_requests;
@@ -61,7 +61,7 @@ use flotilla_group::messages::transaction::{Transaction, Watch};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
-use flotilla_topology::ids::{GroupId, NamespaceId};
+use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use flotilla_topology::policy::DiskRoom;
 use flotilla_topology::routing::Routing;
 use futures::future::{BoxFuture, join_all};
@@ -388,6 +388,10 @@ impl Backend for Router {
 
     fn writability(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Writability {
         self.places.writability(map, namespace)
+    }
+
+    fn is_readable(&self, map: &ClusterMap, namespace: &NamespaceInfo, id: ClusterId) -> bool {
+        self.places.is_readable(map, namespace, id)
     }
 
     fn directory(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Directory {

@@ -12,7 +12,7 @@ use flotilla_group::messages::transaction::{Transaction, Watch};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
-use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::ids::{ClusterId, NamespaceId};
 use flotilla_topology::routing::Routing;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -193,6 +193,11 @@ pub trait Backend: Send + Sync + 'static {
     /// The nodes that `SENTINEL` names for a namespace.
     fn directory(&self, _map: &ClusterMap, _namespace: &NamespaceInfo) -> Directory {
         Directory::default()
+    }
+
+    /// Whether readers of a namespace may be sent to the standby in this cluster.
+    fn is_readable(&self, _map: &ClusterMap, _namespace: &NamespaceInfo, _id: ClusterId) -> bool {
+        true
     }
 
     /// Starts the task that delivers the messages and changed keys of a space.

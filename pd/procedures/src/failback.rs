@@ -11,7 +11,7 @@ use anyhow::bail;
 use flotilla_client::exit::{self, Exit};
 use flotilla_topology::api::{HomeState, LinkOp, Status};
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::regions::Defect;
+use flotilla_topology::regions::{Action, Defect};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -142,7 +142,8 @@ async fn lift_fences(
             let (own, peer) = (&own.map.name, &peer.name);
             bail!(
                 "refused: `{own}` and `{peer}` have each taken homes from the other: first move \
-                 them all with `flotilla failover --to {peer} --fence {own} --force`"
+                 them all with {}",
+                Action::ForcedFailover(peer.clone(), vec![own.clone()])
             );
         }
         if peer.counts() {

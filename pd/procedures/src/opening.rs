@@ -9,6 +9,7 @@ use flotilla_failover::status::NamespaceStatus;
 use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::regions::Action;
 use futures::future::join_all;
 use std::time::Instant;
 
@@ -94,13 +95,13 @@ async fn wait_for_leases(
     }
     let names: Vec<String> = homes.iter().map(|(name, _)| name.clone()).collect();
     let pending = |status: &NamespaceStatus| {
-        (status.automatic && !status.leased).then(|| {
-            let NamespaceStatus { namespace, home, .. } = status;
-            format!(
-                "its home has no lease; if most voters are down for good, make sure that no other \
-                 cluster accepts writes and run `flotilla namespace \
-                 home {namespace} {home} --manual --force`"
-            )
+        let last_resort = Action::DropLease(status.namespace.clone(), status.home.clone());
+        (status.automatic && !status.leased).then(|| match status.has_majority() {
+            true => "its home has no lease".to_owned(),
+            false => format!(
+                "its home has no lease; if most voters are lost for good, make sure that no other \
+                 cluster accepts writes and run {last_resort}"
+            ),
         })
     };
     wait_until(&Voter::of(clusters, target.map.cluster)?, &names, deadline, report, pending).await

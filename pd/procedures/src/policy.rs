@@ -101,9 +101,9 @@ pub async fn apply(
 
 fn pending(status: &NamespaceStatus) -> Option<String> {
     if !status.adopted {
-        let absent = status.voters.iter().filter(|voter| !voter.voting);
-        let absent: String =
-            absent.map(|voter| format!("; `{}` does not vote yet", voter.name)).collect();
+        let absent = String::from_iter(
+            status.absent().iter().map(|it| format!("; `{it}` does not vote yet")),
+        );
         return Some(format!("its groups have not adopted the policy{absent}"));
     }
     let unleased = (!status.leased).then(|| "its home has no lease".to_owned());

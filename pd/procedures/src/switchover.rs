@@ -8,7 +8,7 @@ use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, link_fault, nam
 use crate::report::{Moved, Report};
 use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::regions::Defect;
+use flotilla_topology::regions::{Action, Question};
 use std::time::{Duration, Instant};
 
 /// How long an obstacle may last before the command refuses. Reports are a second or two old.
@@ -144,16 +144,15 @@ fn check_possible(snapshot: &Snapshot, own: &Status, namespace: &str) -> Result<
         match all.find(|info| info.spec.name == namespace) {
             None => return Err(format!("there is no namespace `{namespace}` in `{at}`")),
             Some(info) if !info.spec.synced => {
-                return Err(format!(
-                    "namespace `{namespace}` is not synced in `{at}`: run `flotilla namespace sync \
-                     {namespace} --cluster {at}`"
-                ));
+                let sync = Action::Sync(namespace.to_owned(), at.clone());
+                return Err(format!("namespace `{namespace}` is not synced in `{at}`: run {sync}"));
             }
             Some(_) => {}
         }
     }
-    let defect = snapshot.regions().defect(target, namespace);
-    if let Some(defect) = defect.filter(|defect| *defect != Defect::Leaderless) {
+    if let Some(defect) =
+        snapshot.regions().condition(target, namespace).obstacle(Question::Switchover)
+    {
         return Err(format!("`{name}` {defect}: see `flotilla status`"));
     }
     match snapshot.home(namespace) {

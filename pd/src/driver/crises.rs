@@ -1,6 +1,6 @@
 //! The gauges of crises and open homes, as far as this cluster's own status shows them.
 
-use flotilla_topology::api::{HomeState, Status};
+use flotilla_topology::api::Status;
 use flotilla_topology::regions::{CrisisKind, Regions};
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ pub(super) struct CrisisGauges(BTreeSet<String>);
 impl CrisisGauges {
     /// Sets the gauges. Without a status, as in a standby PD, all become 0.
     pub fn set(&mut self, status: Option<&Status>) {
-        let crises = Regions::of(status).crises();
+        let regions = Regions::of(status);
+        let crises = regions.crises();
         let kinds =
             [(CrisisKind::WritesStopped, "writes-stopped"), (CrisisKind::OneCopy, "one-copy")];
         for (kind, label) in kinds {
@@ -20,7 +21,8 @@ impl CrisisGauges {
             metrics::gauge!("flotilla_pd_crisis_namespaces", "kind" => label).set(count as f64);
         }
         let homes = status.into_iter().flat_map(|it| it.homes());
-        let open = homes.filter(|home| home.state == HomeState::Open);
+        let open =
+            homes.filter(|home| status.is_some_and(|at| regions.is_open(at, &home.namespace)));
         let before = std::mem::replace(&mut self.0, open.map(|it| it.namespace.clone()).collect());
         for namespace in before.union(&self.0) {
             metrics::gauge!("flotilla_pd_home_open", "namespace" => namespace.clone())

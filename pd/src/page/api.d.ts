@@ -47,6 +47,7 @@ export interface ClusterStake {
   outdated: string | null;
   lost_seconds: number | null;
   survivor: string | null;
+  failover: string;
   safe_time_ms: number | null;
   unsynced: string[];
   homes: string[];

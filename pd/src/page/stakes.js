@@ -13,12 +13,11 @@ import { count, moment, names, roughSeconds, seconds } from "./format.js";
  * @param {ClusterStake} stake
  * @param {Overview} overview
  */
-function homeSentences({ homes, survivor }, overview) {
+function homeSentences({ homes, failover }, overview) {
   const states = automatic(overview).filter(({ namespace }) => homes.includes(namespace));
   const ready = states.filter((one) => !one.obstacle).map((one) => one.namespace);
   const blocked = states.filter((one) => one.obstacle).map((one) => one.namespace);
   const manual = homes.filter((name) => !ready.includes(name) && !blocked.includes(name));
-  const failover = `\`flotilla failover --to ${survivor ?? "CLUSTER"}\``;
   // In a crisis the headline names the only remedy.
   const until = overview.crises.length > 0 ? "" : `: no writes until ${failover}`;
   return [

@@ -292,7 +292,7 @@ impl State {
         let status = self.failover_status();
         let mut namespaces: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for status in status.automatic().filter(|status| status.settled) {
-            for what in problems(status, &self.settings.name) {
+            for what in problems(status) {
                 namespaces.entry(what).or_default().push(&status.namespace);
             }
         }
@@ -301,19 +301,13 @@ impl State {
     }
 }
 
-fn problems(status: &NamespaceStatus, own: &str) -> Vec<String> {
-    let (home, mut lines) = (&status.home, Vec::new());
-    let absent = status.voters.iter().filter(|voter| !voter.voting);
-    let absent: Vec<&str> = absent.map(|voter| voter.name.as_str()).collect();
-    if !status.leased && status.adopted && 2 * absent.len() >= status.voters.len() {
-        let failover = format!("`flotilla failover --to {own}`, and then ");
+/// The remedy depends on the other clusters' status, so only the crisis names it.
+fn problems(status: &NamespaceStatus) -> Vec<String> {
+    let (home, absent, mut lines) = (&status.home, status.absent().join("`, `"), Vec::new());
+    if !status.leased && status.adopted && !status.has_majority() {
         lines.push(format!(
-            "has no lease, as far as this cluster can tell: `{}` do not vote; bring them back, or \
-             make sure that no other cluster accepts writes and run {}`flotilla namespace home {} \
-             {own} --manual --force`",
-            absent.join("`, `"),
-            if home == own { "" } else { &failover },
-            status.namespace,
+            "has no lease, as far as this cluster can tell: `{absent}` do not vote; if they are \
+             lost for good, see \"A region is down\" in the manual"
         ));
     } else if let Some(obstacle) = &status.obstacle {
         lines.push(match status.leased || !status.adopted {
@@ -321,7 +315,7 @@ fn problems(status: &NamespaceStatus, own: &str) -> Vec<String> {
             false => format!("has lost its home `{home}`, and does not fail over: {obstacle}"),
         });
     } else if !absent.is_empty() {
-        lines.push(format!("lacks the vote of `{}`", absent.join("`, `")));
+        lines.push(format!("lacks the vote of `{absent}`"));
     }
     if status.alone {
         lines.push("acknowledges writes without waiting for another cluster".to_owned());

@@ -145,7 +145,7 @@ impl State {
     }
 
     fn has_lost_history(&self) -> bool {
-        self.links().iter().any(|link| link.reason == Some(LinkReason::SenderRolledBack))
+        self.links().iter().any(|link| link.is_stopped_by(LinkReason::SenderRolledBack))
     }
 
     pub(super) fn home_problems(&self, lines: &mut Vec<String>) {

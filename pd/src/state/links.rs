@@ -20,6 +20,7 @@ use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::regions::Action;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -189,11 +190,9 @@ impl State {
         match peer.standing {
             Standing::Live => {}
             Standing::Returning => self.peer_mut(id).standing = Standing::Live,
-            Standing::Fenced => refuse!(
-                "cluster `{}` is fenced: let it return first (`flotilla link return {}`)",
-                peer.name,
-                peer.name
-            ),
+            Standing::Fenced => {
+                refuse!("cluster `{}` is fenced: {}", peer.name, self.how_to_return(&peer.name))
+            }
         }
         Ok(Done::Plain)
     }
@@ -285,8 +284,8 @@ impl State {
         if standing == Standing::Fenced && self.find(peer)?.may_return {
             self.record_mut(id).may_return = false;
             return Ok(vec![format!(
-                "`{name}` stays fenced, and no longer rejoins by itself: `flotilla failback --to \
-                 {name}` brings it back"
+                "`{name}` stays fenced, and no longer rejoins by itself: {}",
+                self.how_to_return(&name)
             )]);
         }
         if standing == Standing::Fenced {
@@ -307,15 +306,23 @@ impl State {
         }
         lines.push(format!(
             "later deletes are garbage-collected without it, so it must rejoin with a higher \
-             `incarnation`: run `flotilla link rejoin {name}`, or raise it in its configuration \
-             and run `flotilla link return {name}`"
+             `incarnation`: {}",
+            self.how_to_return(&name)
         ));
         lines.push(self.elsewhere(id, "fence it"));
         Ok(lines)
     }
 
-    /// Fences a peer; how many others are sent what they lack. Each of them may have more of what it
-    /// sent last than we have.
+    /// How a fenced peer comes back. With homes, that depends on the other clusters' status.
+    pub(super) fn how_to_return(&self, peer: &str) -> String {
+        match self.map.homes.is_empty() {
+            true => format!("run {} once it has recovered", Action::Rejoin(peer.to_owned())),
+            false => "the crisis in `flotilla status` says how to bring it back".to_owned(),
+        }
+    }
+
+    /// Fences a peer, and returns how many others get a full sync. Each may hold another part of the
+    /// peer's last writes.
     pub(super) fn fence(&mut self, peer: ClusterId) -> usize {
         self.peer_mut(peer).standing = Standing::Fenced;
         self.record_mut(peer).may_return = false;
@@ -421,9 +428,9 @@ impl State {
         let peer = &self.find(peer)?.peer;
         if peer.standing == Standing::Fenced {
             refuse!(
-                "cluster `{0}` is fenced and receives no writes: let it return first \
-                 (`flotilla link return {0}`)",
-                peer.name
+                "cluster `{}` is fenced and receives no writes: {}",
+                peer.name,
+                self.how_to_return(&peer.name)
             );
         }
         Ok(peer)

@@ -8,6 +8,7 @@ use flotilla_topology::api::{LinkState, OperationKind, Standing};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use flotilla_topology::placement::{GroupVoters, Violation, violations};
 use flotilla_topology::refusal::RefusalKind;
+use flotilla_topology::regions::Action;
 use flotilla_topology::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -265,9 +266,9 @@ impl State {
                     lines.push(format!("cluster `{name}` is fenced and receives no writes"));
                 }
                 Standing::Fenced => lines.push(format!(
-                    "cluster `{name}` is fenced and receives no writes: run \
-                     `flotilla link rejoin {name}` once it has recovered; if it is permanently \
-                     lost, run `flotilla link remove {name}`"
+                    "cluster `{name}` is fenced and receives no writes: {}; if it is permanently \
+                     lost, run `flotilla link remove {name}`",
+                    self.how_to_return(name)
                 )),
                 _ if peer.paused => lines.push(format!(
                     "link to cluster `{name}` is paused and logs are retained for it: resume it \
@@ -279,6 +280,14 @@ impl State {
         for (id, since_ms) in self.live.away_since.iter().filter(|(id, _)| is_meant(**id)) {
             let Some(record) = self.durable.peers.get(id) else { continue };
             let (name, now_ms) = (&record.peer.name, self.live.now_ms);
+            // A fence moves no home, and would end an automatic return.
+            let advice = match self.map.homes.iter().any(|it| it.home.cluster == *id) {
+                true => String::new(),
+                false => format!(
+                    "; if that takes too long, run {} on every other cluster",
+                    Action::Fence(name.clone())
+                ),
+            };
             let together = match self.settings.fence_after_seconds {
                 Some(seconds) => format!(
                     "; it is fenced automatically once all other clusters have seen this for \
@@ -288,8 +297,8 @@ impl State {
             };
             lines.push(format!(
                 "cluster `{name}` has been unreachable and beyond its backlog budget for {} s: it \
-                 gets a full sync when it returns, and tombstone collection waits for it; if that \
-                 takes too long, run `flotilla link fence {name}` on every other cluster{together}",
+                 gets a full sync when it returns, and tombstone collection waits for it\
+                 {advice}{together}",
                 now_ms.saturating_sub(*since_ms) / 1000
             ));
         }

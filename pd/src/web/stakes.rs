@@ -3,7 +3,7 @@
 use super::overview::{ClusterView, Level};
 use flotilla_topology::api::{GroupInfo, LinkLag, NodeInfo, Status};
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::regions::{Defect, Regions};
+use flotilla_topology::regions::{Action, Answer, Defect, Question, Regions};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,6 +33,8 @@ pub struct ClusterStake {
     pub lost_seconds: Option<f64>,
     /// The peer with the latest safe time.
     pub survivor: Option<String>,
+    /// The command that would move the homes there, in backticks.
+    pub failover: String,
     /// That peer has every write that this cluster acknowledged before this time.
     pub safe_time_ms: Option<u64>,
     /// Namespaces that are not synced, and so exist only there.
@@ -90,7 +92,10 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
     let homes = homes.unwrap_or_default().iter().filter(|home| home.home.cluster == lost.id);
     let is_within_rpo = |lag: LinkLag| lag.complete && rpo.is_none_or(|rpo| lag.at_least <= rpo);
     let regions = Regions::of(all.iter().filter_map(ClusterView::current));
-    let is_last = |namespace: &str| others().all(|it| regions.defect(it.id, namespace).is_some());
+    let is_last = |namespace: &str| {
+        let mut conditions = others().map(|it| regions.condition(it.id, namespace));
+        conditions.all(|it| it.reasons(Question::Survive, Answer::Warn).next().is_some())
+    };
     let last_copy = all.len() > 1 && synced.iter().any(|info| is_last(&info.spec.name));
     let known = all.iter().filter_map(ClusterView::current).flat_map(|it| &it.map.namespaces);
     let mut defects = known.filter_map(|info| regions.defect(lost.id, &info.spec.name));
@@ -106,6 +111,8 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
         outdated: outdated.map(|defect| defect.to_string()),
         lost_seconds: exposure.and_then(LinkLag::seconds),
         survivor: safest.map(|(_, _, name)| name.clone()),
+        failover: Action::Failover(safest.map_or("CLUSTER", |it| it.2).to_owned(), Vec::new())
+            .to_string(),
         safe_time_ms: safest.map(|(_, ms, _)| ms),
         unsynced: unsynced.iter().map(|it| it.spec.name.clone()).collect(),
         homes: homes.map(|home| home.namespace.clone()).collect(),

@@ -9,6 +9,7 @@ use crate::{audit, divergence, full_sync, inbound};
 use flotilla_topology::api::{PeerView, Standing, View};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
+use futures::FutureExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -57,7 +58,9 @@ impl Host for Shared {
 
     fn opened(&self, stream: Opened) {
         let (leaders, map) = (self.leaders.clone(), self.map.clone());
-        tokio::spawn(inbound::run(stream, leaders, map, self.mesh(), self.budget.clone()));
+        let listed = self.streams.add(&stream);
+        let served = inbound::run(stream, leaders, map, self.mesh(), self.budget.clone());
+        tokio::spawn(served.map(|()| drop(listed)));
     }
 
     fn full_syncs(&self, merge: OpenedFullSync) {

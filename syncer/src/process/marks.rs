@@ -46,7 +46,11 @@ impl Service for RpcService {
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
         if !matches!(
             kind,
-            kinds::DELIVERY | kinds::DELIVERED | kinds::PROBE_PEER | kinds::PEER_NODES
+            kinds::DELIVERY
+                | kinds::DELIVERED
+                | kinds::PROBE_PEER
+                | kinds::PEER_NODES
+                | kinds::HOME_STREAMS
         ) {
             return self.raft.call(peer, kind, payload, reply);
         }
@@ -64,6 +68,11 @@ impl Service for RpcService {
                         shared.delivered(DeliveryRequest::decode(&payload)?).await.encode()
                     }
                     kinds::PEER_NODES => Answer::Done(shared.peer_reports.recent()).encode(),
+                    kinds::HOME_STREAMS => {
+                        let open =
+                            shared.map.borrow().as_ref().map(|it| shared.streams.of_homes(it));
+                        serde_json::json!(open.unwrap_or_default()).to_string().into()
+                    }
                     _ => Answer::Done(shared.probe(ProbeRequest::decode(&payload)?).await).encode(),
                 })
             };

@@ -86,6 +86,7 @@ struct Shared {
     config: Config,
     peers: Arc<Peers>,
     peer_reports: peer_nodes::PeerReports,
+    streams: peer_nodes::Streams,
     /// The highest mesh version that all synced groups have applied.
     mesh_applied: Arc<AtomicU64>,
     assignments: Mutex<BTreeMap<GroupId, RunningAssignment>>,
@@ -152,6 +153,7 @@ impl Syncer {
             config,
             peers: Arc::default(),
             peer_reports: Default::default(),
+            streams: Default::default(),
             mesh_applied: Arc::default(),
             assignments: Mutex::default(),
             raft,

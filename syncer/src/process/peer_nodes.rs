@@ -1,13 +1,15 @@
 //! The syncer's part in discovery: it tells peers where clients reach this cluster, and keeps what
 //! they tell for the local nodes.
 
+use crate::link::accept::Opened;
 use crate::link::dial::HomesListener;
 use flotilla_group::sync::home::peer_nodes::{ClientNode, PeerReport};
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::ClusterId;
+use flotilla_topology::ids::{ClusterId, NamespaceId};
+use flotilla_topology::slot::SlotRange;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// A peer is asked about once a second. One that has been silent for this long may be lost, and
@@ -50,5 +52,29 @@ impl PeerReports {
         let mut reports = self.0.lock();
         reports.retain(|_, (arrived, _)| arrived.elapsed() < REPORT_AGE_MAX);
         reports.values().map(|(_, report)| report.clone()).collect()
+    }
+}
+
+/// The sender, the namespace and the slots of an incoming stream.
+type Source = (ClusterId, String, SlotRange);
+
+/// The open incoming streams. A sender closes its streams when it pauses or fences the link.
+#[derive(Default)]
+pub(super) struct Streams(Mutex<Vec<Weak<Source>>>);
+
+impl Streams {
+    /// Lists a stream until the result is dropped.
+    pub(super) fn add(&self, stream: &Opened) -> Arc<Source> {
+        let source = Arc::new((stream.origin.cluster, stream.namespace.clone(), stream.slots));
+        let mut all = self.0.lock();
+        all.retain(|open| open.strong_count() > 0);
+        all.push(Arc::downgrade(&source));
+        source
+    }
+
+    /// The streams of the namespaces that have a home.
+    pub(super) fn of_homes(&self, map: &ClusterMap) -> Vec<(ClusterId, NamespaceId, SlotRange)> {
+        let open = Vec::from_iter(self.0.lock().iter().filter_map(Weak::upgrade));
+        open.iter().filter_map(|it| Some((it.0, map.home_named(&it.1)?.namespace, it.2))).collect()
     }
 }

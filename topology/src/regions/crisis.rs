@@ -1,6 +1,7 @@
 //! The states in which an operator must act, each with its one remedy.
 
-use super::{Defect, KNOWN_LAG_MAX_MS, Regions};
+use super::remedy::Steps;
+use super::{Action, Defect, Question, Regions, Remedy};
 use crate::api::{ClusterStatus, HomeState};
 use crate::database::join_names;
 use crate::ids::ClusterId;
@@ -22,16 +23,6 @@ pub enum CrisisKind {
     OutOfSync,
 }
 
-/// What to do, in this order.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct Remedy {
-    /// The cluster whose processes or network must come back.
-    pub start: Option<String>,
-    /// The arguments of the `flotilla` command to run.
-    pub command: Option<Vec<String>>,
-}
-
 /// One state of some namespaces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -51,37 +42,7 @@ pub struct Crisis {
 struct Finding {
     kind: CrisisKind,
     cause: String,
-    remedy: Remedy,
-}
-
-impl Remedy {
-    fn run<'w>(words: impl IntoIterator<Item = &'w str>) -> Remedy {
-        Remedy { start: None, command: Some(words.into_iter().map(str::to_owned).collect()) }
-    }
-
-    fn sentence(&self) -> String {
-        let line =
-            |words: &Vec<String>| words.iter().map(|it| quoted(it)).collect::<Vec<_>>().join(" ");
-        match (&self.start, self.command.as_ref().map(line)) {
-            (Some(name), Some(words)) => {
-                format!("Bring `{name}` back, then run `flotilla {words}`.")
-            }
-            (Some(name), None) => format!("Bring `{name}` back."),
-            (None, Some(words)) if words.starts_with("failover") && !words.ends_with("--force") => {
-                format!("If it is lost, run `flotilla {words}`.")
-            }
-            (None, Some(words)) => format!("Run `flotilla {words}`."),
-            (None, None) => "Wait.".to_owned(),
-        }
-    }
-}
-
-/// A word as a shell needs it.
-fn quoted(word: &str) -> String {
-    match word.chars().all(|it| it.is_ascii_alphanumeric() || "._-:".contains(it)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
+    remedy: Steps,
 }
 
 impl Finding {
@@ -93,8 +54,9 @@ impl Finding {
             CrisisKind::OneCopy => format!("Only one copy of `{names}` is left"),
             CrisisKind::OutOfSync => format!("A copy of `{names}` is out of date"),
         };
-        let text = format!("{state}: {}. {}", self.cause, self.remedy.sentence());
-        Crisis { kind: self.kind, namespaces, text, remedy: self.remedy }
+        let (advice, remedy) = self.remedy.worded();
+        let text = format!("{state}: {}. {advice}", self.cause);
+        Crisis { kind: self.kind, namespaces, text, remedy }
     }
 }
 
@@ -138,22 +100,23 @@ impl Regions<'_> {
         linked.collect()
     }
 
-    fn state(&self, id: ClusterId, namespace: &str) -> Option<HomeState> {
-        Some(self.statuses.get(&id)?.home(namespace)?.state)
+    /// Whether any group may accept writes, which is less than [`Question::Write`] asks.
+    pub fn is_open(&self, at: &ClusterStatus, namespace: &str) -> bool {
+        at.home(namespace).is_some_and(|home| home.state == HomeState::Open)
+            && self.lost_lease(at.map.cluster, namespace).is_none()
     }
 
     fn two_homes(&self, home: ClusterId, namespace: &str) -> Option<Finding> {
-        let own = self.statuses.get(&home)?;
+        let own = self.statuses.get(&home).filter(|own| self.is_open(own, namespace))?;
         // Reports are a second old, so in a switchover both ends of a live link may seem open.
         let is_rival = |other: &&ClusterStatus| match other.home(namespace) {
-            Some(theirs) => theirs.state == HomeState::Open && own.has_fenced(other.map.cluster),
+            Some(_) => self.is_open(other, namespace) && own.has_fenced(other.map.cluster),
             None => {
                 let mut links = own.links.iter().filter(|link| link.peer == other.map.cluster);
                 other.synced(namespace).is_some() && !links.any(|link| link.state.moves())
             }
         };
-        let is_open = self.state(home, namespace) == Some(HomeState::Open);
-        let rival = self.others(home).find(is_rival).filter(|_| is_open)?;
+        let rival = self.others(home).find(is_rival)?;
         let cause = format!(
             "`{}` accepts writes that the home `{}` never gets",
             rival.map.name, own.map.name
@@ -162,47 +125,55 @@ impl Regions<'_> {
     }
 
     fn stopped(&self, home: ClusterId, namespace: &str) -> Option<Finding> {
-        let (name, state) = (self.name(home), self.state(home, namespace));
-        let (cause, remedy) = match self.defect(home, namespace) {
-            Some(Defect::Fenced) if state == Some(HomeState::Open) => return None,
-            Some(defect) => {
-                (format!("the home `{name}` {defect}"), self.replace_home(home, defect, namespace))
+        let (cause, remedy) = match self.condition(home, namespace).cause(Question::Write)? {
+            Defect::Unreported | Defect::Standby | Defect::Opening => {
+                self.awaited(home, namespace)?
             }
-            None => {
-                let own = self.statuses.get(&home)?;
-                let awaited = &own.home(namespace)?.waits_for;
-                let unlinked = awaited.iter().find(|id| own.has_lost_link(**id));
-                let worst = self.worst(awaited.iter().copied(), namespace);
-                let (id, defect) = worst.or(unlinked.map(|id| (*id, Defect::Unreachable)))?;
-                let remedy = match defect {
-                    _ if worst.is_none() => {
-                        Remedy { start: self.to_start(|it| !self.is_fenced(it)), command: None }
-                    }
-                    Defect::LostState | Defect::Rewinding | Defect::Absent => {
-                        self.repair(id, defect, namespace)
-                    }
-                    _ => self.fail_over(id, [home], namespace),
-                };
-                (format!("the home `{name}` waits for `{}`, which {defect}", self.name(id)), remedy)
-            }
+            Defect::NoLease => self.lacks_votes(home, namespace)?,
+            defect => (defect.to_string(), self.replace_home(home, defect, namespace)),
         };
+        let cause = format!("the home `{}` {cause}", self.name(home));
         Some(Finding { kind: CrisisKind::WritesStopped, cause, remedy })
     }
 
-    fn replace_home(&self, home: ClusterId, defect: Defect, namespace: &str) -> Remedy {
-        let peers = || self.others(home).map(|status| status.map.cluster);
+    /// The cluster for whose confirmation an opening home waits in vain.
+    fn awaited(&self, home: ClusterId, namespace: &str) -> Option<(String, Steps)> {
+        let own = self.statuses.get(&home)?;
+        let awaited = own.home(namespace)?.waits_for.iter().copied();
+        let unlinked = awaited.clone().find(|id| own.has_lost_link(*id));
+        let worst = self.worst(awaited.map(|id| (id, self.defect(id, namespace))));
+        let (id, defect) = worst.or(unlinked.map(|id| (id, Defect::Unreachable)))?;
+        let remedy = match defect {
+            _ if worst.is_none() => Steps(self.to_start(|it| !self.is_fenced(it)), None),
+            Defect::LostState | Defect::Rewinding | Defect::Absent => self.repair(id, namespace),
+            _ => self.fail_over(id, [home], namespace),
+        };
+        Some((format!("waits for `{}`, which {defect}", self.name(id)), remedy))
+    }
+
+    fn lacks_votes(&self, home: ClusterId, namespace: &str) -> Option<(String, Steps)> {
+        let absent = &self.lost_lease(home, namespace)?.absent_voters;
+        let clusters = self.clusters().into_iter().filter(|id| absent.contains(&self.name(*id)));
+        let start = clusters.min_by_key(|id| self.is_fenced(*id)).map(|id| self.name(id));
+        let start = start.or(absent.first().cloned()).unwrap_or_else(|| self.name(home));
+        let why = match absent.is_empty() {
+            true => "although its PD reaches the voters".to_owned(),
+            false => format!("and gets no vote from `{}`", absent.join("`, `")),
+        };
+        Some((format!("{}, {why}", Defect::NoLease), Steps(Some(start), None)))
+    }
+
+    fn replace_home(&self, home: ClusterId, defect: Defect, namespace: &str) -> Steps {
+        let peers = Vec::from_iter(self.others(home).map(|status| status.map.cluster));
         let is_unfinished =
             |id| matches!(self.defect(id, namespace), Some(Defect::LostState | Defect::Rewinding));
         match defect {
             // Each would wait for the other's copy, and the peer's has lost nothing.
-            Defect::LostState if peers().count() == 1 && peers().all(is_unfinished) => {
-                let peer: String = peers().map(|id| self.name(id)).collect();
-                Remedy::run(["failover", "--to", &peer, "--force"])
+            Defect::LostState if peers.len() == 1 && is_unfinished(peers[0]) => {
+                Steps(None, Some(Action::ForcedFailover(self.name(peers[0]), Vec::new())))
             }
-            Defect::LostState | Defect::Rewinding | Defect::Absent => {
-                self.repair(home, defect, namespace)
-            }
-            _ => self.fail_over(home, peers(), namespace),
+            Defect::LostState | Defect::Rewinding | Defect::Absent => self.repair(home, namespace),
+            _ => self.fail_over(home, peers, namespace),
         }
     }
 
@@ -212,90 +183,72 @@ impl Regions<'_> {
         lost: ClusterId,
         candidates: impl IntoIterator<Item = ClusterId>,
         namespace: &str,
-    ) -> Remedy {
+    ) -> Steps {
         let homes = self.others(lost).flat_map(ClusterStatus::homes);
         let moving = homes.filter(|it| it.home.cluster == lost).map(|it| it.namespace.as_str());
         let moving: BTreeSet<&str> = moving.chain([namespace]).collect();
         let lag_ms = |id| {
             moving.iter().try_fold(0, |worst: u64, name| {
                 let lag_ms = self.known_lag_ms(id, lost, name)?;
-                (lag_ms <= KNOWN_LAG_MAX_MS && self.defect(id, name).is_none())
-                    .then(|| worst.max(lag_ms))
+                let condition = self.condition_to_replace((id, lost), name, None);
+                condition.obstacle(Question::Failover).is_none().then(|| worst.max(lag_ms))
             })
         };
         let Some((_, best)) = candidates.into_iter().filter_map(|id| Some((lag_ms(id)?, id))).min()
         else {
-            return self.repair(
-                lost,
-                self.defect(lost, namespace).unwrap_or(Defect::Unreachable),
-                namespace,
-            );
+            return self.repair(lost, namespace);
         };
-        let mut words = vec!["failover".to_owned(), "--to".to_owned(), self.name(best)];
         let is_lost = |id: &ClusterId| {
             let defect = self.defect(*id, namespace);
             *id == lost || matches!(defect, Some(Defect::Unreachable | Defect::LostState))
         };
         let fenced: Vec<ClusterId> = self.clusters().into_iter().filter(is_lost).collect();
         let start = self.to_start(|id| !fenced.contains(&id) && !self.is_fenced(id));
-        if fenced.len() > 1 {
-            words.extend(fenced.into_iter().flat_map(|id| ["--fence".to_owned(), self.name(id)]));
-        }
-        Remedy { start, command: Some(words) }
+        let named = fenced.iter().filter(|_| fenced.len() > 1).map(|id| self.name(*id));
+        Steps(start, Some(Action::Failover(self.name(best), named.collect())))
     }
 
     fn fewer_copies(&self, namespace: &str) -> Option<Finding> {
-        let defect = |id: &ClusterId| self.defect(*id, namespace);
+        let mut all =
+            Vec::from_iter(self.clusters().into_iter().map(|id| (id, self.defect(id, namespace))));
         // An election is a problem of one cluster, and only a home needs the namespace everywhere.
-        let is_local = |id: &ClusterId| match defect(id) {
-            Some(Defect::Absent) => self.home(namespace).is_none(),
-            other => other == Some(Defect::Leaderless),
-        };
-        let clusters = || self.clusters().into_iter().filter(|id| !is_local(id));
-        let (id, worst) = self.worst(clusters(), namespace)?;
-        let kind = match clusters().filter(|id| defect(id).is_none()).count() {
-            0 | 1 => CrisisKind::OneCopy,
-            _ => CrisisKind::OutOfSync,
-        };
+        all.retain(|(_, defect)| match defect {
+            Some(Defect::Absent) => self.home(namespace).is_some(),
+            other => *other != Some(Defect::Leaderless),
+        });
+        let (id, worst) = self.worst(all.iter().copied())?;
+        let intact = all.iter().filter(|(_, defect)| defect.is_none()).count();
+        let kind = if intact < 2 { CrisisKind::OneCopy } else { CrisisKind::OutOfSync };
         let cause = format!("`{}` {worst}", self.name(id));
-        Some(Finding { kind, cause, remedy: self.repair(id, worst, namespace) })
+        Some(Finding { kind, cause, remedy: self.repair(id, namespace) })
     }
 
     /// The cluster to attend to first. A rejoin needs every peer that is not fenced.
     fn worst(
         &self,
-        clusters: impl Iterator<Item = ClusterId>,
-        namespace: &str,
+        all: impl Iterator<Item = (ClusterId, Option<Defect>)>,
     ) -> Option<(ClusterId, Defect)> {
-        let defects = clusters.filter_map(|id| Some((id, self.defect(id, namespace)?)));
-        defects.min_by_key(|(id, _)| {
+        all.filter_map(|(id, defect)| Some((id, defect?))).min_by_key(|(id, _)| {
             let is_fenced = self.is_fenced(*id);
             (is_fenced, self.statuses.contains_key(id) != is_fenced)
         })
     }
 
-    fn repair(&self, id: ClusterId, defect: Defect, namespace: &str) -> Remedy {
-        match defect {
-            Defect::Unreachable | Defect::Leaderless => {
-                Remedy { start: Some(self.name(id)), command: None }
+    fn repair(&self, id: ClusterId, namespace: &str) -> Steps {
+        match self.defect(id, namespace) {
+            None | Some(Defect::Unreachable | Defect::Leaderless) => {
+                Steps(Some(self.name(id)), None)
             }
-            Defect::Absent => self.create(id, namespace).unwrap_or_default(),
-            _ => self.rejoin(id),
+            Some(Defect::Absent) => Steps(None, self.create(id, namespace)),
+            Some(_) => self.rejoin(id),
         }
     }
 
-    fn rejoin(&self, id: ClusterId) -> Remedy {
+    fn rejoin(&self, id: ClusterId) -> Steps {
         let mut homes = self.others(id).flat_map(ClusterStatus::homes);
         let name = self.name(id);
         if let Some(rival) = self.rival(id) {
-            return Remedy::run([
-                "failover",
-                "--to",
-                &self.name(rival),
-                "--fence",
-                &name,
-                "--force",
-            ]);
+            return Steps(None, Some(Action::ForcedFailover(self.name(rival), vec![name])));
         }
         let start = self.to_start(|it| it == id || !self.is_fenced(it));
         let fencing = || self.others(id).filter(|other| other.has_fenced(id));
@@ -303,15 +256,11 @@ impl Regions<'_> {
             && fencing().all(|it| self.facts[&it.map.cluster].expected_returns.contains(&id));
         let has_begun = self.facts.get(&id).is_some_and(|own| own.rejoining);
         if has_begun || (is_expected && start.is_some()) {
-            return Remedy { start, command: None };
+            return Steps(start, None);
         }
-        let may_be_cut_off = self.is_fenced_unseen(id) && !self.statuses[&id].homes().is_empty();
-        let remedy =
-            match may_be_cut_off || homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some()) {
-                true => Remedy::run(["failback", "--to", &name]),
-                false => Remedy::run(["link", "rejoin", &name]),
-            };
-        Remedy { start, ..remedy }
+        let is_cut_off = homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some())
+            || (!self.unseen_fences(id).is_empty() && !self.statuses[&id].homes().is_empty());
+        Steps(start, Some(if is_cut_off { Action::Failback(name) } else { Action::Rejoin(name) }))
     }
 
     /// Of the clusters that a command needs, one with a process that is down, or else the one with
@@ -333,25 +282,12 @@ impl Regions<'_> {
     }
 
     /// The command that gives a cluster the namespace as its peers have it.
-    fn create(&self, id: ClusterId, namespace: &str) -> Option<Remedy> {
+    fn create(&self, id: ClusterId, namespace: &str) -> Option<Action> {
         let (cluster, map) = (self.name(id), &self.statuses.get(&id)?.map);
         if map.namespaces.iter().any(|info| info.spec.name == namespace) {
-            return Some(Remedy::run(["namespace", "sync", namespace, "--cluster", &cluster]));
+            return Some(Action::Sync(namespace.to_owned(), cluster));
         }
         let info = self.statuses.values().find_map(|status| status.synced(namespace))?;
-        let (partitions, replicas) =
-            (info.spec.partitions.to_string(), info.spec.replicas.to_string());
-        let mut words = vec!["namespace", "create", namespace, "--cluster", &cluster];
-        words.extend(["--home", &self.home(namespace)?.name, "--replicas", &replicas]);
-        match info.options.colocated {
-            true => words.push("--colocated"),
-            false => words.extend(["--partitions", &partitions]),
-        }
-        let rule = info.options.routing.rule();
-        let rule = rule.map(|it| (char::from(it.delimiter()).to_string(), it.parts().to_string()));
-        if let Some((delimiter, parts)) = &rule {
-            words.extend(["--route-prefix", delimiter, "--route-parts", parts]);
-        }
-        Some(Remedy::run(words))
+        Some(Action::Create(info.clone(), cluster, self.home(namespace)?.name.clone()))
     }
 }

@@ -1,13 +1,20 @@
 //! What the status of several clusters says about them together: which are lost, which copies are
 //! whole, and what an operator should do. No I/O.
 //!
-//! `flotilla status`, the dashboard and the failover commands all decide by this module, so that a
-//! command accepts what the others advise.
+//! The status, the dashboard, the procedures, discovery and the data tools all decide by this
+//! module, so that a command accepts what the others advise. See `docs/internals/conditions.md`.
 
+mod condition;
 mod crisis;
+mod observe;
+mod remedy;
+#[cfg(test)]
+mod tests;
 
 pub use crate::older_peers::{REJOINING_NOTICE_PREFIX, expected_return_notice};
-pub use crisis::{Crisis, CrisisKind, Remedy};
+pub use condition::{Answer, Condition, Defect, Question, Reason};
+pub use crisis::{Crisis, CrisisKind};
+pub use remedy::{Action, Remedy};
 
 use crate::api::{
     ClusterStatus, Facts, LinkReason, LinkState, LinkStatus, NamespaceHome, NamespaceInfo, Status,
@@ -15,7 +22,6 @@ use crate::api::{
 use crate::ids::{ClusterId, GroupId};
 use crate::refusal::RefusalKind;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 /// A failover needs `--force` or `--max-loss` if its target is known to lag by more than this.
 pub const KNOWN_LAG_MAX_MS: u64 = 60_000;
@@ -25,40 +31,6 @@ pub const KNOWN_LAG_MAX_MS: u64 = 60_000;
 pub struct Regions<'a> {
     statuses: BTreeMap<ClusterId, &'a ClusterStatus>,
     facts: BTreeMap<ClusterId, Facts>,
-}
-
-/// Why a cluster's copy of a namespace cannot be relied on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Defect {
-    /// Neither its PD nor its links answer.
-    Unreachable,
-    /// Some of its groups have no leader.
-    Leaderless,
-    /// The others went on without it, and it may hold writes that they never got.
-    CutOff,
-    /// It was wiped or restored, or has created the namespace again.
-    LostState,
-    /// Its copy is being rewound to a peer's.
-    Rewinding,
-    /// A peer has fenced it.
-    Fenced,
-    /// It does not have the namespace, or does not sync it.
-    Absent,
-}
-
-impl fmt::Display for Defect {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Defect::Unreachable => "is unreachable",
-            Defect::Leaderless => "has groups without a leader",
-            Defect::CutOff => "was cut off by a failover",
-            Defect::LostState => "was wiped, restored or created again",
-            Defect::Rewinding => "has not finished its rejoin",
-            Defect::Fenced => "is fenced",
-            Defect::Absent => "lacks the namespace",
-        })
-    }
 }
 
 impl ClusterStatus {
@@ -88,12 +60,12 @@ impl ClusterStatus {
         let links = || self.links.iter().filter(|link| link.peer == peer);
         links().count() > 0 && links().all(is_down) && !links().any(reports_fence)
     }
+}
 
-    fn stopped_links(&self, namespace: &str, why: LinkReason) -> impl Iterator<Item = &LinkStatus> {
-        let groups = self.groups_of(namespace);
-        // PD keeps the last reason of a dead syncer, but not its state.
-        let stopped = self.links.iter().filter(|link| link.state == LinkState::Refused);
-        stopped.filter(move |link| link.reason == Some(why) && groups.contains(&link.group))
+impl LinkStatus {
+    /// Whether the link is stopped for this reason now. PD keeps the last reason of a dead syncer.
+    pub fn is_stopped_by(&self, reason: LinkReason) -> bool {
+        self.state == LinkState::Refused && self.reason == Some(reason)
     }
 }
 
@@ -190,46 +162,17 @@ impl<'a> Regions<'a> {
             && !links.iter().any(answers)
     }
 
-    /// Whether a cluster's links say that a peer has fenced it, whose PD has not answered.
-    fn is_fenced_unseen(&self, id: ClusterId) -> bool {
-        let mut links = self.statuses.get(&id).into_iter().flat_map(|own| &own.links);
-        links.any(|link| !self.statuses.contains_key(&link.peer) && reports_fence(link))
+    /// The peers whose PDs have not answered, and that have fenced a cluster according to its links.
+    fn unseen_fences(&self, id: ClusterId) -> BTreeSet<ClusterId> {
+        let links = self.statuses.get(&id).into_iter().flat_map(|own| &own.links);
+        let fenced =
+            links.filter(|it| reports_fence(it) || it.is_stopped_by(LinkReason::SenderFenced));
+        fenced.map(|link| link.peer).filter(|peer| !self.statuses.contains_key(peer)).collect()
     }
 
-    /// What is wrong with a cluster's copy of a namespace, if anything is known to be.
+    /// Why a cluster's copy of a namespace is not [intact](Question::Intact), if it is not.
     pub fn defect(&self, id: ClusterId, namespace: &str) -> Option<Defect> {
-        let holds = |test: &dyn Fn(&ClusterStatus) -> bool| {
-            self.statuses.get(&id).is_some_and(|it| test(it))
-        };
-        let is_rolled_back_at = |other: &ClusterStatus| {
-            other.stopped_links(namespace, LinkReason::ReceiverRolledBack).any(|it| it.peer == id)
-        };
-        let is_leaderless = |own: &ClusterStatus| {
-            let mut leaderless = own.health.iter().flat_map(|health| &health.leaderless);
-            let groups = own.groups_of(namespace);
-            leaderless.any(|group| groups.contains(group))
-        };
-        Some(if !self.is_fenced(id) && holds(&|own| own.synced(namespace).is_none()) {
-            Defect::Absent
-        } else if self.cut_off_ms(id, namespace).is_some() {
-            Defect::CutOff
-        } else if !self.excluders(id, namespace).is_empty() || self.is_fenced_unseen(id) {
-            Defect::Fenced
-        } else if self.is_unreachable(id) {
-            Defect::Unreachable
-        } else if holds(&is_leaderless) {
-            Defect::Leaderless
-        } else if holds(&|own| own.map.home_named(namespace).is_some_and(|it| it.discard.is_some()))
-        {
-            Defect::Rewinding
-        } else if holds(&|own| own.cut_off_ms(id, namespace).is_some())
-            || holds(&|own| own.stopped_links(namespace, LinkReason::SenderRolledBack).count() > 0)
-            || self.others(id).any(is_rolled_back_at)
-        {
-            Defect::LostState
-        } else {
-            return None;
-        })
+        self.condition(id, namespace).obstacle(Question::Intact)
     }
 
     /// Up to when `target` has every write of `home` in a namespace.

@@ -1,12 +1,10 @@
 //! The cluster or standalone node that is backed up or restored: its map, and requests to the
 //! leaders of its groups.
 
-mod condition;
 mod identity;
 mod standalone;
 mod users;
 
-pub(crate) use condition::Shortfall;
 pub use identity::Directories;
 pub use standalone::{Login, NodeTls};
 pub use users::Users;
@@ -19,10 +17,9 @@ use flotilla_group::messages::backup::{Answer, Call, Step};
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_net::tls::{Tls, reload_certificates};
 use flotilla_net::transport::{Class, RpcError, kinds};
-use flotilla_topology::api::{
-    ClusterMap, ClusterStatus, GroupInfo, NamespaceInfo, PdRequest, PdResponse,
-};
-use flotilla_topology::ids::GroupId;
+use flotilla_topology::api::{ClusterMap, GroupInfo, NamespaceInfo, PdRequest, PdResponse, Status};
+use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
+use flotilla_topology::regions::{Answer::Warn, Condition, Defect, Question, Regions};
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use standalone::Standalone;
@@ -45,6 +42,8 @@ const MAP_TIMEOUT: Duration = Duration::from_secs(2);
 const MAP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the probe of an idle link may take. A node gives up before that.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A copy that is further behind a peer than this is stale.
+const STALE_MS: u64 = 10_000;
 
 enum Route {
     Members { pd: PdClient, nodes: NodeClients },
@@ -56,11 +55,11 @@ pub struct Cluster {
     route: Route,
     map: Mutex<Arc<ClusterMap>>,
     /// The status that came with the map. A standalone node has none.
-    status: Mutex<Option<ClusterStatus>>,
-    /// What the last probes of idle links have found.
-    probed: Mutex<condition::Probed>,
+    status: Mutex<Option<Status>>,
+    /// The times up to which probes have found that a namespace has all writes of a peer.
+    probed: Mutex<BTreeMap<(NamespaceId, ClusterId), u64>>,
     /// Whether a copy that PD shows to be incomplete counts as stale.
-    allows_incomplete: bool,
+    pub(crate) allows_incomplete: bool,
     /// The last successful search for the leader of each group.
     leaders: Mutex<BTreeMap<GroupId, LeaderSearch>>,
 }
@@ -84,12 +83,13 @@ fn decode(answer: &Bytes) -> Result<Answer> {
 }
 
 impl Route {
-    async fn fetch_map(&self) -> Result<(ClusterMap, Option<ClusterStatus>)> {
+    async fn fetch_map(&self) -> Result<(ClusterMap, Option<Status>)> {
         match self {
-            Route::Members { pd, .. } => match pd.call(PdRequest::Status).await.map_err(from_pd)? {
-                PdResponse::Status { status } => Ok((status.map.clone(), Some(*status))),
-                _ => Err(unexpected()),
-            },
+            Route::Members { pd, .. } => {
+                let response = pd.ask(PdRequest::Status).await.map_err(from_pd)?;
+                let status = response.into_status().ok_or_else(unexpected)?;
+                Ok((status.map.clone(), Some(status)))
+            }
             Route::Standalone(node) => match decode(&node.call(&Call::Map).await?)? {
                 Answer::Map(json) => {
                     Ok((serde_json::from_slice(&json).map_err(|_| unexpected())?, None))
@@ -125,27 +125,33 @@ impl Cluster {
         Cluster { allows_incomplete, ..self }
     }
 
-    /// What a namespace lacked when the map was last fetched.
-    pub(crate) fn shortfalls(&self, namespace: &NamespaceInfo) -> Vec<Shortfall> {
-        let (status, probed) = (self.status.lock(), self.probed.lock());
-        let all =
-            status.iter().flat_map(|it| condition::shortfalls(it, namespace, &probed, wall_ms()));
-        let excuse = |it: Shortfall| Shortfall::Stale(it.reason().to_owned());
-        if self.allows_incomplete { all.map(excuse).collect() } else { all.collect() }
+    /// The condition of a namespace when the map was last fetched.
+    pub(crate) fn condition(&self, namespace: &NamespaceInfo) -> Condition {
+        self.condition_within(namespace, STALE_MS)
+    }
+
+    fn condition_within(&self, namespace: &NamespaceInfo, lag_max_ms: u64) -> Condition {
+        let (mut status, probed) = (self.status.lock(), self.probed.lock());
+        let Some(status) = &mut *status else { return Condition::default() };
+        for time in status.health.iter_mut().flat_map(|health| &mut health.safe_times) {
+            let probed_ms = probed.get(&(time.namespace, time.peer)).copied();
+            time.received_ms = time.received_ms.map(|ms| ms.max(probed_ms.unwrap_or(0)));
+        }
+        let needed_ms = wall_ms().saturating_sub(lag_max_ms);
+        Regions::of([&*status]).condition_at(status.map.cluster, &namespace.spec.name, needed_ms)
     }
 
     /// Asks the peers whose safe time is old for their last writes, so that an idle link does not
     /// count as a lagging one. After a failed probe the safe time stands.
     pub(crate) async fn probe_idle_links(&self, namespaces: &[&NamespaceInfo]) {
-        let (asked_ms, mut links) = (wall_ms(), Vec::new());
-        if let Some(status) = &*self.status.lock() {
-            for namespace in namespaces {
-                let Some(group) = groups_of(&status.map, namespace).first().map(|it| it.id) else {
-                    continue;
-                };
-                let peers = condition::peers_to_probe(status, namespace, asked_ms);
-                links.extend(peers.into_iter().map(|peer| (namespace.id, group, peer)));
-            }
+        let (map, mut links) = (self.map(), Vec::new());
+        for namespace in namespaces {
+            // Half the limit, so that it is not passed before the result is used.
+            let condition = self.condition_within(namespace, STALE_MS / 2);
+            let reasons = condition.reasons(Question::Backup, Warn);
+            let old = reasons.filter(|it| it.defect == Defect::Behind && it.through_ms.is_some());
+            let group = groups_of(&map, namespace).first().map(|it| it.id);
+            links.extend(old.filter_map(|reason| Some((namespace.id, group?, reason.peer?))));
         }
         let probe = |(namespace, group, peer)| async move {
             let (call, asked_ms) = (Call::CatchUp { group, peer }, wall_ms());

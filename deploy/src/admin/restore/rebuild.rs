@@ -19,6 +19,7 @@ use flotilla_backup::store::Store;
 use flotilla_procedures::clusters::{Clusters, POLL_INTERVAL, link_fault, timed_out};
 use flotilla_procedures::report::Report as Steps;
 use flotilla_topology::api::{Home, PdRequest};
+use flotilla_topology::regions::Action;
 use std::time::{Duration, Instant};
 
 /// How long a home may take to accept writes, and the links of a namespace to start.
@@ -143,7 +144,8 @@ impl Rebuild<'_> {
         match (self.present_home(namespace), &namespace.home) {
             (Some(home), _) if self.named(&home).is_none() => bail!(
                 "the home of `{name}` is `{home}`, which is fenced or not linked with `{own}`, so \
-                 nothing was changed: first run `flotilla failover --to {own}`"
+                 nothing was changed: first run {}",
+                Action::Failover(own.clone(), Vec::new())
             ),
             (None, Some(home)) if self.named(home).is_none() => eprintln!(
                 "warning: the home of `{name}` was `{home}`, which is fenced or not linked with \

@@ -42,8 +42,11 @@ impl Voter {
             let mut lost = LostLease::default();
             lost.held_ms = own.leased_ms.map(|at_ms| wall_ms.saturating_sub(now_ms - at_ms));
             lost.absent_voters = if status.has_majority() { Vec::new() } else { status.absent() };
+            // A new home waits for the lease of the old one to expire.
+            let is_due =
+                status.settled || !status.has_majority() || own.leased_ms >= Some(watch.since_ms);
             lost.namespace = status.namespace;
-            Some(lost)
+            is_due.then_some(lost)
         });
         lost.collect()
     }

@@ -113,6 +113,8 @@ pub const PROBE_PEER: u16 = 138;
 pub const DELIVERED: u16 = 139;
 /// Ask a syncer for the live nodes and the assignments of all peers.
 pub const PEER_NODES: u16 = 150;
+/// Ask a syncer for its open incoming streams of namespaces with a home, as JSON.
+pub const HOME_STREAMS: u16 = 151;
 /// Ask the leading PD of a cluster for the newest part of its dashboard history.
 pub const PD_HISTORY: u16 = 140;
 /// A request to a voter of automatic failover: a PD or a witness.

@@ -19,6 +19,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo, Standing};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
+use flotilla_topology::regions::Question;
 use probe::Probes;
 use rule::Duty;
 use serde::Deserialize;
@@ -193,12 +194,11 @@ impl Availability {
         namespaces: &[&NamespaceInfo],
         check: &Check,
     ) -> Vec<String> {
-        if namespaces
-            .iter()
-            .filter_map(|it| map.home_of(it.id))
-            .any(|it| it.is_loading(map.incarnation))
-        {
-            return vec!["a namespace is being rewound to the copy of a peer".to_owned()];
+        for info in namespaces {
+            let condition = self.keeper.places.condition(map, info);
+            if let Some(defect) = condition.and_then(|(_, it)| it.obstacle(Question::Read)) {
+                return vec![format!("namespace `{}`: this cluster {defect}", info.spec.name)];
+            }
         }
         let home_of = |info: &&NamespaceInfo| map.home_of(info.id).map(|it| it.home.cluster);
         let homes: Vec<_> = namespaces.iter().map(home_of).collect();

@@ -132,7 +132,7 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Reply {
 fn about(session: &Session) -> Reply {
     let version = if session.protocol == Protocol::Resp3 { 3 } else { 2 };
     let mode = super::info::mode(session.client_port);
-    let role = if replication::master_of(session).is_some() { "replica" } else { "master" };
+    let role = if replication::is_replica(session) { "replica" } else { "master" };
     let fields = [
         ("server", Reply::bulk("redis")),
         ("version", Reply::bulk(REDIS_VERSION)),

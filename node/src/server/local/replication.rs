@@ -65,8 +65,21 @@ pub(super) fn master_of(session: &Session) -> Option<Master> {
     backend.writability(&map, selected).is_replica().then(|| {
         let master = backend.directory(&map, selected).master;
         let (host, port) = master.as_ref().map_or(("?", 0), |it| split_address(&it.address));
-        Master { host: host.to_owned(), port, alive: master.is_some() }
+        let alive = master.is_some() && backend.is_readable(&map, selected, map.cluster);
+        Master { host: host.to_owned(), port, alive }
     })
+}
+
+/// Whether [`master_of`] names a master. This is cheaper, and every `HELLO` needs it.
+pub(super) fn is_replica(session: &Session) -> bool {
+    if session.client_port == ClientPort::Cluster {
+        return cluster::master_of(session).is_some();
+    }
+    let (backend, Some(map)) = (&session.shared.backend, session.shared.backend.map()) else {
+        return false;
+    };
+    let selected = map.namespaces.iter().find(|info| info.spec.name == session.namespace);
+    selected.is_some_and(|info| backend.writability(&map, info).is_replica())
 }
 
 pub(super) fn role(session: &Session) -> Reply {

@@ -42,8 +42,14 @@ pub(super) fn sentinel(session: &mut Session, subcommand: &str, args: &[Bytes]) 
             ))
         }),
         "replicas" | "slaves" => {
-            let replica = |node| view.replica(node, directory.master.as_ref());
-            Reply::Array(directory.replicas.iter().map(replica).collect())
+            let (view, master) = (&view, directory.master.as_ref());
+            let clusters = directory.replicas.chunk_by(|a, b| a.cluster == b.cluster);
+            let entries = clusters.flat_map(|nodes| {
+                let readable =
+                    session.shared.backend.is_readable(view.map, view.info, nodes[0].cluster);
+                nodes.iter().map(move |node| view.replica(node, master, readable))
+            });
+            Reply::Array(entries.collect())
         }
         "sentinels" => {
             let others = directory.nodes.iter().filter(|node| !view.is_myself(node));
@@ -89,7 +95,7 @@ impl View<'_> {
         let ([host, port], id) = (self.address(node), node_id(&node.name));
         let name = match flags {
             "master" => self.name.to_owned(),
-            "slave" => format!("{host}:{port}"),
+            "slave" | "s_down,slave" => format!("{host}:{port}"),
             _ => id.clone(),
         };
         let common =
@@ -111,14 +117,14 @@ impl View<'_> {
         Some(self.entry(directory.master.as_ref()?, "master", more))
     }
 
-    fn replica(&self, node: &Endpoint, master: Option<&Endpoint>) -> Reply {
+    fn replica(&self, node: &Endpoint, master: Option<&Endpoint>, readable: bool) -> Reply {
         let [host, port] = master.map_or(["?".into(), "0".into()], |it| self.address(it));
         let more = vec![
             ("role-reported", "slave".into()),
-            ("master-link-status", if master.is_some() { "ok" } else { "err" }.into()),
+            ("master-link-status", if master.is_some() && readable { "ok" } else { "err" }.into()),
             ("master-host", host),
             ("master-port", port),
         ];
-        self.entry(node, "slave", more)
+        self.entry(node, if readable { "slave" } else { "s_down,slave" }, more)
     }
 }

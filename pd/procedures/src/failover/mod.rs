@@ -16,6 +16,7 @@ use flotilla_base::time::format_time;
 use flotilla_client::exit;
 use flotilla_topology::api::{Home, HomeState, LinkOp, PdRequest};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::Action;
 use std::time::{Duration, Instant};
 
 /// How long a refusal is rechecked. A link shows the loss of its peer after about three seconds.
@@ -73,8 +74,8 @@ pub(super) fn describe(snapshot: &Snapshot, target: ClusterId, plan: &Plan, repo
         let is_cut_off = |id: &ClusterId| plan.lost.contains(id) || !counts(own, *id);
         let awaited = plan.lost.first().copied().filter(|_| !is_done);
         let Some(old) = failed_over_from.filter(is_cut_off).or(awaited) else { continue };
-        let id = own.map.namespaces.iter().find(|it| it.spec.name == *namespace).map(|it| it.id);
-        let (time, old) = (own.received_from(old, id), name_at(own, old));
+        let (time, old) =
+            (snapshot.regions().safe_time_ms(target, old, namespace), name_at(own, old));
         times.push(time);
         report.say(match time.map(format_time) {
             Some(time) => format!(
@@ -96,7 +97,8 @@ pub(super) fn describe(snapshot: &Snapshot, target: ClusterId, plan: &Plan, repo
     for name in report.fenced.clone() {
         report.say(format!(
             "`{name}` is fenced in all other clusters, for all namespaces; keep clients away from \
-             it, and run `flotilla failback` once it has recovered"
+             it, and run {} once it has recovered",
+            Action::Failback(name.clone())
         ));
     }
     let is_moved = |name: &str| plan.moves.iter().any(|it| it.moved.namespace == name);

@@ -7,7 +7,7 @@ use crate::switchover::Move;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::api::{Home, HomeState, Status};
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::regions::{Defect, KNOWN_LAG_MAX_MS, Regions};
+use flotilla_topology::regions::{Action, Defect, Question, Regions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -78,8 +78,8 @@ pub fn plan(
 
 impl Planner<'_> {
     fn is_lost(&self, id: ClusterId, namespace: &str) -> bool {
-        let defect = self.regions.defect(id, namespace);
-        self.own.has_fenced(id) || defect.is_some_and(|defect| defect != Defect::Absent)
+        let condition = self.regions.condition(id, namespace);
+        self.own.has_fenced(id) || condition.obstacle(Question::InService).is_some()
     }
 
     /// The clusters that keep the target from accepting writes, or did until a failover, each with
@@ -147,10 +147,8 @@ impl Planner<'_> {
             Some(link) => format!("repair the link, which is {}, and then ", link.state.word()),
             None => String::new(),
         };
-        format!(
-            "`{name}` {state}: {first}`flotilla switchover --to {target}` loses nothing; pass \
-             --force to fence it anyway"
-        )
+        let switch = Action::Switchover(target.clone());
+        format!("`{name}` {state}: {first}{switch} loses nothing; pass --force to fence it anyway")
     }
 
     fn move_of(&self, namespace: &str, lost: &BTreeSet<ClusterId>) -> Option<Move> {
@@ -206,41 +204,34 @@ impl Planner<'_> {
             Some(_) => "--force without --max-loss",
             None => "--force",
         };
-        let refuse = |what: String| Err(format!("`{to}` {what}; pass {flags} to accept that loss"));
+        let needed_ms =
+            self.consent.max_loss.map(|max| now_ms.saturating_sub(max.as_millis() as u64));
+        let span = |ms: Option<u64>| long(ms.unwrap_or(0) as f64 / 1000.0);
         let awaited = self.own.home(namespace).into_iter().flat_map(|now| now.waits_for.clone());
         let sources = awaited.chain(pending.failed_over_from).filter(|id| lost.contains(id));
         // A run that has fenced the home already has accepted the loss.
         let is_resumed =
             |id: &ClusterId| self.own.has_fenced(*id) && pending.moved.from.as_ref() == Some(to);
         for old in sources.filter(|id| !is_resumed(id)) {
+            let condition = self.regions.condition_to_replace((target, old), namespace, needed_ms);
+            let Some(defect) = condition.cause(Question::Failover) else { continue };
             let name = self.regions.name(old);
-            if let Some(defect) = self.regions.defect(target, namespace) {
-                return refuse(format!(
-                    "{defect}, and may lack any write of `{name}` in `{namespace}`"
-                ));
-            }
-            let Some(safe_ms) = self.regions.safe_time_ms(target, old, namespace) else {
-                return refuse(format!(
+            let what = match defect {
+                Defect::Stalled => return Err(format!("`{to}` {defect}: see `flotilla status`")),
+                Defect::Filling => format!(
                     "has not received all of `{namespace}` from `{name}`, and may lack any of its keys"
-                ));
+                ),
+                Defect::Behind if needed_ms.is_some() => format!(
+                    "may lack the last {} of writes to `{namespace}`, which is above --max-loss",
+                    span(condition.current_through_ms().map(|ms| now_ms.saturating_sub(ms)))
+                ),
+                Defect::Behind => format!(
+                    "is at least {} behind `{name}` in `{namespace}`",
+                    span(self.regions.known_lag_ms(target, old, namespace))
+                ),
+                _ => format!("{defect}, and may lack any write of `{name}` in `{namespace}`"),
             };
-            let span = |ms: u64| long(ms as f64 / 1000.0);
-            let age_ms = now_ms.saturating_sub(safe_ms);
-            match (self.consent.max_loss, self.regions.known_lag_ms(target, old, namespace)) {
-                (Some(max), _) if Duration::from_millis(age_ms) > max => {
-                    return refuse(format!(
-                        "may lack the last {} of writes to `{namespace}`, which is above --max-loss",
-                        span(age_ms)
-                    ));
-                }
-                (None, Some(lag_ms)) if lag_ms > KNOWN_LAG_MAX_MS => {
-                    return refuse(format!(
-                        "is at least {} behind `{name}` in `{namespace}`",
-                        span(lag_ms)
-                    ));
-                }
-                _ => {}
-            }
+            return Err(format!("`{to}` {what}; pass {flags} to accept that loss"));
         }
         Ok(())
     }

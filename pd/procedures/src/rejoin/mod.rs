@@ -15,6 +15,7 @@ use anyhow::bail;
 use flotilla_client::exit::{self, Exit};
 use flotilla_topology::api::{LinkOp, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::Action;
 use plan::{Mesh, Stage, Step, how_to_resume};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -54,7 +55,8 @@ impl Rejoin<'_> {
         if rewind::awaits_failback(&snapshot, self.cluster) {
             let name = &snapshot.statuses[&self.cluster].map.name;
             bail!(
-                "refused: `{name}` was cut off by a failover: run `flotilla failback --to {name}`"
+                "refused: `{name}` was cut off by a failover: run {}",
+                Action::Failback(name.clone())
             );
         }
         self.run(snapshot, report).await

@@ -3,6 +3,7 @@
 use flotilla_topology::api::{LinkReason, LinkState, LinkStatus, Standing, Status};
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::refusal::RefusalKind;
+use flotilla_topology::regions::Action;
 
 /// With `--force`, another run would raise the incarnation again.
 pub fn how_to_resume(stage: Stage, force: bool) -> &'static str {
@@ -50,13 +51,9 @@ fn links_to(from: &Status, to: ClusterId) -> impl Iterator<Item = &LinkStatus> {
     from.links.iter().filter(move |link| link.peer == to)
 }
 
-/// PD keeps the last report of a dead syncer, but not its state.
-fn reports(from: &Status, to: &Status, reason: LinkReason) -> bool {
-    let mut links = links_to(from, to.map.cluster);
-    links.any(|link| link.state == LinkState::Refused && link.reason == Some(reason))
-}
-
 fn must_rejoin(cluster: &Status, peer: &Status) -> bool {
+    let reports =
+        |from, to: &Status, why| links_to(from, to.map.cluster).any(|it| it.is_stopped_by(why));
     reports(cluster, peer, LinkReason::SenderRolledBack)
         || reports(cluster, peer, LinkReason::SenderFenced)
         || reports(peer, cluster, LinkReason::ReceiverRolledBack)
@@ -80,8 +77,9 @@ impl Mesh {
             };
             if must_rejoin(peer, &self.own) {
                 return Step::Refuse(format!(
-                    "it is `{other}` that must rejoin: run `flotilla link rejoin {other}`. If both \
-                     clusters were restored, empty the one with the older copy and rejoin that one"
+                    "it is `{other}` that must rejoin: run {}. If both \
+                     clusters were restored, empty the one with the older copy and rejoin that one",
+                    Action::Rejoin(other.clone())
                 ));
             }
             if record.standing == Standing::Fenced {
@@ -165,8 +163,10 @@ impl Mesh {
             .collect();
         Some(format!(
             "`{other}` must rejoin too, and clusters rejoin one at a time: run {}, then \
-             `flotilla link rejoin {name}`, then `flotilla link rejoin {other}`",
-            fences.join(" and ")
+             {}, then {}",
+            fences.join(" and "),
+            Action::Rejoin(name.clone()),
+            Action::Rejoin(other.clone())
         ))
     }
 

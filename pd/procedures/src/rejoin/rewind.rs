@@ -15,6 +15,7 @@ use flotilla_topology::api::{ClusterMap, GroupInfo, Home, HomeState, PdRequest, 
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::regions::{Answer::Warn, Question};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -107,12 +108,14 @@ pub async fn prepare(
         );
     }
     for Stale { namespace, survivor, .. } in due {
-        if let Some(defect) = regions.defect(*survivor, namespace) {
-            let peer = regions.name(*survivor);
+        let (condition, peer) = (regions.condition(*survivor, namespace), regions.name(*survivor));
+        if let Some(defect) = condition.obstacle(Question::Survive) {
             bail!(
                 "refused: `{name}` may have the last copy of `{namespace}`, because `{peer}` \
                  {defect}: see `flotilla status`"
             );
+        } else if let Some(reason) = condition.reasons(Question::Survive, Warn).next() {
+            report.say(format!("warning: in `{namespace}`, `{peer}` {}", reason.defect));
         }
     }
     let path = rejoin.out.map_or_else(|| format!("cut-off-{name}.jsonl").into(), ToOwned::to_owned);

@@ -40,7 +40,7 @@ impl State {
                     "`{name}` is a peer again, but fenced: rows may have been garbage-collected \
                      without it"
                 ),
-                format!("let it rejoin with `flotilla link return {name}`"),
+                self.how_to_return(&name),
             ],
             None => vec![
                 format!("`{name}` is now a live peer"),

@@ -120,12 +120,12 @@ fn a_fenced_peer_returns_before_it_is_live() {
     let live = || PdRequest::PeerLive { peer: ClusterId(2) };
     assert_eq!(world.ask(live()), PdResponse::Done, "it is");
     let said = world.does("west", LinkOp::Fence);
-    assert!(said.contains("flotilla link return west"), "{said}");
+    assert!(said.contains("flotilla link rejoin west"), "{said}");
     assert_eq!((world.standing("west"), world.mesh()), (Standing::Fenced, 2));
     for op in [LinkOp::Merge, LinkOp::Rewind] {
-        assert!(world.refuses("west", op).contains("let it return first"));
+        assert!(world.refuses("west", op).contains("flotilla link rejoin west"));
     }
-    assert!(world.refused(live()).contains("return first"));
+    assert!(world.refused(live()).contains("is fenced"));
     world.restart();
     assert_eq!((world.standing("west"), world.mesh()), (Standing::Fenced, 2));
     world.does("west", LinkOp::Return);
@@ -231,7 +231,7 @@ fn a_removed_peer_comes_back_by_the_command_that_its_problem_names() {
         assert!(reason.contains(&format!("with `flotilla link add {name}`")), "{reason}");
         // Pass only the name, as that command does.
         let said = world.does(name, LinkOp::Add { peer: named(name) });
-        assert!(said.contains(&format!("flotilla link return {name}")), "{said}");
+        assert!(said.contains(&format!("flotilla link rejoin {name}")), "{said}");
         let back = world.peer(name).unwrap();
         assert_eq!(
             (back.id, &back.syncers, back.rtt_ms),

@@ -1,0 +1,110 @@
+//! The commands that repair regions. Every message that advises one takes its words from here.
+
+use crate::api::NamespaceInfo;
+use serde::Serialize;
+use std::fmt;
+
+/// A command for an operator. It is displayed as a command line in backticks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Action {
+    /// Move the homes to this cluster without loss.
+    Switchover(String),
+    /// Move the homes to this cluster. Fence the listed clusters, or else the lost homes.
+    Failover(String, Vec<String>),
+    /// The same, although the old home works or the new one is incomplete.
+    ForcedFailover(String, Vec<String>),
+    /// Bring back this cluster, which a failover has cut off.
+    Failback(String),
+    /// Bring back this cluster, which was wiped, restored or fenced.
+    Rejoin(String),
+    /// Stop waiting for this cluster.
+    Fence(String),
+    /// Let this namespace accept writes in this cluster without a lease.
+    DropLease(String, String),
+    /// Turn on the replication of this namespace in this cluster.
+    Sync(String, String),
+    /// Create this namespace in the first cluster, with its home in the second.
+    Create(NamespaceInfo, String, String),
+}
+
+impl Action {
+    /// The arguments of `flotilla`.
+    pub fn words(&self) -> Vec<String> {
+        let mut words = Vec::new();
+        let mut add = |more: &[&str]| words.extend(more.iter().map(|word| word.to_string()));
+        match self {
+            Action::Switchover(to) => add(&["switchover", "--to", to]),
+            Action::Failover(to, fence) | Action::ForcedFailover(to, fence) => {
+                add(&["failover", "--to", to]);
+                fence.iter().for_each(|name| add(&["--fence", name]));
+                add(matches!(self, Action::ForcedFailover(..)).then_some("--force").as_slice());
+            }
+            Action::Failback(to) => add(&["failback", "--to", to]),
+            Action::Rejoin(name) => add(&["link", "rejoin", name]),
+            Action::Fence(name) => add(&["link", "fence", name]),
+            Action::DropLease(name, at) => {
+                add(&["namespace", "home", name, at, "--manual", "--force"])
+            }
+            Action::Sync(name, at) => add(&["namespace", "sync", name, "--cluster", at]),
+            Action::Create(NamespaceInfo { spec, options, .. }, at, home) => {
+                add(&["namespace", "create", &spec.name, "--cluster", at, "--home", home]);
+                add(&["--replicas", &spec.replicas.to_string()]);
+                match options.colocated {
+                    true => add(&["--colocated"]),
+                    false => add(&["--partitions", &spec.partitions.to_string()]),
+                }
+                if let Some(rule) = options.routing.rule() {
+                    add(&["--route-prefix", &char::from(rule.delimiter()).to_string()]);
+                    add(&["--route-parts", &rule.parts().to_string()]);
+                }
+            }
+        }
+        words
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let words = Vec::from_iter(self.words().iter().map(|word| quoted(word)));
+        write!(out, "`flotilla {}`", words.join(" "))
+    }
+}
+
+/// A word as a shell needs it.
+fn quoted(word: &str) -> String {
+    match word.chars().all(|it| it.is_ascii_alphanumeric() || "._-:".contains(it)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', "'\\''")),
+    }
+}
+
+/// What to do, in this order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Remedy {
+    /// The cluster whose processes or network must come back; a witness if only witnesses are lost.
+    pub start: Option<String>,
+    /// The arguments of the `flotilla` command to run.
+    pub command: Option<Vec<String>>,
+}
+
+/// What to bring back, and what to run then.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Steps(pub Option<String>, pub Option<Action>);
+
+impl Steps {
+    /// The steps for people, and for programs.
+    pub(super) fn worded(self) -> (String, Remedy) {
+        let text = match &self {
+            Steps(Some(name), Some(action)) => format!("Bring `{name}` back, then run {action}."),
+            Steps(Some(name), None) => format!("Bring `{name}` back."),
+            Steps(None, Some(action @ Action::Failover(..))) => {
+                format!("If it is lost, run {action}.")
+            }
+            Steps(None, Some(action)) => format!("Run {action}."),
+            Steps(None, None) => "Wait.".to_owned(),
+        };
+        (text, Remedy { start: self.0, command: self.1.map(|it| it.words()) })
+    }
+}

@@ -1,0 +1,238 @@
+use super::*;
+use crate::api::{
+    ClusterHealth, ClusterMap, CutOff, Discard, Home, HomeState, HomeStatus, LostLease,
+    PeerCluster, SafeTime, Standing,
+};
+use crate::ids::{Incarnation, NamespaceId};
+use crate::slot::SlotRange;
+use serde_json::{from_value, json};
+
+const EAST: ClusterId = ClusterId(1);
+const WEST: ClusterId = ClusterId(2);
+const GROUP: GroupId = GroupId(1);
+const NOW_MS: u64 = 1_700_000_000_000;
+const NEEDED_MS: u64 = NOW_MS - 10_000;
+
+/// East and west, which are linked and have the namespace `jobs` without a home.
+fn healthy() -> [Status; 2] {
+    [(EAST, "east", WEST, "west"), (WEST, "west", EAST, "east")].map(|(id, name, peer, other)| {
+        let mut map = ClusterMap::new(id, name);
+        let info =
+            json!({ "id": 1, "name": "jobs", "partitions": 1, "replicas": 1, "synced": true });
+        let group = json!({
+            "id": 1, "namespace": 1, "slots": SlotRange::ALL, "birth": [], "replicas": [],
+            "preferred_leader": "n1",
+        });
+        let syncer = json!({
+            "name": "s1", "datacenter": name, "rpc": "", "link": "", "http": "", "alive": true,
+        });
+        map.namespaces.push(from_value(info).unwrap());
+        map.groups.push(from_value(group).unwrap());
+        map.syncers.push(from_value(syncer).unwrap());
+        map.peers.push(PeerCluster { id: peer, name: other.into(), ..Default::default() });
+        let (namespace, received_ms) = (NamespaceId(1), Some(NOW_MS));
+        let safe_times = vec![SafeTime { peer, namespace, received_ms, delivered_ms: None }];
+        let health = Some(ClusterHealth { safe_times, ..Default::default() });
+        let links = vec![LinkStatus::new(GROUP, peer, LinkState::Live)];
+        ClusterStatus { map, links, health, replicas: vec![], problems: vec![] }.into()
+    })
+}
+
+fn health(status: &mut Status) -> &mut ClusterHealth {
+    status.health.as_mut().unwrap()
+}
+
+/// West's assignment is the later one.
+fn assign(at: &mut Status, cluster: ClusterId, state: HomeState) {
+    let (home, name) = (Home { epoch: cluster.0.into(), cluster }, String::new());
+    let (namespace, failed_over_from) = (NamespaceId(1), None);
+    at.map.homes = vec![NamespaceHome { namespace, home, name, failed_over_from, discard: None }];
+    let status = json!({ "namespace": "jobs", "home": home, "name": "", "state": state });
+    health(at).homes = vec![from_value::<HomeStatus>(status).unwrap()];
+}
+
+fn stop_link(at: &mut Status, state: LinkState, reason: LinkReason) {
+    (at.links[0].state, at.links[0].reason) = (state, Some(reason));
+}
+
+fn take_over(west: &mut Status) {
+    assign(west, WEST, HomeState::Open);
+    west.map.peers[0].standing = Standing::Fenced;
+    west.facts.expected_returns.push(EAST);
+    health(west).homes[0].cut_off.push(CutOff { cluster: EAST, at_ms: NOW_MS });
+}
+
+fn lose_lease(east: &mut Status) {
+    assign(east, EAST, HomeState::Open);
+    east.links[0].state = LinkState::Disconnected;
+    let (held_ms, absent_voters) = (Some(NOW_MS + 500), vec!["west".into(), "witness".into()]);
+    east.facts.lost_leases.push(LostLease { namespace: "jobs".into(), held_ms, absent_voters });
+}
+
+/// For each row: its state, the expected answers, and the condition that its cause gives east.
+macro_rules! states {
+    ($east:ident, $west:ident; $($defect:ident: $answers:literal, $cause:expr;)*) => {{
+        // This match fails to compile while a state has no row.
+        let row = |defect| {
+            let [mut $east, mut $west] = healthy();
+            let answers = match defect {
+                $(Defect::$defect => { $cause; $answers })*
+            };
+            (defect, answers, Regions::of([&$east, &$west]).condition_at(EAST, "jobs", NEEDED_MS))
+        };
+        [$(row(Defect::$defect)),*]
+    }};
+}
+
+#[test]
+fn every_state_of_a_copy_answers_every_question() {
+    use LinkReason::SenderRolledBack;
+    use Question::*;
+    let questions = [Intact, InService, Failover, Switchover, Write, Read, Backup, Survive];
+    // One column for each question: `+` is yes, `?` a warning, and `-` no.
+    let rows = states! { east, west;
+        Absent:      "- + - - - - + -", east.map.namespaces[0].spec.synced = false;
+        CutOff:      "- - - - ? - ? -", take_over(&mut west);
+        Fenced:      "- - - - ? - ? -", west.map.peers[0].standing = Standing::Fenced;
+        Leaderless:  "- - - + - - + -", health(&mut east).leaderless.push(GROUP);
+        LostState:   "- - - - - - - -", stop_link(&mut east, LinkState::Refused, SenderRolledBack);
+        Suspect:     "+ + - + ? - - ?", stop_link(&mut east, LinkState::Disconnected, SenderRolledBack);
+        Unreported:  "+ + - + - - ? +", east.facts.store_lost = true;
+        Stalled:     "+ - - + - + + +", east.facts.stalled.push(GROUP);
+        Restoring:   "+ + ? + + ? ? ?", east.facts.restoring.push(GROUP);
+        Filling:     "+ + - + + - - ?", health(&mut east).safe_times[0].received_ms = None;
+        Behind:      "+ + - + + - ? ?", health(&mut east).safe_times[0].received_ms = Some(1);
+        Detached:    "+ + ? + + - ? ?", west.map.peers[0].paused = true;
+        Standby:     "+ + + + - + + +", assign(&mut east, WEST, HomeState::ReadOnly);
+        Opening:     "+ + + + - + + +", assign(&mut east, EAST, HomeState::Opening);
+        NoLease:     "+ + + + - ? ? +", lose_lease(&mut east);
+        Unreachable: "- - - - - - - -", {
+            east.facts.store_lost = true;
+            west.links[0].state = LinkState::Disconnected;
+        };
+        Rewinding:   "- - - - - - ? -", {
+            assign(&mut east, WEST, HomeState::ReadOnly);
+            east.map.homes[0].discard = Some(Discard { incarnation: Incarnation(2), cut_off_ms: 1 });
+        };
+    };
+    let answers = |condition: &Condition| {
+        let is = |question, answer| condition.reasons(question, answer).next().is_some();
+        let sign = |it| {
+            if is(it, Answer::No) {
+                "-"
+            } else if is(it, Answer::Warn) {
+                "?"
+            } else {
+                "+"
+            }
+        };
+        questions.map(sign).join(" ")
+    };
+    for (defect, expected, observed) in rows {
+        let mut alone = Condition::default();
+        alone.note(defect, true);
+        assert!(observed.has(defect), "{defect:?}: {observed:?}");
+        assert_eq!([answers(&observed), answers(&alone)], [expected; 2], "{defect:?}");
+    }
+    assert_eq!(Regions::of(&healthy()).condition_at(EAST, "jobs", NOW_MS), Condition::default());
+}
+
+/// What a backup in east warns of or refuses, with west's writes up to `received_ms`.
+fn source(received_ms: Option<u64>, change: impl Fn(&mut Status)) -> Vec<Defect> {
+    let [mut east, _] = healthy();
+    health(&mut east).safe_times[0].received_ms = received_ms;
+    change(&mut east);
+    let condition = Regions::of([&east]).condition_at(EAST, "jobs", NEEDED_MS);
+    condition.reasons(Question::Backup, Answer::Warn).map(|it| it.defect).collect()
+}
+
+#[test]
+fn a_copy_is_behind_only_beyond_the_limit_and_only_a_peer_that_writes() {
+    // The last one is from a peer whose clock is ahead.
+    for ms in [NEEDED_MS, NOW_MS, NOW_MS + 20_000] {
+        assert_eq!(source(Some(ms), |_| ()), []);
+    }
+    let old = Some(NEEDED_MS - 1);
+    assert_eq!(source(old, |_| ()), [Defect::Behind]);
+    assert_eq!(source(old, |it| assign(it, WEST, HomeState::ReadOnly)), [Defect::Behind]);
+    for received_ms in [None, old] {
+        assert_eq!(source(received_ms, |it| assign(it, EAST, HomeState::Open)), []);
+        assert_eq!(source(received_ms, |it| assign(it, ClusterId(3), HomeState::ReadOnly)), []);
+        assert_eq!(source(received_ms, |it| it.map.peers[0].standing = Standing::Fenced), []);
+        assert_eq!(source(received_ms, |it| health(it).safe_times.clear()), []);
+    }
+}
+
+#[test]
+fn a_first_sync_is_expected_over_a_working_link_or_from_the_home() {
+    for state in [LinkState::Live, LinkState::CatchingUp, LinkState::Merging] {
+        assert_eq!(source(None, |it| it.links[0].state = state), [Defect::Filling]);
+    }
+    let cut = |it: &mut Status| it.links[0].state = LinkState::Disconnected;
+    assert_eq!(source(None, cut), [Defect::Behind]);
+    let standby = |it: &mut Status| {
+        cut(it);
+        assign(it, WEST, HomeState::ReadOnly);
+    };
+    assert_eq!(source(None, standby), [Defect::Filling]);
+}
+
+#[test]
+fn a_cluster_learns_of_its_fence_and_of_its_lost_state_from_its_own_links() {
+    let refused = |reason| move |it: &mut Status| stop_link(it, LinkState::Refused, reason);
+    let by_text = |it: &mut Status| {
+        (it.links[0].state, it.links[0].detail) =
+            (LinkState::Disconnected, crate::refusal::fenced());
+    };
+    assert_eq!(source(Some(NOW_MS), by_text), [Defect::Fenced]);
+    assert_eq!(source(Some(NOW_MS), refused(LinkReason::SenderFenced)), [Defect::Fenced]);
+    assert_eq!(source(None, by_text), [Defect::Fenced, Defect::Filling]);
+    for received_ms in [None, Some(NOW_MS)] {
+        assert_eq!(source(received_ms, refused(LinkReason::SenderRolledBack)), [Defect::LostState]);
+    }
+    assert_eq!(source(Some(NOW_MS), refused(LinkReason::ReceiverRolledBack)), []);
+    let of_another_namespace = |it: &mut Status| {
+        stop_link(it, LinkState::Refused, LinkReason::SenderRolledBack);
+        it.links[0].group = GroupId(2);
+    };
+    assert_eq!(source(Some(NOW_MS), of_another_namespace), []);
+}
+
+#[test]
+fn a_home_without_its_lease_has_stopped_writes_and_is_no_second_home() {
+    let [mut east, mut west] = healthy();
+    lose_lease(&mut east);
+    assign(&mut west, EAST, HomeState::ReadOnly);
+    let stopped = "Writes to `jobs` have stopped: the home `east` has no lease, and gets no vote \
+                   from `west`, `witness`. Bring `west` back.";
+    assert_eq!(Regions::of([&east, &west]).crises()[0].text, stopped);
+    assert_eq!(Regions::of([&east]).crises()[0].text, stopped, "it may have been replaced");
+
+    take_over(&mut west);
+    let after = Regions::of([&east, &west]).crises().remove(0);
+    assert_eq!((after.kind, after.remedy.command), (CrisisKind::OneCopy, None));
+    east.facts.lost_leases.clear();
+    assert_eq!(Regions::of([&east, &west]).crises()[0].kind, CrisisKind::TwoHomes);
+}
+
+#[test]
+fn a_home_is_current_through_the_end_of_its_lease_or_else_its_safe_time() {
+    let through = |it: &Status| Regions::of([it]).condition(EAST, "jobs").current_through_ms();
+    let [mut east, _] = healthy();
+    assert_eq!(through(&east), None);
+    lose_lease(&mut east);
+    assert_eq!(through(&east), Some(NOW_MS + 500));
+    east.facts.lost_leases[0].held_ms = None;
+    assert_eq!(through(&east), Some(NOW_MS));
+}
+
+#[test]
+fn a_wiped_home_that_lacks_its_assignment_accepts_no_writes() {
+    let [mut east, mut west] = healthy();
+    assign(&mut west, EAST, HomeState::ReadOnly);
+    let condition = Regions::of([&east, &west]).condition(EAST, "jobs");
+    assert_eq!(condition.obstacle(Question::Write), Some(Defect::Opening));
+    east.map.namespaces.clear();
+    west.map.peers[0].standing = Standing::Fenced;
+    assert_eq!(Regions::of([&east, &west]).crises()[0].kind, CrisisKind::WritesStopped);
+}
