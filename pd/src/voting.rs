@@ -2,8 +2,9 @@
 //! other voters.
 
 use crate::driver::DriverHandle;
+use crate::state::Input;
 use bytes::Bytes;
-use flotilla_failover::client::VoterClient;
+use flotilla_failover::client::{CallError, VoterClient};
 use flotilla_failover::messages::{Directory, Reply, Request, decode_request, encode};
 use flotilla_failover::timing::RECENT_MS;
 use flotilla_net::tls::Tls;
@@ -63,9 +64,13 @@ async fn exchange(id: ClusterId, voter: VoterClient, mut driver: DriverHandle) {
             (true, Ok(_)) => tracing::info!(voter = %id, "a voter answers again"),
             _ => {}
         }
-        if let Ok(Reply::Gossip(gossip)) = reply {
-            // If PD is overloaded, the next exchange says the same.
-            driver.ask_voter(id, Request::Gossip(gossip)).await;
+        // If PD is overloaded, the next exchange says the same.
+        match reply {
+            Ok(Reply::Gossip(gossip)) => drop(driver.ask_voter(id, Request::Gossip(gossip)).await),
+            Err(CallError::Refused(reason)) => {
+                drop(driver.call(Input::VoterRefusal(id, reason)).await)
+            }
+            _ => {}
         }
     }
 }

@@ -38,6 +38,7 @@ pub fn automatic(status: &FailoverStatus) -> Vec<String> {
     let mut namespaces: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for status in status.automatic() {
         let voters = status.voters.iter().map(|voter| match (voter.reachable, voter.voting) {
+            _ if voter.refusal.is_some() => format!("{} (CANNOT VOTE)", voter.name),
             (false, _) => format!("{} (DOWN)", voter.name),
             (true, false) => format!("{} (learning)", voter.name),
             (true, true) => voter.name.clone(),

@@ -8,7 +8,7 @@ use crate::admin::find::{self, Where};
 use crate::admin::home;
 use crate::admin::lag::columns;
 use crate::admin::link_summary::{self, LinkSummary};
-use crate::admin::pds::{Operator, ask, print_plan};
+use crate::admin::pds::{self, Operator, ask, print_plan};
 use crate::serve;
 use clap::{Args, Subcommand};
 use flotilla_topology::api::{LinkOp, PdRequest, PeerCluster};
@@ -42,7 +42,7 @@ enum Command {
     Merge(PeerArgs),
     /// Fence a peer: stop retaining logs and tombstones for it, and refuse its streams. This moves
     /// no home: if a region with homes is down, follow `flotilla status` instead.
-    Fence(PeerArgs),
+    Fence(FenceArgs),
     /// Lift this cluster's fence of a peer. This is one step of `link rejoin`: prefer that.
     Return(PeerArgs),
     /// Bring back a cluster that was wiped, restored from an older copy or fenced: raise its
@@ -73,6 +73,16 @@ struct PeerArgs {
 }
 
 #[derive(Debug, Args)]
+struct FenceArgs {
+    #[command(flatten)]
+    link: PeerArgs,
+    /// Fence a survivor of a failover before the new home has its writes. This can lose
+    /// acknowledged writes.
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Debug, Args)]
 struct AddArgs {
     /// Name of the peer, as in its own configuration.
     peer: String,
@@ -99,7 +109,7 @@ pub fn run(args: LinkArgs) -> anyhow::Result<ExitCode> {
         Command::Resume(args) => operate(args, LinkOp::Resume),
         Command::Rewind(args) => operate(args, LinkOp::Rewind),
         Command::Merge(args) => operate(args, LinkOp::Merge),
-        Command::Fence(args) => operate(args, LinkOp::Fence),
+        Command::Fence(args) => fence(args),
         Command::Return(args) => operate(args, LinkOp::Return),
         Command::Rejoin(args) => home::rejoin(args),
         Command::Remove(args) => operate(args, LinkOp::Remove),
@@ -166,6 +176,19 @@ fn table(all: &[LinkSummary]) -> String {
         ]
     }));
     columns(&rows)
+}
+
+fn fence(FenceArgs { link, force }: FenceArgs) -> anyhow::Result<ExitCode> {
+    let (addresses, files, _) = link.operator.find(Some(&link.peer))?;
+    let status = serve::block_on(pds::status(addresses, files))?;
+    match flotilla_procedures::fence::loss(&status, &link.peer) {
+        Some(loss) if force => eprintln!("warning: {loss}"),
+        Some(loss) => {
+            anyhow::bail!("refused: {loss}: repair the link, or pass --force to accept that loss")
+        }
+        None => {}
+    }
+    operate(link, LinkOp::Fence)
 }
 
 fn operate(args: PeerArgs, op: LinkOp) -> anyhow::Result<ExitCode> {

@@ -16,6 +16,7 @@ mod configuration;
 mod conflicts;
 mod cut_off;
 mod damage;
+mod damaged_members;
 mod dashboard;
 mod databases;
 mod definitions;

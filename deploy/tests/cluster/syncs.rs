@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Traces the syncs of one process.
-struct Trace {
+pub struct Trace {
     pid: u64,
     strace: Child,
     file: PathBuf,
@@ -14,7 +14,17 @@ struct Trace {
 
 impl Trace {
     fn attach(pid: u64, file: PathBuf) -> Trace {
+        Trace::attach_with(pid, file, &[])
+    }
+
+    /// No sync of the process returns until the result is dropped, as with a hung disk.
+    pub fn hang(pid: u64, file: PathBuf) -> Trace {
+        Trace::attach_with(pid, file, &["-e", "inject=fsync,fdatasync,pwrite64:delay_enter=600s"])
+    }
+
+    fn attach_with(pid: u64, file: PathBuf, options: &[&str]) -> Trace {
         let strace = Command::new("strace")
+            .args(options)
             // With `-z` each call is one line, whatever other threads do meanwhile.
             .args([
                 "-f",

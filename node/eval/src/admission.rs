@@ -49,6 +49,14 @@ pub fn read_only(home: &str) -> Reply {
     Reply::error(format!("READONLY the home of this namespace is cluster `{home}`: write there"))
 }
 
+/// The refusal of a write in an automatic home that has lost its lease.
+pub fn no_lease() -> Reply {
+    Reply::error(
+        "TRYAGAIN not applied: a majority of the voters does not renew the lease of this home, and \
+         another cluster may take over (see flotilla status)",
+    )
+}
+
 /// Refuses scripts and functions on a node where they are turned off.
 pub fn require_scripts(policy: &Policy) -> Result<(), Reply> {
     match policy.scripts {

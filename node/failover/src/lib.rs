@@ -9,6 +9,7 @@
 //!    expired. Two majorities share a voter, so the old home has stopped before the new one begins.
 //! 4. A standby takes over with the promises of a majority. A voter promises only if the home is
 //!    lost, is known to obey rule 1, and has acknowledged nothing that the standby must not lack.
+//!    The standby must also be able to commit, and to exchange data with every other survivor.
 //! 5. Under `--wait-regions`, a group acknowledges a write that no peer has only after a majority
 //!    has recorded that the group is *alone*.
 //! 6. A group changes its policy only once a majority of both the old and the new voters hold the

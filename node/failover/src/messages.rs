@@ -69,6 +69,9 @@ pub struct LeaseRequest {
     pub partitions: u32,
     /// The groups that the node leads under that assignment.
     pub led: Vec<LedGroup>,
+    /// The peers that the node's cluster counts, and whose log of the namespace it is not receiving.
+    #[serde(default, skip_serializing_if = "Clusters::is_empty")]
+    pub unlinked: Clusters,
 }
 
 /// What a lease is for.
@@ -100,6 +103,9 @@ pub struct LedGroup {
     pub whole: bool,
     /// It was open, and has only closed for its cluster's rejoin. Its copy is still the newest.
     pub reopening: bool,
+    /// Its leader commits nothing, or refuses writes because its disk is full.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blocked: bool,
     /// In a standby: the age of its safe time with the home, if that is known.
     pub safe_age_ms: Option<u64>,
     /// In a home that waits for peers: what the voters shall record.

@@ -31,6 +31,13 @@ pub enum Obstacle {
     Contested,
     /// Nothing but that the home is working.
     HomeWorks,
+    /// Some group of the candidate would commit no write. Release 0.3.0 knows neither this variant
+    /// nor the next, so they are sent as [`Obstacle::Unready`].
+    #[serde(rename(serialize = "unready"))]
+    Blocked,
+    /// The candidate could not open, because another survivor's PD or its link with it is down.
+    #[serde(rename(serialize = "unready"))]
+    Unlinked,
 }
 
 impl fmt::Display for Obstacle {
@@ -49,6 +56,10 @@ impl fmt::Display for Obstacle {
             }
             Obstacle::Alone => "the home has acknowledged writes that no peer has confirmed",
             Obstacle::Contested => "another takeover is in progress",
+            Obstacle::Blocked => "one of its leaders commits nothing, or has a full disk",
+            Obstacle::Unlinked => {
+                "it needs the other standbys, and a PD, a syncer or a link is down"
+            }
             Obstacle::HomeWorks => "the home is working",
         })
     }
@@ -132,6 +143,9 @@ pub struct VoterStatus {
     pub reachable: bool,
     /// It is reachable, holds the policy and has finished learning.
     pub voting: bool,
+    /// Why it refuses to vote, if it has said so.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }
 
 /// One cluster that is not the home.

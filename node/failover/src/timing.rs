@@ -16,7 +16,7 @@ pub const GOSSIP_INTERVAL_MS: u64 = 250;
 pub const RECENT_MS: u64 = 1_500;
 /// A home is lost when none of its nodes has been heard for this long.
 pub const SILENCE_MS: u64 = LEASE_MS;
-/// A home is also lost when one of its groups has had no working leader for this long.
+/// A home is also lost when one of its groups has had no leader that commits for this long.
 pub const IMPAIRED_MS: u64 = 8_000;
 /// A candidate withdraws a bid that has not won after this long.
 pub const BID_MS: u64 = 2_000;

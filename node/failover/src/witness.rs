@@ -26,6 +26,8 @@ const FORMAT: u32 = 1;
 /// Requests that wait for the voter. More are refused.
 const REQUESTS_MAX: usize = 1_024;
 const TICK: Duration = Duration::from_millis(100);
+/// The file is written this often even without a change, so that a bad disk shows before a takeover.
+const DISK_TEST_MS: u64 = 2_000;
 
 /// The content of the file.
 #[derive(Serialize, Deserialize)]
@@ -146,6 +148,7 @@ impl Keeper {
     /// Runs until the port has closed.
     fn run(mut self, queue: &Receiver<Asked>) {
         let mut clock = Listened::new(Instant::now());
+        let (mut disk, mut written_ms) = (Ok(()), 0);
         loop {
             let asked = match queue.recv_timeout(TICK) {
                 Ok(asked) => Some(asked),
@@ -156,11 +159,20 @@ impl Keeper {
             self.voter.tick(now_ms);
             let answered =
                 asked.map(|(from, request, to)| (self.answer(from, &request, now_ms), to));
-            let stored = self.store();
-            if let Some((reply, to)) = answered {
-                to.send(Ok(encode(&stored.clone().map_or_else(Reply::Refused, |()| reply))));
+            let is_changed = self.stored != *self.voter.records();
+            if is_changed {
+                (disk, written_ms) = (self.store(), now_ms);
             }
-            self.publish(stored);
+            if let Some((reply, to)) = answered {
+                // A grant that the file already covers stays safe, and keeps the home writing.
+                let is_covered = !is_changed && matches!(reply, Reply::Grants { .. });
+                let refusal = disk.clone().err().filter(|_| !is_covered);
+                to.send(Ok(encode(&refusal.map_or(reply, Reply::Refused))));
+            }
+            if now_ms >= written_ms + DISK_TEST_MS && !self.stored.is_empty() {
+                (disk, written_ms) = (self.store(), now_ms);
+            }
+            self.publish(disk.clone());
         }
     }
 
@@ -179,9 +191,6 @@ impl Keeper {
     }
 
     fn store(&mut self) -> Result<(), String> {
-        if self.stored == *self.voter.records() {
-            return Ok(());
-        }
         let file = Stored { format: FORMAT, id: self.id, records: self.voter.records().clone() };
         let json = serde_json::to_vec_pretty(&file).map_err(|error| error.to_string())?;
         files::replace(&self.path, &checked_json::add(&json))

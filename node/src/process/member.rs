@@ -54,7 +54,7 @@ impl Member<'_> {
             .map_err(|e| unusable(config, e))?;
         security::follow_users(users, pd.clone(), keeper.clone(), stop.clone());
         groups::join(keeper.clone(), pd.clone(), info, identity.directory, stop.clone()).await?;
-        home_lease::start(config, keeper.places.clone(), tls.clone(), stop);
+        home_lease::start(config, keeper.clone(), tls.clone(), stop);
         Ok(pd)
     }
 }

@@ -89,6 +89,12 @@ impl Monitor {
         self.sampled(places).groups_where(ReplicaWatch::is_leaderless)
     }
 
+    /// Local groups that would commit no client's write if this node led them, by the last sample.
+    pub fn blocked(&self) -> Vec<GroupId> {
+        let observed = self.0.lock();
+        observed.groups_where(|replica| observed.disk_full || replica.is_stalled())
+    }
+
     /// The observations, with a recent sample of every running replica.
     fn sampled(&self, places: &Places) -> MutexGuard<'_, Observed> {
         let groups = places.groups();

@@ -4,6 +4,7 @@
 //! `/available?writable=1`. It is a hint: each group's write gate decides.
 
 use crate::router::Places;
+use crate::router::peer_nodes::STREAM_MISSES_MAX;
 use crate::server::discovery::Writability;
 use flotilla_base::clock::wall_ms;
 use flotilla_group::leader::maintenance::TICK_INTERVAL_IDLE;
@@ -75,7 +76,10 @@ impl Places {
             it.note(Defect::Rewinding, peer.standing == Standing::Returning);
             it.note(Defect::Detached, peer.paused);
         } else if self.peer_nodes.reports(map).iter().any(|report| report.peer == home) {
-            it.note(Defect::Detached, !self.peer_nodes.receives(home, namespace.id));
+            it.note(
+                Defect::Detached,
+                !self.peer_nodes.receives(home, namespace.id, STREAM_MISSES_MAX),
+            );
         } else {
             // While the home does not answer, readers have nothing more recent to go to.
             needed_ms = 0;

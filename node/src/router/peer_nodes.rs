@@ -4,6 +4,7 @@
 use crate::router::Places;
 use bytes::Bytes;
 use flotilla_base::ticks::next_tick;
+use flotilla_failover::policy::Clusters;
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::sync::home::peer_nodes::PeerReport;
 use flotilla_net::transport::{Class, RpcError, RpcRefused, kinds};
@@ -18,8 +19,9 @@ use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const ASK_DEADLINE: Duration = Duration::from_secs(1);
-/// A stream may be closed for this long, as when it moves to another syncer.
-const STREAM_GAP_MAX: Duration = Duration::from_secs(3);
+/// A stream is remembered until it has been closed in this many polls, as while it moves to another
+/// syncer. Polls are counted, not timed, so that a busy node sees no false gap.
+pub(super) const STREAM_MISSES_MAX: u8 = 6;
 
 type Stream = (ClusterId, NamespaceId, SlotRange);
 
@@ -27,8 +29,8 @@ pub(super) struct PeerNodes {
     /// When this node started.
     pub(super) started: Instant,
     reports: Mutex<BTreeMap<ClusterId, Arc<PeerReport>>>,
-    /// When each incoming stream was last seen open.
-    streams: Mutex<BTreeMap<Stream, Instant>>,
+    /// The polls since each incoming stream was last seen open.
+    streams: Mutex<BTreeMap<Stream, u8>>,
 }
 
 impl Default for PeerNodes {
@@ -38,10 +40,11 @@ impl Default for PeerNodes {
 }
 
 impl PeerNodes {
-    /// Whether a peer's streams cover all slots of a namespace.
-    pub(super) fn receives(&self, peer: ClusterId, namespace: NamespaceId) -> bool {
+    /// Whether a peer's streams cover all slots of a namespace, within the last `polls`.
+    pub(super) fn receives(&self, peer: ClusterId, namespace: NamespaceId, polls: u8) -> bool {
         let streams = self.streams.lock();
-        let ranges = streams.keys().filter(|it| (it.0, it.1) == (peer, namespace)).map(|it| it.2);
+        let open = streams.iter().filter(|(_, misses)| **misses < polls).map(|(stream, _)| stream);
+        let ranges = open.filter(|it| (it.0, it.1) == (peer, namespace)).map(|it| it.2);
         let extend =
             |next, it: SlotRange| if it.first.0 > next { next } else { (it.last.0 + 1).max(next) };
         ranges.fold(0, extend) > SlotRange::ALL.last.0
@@ -55,6 +58,14 @@ impl PeerNodes {
 }
 
 impl Places {
+    /// The peers that count, and whose log of a namespace with a home does not arrive.
+    pub(crate) fn unlinked(&self, map: &ClusterMap, namespace: NamespaceId) -> Clusters {
+        // The voters must know before a silent home's lease has expired.
+        const POLLS: u8 = 2;
+        let peers = map.peers.iter().filter(|peer| peer.counts()).map(|peer| peer.id);
+        peers.filter(|peer| !self.peer_nodes.receives(*peer, namespace, POLLS)).collect()
+    }
+
     /// Refreshes the reports for as long as it is polled.
     pub(crate) async fn follow_peer_nodes(self: Arc<Self>) {
         loop {
@@ -74,20 +85,22 @@ impl Places {
             map.syncers.iter().map(|it| self.ask_for_streams(map, &it.name)).collect();
         let open = join_all(asked).await.into_iter().flatten().flatten();
         let mut streams = self.peer_nodes.streams.lock();
-        streams.retain(|_, seen| seen.elapsed() < STREAM_GAP_MAX);
-        streams.extend(open.map(|stream| (stream, Instant::now())));
+        streams.retain(|_, misses| {
+            *misses += 1;
+            *misses < STREAM_MISSES_MAX
+        });
+        streams.extend(open.map(|stream| (stream, 0)));
     }
 
     async fn ask_for_streams(&self, map: &ClusterMap, syncer: &str) -> Option<Vec<Stream>> {
         let client = self.client(Role::Syncer, syncer)?;
         match client.call(Class::Wait, kinds::HOME_STREAMS, Bytes::new(), ASK_DEADLINE).await {
             // A syncer of release 0.3.0 does not say, which leaves the safe time to judge by.
-            Err(RpcError::Refused(refused)) if refused.code == RpcRefused::UNKNOWN_KIND => Some(
-                map.homes
-                    .iter()
-                    .map(|it| (it.home.cluster, it.namespace, SlotRange::ALL))
-                    .collect(),
-            ),
+            Err(RpcError::Refused(refused)) if refused.code == RpcRefused::UNKNOWN_KIND => {
+                let of =
+                    |peer| map.homes.iter().map(move |it| (peer, it.namespace, SlotRange::ALL));
+                Some(map.peers.iter().flat_map(|peer| of(peer.id)).collect())
+            }
             answer => serde_json::from_slice(&answer.ok()?).ok(),
         }
     }

@@ -11,6 +11,7 @@
 pub mod clusters;
 pub mod failback;
 pub mod failover;
+pub mod fence;
 mod opening;
 pub mod policy;
 pub mod rejoin;

@@ -60,6 +60,22 @@ impl Decision {
     }
 }
 
+/// Whether a cluster must lift its fence of a peer in order to rejoin it: automatic failovers have
+/// made each fence the other, and the peer's came later. This never holds for both.
+pub fn is_overtaken(snapshot: &Snapshot, cluster: ClusterId, peer: ClusterId) -> bool {
+    let regions = snapshot.regions();
+    let has_fenced = |at, id| {
+        let status = snapshot.statuses.get(&at);
+        status.is_some_and(|it| it.has_fenced(id) && it.facts.expected_returns.contains(&id))
+    };
+    let homes = || snapshot.statuses.values().flat_map(|it| it.homes());
+    let is_cut_off = |id| homes().any(|home| regions.cut_off_ms(id, &home.namespace).is_some());
+    has_fenced(cluster, peer)
+        && has_fenced(peer, cluster)
+        && is_cut_off(cluster)
+        && !is_cut_off(peer)
+}
+
 /// A fence that only an operator may lift or adopt.
 fn disagreement(own: &Status, peer: &Status) -> Option<String> {
     let (cluster, name) = (own.map.cluster, &peer.map.name);

@@ -370,3 +370,29 @@ fn the_status_names_a_failback_only_if_the_cluster_does_not_rejoin_by_itself() {
     all.at(NORTH).facts.expected_returns.clear();
     assert_eq!(command(&all).unwrap()[0], "failback");
 }
+
+#[test]
+fn a_new_home_that_has_not_opened_loses_writes_by_fencing_a_survivor() {
+    let mut all = Snapshot::after_takeover();
+    all.at(WEST).map.homes[0].failed_over_from = Some(EAST);
+    assert_eq!(fence::loss(all.at(WEST), "north"), None);
+    all.state_at(WEST).state = HomeState::Opening;
+    let loses = ["north", "3", "east", "other"].map(|it| fence::loss(all.at(WEST), it).is_some());
+    assert_eq!(loses, [true, true, false, false]);
+}
+
+#[test]
+fn of_two_automatic_fences_of_each_other_only_the_earlier_is_lifted() {
+    let lifts = |all: &Snapshot| {
+        [(EAST, WEST), (WEST, EAST)].map(|(a, b)| standby::is_overtaken(all, a, b))
+    };
+    let mut all = Snapshot::after_takeover();
+    all.statuses.remove(&NORTH);
+    assert_eq!(lifts(&all), [false, false]);
+    all.assign(EAST, Home { epoch: 6, cluster: EAST }, HomeState::Open);
+    all.state_at(EAST).cut_off.push(CutOff { cluster: WEST, at_ms: SAFE_MS });
+    all.at(EAST).map.peers[0].standing = Standing::Fenced;
+    assert_eq!(lifts(&all), [false, false], "an operator has fenced west");
+    all.at(EAST).facts.expected_returns.push(WEST);
+    assert_eq!(lifts(&all), [false, true]);
+}

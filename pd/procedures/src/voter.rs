@@ -43,6 +43,14 @@ impl Voter {
         self.ask(Request::Status).await
     }
 
+    /// Asks once. A PD before release 0.3.0 has no voter.
+    pub(super) async fn status_now(&self) -> Option<FailoverStatus> {
+        match self.0.call(&Request::Status, ANSWER_MAX).await {
+            Ok(Reply::Status(status)) => Some(status),
+            _ => None,
+        }
+    }
+
     pub(super) async fn change(&self, change: Change) -> anyhow::Result<()> {
         self.ask(Request::Change(change)).await.map(drop)
     }

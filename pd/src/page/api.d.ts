@@ -34,6 +34,7 @@ export interface Voter {
   name: string;
   witness: boolean;
   reachable: boolean;
+  refusal?: string;
   voting: boolean;
 }
 

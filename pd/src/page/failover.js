@@ -14,7 +14,8 @@ export function automatic({ failover }) {
 }
 
 /** @param {Voter} voter */
-function vote({ reachable, voting }) {
+function vote({ reachable, voting, refusal }) {
+  if (refusal) return badge("bad", "cannot vote");
   if (voting) return badge("ok", "votes");
   return reachable ? badge("warn", "does not vote yet") : badge("bad", "unreachable");
 }

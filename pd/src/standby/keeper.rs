@@ -11,7 +11,8 @@ use flotilla_client::exit;
 use flotilla_procedures::clusters::Clusters;
 use flotilla_procedures::rejoin::Rejoin;
 use flotilla_procedures::report::Report;
-use flotilla_procedures::standby::Decision;
+use flotilla_procedures::standby::{Decision, is_overtaken};
+use flotilla_topology::api::{LinkOp, PdRequest};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::REJOINING_NOTICE_PREFIX;
 use futures::future::join_all;
@@ -114,9 +115,33 @@ impl Keeper {
             return false;
         }
         let Ok(own) = self.clusters.status(self.cluster).await else { return false };
+        for peer in own.facts.expected_returns.iter().filter(|id| own.has_fenced(**id)) {
+            if let Err(error) = self.lift_fence_if_overtaken(*peer).await {
+                tracing::warn!(%peer, %error, "cannot lift a fence");
+            }
+        }
         let is_broken = |id| own.links.iter().any(|it| it.peer == id && !it.state.is_served());
         let peers = own.map.peers.iter().filter(|peer| peer.counts() && is_broken(peer.id));
         join_all(peers.map(|peer| self.pd.is_expected_at(peer.id))).await.contains(&true)
+    }
+
+    async fn lift_fence_if_overtaken(&self, peer: ClusterId) -> anyhow::Result<()> {
+        let Keeper { pd, clusters, cluster, .. } = self;
+        if pd.is_expected_at(peer).await
+            && is_overtaken(&clusters.ask([*cluster, peer]).await, *cluster, peer)
+        {
+            self.report().print(&format!(
+                "lifting the fence of `{}`, which took over later",
+                clusters.name(peer)
+            ));
+            // The first request withdraws the peer's permission to rejoin this cluster.
+            for op in [LinkOp::Fence, LinkOp::Return] {
+                clusters
+                    .call(*cluster, PdRequest::Link { peer: peer.to_string(), op, dry_run: false })
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     async fn decide(&self) -> Decision {

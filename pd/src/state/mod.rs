@@ -166,6 +166,8 @@ pub enum Input {
         /// What it has sent.
         request: flotilla_failover::messages::Request,
     },
+    /// Another voter has refused gossip for this reason.
+    VoterRefusal(ClusterId, String),
     /// A request of another cluster's PD, which wants its cluster to rejoin.
     PeerRequest {
         /// The cluster in its certificate.
@@ -332,6 +334,10 @@ impl State {
         let outcome = match input {
             Input::Tick => Ok(None),
             Input::Failover { from, request } => next.ask_voter(from, request).map(Some),
+            Input::VoterRefusal(from, reason) => {
+                Arc::make_mut(&mut next.voter).hear_refusal(from, &reason, next.live.now_ms);
+                Ok(Some(Done::Plain))
+            }
             Input::PeerRequest { from, request } => next.request_of_peer(from, request).map(Some),
             Input::ReturnNotices { pd, lines, rejoining } => {
                 Ok(Some(next.take_return_notices(pd, &lines, rejoining)))

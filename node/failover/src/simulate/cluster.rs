@@ -96,6 +96,8 @@ pub(super) struct Group {
     /// The node that leads, unless the group has lost its quorum.
     pub leader: Option<usize>,
     pub term: u64,
+    /// Its leader answers, but commits nothing.
+    pub blocked: bool,
     pub confirmation: Option<Confirmation>,
     pub delivered: Option<Hlc>,
     pub pending: Vec<Pending>,
@@ -113,6 +115,7 @@ impl Group {
             written: Hlc::ZERO,
             leader: Some(0),
             term: 1,
+            blocked: false,
             confirmation: None,
             delivered: None,
             pending: Vec::new(),

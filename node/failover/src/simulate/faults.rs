@@ -5,8 +5,9 @@ use super::cluster::{Life, NAMESPACE, NODES, Node, VoterProcess, id};
 use super::history::violated;
 use super::network::{Path, Traffic};
 use super::world::World;
-use crate::policy::{Guard, MAX_LOSS_MIN_MS, Policy, next_version};
+use crate::policy::{Guard, MAX_LOSS_DEFAULT_MS, Policy, next_version};
 use crate::record::Records;
+use crate::timing::IMPAIRED_MS;
 use flotilla_topology::api::Home;
 use rand::Rng;
 
@@ -29,13 +30,15 @@ impl World {
         self.advance(1_000)?;
         let waits = self.net.rng.random_bool(0.6);
         self.set_policy(true, waits);
-        match self.pick(10) {
+        match self.pick(12) {
             0 => self.lose_one_process()?,
             1 => self.lose_the_home()?,
             2 => self.lose_the_home_while_its_link_flaps()?,
             3..=5 => self.random_faults(Operator::Absent)?,
             6..=7 => self.random_faults(Operator::ChangesPolicy)?,
-            _ => self.random_faults(Operator::MovesHome)?,
+            8..=9 => self.random_faults(Operator::MovesHome)?,
+            10 => self.block_the_home()?,
+            _ => self.pause_the_home_beside_a_damaged_standby()?,
         }
         self.recover()
     }
@@ -86,6 +89,47 @@ impl World {
         Ok(())
     }
 
+    /// The standby's copy ages while the home is blocked, so the policy must allow for that.
+    fn block_the_home(&mut self) -> Result<(), Violation> {
+        self.max_loss_ms = MAX_LOSS_DEFAULT_MS;
+        self.set_policy(true, false);
+        self.advance(SETTLE_MS)?;
+        self.block(0);
+        self.advance(IMPAIRED_MS + RECOVERY_MS)?;
+        self.demand_writes()
+    }
+
+    /// A takeover that could not finish would leave nobody to write once the home is back.
+    fn pause_the_home_beside_a_damaged_standby(&mut self) -> Result<(), Violation> {
+        self.advance(SETTLE_MS)?;
+        let clusters = self.clusters.len();
+        let standby = 1 + self.pick(clusters - 1);
+        let links = (0..clusters).flat_map(|it| [paths(standby, it)[1], paths(it, standby)[1]]);
+        match self.pick(3) {
+            0 => self.block(standby),
+            1 => self.set_voter(standby, Life::Dead),
+            _ => self.disturb(&Vec::from_iter(links), None),
+        }
+        self.advance(1_000)?;
+        self.set_site(0, Life::Paused);
+        self.advance(6_000)?;
+        self.set_site(0, Life::Running);
+        self.advance(RECOVERY_MS)?;
+        self.demand_writes()
+    }
+
+    fn block(&mut self, cluster: usize) {
+        self.note(format!("a group of {} commits nothing", id(cluster)));
+        self.clusters[cluster].groups[0].blocked = true;
+    }
+
+    fn demand_writes(&self) -> Result<(), Violation> {
+        match self.has_written_since(self.net.now_ms - 1_000) {
+            true => Ok(()),
+            false => violated("writes_resume", format!("{} takeovers", self.history.takeovers)),
+        }
+    }
+
     /// Marks are set and cleared while claims are delayed, so that a takeover meets each state.
     fn lose_the_home_while_its_link_flaps(&mut self) -> Result<(), Violation> {
         self.advance(SETTLE_MS)?;
@@ -127,7 +171,7 @@ impl World {
         let (any, other) = (self.pick(sites), self.pick(sites));
         let site = if self.pick(2) == 0 { home } else { any };
         let (cluster, life) = (site % clusters, [Life::Dead, Life::Paused][self.pick(2)]);
-        match self.pick(20) {
+        match self.pick(21) {
             0 => self.isolate(site, true, true),
             1 => self.isolate(site, other % 2 == 0, other % 2 == 1),
             2 => self.disturb(&[paths(site, other), paths(other, site)].concat(), None),
@@ -154,6 +198,7 @@ impl World {
                 self.clusters[cluster].groups[0].elect(None);
             }
             15 | 16 => self.operate(operator, any % clusters),
+            18 => self.block(cluster),
             17 => self.net.cut.retain(|(.., traffic)| *traffic != Traffic::Data),
             _ => {
                 self.heal();
@@ -212,7 +257,7 @@ impl World {
             Guard { version, automatic, waits, voters: (0..self.voters.len()).map(id).collect() };
         self.note(format!("the operator gives {} {guard:?}", id(at)));
         let policy =
-            Policy { guard, max_loss_ms: MAX_LOSS_MIN_MS, since, first_home, forced: None };
+            Policy { guard, max_loss_ms: self.max_loss_ms, since, first_home, forced: None };
         let clock = self.voters[at].clock(self.net.now_ms);
         self.voters[at].voter.adopt(NAMESPACE, &policy, clock);
         self.version = self.version.max(version);
@@ -298,8 +343,12 @@ impl World {
         (net.cut, net.slow) = Default::default();
         (0..self.voters.len()).for_each(|at| self.set_site(at, Life::Running));
         self.history.log.truncate(logged);
-        let groups = self.clusters.iter_mut().flat_map(|cluster| &mut cluster.groups);
-        groups.filter(|group| group.leader.is_none()).for_each(|group| group.elect(Some(0)));
+        for group in self.clusters.iter_mut().flat_map(|cluster| &mut cluster.groups) {
+            group.blocked = false;
+            if group.leader.is_none() {
+                group.elect(Some(0));
+            }
+        }
     }
 
     /// Rewinds the clusters that an open home has fenced to its copy, as a failback does.

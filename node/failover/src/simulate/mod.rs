@@ -2,7 +2,8 @@
 //! on a model of groups and links that follows the rules of homes.
 //!
 //! Messages are delayed, reordered and lost, clocks drift, and processes are paused, restarted and
-//! wiped. An operator switches over, fails over and changes the policy meanwhile. The invariants:
+//! wiped, and groups stop committing. An operator switches over, fails over and changes the policy
+//! meanwhile. The invariants:
 //!
 //! | name | statement |
 //! |---|---|

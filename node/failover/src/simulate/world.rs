@@ -8,7 +8,7 @@ use super::history::{Acked, History, WRITES_MAX, Writes};
 use super::network::{Network, Traffic};
 use crate::confirmation::{Confirmation, Observed, Released};
 use crate::messages::{ByNamespace, Gossip, Grant, LeaseRequest, LedGroup, Terms};
-use crate::policy::Clusters;
+use crate::policy::{Clusters, MAX_LOSS_MIN_MS};
 use crate::record::{FlagOrder, Records};
 use crate::timing::{CLAIM_INTERVAL_MS, CLAIM_RETRY_MS, GOSSIP_INTERVAL_MS, LEASE_USED_MS};
 use flotilla_base::flaws::{self, Flaw};
@@ -20,6 +20,8 @@ use std::rc::Rc;
 
 /// The interval between two shipments of a group, and between two writes to it.
 const DATA_INTERVAL_MS: u64 = 200;
+/// How long a node takes to notice that a link is down.
+const UNLINKED_MS: u64 = 1_500;
 /// How long a reply is held at most.
 const HOLD_MS: u64 = 6_000;
 
@@ -50,6 +52,7 @@ pub(super) struct World {
     pub history: History,
     /// The version of the operator's last policy.
     pub version: u64,
+    pub max_loss_ms: u64,
     /// When the last cluster rejoined. It refuses what its earlier incarnation sent.
     pub rejoined_ms: u64,
     numbers: Vec<usize>,
@@ -66,6 +69,7 @@ impl World {
             clusters: Vec::new(),
             history: History::default(),
             version: 0,
+            max_loss_ms: MAX_LOSS_MIN_MS,
             rejoined_ms: 0,
             numbers: vec![0; groups],
         };
@@ -212,6 +216,7 @@ impl World {
     }
 
     fn claim(&mut self, at: usize, index: usize) {
+        let count = self.clusters.len();
         let (now_ms, Cluster { nodes, groups, .. }) = (self.net.now_ms, &mut self.clusters[at]);
         let node = &mut nodes[index];
         let clock = node.clock(now_ms);
@@ -234,10 +239,17 @@ impl World {
                 open: it.open,
                 whole: true,
                 reopening: false,
+                blocked: it.blocked,
                 safe_age_ms: it.received.get(&home.cluster).map(|(_, sent_ms)| now_ms - sent_ms),
                 mark: it.confirmation.as_ref().and_then(Confirmation::mark),
             });
+        let is_unlinked = |peer: &_| {
+            let is_silent =
+                |it: &Group| it.received.get(peer).is_none_or(|(_, ms)| ms + UNLINKED_MS < now_ms);
+            *peer != id(at) && !terms.without.contains(peer) && groups.iter().any(is_silent)
+        };
         let claim = LeaseRequest {
+            unlinked: (0..count).map(id).filter(is_unlinked).collect(),
             hears: groups.iter().any(|group| node.holder.hears(&group.guard, clock)),
             leased: is_home && leased,
             partitions: groups.len() as u32,
@@ -290,7 +302,9 @@ impl World {
         let (now_ms, count) = (self.net.now_ms, self.clusters.len());
         let Cluster { map, nodes, groups, slow_until_ms } = &mut self.clusters[at];
         let group = &mut groups[number];
-        let Some(leader) = group.leader.filter(|it| nodes[*it].life == Life::Running) else {
+        let Some(leader) =
+            group.leader.filter(|it| nodes[*it].life == Life::Running && !group.blocked)
+        else {
             return;
         };
         group.adopt(map.home);
@@ -328,7 +342,11 @@ impl World {
     fn receive(&mut self, from: usize, to: usize, number: usize, body: (Terms, Writes, Hlc, u64)) {
         let ((terms, has, written, sent_ms), group) = (body, &mut self.clusters[to].groups[number]);
         let is_old = group.received.get(&id(from)).is_some_and(|(_, later)| *later > sent_ms);
-        if is_old || sent_ms <= self.rejoined_ms || group.terms.without.contains(&id(from)) {
+        if is_old
+            || group.blocked
+            || sent_ms <= self.rejoined_ms
+            || group.terms.without.contains(&id(from))
+        {
             return;
         }
         group.adopt(terms.home);

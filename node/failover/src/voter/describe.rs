@@ -72,12 +72,14 @@ impl Voter {
             let heard = watch.heard.get(&id).filter(|heard| now_ms < heard.at_ms + LEASE_MS);
             let theirs = heard.map(|it| &it.entry.record).or((id == self.me).then_some(record));
             let votes = |it: &Record| !it.learning && it.policy.guard.version == guard.version;
+            let refusal = self.refusals.get(&id).filter(|(at_ms, _)| now_ms < at_ms + LEASE_MS);
             VoterStatus {
                 id,
                 name: names.of(id),
                 witness: names.witnesses.contains(&id),
-                reachable: theirs.is_some(),
-                voting: theirs.is_some_and(votes),
+                reachable: theirs.is_some() || refusal.is_some(),
+                voting: theirs.is_some_and(votes) && refusal.is_none(),
+                refusal: refusal.map(|(_, why)| why.clone()),
             }
         };
         let voters: Vec<VoterStatus> = guard.voters.iter().map(voter).collect();
@@ -94,7 +96,17 @@ impl Voter {
         let standbys: Vec<StandbyStatus> = standbys.map(standby).collect();
         let activity = watch.clusters.get(&home).filter(|it| !it.lacks_lease(now_ms));
         let leased_ms = activity.and_then(|it| it.leased_ms);
-        let served = record.served.as_ref();
+        // A voter that the home could not reach has not recorded that it went on alone.
+        let recent = watch.heard.values().filter(|heard| now_ms < heard.at_ms + LEASE_MS);
+        let records = recent.map(|heard| &heard.entry.record).chain([record]);
+        let ours = record.served.as_ref().map(|it| it.home);
+        let mut served =
+            records.filter_map(|it| it.served.as_ref()).filter(|it| Some(it.home) == ours);
+        let is_alone =
+            match activity.and_then(|it| it.granted_ms).is_some_and(|ms| now_ms < ms + LEASE_MS) {
+                true => record.served.iter().any(|it| !it.alone.is_empty()),
+                false => served.any(|it| !it.alone.is_empty()),
+            };
         NamespaceStatus {
             namespace: namespace.to_owned(),
             automatic: guard.automatic,
@@ -105,7 +117,7 @@ impl Voter {
             adopted: record.enforcing.contains(&home),
             leased: leased_ms
                 .is_some_and(|at_ms| at_ms >= watch.since_ms && now_ms < at_ms + LEASE_MS),
-            alone: guard.waits && served.is_some_and(|served| !served.alone.is_empty()),
+            alone: guard.waits && is_alone,
             settled: now_ms >= watch.since_ms + IMPAIRED_MS,
             obstacle: obstacle(&voters, &standbys, home, guard.majority()),
             voters,
@@ -122,9 +134,10 @@ fn obstacle(
 ) -> Option<String> {
     let others = || voters.iter().filter(|voter| voter.id != home);
     if others().filter(|voter| voter.voting).count() < majority {
-        let absent = others().filter(|voter| !voter.voting).map(|voter| match voter.reachable {
-            true => format!("`{}` does not vote yet", voter.name),
-            false => format!("`{}` is unreachable", voter.name),
+        let absent = others().filter(|voter| !voter.voting).map(|voter| match &voter.refusal {
+            Some(why) => format!("`{}` cannot vote ({why})", voter.name),
+            None if voter.reachable => format!("`{}` does not vote yet", voter.name),
+            None => format!("`{}` is unreachable", voter.name),
         });
         return Some(absent.collect::<Vec<_>>().join(", and "));
     }

@@ -23,7 +23,12 @@ impl Activity {
             self.leased_ms = Some(now_ms);
         }
         for group in claim.led.iter().cloned() {
-            let seen = Sighting { at_ms: now_ms, terms: claim.terms.clone(), group };
+            let seen = Sighting {
+                at_ms: now_ms,
+                terms: claim.terms.clone(),
+                unlinked: claim.unlinked.clone(),
+                group,
+            };
             self.groups.insert(seen.group.group, seen);
         }
     }
@@ -138,7 +143,8 @@ fn survey(record: &mut Record, from: ClusterId, activity: &mut Activity, now_ms:
         served.without.retain(|it| groups.iter().any(|seen| seen.terms.without.contains(it)));
     }
     // A new home may take long to open. One that has closed again was wiped or restored.
-    if is_open || served.is_none_or(|served| !served.opened) {
+    let may_be_open = is_open || served.is_none_or(|served| !served.opened);
+    if may_be_open && !groups.iter().any(|seen| seen.group.blocked) {
         activity.healthy_ms = now_ms;
     }
 }

@@ -73,6 +73,24 @@ impl Voter {
         if fenced.any(|id| *id != replaces && !left_out(id)) {
             return Some(Obstacle::Fenced);
         }
+        if groups.iter().any(|seen| seen.group.blocked) {
+            return Some(Obstacle::Blocked);
+        }
+        // A new home opens only once every survivor has fenced the old one, and sent what it has.
+        let mut survivors = record.enforcing.iter().filter(|id| {
+            ![candidate, replaces].contains(id)
+                && groups.iter().any(|it| !it.terms.without.contains(id))
+        });
+        let is_useless = |id: &ClusterId| {
+            let theirs = watch.clusters.get(id).and_then(|it| it.all_groups(now_ms));
+            let fails = |seen: &&Sighting| seen.group.blocked || seen.unlinked.contains(&candidate);
+            self.is_mute(watch, *id, now_ms) || theirs.is_none_or(|it| it.iter().any(fails))
+        };
+        if survivors.any(is_useless)
+            || groups.iter().flat_map(|it| &it.unlinked).any(|id| *id != replaces)
+        {
+            return Some(Obstacle::Unlinked);
+        }
         let last_home = served.map_or(record.known, |served| served.home).cluster;
         if last_home == candidate {
             // A copy that was wiped or restored has not opened again.

@@ -21,6 +21,9 @@ use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, GroupId};
 use std::collections::BTreeMap;
 
+/// A longer refusal is cut off.
+const REFUSAL_CHARS_MAX: usize = 500;
+
 /// The state of one voter.
 #[derive(Debug, Clone)]
 pub struct Voter {
@@ -33,6 +36,8 @@ pub struct Voter {
     watches: BTreeMap<String, Watch>,
     /// The other voters that have been heard, each with its last `run`.
     runs: BTreeMap<ClusterId, Option<u64>>,
+    /// When each other voter last refused gossip, and why.
+    refusals: BTreeMap<ClusterId, (u64, String)>,
 }
 
 /// What a voter has observed about a namespace in this run.
@@ -68,6 +73,7 @@ struct Activity {
 struct Sighting {
     at_ms: u64,
     terms: Terms,
+    unlinked: Clusters,
     group: LedGroup,
 }
 
@@ -90,8 +96,15 @@ impl Voter {
     /// A voter that starts with these stored records. `run` is a random number.
     pub fn new(me: ClusterId, run: u64, records: Records, now_ms: u64) -> Voter {
         let watches = records.keys().map(|name| (name.clone(), Watch::default())).collect();
-        let mut voter =
-            Voter { me, run, started_ms: now_ms, records, watches, runs: BTreeMap::new() };
+        let mut voter = Voter {
+            me,
+            run,
+            started_ms: now_ms,
+            records,
+            watches,
+            runs: BTreeMap::new(),
+            refusals: BTreeMap::new(),
+        };
         voter.tick(now_ms);
         voter
     }
@@ -166,9 +179,16 @@ impl Voter {
         }
     }
 
+    /// Takes another voter's refusal of gossip, for the status.
+    pub fn hear_refusal(&mut self, from: ClusterId, reason: &str, now_ms: u64) {
+        let reason = reason.chars().filter(|it| !it.is_control()).take(REFUSAL_CHARS_MAX);
+        self.refusals.insert(from, (now_ms, reason.collect()));
+    }
+
     /// Takes the gossip of another voter.
     pub fn hear(&mut self, from: ClusterId, gossip: &Gossip, now_ms: u64) {
         self.runs.insert(from, gossip.run);
+        self.refusals.remove(&from);
         let (me, is_new) = (self.me, gossip.echo == Some(self.run));
         for (namespace, entry) in &gossip.entries {
             self.adopt(namespace, &entry.record.policy, now_ms);

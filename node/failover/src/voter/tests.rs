@@ -37,11 +37,19 @@ fn claim(voter: &mut Voter, from: ClusterId, mark: Option<(bool, u64)>, now_ms: 
         open,
         whole: true,
         reopening: false,
+        blocked: false,
         safe_age_ms: Some(9),
         mark,
     };
     let terms = Terms { home: FIRST, without: Clusters::new() };
-    let claim = LeaseRequest { terms, hears: true, leased: open, partitions: 1, led: vec![led] };
+    let claim = LeaseRequest {
+        terms,
+        hears: true,
+        leased: open,
+        partitions: 1,
+        led: vec![led],
+        unlinked: Clusters::new(),
+    };
     voter.claim(from, &[(NAME.to_owned(), claim)].into(), now_ms)[NAME].granted
 }
 
@@ -94,4 +102,12 @@ fn a_stored_record_has_this_form() {
             "alone":{"1":{"incarnation":0,"term":0,"seq":5}}}}}"#;
     assert_eq!(serde_json::to_string(voter.records()).unwrap(), stored.replace([' ', '\n'], ""));
     assert_eq!(&serde_json::from_str::<Records>(stored).unwrap(), voter.records());
+}
+
+#[test]
+fn newer_obstacles_are_sent_as_one_that_every_release_reads() {
+    for obstacle in [Obstacle::Blocked, Obstacle::Unlinked] {
+        let sent = serde_json::to_string(&obstacle).unwrap();
+        assert_eq!(serde_json::from_str::<Obstacle>(&sent).unwrap(), Obstacle::Unready);
+    }
 }

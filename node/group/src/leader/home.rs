@@ -133,12 +133,7 @@ impl WriteGate {
             return None;
         }
         metrics::counter!("flotilla_home_refused_writes_total").increment(1);
-        Some(self.refusal.clone().unwrap_or_else(|| {
-            Reply::error(
-                "TRYAGAIN not applied: a majority of the voters does not renew the lease of this \
-                 home, and another cluster may take over (see flotilla status)",
-            )
-        }))
+        Some(self.refusal.clone().unwrap_or_else(flotilla_eval::admission::no_lease))
     }
 }
 

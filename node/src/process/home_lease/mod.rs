@@ -9,7 +9,7 @@ mod namespace;
 mod voters;
 
 use crate::config::Config;
-use crate::router::Places;
+use crate::process::groups::GroupKeeper;
 use flotilla_base::ticks::next_tick;
 use flotilla_failover::client::CallError;
 use flotilla_failover::clock::boot_ms;
@@ -34,10 +34,10 @@ use voters::Voters;
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until `stop`.
-pub(super) fn start(config: &Config, places: Arc<Places>, tls: Tls, stop: &CancellationToken) {
+pub(super) fn start(config: &Config, keeper: Arc<GroupKeeper>, tls: Tls, stop: &CancellationToken) {
     let claimant = Claimant {
         voters: Voters::open(config, tls),
-        places,
+        keeper,
         namespaces: BTreeMap::new(),
         calls: FuturesUnordered::new(),
         claimed_ms: 0,
@@ -49,7 +49,7 @@ pub(super) fn start(config: &Config, places: Arc<Places>, tls: Tls, stop: &Cance
 type Answered = (ClusterId, Arc<Request>, u64, Result<Reply, CallError>);
 
 struct Claimant {
-    places: Arc<Places>,
+    keeper: Arc<GroupKeeper>,
     voters: Voters,
     /// The namespaces with a home.
     namespaces: BTreeMap<String, Namespace>,
@@ -76,16 +76,17 @@ impl Claimant {
     }
 
     fn round(&mut self) {
-        let Some(map) = self.places.map().filter(|map| map.level >= FormatLevel::THREE) else {
+        let Some(map) = self.keeper.places.map().filter(|map| map.level >= FormatLevel::THREE)
+        else {
             return;
         };
         let now_ms = boot_ms();
         let is_due = now_ms >= self.claimed_ms + CLAIM_INTERVAL_MS;
         let claims = is_due || self.namespaces.values().any(Namespace::is_urgent);
         self.follow_map(&map, claims);
-        self.namespaces.values_mut().for_each(|it| it.publish(&self.places, &map, now_ms));
+        self.namespaces.values_mut().for_each(|it| it.publish(&self.keeper.places, &map, now_ms));
         let lost = self.namespaces.values().filter(|it| it.is_lost).map(|it| it.id);
-        *self.places.unleased.lock() = lost.collect();
+        *self.keeper.places.unleased.lock() = lost.collect();
         if claims || self.namespaces.values().any(Namespace::is_urgent) {
             self.claimed_ms = now_ms;
             self.claim(&map, now_ms);
@@ -99,7 +100,7 @@ impl Claimant {
             let known = before.remove(&info.spec.name).filter(|known| known.id == info.id);
             let mut namespace = known.unwrap_or_else(|| Namespace::new(info));
             if all || namespace.may_be_stale(map) {
-                namespace.read(&self.places, map);
+                namespace.read(&self.keeper.places, map);
             }
             self.namespaces.insert(info.spec.name.clone(), namespace);
         }
@@ -108,9 +109,11 @@ impl Claimant {
     fn claim(&mut self, map: &ClusterMap, now_ms: u64) {
         let mut asked = Clusters::from([map.cluster]);
         let mut claims = ByNamespace::<LeaseRequest>::new();
+        let blocked = self.keeper.monitor.blocked();
         for (name, namespace) in &self.namespaces {
             asked.extend(namespace.voters());
-            claims.extend(namespace.claim(map, now_ms).map(|claim| (name.clone(), claim)));
+            let claim = namespace.claim((&self.keeper.places, map), &blocked, now_ms);
+            claims.extend(claim.map(|claim| (name.clone(), claim)));
         }
         if claims.is_empty() {
             return;
@@ -132,7 +135,7 @@ impl Claimant {
         else {
             return;
         };
-        let (Some(map), now_ms) = (self.places.map(), boot_ms()) else { return };
+        let (Some(map), now_ms) = (self.keeper.places.map(), boot_ms()) else { return };
         if let Some(directory) = directory.filter(|_| voter == map.cluster) {
             self.voters.update(directory);
         }
@@ -140,7 +143,7 @@ impl Claimant {
             if let Some((namespace, claim)) = self.namespaces.get_mut(&name).zip(claims.get(&name))
             {
                 namespace.holder.take(voter, (claim, asked_ms), grant, now_ms);
-                namespace.publish(&self.places, &map, now_ms);
+                namespace.publish(&self.keeper.places, &map, now_ms);
             }
         }
     }

@@ -103,7 +103,12 @@ impl Namespace {
         Some(Terms { home, without: without.copied().collect() })
     }
 
-    pub(super) fn claim(&self, map: &ClusterMap, now_ms: u64) -> Option<LeaseRequest> {
+    pub(super) fn claim(
+        &self,
+        (places, map): (&Places, &ClusterMap),
+        blocked: &[GroupId],
+        now_ms: u64,
+    ) -> Option<LeaseRequest> {
         let terms = self.terms(map)?;
         let current =
             self.replicas.values().filter(|it| it.report.guarded.terms.home == terms.home);
@@ -111,7 +116,8 @@ impl Namespace {
             hears: self.guards().any(|guard| self.holder.hears(guard, now_ms)),
             leased: terms.home.cluster == map.cluster && self.missing.is_none(),
             partitions: self.partitions,
-            led: current.filter_map(Replica::as_led).collect(),
+            led: current.filter_map(|replica| replica.as_led(blocked)).collect(),
+            unlinked: places.unlinked(map, self.id),
             terms,
         })
     }
@@ -149,7 +155,7 @@ impl Namespace {
 }
 
 impl Replica {
-    fn as_led(&self) -> Option<LedGroup> {
+    fn as_led(&self, blocked: &[GroupId]) -> Option<LedGroup> {
         let (group, report) = (&self.group, &self.report);
         (group.leads() && has_working_leader(group)).then(|| LedGroup {
             group: group.context.group,
@@ -157,6 +163,7 @@ impl Replica {
             open: report.open,
             whole: report.whole,
             reopening: report.reopening,
+            blocked: blocked.contains(&group.context.group),
             safe_age_ms: report.safe_ms.map(|safe_ms| wall_ms().saturating_sub(safe_ms)),
             mark: self.delivery.as_ref().and_then(Delivery::mark),
         })

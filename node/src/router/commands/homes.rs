@@ -1,22 +1,25 @@
-//! Refuses commands of several steps up front if one step would write outside a namespace's home.
+//! Refuses commands of several steps up front if one step would write outside a namespace's home,
+//! or in a home without its lease.
 //!
 //! The leader of each group decides in the end. Without this check, such a command could finish
 //! its first steps before a later one is refused.
 
+use crate::router::Places;
 use crate::server::SessionView;
-use flotilla_eval::admission::read_only;
+use flotilla_eval::admission::{no_lease, read_only};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::NamespaceId;
 
 pub(super) fn check_steps(
-    map: &ClusterMap,
+    (places, map): (&Places, &ClusterMap),
     session: SessionView,
     command: &Command,
 ) -> Result<(), Reply> {
     let check = |namespace: NamespaceId| match map.home_of(namespace) {
         Some(home) if home.home.cluster != map.cluster => Err(read_only(&home.name)),
+        Some(_) if places.unleased.lock().contains(&namespace) => Err(no_lease()),
         _ => Ok(()),
     };
     match command.spec.id {

@@ -33,7 +33,7 @@ impl Router {
         let (client, args) = (session, &command.args[..]);
         // No single node could be named in a MOVED, so the cluster port forwards these too.
         let session = SessionView { door: ClientPort::Plain, ..session };
-        if let Err(refusal) = super::homes::check_steps(map, session, command) {
+        if let Err(refusal) = super::homes::check_steps((&self.places, map), session, command) {
             return refusal;
         }
         match command.spec.id {

@@ -280,7 +280,11 @@ impl Router {
 /// Whether the key was moved; `None` if the source changed and the attempt was undone.
 async fn try_move(source: KeyAt<'_>, target: KeyAt<'_>) -> Result<Option<bool>, Reply> {
     let watches = source.watch().await?;
-    let Some(dumped) = source.dump(Id::PexpireTime).await? else { return Ok(Some(false)) };
+    let Some(dumped) = source.dump(Id::PexpireTime).await? else {
+        // The key's delete may still wait for another region. This one changes nothing, but waits too.
+        let may_wait = source.map.home_of(source.session.namespace).is_some();
+        return Ok((!may_wait || source.delete(watches).await?).then_some(false));
+    };
     let expiry_ms = dumped.expiry.unsigned_abs();
     let copy = match target.in_step(TransferStep::MoveTo).create(dumped).await {
         Err(reply) if is_busy_key(&reply) => return Ok(Some(false)),

@@ -11,6 +11,7 @@ pub(crate) use plan::{Plan, plan};
 use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, name_at};
 use crate::report::Report;
 use crate::switchover::Move;
+use crate::voter::Voter;
 use flotilla_base::clock::wall_ms;
 use flotilla_base::time::format_time;
 use flotilla_client::exit;
@@ -53,6 +54,7 @@ pub async fn run(
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     describe(&snapshot, target, &plan, report);
+    describe_waits(clusters, target, &plan, report).await;
     if !report.dry_run {
         execute(clusters, &snapshot, target, &plan, deadline, report).await?;
     }
@@ -107,6 +109,28 @@ pub(super) fn describe(snapshot: &Snapshot, target: ClusterId, plan: &Plan, repo
             let (namespace, home) = (&left.namespace, &left.name);
             report.say(format!("`{namespace}` stays at `{home}`, and is read-only elsewhere"));
         }
+    }
+}
+
+/// States whether the old homes were waiting for another region. The target's voter may have missed
+/// that they stopped, so this promises nothing.
+async fn describe_waits(clusters: &Clusters, target: ClusterId, plan: &Plan, report: &mut Report) {
+    let Ok(voter) = Voter::of(clusters, target) else { return };
+    let Some(status) = voter.status_now().await else { return };
+    let moving = plan.moves.iter().filter(|it| it.moved.from.as_ref() != Some(&it.moved.to));
+    for known in
+        moving.filter_map(|it| status.namespace(it.namespace())).filter(|it| it.wait_regions > 0)
+    {
+        let (namespace, home) = (&known.namespace, &known.home);
+        report.say(match known.alone {
+            true => format!(
+                "warning: `{home}` had stopped waiting for another region: the writes to \
+                 `{namespace}` that it acknowledged alone are cut off"
+            ),
+            false => format!(
+                "no voter in reach knows that `{home}` acknowledged a write to `{namespace}` alone"
+            ),
+        });
     }
 }
 

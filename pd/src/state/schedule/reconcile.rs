@@ -205,6 +205,15 @@ impl State {
                          until you run `flotilla link remove {fenced}` on every cluster that knows \
                          it"
                     ),
+                    // It may hold writes that a lost home has acknowledged, which a fence would drop.
+                    Apart::Unheard
+                        if self.map.homes.iter().any(|it| it.failed_over_from == Some(of)) =>
+                    {
+                        format!(
+                            "is unreachable since `{fenced}` was fenced: tombstone collection is \
+                         paused until the link to it is up"
+                        )
+                    }
                     Apart::Unheard => format!(
                         "is unreachable since `{fenced}` was fenced: tombstone collection is \
                          paused until the link to it is up, or you run \
