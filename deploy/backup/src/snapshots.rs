@@ -34,7 +34,9 @@ const FIRST_SYNC_PAUSE: Duration = Duration::from_millis(250);
 pub fn warnings(cluster: &Cluster, namespace: &NamespaceInfo) -> Vec<String> {
     let (name, condition) = (&namespace.spec.name, cluster.condition(namespace));
     let line = |reason| format!("namespace `{name}` is stale: {}", describe(cluster, reason));
-    condition.reasons(Question::Backup, Warn).map(line).collect()
+    let mut reasons = Vec::from_iter(condition.reasons(Question::Backup, Warn));
+    reasons.dedup_by(|a, b| a.peer.is_some() && a.peer == b.peer);
+    reasons.into_iter().map(line).collect()
 }
 
 fn describe(cluster: &Cluster, Reason { defect, peer, through_ms, .. }: Reason) -> String {
@@ -51,6 +53,7 @@ fn describe(cluster: &Cluster, Reason { defect, peer, through_ms, .. }: Reason) 
         Defect::Fenced => format!("`{name}` has fenced this cluster, which {lacks}"),
         Defect::Filling => format!("its first sync from `{name}` has not finished"),
         Defect::LostState => format!("this cluster was wiped or restored, and {lacks}"),
+        Defect::NoLease => format!("this cluster {defect}, may have been replaced, and {lacks}"),
         _ => format!("this cluster {defect}, and {lacks}"),
     }
 }

@@ -125,3 +125,22 @@ fn discovery_flags_a_standby_that_is_paused_or_fenced() {
     says("east", &info, &["master_host:127.0.0.1", down.1]);
     demo.stop();
 }
+
+#[test]
+fn the_home_flags_a_standby_that_was_wiped() {
+    let _machine = light();
+    let demo = Demo::start(&["--nodes", "1", "--partitions", "1"]);
+    demo.moves_home(&["namespace", "home", "default", "east"]);
+    demo.redis("east", 0).call(&["SET", "k", "v"]);
+    demo.verify_equal();
+    demo.kill_west().iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    demo.restart_west();
+    crisis(&demo, "`west` was wiped");
+    let began = std::time::Instant::now();
+    eventually("east flags west", || {
+        let reply = demo.redis("east", 0).call(&["SENTINEL", "REPLICAS", "default"]);
+        if reply.contains("flags s_down,slave ") { Ok(()) } else { Err(reply) }
+    });
+    assert!(began.elapsed().as_secs() < 45, "only the age of its safe time has shown it");
+    demo.stop();
+}

@@ -74,7 +74,9 @@ impl Places {
             it = Condition::default();
             it.note(Defect::CutOff, is_cut_off(&rows, id));
             it.note(Defect::Rewinding, peer.standing == Standing::Returning);
-            it.note(Defect::Detached, peer.paused);
+            // A peer that was wiped or restored stops its own streams too.
+            let is_linked = self.peer_nodes.receives(id, namespace.id, STREAM_MISSES_MAX);
+            it.note(Defect::Detached, peer.paused || !is_linked);
         } else if self.peer_nodes.reports(map).iter().any(|report| report.peer == home) {
             it.note(
                 Defect::Detached,

@@ -10,7 +10,6 @@ mod probe;
 mod rule;
 
 use crate::process::groups::GroupKeeper;
-use crate::server::discovery::Writability;
 use axum::Router;
 use axum::extract::{Path, Query, State};
 use axum::http::uri::Authority;
@@ -19,7 +18,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo, Standing};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
-use flotilla_topology::regions::Question;
+use flotilla_topology::regions::{Defect, Question};
 use probe::Probes;
 use rule::Duty;
 use serde::Deserialize;
@@ -175,15 +174,14 @@ impl Availability {
         let Some(info) = map.namespaces.iter().find(|info| info.spec.name == name) else {
             return Some(format!("there is no namespace `{name}`"));
         };
-        let why = match self.keeper.places.writability(&map, info) {
-            Writability::Anywhere | Writability::Here => return None,
-            Writability::Opening => "its home is not open yet".to_owned(),
-            Writability::Unknown => "its home is unknown".to_owned(),
-            Writability::Elsewhere(home) => match map.peers.iter().find(|peer| peer.id == home) {
-                Some(peer) => format!("its home is `{}`", peer.name),
-                None => format!("its home is cluster {home}"),
-            },
-        };
+        let (home, condition) = self.keeper.places.condition(&map, info)?;
+        let why =
+            match (condition.obstacle(Question::Write)?, map.peers.iter().find(|it| it.id == home))
+            {
+                (Defect::Standby, Some(peer)) => format!("its home is `{}`", peer.name),
+                (Defect::Opening, _) => "its home is not open yet".to_owned(),
+                (defect, _) => format!("this cluster {defect}"),
+            };
         Some(format!("namespace `{name}` takes no writes here: {why}"))
     }
 
