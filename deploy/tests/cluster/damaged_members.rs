@@ -32,7 +32,7 @@ fn no_standby_takes_over_that_could_not_open_and_no_fence_drops_a_confirmed_writ
 
     demo.ctl(&["kill", "east"]);
     demo.tool(&["failover", "--to", "west", "--force", "--timeout", "1s"]);
-    let status = status_says(&demo, "the home `west` waits for `north`");
+    let status = status_says(&demo, "cluster `north` is unreachable since `east` was fenced");
     assert!(!status.contains("link fence"), "{status}");
     let refused = demo.tool(&["link", "fence", "north", "--cluster", "west"]);
     assert!(!refused.status.success() && said(&refused).contains("--force"), "{}", said(&refused));
@@ -98,8 +98,11 @@ fn commands_of_several_steps_wait_for_a_region_and_need_the_lease() {
     assert_eq!(delete.join().unwrap(), "1");
 
     demo.ctl(&["isolate", "east"]);
+    eventually("the lease has ended", || match demo.redis("east", 0).try_call(&["DEL", "m"]) {
+        Err(refusal) if refusal.contains("does not renew the lease") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
     let mut east = demo.redis("east", 0);
-    east.becomes(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "default"], "nil");
     east.call(&["SELECT", "1"]);
     east.call(&["SET", "no home", "kept"]);
     let refusal = east.try_call(&["FLUSHALL"]).unwrap_err();

@@ -330,6 +330,10 @@ impl Outbound {
             self.full_sync.stop();
         }
         self.held = held;
+        if held.is_none() {
+            // The link's detail must show the dialer's reason again, even if that is unchanged.
+            self.why_down.clear();
+        }
         self.reopen_at = Instant::now();
         self.reopen_backoff.reset();
         if held == Some(Hold::Fenced) {
