@@ -19,6 +19,8 @@ impl FormatLevel {
     pub const TWO: FormatLevel = FormatLevel(2);
     /// Adds the rows with which a home namespace is rewound, and dependencies between groups.
     pub const THREE: FormatLevel = FormatLevel(3);
+    /// Adds strict homes, fences that spare namespaces, and homes that stay open in a rejoin.
+    pub const FOUR: FormatLevel = FormatLevel(4);
     /// The level of this release.
     pub const CURRENT: FormatLevel = FormatLevel::THREE;
 
