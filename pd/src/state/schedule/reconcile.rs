@@ -206,14 +206,10 @@ impl State {
                          it"
                     ),
                     // It may hold writes that a lost home has acknowledged, which a fence would drop.
-                    Apart::Unheard
-                        if self.map.homes.iter().any(|it| it.failed_over_from == Some(of)) =>
-                    {
-                        format!(
-                            "is unreachable since `{fenced}` was fenced: tombstone collection is \
+                    Apart::Unheard if !self.map.homes.is_empty() => format!(
+                        "is unreachable since `{fenced}` was fenced: tombstone collection is \
                          paused until the link to it is up"
-                        )
-                    }
+                    ),
                     Apart::Unheard => format!(
                         "is unreachable since `{fenced}` was fenced: tombstone collection is \
                          paused until the link to it is up, or you run \
