@@ -93,6 +93,8 @@ mod tests {
             namespace: String::new(),
             automatic: false,
             waits: false,
+            strict: None,
+            set: None,
             max_loss_ms: 0,
             forced: true,
             dry_run: false,

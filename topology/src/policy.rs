@@ -22,7 +22,7 @@ impl FormatLevel {
     /// Adds strict homes, fences that spare namespaces, and homes that stay open in a rejoin.
     pub const FOUR: FormatLevel = FormatLevel(4);
     /// The level of this release.
-    pub const CURRENT: FormatLevel = FormatLevel::THREE;
+    pub const CURRENT: FormatLevel = FormatLevel::FOUR;
 
     /// Whether this is the level that an absent JSON field stands for.
     pub fn is_default(&self) -> bool {

@@ -65,7 +65,8 @@ struct Checks {
 /// Arguments of `flotilla namespace home`.
 #[derive(Debug, Args)]
 pub struct AssignArgs {
-    /// Name of a synced namespace, or the numbers of databases: `0`, or `0-15` for all.
+    /// Name of a synced namespace, or the numbers of databases: `0`, or `0-15` for all. With
+    /// --auto, the databases of a range fail over together.
     name: String,
     /// Name or id of the only cluster that shall accept writes.
     cluster: String,
@@ -81,6 +82,13 @@ pub struct AssignArgs {
     /// Default: as it is, at first 0.
     #[arg(long, value_name = "0|1", value_parser = clap::value_parser!(u8).range(0..=1), requires = "auto")]
     wait_regions: Option<u8>,
+    /// With --wait-regions 1: refuse writes while no other cluster confirms them, instead of going
+    /// on alone. With two clusters, writes then stop while either is down.
+    #[arg(long, requires = "auto")]
+    strict: bool,
+    /// Turn --strict off.
+    #[arg(long, requires = "auto", conflicts_with = "strict")]
+    no_strict: bool,
     /// Turn automatic failover off. With --force it needs no majority: make sure that no other
     /// cluster accepts writes.
     #[arg(long, conflicts_with = "auto")]
@@ -235,7 +243,9 @@ pub fn switchover(args: SwitchoverArgs) -> anyhow::Result<ExitCode> {
 /// Runs `flotilla namespace home`. A refused policy moves no home.
 pub fn assign(args: AssignArgs) -> anyhow::Result<ExitCode> {
     let AssignArgs { name, auto, manual, max_loss, wait_regions, checks, .. } = args;
-    let wanted = policy::Wanted { automatic: auto, max_loss, wait_regions, force: checks.force };
+    let strict = (args.strict || args.no_strict).then_some(args.strict);
+    let wanted =
+        policy::Wanted { automatic: auto, max_loss, wait_regions, strict, force: checks.force };
     args.common.run(async |clusters, deadline, report| {
         let target = clusters.find(&args.cluster)?;
         let changes = match auto || manual {

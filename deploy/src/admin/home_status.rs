@@ -44,12 +44,15 @@ pub fn automatic(status: &FailoverStatus) -> Vec<String> {
             (true, true) => voter.name.clone(),
         });
         let line = format!(
-            "{}, {} {}, voters {}; {}",
+            "{}{}, {} {}, voters {}; {}",
             match status.wait_regions {
                 0 => format!("max loss {} s", status.max_loss_ms.div_ceil(1000)),
+                _ if status.refusing => "strict, REFUSING writes".to_owned(),
+                _ if status.strict => "strict, writes wait for another region".to_owned(),
                 _ if status.alone => "NOT waiting for another region".to_owned(),
                 _ => "writes wait for another region".to_owned(),
             },
+            status.set.as_ref().map_or(String::new(), |set| format!(", {set} move together")),
             status.home,
             if status.leased { "holds the lease" } else { "has NO lease" },
             voters.collect::<Vec<_>>().join(", "),

@@ -273,14 +273,14 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
     for (role, name) in [("node", node), ("pd", pd)] {
         site.terminate(name);
         let config = demo.config(name).display().to_string();
-        released_binary_refuses(&released, &[role, "--config", &config], "format 3");
+        released_binary_refuses(&released, &[role, "--config", &config], "format 4");
     }
     site.demo.stop();
 }
 
 #[test]
 #[ignore = "needs the released binary: run by make test-extra"]
-fn a_standalone_node_is_at_level_2_at_once() {
+fn a_standalone_node_is_at_the_current_level_at_once() {
     let released = released_binary();
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
@@ -297,5 +297,5 @@ fn a_standalone_node_is_at_level_2_at_once() {
     assert_eq!(redis.call(SCRIPT), "OK");
     redis.call(STREAM);
     assert!(node.terminate().success(), "{}", node.output());
-    released_binary_refuses(&released, &args, "format 3");
+    released_binary_refuses(&released, &args, "format 4");
 }

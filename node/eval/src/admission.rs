@@ -57,6 +57,14 @@ pub fn no_lease() -> Reply {
     )
 }
 
+/// The refusal of a write in a strict home that would be alone.
+pub fn no_region() -> Reply {
+    Reply::error(
+        "NOREPLICAS not applied: this namespace is strict, and no other region confirms its writes \
+         (see flotilla status)",
+    )
+}
+
 /// Refuses scripts and functions on a node where they are turned off.
 pub fn require_scripts(policy: &Policy) -> Result<(), Reply> {
     match policy.scripts {

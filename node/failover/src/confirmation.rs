@@ -3,6 +3,7 @@
 //! The leader waits for a peer. If none confirms for a while, it asks the voters to record that the
 //! group is alone, and stops waiting once a majority has. When a peer keeps up again, the leader
 //! first waits again, and clears the mark once the peer has everything from before that point.
+//! A strict leader refuses new writes where another would ask for the mark.
 
 use crate::messages::AloneFlag;
 use crate::record::FlagOrder;
@@ -44,6 +45,7 @@ pub struct Confirmation {
     order: FlagOrder,
     /// The write whose delivery is being timed, and since when.
     probe: (Hlc, u64),
+    refuses: bool,
 }
 
 /// What a leader observes.
@@ -57,13 +59,15 @@ pub struct Observed {
     pub has_peer: bool,
     /// A majority has recorded the current [`Confirmation::mark`].
     pub recorded: bool,
+    /// The group's policy is strict.
+    pub strict: bool,
 }
 
 impl Confirmation {
     /// The state of a new leader. Its predecessor may have been alone up to `written`.
     pub fn new(order: FlagOrder, written: Hlc, now_ms: u64) -> Confirmation {
         let mode = Mode::Waiting { unconfirmed: Some(written) };
-        Confirmation { mode, order, probe: (written, now_ms) }
+        Confirmation { mode, order, probe: (written, now_ms), refuses: false }
     }
 
     /// The order of the last mark.
@@ -86,6 +90,11 @@ impl Confirmation {
         self.mode == Mode::Alone
     }
 
+    /// Whether new writes are refused, because no peer would confirm them.
+    pub fn refuses(&self) -> bool {
+        self.refuses
+    }
+
     /// Whether writes wait for the voters.
     pub fn is_leaving(&self) -> bool {
         self.mode == Mode::Leaving
@@ -101,12 +110,13 @@ impl Confirmation {
         }
         let is_late = !seen.has_peer || (!is_confirmed && waited_ms >= ALONE_AFTER_MS);
         let keeps_up = is_confirmed && waited_ms < ALONE_AFTER_MS / 2;
+        self.refuses = seen.strict && (is_late || (self.refuses && !is_confirmed));
         let next = match self.mode {
-            Mode::Waiting { .. } if is_late => Mode::Leaving,
+            Mode::Waiting { .. } if is_late && !seen.strict => Mode::Leaving,
             Mode::Waiting { unconfirmed } => {
                 Mode::Waiting { unconfirmed: unconfirmed.filter(|written| !has(*written)) }
             }
-            Mode::Leaving | Mode::Alone if keeps_up => {
+            Mode::Leaving | Mode::Alone if keeps_up || seen.strict => {
                 let unconfirmed = (!flaws::has(Flaw::MarkClearedEarly)).then_some(seen.written);
                 Mode::Waiting { unconfirmed }
             }

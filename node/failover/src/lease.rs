@@ -2,10 +2,12 @@
 
 use crate::messages::{AloneFlag, Grant, LeaseRequest, Terms};
 use crate::policy::{Guard, Policy};
+use crate::progress::Progress;
 use crate::timing::{LEASE_USED_MS, RECENT_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, GroupId};
+use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeMap;
 
 /// The grants that a node holds.
@@ -36,6 +38,7 @@ struct Answer {
     /// The assignment of the claim, if it was granted.
     granted: Option<Home>,
     marks: BTreeMap<GroupId, AloneFlag>,
+    lost: BTreeMap<GroupId, Hlc>,
 }
 
 /// What a node has heard from the voters about one namespace.
@@ -78,7 +81,7 @@ impl Holder {
         }
         let marks = claim.led.iter().filter_map(|led| Some((led.group, led.mark?))).collect();
         let granted = grant.granted.then_some(terms.home);
-        self.answers.insert(voter, Answer { asked_ms, version, granted, marks });
+        self.answers.insert(voter, Answer { asked_ms, version, granted, marks, lost: grant.lost });
         if self.policy.as_ref().is_none_or(|known| known.guard.version < version) {
             self.policy = Some(grant.policy);
         }
@@ -128,6 +131,12 @@ impl Holder {
     fn every_majority_has(&self, guard: &Guard, version: u64) -> bool {
         let lags = |id| self.answers.get(&id).is_none_or(|it| it.version < version);
         !guard.automatic || !guard.has_majority(lags)
+    }
+
+    /// Whether some voter remembers an entry that a group with this history has lost (rule 8).
+    pub fn is_rolled_back(&self, group: GroupId, progress: &Progress, now_ms: u64) -> bool {
+        let recent = self.answers.values().filter(|it| now_ms < it.asked_ms + LEASE_USED_MS);
+        recent.filter_map(|it| it.lost.get(&group)).any(|clock| progress.has_lost(*clock))
     }
 
     /// Whether a majority has recorded a group's mark under the assignment `home`.

@@ -11,10 +11,12 @@
 //!    lost, is known to obey rule 1, and has acknowledged nothing that the standby must not lack.
 //!    The standby must also be able to commit, and to exchange data with every other survivor.
 //! 5. Under `--wait-regions`, a group acknowledges a write that no peer has only after a majority
-//!    has recorded that the group is *alone*.
+//!    has recorded that the group is *alone*. A strict group refuses writes instead.
 //! 6. A group changes its policy only once a majority of both the old and the new voters hold the
 //!    new one. Until then it obeys the old one.
 //! 7. A voter without a record does not vote until it has learned the records of enough others.
+//! 8. A voter neither grants nor promises to a cluster that has lost entries which it had reported.
+//! 9. The namespaces of a set are taken over together, or not at all.
 //!
 //! Everything but `client`, `clock` and `witness` decides without I/O, and takes the time as
 //! milliseconds of a monotonic clock.
@@ -25,6 +27,7 @@ pub mod confirmation;
 pub mod lease;
 pub mod messages;
 pub mod policy;
+pub mod progress;
 pub mod record;
 #[cfg(feature = "lab")]
 pub mod simulate;

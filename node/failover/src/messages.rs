@@ -1,17 +1,20 @@
 //! The requests and replies of RPC kind 141, as JSON.
 
 use crate::policy::{Clusters, Policy};
+use crate::progress::Progress;
 use crate::record::{FlagOrder, Record};
 use crate::status::{FailoverStatus, Obstacle};
 use bytes::Bytes;
 use flotilla_net::transport::RpcRefused;
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, GroupId};
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::stamp::Hlc;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The largest request that is read. Claims for 4,096 groups take a quarter of it.
-pub const REQUEST_BYTES_MAX: usize = 4 << 20;
+/// The largest request that is read. Claims for 4,096 groups take half of it at most.
+pub const REQUEST_BYTES_MAX: usize = 8 << 20;
 
 /// One value for each namespace, by its name.
 pub type ByNamespace<T> = BTreeMap<String, T>;
@@ -106,10 +109,17 @@ pub struct LedGroup {
     /// Its leader commits nothing, or refuses writes because its disk is full.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub blocked: bool,
-    /// In a standby: the age of its safe time with the home, if that is known.
+    /// In a standby: the age of its safe time with the home, if that is known. In a home that has
+    /// not opened: the greatest such age with any peer.
     pub safe_age_ms: Option<u64>,
     /// In a home that waits for peers: what the voters shall record.
     pub mark: Option<AloneFlag>,
+    /// It is strict, and refuses writes because no peer confirms them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refusing: bool,
+    /// Its history, from format level 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Progress>,
 }
 
 /// Whether a group may acknowledge writes that no peer has.
@@ -128,6 +138,9 @@ pub struct Grant {
     pub policy: Policy,
     /// To a home: the lease is renewed, and the marks are recorded. To a standby: the voter votes.
     pub granted: bool,
+    /// The groups of the claim that have lost an entry, each with its timestamp.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub lost: BTreeMap<GroupId, Hlc>,
 }
 
 /// What two voters tell each other. It is complete each time, so it may be lost or repeated.
@@ -139,6 +152,8 @@ pub struct Gossip {
     pub echo: Option<u64>,
     /// The namespaces that have a policy.
     pub entries: ByNamespace<Entry>,
+    /// The format level of the sender's release. Release 0.3.0 sends none.
+    pub level: Option<FormatLevel>,
 }
 
 /// The gossip about one namespace.
@@ -150,6 +165,9 @@ pub struct Entry {
     pub intent: Option<Intent>,
     /// The answer to the receiver's last intent.
     pub verdict: Option<Verdict>,
+    /// The standbys that the sender knows to have kept every write that they have confirmed.
+    #[serde(default, skip_serializing_if = "Clusters::is_empty")]
+    pub intact: Clusters,
 }
 
 /// A takeover that a cluster considers.
@@ -179,6 +197,10 @@ pub struct Change {
     pub automatic: bool,
     /// See [`Guard::waits`](crate::policy::Guard::waits).
     pub waits: bool,
+    /// See [`Guard::strict`](crate::policy::Guard::strict). `None` keeps it while `waits` holds.
+    pub strict: Option<bool>,
+    /// See [`Policy::set`]. `None` keeps it.
+    pub set: Option<String>,
     /// See [`Policy::max_loss_ms`].
     pub max_loss_ms: u64,
     /// See [`Policy::forced`].

@@ -25,6 +25,9 @@ pub struct Guard {
     pub automatic: bool,
     /// A write is acknowledged only once a peer has it, unless its group is recorded as alone.
     pub waits: bool,
+    /// With `waits`: the group is never alone, and refuses writes instead. Needs format level 4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict: bool,
     /// The clusters and witnesses that vote.
     pub voters: Clusters,
 }
@@ -56,6 +59,9 @@ pub struct Policy {
     /// Groups that have this assignment, or a later one, adopt the policy without a majority. The
     /// operator vouches that no other home is open.
     pub forced: Option<Home>,
+    /// The name of a set of namespaces. Those that share it and their home fail over together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set: Option<String>,
 }
 
 /// The next version after `known` that `cluster` may issue. No other cluster issues the same.

@@ -46,6 +46,9 @@ pub struct Record {
     pub enforcing: Clusters,
     /// The greatest assignment that was granted a lease.
     pub served: Option<Served>,
+    /// The one before it, until the new one has opened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former: Option<Served>,
 }
 
 /// What a home has said about itself in granted claims.
@@ -74,12 +77,17 @@ impl Record {
             leased: Clusters::new(),
             enforcing: Clusters::new(),
             served: None,
+            former: None,
             policy,
         }
     }
 
     /// Adopts a policy if it is newer.
     pub(crate) fn adopt(&mut self, policy: &Policy) {
+        if policy.guard.version == self.policy.guard.version && self.policy.set.is_none() {
+            // A voter of release 0.3.0 passes a policy on without its set.
+            self.policy.set.clone_from(&policy.set);
+        }
         if policy.guard.version <= self.policy.guard.version {
             return;
         }
@@ -113,6 +121,16 @@ impl Record {
         self.promised().fold(self.known, Home::max)
     }
 
+    /// The home from which a switchover is moving the namespace, until the new one has opened.
+    pub(crate) fn predecessor(&self) -> Option<&Served> {
+        let (served, known) = (self.served.as_ref()?, self.known);
+        let last = if served.home == known { self.former.as_ref()? } else { served };
+        let is_awaited = self.replaced.is_none() && !served.without.contains(&last.home.cluster);
+        let precedes = last.home.epoch + 1 == known.epoch && last.home.cluster != known.cluster;
+        let has_opened = served.home == known && served.opened;
+        (is_awaited && precedes && last.opened && !has_opened).then_some(last)
+    }
+
     /// Merges the record of the voter `from`, which has the same `since`.
     pub(crate) fn merge(&mut self, from: ClusterId, theirs: &Record) {
         self.learn(theirs.known, theirs.replaced);
@@ -122,7 +140,9 @@ impl Record {
         }
         let home = |served: &Option<Served>| served.as_ref().map(|served| served.home);
         if home(&theirs.served) > home(&self.served) {
-            self.served.clone_from(&theirs.served);
+            // A voter that is learning may not have collected all marks of the former home.
+            let former = std::mem::replace(&mut self.served, theirs.served.clone());
+            self.former = former.filter(|_| !self.learning);
         }
         if self.learning {
             self.recover(theirs);

@@ -31,13 +31,19 @@ pub enum Obstacle {
     Contested,
     /// Nothing but that the home is working.
     HomeWorks,
-    /// Some group of the candidate would commit no write. Release 0.3.0 knows neither this variant
-    /// nor the next, so they are sent as [`Obstacle::Unready`].
+    /// Some group of the candidate would commit no write. Release 0.3.0 knows no variant from
+    /// this one on, so they are sent as [`Obstacle::Unready`].
     #[serde(rename(serialize = "unready"))]
     Blocked,
     /// The candidate could not open, because another survivor's PD or its link with it is down.
     #[serde(rename(serialize = "unready"))]
     Unlinked,
+    /// The candidate, or another survivor, has lost entries that it had reported.
+    #[serde(rename(serialize = "unready"))]
+    RolledBack,
+    /// Another namespace of the set has an obstacle.
+    #[serde(rename(serialize = "unready"))]
+    Partner,
 }
 
 impl fmt::Display for Obstacle {
@@ -60,6 +66,8 @@ impl fmt::Display for Obstacle {
             Obstacle::Unlinked => {
                 "it needs the other standbys, and a PD, a syncer or a link is down"
             }
+            Obstacle::RolledBack => "it or another standby has started from an older copy",
+            Obstacle::Partner => "it could not take over all databases that move together",
             Obstacle::HomeWorks => "the home is working",
         })
     }
@@ -99,6 +107,15 @@ pub struct NamespaceStatus {
     pub max_loss_ms: u64,
     /// The value of `--wait-regions`.
     pub wait_regions: u8,
+    /// Whether `--strict` is set.
+    #[serde(default)]
+    pub strict: bool,
+    /// The home is strict, and refuses writes because no peer confirms them.
+    #[serde(default)]
+    pub refusing: bool,
+    /// The databases that fail over together, as the operator named them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set: Option<String>,
     /// The name of its home.
     pub home: String,
     /// All groups of the home obey this version of the policy.

@@ -24,3 +24,6 @@ pub const BID_MS: u64 = 2_000;
 pub const BID_STAGGER_MS: u64 = 750;
 /// How long a write waits for a peer before its group asks to continue alone.
 pub const ALONE_AFTER_MS: u64 = 2_000;
+/// How long an automatic home holds writes after a cold start, unless its peers confirm it sooner.
+/// By then its lease rests on requests that told the voters about that start.
+pub const COLD_START_HOLD_MS: u64 = 2 * LEASE_USED_MS;

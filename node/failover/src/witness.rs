@@ -2,6 +2,7 @@
 
 use crate::clock::Listened;
 use crate::messages::{Reply, Request, decode_request, encode};
+use crate::progress::{Positions, WITNESS_STORE_MS};
 use crate::record::Records;
 use crate::voter::Voter;
 use bytes::Bytes;
@@ -22,12 +23,11 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
 const FILE: &str = "votes.json";
-const FORMAT: u32 = 1;
+/// Format 2 is written while a policy is strict, which release 0.3.0 would ignore.
+const FORMAT: u32 = 2;
 /// Requests that wait for the voter. More are refused.
 const REQUESTS_MAX: usize = 1_024;
 const TICK: Duration = Duration::from_millis(100);
-/// The file is written this often even without a change, so that a bad disk shows before a takeover.
-const DISK_TEST_MS: u64 = 2_000;
 
 /// The content of the file.
 #[derive(Serialize, Deserialize)]
@@ -35,6 +35,8 @@ struct Stored {
     format: u32,
     id: ClusterId,
     records: Records,
+    #[serde(default)]
+    positions: Positions,
 }
 
 type Asked = (ClusterId, Request, ReplyTo);
@@ -57,8 +59,8 @@ impl Witness {
         std::fs::create_dir_all(dir).map_err(|error| in_dir(&error))?;
         let lock = File::open(dir).map_err(|error| in_dir(&error))?;
         lock.try_lock().map_err(|_| in_dir(&"another witness runs in it"))?;
-        let stored = load(&path, id).map_err(|why| in_dir(&why))?;
-        let voter = Voter::new(id, RandomState::new().hash_one(id), stored.clone(), 0);
+        let (stored, positions) = load(&path, id).map_err(|why| in_dir(&why))?;
+        let voter = Voter::new(id, RandomState::new().hash_one(id), (stored.clone(), positions), 0);
         let readiness = Arc::new(Mutex::new(Ok(())));
         let keeper = Keeper { id, voter, stored, path, readiness: readiness.clone(), _lock: lock };
         let (requests, queue) = sync_channel(REQUESTS_MAX);
@@ -88,13 +90,13 @@ impl Witness {
     }
 }
 
-fn load(path: &Path, id: ClusterId) -> Result<Records, String> {
+fn load(path: &Path, id: ClusterId) -> Result<(Records, Positions), String> {
     #[derive(Deserialize)]
     struct Header {
         format: u32,
     }
     let bytes = match std::fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Records::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
         read => read.map_err(|error| error.to_string())?,
     };
     let damaged = |why: &dyn std::fmt::Display| {
@@ -106,7 +108,7 @@ fn load(path: &Path, id: ClusterId) -> Result<Records, String> {
         return Err(format!("{FILE} has format {format}: use a newer flotilla"));
     }
     match serde_json::from_slice::<Stored>(&bytes).map_err(|why| damaged(&why))? {
-        stored if stored.id == id => Ok(stored.records),
+        stored if stored.id == id => Ok((stored.records, stored.positions)),
         stored => Err(format!("it belongs to witness {}, not to {id}", stored.id)),
     }
 }
@@ -169,7 +171,7 @@ impl Keeper {
                 let refusal = disk.clone().err().filter(|_| !is_covered);
                 to.send(Ok(encode(&refusal.map_or(reply, Reply::Refused))));
             }
-            if now_ms >= written_ms + DISK_TEST_MS && !self.stored.is_empty() {
+            if now_ms >= written_ms + WITNESS_STORE_MS && !self.stored.is_empty() {
                 (disk, written_ms) = (self.store(), now_ms);
             }
             self.publish(disk.clone());
@@ -191,7 +193,9 @@ impl Keeper {
     }
 
     fn store(&mut self) -> Result<(), String> {
-        let file = Stored { format: FORMAT, id: self.id, records: self.voter.records().clone() };
+        let (records, positions) = (self.voter.records().clone(), self.voter.positions());
+        let format = if records.values().any(|it| it.policy.guard.strict) { FORMAT } else { 1 };
+        let file = Stored { format, id: self.id, records, positions };
         let json = serde_json::to_vec_pretty(&file).map_err(|error| error.to_string())?;
         files::replace(&self.path, &checked_json::add(&json))
             .map_err(|error| format!("cannot write {}: {error}", self.path.display()))?;

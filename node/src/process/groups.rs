@@ -76,6 +76,8 @@ pub struct GroupKeeper {
     pub(super) raft: RaftGroups,
     /// The replicas and peers that writes outrun, as of the last maintenance.
     pub(super) outrun_receivers: parking_lot::Mutex<Vec<Outrun>>,
+    /// What the fences in the map leave out.
+    pub(super) fence_scope: parking_lot::Mutex<super::mesh::FenceScope>,
     raft_runtime: Handle,
     settings: Settings,
     transfers: parking_lot::Mutex<BTreeMap<GroupId, Instant>>,
@@ -143,6 +145,7 @@ impl GroupKeeper {
             map_epoch: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
             format: Default::default(),
+            fence_scope: Default::default(),
             newer_map: Default::default(),
         })
     }

@@ -18,15 +18,15 @@ use crate::process::disk::{Disk, MassDeletes};
 use crate::process::group_metrics::GroupMetrics;
 use crate::process::groups::GroupKeeper;
 use crate::process::holds::{self, Holds};
+use crate::process::mesh;
 use crate::router::{Places, Router};
 use flotilla_base::ticks::next_tick;
 use flotilla_engine::rocks::Engine;
 use flotilla_group::replica::Group;
-use flotilla_group::sync::live_set::LiveSet;
 use flotilla_raft::Lags;
-use flotilla_topology::api::{BacklogBudget, ClusterMap, PeerCluster, Standing};
+use flotilla_topology::api::BacklogBudget;
 use flotilla_topology::ids::GroupId;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -76,7 +76,8 @@ pub fn start(
                 _ = tick.tick() => {}
             }
             disk.look(&keeper.engine, &router);
-            let synced = keeper.places.map().map(|map| wanted_synced(&map)).unwrap_or_default();
+            let synced =
+                keeper.places.map().map(|map| mesh::wanted_synced(&map)).unwrap_or_default();
             let groups = keeper.places.groups();
             let now = Instant::now();
             group_metrics.sample(&keeper, &groups, now);
@@ -114,7 +115,7 @@ pub fn start(
             let in_the_way = keeper.logs.take_in_the_way();
             let (mut purges, mut kept) = (Vec::new(), Kept::default());
             for group in groups {
-                follow_mesh(&keeper, &group, &synced);
+                mesh::follow(&keeper, &group, &synced);
                 let backlog = backlogs.entry(group.context.group).or_default();
                 let held = holds.held_after(group.context.group);
                 let old = in_the_way.contains(&group.context.group);
@@ -170,61 +171,6 @@ async fn follow_pressure(engine: Arc<Engine>) {
 fn has_one_voter(group: &Group) -> bool {
     let status = group.raft.status();
     matches!(&status.membership.configs[..], [voters] if voters.len() == 1)
-}
-
-/// On a group's leader: enables sync if the map asks for it, and updates the group's set of live
-/// clusters if the map has a newer one.
-fn follow_mesh(keeper: &GroupKeeper, group: &Arc<Group>, synced: &HashSet<GroupId>) {
-    let Some(map) = keeper.places.map().filter(|_| group.leads()) else { return };
-    if !group.synced().is_on() {
-        if synced.contains(&group.context.group) {
-            let group = Arc::clone(group);
-            // Not awaited: the next round retries if sync is still off.
-            tokio::spawn(async move { group.switch_on().await });
-        }
-        return;
-    }
-    let known = match group.live_set() {
-        Ok(known) => known,
-        Err(error) => {
-            return tracing::error!(
-                group = %group.context.group, %error,
-                "cannot read the set of live clusters"
-            );
-        }
-    };
-    let current = match group.is_life_current() {
-        Ok(current) => current,
-        Err(error) => {
-            return tracing::error!(
-                group = %group.context.group, %error,
-                "cannot read the incarnation"
-            );
-        }
-    };
-    if current && known.is_some_and(|known| known.version >= map.mesh_version) {
-        return;
-    }
-    let (fenced, live): (Vec<_>, Vec<_>) =
-        map.peers.iter().partition(|peer| peer.standing == Standing::Fenced);
-    let ids = |peers: Vec<&PeerCluster>| peers.into_iter().map(|peer| peer.id).collect();
-    let set = LiveSet {
-        version: map.mesh_version,
-        live: ids(live),
-        fenced: ids(fenced),
-        ..LiveSet::default()
-    };
-    let group = Arc::clone(group);
-    // Not awaited: the next round retries if the set is still outdated.
-    tokio::spawn(async move { group.set_live(set).await });
-}
-
-/// The groups of namespaces that the map wants to be synced.
-fn wanted_synced(map: &ClusterMap) -> HashSet<GroupId> {
-    let synced = map.namespaces.iter().filter(|ns| ns.spec.synced);
-    let synced: HashSet<_> = synced.map(|ns| ns.id).collect();
-    let groups = map.groups.iter().filter(|info| synced.contains(&info.namespace));
-    groups.map(|info| info.id).collect()
 }
 
 /// The indexes below which a replica and a peer count as behind: half way to the point at which the

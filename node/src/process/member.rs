@@ -55,6 +55,8 @@ impl Member<'_> {
         security::follow_users(users, pd.clone(), keeper.clone(), stop.clone());
         groups::join(keeper.clone(), pd.clone(), info, identity.directory, stop.clone()).await?;
         home_lease::start(config, keeper.clone(), tls.clone(), stop);
+        let fences = super::mesh::watch_fences(keeper.clone(), pd.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(fences));
         Ok(pd)
     }
 }

@@ -20,6 +20,7 @@ mod local_expiry;
 mod logs;
 mod maintenance;
 mod member;
+mod mesh;
 mod report;
 mod security;
 mod standalone;

@@ -8,6 +8,7 @@ use flotilla_failover::messages::Change;
 use flotilla_failover::policy::MAX_LOSS_DEFAULT_MS;
 use flotilla_failover::status::NamespaceStatus;
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::FormatLevel;
 use std::time::{Duration, Instant};
 
 /// The policy that an operator asks for. What is `None` stays as it is.
@@ -19,6 +20,8 @@ pub struct Wanted {
     pub max_loss: Option<Duration>,
     /// The value of `--wait-regions`.
     pub wait_regions: Option<u8>,
+    /// Whether `--strict` or `--no-strict` was given.
+    pub strict: Option<bool>,
     /// Turn automatic failover off without a majority.
     pub force: bool,
 }
@@ -32,7 +35,12 @@ pub async fn prepare(
 ) -> anyhow::Result<Vec<Change>> {
     let (snapshot, voter) = (clusters.around(target).await?, Voter::of(clusters, target)?);
     let (status, mut changes) = (voter.status().await?, Vec::new());
-    for namespace in snapshot.expand(name) {
+    let (namespaces, level) = (snapshot.expand(name), snapshot.statuses[&target].map.level);
+    if wanted.strict == Some(true) && level < FormatLevel::FOUR {
+        bail!("refused: --strict needs format level 4: upgrade `{}`", clusters.name(target));
+    }
+    let set = (namespaces.len() > 1 && level >= FormatLevel::FOUR).then(|| name.to_owned());
+    for namespace in namespaces {
         let known = status.namespace(&namespace).filter(|known| known.automatic);
         let home = snapshot.home(&namespace).filter(|home| home.home.cluster != target);
         if let Some(home) = home.filter(|_| !wanted.automatic) {
@@ -45,10 +53,16 @@ pub async fn prepare(
             bail!("refused: the PD of `{}` is unreachable ({why})", clusters.name(*id));
         }
         let max_loss_ms = wanted.max_loss.map(|time| time.as_millis() as u64);
+        let waits = wanted.wait_regions.or(known.map(|it| it.wait_regions)) == Some(1);
+        if wanted.strict == Some(true) && !waits {
+            bail!("refused: --strict needs --wait-regions 1");
+        }
         let change = Change {
             namespace,
             automatic: wanted.automatic,
-            waits: wanted.wait_regions.or(known.map(|it| it.wait_regions)) == Some(1),
+            waits,
+            strict: wanted.strict,
+            set: set.clone().or_else(|| known?.set.clone()),
             max_loss_ms: max_loss_ms
                 .or(known.map(|it| it.max_loss_ms))
                 .unwrap_or(MAX_LOSS_DEFAULT_MS),
@@ -72,11 +86,16 @@ pub async fn apply(
     let Some(automatic) = changes.first().map(|change| change.automatic) else { return Ok(()) };
     let (voter, mut names) = (Voter::of(clusters, target)?, Vec::new());
     let before = voter.status().await?;
+    let (is_relaxed, mut is_strict) = (changes[0].strict == Some(false), false);
+    let set = changes[0].set.clone().filter(|_| automatic);
     for change in changes {
         let name = change.namespace.clone();
         let was = before.namespace(&name).filter(|known| known.automatic);
-        let was = was.map(|known| (known.wait_regions == 1, known.max_loss_ms));
-        report.changed |= was != automatic.then_some((change.waits, change.max_loss_ms));
+        let strict = change.waits && change.strict.unwrap_or(was.is_some_and(|it| it.strict));
+        is_strict |= automatic && strict;
+        let was = was.map(|it| (it.wait_regions == 1, it.strict, it.max_loss_ms, &it.set));
+        report.changed |=
+            was != automatic.then_some((change.waits, strict, change.max_loss_ms, &change.set));
         report.say(match (automatic, change.waits) {
             (false, _) => format!("`{name}` fails over only on command"),
             (true, true) => {
@@ -92,20 +111,39 @@ pub async fn apply(
             names.push(name);
         }
     }
-    wait_until(&voter, &names, deadline, report, pending).await?;
+    if let Some(set) = set {
+        report.say(format!("the databases {set} fail over together while they share a home"));
+    }
+    if is_strict {
+        report.say(
+            "strict: writes are refused while no other region confirms them, also after a takeover",
+        );
+    }
+    // `--no-strict` is for a home whose standby is lost, so it must not wait for one.
+    wait_until(&voter, &names, deadline, report, if is_relaxed { unwritable } else { unprotected })
+        .await?;
     if automatic && !report.dry_run {
-        report.say("the home holds its lease, and a failover could happen now");
+        report.say(match is_relaxed {
+            true => "the home holds its lease, and goes on alone while no other region confirms",
+            false => "the home holds its lease, and a failover could happen now",
+        });
     }
     Ok(())
 }
 
-fn pending(status: &NamespaceStatus) -> Option<String> {
+/// Why the home does not write under its policy yet.
+fn unwritable(status: &NamespaceStatus) -> Option<String> {
     if !status.adopted {
         let absent = String::from_iter(
             status.absent().iter().map(|it| format!("; `{it}` does not vote yet")),
         );
         return Some(format!("its groups have not adopted the policy{absent}"));
     }
-    let unleased = (!status.leased).then(|| "its home has no lease".to_owned());
-    status.obstacle.clone().or(unleased).filter(|_| status.automatic)
+    (status.automatic && !status.leased).then(|| "its home has no lease".to_owned())
+}
+
+/// The same, or why no failover could happen.
+fn unprotected(status: &NamespaceStatus) -> Option<String> {
+    let obstacle = status.obstacle.clone().filter(|_| status.automatic && status.adopted);
+    obstacle.or_else(|| unwritable(status))
 }

@@ -134,12 +134,8 @@ impl Keeper {
                 "lifting the fence of `{}`, which took over later",
                 clusters.name(peer)
             ));
-            // The first request withdraws the peer's permission to rejoin this cluster.
-            for op in [LinkOp::Fence, LinkOp::Return] {
-                clusters
-                    .call(*cluster, PdRequest::Link { peer: peer.to_string(), op, dry_run: false })
-                    .await?;
-            }
+            let (peer, op) = (peer.to_string(), LinkOp::Return);
+            clusters.call(*cluster, PdRequest::Link { peer, op, dry_run: false }).await?;
         }
         Ok(())
     }

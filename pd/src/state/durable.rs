@@ -261,6 +261,8 @@ pub struct Durable {
     pub users: UsersRecord,
     /// This cluster's votes in automatic failover. Empty below format level 3.
     pub votes: flotilla_failover::record::Records,
+    /// How far that voter has seen the other clusters come. Empty below format level 4.
+    pub positions: flotilla_failover::progress::Positions,
     /// The versions of the users, and the start of the replication of definitions.
     pub definitions: std::sync::Arc<super::definitions::DefinitionsRecord>,
 }
@@ -289,6 +291,7 @@ impl Durable {
             None if key == "counters" => self.counters = decode(key, bytes)?,
             None if key == "schedule" => self.schedule = decode(key, bytes)?,
             None if key == "votes" => self.votes = decode(key, bytes)?,
+            None if key == "positions" => self.positions = decode(key, bytes)?,
             None if key == "users" => {
                 // The parser's error may quote a password hash.
                 self.users = decode(key, bytes).map_err(|_| damaged(key, "not a user table"))?;
@@ -350,6 +353,7 @@ impl Durable {
         put_if_changed(&mut changes, "peers", &peers(self), &peers(next));
         put_if_changed(&mut changes, "users", &self.users, &next.users);
         put_if_changed(&mut changes, "votes", &self.votes, &next.votes);
+        put_if_changed(&mut changes, "positions", &self.positions, &next.positions);
         put_if_changed(&mut changes, "definitions", &self.definitions, &next.definitions);
         compare(&mut changes, &self.nodes, &next.nodes, |name| format!("node/{name}"));
         compare(&mut changes, &self.syncers, &next.syncers, |name| format!("syncer/{name}"));

@@ -7,6 +7,7 @@ use flotilla_failover::messages::{ByNamespace, Change, Directory, Gossip, Grant,
 use flotilla_failover::policy::{
     Clusters, Guard, MAX_LOSS_MIN_MS, Policy, VOTERS_MIN, next_version,
 };
+use flotilla_failover::progress::PD_STORE_MS;
 use flotilla_failover::record::{NAMESPACES_MAX, Records};
 use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
 use flotilla_failover::voter::{Names, Takeover, Voter};
@@ -20,6 +21,8 @@ use std::sync::Arc;
 
 /// How long a new cluster without a witness waits for the first answer of a peer.
 const FIRST_GOSSIP_MS: u64 = 2_000;
+/// The longest name of a set of namespaces.
+const SET_BYTES_MAX: usize = 64;
 
 /// The other voters, by the topology file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,7 +55,7 @@ pub(super) enum VoterAnswer {
 pub(super) fn start_voter(settings: &Settings, durable: &Durable, now_ms: u64) -> Voter {
     // The number must differ from that of an earlier run, even if the store was wiped since.
     let run = RandomState::new().hash_one(durable.counters.life);
-    Voter::new(settings.cluster, run, durable.votes.clone(), now_ms)
+    Voter::new(settings.cluster, run, (durable.votes.clone(), durable.positions.clone()), now_ms)
 }
 
 impl State {
@@ -173,9 +176,10 @@ impl State {
         let mut next = match known {
             None if !change.automatic => return Ok(None),
             Some(known) if !change.automatic => {
-                let guard = Guard { automatic: false, waits: false, ..known.guard.clone() };
+                let guard =
+                    Guard { automatic: false, waits: false, strict: false, ..known.guard.clone() };
                 let forced = home.filter(|_| change.forced).or(known.forced);
-                Policy { guard, forced, ..known.clone() }
+                Policy { guard, forced, set: None, ..known.clone() }
             }
             _ => self.automatic_policy(namespace, change, known, home)?,
         };
@@ -210,8 +214,31 @@ impl State {
             Some(policy) => (policy.since, policy.first_home),
             None => (next_version(version, self.settings.cluster), home),
         };
-        let guard = Guard { version, automatic: true, waits: change.waits, voters };
-        Ok(Policy { guard, max_loss_ms: change.max_loss_ms, since, first_home, forced: None })
+        let was_strict = known.filter(|policy| policy.guard.strict);
+        let strict = change.waits && change.strict.unwrap_or(was_strict.is_some());
+        // A voter of an earlier release would pass the policy on without its strictness.
+        let is_new = |id: &&ClusterId| was_strict.is_none_or(|it| !it.guard.voters.contains(id));
+        let is_old = |id: &&ClusterId| self.level_of_voter(**id) < Some(FormatLevel::FOUR);
+        if let Some(id) = voters.iter().filter(is_new).find(is_old).filter(|_| strict) {
+            refuse!(
+                "--strict needs format level 4 at every voter: upgrade `{}`, or start it if it is down",
+                self.voter_names().names[id]
+            );
+        }
+        if change.set.as_ref().is_some_and(|name| name.len() > SET_BYTES_MAX) {
+            refuse!("a range of databases may have {SET_BYTES_MAX} characters");
+        }
+        let set = change.set.clone().or_else(|| known?.set.clone());
+        let guard = Guard { version, automatic: true, waits: change.waits, strict, voters };
+        Ok(Policy { guard, max_loss_ms: change.max_loss_ms, since, first_home, forced: None, set })
+    }
+
+    fn level_of_voter(&self, id: ClusterId) -> Option<FormatLevel> {
+        match self.settings.voters.witnesses.contains_key(&id) {
+            true => self.voter.level_of(id),
+            false if id == self.settings.cluster => Some(self.map.level),
+            false => self.map.peer_levels.get(&id).copied(),
+        }
     }
 
     /// This cluster, its peers and the witnesses.
@@ -282,6 +309,10 @@ impl State {
         if self.durable.votes != *voter.records() {
             self.durable_mut().votes = voter.records().clone();
         }
+        if self.map.level >= FormatLevel::FOUR && now_ms >= self.live.positions_ms + PD_STORE_MS {
+            self.live.positions_ms = now_ms;
+            self.durable_mut().positions = voter.positions();
+        }
         self.voter = Arc::new(voter);
     }
 
@@ -317,7 +348,9 @@ fn problems(status: &NamespaceStatus) -> Vec<String> {
     } else if !absent.is_empty() {
         lines.push(format!("lacks the vote of `{absent}`"));
     }
-    if status.alone {
+    if status.refusing {
+        lines.push("is strict, and refuses writes until another cluster confirms them".to_owned());
+    } else if status.alone {
         lines.push("acknowledges writes without waiting for another cluster".to_owned());
     }
     lines

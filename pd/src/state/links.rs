@@ -9,13 +9,15 @@
 //!   a leader change must not drop a live cluster. Only operators remove peers.
 //! * A peer's record is never deleted. A removed peer that is added again starts fenced, because
 //!   rows may have been garbage-collected without it, and its epochs never decrease.
-//! * The mesh version increases with every change to the set of (peer id, status).
+//! * The mesh version increases with every change to the set of (peer id, status), and to what
+//!   a fence spares.
 //! * Every operation is safe to repeat. A dry run returns the same output and changes nothing.
 
 mod add;
 mod rejoin;
 
 use super::durable::{Durable, LoadError};
+use super::spared::SparedRecord;
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, Incarnation};
@@ -52,6 +54,9 @@ pub struct PeerRecord {
     /// Its last fence was that of an automatic failover, so it may rejoin without an operator.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_return: bool,
+    /// What that fence leaves out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spared: Option<SparedRecord>,
 }
 
 /// Why a cluster is no peer any more.
@@ -119,8 +124,9 @@ pub fn merged(
 
 /// The version of `new`'s mesh, when `old` was before.
 pub fn mesh_version(old: &Durable, new: &Durable) -> u64 {
-    let mesh = |durable: &Durable| -> BTreeSet<(ClusterId, Standing)> {
-        durable.present_peers().map(|peer| (peer.id, peer.standing)).collect()
+    let mesh = |durable: &Durable| {
+        let spared = |id| durable.peers[&id].spared.clone();
+        Vec::from_iter(durable.present_peers().map(|it| (it.id, it.standing, spared(it.id))))
     };
     let (before, now) = (mesh(old), mesh(new));
     // A store from before there were versions has peers and no version.
@@ -283,10 +289,15 @@ impl State {
         let PeerCluster { id, name, standing, .. } = self.find(peer)?.peer.clone();
         if standing == Standing::Fenced && self.find(peer)?.may_return {
             self.record_mut(id).may_return = false;
-            return Ok(vec![format!(
+            let mut lines = vec![format!(
                 "`{name}` stays fenced, and no longer rejoins by itself: {}",
                 self.how_to_return(&name)
-            )]);
+            )];
+            if let Some(spared) = self.spared_names(id) {
+                self.fence(id);
+                lines.push(format!("deletes in `{spared}` are now garbage-collected without it"));
+            }
+            return Ok(lines);
         }
         if standing == Standing::Fenced {
             return Ok(unchanged(&name, "is already fenced"));
@@ -321,11 +332,16 @@ impl State {
         }
     }
 
-    /// Fences a peer, and returns how many others get a full sync. Each may hold another part of the
-    /// peer's last writes.
+    /// Fences a peer in all namespaces, and returns how many others get a full sync.
     pub(super) fn fence(&mut self, peer: ClusterId) -> usize {
-        self.peer_mut(peer).standing = Standing::Fenced;
-        self.record_mut(peer).may_return = false;
+        let record = self.record_mut(peer);
+        (record.peer.standing, record.may_return, record.spared) = (Standing::Fenced, false, None);
+        self.start_reconciliation(peer)
+    }
+
+    /// Requests a full sync to each survivor, since each may hold another part of a fenced peer's
+    /// last writes. Returns their number.
+    pub(super) fn start_reconciliation(&mut self, peer: ClusterId) -> usize {
         for record in self.durable_mut().peers.values_mut() {
             record.levelled.remove(&peer);
         }
@@ -374,6 +390,14 @@ impl State {
             );
         }
         if standing == Standing::Fenced {
+            let has_survivor = self.durable.counting_peers().next().is_some();
+            if let Some(spared) = self.spared_names(id).filter(|_| has_survivor) {
+                refuse!(
+                    "`{spared}` still counts `{name}`: run {} in every other cluster first, so that \
+                     they exchange its last writes",
+                    Action::Fence(name.clone())
+                );
+            }
             self.is_levelled(id)?;
         }
         let waiting = self.waiting(id);

@@ -122,6 +122,8 @@ pub(super) struct Live {
     pub return_notices: super::returns::Notices,
     /// Groups whose syncers do not follow them yet.
     pub waits: Waits,
+    /// When the voter's positions were last stored.
+    pub positions_ms: u64,
     /// Since when peers are away beyond their backlog budget.
     pub away_since: BTreeMap<ClusterId, u64>,
     /// Since when a peer has reported fencing a cluster that is also fenced here. The key is the

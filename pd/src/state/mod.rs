@@ -30,6 +30,7 @@ mod homes;
 pub mod failover;
 
 mod returns;
+mod spared;
 
 mod speakers;
 
@@ -392,6 +393,8 @@ impl State {
         let (mut facts, problems) = (Facts::default(), self.problems());
         facts.store_lost = self.behind().is_some();
         facts.expected_returns = self.expected_peers().map(|peer| peer.id).collect();
+        facts.spared = self.spared();
+        facts.unconfirmed = self.voter.refusing(self.live.now_ms);
         facts.rejoining = self.return_reports().any(|report| report.rejoining);
         facts.lost_leases =
             self.voter.lost_leases(&self.voter_names(), self.live.now_ms, self.live.wall_ms);
@@ -536,6 +539,7 @@ impl State {
             self.bootstrap();
         }
         self.follow_votes();
+        self.follow_spared();
         self.prefer_reachable_leaders();
         self.tend_tenures();
         self.finish_recoveries();

@@ -38,6 +38,7 @@ pub fn recovered(
         return Err(LoadError::Map(why.to_owned()));
     }
     let durable = Durable {
+        positions: Default::default(),
         meta: Meta {
             format: u32::from(map.level.0),
             cluster: map.cluster,

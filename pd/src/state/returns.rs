@@ -36,6 +36,7 @@ impl State {
         if self.durable.counting_peers().any(|it| it.id == peer) {
             self.fence(peer);
             self.record_mut(peer).may_return = true;
+            self.spare(peer);
         }
     }
 
@@ -92,6 +93,14 @@ impl State {
 
     pub(super) fn return_notices(&self, lines: &mut Vec<String>) {
         lines.extend(self.expected_peers().map(|peer| expected_return_notice(&peer.name)));
+        lines.extend(self.expected_peers().filter_map(|peer| {
+            Some(format!(
+                "tombstones and expired keys of `{}` are kept for `{}`; if that cluster is lost for \
+                 good, see \"Remove a region\" in the manual",
+                self.spared_names(peer.id)?,
+                peer.name
+            ))
+        }));
         lines.extend(self.return_reports().flat_map(|report| report.lines.clone()));
     }
 

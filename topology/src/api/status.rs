@@ -1,8 +1,9 @@
 //! [`Status`], the successor of [`ClusterStatus`], which cannot get more fields.
 
-use super::ClusterStatus;
-use crate::ids::{ClusterId, GroupId};
+use super::{ClusterStatus, Home};
+use crate::ids::{ClusterId, GroupId, NamespaceId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 
 /// All that PD reports. Its JSON is that of the [`ClusterStatus`], with one more field.
@@ -26,16 +27,47 @@ pub struct Facts {
     pub store_lost: bool,
     /// The peers that an automatic failover has fenced, which may rejoin without an operator.
     pub expected_returns: Vec<ClusterId>,
+    /// What the fences of those failovers leave out.
+    pub spared: Vec<Spared>,
     /// This cluster is rejoining its peers by itself, and needs no operator so far.
     pub rejoining: bool,
     /// The homes in this cluster that lack their lease.
     pub lost_leases: Vec<LostLease>,
+    /// The strict homes in this cluster that refuse writes, because no peer confirms them.
+    pub unconfirmed: Vec<String>,
     /// Groups whose leader commits nothing.
     pub stalled: Vec<GroupId>,
     /// Groups with an unfinished restore.
     pub restoring: Vec<GroupId>,
     /// The index of the first problem that is not about homes, restores or fenced peers.
     pub first_local_problem: Option<usize>,
+}
+
+/// The namespaces whose groups still count a fenced peer, as if it were only unreachable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Spared {
+    /// The cluster that an automatic failover has fenced.
+    pub peer: ClusterId,
+    /// The ids that they have in this cluster.
+    pub namespaces: BTreeSet<NamespaceId>,
+}
+
+impl Spared {
+    /// The fence of `peer` spares these namespaces.
+    pub fn new(peer: ClusterId, namespaces: BTreeSet<NamespaceId>) -> Spared {
+        Spared { peer, namespaces }
+    }
+
+    /// Whether a namespace with this home can be spared: only if the peer may write to it.
+    pub fn may_include(peer: ClusterId, home: Option<Home>) -> bool {
+        home.is_none_or(|home| home.cluster == peer)
+    }
+
+    /// Whether this is about the fence of `peer`, and spares a namespace.
+    pub fn includes(&self, peer: ClusterId, namespace: NamespaceId) -> bool {
+        self.peer == peer && self.namespaces.contains(&namespace)
+    }
 }
 
 /// An automatic home that accepts no writes, because no majority renews its lease.

@@ -44,6 +44,8 @@ pub enum Defect {
     Opening,
     /// It is an automatic home without its lease, and may have been replaced.
     NoLease,
+    /// It is a strict home, and refuses writes because no peer confirms them.
+    Unconfirmed,
 }
 
 /// What is asked of a copy.
@@ -102,6 +104,7 @@ impl Defect {
             Defect::Standby     => [Yes,  Yes,  Yes,  Yes,  No,   Yes,  Yes,  Yes],
             Defect::Opening     => [Yes,  Yes,  Yes,  Yes,  No,   Yes,  Yes,  Yes],
             Defect::NoLease     => [Yes,  Yes,  Yes,  Yes,  No,   Warn, Warn, Yes],
+            Defect::Unconfirmed => [Yes,  Yes,  Yes,  Yes,  No,   Yes,  Yes,  Yes],
         };
         match question {
             Question::Intact => intact,
@@ -136,6 +139,7 @@ impl fmt::Display for Defect {
             Defect::Standby => "is not the home",
             Defect::Opening => "is not open yet",
             Defect::NoLease => "has no lease",
+            Defect::Unconfirmed => "is strict, and no other region confirms its writes",
         })
     }
 }

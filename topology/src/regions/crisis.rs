@@ -130,6 +130,10 @@ impl Regions<'_> {
                 self.awaited(home, namespace)?
             }
             Defect::NoLease => self.lacks_votes(home, namespace)?,
+            defect @ Defect::Unconfirmed => {
+                let repair = self.fewer_copies(namespace).map(|finding| finding.remedy);
+                (defect.to_string(), repair.unwrap_or_else(|| Steps(self.to_start(|_| true), None)))
+            }
             defect => (defect.to_string(), self.replace_home(home, defect, namespace)),
         };
         let cause = format!("the home `{}` {cause}", self.name(home));
@@ -167,7 +171,17 @@ impl Regions<'_> {
         let peers = Vec::from_iter(self.others(home).map(|status| status.map.cluster));
         let is_unfinished =
             |id| matches!(self.defect(id, namespace), Some(Defect::LostState | Defect::Rewinding));
+        let own = self.statuses.get(&home);
         match defect {
+            // It has no peer to rejoin. One that has a newer copy takes over once it is back.
+            Defect::LostState
+                if own.is_some_and(|own| !own.map.peers.iter().any(|it| it.counts())) =>
+            {
+                match self.to_start(|_| true) {
+                    None => Steps(None, Some(Action::ForcedFailover(self.name(home), Vec::new()))),
+                    start => Steps(start, None),
+                }
+            }
             // Each would wait for the other's copy, and the peer's has lost nothing.
             Defect::LostState if peers.len() == 1 && is_unfinished(peers[0]) => {
                 Steps(None, Some(Action::ForcedFailover(self.name(peers[0]), Vec::new())))

@@ -113,6 +113,7 @@ impl Regions<'_> {
             }
         }
         it.note(Defect::NoLease, lost_lease.is_some() && !it.has(Defect::NoLease));
+        it.note(Defect::Unconfirmed, self.facts[&id].unconfirmed.iter().any(|it| it == namespace));
         // A failback sets the same mark as a group that has lost its history.
         let is_explained = is_fenced || it.has(Defect::Rewinding);
         it.note(Defect::LostState, !is_explained && own.cut_off_ms(id, namespace).is_some());

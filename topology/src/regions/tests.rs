@@ -106,6 +106,7 @@ fn every_state_of_a_copy_answers_every_question() {
         Standby:     "+ + + + - + + +", assign(&mut east, WEST, HomeState::ReadOnly);
         Opening:     "+ + + + - + + +", assign(&mut east, EAST, HomeState::Opening);
         NoLease:     "+ + + + - ? ? +", lose_lease(&mut east);
+        Unconfirmed: "+ + + + - + + +", east.facts.unconfirmed.push("jobs".into());
         Unreachable: "- - - - - - - -", {
             east.facts.store_lost = true;
             west.links[0].state = LinkState::Disconnected;

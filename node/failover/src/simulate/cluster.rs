@@ -5,7 +5,9 @@ use crate::confirmation::Confirmation;
 use crate::lease::Holder;
 use crate::messages::Terms;
 use crate::policy::{Clusters, Guard};
+use crate::progress::{Positions, Progress};
 use crate::record::Records;
+use crate::timing::COLD_START_HOLD_MS;
 use crate::voter::Voter;
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::ClusterId;
@@ -36,6 +38,8 @@ pub(super) enum Life {
 pub(super) struct VoterProcess {
     pub life: Life,
     pub voter: Voter,
+    /// The positions in its store, and when it wrote them.
+    pub stored: (Positions, u64),
     /// The time for which it has run, and when that was last updated.
     listened: (u64, u64),
     /// The speed of its clock, in thousandths.
@@ -43,9 +47,25 @@ pub(super) struct VoterProcess {
 }
 
 impl VoterProcess {
-    pub(super) fn start(id: ClusterId, records: Records, now_ms: u64, rate: u64) -> VoterProcess {
-        let voter = Voter::new(id, now_ms, records, 0);
-        VoterProcess { life: Life::Running, voter, listened: (0, now_ms), rate }
+    pub(super) fn start(
+        id: ClusterId,
+        stored: (Records, Positions),
+        now_ms: u64,
+        rate: u64,
+    ) -> VoterProcess {
+        let voter = Voter::new(id, now_ms, stored.clone(), 0);
+        VoterProcess {
+            life: Life::Running,
+            voter,
+            stored: (stored.1, now_ms),
+            listened: (0, now_ms),
+            rate,
+        }
+    }
+
+    /// What it has stored.
+    pub(super) fn disk(&self) -> (Records, Positions) {
+        (self.voter.records().clone(), self.stored.0.clone())
     }
 
     pub(super) fn clock(&mut self, now_ms: u64) -> u64 {
@@ -87,7 +107,17 @@ pub(super) struct Pending {
 }
 
 /// A cluster's copy of a group.
+#[derive(Clone)]
 pub(super) struct Group {
+    pub progress: Progress,
+    /// All its replicas have been down since its last entry.
+    pub is_cold: bool,
+    /// It holds writes until then, after a cold start.
+    pub held_until_ms: u64,
+    /// It has started from an older copy, so its links refuse to carry anything.
+    pub is_restored: bool,
+    /// It has learned that from a voter.
+    pub is_cut_off: bool,
     pub terms: Terms,
     pub guard: Guard,
     pub open: bool,
@@ -108,6 +138,11 @@ pub(super) struct Group {
 impl Group {
     pub(super) fn new(home: Home) -> Group {
         Group {
+            progress: Progress::default(),
+            is_cold: false,
+            held_until_ms: 0,
+            is_restored: false,
+            is_cut_off: false,
             terms: Terms { home, without: Clusters::new() },
             guard: Guard::default(),
             open: false,
@@ -137,7 +172,32 @@ impl Group {
             stated.is_some_and(|(theirs, _)| theirs.covers(&self.terms))
         };
         let mut counting = peers.filter(|peer| *peer != own && !self.terms.without.contains(peer));
-        self.open |= self.terms.home.cluster == own && counting.all(has_stated);
+        self.open |= self.terms.home.cluster == own && !self.is_cut_off && counting.all(has_stated);
+    }
+
+    /// The time before which it has every write of the home, or of all peers while it is opening.
+    pub(super) fn safe_ms(
+        &self,
+        own: ClusterId,
+        all: impl Iterator<Item = ClusterId>,
+    ) -> Option<u64> {
+        let with = |peer: ClusterId| self.received.get(&peer).map(|(_, sent_ms)| *sent_ms);
+        match self.terms.home.cluster {
+            home if home != own => with(home),
+            _ if self.open => None,
+            _ => all.filter(|it| *it != own && !self.terms.without.contains(it)).map(with).min()?,
+        }
+    }
+
+    /// Commits an entry, which records a cold start if it is the first after one.
+    pub(super) fn tick(&mut self, now_ms: u64) {
+        let now = Hlc::from_ms(now_ms);
+        if std::mem::take(&mut self.is_cold) {
+            self.progress.gaps.push((self.progress.clock, now));
+            // Only a peer's confirmation ends the hold sooner, which a restored group never gets.
+            self.held_until_ms = if self.is_restored { now_ms + COLD_START_HOLD_MS } else { 0 };
+        }
+        self.progress.clock = now;
     }
 
     pub(super) fn elect(&mut self, leader: Option<usize>) {

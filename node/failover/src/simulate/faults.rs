@@ -5,16 +5,14 @@ use super::cluster::{Life, NAMESPACE, NODES, Node, VoterProcess, id};
 use super::history::violated;
 use super::network::{Path, Traffic};
 use super::world::World;
-use crate::policy::{Guard, MAX_LOSS_DEFAULT_MS, Policy, next_version};
-use crate::record::Records;
-use crate::timing::IMPAIRED_MS;
+use crate::policy::{Guard, Policy, next_version};
 use flotilla_topology::api::Home;
 use rand::Rng;
 
 /// The time in which a new policy comes into force without faults.
-const SETTLE_MS: u64 = 6_500;
+pub(super) const SETTLE_MS: u64 = 6_500;
 /// The most time from the loss of the home to the next acknowledged write.
-const RECOVERY_MS: u64 = 10_000;
+pub(super) const RECOVERY_MS: u64 = 10_000;
 const FAULTS_MS: u64 = 30_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,8 +27,10 @@ impl World {
     pub(super) fn run(&mut self) -> Result<(), Violation> {
         self.advance(1_000)?;
         let waits = self.net.rng.random_bool(0.6);
+        let course = self.pick(16);
+        self.strict = (2..=9).contains(&course) && self.pick(4) == 0;
         self.set_policy(true, waits);
-        match self.pick(12) {
+        match course {
             0 => self.lose_one_process()?,
             1 => self.lose_the_home()?,
             2 => self.lose_the_home_while_its_link_flaps()?,
@@ -38,20 +38,22 @@ impl World {
             6..=7 => self.random_faults(Operator::ChangesPolicy)?,
             8..=9 => self.random_faults(Operator::MovesHome)?,
             10 => self.block_the_home()?,
-            _ => self.pause_the_home_beside_a_damaged_standby()?,
+            11 => self.pause_the_home_beside_a_damaged_standby()?,
+            12 => self.lose_the_home_in_a_long_outage()?,
+            _ => return self.restore_a_cluster(),
         }
         self.recover()
     }
 
-    fn pick(&mut self, count: usize) -> usize {
+    pub(super) fn pick(&mut self, count: usize) -> usize {
         self.net.rng.random_range(0..count)
     }
 
-    fn note(&mut self, line: String) {
+    pub(super) fn note(&mut self, line: String) {
         self.history.note(self.net.now_ms, line);
     }
 
-    fn has_written_since(&self, since_ms: u64) -> bool {
+    pub(super) fn has_written_since(&self, since_ms: u64) -> bool {
         let groups = 0..self.clusters[0].groups.len();
         groups.into_iter().all(|it| self.history.acked_ms.get(&it) > Some(&since_ms))
     }
@@ -77,6 +79,9 @@ impl World {
     fn lose_the_home(&mut self) -> Result<(), Violation> {
         let delay_ms = self.pick(1_000) as u64;
         self.advance(SETTLE_MS + delay_ms)?;
+        if self.pick(3) == 0 {
+            self.start_switchover();
+        }
         match self.pick(5) {
             0 => self.set_site(0, Life::Dead),
             1 => self.set_site(0, Life::Paused),
@@ -87,47 +92,6 @@ impl World {
             return violated("writes_resume", format!("{} takeovers", self.history.takeovers));
         }
         Ok(())
-    }
-
-    /// The standby's copy ages while the home is blocked, so the policy must allow for that.
-    fn block_the_home(&mut self) -> Result<(), Violation> {
-        self.max_loss_ms = MAX_LOSS_DEFAULT_MS;
-        self.set_policy(true, false);
-        self.advance(SETTLE_MS)?;
-        self.block(0);
-        self.advance(IMPAIRED_MS + RECOVERY_MS)?;
-        self.demand_writes()
-    }
-
-    /// A takeover that could not finish would leave nobody to write once the home is back.
-    fn pause_the_home_beside_a_damaged_standby(&mut self) -> Result<(), Violation> {
-        self.advance(SETTLE_MS)?;
-        let clusters = self.clusters.len();
-        let standby = 1 + self.pick(clusters - 1);
-        let links = (0..clusters).flat_map(|it| [paths(standby, it)[1], paths(it, standby)[1]]);
-        match self.pick(3) {
-            0 => self.block(standby),
-            1 => self.set_voter(standby, Life::Dead),
-            _ => self.disturb(&Vec::from_iter(links), None),
-        }
-        self.advance(1_000)?;
-        self.set_site(0, Life::Paused);
-        self.advance(6_000)?;
-        self.set_site(0, Life::Running);
-        self.advance(RECOVERY_MS)?;
-        self.demand_writes()
-    }
-
-    fn block(&mut self, cluster: usize) {
-        self.note(format!("a group of {} commits nothing", id(cluster)));
-        self.clusters[cluster].groups[0].blocked = true;
-    }
-
-    fn demand_writes(&self) -> Result<(), Violation> {
-        match self.has_written_since(self.net.now_ms - 1_000) {
-            true => Ok(()),
-            false => violated("writes_resume", format!("{} takeovers", self.history.takeovers)),
-        }
     }
 
     /// Marks are set and cleared while claims are delayed, so that a takeover meets each state.
@@ -150,7 +114,15 @@ impl World {
             }
         }
         self.isolate(0, true, true);
+        if self.history.takeovers == 0 && self.pick(3) == 0 {
+            self.start_switchover();
+        }
         self.advance(RECOVERY_MS)
+    }
+
+    fn start_switchover(&mut self) {
+        self.note(format!("the operator switches over to {}", id(1)));
+        self.clusters[1].map.home = Home { epoch: 2, cluster: id(1) };
     }
 
     fn random_faults(&mut self, operator: Operator) -> Result<(), Violation> {
@@ -237,7 +209,7 @@ impl World {
 
     /// The command asks any PD that takes itself for the home's, and turns the policy on only if
     /// all PDs answer.
-    fn set_policy(&mut self, automatic: bool, waits: bool) {
+    pub(super) fn set_policy(&mut self, automatic: bool, waits: bool) {
         let own =
             (0..self.clusters.len()).filter(|at| self.clusters[*at].map.home.cluster == id(*at));
         let own: Vec<usize> = own.filter(|at| self.voters[*at].life == Life::Running).collect();
@@ -253,11 +225,22 @@ impl World {
             None if automatic && is_whole => (version, self.clusters[at].map.home),
             None => return,
         };
-        let guard =
-            Guard { version, automatic, waits, voters: (0..self.voters.len()).map(id).collect() };
+        let guard = Guard {
+            version,
+            automatic,
+            waits,
+            strict: waits && self.strict,
+            voters: (0..self.voters.len()).map(id).collect(),
+        };
         self.note(format!("the operator gives {} {guard:?}", id(at)));
-        let policy =
-            Policy { guard, max_loss_ms: self.max_loss_ms, since, first_home, forced: None };
+        let policy = Policy {
+            guard,
+            max_loss_ms: self.max_loss_ms,
+            since,
+            first_home,
+            forced: None,
+            set: None,
+        };
         let clock = self.voters[at].clock(self.net.now_ms);
         self.voters[at].voter.adopt(NAMESPACE, &policy, clock);
         self.version = self.version.max(version);
@@ -265,7 +248,7 @@ impl World {
     }
 
     /// Cuts paths, or delays their messages.
-    fn disturb(&mut self, paths: &[Path], delay_ms: Option<u64>) {
+    pub(super) fn disturb(&mut self, paths: &[Path], delay_ms: Option<u64>) {
         let paths = paths.iter().copied().filter(|(from, to, _)| from != to);
         let named: Vec<_> =
             paths.clone().map(|(from, to, what)| (id(from).0, id(to).0, what)).collect();
@@ -283,7 +266,7 @@ impl World {
         self.disturb(&from.chain(to).collect::<Vec<_>>(), None);
     }
 
-    fn set_voter(&mut self, at: usize, life: Life) {
+    pub(super) fn set_voter(&mut self, at: usize, life: Life) {
         self.note(format!("voter {}: {life:?}", id(at)));
         match self.voters[at].life {
             Life::Dead if life == Life::Running => self.restart_voter(at, false),
@@ -298,17 +281,19 @@ impl World {
             |it: &VoterProcess| it.voter.records().get(NAMESPACE).is_some_and(|it| !it.learning);
         let wipes = wipes && self.voters.iter().all(has_record);
         self.note(format!("voter {} restarts, wiped: {wipes}", id(at)));
-        let records = if wipes { Records::new() } else { self.voters[at].voter.records().clone() };
+        let stored = if wipes { Default::default() } else { self.voters[at].disk() };
         let rate = self.clock_rate();
-        self.voters[at] = VoterProcess::start(id(at), records, self.net.now_ms, rate);
+        self.voters[at] = VoterProcess::start(id(at), stored, self.net.now_ms, rate);
     }
 
     fn set_node(&mut self, at: usize, index: usize, life: Life) {
         let (rate, cluster) = (self.clock_rate(), &mut self.clusters[at]);
         match cluster.nodes[index].life {
             Life::Dead if life == Life::Running => {
+                let is_cold = cluster.nodes.iter().all(|node| node.life == Life::Dead);
                 cluster.nodes[index] = Node::start(self.net.now_ms, rate);
                 for group in &mut cluster.groups {
+                    group.is_cold |= is_cold;
                     group.pending.retain(|write| write.node != index);
                     if group.leader == Some(index) {
                         group.elect(Some(index));
@@ -329,7 +314,7 @@ impl World {
         led.for_each(|group| group.elect(Some((index + 1) % NODES)));
     }
 
-    fn set_site(&mut self, at: usize, life: Life) {
+    pub(super) fn set_site(&mut self, at: usize, life: Life) {
         self.set_voter(at, life);
         if at < self.clusters.len() {
             self.note(format!("all nodes of {}: {life:?}", id(at)));
@@ -337,7 +322,7 @@ impl World {
         }
     }
 
-    fn heal(&mut self) {
+    pub(super) fn heal(&mut self) {
         self.note("all faults end".to_owned());
         let (net, logged) = (&mut self.net, self.history.log.len());
         (net.cut, net.slow) = Default::default();
@@ -356,7 +341,14 @@ impl World {
         let home = self.home();
         let map = self.clusters[home].map.clone();
         let is_open = self.clusters[home].groups.iter().all(|it| it.open && it.terms == map);
-        if !is_open || map.without.is_empty() || !self.has_written_since(self.net.now_ms - 500) {
+        let cluster = &self.clusters[home];
+        let is_leased = cluster.nodes.iter().all(|node| {
+            let clock = node.clock(self.net.now_ms);
+            cluster.groups.iter().all(|it| node.holder.lease().permits(&it.guard, &map, clock))
+        });
+        // A strict home may have no peer left, and then writes nothing.
+        let serves = self.has_written_since(self.net.now_ms - 500) || (self.strict && is_leased);
+        if !is_open || map.without.is_empty() || !serves {
             return;
         }
         self.note(format!("{:?} rejoin", map.without));
@@ -381,6 +373,9 @@ impl World {
         let healed_ms = self.net.now_ms;
         for _ in 0..20 {
             self.advance(1_000)?;
+            if self.strict {
+                self.rejoin();
+            }
             if self.net.now_ms > healed_ms + 3_000
                 && self.has_written_since(self.net.now_ms - 1_000)
             {
@@ -401,6 +396,6 @@ impl World {
     }
 }
 
-fn paths(from: usize, to: usize) -> [Path; 2] {
+pub(super) fn paths(from: usize, to: usize) -> [Path; 2] {
     [(from, to, Traffic::Votes), (from, to, Traffic::Data)]
 }

@@ -23,7 +23,7 @@ impl Writes {
         self.0.iter_mut().zip(other.0).for_each(|(ours, theirs)| *ours |= theirs);
     }
 
-    fn contains(&self, number: usize) -> bool {
+    pub(super) fn contains(&self, number: usize) -> bool {
         self.0[number / 64] >> (number % 64) & 1 == 1
     }
 }
@@ -66,6 +66,12 @@ impl History {
     /// The policy has changed, so the earlier one promises nothing more.
     pub(super) fn release(&mut self) {
         self.acked.clear();
+    }
+
+    /// A cluster has started from an older copy, so the next acknowledgements are checked for losses
+    /// even if their assignment is the same.
+    pub(super) fn recheck(&mut self) {
+        self.homes.clear();
     }
 
     /// Checks an acknowledgement by a copy that has these writes.

@@ -2,18 +2,20 @@
 //! on a model of groups and links that follows the rules of homes.
 //!
 //! Messages are delayed, reordered and lost, clocks drift, and processes are paused, restarted and
-//! wiped, and groups stop committing. An operator switches over, fails over and changes the policy
-//! meanwhile. The invariants:
+//! wiped, groups stop committing, and clusters start from older copies. An operator switches over,
+//! fails over and changes the policy meanwhile. The invariants:
 //!
 //! | name | statement |
 //! |---|---|
 //! | `one_writer` | A fenced home acknowledges nothing after its successor has. |
 //! | `acked_survives` | A takeover loses no write that was acknowledged under `--wait-regions 1`. |
 //! | `loss_is_bounded` | Any other takeover loses at most `--max-loss`. |
+//! | `two_copies` | A strict home acknowledges no write that only it has. |
 //! | `home_stays` | The loss of one process or one link moves no home. |
 //! | `writes_resume` | Writes resume within 10 s of the loss of the home, and once all faults end. |
 
 mod cluster;
+mod damage;
 mod faults;
 mod history;
 mod network;
@@ -61,5 +63,18 @@ mod tests {
         let run = |seed| run(seed, None).1.unwrap_or_else(|end| panic!("seed {seed}: {end:?}"));
         let takeovers: usize = (1..=100).map(run).sum();
         assert!(takeovers > 30, "{takeovers}");
+    }
+
+    #[test]
+    fn voters_that_know_no_positions_lose_writes_and_refuse_safe_takeovers() {
+        let broken = Vec::from_iter((1..=60).filter_map(|seed| {
+            let mut world = world::World::new(seed);
+            world.reports_progress = false;
+            Some(world.run().err()?.invariant)
+        }));
+        assert!(
+            broken.contains(&"acked_survives") && broken.contains(&"writes_resume"),
+            "{broken:?}"
+        );
     }
 }

@@ -4,12 +4,13 @@ use super::Violation;
 use super::cluster::{
     Cluster, Group, Life, NAMESPACE, NODES, Node, Pending, VoterProcess, id, site,
 };
-use super::history::{Acked, History, WRITES_MAX, Writes};
+use super::history::{Acked, History, WRITES_MAX, Writes, violated};
 use super::network::{Network, Traffic};
 use crate::confirmation::{Confirmation, Observed, Released};
 use crate::messages::{ByNamespace, Gossip, Grant, LeaseRequest, LedGroup, Terms};
 use crate::policy::{Clusters, MAX_LOSS_MIN_MS};
-use crate::record::{FlagOrder, Records};
+use crate::progress::{PD_STORE_MS, WITNESS_STORE_MS};
+use crate::record::FlagOrder;
 use crate::timing::{CLAIM_INTERVAL_MS, CLAIM_RETRY_MS, GOSSIP_INTERVAL_MS, LEASE_USED_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::api::Home;
@@ -53,9 +54,15 @@ pub(super) struct World {
     /// The version of the operator's last policy.
     pub version: u64,
     pub max_loss_ms: u64,
+    /// The operator's policies that wait for a peer are strict.
+    pub strict: bool,
+    /// Lease requests carry the groups' histories, as they do from format level 4.
+    pub reports_progress: bool,
     /// When the last cluster rejoined. It refuses what its earlier incarnation sent.
     pub rejoined_ms: u64,
     numbers: Vec<usize>,
+    /// The writes of each group that have reached a second cluster.
+    shipped: Vec<Writes>,
 }
 
 impl World {
@@ -70,12 +77,15 @@ impl World {
             history: History::default(),
             version: 0,
             max_loss_ms: MAX_LOSS_MIN_MS,
+            strict: false,
+            reports_progress: true,
             rejoined_ms: 0,
             numbers: vec![0; groups],
+            shipped: vec![Writes::default(); groups],
         };
         for at in 0..clusters + witnesses {
             let rate = world.clock_rate();
-            world.voters.push(VoterProcess::start(id(at), Records::new(), 0, rate));
+            world.voters.push(VoterProcess::start(id(at), Default::default(), 0, rate));
             world.net.after(37 * at as u64, Event::VoterTick(at));
         }
         for at in 0..clusters {
@@ -132,6 +142,12 @@ impl World {
             Event::VoterTick(at) => {
                 self.net.after(GOSSIP_INTERVAL_MS, event);
                 self.follow_votes(at);
+                let interval_ms =
+                    if at < self.clusters.len() { PD_STORE_MS } else { WITNESS_STORE_MS };
+                let process = &mut self.voters[at];
+                if now_ms >= process.stored.1 + interval_ms {
+                    process.stored = (process.voter.positions(), now_ms);
+                }
                 self.gossip(at);
             }
             Event::NodeTick(cluster, node) => {
@@ -237,10 +253,12 @@ impl World {
                 group: GroupId(number as u32),
                 version: it.guard.version,
                 open: it.open,
-                whole: true,
+                whole: !it.is_cut_off,
+                refusing: it.confirmation.as_ref().is_some_and(Confirmation::refuses),
+                progress: self.reports_progress.then(|| it.progress.clone()),
                 reopening: false,
                 blocked: it.blocked,
-                safe_age_ms: it.received.get(&home.cluster).map(|(_, sent_ms)| now_ms - sent_ms),
+                safe_age_ms: it.safe_ms(id(at), (0..count).map(id)).map(|ms| now_ms - ms),
                 mark: it.confirmation.as_ref().and_then(Confirmation::mark),
             });
         let is_unlinked = |peer: &_| {
@@ -267,7 +285,7 @@ impl World {
     /// Has a node's leaders follow the voters, and sends the replies that may be sent.
     fn serve(&mut self, at: usize, index: usize) -> Result<(), Violation> {
         let (now_ms, count) = (self.net.now_ms, self.clusters.len());
-        let Cluster { nodes, groups, .. } = &mut self.clusters[at];
+        let (Cluster { nodes, groups, .. }, elsewhere) = (&mut self.clusters[at], &self.shipped);
         let (holder, clock) = (&nodes[index].holder, nodes[index].clock(now_ms));
         for (number, group) in groups.iter_mut().enumerate() {
             let leads = group.leader == Some(index);
@@ -277,14 +295,16 @@ impl World {
             let alone = leads && group.confirmation.as_ref().is_some_and(Confirmation::is_alone);
             for write in std::mem::take(&mut group.pending) {
                 let Pending { guard, terms, .. } = &write;
-                let alone = alone && terms.home == group.terms.home;
+                let alone = alone && !guard.strict && terms.home == group.terms.home;
                 let released = Released { delivered: group.delivered, alone };
                 let may_reply = write.node == index
                     && now_ms >= write.ready_ms
                     && (holder.lease().permits(guard, terms, clock)
                         || flaws::has(Flaw::ReplyUnchecked))
                     && (!guard.waits || released.includes(write.written));
-                if may_reply {
+                if may_reply && guard.strict && !elsewhere[number].contains(write.number) {
+                    return violated("two_copies", format!("{write:?} is in no other cluster"));
+                } else if may_reply {
                     let (home, waited) = (terms.home, guard.waits);
                     let acked =
                         Acked { group: number, number: write.number, at_ms: now_ms, home, waited };
@@ -307,12 +327,18 @@ impl World {
         else {
             return;
         };
+        group.tick(now_ms);
         group.adopt(map.home);
         group.terms.without.extend(&map.without);
         group.try_open(id(at), (0..count).map(id));
         let (node, guard, terms) = (&nodes[leader], &group.guard, &group.terms);
         let may_write = group.open && node.holder.lease().permits(guard, terms, node.clock(now_ms));
-        if may_write && self.numbers[number] < WRITES_MAX {
+        let refuses = group.confirmation.as_ref().is_some_and(Confirmation::refuses);
+        if may_write
+            && !refuses
+            && now_ms >= group.held_until_ms
+            && self.numbers[number] < WRITES_MAX
+        {
             let (guard, terms, written) = (guard.clone(), terms.clone(), Hlc(group.written.0 + 1));
             // Without a guard no reply is held, so none is outstanding when a guard is adopted.
             let is_slow = now_ms < *slow_until_ms && guard.automatic;
@@ -330,7 +356,8 @@ impl World {
             group.written = written;
             group.pending.push(write);
         }
-        for to in (0..count).filter(|to| *to != at && !group.terms.without.contains(&id(*to))) {
+        let peers = (0..count).filter(|to| *to != at && !group.terms.without.contains(&id(*to)));
+        for to in peers.filter(|_| !group.is_restored) {
             let body = Box::new((group.terms.clone(), group.has, group.written, now_ms));
             self.net.send(
                 (at, to, Traffic::Data),
@@ -344,6 +371,7 @@ impl World {
         let is_old = group.received.get(&id(from)).is_some_and(|(_, later)| *later > sent_ms);
         if is_old
             || group.blocked
+            || group.is_restored
             || sent_ms <= self.rejoined_ms
             || group.terms.without.contains(&id(from))
         {
@@ -351,6 +379,7 @@ impl World {
         }
         group.adopt(terms.home);
         group.has.merge(&has);
+        self.shipped[number].merge(&has);
         group.received.insert(id(from), (terms, sent_ms));
         let receipt = Event::Receipt { from: to, to: from, group: number, written };
         self.net.send((to, from, Traffic::Data), receipt);
@@ -375,6 +404,10 @@ fn lead(
         group.pending.retain(|write| write.guard.automatic);
         group.guard = next.clone();
     }
+    if holder.is_rolled_back(id, &group.progress, clock) {
+        assert!(group.is_restored, "rule 8: a group that has lost nothing is never cut off");
+        (group.is_cut_off, group.open) = (true, false);
+    }
     if !(group.open && group.guard.waits) {
         group.confirmation = None;
         return;
@@ -383,5 +416,14 @@ fn lead(
     let state = group.confirmation.get_or_insert_with(|| Confirmation::new(order, written, clock));
     let recorded = state.mark().is_some_and(|it| holder.has_recorded(&group.guard, home, id, it));
     let has_peer = group.terms.without.len() + 1 < clusters;
-    state.step(Observed { written, delivered: group.delivered, has_peer, recorded }, clock);
+    state.step(
+        Observed {
+            written,
+            delivered: group.delivered,
+            has_peer,
+            recorded,
+            strict: group.guard.strict,
+        },
+        clock,
+    );
 }

@@ -4,7 +4,7 @@
 //! does not win is withdrawn in the same store, so no promise is both used and released.
 
 use super::{Heard, Voter, Watch};
-use crate::messages::{Intent, Verdict};
+use crate::messages::{ByNamespace, Intent, Verdict};
 use crate::record::Record;
 use crate::timing::{BID_MS, BID_STAGGER_MS, RECENT_MS};
 use flotilla_topology::api::Home;
@@ -32,6 +32,9 @@ pub(super) enum Bid {
     Open { replaces: ClusterId, epoch: u64, until_ms: u64 },
 }
 
+/// The next state of a bid. If it has won: the new assignment, and the cluster to fence.
+type NextBid = (Bid, Option<(Home, ClusterId)>);
+
 impl Bid {
     pub(super) fn intent(self) -> Option<Intent> {
         match self {
@@ -47,8 +50,7 @@ impl Voter {
     /// of others that the cluster must follow. A witness never calls it.
     pub fn campaign(&mut self, now_ms: u64) -> Vec<Takeover> {
         let (me, mut won) = (self.me, self.follow());
-        for namespace in self.records.keys().cloned().collect::<Vec<_>>() {
-            let (bid, takeover) = self.next_bid(&namespace, now_ms);
+        for (namespace, (bid, takeover)) in self.next_bids(now_ms) {
             let Some((record, watch)) = self.parts(&namespace) else { continue };
             if let Some((home, replaces)) = takeover {
                 record.learn(home, Some(replaces));
@@ -75,7 +77,20 @@ impl Voter {
         self.watches.values().any(|watch| matches!(watch.bid, Bid::Open { .. }))
     }
 
-    fn next_bid(&self, namespace: &str, now_ms: u64) -> (Bid, Option<(Home, ClusterId)>) {
+    /// A bid that has won stays open until those for the rest of its set have too (rule 9).
+    fn next_bids(&self, now_ms: u64) -> ByNamespace<NextBid> {
+        let each = self.records.keys().map(|name| (name.clone(), self.next_bid(name, now_ms)));
+        let mut bids: ByNamespace<NextBid> = each.collect();
+        for (namespace, record) in &self.records {
+            let moves = |name: &str| bids[name].1.is_some_and(|it| it.1 == record.known.cluster);
+            if moves(namespace) && !self.set_of(record).all(|(name, ..)| moves(name)) {
+                bids.insert(namespace.clone(), (self.watches[namespace].bid, None));
+            }
+        }
+        bids
+    }
+
+    fn next_bid(&self, namespace: &str, now_ms: u64) -> NextBid {
         let (me, record, watch) = (self.me, &self.records[namespace], &self.watches[namespace]);
         let guard = &record.policy.guard;
         let recent = |id: ClusterId| {
@@ -86,10 +101,12 @@ impl Voter {
             let others = guard.voters.iter().filter_map(|id| recent(*id));
             others.map(|heard| &heard.entry.record).chain([record])
         };
-        // A home bids only to outbid a candidate that holds promises and has fallen silent.
+        // A home bids only to outbid a candidate that holds promises and has fallen silent, or
+        // to finish a switchover whose source is lost.
         let mut promised = records().flat_map(|it| it.promised()).filter(|it| *it > record.known);
         let blocker = promised.find(|it| self.is_mute(watch, it.cluster, now_ms));
         let rival = Some(record.known).filter(|home| home.cluster != me).or(blocker);
+        let rival = rival.or(record.predecessor().map(|it| it.home));
         let Some(Home { cluster: replaces, .. }) = rival.filter(|_| guard.automatic) else {
             return (Bid::None, None);
         };
@@ -97,8 +114,8 @@ impl Voter {
         let agreed = Some(Verdict { replaces, obstacle: None });
         let wins = |test: &dyn Fn(&Heard) -> bool| {
             let agrees = |heard: &Heard| heard.entry.verdict == agreed && test(heard);
-            self.obstacle(record, watch, me, replaces, now_ms).is_none()
-                && guard.has_majority(|id| id == me || recent(id).is_some_and(agrees))
+            guard.has_majority(|id| id == me || recent(id).is_some_and(agrees))
+                && self.obstacle(record, watch, me, replaces, now_ms).is_none()
         };
         match watch.bid {
             Bid::Open { replaces: asked, epoch, until_ms } => {

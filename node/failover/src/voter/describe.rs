@@ -25,6 +25,10 @@ impl Names {
 }
 
 impl Activity {
+    fn refuses(&self, now_ms: u64) -> bool {
+        self.groups.values().any(|seen| seen.group.refusing && now_ms < seen.at_ms + RECENT_MS)
+    }
+
     /// Whether a node says that it lacks the lease, and no other has lately said that it holds it.
     fn lacks_lease(&self, now_ms: u64) -> bool {
         let said_ms = self.unleased_ms.filter(|at_ms| now_ms < at_ms + RECENT_MS);
@@ -49,6 +53,13 @@ impl Voter {
             is_due.then_some(lost)
         });
         lost.collect()
+    }
+
+    /// The strict namespaces that refuse writes in the voter's own cluster.
+    pub fn refusing(&self, now_ms: u64) -> Vec<String> {
+        let refuses =
+            |watch: &Watch| watch.clusters.get(&self.me).is_some_and(|it| it.refuses(now_ms));
+        self.watches.iter().filter(|it| refuses(it.1)).map(|it| it.0.clone()).collect()
     }
 
     /// The state of every namespace that the voter has a record of.
@@ -113,6 +124,9 @@ impl Voter {
             version: guard.version,
             max_loss_ms: record.policy.max_loss_ms,
             wait_regions: u8::from(guard.waits),
+            strict: guard.strict,
+            refusing: watch.clusters.get(&home).is_some_and(|it| it.refuses(now_ms)),
+            set: record.policy.set.clone(),
             home: names.of(home),
             adopted: record.enforcing.contains(&home),
             leased: leased_ms

@@ -3,11 +3,15 @@
 use super::{Activity, Sighting, Voter, Watch};
 use crate::messages::{ByNamespace, Grant, LeaseRequest, LedGroup, Terms};
 use crate::policy::Clusters;
+use crate::progress::Continuity;
 use crate::record::{Record, Served};
 use crate::timing::{LEASE_MS, RECENT_MS};
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_topology::ids::ClusterId;
+use flotilla_topology::ids::{ClusterId, GroupId};
 use std::collections::BTreeMap;
+
+/// What the voter has found about each group of a claim.
+type Histories = BTreeMap<GroupId, Continuity>;
 
 impl Activity {
     /// The recent sightings of the cluster's groups, if there is one of each.
@@ -17,13 +21,40 @@ impl Activity {
         (!recent.is_empty() && recent.len() >= self.partitions as usize).then_some(recent)
     }
 
-    fn note(&mut self, claim: &LeaseRequest, now_ms: u64) {
+    /// Whether a standby is known to have lost nothing since it last heard from the home. Its link
+    /// would have stopped at an earlier loss.
+    pub(super) fn is_intact(&self, now_ms: u64) -> bool {
+        let is_intact = |seen: &&Sighting| match (seen.continuity, &seen.group.progress) {
+            (Some(Continuity::Since(since)), Some(progress)) => {
+                let age_ms = seen.group.safe_age_ms.unwrap_or(u64::MAX);
+                seen.group.whole && progress.clock.ms().saturating_sub(age_ms) > since.ms()
+            }
+            _ => false,
+        };
+        self.all_groups(now_ms).is_some_and(|groups| groups.iter().all(is_intact))
+    }
+
+    /// Whether one of the cluster's groups has lost entries that it had reported.
+    pub(super) fn is_rolled_back(&self) -> bool {
+        self.groups.values().any(Sighting::is_rolled_back)
+    }
+
+    fn note(&mut self, claim: &LeaseRequest, histories: &Histories, now_ms: u64) {
         (self.claimed_ms, self.partitions) = (now_ms, claim.partitions);
         if claim.leased {
             self.leased_ms = Some(now_ms);
         }
         for group in claim.led.iter().cloned() {
+            let continuity = histories.get(&group.group).copied();
+            let clock = |led: &LedGroup| led.progress.as_ref().map(|it| it.clock);
+            let lost = self.groups.get(&group.group).filter(|it| it.is_rolled_back());
+            if continuity == Some(Continuity::Outdated)
+                || lost.is_some_and(|it| clock(&it.group) > clock(&group))
+            {
+                continue;
+            }
             let seen = Sighting {
+                continuity,
                 at_ms: now_ms,
                 terms: claim.terms.clone(),
                 unlinked: claim.unlinked.clone(),
@@ -45,29 +76,51 @@ impl Voter {
         self.tick(now_ms);
         let mut grants = ByNamespace::new();
         for (namespace, claim) in claims {
+            let histories = self.compare(namespace, from, claim);
+            let is_withheld = self.withholds_lease(namespace, from, now_ms);
             let Some((record, watch)) = self.parts(namespace) else { continue };
             let is_home = claim.terms.home.cluster == from;
             record.learn(claim.terms.home, None);
             watch.follow(record, now_ms);
-            let granted = !record.learning && (!is_home || may_serve(record, claim));
+            let activity = watch.clusters.entry(from).or_default();
             if is_home && !claim.leased {
-                watch.clusters.entry(from).or_default().unleased_ms = Some(now_ms);
+                activity.unleased_ms = Some(now_ms);
             }
             if claim.hears {
-                let activity = watch.clusters.entry(from).or_default();
-                activity.note(claim, now_ms);
-                if is_home && granted {
-                    activity.granted_ms = Some(now_ms);
-                    record_grant(record, from, claim);
-                }
+                activity.note(claim, &histories, now_ms);
+            }
+            let is_barred = is_withheld || activity.is_rolled_back();
+            let granted =
+                !record.learning && (!is_home || (!is_barred && may_serve(record, claim)));
+            if is_home && granted {
+                activity.granted_ms = Some(now_ms);
+                record_grant(record, from, claim);
+            }
+            if claim.hears {
                 survey(record, from, activity, now_ms);
             }
             if is_home && granted {
                 check_grant(record, watch, &claim.terms, now_ms);
             }
-            grants.insert(namespace.clone(), Grant { policy: record.policy.clone(), granted });
+            let lost = histories.into_iter().filter_map(|(group, found)| match found {
+                Continuity::Lost(clock) => Some((group, clock)),
+                Continuity::Outdated | Continuity::Since(_) => None,
+            });
+            let grant = Grant { policy: record.policy.clone(), granted, lost: lost.collect() };
+            grants.insert(namespace.clone(), grant);
         }
         grants
+    }
+
+    /// Compares the groups of a claim with their remembered positions (rule 8).
+    fn compare(&mut self, namespace: &str, from: ClusterId, claim: &LeaseRequest) -> Histories {
+        let policy = self.records.get(namespace).map(|record| &record.policy);
+        let Some(policy) = policy.filter(|it| it.guard.automatic) else { return Histories::new() };
+        let compare = |led: &LedGroup| {
+            let (of, progress) = ((namespace, policy.since), led.progress.as_ref()?);
+            Some((led.group, self.positions.advance(of, (from, led.group), progress)))
+        };
+        claim.led.iter().filter_map(compare).collect()
     }
 }
 
@@ -98,13 +151,15 @@ fn check_grant(record: &Record, watch: &Watch, terms: &Terms, now_ms: u64) {
 fn record_grant(record: &mut Record, from: ClusterId, claim: &LeaseRequest) {
     let home = claim.terms.home;
     record.leased.insert(from);
-    let served = record.served.take().filter(|served| served.home == home);
-    let served = record.served.insert(served.unwrap_or_else(|| Served {
+    if let Some(former) = record.served.take_if(|served| served.home != home) {
+        record.former = Some(former);
+    }
+    let served = record.served.get_or_insert_with(|| Served {
         home,
         opened: false,
         without: Clusters::new(),
         alone: BTreeMap::new(),
-    }));
+    });
     served.without.extend(&claim.terms.without);
     for (group, mark) in claim.led.iter().filter_map(|led| Some((led.group, led.mark?))) {
         let is_later = served.alone.get(&group).is_none_or(|order| *order < mark.order);
@@ -132,7 +187,10 @@ fn survey(record: &mut Record, from: ClusterId, activity: &mut Activity, now_ms:
         record.enforcing.insert(from);
     }
     let home = record.known;
-    let serves = |it: &&Sighting| it.terms.home == home && (it.group.whole || it.group.reopening);
+    let serves = |it: &&Sighting| {
+        let LedGroup { whole, open, reopening, .. } = it.group;
+        it.terms.home == home && (whole || open || reopening) && !it.is_rolled_back()
+    };
     if home.cluster != from || !groups.iter().all(serves) {
         return;
     }
@@ -140,6 +198,7 @@ fn survey(record: &mut Record, from: ClusterId, activity: &mut Activity, now_ms:
     let mut served = record.served.as_mut().filter(|served| served.home == home);
     if let Some(served) = &mut served {
         served.opened |= is_open;
+        record.former.take_if(|_| served.opened);
         served.without.retain(|it| groups.iter().any(|seen| seen.terms.without.contains(it)));
     }
     // A new home may take long to open. One that has closed again was wiped or restored.

@@ -1,9 +1,9 @@
 //! Whether a voter lets one cluster replace another (rule 4).
 
-use super::{Sighting, Voter, Watch};
-use crate::record::Record;
+use super::{Activity, Sighting, Voter, Watch};
+use crate::record::{Record, Served};
 use crate::status::Obstacle;
-use crate::timing::{IMPAIRED_MS, LEASE_MS, SILENCE_MS};
+use crate::timing::{BID_MS, IMPAIRED_MS, LEASE_MS, RECENT_MS, SILENCE_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::ids::ClusterId;
 
@@ -11,6 +11,45 @@ impl Voter {
     /// Why `candidate` may not take over and fence `replaces`. [`Obstacle::HomeWorks`] comes last,
     /// so it says that a failover could happen.
     pub(super) fn obstacle(
+        &self,
+        record: &Record,
+        watch: &Watch,
+        candidate: ClusterId,
+        replaces: ClusterId,
+        now_ms: u64,
+    ) -> Option<Obstacle> {
+        let mut found = self.own_obstacle(record, watch, candidate, replaces, now_ms);
+        if is_fit(&found) && record.policy.set.is_some() && record.known.cluster == replaces {
+            for (_, record, watch) in self.set_of(record) {
+                match self.own_obstacle(record, watch, candidate, replaces, now_ms) {
+                    // A home that has lost one namespace of a set gives up all.
+                    None => found = None,
+                    Some(Obstacle::HomeWorks) => {}
+                    Some(_) => return Some(Obstacle::Partner),
+                }
+            }
+        }
+        found
+    }
+
+    /// Whether a home is about to be replaced for a group that does not work. Its lease is then left
+    /// to expire meanwhile, and renewed again if the group recovers or no takeover follows.
+    pub(super) fn withholds_lease(&self, namespace: &str, home: ClusterId, now_ms: u64) -> bool {
+        let Some(record) = self.records.get(namespace).filter(|it| it.known.cluster == home) else {
+            return false;
+        };
+        let watch = &self.watches[namespace];
+        let impaired = self.set_of(record).map(|(_, _, watch)| impaired_ms(watch, home, now_ms));
+        let is_due = |ms| (IMPAIRED_MS - LEASE_MS..IMPAIRED_MS + BID_MS).contains(&ms);
+        let can_take_over = |id: &ClusterId| {
+            !self.is_mute(watch, *id, now_ms)
+                && is_fit(&self.obstacle(record, watch, *id, home, now_ms))
+        };
+        impaired.max().is_some_and(is_due) && watch.clusters.keys().any(can_take_over)
+    }
+
+    /// As [`Voter::obstacle`], without regard to the rest of the namespace's set.
+    fn own_obstacle(
         &self,
         record: &Record,
         watch: &Watch,
@@ -39,6 +78,9 @@ impl Voter {
         }
         let is_lost = match record.known.cluster == replaces {
             true => is_lost(watch, replaces, now_ms),
+            false if predecessor(record, candidate, replaces).is_some() => {
+                is_silent(watch, replaces, now_ms)
+            }
             // It has collected promises, and its PD has not said since whether it used them.
             false => self.is_mute(watch, replaces, now_ms),
         };
@@ -54,7 +96,8 @@ impl Voter {
         replaces: ClusterId,
         now_ms: u64,
     ) -> Option<Obstacle> {
-        let (policy, served) = (&record.policy, record.served.as_ref());
+        let predecessor = predecessor(record, candidate, replaces);
+        let (policy, served) = (&record.policy, predecessor.or(record.served.as_ref()));
         let left_out = |id: &ClusterId| served.is_some_and(|served| served.without.contains(id));
         // A third cluster follows a takeover at once, and would keep its fence of the old home.
         let is_fenced = record.replaced == Some(candidate) && record.enforcing.len() > 2;
@@ -66,6 +109,15 @@ impl Voter {
         let Some(groups) = groups.filter(|groups| groups.iter().all(obeys)) else {
             return Some(Obstacle::Unready);
         };
+        // A new home opens only once every survivor has fenced the old one, and sent what it has.
+        let survivors = record.enforcing.iter().filter(|id| {
+            ![candidate, replaces].contains(id)
+                && groups.iter().any(|it| !it.terms.without.contains(id))
+        });
+        let sources = || survivors.clone().chain([&candidate]);
+        if sources().filter_map(|id| watch.clusters.get(id)).any(Activity::is_rolled_back) {
+            return Some(Obstacle::RolledBack);
+        }
         if groups.iter().any(|seen| !seen.group.whole) {
             return Some(Obstacle::CutOff);
         }
@@ -76,17 +128,14 @@ impl Voter {
         if groups.iter().any(|seen| seen.group.blocked) {
             return Some(Obstacle::Blocked);
         }
-        // A new home opens only once every survivor has fenced the old one, and sent what it has.
-        let mut survivors = record.enforcing.iter().filter(|id| {
-            ![candidate, replaces].contains(id)
-                && groups.iter().any(|it| !it.terms.without.contains(id))
-        });
         let is_useless = |id: &ClusterId| {
             let theirs = watch.clusters.get(id).and_then(|it| it.all_groups(now_ms));
-            let fails = |seen: &&Sighting| seen.group.blocked || seen.unlinked.contains(&candidate);
+            let fails = |seen: &&Sighting| {
+                !seen.group.whole || seen.group.blocked || seen.unlinked.contains(&candidate)
+            };
             self.is_mute(watch, *id, now_ms) || theirs.is_none_or(|it| it.iter().any(fails))
         };
-        if survivors.any(is_useless)
+        if survivors.clone().any(is_useless)
             || groups.iter().flat_map(|it| &it.unlinked).any(|id| *id != replaces)
         {
             return Some(Obstacle::Unlinked);
@@ -98,7 +147,11 @@ impl Voter {
                 |seen: &&Sighting| seen.group.open || seen.terms.home.cluster != candidate;
             return (!groups.iter().all(is_intact)).then_some(Obstacle::Incomplete);
         }
-        let age = |seen: &&Sighting| Some(seen.group.safe_age_ms? + (now_ms - seen.at_ms));
+        let age = |seen: &&Sighting| match seen.terms.home.cluster == candidate {
+            true if predecessor.is_none() || seen.terms.home != record.known => None,
+            true if seen.group.open => Some(0),
+            _ => Some(seen.group.safe_age_ms? + (now_ms - seen.at_ms)),
+        };
         let ages: Option<Vec<u64>> = groups.iter().map(age).collect();
         let Some(age_ms) = ages.and_then(|ages| ages.into_iter().max()) else {
             return Some(Obstacle::Incomplete);
@@ -106,7 +159,12 @@ impl Voter {
         if policy.guard.waits && served.is_some_and(|served| !served.alone.is_empty()) {
             return Some(Obstacle::Alone);
         }
-        // This also holds with `waits`: the candidate may have been restored from an old copy.
+        // Every acknowledged write is then in some survivor, unless that was restored unseen.
+        let has_all_peers = served.is_some_and(|served| served.without.is_empty());
+        if policy.guard.waits && has_all_peers && sources().all(|id| is_vouched(watch, *id, now_ms))
+        {
+            return None;
+        }
         // Some voter of any majority has made the home's last grant, or a later one.
         let granted_ms = watch.clusters.get(&last_home).and_then(|it| it.granted_ms);
         let quiet_ms = now_ms - granted_ms.unwrap_or(self.started_ms);
@@ -121,9 +179,36 @@ impl Voter {
     }
 }
 
-fn is_lost(watch: &Watch, home: ClusterId, now_ms: u64) -> bool {
-    let activity = watch.clusters.get(&home);
-    let (claimed_ms, healthy_ms) = activity.map_or((0, 0), |it| (it.claimed_ms, it.healthy_ms));
+fn is_fit(obstacle: &Option<Obstacle>) -> bool {
+    matches!(obstacle, None | Some(Obstacle::HomeWorks))
+}
+
+/// Whether this voter or another knows that a standby has kept all that it has confirmed.
+fn is_vouched(watch: &Watch, standby: ClusterId, now_ms: u64) -> bool {
+    let mut recent = watch.heard.values().filter(|heard| now_ms < heard.at_ms + RECENT_MS);
+    watch.clusters.get(&standby).is_some_and(|it| it.is_intact(now_ms))
+        || recent.any(|heard| heard.entry.intact.contains(&standby))
+}
+
+/// For how long some group of the home has not served its assignment.
+fn impaired_ms(watch: &Watch, home: ClusterId, now_ms: u64) -> u64 {
+    let healthy_ms = watch.clusters.get(&home).map_or(0, |it| it.healthy_ms);
+    now_ms.saturating_sub(healthy_ms.max(watch.since_ms))
+}
+
+fn is_silent(watch: &Watch, cluster: ClusterId, now_ms: u64) -> bool {
+    let claimed_ms = watch.clusters.get(&cluster).map_or(0, |it| it.claimed_ms);
     now_ms >= claimed_ms.max(watch.since_ms) + SILENCE_MS
-        || now_ms >= healthy_ms.max(watch.since_ms) + IMPAIRED_MS
+}
+
+fn is_lost(watch: &Watch, home: ClusterId, now_ms: u64) -> bool {
+    is_silent(watch, home, now_ms) || impaired_ms(watch, home, now_ms) >= IMPAIRED_MS
+}
+
+/// What `replaces` said as the home, if a switchover from it to `candidate` is unfinished. The
+/// candidate is then judged as its standby.
+fn predecessor(record: &Record, candidate: ClusterId, replaces: ClusterId) -> Option<&Served> {
+    record
+        .predecessor()
+        .filter(|it| it.home.cluster == replaces && record.known.cluster == candidate)
 }

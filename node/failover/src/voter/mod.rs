@@ -1,6 +1,7 @@
 //! A voter: grants leases, exchanges records with the others, and promises takeovers.
 //!
-//! The caller stores [`Voter::records`] whenever they have changed, before it sends anything.
+//! The caller stores [`Voter::records`] whenever they have changed, before it sends anything. It
+//! stores [`Voter::positions`] at intervals.
 
 mod candidate;
 mod describe;
@@ -14,11 +15,13 @@ pub use describe::Names;
 
 use crate::messages::{Entry, Gossip, Intent, LedGroup, Terms, Verdict};
 use crate::policy::{Clusters, Policy};
+use crate::progress::{Continuity, Positions};
 use crate::record::{NAMESPACES_MAX, Record, Records};
 use crate::timing::{IMPAIRED_MS, LEASE_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, GroupId};
+use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
 
 /// A longer refusal is cut off.
@@ -32,10 +35,13 @@ pub struct Voter {
     run: u64,
     started_ms: u64,
     records: Records,
+    positions: Positions,
     /// What is not stored, for each record.
     watches: BTreeMap<String, Watch>,
     /// The other voters that have been heard, each with its last `run`.
     runs: BTreeMap<ClusterId, Option<u64>>,
+    /// The format levels that they have named.
+    levels: BTreeMap<ClusterId, Option<FormatLevel>>,
     /// When each other voter last refused gossip, and why.
     refusals: BTreeMap<ClusterId, (u64, String)>,
 }
@@ -75,12 +81,20 @@ struct Sighting {
     terms: Terms,
     unlinked: Clusters,
     group: LedGroup,
+    /// `None` if the claim says nothing about the group's history.
+    continuity: Option<Continuity>,
 }
 
 #[derive(Debug, Clone)]
 struct Heard {
     at_ms: u64,
     entry: Entry,
+}
+
+impl Sighting {
+    fn is_rolled_back(&self) -> bool {
+        matches!(self.continuity, Some(Continuity::Lost(_)))
+    }
 }
 
 impl Watch {
@@ -93,15 +107,22 @@ impl Watch {
 }
 
 impl Voter {
-    /// A voter that starts with these stored records. `run` is a random number.
-    pub fn new(me: ClusterId, run: u64, records: Records, now_ms: u64) -> Voter {
+    /// A voter that starts with what it has stored. `run` is a random number.
+    pub fn new(
+        me: ClusterId,
+        run: u64,
+        (records, positions): (Records, Positions),
+        now_ms: u64,
+    ) -> Voter {
         let watches = records.keys().map(|name| (name.clone(), Watch::default())).collect();
         let mut voter = Voter {
             me,
             run,
             started_ms: now_ms,
             records,
+            positions,
             watches,
+            levels: BTreeMap::new(),
             runs: BTreeMap::new(),
             refusals: BTreeMap::new(),
         };
@@ -112,6 +133,17 @@ impl Voter {
     /// What must be stored.
     pub fn records(&self) -> &Records {
         &self.records
+    }
+
+    /// How far the other clusters have come. A cluster's store is no evidence about the cluster
+    /// itself, since both may be restored together.
+    pub fn positions(&self) -> Positions {
+        self.positions.clone().without(self.me)
+    }
+
+    /// The format level of another voter's release, if it has named one in this run.
+    pub fn level_of(&self, voter: ClusterId) -> Option<FormatLevel> {
+        self.levels.get(&voter).copied().flatten()
     }
 
     /// Whether the gossip of another voter has arrived in this run.
@@ -170,12 +202,15 @@ impl Voter {
                 replaces,
                 obstacle: self.obstacle(record, watch, to, replaces, now_ms),
             });
-            (name.clone(), Entry { record: record.clone(), intent: watch.bid.intent(), verdict })
+            let intact = watch.clusters.iter().filter(|(_, it)| it.is_intact(now_ms));
+            let (intact, intent) = (intact.map(|(id, _)| *id).collect(), watch.bid.intent());
+            (name.clone(), Entry { record: record.clone(), intent, verdict, intact })
         };
         Gossip {
             run: (now_ms >= self.started_ms + LEASE_MS).then_some(self.run),
             echo: self.runs.get(&to).copied().flatten(),
             entries: self.records.iter().zip(self.watches.values()).map(entry).collect(),
+            level: Some(FormatLevel::CURRENT),
         }
     }
 
@@ -188,6 +223,7 @@ impl Voter {
     /// Takes the gossip of another voter.
     pub fn hear(&mut self, from: ClusterId, gossip: &Gossip, now_ms: u64) {
         self.runs.insert(from, gossip.run);
+        self.levels.insert(from, gossip.level);
         self.refusals.remove(&from);
         let (me, is_new) = (self.me, gossip.echo == Some(self.run));
         for (namespace, entry) in &gossip.entries {
@@ -233,6 +269,20 @@ impl Voter {
                 "rule 4: only a cluster that is known to need a lease is replaced"
             );
         }
+    }
+
+    /// The namespaces that leave their home together with this one, which is among them (rule 9).
+    fn set_of<'a>(
+        &'a self,
+        of: &'a Record,
+    ) -> impl Iterator<Item = (&'a String, &'a Record, &'a Watch)> {
+        let is_member = move |it: &Record| {
+            let is_named = of.policy.set.is_some() && it.policy.set == of.policy.set;
+            let shares_home = it.policy.guard.automatic && it.known.cluster == of.known.cluster;
+            std::ptr::eq(it, of) || (is_named && shares_home)
+        };
+        let all = self.records.iter().zip(self.watches.values());
+        all.map(|((name, record), watch)| (name, record, watch)).filter(move |it| is_member(it.1))
     }
 
     fn parts(&mut self, namespace: &str) -> Option<(&mut Record, &mut Watch)> {

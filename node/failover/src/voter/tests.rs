@@ -1,7 +1,7 @@
 //! One witness, and what the home `EAST` and the standby `WEST` tell it.
 
 use super::*;
-use crate::messages::{AloneFlag, LeaseRequest};
+use crate::messages::{AloneFlag, ByNamespace, LeaseRequest};
 use crate::policy::Guard;
 use crate::record::FlagOrder;
 use crate::status::Obstacle;
@@ -16,18 +16,30 @@ fn record() -> Record {
         version: 257,
         automatic: true,
         waits: true,
+        strict: false,
         voters: [1, 2, 3].map(ClusterId).into(),
     };
-    let policy = Policy { guard, max_loss_ms: 60_000, since: 257, first_home: FIRST, forced: None };
+    let policy = Policy {
+        guard,
+        max_loss_ms: 60_000,
+        since: 257,
+        first_home: FIRST,
+        forced: None,
+        set: None,
+    };
     Record { learning: false, ..Record::new(policy) }
 }
 
 fn witness() -> Voter {
-    Voter::new(ClusterId(3), 7, [(NAME.to_owned(), record())].into(), 0)
+    Voter::new(ClusterId(3), 7, ([(NAME.to_owned(), record())].into(), Positions::default()), 0)
 }
 
 /// Returns whether the claim was granted.
 fn claim(voter: &mut Voter, from: ClusterId, mark: Option<(bool, u64)>, now_ms: u64) -> bool {
+    voter.claim(from, &[(NAME.to_owned(), request(from, mark))].into(), now_ms)[NAME].granted
+}
+
+fn request(from: ClusterId, mark: Option<(bool, u64)>) -> LeaseRequest {
     let mark = mark
         .map(|(alone, seq)| AloneFlag { alone, order: FlagOrder { seq, ..FlagOrder::default() } });
     let open = from == EAST;
@@ -40,23 +52,29 @@ fn claim(voter: &mut Voter, from: ClusterId, mark: Option<(bool, u64)>, now_ms: 
         blocked: false,
         safe_age_ms: Some(9),
         mark,
+        refusing: false,
+        progress: None,
     };
     let terms = Terms { home: FIRST, without: Clusters::new() };
-    let claim = LeaseRequest {
+    LeaseRequest {
         terms,
         hears: true,
         leased: open,
         partitions: 1,
         led: vec![led],
         unlinked: Clusters::new(),
-    };
-    voter.claim(from, &[(NAME.to_owned(), claim)].into(), now_ms)[NAME].granted
+    }
 }
 
 /// The witness's verdict on a bid of `WEST`, whose PD has this record.
 fn bid(voter: &mut Voter, record: Record, epoch: Option<u64>, now_ms: u64) -> Option<Obstacle> {
     claim(voter, WEST, None, now_ms);
-    let entry = Entry { record, intent: Some(Intent { replaces: EAST, epoch }), verdict: None };
+    let entry = Entry {
+        record,
+        intent: Some(Intent { replaces: EAST, epoch }),
+        verdict: None,
+        intact: Clusters::new(),
+    };
     voter.hear(
         WEST,
         &Gossip { entries: [(NAME.to_owned(), entry)].into(), ..Gossip::default() },
@@ -106,8 +124,72 @@ fn a_stored_record_has_this_form() {
 
 #[test]
 fn newer_obstacles_are_sent_as_one_that_every_release_reads() {
-    for obstacle in [Obstacle::Blocked, Obstacle::Unlinked] {
+    for obstacle in [Obstacle::Blocked, Obstacle::Unlinked, Obstacle::RolledBack, Obstacle::Partner]
+    {
         let sent = serde_json::to_string(&obstacle).unwrap();
         assert_eq!(serde_json::from_str::<Obstacle>(&sent).unwrap(), Obstacle::Unready);
+    }
+}
+
+/// Runs the PD of `WEST` and the witness with a set of two namespaces. `east` edits what the home
+/// claims at the given voter and time. Returns the times of the takeovers.
+fn takeovers_of_a_set(east: impl Fn(&mut ByNamespace<LeaseRequest>, usize, u64)) -> Vec<u64> {
+    let mut record = record();
+    record.policy.set = Some("0-1".into());
+    let names = ["a", "b"].map(str::to_owned);
+    let stored =
+        (Records::from(names.clone().map(|it| (it, record.clone()))), Positions::default());
+    let mut voters = [2, 3].map(|id| Voter::new(ClusterId(id), 7, stored.clone(), 0));
+    let mut times = Vec::new();
+    for now_ms in (0..20_000).step_by(250) {
+        for (at, voter) in voters.iter_mut().enumerate() {
+            let claims = |from, mark| names.clone().map(|it| (it, request(from, mark))).into();
+            let mut of_home = claims(EAST, Some((false, 0)));
+            east(&mut of_home, at, now_ms);
+            voter.claim(EAST, &of_home, now_ms);
+            voter.claim(WEST, &claims(WEST, None), now_ms);
+        }
+        let [west, witness] = &mut voters;
+        witness.hear(WEST, &west.gossip(witness.me, now_ms), now_ms);
+        let mut reply = witness.gossip(WEST, now_ms);
+        // The promises for the two namespaces arrive at different times.
+        reply.entries.retain(|name, _| name == "a" || now_ms % 1_000 == 0);
+        west.hear(witness.me, &reply, now_ms);
+        times.extend(west.campaign(now_ms).iter().map(|_| now_ms));
+    }
+    times
+}
+
+#[test]
+fn a_set_moves_in_one_step_or_not_at_all() {
+    let blocked = takeovers_of_a_set(|claims, _, now_ms| {
+        claims.get_mut("b").unwrap().led[0].blocked = now_ms > 1_000;
+    });
+    assert!(matches!(blocked[..], [a, b] if a == b), "{blocked:?}");
+    for only_at in [0, 1] {
+        let alone = takeovers_of_a_set(|claims, at, now_ms| match now_ms {
+            1_000 if at == only_at => {
+                drop(claims.insert("b".into(), request(EAST, Some((true, 1)))))
+            }
+            1_001.. => claims.clear(),
+            _ => {}
+        });
+        assert!(alone.is_empty(), "{alone:?}");
+    }
+}
+
+#[test]
+fn the_lease_of_an_impaired_home_is_withheld_only_while_a_takeover_is_near() {
+    for has_standby in [true, false] {
+        let (mut voter, mut blocked) = (witness(), request(EAST, Some((false, 0))));
+        blocked.led[0].blocked = true;
+        let claims = [(NAME.to_owned(), blocked)].into();
+        let refused = Vec::from_iter((0..15).filter(|second| {
+            if has_standby {
+                bid(&mut voter, record(), None, second * 1000);
+            }
+            !voter.claim(EAST, &claims, second * 1000)[NAME].granted
+        }));
+        assert_eq!(refused, Vec::from_iter((5..10).filter(|_| has_standby)));
     }
 }

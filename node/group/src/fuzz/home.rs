@@ -18,8 +18,13 @@ pub(super) fn targets() -> Vec<Target> {
     let SyncSnapshotMeta { origin, group, .. } = sample::cut();
     let histories = vec![((origin, group), Hlc(7))];
     let voters = [1, 2, 9].map(ClusterId).into();
-    let guard =
-        flotilla_failover::policy::Guard { version: 257, automatic: true, waits: true, voters };
+    let guard = flotilla_failover::policy::Guard {
+        version: 257,
+        automatic: true,
+        waits: true,
+        strict: true,
+        voters,
+    };
     let local = LocalRow {
         guard: guard.clone(),
         successors: Some([ClusterId(2)].into()),
@@ -32,6 +37,7 @@ pub(super) fn targets() -> Vec<Target> {
         Notice::Assignment(statement.clone()),
         Notice::RolledBack,
         Notice::CutOff,
+        Notice::StayOpen(Incarnation(3)),
         Notice::Guard(guard),
         Notice::Dependency(dependency),
     ];

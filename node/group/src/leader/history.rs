@@ -5,8 +5,10 @@ use super::{Leader, LeaderClock};
 use crate::proposer::EntryOutcome;
 use crate::sync::history::record::{Record, passed};
 use crate::sync::history::{Gap, current_id};
+use crate::sync::home::HomeRow;
 use flotilla_model::Synced;
 use flotilla_model::view::{Rows, View};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Hlc;
 use std::io;
 use tokio::sync::oneshot;
@@ -53,10 +55,17 @@ impl Leader {
                 let mut view = View::new(rows, &mut proposer.overlay);
                 let passed = passed(&view)?.unwrap_or(Hlc(u64::MAX));
                 let (now, first) = (stamp.hlc, known.is_none());
+                let is_open = HomeRow::read(&view)?.is_some_and(|row| row.is_open(incarnation));
                 let mut record = match known {
                     Some(mut known) if current => {
                         known.distrust(now);
                         known
+                    }
+                    // A home that stays open in a rejoin still needs its peers' confirmation.
+                    Some(known) if is_open && known.unconfirmed(passed).is_some() => {
+                        let mut record = Record::renewed(Some(known), incarnation, now);
+                        record.distrust(now);
+                        record
                     }
                     known => Record::renewed(known, incarnation, now),
                 };
@@ -74,8 +83,9 @@ impl Leader {
         }
         self.choose_counter_id(rows)?;
         let view = View::new(rows, &mut self.run.overlay);
-        if self.history == Tracking::Unconfirmed && passed(&view)?.is_some() {
-            self.gate.hold(clock, current_id(&view)?);
+        let asks_voters = self.gate.is_guarded() && self.policy.level >= FormatLevel::FOUR;
+        if self.history == Tracking::Unconfirmed && (asks_voters || passed(&view)?.is_some()) {
+            self.gate.hold(clock, current_id(&view)?, asks_voters);
         }
         Ok(())
     }

@@ -15,7 +15,8 @@ use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{self, HomeRow, LocalRow, Moment, Statement};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::StreamWait;
-use flotilla_eval::admission::read_only;
+use flotilla_eval::admission::{no_lease, no_region, read_only};
+use flotilla_failover::timing::COLD_START_HOLD_MS;
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, Type, keys};
 use flotilla_protocol::command::{Command, Family, Flags, Id};
@@ -57,6 +58,8 @@ pub enum LeaseState {
     Awaited,
     /// It has asked in vain for a while.
     Lost,
+    /// It holds the lease, but the home is strict and no peer confirms its writes.
+    Unconfirmed,
 }
 
 /// What a closed group does with a request.
@@ -104,15 +107,23 @@ impl WriteGate {
     }
 
     fn refuses(&self) -> bool {
-        self.refusal.is_some() || self.lease == LeaseState::Lost
+        self.refusal.is_some() || matches!(self.lease, LeaseState::Lost | LeaseState::Unconfirmed)
     }
 
     /// Holds the writes of an open home, which may have been replaced or restored while it was down.
-    pub(super) fn hold(&mut self, clock: LeaderClock, cold_start: Hlc) {
+    /// The voters of an automatic home find that sooner than its links.
+    pub(super) fn hold(&mut self, clock: LeaderClock, cold_start: Hlc, asks_voters: bool) {
+        let hold =
+            if asks_voters { Duration::from_millis(COLD_START_HOLD_MS) } else { COLD_START_HOLD };
         let age = Duration::from_millis(clock.wall_ms.saturating_sub(cold_start.ms()));
-        if self.home.is_some() && !self.closed && age < COLD_START_HOLD {
-            (self.closed, self.held_until) = (true, Some(clock.now + (COLD_START_HOLD - age)));
+        if self.home.is_some() && !self.closed && age < hold {
+            (self.closed, self.held_until) = (true, Some(clock.now + (hold - age)));
         }
+    }
+
+    /// Whether the group is an open automatic home.
+    pub(super) fn is_guarded(&self) -> bool {
+        self.guarded.is_some()
     }
 
     /// Ends the hold once all peers have `confirmed` the cold start, or its time is up.
@@ -133,7 +144,8 @@ impl WriteGate {
             return None;
         }
         metrics::counter!("flotilla_home_refused_writes_total").increment(1);
-        Some(self.refusal.clone().unwrap_or_else(flotilla_eval::admission::no_lease))
+        let of_lease = if self.lease == LeaseState::Unconfirmed { no_region } else { no_lease };
+        Some(self.refusal.clone().unwrap_or_else(of_lease))
     }
 }
 
@@ -242,6 +254,7 @@ impl Leader {
                 Notice::Assignment(seen) => home::settle(view, &context, moment, Some(seen)),
                 Notice::RolledBack => home::rolled_back(view, moment),
                 Notice::CutOff => home::cut_off(view, moment),
+                Notice::StayOpen(until) => home::stay_open(view, &context, moment, *until),
                 Notice::Guard(guard) => guard::adopt(view, guard),
                 Notice::Dependency(dependency) => {
                     view.put(keys::single(keys::DEPENDENCY), dependency.encode(), Parts::NONE);

@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn every_entry_has_the_version_of_the_clusters_level() {
-        for level in [FormatLevel::ONE, FormatLevel::TWO] {
+        for level in (1..=FormatLevel::CURRENT.0).map(FormatLevel) {
             let mut solo = Solo::new(true);
             solo.leader.set_policy(at(level, FormatLevel::ONE));
             let commands = vec![command("SET k v")];

@@ -41,7 +41,8 @@ impl Group {
 
     /// What this replica has applied, as far as the voters need it; `None` if it has no home.
     pub fn guard_report(&self) -> io::Result<Option<GuardReport>> {
-        guard::report(&View::new(&self.rows(), &mut Overlay::new()), &self.context)
+        let clock = self.applied().clock;
+        guard::report(&View::new(&self.rows(), &mut Overlay::new()), &self.context, clock)
     }
 
     /// Since when the log may be shipped: since sync was enabled, or the data was last discarded.

@@ -32,11 +32,14 @@ pub struct Permission {
     pub delivered: Option<Hlc>,
     /// The assignment under which a majority has recorded that the group is alone.
     pub alone: Option<Home>,
+    /// No peer confirms the writes of a strict group.
+    pub refuses: bool,
 }
 
 impl Permission {
     fn state(&self, Guarded { guard, terms }: &Guarded) -> LeaseState {
         match self.lease.permits(guard, terms, boot_ms()) {
+            true if guard.strict && self.refuses => LeaseState::Unconfirmed,
             true => LeaseState::Held,
             false if self.is_lost => LeaseState::Lost,
             false => LeaseState::Awaited,
@@ -45,10 +48,10 @@ impl Permission {
 
     /// Whether a write may be acknowledged; `None` while that is undecided.
     fn decide(&self, guarded: &Guarded, written: Hlc) -> Option<bool> {
-        let alone = self.alone == Some(guarded.terms.home);
+        let alone = self.alone == Some(guarded.terms.home) && !guarded.guard.strict;
         let released = Released { delivered: self.delivered, alone };
         match self.state(guarded) {
-            LeaseState::Held => {
+            LeaseState::Held | LeaseState::Unconfirmed => {
                 (!guarded.guard.waits || released.includes(written)).then_some(true)
             }
             LeaseState::Awaited => None,

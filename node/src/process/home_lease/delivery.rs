@@ -62,7 +62,7 @@ impl Delivery {
             let Some(delivery) = slot else { return };
             if delivery.leader.take().is_some() {
                 delivery.ended_ms = now_ms;
-                group.lease.update(|permission| permission.alone = None);
+                group.lease.update(|it| (it.alone, it.refuses) = (None, false));
             }
             slot.take_if(|delivery| now_ms >= delivery.ended_ms + LINGER_MS);
             return;
@@ -87,7 +87,15 @@ impl Delivery {
             });
             let recorded =
                 state.mark().is_some_and(|it| holder.has_recorded(guard, terms.home, id, it));
-            state.step(Observed { written, delivered, has_peer, recorded }, now_ms);
+            state.step(
+                Observed { written, delivered, has_peer, recorded, strict: guard.strict },
+                now_ms,
+            );
+            match (std::mem::replace(&mut permission.refuses, state.refuses()), state.refuses()) {
+                (false, true) => tracing::warn!(group = %id, "refusing writes: no peer confirms"),
+                (true, false) => tracing::info!(group = %id, "accepting writes again"),
+                _ => {}
+            }
             match (permission.alone.is_some(), state.is_alone()) {
                 (false, true) => tracing::warn!(group = %id, "acknowledging writes without a peer"),
                 (true, false) => tracing::info!(group = %id, "writes wait for a peer again"),

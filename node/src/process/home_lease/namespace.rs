@@ -11,6 +11,7 @@ use flotilla_group::sync::home::guard::{GuardReport, Guarded};
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
+use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
@@ -34,8 +35,8 @@ struct Replica {
     group: Arc<Group>,
     report: GuardReport,
     delivery: Option<Delivery>,
-    /// Commits a new policy.
-    adoption: Option<JoinHandle<()>>,
+    /// Commits what the voters have said.
+    notice: Option<JoinHandle<()>>,
 }
 
 impl Namespace {
@@ -88,8 +89,8 @@ impl Namespace {
             let Ok(Some(report)) = group.guard_report() else { continue };
             let id = group.context.group;
             let known = before.remove(&id).filter(|known| Arc::ptr_eq(&known.group, &group));
-            let (delivery, adoption) = known.map_or((None, None), |it| (it.delivery, it.adoption));
-            self.replicas.insert(id, Replica { group, report, delivery, adoption });
+            let (delivery, notice) = known.map_or((None, None), |it| (it.delivery, it.notice));
+            self.replicas.insert(id, Replica { group, report, delivery, notice });
         }
     }
 
@@ -116,7 +117,7 @@ impl Namespace {
             hears: self.guards().any(|guard| self.holder.hears(guard, now_ms)),
             leased: terms.home.cluster == map.cluster && self.missing.is_none(),
             partitions: self.partitions,
-            led: current.filter_map(|replica| replica.as_led(blocked)).collect(),
+            led: current.filter_map(|replica| replica.as_led(map, blocked)).collect(),
             unlinked: places.unlinked(map, self.id),
             terms,
         })
@@ -147,7 +148,7 @@ impl Namespace {
         }
         for replica in self.replicas.values_mut() {
             replica.group.lease.update(|it| (it.lease, it.is_lost) = (lease.clone(), is_lost));
-            replica.adopt(&self.holder);
+            replica.obey(&self.holder, now_ms);
             let Replica { group, report, delivery, .. } = replica;
             Delivery::follow(delivery, (places, map), (group, report), &self.holder, now_ms);
         }
@@ -155,7 +156,7 @@ impl Namespace {
 }
 
 impl Replica {
-    fn as_led(&self, blocked: &[GroupId]) -> Option<LedGroup> {
+    fn as_led(&self, map: &ClusterMap, blocked: &[GroupId]) -> Option<LedGroup> {
         let (group, report) = (&self.group, &self.report);
         (group.leads() && has_working_leader(group)).then(|| LedGroup {
             group: group.context.group,
@@ -165,20 +166,33 @@ impl Replica {
             reopening: report.reopening,
             blocked: blocked.contains(&group.context.group),
             safe_age_ms: report.safe_ms.map(|safe_ms| wall_ms().saturating_sub(safe_ms)),
+            refusing: group.lease.get().refuses,
+            progress: (map.level >= FormatLevel::FOUR).then(|| report.progress.clone()),
             mark: self.delivery.as_ref().and_then(Delivery::mark),
         })
     }
 
-    /// Has the group commit a new policy, if this replica leads and the voters allow it.
-    fn adopt(&mut self, holder: &Holder) {
-        let Guarded { guard, terms } = &self.report.guarded;
-        let is_free = self.adoption.as_ref().is_none_or(JoinHandle::is_finished);
-        let next = holder.next_guard(guard, terms.home).filter(|_| is_free && self.group.leads());
-        let Some(notice) = next.cloned().map(Notice::Guard) else { return };
+    /// If this replica leads, has the group commit that it has lost history, or else a new policy
+    /// that the voters allow.
+    fn obey(&mut self, holder: &Holder, now_ms: u64) {
+        if !self.group.leads() || self.notice.as_ref().is_some_and(|it| !it.is_finished()) {
+            return;
+        }
+        let GuardReport { guarded: Guarded { guard, terms }, progress, whole, open, .. } =
+            &self.report;
+        let id = self.group.context.group;
+        let notice = if (*whole || *open) && holder.is_rolled_back(id, progress, now_ms) {
+            tracing::error!(group = %id, "a voter knows of later entries: this is an older copy");
+            Notice::RolledBack
+        } else if let Some(next) = holder.next_guard(guard, terms.home) {
+            Notice::Guard(next.clone())
+        } else {
+            return;
+        };
         let group = self.group.clone();
-        self.adoption = Some(tokio::spawn(async move {
-            let (id, incarnation) = (group.context.group, group.context.origin.incarnation);
-            // A failure is retried while the report shows the old policy.
+        self.notice = Some(tokio::spawn(async move {
+            let incarnation = group.context.origin.incarnation;
+            // A failure is retried while the report is unchanged.
             group.notify(NoticeRequest { group: id, incarnation, notice }).await;
         }));
     }

@@ -82,6 +82,14 @@ impl Planner<'_> {
         self.own.has_fenced(id) || condition.obstacle(Question::InService).is_some()
     }
 
+    /// Whether the target is the home, and has closed because it started from an older copy.
+    fn is_rolled_back_home(&self, namespace: &str) -> bool {
+        let target = self.own.map.cluster;
+        self.regions.home(namespace).is_some_and(|known| known.home.cluster == target)
+            && self.own.cut_off_ms(target, namespace).is_some()
+            && self.regions.condition(target, namespace).has(Defect::LostState)
+    }
+
     /// The clusters that keep the target from accepting writes, or did until a failover, each with
     /// whether it is lost.
     fn candidates(&self) -> BTreeMap<ClusterId, bool> {
@@ -96,6 +104,9 @@ impl Planner<'_> {
                 let blocks =
                     |id: &&ClusterId| self.is_lost(**id, namespace) || self.own.has_lost_link(**id);
                 some.extend(now.waits_for.iter().filter(blocks));
+                if self.is_rolled_back_home(namespace) {
+                    some.extend(self.own.map.peers.iter().map(|peer| &peer.id).filter(blocks));
+                }
             }
             for id in some.into_iter().filter(|id| *id != self.own.map.cluster) {
                 *all.entry(id).or_default() |= self.is_lost(id, namespace);
@@ -153,13 +164,13 @@ impl Planner<'_> {
 
     fn move_of(&self, namespace: &str, lost: &BTreeSet<ClusterId>) -> Option<Move> {
         let (known, target) = (self.regions.home(namespace)?, self.own.map.cluster);
+        let next = Home { epoch: self.snapshot.home(namespace)?.home.epoch + 1, cluster: target };
         let (home, failed_over_from) = match known.home.cluster {
+            // A new epoch cuts off the later history that the lost clusters have.
+            _ if self.is_rolled_back_home(namespace) => (next, lost.first().copied()),
             // An interrupted failover, or a switchover that a lost cluster has not confirmed.
             old if old == target => (known.home, known.failed_over_from),
-            old if lost.contains(&old) => {
-                let epoch = self.snapshot.home(namespace)?.home.epoch + 1;
-                (Home { epoch, cluster: target }, Some(old))
-            }
+            old if lost.contains(&old) => (next, Some(old)),
             _ => return None,
         };
         let now = self.own.home(namespace).map(|now| (now.home, now.state));
@@ -210,8 +221,11 @@ impl Planner<'_> {
         let awaited = self.own.home(namespace).into_iter().flat_map(|now| now.waits_for.clone());
         let sources = awaited.chain(pending.failed_over_from).filter(|id| lost.contains(id));
         // A run that has fenced the home already has accepted the loss.
-        let is_resumed =
-            |id: &ClusterId| self.own.has_fenced(*id) && pending.moved.from.as_ref() == Some(to);
+        let is_resumed = |id: &ClusterId| {
+            self.own.has_fenced(*id)
+                && pending.moved.from.as_ref() == Some(to)
+                && !self.is_rolled_back_home(namespace)
+        };
         for old in sources.filter(|id| !is_resumed(id)) {
             let condition = self.regions.condition_to_replace((target, old), namespace, needed_ms);
             let Some(defect) = condition.cause(Question::Failover) else { continue };

@@ -6,6 +6,7 @@
 //! again. It does not fence the cluster: the peers then keep their tombstones until the cluster has
 //! them, and the new incarnation alone makes them refuse the old one.
 
+mod notices;
 mod plan;
 pub(crate) mod rewind;
 
@@ -89,6 +90,9 @@ impl Rejoin<'_> {
                 }
                 Step::Raise { to, fenced_by } => {
                     let own = self.cluster;
+                    if let (Ok(snapshot), false) = (&snapshot, report.dry_run) {
+                        notices::keep_homes_open(self.clusters, snapshot, own, to).await?;
+                    }
                     self.operate(own, own, LinkOp::Rejoin { incarnation: to }, report).await?;
                     for peer in fenced_by {
                         self.operate(peer, own, LinkOp::Return, report).await?;

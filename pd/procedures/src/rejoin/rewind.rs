@@ -1,28 +1,21 @@
 //! Prepares the rewind of a rejoining cluster's home namespaces: closes them, saves the writes that
 //! the peers never got, and only then orders the rewind. It starts with the next incarnation.
 
-use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, timed_out};
+use crate::clusters::{Clusters, Snapshot};
 use crate::rejoin::Rejoin;
+use crate::rejoin::notices::notify_all;
 use crate::report::Report;
 use anyhow::bail;
-use flotilla_client::leader::{self, NodeClients};
+use flotilla_client::leader::NodeClients;
 use flotilla_cut_off::{Diverged, Saved};
-use flotilla_group::messages::sync::Answer;
 use flotilla_group::sync::home::Statement;
-use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
-use flotilla_net::transport::{Class, kinds};
-use flotilla_topology::api::{ClusterMap, GroupInfo, Home, HomeState, PdRequest, Status};
+use flotilla_group::sync::home::notice::Notice;
+use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::regions::{Answer::Warn, Question};
 use std::path::Path;
-use std::time::{Duration, Instant};
-
-/// How long one node may take to commit a notice.
-const CALL_DEADLINE: Duration = Duration::from_secs(5);
-/// How long a group may take to find a leader.
-const LEADER_WAIT: Duration = Duration::from_secs(15);
 
 /// A namespace whose copy in the rejoining cluster must be rewound.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,11 +126,8 @@ pub async fn prepare(
     for stale in due {
         let home = outranking(clusters, own, stale).await?;
         let assignment = Notice::Assignment(Statement { home, name: regions.name(home.cluster) });
-        let groups = own.groups_of(&stale.namespace);
-        for group in own.map.groups.iter().filter(|group| groups.contains(&group.id)) {
-            notify(&nodes, &own.map, group, assignment.clone()).await?;
-            notify(&nodes, &own.map, group, Notice::CutOff).await?;
-        }
+        notify_all(&nodes, own, &stale.namespace, &assignment).await?;
+        notify_all(&nodes, own, &stale.namespace, &Notice::CutOff).await?;
         homes.push(home);
     }
     let saved = save(rejoin, snapshot, due, &path, report).await?;
@@ -181,25 +171,4 @@ async fn outranking(clusters: &Clusters, own: &Status, stale: &Stale) -> anyhow:
     let (name, failed_over_from) = (stale.namespace.clone(), Some(own.map.cluster));
     clusters.call(home.cluster, PdRequest::SetHome { name, home, failed_over_from }).await?;
     Ok(home)
-}
-
-/// Has a group's leader commit a notice.
-async fn notify(
-    nodes: &NodeClients,
-    map: &ClusterMap,
-    group: &GroupInfo,
-    notice: Notice,
-) -> anyhow::Result<()> {
-    let payload = NoticeRequest { group: group.id, incarnation: map.incarnation, notice }.encode();
-    let began = Instant::now();
-    while began.elapsed() < LEADER_WAIT {
-        for client in leader::candidates(group).iter().filter_map(|node| nodes.get(map, node)) {
-            let answer = client.call(Class::Control, kinds::NOTICE, payload.clone(), CALL_DEADLINE);
-            if answer.await.is_ok_and(|it| matches!(Answer::decode(&it), Ok(Answer::Done(())))) {
-                return Ok(());
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Err(timed_out(&format!("group {} of `{}` has no leader", group.id, map.name)))
 }

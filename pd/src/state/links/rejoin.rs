@@ -32,6 +32,9 @@ impl State {
         }
         let meta = &mut self.durable_mut().meta;
         (meta.incarnation, meta.rejoined) = (to, true);
+        // Of two clusters that had fenced each other, only one rejoins.
+        let unfenced = self.durable_mut().peers.values_mut().filter(|it| it.peer.counts());
+        unfenced.for_each(|record| record.may_return = false);
         // Reports of the previous incarnation would show links as live, or as diverged.
         if !dry_run {
             self.live.syncers.values_mut().for_each(|syncer| syncer.links = Default::default());

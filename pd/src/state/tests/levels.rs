@@ -6,16 +6,20 @@ use flotilla_topology::api::PeerView;
 use flotilla_topology::ids::NamespaceId;
 
 const OLD: FormatLevel = FormatLevel::ONE;
-const NEW: FormatLevel = FormatLevel::THREE;
+const NEW: FormatLevel = FormatLevel::FOUR;
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 impl World {
     /// Three nodes and a syncer, in a store that the first release wrote.
     fn upgraded() -> World {
+        World::upgraded_from(OLD)
+    }
+
+    fn upgraded_from(level: FormatLevel) -> World {
         let mut world = east();
         world.register_syncer("s1");
         let mut meta: Meta = serde_json::from_slice(&world.records["meta"]).unwrap();
-        meta.format = 1;
+        meta.format = u32::from(level.0);
         world.records.insert("meta".into(), serde_json::to_vec(&meta).unwrap());
         world.restart();
         world
@@ -54,7 +58,7 @@ fn heartbeat(name: &str) -> PdRequest {
 #[test]
 fn a_new_cluster_is_at_the_current_level_from_its_first_map() {
     let world = World::new(settings(3, 3));
-    assert_eq!(world.levels(), (NEW, 3));
+    assert_eq!(world.levels(), (NEW, 4));
     assert!(world.state.map().peer_levels.is_empty(), "a new peer counts once it is heard");
     assert_eq!(world.level_notices(), "");
 }
@@ -76,10 +80,10 @@ fn the_level_rises_with_the_last_member_and_dead_members_count() {
     assert_eq!(world.levels(), (OLD, 1));
     let epoch = world.state.map().epoch;
     world.ask(PdRequest::RemovePd { name: "standby".into() });
-    assert_eq!(world.levels(), (NEW, 3));
+    assert_eq!(world.levels(), (NEW, 4));
     assert!(world.state.map().epoch > epoch, "nodes store only maps of a new epoch");
     world.restart();
-    assert_eq!(world.levels(), (NEW, 3));
+    assert_eq!(world.levels(), (NEW, 4));
 }
 
 #[test]
@@ -95,6 +99,22 @@ fn a_member_can_be_downgraded_until_the_level_rises() {
 }
 
 #[test]
+fn level_3_stays_in_use_until_the_last_member_and_the_peer_have_left_it() {
+    let three = FormatLevel::THREE;
+    let mut world = World::upgraded_from(three);
+    assert_eq!(world.ask_at(three, heartbeat("n1")), PdResponse::Done);
+    world.beat(&["n2", "n3"], &["s1"]);
+    world.hear_peer(1, three);
+    assert_eq!((world.levels(), world.shipped_level()), ((three, 3), three));
+
+    world.beat(&NODES, &["s1"]);
+    assert_eq!((world.levels(), world.shipped_level()), ((NEW, 4), three));
+    assert!(matches!(world.ask_at(three, heartbeat("n1")), PdResponse::Refused { .. }));
+    world.hear_peer(1, NEW);
+    assert_eq!(world.shipped_level(), NEW);
+}
+
+#[test]
 fn a_member_below_the_level_is_refused() {
     let mut world = east();
     for request in [
@@ -105,7 +125,7 @@ fn a_member_below_the_level_is_refused() {
     ] {
         let answer = world.ask_at(OLD, request);
         let PdResponse::Refused { reason } = answer else { panic!("{answer:?}") };
-        assert!(reason.contains("level 1, but cluster `east` is at level 3"), "{reason}");
+        assert!(reason.contains("level 1, but cluster `east` is at level 4"), "{reason}");
     }
     let answer = world.ask_at(OLD, PdRequest::Status);
     assert!(matches!(answer, PdResponse::Status { .. }), "an old command line works: {answer:?}");
@@ -139,7 +159,7 @@ fn the_level_of_a_peer_falls_only_with_a_new_incarnation() {
 fn a_recovered_store_keeps_the_levels_of_the_map() {
     let mut raised = World::upgraded();
     raised.beat(&NODES, &["s1"]);
-    for (mut world, expected) in [(World::upgraded(), (OLD, 1)), (raised, (NEW, 3))] {
+    for (mut world, expected) in [(World::upgraded(), (OLD, 1)), (raised, (NEW, 4))] {
         let mut lost = (**world.state.map()).clone();
         let (durable, _) = recovered(&lost, &world.settings).unwrap();
         world.records.clear();
@@ -161,7 +181,7 @@ fn upgraded_without_a_schedule() -> World {
     world.restart();
     assert!(!world.records.contains_key("schedule"), "release 0.1.0 refuses that record");
     world.pass(30_000, &NODES, &["s1"]);
-    assert_eq!(world.levels(), (NEW, 3));
+    assert_eq!(world.levels(), (NEW, 4));
     world
 }
 

@@ -4,10 +4,14 @@
 
 use super::{HomeRow, LocalRow};
 use crate::context::GroupContext;
+use crate::sync::history::record::Record;
+use crate::sync::live_set::LiveSet;
 use crate::sync::{incarnation, receipts};
 use flotilla_failover::messages::Terms;
 use flotilla_failover::policy::Guard;
+use flotilla_failover::progress::{GAPS_MAX, Progress};
 use flotilla_model::view::View;
+use flotilla_topology::stamp::Hlc;
 use std::io;
 
 /// A group's policy, and what it needs a lease for.
@@ -37,8 +41,10 @@ pub struct GuardReport {
     pub whole: bool,
     /// It was open under this assignment in an earlier incarnation, and has not been cut off.
     pub reopening: bool,
-    /// In a standby: the time before which it has every write of the home.
+    /// The time before which a standby has every write of the home, or an opening home of all peers.
     pub safe_ms: Option<u64>,
+    /// Its clock and its cold starts.
+    pub progress: Progress,
 }
 
 /// Stores a policy, unless the group has a newer one.
@@ -50,17 +56,32 @@ pub(crate) fn adopt(view: &mut View<'_>, guard: &Guard) -> io::Result<()> {
     Ok(())
 }
 
-/// `None` if the group has no home.
-pub(crate) fn report(view: &View<'_>, context: &GroupContext) -> io::Result<Option<GuardReport>> {
+/// `None` if the group has no home. The rows must not be older than `clock`.
+pub(crate) fn report(
+    view: &View<'_>,
+    context: &GroupContext,
+    clock: Hlc,
+) -> io::Result<Option<GuardReport>> {
     let Some(row) = HomeRow::read(view)? else { return Ok(None) };
     let (local, home) = (LocalRow::read(view)?, row.statement.home.cluster);
     let has_rejoined = incarnation::is_current(view, context)? && incarnation::has_rejoined(view)?;
-    let safe_ms = match local.guard.automatic && home != context.origin.cluster {
-        true => receipts::safe_times(view, context)?.get(&home).copied(),
-        false => None,
-    };
+    let open = row.is_open(context.origin.incarnation);
+    let mut safe_ms = None;
+    if local.guard.automatic && !open {
+        let times = receipts::safe_times(view, context)?;
+        let writers = match home == context.origin.cluster {
+            true => LiveSet::read(view)?.unwrap_or_default().live,
+            false => [home].into(),
+        };
+        safe_ms = writers.iter().map(|peer| times.get(peer).copied()).min().flatten();
+    }
+    let mut gaps = Record::read(view)?.map(|record| record.gaps).unwrap_or_default();
+    gaps.retain(|gap| gap.before > local.trusted_at);
+    let latest = gaps.iter().skip(gaps.len().saturating_sub(GAPS_MAX));
+    let gaps = latest.map(|gap| (gap.after, gap.before)).collect();
     Ok(Some(GuardReport {
-        open: row.is_open(context.origin.incarnation),
+        progress: Progress { incarnation: context.origin.incarnation.0, clock, gaps },
+        open,
         whole: has_rejoined && !local.is_cut_off() && !local.rewinding,
         reopening: row.open_in.is_some_and(|it| it < context.origin.incarnation),
         safe_ms,

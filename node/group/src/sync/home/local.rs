@@ -38,15 +38,21 @@ pub struct LocalRow {
 pub(super) fn put_guard(out: &mut Encoder, guard: &Guard) {
     out.put_varint(guard.version);
     out.put_bool(guard.automatic);
-    out.put_bool(guard.waits);
+    // Before format level 4 this is a flag, so an earlier release refuses a strict guard.
+    out.put_u8(u8::from(guard.waits) + u8::from(guard.waits && guard.strict));
     out.put_varint(guard.voters.len() as u64);
     guard.voters.iter().for_each(|voter| out.put_cluster(*voter));
 }
 
 pub(super) fn take_guard(from: &mut Decoder<'_>) -> Result<Guard, DecodeError> {
-    let (version, automatic, waits) = (from.varint()?, from.bool()?, from.bool()?);
+    let (version, automatic) = (from.varint()?, from.bool()?);
+    let unknown = from.error("a way to wait for peers (0 to 2)");
+    let (waits, strict) = match from.u8()? {
+        way @ 0..=2 => (way > 0, way == 2),
+        _ => return Err(unknown),
+    };
     let voters = (0..from.count(CLUSTERS_MAX + 1, 1)?).map(|_| from.cluster());
-    Ok(Guard { version, automatic, waits, voters: voters.collect::<Result<_, _>>()? })
+    Ok(Guard { version, automatic, waits, strict, voters: voters.collect::<Result<_, _>>()? })
 }
 
 impl LocalRow {
@@ -119,6 +125,7 @@ mod tests {
                 version: 7,
                 automatic: true,
                 waits: false,
+                strict: false,
                 voters: [ClusterId(4)].into(),
             },
         };
@@ -127,5 +134,9 @@ mod tests {
         assert_eq!(unseal(&bytes).unwrap(), fields);
         assert_eq!(LocalRow::decode(&bytes).unwrap(), row);
         assert!((0..bytes.len()).all(|end| LocalRow::decode(&bytes[..end]).is_err()));
+
+        let strict = LocalRow { guard: Guard { waits: true, strict: true, ..row.guard }, ..row };
+        assert!(unseal(&strict.encode()).unwrap().ends_with(&[7, 1, 2, 1, 4]));
+        assert_eq!(LocalRow::decode(&strict.encode()).unwrap(), strict);
     }
 }

@@ -9,7 +9,8 @@
 //!    the previous home would not do: after A to B to C, C may lack the last writes of A. A former
 //!    home asks only the homes that it has confirmed since, because no other can have opened.
 //! 3. A group stays open, whatever the links do, until it adopts a greater assignment or its
-//!    cluster starts a new incarnation.
+//!    cluster starts a new incarnation. It also outlasts the rejoin after a fence that spared it:
+//!    its peers never stopped counting it, so none of them can have opened.
 //!
 //! A failover is a switchover in which the previous home is fenced, and so stops counting. The
 //! writes that it had not shipped must never arrive, since the new home has gone on without them:
@@ -51,7 +52,7 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys;
 use flotilla_model::view::View;
 use flotilla_topology::api::{CutOff, GroupHome, Home};
-use flotilla_topology::ids::{ClusterId, Origin};
+use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
@@ -190,7 +191,7 @@ impl HomeRow {
         }
         self.judged = away;
         if opens {
-            self.open_in = Some(own.incarnation);
+            self.open_in = self.open_in.max(Some(own.incarnation));
         }
         cuts_all
     }
@@ -252,6 +253,24 @@ fn settle_inheriting(
     }
     if known.as_ref() != Some(&row) {
         row.write(view);
+    }
+    Ok(())
+}
+
+/// Keeps an open group open up to a later incarnation (rule 3). One that has gone on without a peer
+/// must close, because a new incarnation drops its cut-off marks.
+pub(crate) fn stay_open(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+    until: Incarnation,
+) -> io::Result<()> {
+    let may_stay = |row: &HomeRow| {
+        let is_open = row.is_open(context.origin.incarnation);
+        is_open && row.cut_off.is_empty() && moment.level >= FormatLevel::FOUR
+    };
+    if let Some(row) = HomeRow::read(view)?.filter(may_stay) {
+        HomeRow { open_in: row.open_in.max(Some(until)), ..row }.write(view);
     }
     Ok(())
 }

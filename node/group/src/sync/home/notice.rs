@@ -20,7 +20,7 @@ type Decoded<T> = Result<T, DecodeError>;
 pub enum Notice {
     /// A peer knows this assignment.
     Assignment(Statement),
-    /// A peer has writes of this group that the group has lost.
+    /// A peer has writes of this group that the group has lost, or a voter remembers some.
     RolledBack,
     /// The group's copy must be rewound before it is written or shipped again.
     CutOff,
@@ -28,6 +28,8 @@ pub enum Notice {
     Dependency(Dependency),
     /// The voters allow the group to obey this policy of automatic failover.
     Guard(Guard),
+    /// An open group stays open when its cluster rejoins in this incarnation. Needs format level 4.
+    StayOpen(Incarnation),
 }
 
 /// A notice for one group. It is not applied in any other incarnation of the cluster.
@@ -59,6 +61,10 @@ impl NoticeRequest {
                 out.put_u8(4);
                 mark.put(&mut out);
             }
+            Notice::StayOpen(incarnation) => {
+                out.put_u8(6);
+                out.put_u32(incarnation.0);
+            }
             Notice::Guard(guard) => {
                 out.put_u8(5);
                 put_guard(&mut out, guard);
@@ -72,13 +78,14 @@ impl NoticeRequest {
         let mut from = Decoder::new(payload);
         from.version(NOTICE_VERSION)?;
         let (group, incarnation) = (from.group()?, Incarnation(from.u32()?));
-        let unknown = from.error("a notice (1 to 5)");
+        let unknown = from.error("a notice (1 to 6)");
         let notice = match from.u8()? {
             1 => Notice::Assignment(Statement::take(&mut from)?),
             2 => Notice::RolledBack,
             3 => Notice::CutOff,
             4 => Notice::Dependency(Dependency(WriteMark::take(&mut from)?)),
             5 => Notice::Guard(take_guard(&mut from)?),
+            6 => Notice::StayOpen(Incarnation(from.u32()?)),
             _ => return Err(unknown),
         };
         from.finish()?;

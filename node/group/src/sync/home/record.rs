@@ -86,7 +86,8 @@ impl Statement {
 pub struct HomeRow {
     /// The greatest assignment that the group has seen.
     pub statement: Statement,
-    /// The incarnation in which the group last opened under that assignment.
+    /// The incarnation in which the group last opened under that assignment, or a later one up to
+    /// which it stays open.
     pub open_in: Option<Incarnation>,
     /// The incarnation in which `cut_off` and `judged` were found.
     pub incarnation: Incarnation,
@@ -173,7 +174,7 @@ impl HomeRow {
 
     /// Whether the group accepts writes in this incarnation of its cluster.
     pub fn is_open(&self, incarnation: Incarnation) -> bool {
-        self.open_in == Some(incarnation)
+        self.open_in >= Some(incarnation)
     }
 }
 

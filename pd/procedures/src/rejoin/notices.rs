@@ -1,0 +1,77 @@
+//! What a rejoin tells the groups of the rejoining cluster directly.
+
+use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, timed_out};
+use flotilla_client::leader::{self, NodeClients};
+use flotilla_group::messages::sync::Answer;
+use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
+use flotilla_net::transport::{Class, kinds};
+use flotilla_topology::api::{ClusterMap, GroupInfo, HomeState, HomeStatus, Status};
+use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::policy::FormatLevel;
+use std::time::{Duration, Instant};
+
+/// How long one node may take to commit a notice.
+const CALL_DEADLINE: Duration = Duration::from_secs(5);
+/// How long a group may take to find a leader.
+const LEADER_WAIT: Duration = Duration::from_secs(15);
+
+/// Keeps the homes that every peer's fence has spared open in the cluster's next incarnation.
+pub(super) async fn keep_homes_open(
+    clusters: &Clusters,
+    snapshot: &Snapshot,
+    cluster: ClusterId,
+    next: Incarnation,
+) -> anyhow::Result<()> {
+    let own = &snapshot.statuses[&cluster];
+    if own.map.level < FormatLevel::FOUR || next <= own.map.incarnation {
+        return Ok(());
+    }
+    let stays = |home: &&HomeStatus| {
+        let spares = |peer: &Status| {
+            let id = peer.synced(&home.namespace).map(|info| info.id);
+            id.is_some_and(|id| peer.facts.spared.iter().any(|it| it.includes(cluster, id)))
+        };
+        let mut peers = snapshot.statuses.values().filter(|it| it.map.cluster != cluster);
+        home.state == HomeState::Open && peers.all(spares)
+    };
+    let nodes = NodeClients::new(clusters.tls(cluster)?);
+    for home in own.homes().iter().filter(stays) {
+        notify_all(&nodes, own, &home.namespace, &Notice::StayOpen(next)).await?;
+    }
+    Ok(())
+}
+
+/// Has every group of a namespace commit a notice.
+pub(super) async fn notify_all(
+    nodes: &NodeClients,
+    own: &Status,
+    namespace: &str,
+    notice: &Notice,
+) -> anyhow::Result<()> {
+    let groups = own.groups_of(namespace);
+    for group in own.map.groups.iter().filter(|group| groups.contains(&group.id)) {
+        notify(nodes, &own.map, group, notice.clone()).await?;
+    }
+    Ok(())
+}
+
+/// Has a group's leader commit a notice.
+async fn notify(
+    nodes: &NodeClients,
+    map: &ClusterMap,
+    group: &GroupInfo,
+    notice: Notice,
+) -> anyhow::Result<()> {
+    let payload = NoticeRequest { group: group.id, incarnation: map.incarnation, notice }.encode();
+    let began = Instant::now();
+    while began.elapsed() < LEADER_WAIT {
+        for client in leader::candidates(group).iter().filter_map(|node| nodes.get(map, node)) {
+            let answer = client.call(Class::Control, kinds::NOTICE, payload.clone(), CALL_DEADLINE);
+            if answer.await.is_ok_and(|it| matches!(Answer::decode(&it), Ok(Answer::Done(())))) {
+                return Ok(());
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Err(timed_out(&format!("group {} of `{}` has no leader", group.id, map.name)))
+}
