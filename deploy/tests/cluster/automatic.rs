@@ -1,6 +1,6 @@
 //! Automatic failover and `--wait-regions`, with real clusters and a witness.
 
-use crate::harness::{Demo, Redis, alone, busy, eventually, said, show};
+use crate::harness::{Demo, Redis, alone, busy, eventually, flotilla, said, show};
 use serde_json::Value as Json;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Longer than any voter waits before it promises a takeover for silence, and a bid then takes.
-const TAKEOVER: Duration = Duration::from_secs(6);
+pub const TAKEOVER: Duration = Duration::from_secs(6);
 
 impl Demo {
     /// Gives `default` an automatic home in east.
@@ -16,32 +16,47 @@ impl Demo {
         self.moves_home(&[&["namespace", "home", "default", "east", "--auto"], options].concat());
     }
 
-    /// What a cluster's PD says about the automatic failover of `default`.
     fn failover(&self, cluster: &str) -> Json {
-        let status: Json =
-            serde_json::from_slice(&self.tool(&["status", "--json"]).stdout).unwrap();
-        status["failover"][cluster]["namespaces"][0].clone()
+        failover_status(&self.state, cluster)
     }
 
-    /// Waits until every voter votes, and the standby could take over from `home`.
     pub fn is_protected(&self, home: &str) {
-        eventually(&format!("a failover from {home} could happen"), || {
-            let status = self.failover(home);
-            let voters = status["voters"].as_array().ok_or("no status")?;
-            let is_so =
-                status["home"] == home && status["obstacle"].is_null() && status["leased"] == true;
-            let all_vote = voters.iter().all(|voter| voter["voting"] == true);
-            if is_so && all_vote { Ok(()) } else { Err(status.to_string()) }
-        });
+        await_protection(&self.state, home);
     }
 
     fn epoch(&self, cluster: &str) -> u64 {
-        let status: Json =
-            serde_json::from_slice(&self.tool(&["status", "--json"]).stdout).unwrap();
-        let mut all = status["clusters"].as_array().unwrap().iter();
-        let map = &all.find(|it| it["map"]["name"] == cluster).expect("its PD answers")["map"];
-        map["homes"][0]["home"]["epoch"].as_u64().unwrap()
+        home_epoch(&self.state, cluster)
     }
+}
+
+/// The status of the clusters in the state file `state`.
+fn read_status(state: &str) -> Json {
+    serde_json::from_slice(&flotilla(&["status", "--json", "--state", state]).stdout).unwrap()
+}
+
+/// What a cluster's PD says about the automatic failover of `default`.
+fn failover_status(state: &str, cluster: &str) -> Json {
+    read_status(state)["failover"][cluster]["namespaces"][0].clone()
+}
+
+/// Waits until every voter votes, and the standby could take over from `home`.
+pub fn await_protection(state: &str, home: &str) {
+    eventually(&format!("a failover from {home} could happen"), || {
+        let status = failover_status(state, home);
+        let voters = status["voters"].as_array().ok_or("no status")?;
+        let is_so =
+            status["home"] == home && status["obstacle"].is_null() && status["leased"] == true;
+        let all_vote = voters.iter().all(|voter| voter["voting"] == true);
+        if is_so && all_vote { Ok(()) } else { Err(status.to_string()) }
+    });
+}
+
+/// The epoch of the home of `default` in a cluster's map.
+pub fn home_epoch(state: &str, cluster: &str) -> u64 {
+    let status = read_status(state);
+    let mut all = status["clusters"].as_array().unwrap().iter();
+    let map = &all.find(|it| it["map"]["name"] == cluster).expect("its PD answers")["map"];
+    map["homes"][0]["home"]["epoch"].as_u64().unwrap()
 }
 
 /// An acknowledged increment.
@@ -54,19 +69,23 @@ struct Ack {
 }
 
 /// Clients that increment one counter in every cluster, whether it is the home or not.
-struct Writers {
+pub struct Writers {
     acks: Arc<Mutex<Vec<Ack>>>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Writers {
-    fn start(demo: &Demo, clusters: &[&'static str]) -> Writers {
+    pub fn start(demo: &Demo, clusters: &[&'static str]) -> Writers {
+        Writers::start_with(clusters, |cluster| demo.redis(cluster, 0))
+    }
+
+    pub fn start_with(clusters: &[&'static str], connect: impl Fn(&str) -> Redis) -> Writers {
         let mut writers =
             Writers { acks: Arc::default(), stop: Arc::default(), threads: Vec::new() };
         for &cluster in clusters.iter().chain(clusters) {
             let (redis, acks, stop) =
-                (demo.redis(cluster, 0), writers.acks.clone(), writers.stop.clone());
+                (connect(cluster), writers.acks.clone(), writers.stop.clone());
             writers
                 .threads
                 .push(std::thread::spawn(move || increment(redis, cluster, &acks, &stop)));
@@ -87,12 +106,12 @@ impl Writers {
     }
 
     /// Waits while writes must go on.
-    fn continue_for(&self, time: Duration, home: &str) {
+    pub fn continue_for(&self, time: Duration, home: &str) {
         self.next(Instant::now() + time, |cluster| cluster == home);
     }
 
     /// A lost write, or two writers at once, would return some value twice.
-    fn assert_no_value_repeats(&self) {
+    pub fn assert_no_value_repeats(&self) {
         let mut acks = self.acks();
         acks.sort_by_key(|ack| ack.value);
         for pair in acks.windows(2) {

@@ -24,6 +24,7 @@ mod demo_load;
 mod discovery;
 mod drill;
 mod expiry;
+mod failover_on_etcd;
 mod field_expiry;
 mod frameworks;
 mod full_state;
