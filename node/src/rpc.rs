@@ -2,6 +2,7 @@
 //! other clusters, and digests. Requests on one connection are accepted in arrival order.
 
 mod marks;
+mod provisional;
 mod replies;
 
 use crate::router::Places;
@@ -53,6 +54,7 @@ pub struct NodeService {
     /// The snapshots that syncers read during full syncs.
     snapshots: Arc<SyncSnapshots>,
     windows: replies::Windows,
+    tickets: Arc<parking_lot::Mutex<provisional::Tickets>>,
     /// Runs all requests except Raft messages, commands and those answered inline, so that they
     /// never delay a heartbeat.
     runtime: Handle,
@@ -66,6 +68,7 @@ impl NodeService {
             raft,
             snapshots: Arc::default(),
             windows: Default::default(),
+            tickets: Arc::default(),
             runtime,
         })
     }
@@ -431,6 +434,8 @@ impl NodeService {
             | kinds::READ_LEASES
             | kinds::TICK
             | kinds::ASK
+            | kinds::ASK_PROVISIONALLY
+            | kinds::RELEASE
             | kinds::WAIT
             | kinds::APPLIED => role == Role::Node,
             // `flotilla failback` reads the writes that it is about to undo.
@@ -495,6 +500,8 @@ impl NodeService {
         match kind {
             kinds::READ_INDEX | kinds::TICK => self.barrier(peer.name.clone(), payload),
             kinds::ASK => self.ask(payload),
+            kinds::ASK_PROVISIONALLY => self.ask_provisionally(payload),
+            kinds::RELEASE => self.release(payload),
             kinds::WAIT => self.wait(payload),
             kinds::REMOTE_BATCH => self.remote(payload),
             kinds::CURSORS => self.cursors(payload),

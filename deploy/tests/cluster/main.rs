@@ -80,4 +80,5 @@ mod tutorial;
 mod two_datacenters;
 mod upgrade;
 mod usage;
+mod waiting_pipelines;
 mod witness;

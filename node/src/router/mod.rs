@@ -46,7 +46,7 @@ use crate::config::Config;
 use crate::router::barrier::Barriers;
 use crate::router::leaders::Leaders;
 use crate::router::split::{Part, Plan, Work};
-use crate::router::transact::no_map;
+use crate::router::transact::{Replying, no_map};
 use crate::router::write_batching::WriteBatcher;
 use crate::server::discovery::{Directory, Writability};
 use crate::server::{
@@ -58,6 +58,7 @@ use flotilla_eval::admission;
 use flotilla_group::messages::marks::Peers;
 use flotilla_group::messages::token::Token;
 use flotilla_group::messages::transaction::{Transaction, Watch};
+use flotilla_group::replica::provisional::Release;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
@@ -325,8 +326,17 @@ impl Backend for Router {
         session: SessionView,
         transaction: Transaction,
     ) -> BoxFuture<'static, Reply> {
-        let executed = self.execute_transaction(session, transaction);
-        Box::pin(async move { executed.await.unwrap_or_else(|refused| refused) })
+        let executed = self.execute_transaction(session, transaction, Replying::Final);
+        Box::pin(async move { executed.await.map_or_else(|refused| refused, |(reply, _)| reply) })
+    }
+
+    fn transact_provisionally(
+        self: Arc<Self>,
+        session: SessionView,
+        transaction: Transaction,
+    ) -> BoxFuture<'static, (Reply, Option<Release>)> {
+        let executed = self.execute_transaction(session, transaction, Replying::Provisional);
+        Box::pin(async move { executed.await.unwrap_or_else(|refused| (refused, None)) })
     }
 
     fn replicas_with_writes(

@@ -3,22 +3,34 @@
 
 use crate::router::commands::transfer::drop_own_database;
 use crate::router::exec::{moved_to, try_again, unknown};
-use crate::router::leaders::forward_deadline;
+use crate::router::leaders::{FORWARD_DEADLINE, forward_deadline};
 use crate::router::split::place;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{ClientPort, Deadline, SessionView};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::exec::{Outcome, decode_outcomes};
+use flotilla_group::messages::ticket::Ticket;
 use flotilla_group::messages::transaction::{Ask, AskRequest, Transaction, Watch, watched};
+use flotilla_group::replica::provisional::Release;
 use flotilla_net::transport::{Class, RpcError, kinds};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, Role};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use std::sync::Arc;
 use std::time::Instant;
+
+/// The replies that a caller accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Replying {
+    /// Only those that may be sent to the client.
+    Final,
+    /// Also those that still wait for their [`Release`].
+    Provisional,
+}
 
 impl Router {
     /// Checks whether a command may be queued after MULTI, as far as is known now. The error is its
@@ -64,7 +76,8 @@ impl Router {
         self: Arc<Self>,
         session: SessionView,
         mut transaction: Transaction,
-    ) -> Result<Reply, Reply> {
+        replying: Replying,
+    ) -> Result<(Reply, Option<Release>), Reply> {
         let map = self.places.map().ok_or_else(no_map)?;
         transaction.commands().try_for_each(|command| self.admit(session.namespace, command))?;
         for command in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
@@ -85,7 +98,7 @@ impl Router {
         let door =
             if transaction.keys().next().is_some() { session.door } else { ClientPort::Plain };
         let session = SessionView { door, ..session };
-        Ok(self.ask(session, &map, at, Ask::Transact(transaction)).await)
+        Ok(self.ask_for(replying, session, &map, at, Ask::Transact(transaction)).await)
     }
 
     /// Sends a request to a group's leader, and retries it while it was definitely not applied.
@@ -93,39 +106,58 @@ impl Router {
         &self,
         session: SessionView,
         map: &ClusterMap,
-        (group, slot): (GroupId, Slot),
+        at: (GroupId, Slot),
         ask: Ask,
     ) -> Reply {
+        self.ask_for(Replying::Final, session, map, at, ask).await.0
+    }
+
+    async fn ask_for(
+        &self,
+        replying: Replying,
+        session: SessionView,
+        map: &ClusterMap,
+        (group, slot): (GroupId, Slot),
+        ask: Ask,
+    ) -> (Reply, Option<Release>) {
+        // Only a namespace with a home can wait for a peer.
+        let provisional =
+            replying == Replying::Provisional && map.home_of(session.namespace).is_some();
+        let kind = match provisional && map.level >= FormatLevel::FOUR {
+            true => kinds::ASK_PROVISIONALLY,
+            false => kinds::ASK,
+        };
         let deadline = Instant::now() + RETRY_DEADLINE;
         let reply_deadline = self.deadline();
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let mut hint: Option<String> = None;
         let mut redirected = false;
         loop {
-            let outcome = match self.places.leader(map, group, hint.take().as_deref()) {
-                Target::Unknown => Outcome::NotApplied { leader: None },
-                Target::Local(leader) => leader.ask(ask.clone()).await,
+            let (outcome, release) = match self.places.leader(map, group, hint.take().as_deref()) {
+                Target::Unknown => (Outcome::NotApplied { leader: None }, None),
+                Target::Local(leader) if provisional => leader.ask_provisionally(ask.clone()).await,
+                Target::Local(leader) => (leader.ask(ask.clone()).await, None),
                 Target::Node(node) if session.door == ClientPort::Cluster => {
                     match moved_to(map, &node, &self.places.datacenter) {
-                        Some(to) => return moved(slot, &to),
-                        None => Outcome::NotApplied { leader: None },
+                        Some(to) => return (moved(slot, &to), None),
+                        None => (Outcome::NotApplied { leader: None }, None),
                     }
                 }
-                Target::Node(node) => self.forward_ask(group, &node, ask.clone()).await,
+                Target::Node(node) => self.forward_ask(kind, group, &node, ask.clone()).await,
             };
             match outcome {
-                Outcome::Done(reply) => return reply,
+                Outcome::Done(reply) => return (reply, release),
                 // Watching or reading twice does no harm.
                 Outcome::Unknown if !ask.writes() => {}
-                Outcome::Unknown => return unknown(),
+                Outcome::Unknown => return (unknown(), None),
                 Outcome::NotApplied { leader } => hint = leader,
             }
             if Instant::now() >= deadline {
                 crate::server::failures::count();
-                return try_again();
+                return (try_again(), None);
             }
             if let Some(refusal) = reply_deadline.and_then(Deadline::refusal) {
-                return refusal;
+                return (refusal, None);
             }
             // The first hint is followed at once. Stale hints must not bounce the request between
             // two nodes at full speed.
@@ -141,20 +173,33 @@ impl Router {
         }
     }
 
-    async fn forward_ask(&self, group: GroupId, node: &str, ask: Ask) -> Outcome {
+    async fn forward_ask(
+        &self,
+        kind: u16,
+        group: GroupId,
+        node: &str,
+        ask: Ask,
+    ) -> (Outcome, Option<Release>) {
         let not_applied = Outcome::NotApplied { leader: None };
-        let Some(client) = self.places.client(Role::Node, node) else { return not_applied };
+        let Some(client) = self.places.client(Role::Node, node) else { return (not_applied, None) };
         let payload = AskRequest { group, ask }.encode();
         metrics::counter!("flotilla_forwarded_total").increment(1);
         let deadline = forward_deadline(payload.len());
-        match client.call(Class::Forward, kinds::ASK, payload, deadline).await {
-            Ok(answer) => match decode_outcomes(&answer).as_deref() {
-                Ok([outcome]) => outcome.clone(),
-                _ => Outcome::Unknown,
-            },
-            Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => not_applied,
-            Err(_) => Outcome::Unknown,
-        }
+        let (outcome, ticket) = match client.call(Class::Forward, kind, payload, deadline).await {
+            Ok(answer) => Ticket::detach(&decode_outcomes(&answer).unwrap_or_default()),
+            Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => (not_applied, None),
+            Err(_) => (Outcome::Unknown, None),
+        };
+        let Some(ticket) = ticket else { return (outcome, None) };
+        // The time counts from now, so that the timeouts of a pipeline's releases do not add up.
+        let until = Instant::now() + FORWARD_DEADLINE;
+        let release: Release = Box::pin(async move {
+            let left = until.saturating_duration_since(Instant::now());
+            let answer = client.call(Class::Forward, kinds::RELEASE, ticket.encode(), left).await;
+            let outcomes = answer.ok().and_then(|answer| decode_outcomes(&answer).ok());
+            matches!(outcomes.as_deref(), Some([Outcome::Done(Reply::Ok)]))
+        });
+        (outcome, Some(release))
     }
 }
 

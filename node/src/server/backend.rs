@@ -9,6 +9,7 @@ use bytes::Bytes;
 use flotilla_group::messages::marks::Peers;
 use flotilla_group::messages::token::Token;
 use flotilla_group::messages::transaction::{Transaction, Watch};
+use flotilla_group::replica::provisional::Release;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
@@ -123,6 +124,17 @@ pub trait Backend: Send + Sync + 'static {
         session: SessionView,
         transaction: Transaction,
     ) -> BoxFuture<'static, Reply>;
+
+    /// As [`Backend::transact`] for a transaction that writes, without waiting for a peer cluster.
+    /// A reply that comes with a release must not reach the client unless that yields true.
+    fn transact_provisionally(
+        self: Arc<Self>,
+        session: SessionView,
+        transaction: Transaction,
+    ) -> BoxFuture<'static, (Reply, Option<Release>)> {
+        let reply = self.transact(session, transaction);
+        Box::pin(async move { (reply.await, None) })
+    }
 
     /// How many replicas besides the leader have, in their synced logs, every write that was
     /// acknowledged in these namespaces. The first count comes at once; later ones are higher.

@@ -8,6 +8,7 @@
 
 mod admin;
 mod deletions;
+mod provisional;
 mod pushes;
 mod regions;
 mod search;
@@ -28,6 +29,7 @@ use flotilla_protocol::command::{
     Command, CommandError, Family, Id, Place, Spec, is_container, subcommand,
 };
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Protocol, Reply};
+use provisional::ProvisionalReplies;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -88,6 +90,9 @@ pub(super) struct Batch<'s, S> {
     reply_bytes: usize,
     /// A later request of the batch adds a subscription, which must not wait for other nodes.
     subscribes_later: bool,
+    /// Further requests of the batch follow the current one.
+    has_more: bool,
+    provisional: ProvisionalReplies,
 }
 
 /// A connection's sub-batch size. It shrinks when replies are large.
@@ -131,13 +136,17 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             answers: Vec::new(),
             reply_bytes: 0,
             subscribes_later: false,
+            has_more: false,
+            provisional: ProvisionalReplies::default(),
         }
     }
 
     /// Executes requests until one closes the connection, or the client disconnects while blocked.
     pub(super) async fn execute(mut self, requests: Vec<Vec<Bytes>>) -> Done {
         let last_subscription = requests.iter().rposition(|words| pushes::subscribes(words));
+        let count = requests.len();
         for (at, request) in requests.into_iter().enumerate() {
+            self.has_more = at + 1 < count;
             self.subscribes_later = last_subscription.is_some_and(|last| at < last);
             self.request(request).await;
             if self.session.closing || self.end.is_some() {
@@ -156,6 +165,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         if self.session.pushes.is_some() {
             Box::pin(self.end_with_pushes()).await;
         }
+        self.await_releases().await;
         self.socket.batch_bytes = 0;
         self.hold();
         Done { answers: self.answers, reply_bytes: self.reply_bytes, end: self.end }
@@ -406,7 +416,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let took = self.started.elapsed();
         self.session.shared.stats.answered(command.spec, &reply, took);
         self.timed_until(std::slice::from_ref(&command), took);
-        self.answer(reply)
+        self.answer(reply);
+        if !self.provisional.is_empty() && self.sub_batch.is_empty() {
+            // A provisional reply must be at its position before any answer is written.
+            self.flush().await;
+        }
     }
 
     async fn watch(&mut self, keys: &[Bytes]) -> Reply {
@@ -425,6 +439,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     async fn exec(&mut self) -> Reply {
+        // These commands take effect only if the final reply is a success.
+        let changes_session = self
+            .session
+            .transaction
+            .has_local(|id| id == Id::Select || pushes::changes_subscriptions(id));
         let mut closed = match self.session.transaction.close() {
             Ok(closed) => closed,
             Err(reply) => return reply,
@@ -443,7 +462,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let reply = match closed.transaction() {
             None => Reply::Array(Vec::new()),
             Some(transaction) => match self.session.view() {
-                Ok(view) => self.transact(view, transaction).await,
+                Ok(view) => self.transact(view, transaction, changes_session).await,
                 Err(reply) => reply,
             },
         };
@@ -477,14 +496,21 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                     }
                 }
                 match scripting::prepare_all(self.session, transaction).await {
-                    Ok(transaction) => self.transact(view, transaction).await,
+                    Ok(transaction) => self.transact(view, transaction, false).await,
                     Err(reply) => reply,
                 }
             }
         }
     }
 
-    async fn transact(&mut self, mut view: SessionView, transaction: Transaction) -> Reply {
+    /// Executes a transaction after a flush. Its reply must become the next answer, because it may
+    /// be provisional unless the caller `needs_final`.
+    async fn transact(
+        &mut self,
+        mut view: SessionView,
+        transaction: Transaction,
+        needs_final: bool,
+    ) -> Reply {
         self.note_write();
         if let Some(pushes) = &mut self.session.pushes {
             transaction.commands().for_each(|command| pushes.before_executing(command));
@@ -493,8 +519,18 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             view.door = ClientPort::Plain; // there is no slot to redirect the client by
         }
         let writes = transaction.commands().any(|command| command.spec.is_write());
-        let transact = self.session.shared.backend.clone().transact(view, transaction);
-        let (Ok(reply) | Err(reply)) = within_deadline(self.deadline(), transact, writes).await;
+        let (backend, deadline) = (self.session.shared.backend.clone(), self.deadline());
+        if writes && self.has_more && !needs_final && self.session.pushes.is_none() {
+            let transact = backend.transact_provisionally(view, transaction);
+            let applied = within_deadline(deadline, transact, writes).await;
+            let (reply, release) = applied.unwrap_or_else(|late| (late, None));
+            if let Some(release) = release {
+                self.provisional.push(self.answers.len(), release, deadline);
+            }
+            return self.admit(reply, writes);
+        }
+        let transact = backend.transact(view, transaction);
+        let (Ok(reply) | Err(reply)) = within_deadline(deadline, transact, writes).await;
         self.admit(reply, writes)
     }
 
@@ -653,6 +689,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         if self.end.is_some() {
             return;
         }
+        self.await_releases().await;
         self.hold();
         let answers = std::mem::take(&mut self.answers);
         let has_answers = !answers.is_empty();

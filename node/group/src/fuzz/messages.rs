@@ -12,6 +12,7 @@ use crate::messages::sync::{
     AckedPosition, Answer, BatchResult, CursorsRequest, LeaderIs, RemoteBatch, RemoteEffect, Seed,
     SeedRequest, WireValue,
 };
+use crate::messages::ticket::Ticket;
 use crate::messages::transaction::{Ask, AskRequest, Transaction, Watch, WatchStart};
 use crate::replica::transfer::{decode_applied, encode_applied};
 use crate::sync::cursor::Cursor;
@@ -328,6 +329,7 @@ fn commands() -> Vec<Target> {
     vec![
         Target::new("exec request", vec![exec], ExecRequest::decode, ExecRequest::encode),
         Target::new("ask request", asks, AskRequest::decode, AskRequest::encode),
+        Target::new("release request", vec![Ticket(300)], Ticket::decode, Ticket::encode),
         // Compares bytes rather than values, because NaN is not equal to itself.
         Target::of_bytes("exec answer", vec![exec::encode_outcomes(&outcomes)], |bytes| {
             exec::decode_outcomes(bytes).map(|outcomes| exec::encode_outcomes(&outcomes))

@@ -7,5 +7,6 @@ pub mod feed;
 pub mod marks;
 pub mod script;
 pub mod sync;
+pub mod ticket;
 pub mod token;
 pub mod transaction;

@@ -18,6 +18,8 @@ mod home;
 
 pub mod lease;
 
+pub mod provisional;
+
 mod driver;
 
 pub mod transfer;

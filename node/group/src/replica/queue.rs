@@ -3,7 +3,9 @@
 
 use crate::leader::Work;
 use flotilla_engine::throttle::{Throttle, Writes};
+use flotilla_protocol::resp::Reply;
 use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
 
 /// The longest pause of an evaluator after an entry. It is limited because not all queued work
 /// writes.
@@ -15,12 +17,14 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Work, with the time at which it was queued.
 pub(crate) struct Queued {
     pub(crate) work: Work,
+    /// Receives the reply ahead of its release, if it has to wait for a peer cluster.
+    pub(super) provisional: Option<oneshot::Sender<Reply>>,
     since: Instant,
 }
 
 impl From<Work> for Queued {
     fn from(work: Work) -> Queued {
-        Queued { work, since: Instant::now() }
+        Queued { work, provisional: None, since: Instant::now() }
     }
 }
 
@@ -43,7 +47,6 @@ pub(crate) fn pause_after(bytes: usize, throttle: &Throttle, now: Instant) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::sync::oneshot;
 
     #[test]
     fn writes_that_waited_too_long_are_shed_under_pressure_only() {

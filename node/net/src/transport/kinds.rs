@@ -30,6 +30,10 @@ pub const READ_INDEXES: u16 = 25;
 pub const READ_LEASES: u16 = 26;
 /// Ask the leader to watch keys, or to execute a transaction.
 pub const ASK: u16 = 23;
+/// Like [`ASK`], but the reply to a transaction may be provisional. Needs format level 4.
+pub const ASK_PROVISIONALLY: u16 = 27;
+/// Ask whether a provisional reply may be sent to its client. Needs format level 4.
+pub const RELEASE: u16 = 28;
 /// Ask the leader to respond when a key exists.
 pub const WAIT: u16 = 24;
 

@@ -19,6 +19,7 @@ use super::config::ServerConfig;
 use super::listener::Server;
 use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, Watch};
+use flotilla_group::replica::provisional::Release;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{
@@ -37,7 +38,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 /// A timeout that no passing test reaches.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -50,6 +51,8 @@ pub(super) struct Fake {
     pub(super) gate: Semaphore,
     /// The number of batches submitted.
     pub(super) begun: AtomicUsize,
+    /// Releases the replies to transactions on the key `provisional`.
+    releases: Mutex<Vec<oneshot::Sender<bool>>>,
     with_map: bool,
 }
 
@@ -65,6 +68,7 @@ impl Fake {
             batches: Mutex::default(),
             gate,
             begun: AtomicUsize::new(0),
+            releases: Mutex::default(),
             with_map,
         })
     }
@@ -142,6 +146,25 @@ impl Backend for Fake {
     ) -> BoxFuture<'static, Reply> {
         let replies = self.execute(session, transaction.then);
         async move { Reply::Array(replies.await) }.boxed()
+    }
+
+    fn transact_provisionally(
+        self: Arc<Self>,
+        session: SessionView,
+        transaction: Transaction,
+    ) -> BoxFuture<'static, (Reply, Option<Release>)> {
+        let is_provisional = transaction.keys().any(|key| key == "provisional");
+        async move {
+            let reply = self.clone().transact(session, transaction).await;
+            if !is_provisional {
+                return (reply, None);
+            }
+            let (sender, released) = oneshot::channel::<bool>();
+            self.releases.lock().push(sender);
+            let release: Release = Box::pin(async move { released.await.unwrap_or(false) });
+            (reply, Some(release))
+        }
+        .boxed()
     }
 
     fn namespace(&self, name: &str) -> Option<NamespaceId> {

@@ -61,3 +61,27 @@ async fn a_pipeline_may_be_larger_than_all_buffers_of_the_kernel() {
     let output = talk(plain, &input).await;
     assert_eq!(output.len(), 5 + COUNT * (value.len() + 9));
 }
+
+#[tokio::test]
+async fn transactions_execute_before_earlier_replies_are_released() {
+    // A blocking command makes the batch write its replies before it ends.
+    for last in ["PING", "BLPOP queue 0"] {
+        let fake = Fake::new();
+        let (_server, plain, _) = start(fake.clone(), ServerConfig::default()).await;
+        let mut client = Client::connect(plain).await;
+        let transactions = "MULTI\r\nSET provisional v\r\nEXEC\r\nGET other\r\n".repeat(3);
+        client.send(format!("{transactions}{last}\r\n").as_bytes()).await;
+        until("all three are executed", || fake.releases.lock().len() == 3).await;
+        let early = tokio::time::timeout(Duration::from_millis(50), client.0.read_u8()).await;
+        assert!(early.is_err(), "a reply was sent before its release");
+        let releases = std::mem::take(&mut *fake.releases.lock());
+        for (release, is_released) in releases.into_iter().zip([true, false, true]) {
+            release.send(is_released).unwrap();
+        }
+        let unknown = "-UNKNOWN outcome: no confirmation arrived in time; this transaction may \
+                       have been applied: read before you retry it";
+        for exec in ["*1\r\n+OK", unknown, "*1\r\n+OK"] {
+            client.expect(&format!("+OK\r\n+QUEUED\r\n{exec}\r\n$-1\r\n")).await;
+        }
+    }
+}
