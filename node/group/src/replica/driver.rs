@@ -397,7 +397,7 @@ impl Evaluator {
                 metrics::counter!("flotilla_storage_shed_requests_total").increment(1);
                 self.refuse(queued.work);
             } else {
-                self.evaluate(queued.work).await;
+                self.evaluate(queued).await;
             }
             let proposer = self.leader.as_ref().map(|leader| &leader.run);
             if self.paused_until.is_none()
@@ -444,11 +444,12 @@ impl Evaluator {
         LeaderClock { wall_ms: self.skew.lock().limited_ms(clock::wall_ms(), now), applied, now }
     }
 
-    async fn evaluate(&mut self, mut work: Work) {
+    async fn evaluate(&mut self, queued: Queued) {
+        let Queued { mut work, provisional, .. } = queued;
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };
         if leader.guarded().is_some() {
-            self.lease.admit(leader, &mut work, &self.applied);
+            self.lease.admit(leader, &mut work, provisional, &self.applied);
         }
         let evaluated = leader.evaluate(&self.rows, clock, work);
         self.stop_on_error(evaluated);

@@ -4,6 +4,7 @@
 //! The node asks the voters and the syncer, and publishes what they say in the group's slot.
 
 use super::AppliedState;
+use super::provisional::send_ahead;
 use crate::leader::home::{LeaseState, may_write};
 use crate::leader::{Leader, Work};
 use crate::messages::exec::Outcome;
@@ -11,6 +12,7 @@ use crate::sync::home::guard::Guarded;
 use flotilla_failover::clock::boot_ms;
 use flotilla_failover::confirmation::Released;
 use flotilla_failover::lease::Lease;
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::Home;
 use flotilla_topology::stamp::Hlc;
 use std::sync::Arc;
@@ -84,6 +86,7 @@ impl LeaseSlot {
         &self,
         leader: &mut Leader,
         work: &mut Work,
+        provisional: Option<oneshot::Sender<Reply>>,
         applied: &watch::Receiver<AppliedState>,
     ) {
         let Some(guarded) = leader.guarded().cloned() else { return };
@@ -98,8 +101,9 @@ impl LeaseSlot {
             let (permission, applied) = (self.0.subscribe(), applied.clone());
             tokio::spawn(async move {
                 // If the evaluator has dropped the work, so is its answer.
-                let Ok(outcomes) = outcomes.await else { return };
+                let Ok(mut outcomes) = outcomes.await else { return };
                 let written = applied.borrow().own.hlc;
+                send_ahead(provisional.filter(|_| guarded.guard.waits), &mut outcomes);
                 let _ = answer.send(release(outcomes, permission, &guarded, written).await);
             });
         }
