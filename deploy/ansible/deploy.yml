@@ -93,3 +93,13 @@
   tasks:
     - name: Wait
       ansible.builtin.import_role: { name: flotilla, tasks_from: settle }
+
+- name: Give the databases the home that the topology file selects
+  hosts: flotilla
+  strategy: linear
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Assign
+      ansible.builtin.include_role: { name: flotilla, tasks_from: homes }
+      when: flotilla_home | default('') | string | length > 0

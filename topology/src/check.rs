@@ -6,7 +6,7 @@ pub use comparison::Comparison;
 
 use crate::election::Timing;
 use crate::file::{Cluster, Link, Mode, Problem, Problems};
-use crate::plan::{LOCAL_RTT_MS, Outcome, Range, SHIP_MS, SYNC_MS, Topology};
+use crate::plan::{LOCAL_RTT_MS, Outcome, Range, SHIP_MS, SYNC_MS, Site};
 use serde::Serialize;
 use std::fmt::Write;
 
@@ -61,8 +61,8 @@ pub struct PlannedLink {
 impl Check {
     /// Checks the text of a file.
     pub fn of(text: &str) -> Check {
-        match Topology::parse(text) {
-            Ok(topology) => Check { ok: true, problems: Vec::new(), plan: Some(plan(&topology)) },
+        match Site::parse(text) {
+            Ok(site) => Check { ok: true, problems: Vec::new(), plan: Some(plan(&site)) },
             Err(problems) => Check { ok: false, problems: problems.all().to_vec(), plan: None },
         }
     }
@@ -81,7 +81,8 @@ impl Check {
     }
 }
 
-fn plan(topology: &Topology) -> Plan {
+fn plan(site: &Site) -> Plan {
+    let topology = &site.topology;
     let stands_in = |name: &String| {
         let cluster = topology.clusters.iter().find(|cluster| cluster.name == *name);
         cluster.map_or(&[][..], |cluster| cluster.datacenters.as_slice())
@@ -100,7 +101,7 @@ fn plan(topology: &Topology) -> Plan {
         proposed: topology.proposed,
         clusters: topology.clusters.iter().map(cluster).collect(),
         links: topology.links.iter().map(link).collect(),
-        outcomes: topology.report().outcomes,
+        outcomes: site.report().outcomes,
     }
 }
 

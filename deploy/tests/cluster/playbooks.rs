@@ -48,6 +48,12 @@ fn a_deployed_witness_lets_the_home_move_by_itself() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
+fn an_rpo_of_zero_deploys_an_automatic_home_that_later_runs_leave_alone() {
+    run(&["zero_rpo"]);
+}
+
+#[test]
 fn rendering_reports_changes_and_invalid_files_in_json() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("site").display().to_string();

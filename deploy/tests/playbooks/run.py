@@ -2,8 +2,8 @@
 
     run.py BINARY PHASE...
 
-The first phase is `deploy` or `stretched`. The other phases continue from `deploy`, in the order
-given. Each runs its playbooks twice, and the second run must change nothing.
+The first phase is `deploy`, `stretched` or `zero_rpo`. The others continue from `deploy`, in the
+order given. Each runs its playbooks twice, and the second run must change nothing.
 """
 
 import json
@@ -396,6 +396,38 @@ class Scenario:
         self.edit(lambda text: text.replace('["node", "pd"]', '["node"]', 1))
         self.play("remove-node.yml")
         assert self.flotilla("status").count("  pd ") == 1
+
+    def zero_rpo(self) -> None:
+        """From nothing to an automatic home. Later runs keep a moved home and a changed policy."""
+
+        def policies() -> list[tuple[str, bool, int]]:
+            view = json.loads(self.flotilla("status", "--json"))["failover"]["virginia"]
+            return [(it["home"], it["automatic"], it["wait_regions"]) for it in view["namespaces"]]
+
+        def set_paris(state: str) -> None:
+            for name in ("paris-1", "paris-2", "paris-3"):
+                self.hosts[name].run("ip", "link", "set", "eth0", state)
+
+        parts = ("two-regions", "witness-site", "zero-rpo")
+        text = "".join((REPOSITORY / f"deploy/examples/{it}.toml").read_text() for it in parts)
+        self.boot_hosts(text)
+        self.shell("sudo dpkg -i flotilla_*.deb && touch topology.toml")
+        self.edit(lambda _: text.replace("protected_mode = true", "protected_mode = false"))
+        assert "does not hold" not in self.play("deploy.yml", flotilla_topology="topology.toml")
+        assert policies() == [("paris", True, 1)] * 16
+        assert not succeeds(self.client("virginia-3"), "INCR", "a")
+        self.client("paris-3").call("SET", "last", "confirmed")
+        set_paris("down")
+        wait_for("virginia is the home", lambda: succeeds(self.client("virginia-3"), "INCR", "a"))
+        assert self.client("virginia-3").call("GET", "last") == "confirmed"
+        set_paris("up")
+        self.play_again("deploy.yml", flotilla_timeout=180)
+        assert policies() == [("virginia", True, 1)] * 16
+
+        self.flotilla("namespace", "home", "0-15", "virginia", "--manual")
+        output = self.play("deploy.yml")
+        assert changes(output) == 0 and "does not hold for default, 1, " in output, output
+        assert not any(automatic for _, automatic, _ in policies())
 
     def show_logs(self) -> None:
         for name, host in self.hosts.items():

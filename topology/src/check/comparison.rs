@@ -2,9 +2,20 @@
 
 use super::{latency, lost_writes, table};
 use crate::file::witness::Witness;
-use crate::plan::{Setup, SetupKind, Site};
+use crate::plan::{PlannedHome, Setup, SetupKind, Site};
 use serde::Serialize;
 use std::fmt;
+
+/// What holds with a [`PlannedHome`].
+const HOME_TERMS: &str = "\
+* Only the home accepts writes. The other cluster is a standby, which serves reads.
+* Each write takes a round trip longer, because it waits for the standby.
+* An automatic takeover loses no acknowledged write.
+* While the standby or the link is down, the home goes on alone. Its writes then have one copy, in
+  its own cluster, and no takeover happens until the standby has caught up.
+* Writes stop without a majority of the clusters and witnesses.
+This and the table of losses hold for `default` and the numbered databases. Any other namespace
+needs a command of its own. deploy.yml turns the setup on; without it, run this once:";
 
 /// What a valid file amounts to besides its [`super::Plan`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
@@ -14,15 +25,17 @@ pub struct Comparison {
     pub witnesses: Vec<Witness>,
     /// The ways to run a namespace over these datacenters.
     pub setups: Vec<Setup>,
+    /// The home that the databases need, if links alone do not meet `[wants]`.
+    pub home: Option<PlannedHome>,
 }
 
 impl Comparison {
     /// The comparison for the text of a file; empty if that is invalid.
     pub fn of(text: &str) -> Comparison {
-        let Ok(Site { topology, witnesses, .. }) = Site::parse(text) else {
+        let Ok(Site { topology, witnesses, home, .. }) = Site::parse(text) else {
             return Comparison::default();
         };
-        Comparison { setups: topology.setups(&witnesses), witnesses }
+        Comparison { setups: topology.setups(&witnesses), witnesses, home }
     }
 }
 
@@ -44,7 +57,12 @@ impl fmt::Display for Comparison {
             out.push_str("\nFor a namespace with one writer, at the loss of a datacenter:\n");
             table(&mut out, &rows)?;
         }
-        f.write_str(&out)
+        f.write_str(&out)?;
+        if let Some(PlannedHome { cluster, command, .. }) = &self.home {
+            writeln!(f, "\nSelected for an rpo of 0: an automatic home, at first {cluster}.")?;
+            writeln!(f, "{HOME_TERMS}\n  {command}")?;
+        }
+        Ok(())
     }
 }
 

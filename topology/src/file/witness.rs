@@ -42,7 +42,8 @@ mod tests {
 
     #[test]
     fn a_witness_gets_the_address_of_its_host_and_is_written_back() {
-        let Deployment { topology, hosts, witnesses } = Deployment::parse(&with_witness()).unwrap();
+        let Deployment { topology, hosts, witnesses, .. } =
+            Deployment::parse(&with_witness()).unwrap();
         assert_eq!(witnesses[0].rpc, "10.0.9.11:7700");
         assert_eq!((hosts.all.len(), hosts.witnesses[0].cluster), (6, witnesses[0].id));
         let written = topology.file.to_toml() + &witnesses[0].to_toml();

@@ -1,6 +1,6 @@
 //! A topology together with the hosts that run it.
 
-use super::{Site, Topology};
+use super::{PlannedHome, Site, Topology};
 use crate::file::deployment::Hosts;
 use crate::file::witness::Witness;
 use crate::file::{Problem, Problems};
@@ -15,6 +15,8 @@ pub struct Deployment {
     pub hosts: Hosts,
     /// The witnesses. An address that the file leaves out is that of the host.
     pub witnesses: Vec<Witness>,
+    /// The home that the databases need, if links alone do not meet `[wants]`.
+    pub home: Option<PlannedHome>,
 }
 
 impl Deployment {
@@ -23,7 +25,7 @@ impl Deployment {
     /// # Errors
     /// Everything that is wrong, each with its line and remedy.
     pub fn parse(text: &str) -> Result<Deployment, Problems> {
-        let Site { topology, hosts, witnesses } = Site::parse(text)?;
+        let Site { topology, hosts, witnesses, home } = Site::parse(text)?;
         if hosts.all.is_empty() {
             return Err(Problems::one(Problem {
                 line: 1,
@@ -32,6 +34,6 @@ impl Deployment {
                     .to_owned(),
             }));
         }
-        Ok(Deployment { topology, hosts, witnesses })
+        Ok(Deployment { topology, hosts, witnesses, home })
     }
 }

@@ -7,9 +7,11 @@
 //! * names and ids are unique, every datacenter has a cluster or a witness, and every pair its
 //!   round trip time;
 //! * every cluster is linked to every other, in both directions;
-//! * the mode matches the shape of the clusters, and the plan meets every requirement in `[wants]`.
+//! * the mode matches the shape of the clusters, and the plan meets every requirement in `[wants]`,
+//!   if necessary through [`Site::home`].
 
 mod deployment;
+mod home;
 mod select;
 mod setups;
 mod site;
@@ -21,6 +23,7 @@ mod survival;
 mod wants;
 
 pub use deployment::Deployment;
+pub use home::PlannedHome;
 
 pub use latency::{Distances, LOCAL_RTT_MS, Range, SHIP_MS, SYNC_MS};
 pub use setups::{Setup, SetupKind};
@@ -102,7 +105,7 @@ impl Topology {
         Timing::for_rtt(far)
     }
 
-    /// What each possible loss leaves.
+    /// What each possible loss leaves of a namespace without a home. See also [`Site::report`].
     pub fn report(&self) -> Report {
         survival::report(self)
     }
@@ -152,18 +155,22 @@ fn resolve(draft: Draft, problems: &mut Vec<Problem>) -> Option<Site> {
     } else {
         draft.times_known.then(|| select::by_wants(&draft, &distances))
     }?;
-    wants::check(&draft, &selected.clusters, &distances, problems);
+    let home = wants::check(&draft, &selected.clusters, &distances, problems);
+    let mut why = selected.why;
+    if home.is_some() {
+        why.push_str("; an rpo of 0 needs an automatic home that waits for the other cluster");
+    }
     let links = if file.links.is_empty() { mesh(&selected.clusters) } else { file.links.clone() };
     let topology = Topology {
         mode: selected.mode,
-        why: selected.why,
+        why,
         proposed: file.clusters.is_empty(),
         clusters: selected.clusters,
         links,
         distances,
         file: draft.file,
     };
-    Some(Site { topology, hosts: draft.hosts, witnesses: draft.witnesses })
+    Some(Site { topology, hosts: draft.hosts, witnesses: draft.witnesses, home })
 }
 
 /// Every cluster to every other.

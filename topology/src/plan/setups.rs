@@ -1,7 +1,7 @@
 //! Compares the ways to run a namespace over the datacenters of a topology: what a write costs,
 //! and what the loss of a datacenter costs. Like the other estimates, this is a model.
 
-use super::latency::{Damage, Range, SHIP_MS, estimate};
+use super::latency::{Damage, Distances, Range, SHIP_MS, estimate};
 use super::survival::{Fate, Loss, Outcome, outcome};
 use super::{Topology, select};
 use crate::election::Timing;
@@ -134,11 +134,8 @@ impl Topology {
     fn waiting_write(&self, home: &Cluster, clusters: &[Cluster]) -> Option<Range> {
         let here = self.write(home)?;
         let through = |peer: &Cluster| {
-            let (there, from, to) = (self.write(peer)?, &home.datacenters, &peer.datacenters);
-            Some(Range {
-                min_ms: here.min_ms + SHIP_MS + self.distances.nearest(from, to) + there.min_ms,
-                max_ms: here.max_ms + SHIP_MS + self.distances.farthest(from, to) + there.max_ms,
-            })
+            self.write(peer)
+                .map(|there| confirmed_write((home, here), (peer, there), &self.distances))
         };
         let peers = clusters.iter().filter(|peer| peer.id != home.id);
         peers.filter_map(through).min_by(|a, b| a.max_ms.total_cmp(&b.max_ms))
@@ -151,6 +148,19 @@ impl Topology {
 
     fn plus_trips(&self, wait: Range, round_trips: f64) -> Range {
         Range { max_ms: wait.max_ms + round_trips * self.widest_ms(), ..wait }
+    }
+}
+
+/// A write that is committed at its home and then at a peer, given the latency in each.
+pub(super) fn confirmed_write(
+    (home, here): (&Cluster, Range),
+    (peer, there): (&Cluster, Range),
+    distances: &Distances,
+) -> Range {
+    let (from, to) = (&home.datacenters, &peer.datacenters);
+    Range {
+        min_ms: here.min_ms + SHIP_MS + distances.nearest(from, to) + there.min_ms,
+        max_ms: here.max_ms + SHIP_MS + distances.farthest(from, to) + there.max_ms,
     }
 }
 

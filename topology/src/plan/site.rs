@@ -1,6 +1,7 @@
 //! Everything that a topology file declares.
 
-use super::Topology;
+use super::home::Voters;
+use super::{PlannedHome, Report, Topology};
 use crate::file::Problems;
 use crate::file::deployment::Hosts;
 use crate::file::witness::Witness;
@@ -16,6 +17,8 @@ pub struct Site {
     pub hosts: Hosts,
     /// The voters that are not clusters.
     pub witnesses: Vec<Witness>,
+    /// The home that the databases need, if links alone do not meet `[wants]`.
+    pub home: Option<PlannedHome>,
 }
 
 impl Site {
@@ -29,5 +32,17 @@ impl Site {
             Some(site) if problems.is_empty() => Ok(site),
             _ => Err(Problems::new(problems).expect("no topology, so there was a problem")),
         }
+    }
+
+    /// What each possible loss leaves of the databases, with their home if one was selected.
+    pub fn report(&self) -> Report {
+        let mut report = self.topology.report();
+        let voters = Voters::of(&self.topology.file, &self.witnesses);
+        if let Some(voters) = voters.filter(|_| self.home.is_some()) {
+            for outcome in &mut report.outcomes {
+                voters.apply(outcome, &self.topology.distances);
+            }
+        }
+        report
     }
 }

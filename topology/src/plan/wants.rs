@@ -1,26 +1,38 @@
 //! Checks the plan against the requirements in `[wants]`; an unmet requirement is an error.
 
-use super::latency::{Damage, Distances, estimate};
+use super::home::{PlannedHome, Voters};
+use super::latency::Distances;
 use super::survival::{Fate, Loss, Outcome, outcome};
 use crate::file::validate::Draft;
 use crate::file::{Cluster, Problem};
 
-/// Checks every want. Latencies are left out while round trip times are not known.
+/// Checks every want, and returns the home that they need, if any. Latencies are left out while
+/// round trip times are not known.
 pub(super) fn check(
     draft: &Draft,
     clusters: &[Cluster],
     distances: &Distances,
     problems: &mut Vec<Problem>,
-) {
-    let outcomes: Vec<Outcome> = Loss::all(&draft.file)
+) -> Option<PlannedHome> {
+    let mut outcomes: Vec<Outcome> = Loss::all(&draft.file)
         .into_iter()
         .map(|loss| outcome(loss, &draft.file, clusters, distances))
         .collect();
-    survive(draft, clusters, &outcomes, problems);
-    rpo(draft, clusters, &outcomes, problems);
-    if draft.times_known {
-        write_latency(draft, clusters, distances, problems);
+    // A home takes writes away from one cluster, so it is selected only where links fall short.
+    let needs_home = draft.file.wants.rpo.is_some_and(|wanted| wanted.ms() == 0.0)
+        && rpo(draft, clusters, &outcomes).is_some();
+    let voters = Voters::of(&draft.file, &draft.witnesses).filter(|_| needs_home);
+    if let Some(voters) = &voters {
+        for outcome in &mut outcomes {
+            voters.apply(outcome, distances);
+        }
     }
+    survive(draft, clusters, &outcomes, problems);
+    problems.extend(rpo(draft, clusters, &outcomes));
+    if draft.times_known {
+        write_latency(draft, clusters, &outcomes[0], voters.is_some(), problems);
+    }
+    voters.and(clusters.first()).map(PlannedHome::at)
 }
 
 /// The losses that a word of `survive` means.
@@ -49,6 +61,12 @@ fn survive(draft: &Draft, clusters: &[Cluster], outcomes: &[Outcome], problems: 
 }
 
 fn remedy(clusters: &[Cluster], outcome: &Outcome) -> &'static str {
+    // Only a home can fail to survive the loss of a place while some cluster serves.
+    let is_served = outcome.clusters.iter().any(|it| it.fate == Fate::Serves);
+    if is_served && !matches!(outcome.loss, Loss::Link(..)) {
+        return "an rpo of 0 needs a majority of the clusters and witnesses: give each witness a \
+                region of its own, or raise rpo";
+    }
     let fate_of = |cluster: &Cluster| {
         outcome.clusters.iter().find(|fate| fate.cluster == cluster.name).map(|fate| fate.fate)
     };
@@ -70,11 +88,11 @@ fn remedy(clusters: &[Cluster], outcome: &Outcome) -> &'static str {
 }
 
 /// The rpo holds for the losses of places that are to be survived, or for each datacenter.
-fn rpo(draft: &Draft, clusters: &[Cluster], outcomes: &[Outcome], problems: &mut Vec<Problem>) {
-    let Some(wanted) = draft.file.wants.rpo else { return };
+fn rpo(draft: &Draft, clusters: &[Cluster], outcomes: &[Outcome]) -> Option<Problem> {
+    let wanted = draft.file.wants.rpo?;
     // While times are not known only what needs none can be told: that nothing may be lost.
     if !draft.times_known && wanted.ms() > 0.0 {
-        return;
+        return None;
     }
     let survive = &draft.file.wants.survive;
     let any = ["datacenter".to_owned()];
@@ -87,26 +105,34 @@ fn rpo(draft: &Draft, clusters: &[Cluster], outcomes: &[Outcome], problems: &mut
         .iter()
         .filter(|outcome| asked.contains(&&outcome.loss) && !told(outcome))
         .max_by(|a, b| lost_ms(a).total_cmp(&lost_ms(b)));
-    let Some(worst) = worst.filter(|outcome| lost_ms(outcome) > wanted.ms()) else { return };
+    let worst = worst.filter(|outcome| lost_ms(outcome) > wanted.ms())?;
     let lost = match worst.rpo_ms {
         _ if !draft.times_known => "writes that were still in flight".to_owned(),
         Some(ms) => format!("about the last {ms:.1} ms of writes"),
         None => "all data stored only there".to_owned(),
     };
-    let linked = clusters.len() > 1;
-    problems.push(Problem {
+    let remedy = match (clusters.len(), wanted.ms() > 0.0, draft.witnesses.is_empty()) {
+        (2, true, false) => {
+            "links are asynchronous: raise rpo, or write rpo = 0 to select an automatic home, \
+             whose writes wait for the other cluster"
+        }
+        (2, false, true) => {
+            "list two clusters and a [[witness]] in a third datacenter, which selects an automatic \
+             home; or stretch one cluster with 3 replicas over three datacenters, or raise rpo"
+        }
+        (2.., true, _) => {
+            "links are asynchronous: raise rpo, or stretch one cluster over three datacenters"
+        }
+        _ => "stretch one cluster with 3 replicas over three datacenters or more, or raise rpo",
+    };
+    Some(Problem {
         line: draft.wants.rpo,
         message: format!(
             "an rpo of {wanted} cannot be met: the loss of {} loses {lost}",
             worst.loss
         ),
-        remedy: if linked && wanted.ms() > 0.0 {
-            "links are asynchronous: raise rpo, or stretch one cluster over three datacenters"
-        } else {
-            "stretch one cluster with 3 replicas over three datacenters or more, or raise rpo"
-        }
-        .to_owned(),
-    });
+        remedy: remedy.to_owned(),
+    })
 }
 
 fn lost_ms(outcome: &Outcome) -> f64 {
@@ -116,12 +142,13 @@ fn lost_ms(outcome: &Outcome) -> f64 {
 fn write_latency(
     draft: &Draft,
     clusters: &[Cluster],
-    distances: &Distances,
+    intact: &Outcome,
+    has_home: bool,
     problems: &mut Vec<Problem>,
 ) {
     let Some(wanted) = draft.file.wants.write_latency else { return };
-    for cluster in clusters {
-        let Some(write) = estimate(cluster, distances, &Damage::default()).write else { continue };
+    for (cluster, fate) in clusters.iter().zip(&intact.clusters) {
+        let Some(write) = fate.write else { continue };
         if write.max_ms > wanted.ms() {
             let wide = cluster.datacenters.len() > 1;
             problems.push(Problem {
@@ -131,7 +158,10 @@ fn write_latency(
                      {:.1} ms",
                     cluster.name, write.max_ms
                 ),
-                remedy: if wide {
+                remedy: if has_home {
+                    "with an rpo of 0, each write waits for the other cluster: choose nearer \
+                     datacenters, or raise write_latency or rpo"
+                } else if wide {
                     "give each datacenter a cluster of its own (mode = \"async\"), choose nearer \
                      datacenters, or raise write_latency"
                 } else {

@@ -35,7 +35,10 @@ pub fn ansible(deployment: &Deployment) -> Value {
         groups["flotilla"]["hosts"][&witness.host.name] = witness.variables();
     }
     let names: Vec<&String> = clusters.iter().map(|cluster| &cluster.name).collect();
-    let shared = json!({ "ansible_pipelining": true, "flotilla_clusters": names });
+    let mut shared = json!({ "ansible_pipelining": true, "flotilla_clusters": names });
+    if let Some(home) = &deployment.home {
+        shared["flotilla_home"] = json!(home.cluster);
+    }
     json!({ "all": { "vars": shared, "children": groups } })
 }
 

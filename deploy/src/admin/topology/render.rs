@@ -127,6 +127,13 @@ pub fn render(args: &RenderArgs) -> anyhow::Result<Result<Report, Vec<Problem>>>
     if deployment.hosts.password_file.is_none() {
         notes.push("deploy.password_file is not set, so Redis clients may need no password".into());
     }
+    if let Some(home) = &deployment.home {
+        notes.push(format!(
+            "wants.rpo is 0, so only the home of the databases accepts writes: in a new \
+             deployment, deploy.yml runs `{}`. `flotilla topology check` prints the guarantee",
+            home.command
+        ));
+    }
     Ok(Ok(Report {
         ok: true,
         changed: !changes.written.is_empty() || !changes.removed.is_empty(),

@@ -134,6 +134,18 @@ fn a_witness_gets_its_files_and_only_the_topology_changes_on_other_hosts() {
 }
 
 #[test]
+fn an_rpo_of_zero_puts_the_home_into_the_inventory() {
+    let text = TWO_REGIONS.to_owned() + include_str!("../../../examples/witness-site.toml");
+    let folder = Folder::with(&text);
+    folder.render("");
+    assert!(folder.json("inventory.json")["all"]["vars"]["flotilla_home"].is_null());
+    folder.write("topology.toml", &(text + include_str!("../../../examples/zero-rpo.toml")));
+    folder.render("");
+    assert_eq!(folder.json("inventory.json")["all"]["vars"]["flotilla_home"], "paris");
+    assert!(Site::parse(&folder.read("hosts/virginia-1/topology.toml")).unwrap().home.is_some());
+}
+
+#[test]
 fn a_stretched_cluster_gets_its_round_trip_time_and_all_its_pds() {
     let folder = Folder::with(STRETCHED);
     folder.render("");
