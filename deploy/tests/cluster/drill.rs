@@ -34,3 +34,27 @@ fn no_data_tool_succeeds_with_the_data_of_a_half_filled_region() {
 fn a_frozen_automatic_home_loses_no_write_that_waited_for_a_region() {
     assert_passes_with(&["--auto"], "42");
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_standby_without_a_syncer_starts_no_takeover() {
+    assert_passes_with(&["--damage"], "1");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_home_from_an_older_snapshot_gets_no_lease() {
+    assert_passes_with(&["--damage"], "2");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_standby_from_an_older_snapshot_does_not_take_over() {
+    assert_passes_with(&["--damage"], "3");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_takeover_harms_no_namespace_that_it_does_not_move() {
+    assert_passes_with(&["--damage"], "4");
+}

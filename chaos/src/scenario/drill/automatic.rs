@@ -2,7 +2,9 @@
 
 use super::Drill;
 use super::check::Loss;
-use super::plan::{DrillPlan, EAST, NAMESPACES, NOTICE, Name, REGIONS, Step, pick};
+use super::plan::{
+    DrillPlan, EAST, HOMELESS, MANUAL, NAMESPACES, NOTICE, Name, REGIONS, Step, pick,
+};
 use Step::{AwaitStandby, AwaitTakeover, Cut, CutOneWay, Freeze, Kill, KillProcess, LoseHome};
 use Step::{MustRun, Restore, Snapshot, Start, WaitMs, Wipe};
 use anyhow::{Context, Result, ensure};
@@ -88,7 +90,8 @@ fn return_with(event: Event, regions: &[Name], rng: &mut SmallRng) -> Vec<Step> 
 impl Drill<'_> {
     pub(super) async fn make_automatic(&self, waits: bool) -> Result<()> {
         let option = if waits { " --wait-regions 1" } else { "" };
-        for namespace in self.plan.namespaces {
+        for namespace in self.plan.namespaces.iter().filter(|it| !matches!(**it, MANUAL | HOMELESS))
+        {
             self.must_run(&format!("namespace home {namespace} east --auto{option}")).await?;
         }
         self.await_healthy().await

@@ -1,13 +1,13 @@
 //! Checks the clients' history against the data that is left. No I/O.
 
-use super::plan::{EAST, Name};
+use super::plan::{AUTOMATIC, EAST, HOMELESS, MANUAL, Name};
 use crate::checkers::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
 pub(super) const ONE_WRITER: &str = "one_writer";
-const ACKED_SURVIVES: &str = "acked_survives";
+pub(super) const ACKED_SURVIVES: &str = "acked_survives";
 pub(super) const LAST_COPY_SURVIVES: &str = "last_copy_survives";
 pub(super) const SUCCESS_IS_WHOLE: &str = "success_is_whole";
 pub(super) const ADVICE_WORKS: &str = "advice_works";
@@ -67,9 +67,18 @@ pub(super) struct History {
     /// The writes that the drill deleted from a region.
     pub destroyed: Option<Period>,
     pub loss: Option<Loss>,
+    /// East has acknowledged a longer TTL for a key in `HOMELESS`.
+    pub renewed: bool,
+    /// A command that moves homes has run.
+    pub moved_by_operator: bool,
 }
 
 impl History {
+    /// The writes to namespaces that must have one writer.
+    fn writes_to_homes(&self) -> impl Iterator<Item = &Write> {
+        self.writes.iter().filter(|it| it.namespace != HOMELESS)
+    }
+
     /// Whether, at some time of `during`, a region had lost data and may not have been told yet.
     pub fn is_unaware_of_loss(
         &self,
@@ -94,7 +103,7 @@ impl History {
     /// `one_writer`: regions that could know the home do not take turns in a slot.
     pub fn interleaved(&self) -> Vec<Violation> {
         let mut turns: BTreeMap<_, Vec<&Write>> = BTreeMap::new();
-        for write in &self.writes {
+        for write in self.writes_to_homes() {
             let excuses = |it: &Period| it.region == write.region && it.spans(write, GRACE);
             if !self.isolated.iter().any(excuses) {
                 turns.entry((write.namespace, write.tag)).or_default().push(write);
@@ -150,16 +159,30 @@ impl History {
         let lost = self
             .writes
             .iter()
+            .filter(|it| !matches!(it.namespace, MANUAL | HOMELESS))
             .filter(|it| !kept.contains(&it.key) && !self.is_after_lost_state(it));
         let what = |write| format!("lost despite --wait-regions 1: {write:?}");
         lost.map(|write| Violation { invariant: ACKED_SURVIVES, what: what(write) }).collect()
+    }
+
+    /// `acked_survives` in `AUTOMATIC`: a write's counter exceeds all that were acknowledged before
+    /// it was sent. Returns the first violation.
+    pub fn went_back(&self) -> Option<Violation> {
+        let writes = || self.writes.iter().filter(|it| it.namespace == AUTOMATIC);
+        writes().find_map(|write| {
+            let earlier = writes().filter(|it| it.tag == write.tag && it.at < write.sent);
+            let top =
+                earlier.max_by_key(|it| it.counter).filter(|it| it.counter >= write.counter)?;
+            let what = format!("a counter went back: {top:?}, and then {write:?}");
+            Some(Violation { invariant: ACKED_SURVIVES, what })
+        })
     }
 
     /// `one_writer`: the writes that were kept form one history, so no counter value repeats.
     pub fn forked(&self, kept: &BTreeSet<String>) -> Vec<Violation> {
         let mut seen = BTreeMap::new();
         let violations =
-            self.writes.iter().filter(|it| kept.contains(&it.key)).filter_map(|write| {
+            self.writes_to_homes().filter(|it| kept.contains(&it.key)).filter_map(|write| {
                 let first = seen.insert((write.namespace, write.tag, write.counter), write)?;
                 let what =
                     format!("both were kept with one counter value: {first:?} and {write:?}");

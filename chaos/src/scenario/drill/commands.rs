@@ -63,6 +63,7 @@ impl Drill<'_> {
             _ => line.to_owned(),
         };
         self.log(format!("$ flotilla {line}"));
+        self.history.borrow_mut().moved_by_operator |= moves_homes(&line);
         let began = self.now();
         let output = self.execute(&line, interrupt).await?;
         let json = serde_json::from_slice::<Json>(&output.stdout);

@@ -2,6 +2,7 @@
 
 use super::Drill;
 use super::check::Period;
+use super::damaged::Injected;
 use super::plan::Name;
 use crate::damage::copy_dir;
 use crate::scenario::{Machines, world};
@@ -12,15 +13,23 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The site of the witness, which is no member of a cluster.
-const WITNESS: &str = "witness";
+pub(super) const WITNESS: &str = "witness";
 
 /// What is broken now.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct Faults {
     /// Process names.
     pub dead: BTreeSet<String>,
     cut: BTreeSet<Name>,
     frozen: BTreeSet<Name>,
+    pub injected: Option<Injected>,
+}
+
+impl Faults {
+    /// Whether no process is dead or frozen, and no region cut off. Plans repair their own damage.
+    pub fn is_empty(&self) -> bool {
+        self.dead.is_empty() && self.cut.is_empty() && self.frozen.is_empty()
+    }
 }
 
 impl Drill<'_> {
@@ -28,9 +37,19 @@ impl Drill<'_> {
         self.members(region).iter().all(|it| !self.faults.borrow().dead.contains(&it.name))
     }
 
+    pub(super) fn can_commit(&self, region: Name) -> bool {
+        let faults = self.faults.borrow();
+        let is_stopped = faults.injected.as_ref().is_some_and(|it| it.damage.stops(region));
+        self.is_running(region) && !faults.frozen.contains(region) && !is_stopped
+    }
+
     /// Kills the region's process of one role, or all of them.
     pub(super) async fn kill(&self, region: Name, role: Option<Role>) -> Result<()> {
         self.faults.borrow_mut().frozen.remove(region);
+        self.faults
+            .borrow_mut()
+            .injected
+            .take_if(|it| role.is_none() && it.damage.ends_with(region));
         for member in self.members(region) {
             let is_meant = role.is_none_or(|role| role == member.role);
             if is_meant && self.faults.borrow_mut().dead.insert(member.name.clone()) {
@@ -64,12 +83,13 @@ impl Drill<'_> {
     }
 
     /// Starts a region's processes, or if they all run, repairs its links. Status cannot tell at
-    /// which end a link is cut.
+    /// which end a link is cut. The witness counts as a region without processes.
     pub(super) async fn bring_back(&self, region: Name) -> Result<()> {
         if self.is_running(region) {
             self.faults.borrow_mut().cut.clear();
             self.world.heal()?;
         }
+        self.repair_at(region).await?;
         self.start(region).await
     }
 

@@ -5,6 +5,7 @@ mod automatic;
 mod check;
 mod clients;
 mod commands;
+mod damaged;
 mod faults;
 mod plan;
 mod remedies;
@@ -23,7 +24,7 @@ use check::{ADVICE_WORKS, History, LAST_COPY_SURVIVES, ONE_WRITER, SUCCESS_IS_WH
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::Role;
 use futures::future::join_all;
-use plan::{EAST, JOBS, Name, Step};
+use plan::{EAST, HOMELESS, Name, Step};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -103,13 +104,19 @@ impl<'a> Drill<'a> {
         let writes = &history.writes;
         let gap = writes.windows(2).map(|pair| pair[1].at - pair[0].at).max();
         let counts = Counts { writes: writes.len() as u64, ..Counts::default() };
+        let (scenario, went_back) = match self.plan.automatic {
+            _ if self.plan.has_damage() => ("drill --damage", history.went_back()),
+            Some(_) => ("drill --auto", None),
+            None => ("drill", None),
+        };
         Report {
-            scenario: if self.plan.automatic.is_some() { "drill --auto" } else { "drill" }.into(),
+            scenario: scenario.into(),
             seed: self.plan.seed,
             story: self.events.borrow().clone(),
             violations: [
                 history.interleaved(),
                 history.overlapping(),
+                Vec::from_iter(went_back),
                 self.violations.borrow().clone(),
             ]
             .concat(),
@@ -122,8 +129,8 @@ impl<'a> Drill<'a> {
     /// Makes east the home, and gives every region the preloaded data.
     async fn prepare(&self) -> Result<()> {
         self.must_run("namespace home default east --timeout 20s").await?;
-        for (region, _) in self.copies().filter(|(_, namespace)| *namespace == JOBS) {
-            self.must_run(&plan::create_jobs(region, true)).await?;
+        for (region, namespace) in self.copies().filter(|(_, it)| *it != "default") {
+            self.must_run(&plan::create(namespace, region, namespace != HOMELESS)).await?;
         }
         for namespace in self.plan.namespaces {
             eventually(async || self.accepts_writes(EAST, namespace).await).await?;
@@ -153,6 +160,9 @@ impl<'a> Drill<'a> {
             _ = join_all(clients) => unreachable!("clients write until they are dropped"),
             () = Box::pin(self.keep_running_tools()), if self.plan.runs_tools() => {
                 unreachable!("archivers run until they are dropped")
+            }
+            () = self.watch_manual_home(), if self.plan.has_damage() => {
+                unreachable!("the manual home is watched until the future is dropped")
             }
         }
     }
@@ -206,6 +216,12 @@ impl<'a> Drill<'a> {
             Step::LoseHome => self.begin_loss().await,
             Step::AwaitTakeover => self.await_takeover().await,
             Step::AwaitStandby => self.await_standby().await,
+            Step::Inject(damage) => self.damage(*damage).await,
+            Step::Repair => self.repair().await,
+            Step::AwaitWrites => self.await_writes().await,
+            Step::TestFailover { freeze } => self.test_failover(*freeze).await,
+            Step::FollowProblems => self.follow_problems().await,
+            Step::FollowCrisis => self.follow_crisis().await,
             Step::Start(region) => self.start(region).await,
             Step::Snapshot(region) => self.snapshot(region).await,
             Step::Wipe(region) | Step::Restore(region) => self.replace_disks(region).await,
@@ -241,7 +257,7 @@ impl<'a> Drill<'a> {
         Ok(())
     }
 
-    /// Checks what the healthy regions hold in the end, and that each namespace has one writer.
+    /// Checks what the healthy regions hold in the end, and that each home is the only writer.
     async fn check_data(&self) -> Result<()> {
         let history = self.history.borrow().clone();
         let mut kept: BTreeSet<String> = history.writes.iter().map(|it| it.key.clone()).collect();
@@ -277,9 +293,14 @@ impl<'a> Drill<'a> {
         if self.plan.runs_tools() {
             self.check_tool_results(&kept).await;
         }
+        self.check_renewal().await;
         for namespace in self.plan.namespaces {
+            let expected = if *namespace == HOMELESS { self.plan.regions.len() } else { 1 };
             let writers = open.iter().filter(|it| *it == namespace).count();
-            ensure!(writers == 1, "healthy, but {writers} regions accept writes in `{namespace}`");
+            ensure!(
+                writers == expected,
+                "healthy, but {writers} regions accept writes in `{namespace}`"
+            );
         }
         Ok(())
     }

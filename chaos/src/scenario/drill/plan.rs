@@ -1,5 +1,6 @@
 //! The steps of a drill, as a pure function of the seed.
 
+use super::damaged::Damage;
 use Step::{AwaitFullSync, Ballast, Cut, During, Interrupted, Kill, KillProcess, MustRun};
 use Step::{Restore, Run, Snapshot, Start, Throttle, Unthrottle, WaitMs, Wipe};
 use flotilla_topology::ids::Role;
@@ -12,15 +13,22 @@ pub(super) type Name = &'static str;
 
 /// The first home of every namespace.
 pub(super) const EAST: Name = "east";
-const WEST: Name = "west";
-pub(super) const REGIONS: [Name; 3] = [EAST, WEST, "north"];
+pub(super) const WEST: Name = "west";
+pub(super) const NORTH: Name = "north";
+pub(super) const REGIONS: [Name; 3] = [EAST, WEST, NORTH];
 /// The namespace that is dropped and created.
 pub(super) const JOBS: Name = "jobs";
 pub(super) const NAMESPACES: [Name; 2] = ["default", JOBS];
+/// With damage: the namespace whose home is automatic, with `--wait-regions 1`.
+pub(super) const AUTOMATIC: Name = "default";
+/// With damage: the namespace whose home moves only on command.
+pub(super) const MANUAL: Name = "manual";
+/// With damage: the namespace that every region writes.
+pub(super) const HOMELESS: Name = "homeless";
 /// Long enough for status to notice a change.
 pub(super) const NOTICE: Step = WaitMs(4000);
 /// Long enough for a second writer to outlast `check::GRACE`.
-const LINGER: Step = WaitMs(14_000);
+pub(super) const LINGER: Step = WaitMs(14_000);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
@@ -63,6 +71,19 @@ pub(super) enum Step {
     AwaitTakeover,
     /// Waits until all is healthy, and the former home a standby.
     AwaitStandby,
+    Inject(Damage),
+    /// Ends the injected damage.
+    Repair,
+    /// Waits until any region accepts writes in `AUTOMATIC`.
+    AwaitWrites,
+    /// Kills or freezes east, and checks what status said about a failover.
+    TestFailover {
+        freeze: bool,
+    },
+    /// Runs the commands that the problems in status name.
+    FollowProblems,
+    /// Follows the remedy of the first crisis, once.
+    FollowCrisis,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -206,10 +227,10 @@ fn fixed(seed: u64) -> Option<(&'static str, Vec<Step>)> {
     })
 }
 
-/// The command that creates `JOBS` in one region.
-pub(super) fn create_jobs(region: Name, with_home: bool) -> String {
+/// The command that creates a namespace in one region.
+pub(super) fn create(namespace: Name, region: Name, with_home: bool) -> String {
     let mode = if with_home { "--home east" } else { "--synced" };
-    format!("namespace create {JOBS} --cluster {region} --partitions 1 --replicas 1 {mode}")
+    format!("namespace create {namespace} --cluster {region} --partitions 1 --replicas 1 {mode}")
 }
 
 pub(super) fn pick<T: Clone>(items: &[T], rng: &mut SmallRng) -> T {
@@ -243,7 +264,7 @@ fn steps_of(procedure: Procedure, event: Event, regions: &[Name], rng: &mut Smal
         Procedure::Restore => vec![Snapshot(any), Restore(any), pause, rejoin(any)],
         Procedure::Recreate => {
             let drop = Run(format!("namespace drop {JOBS} --cluster {any} --yes"));
-            vec![drop, NOTICE, Run(create_jobs(any, rng.random())), pause]
+            vec![drop, NOTICE, Run(create(JOBS, any, rng.random())), pause]
         }
     }
 }

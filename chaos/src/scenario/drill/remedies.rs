@@ -2,7 +2,9 @@
 
 use super::Drill;
 use super::commands::{REFUSED, TIMED_OUT};
-use super::faults::Faults;
+use super::damaged::failover_views;
+use super::faults::WITNESS;
+use super::plan::EAST;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -16,6 +18,8 @@ const STEADY: Duration = Duration::from_secs(2);
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 /// The command that status names for an unfinished restore.
 const ROLLBACK: &str = "restore --rollback";
+/// What follows these words in a problem is for a member that never returns. The drill has none.
+const LAST_RESORTS: [&str; 2] = ["permanently lost", "last resort"];
 
 #[derive(Debug, Clone, PartialEq)]
 enum Advice {
@@ -41,7 +45,54 @@ struct Remedy {
     command: Option<Vec<String>>,
 }
 
+/// The commands in the problems of `status --json`, except those that use force, never end, or have
+/// a placeholder.
+pub(super) fn commands_in_problems(status: &Json) -> Vec<String> {
+    let clusters = status["clusters"].as_array().into_iter().flatten();
+    let problems = clusters.filter_map(|it| it["problems"].as_array()).flatten();
+    let mut lines = Vec::new();
+    for problem in problems.filter_map(Json::as_str) {
+        let parts = problem.split('`');
+        let parts = parts.take_while(|part| !LAST_RESORTS.iter().any(|it| part.contains(*it)));
+        for line in parts.filter_map(|it| it.strip_prefix("flotilla ")).map(str::to_owned) {
+            let is_skipped = line.contains("--force")
+                || line.contains("--watch")
+                || line.contains(char::is_uppercase);
+            if !is_skipped && !lines.contains(&line) {
+                lines.push(line);
+            }
+        }
+    }
+    lines
+}
+
 impl Drill<'_> {
+    /// Runs each command that the problems name for `STEADY`. It may refuse, but must lose nothing.
+    pub(super) async fn follow_problems(&self) -> Result<()> {
+        let lines = commands_in_problems(&self.status().await?);
+        for line in lines {
+            tokio::time::sleep(STEADY).await;
+            if commands_in_problems(&self.status().await?).contains(&line) {
+                self.undisturbed(&line).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Follows the first crisis, unless that is a failover from a home that status reports as
+    /// alone. Such a failover announces a loss, and the manual says to bring the home back instead.
+    pub(super) async fn follow_crisis(&self) -> Result<()> {
+        let status = self.status().await?;
+        let Some(first) = status["crises"].get(0) else { return Ok(()) };
+        self.log(format!("status: {first}"));
+        let was_alone = failover_views(&status).any(|it| it["home"] == EAST && it["alone"] == true);
+        if was_alone && first["remedy"]["command"][0] == "failover" {
+            self.log("no failover: the home was alone");
+            return Ok(());
+        }
+        self.follow(Crisis::deserialize(first)?.remedy).await
+    }
+
     pub(super) async fn follow_remedies(&self) -> Result<()> {
         let (began, mut followed) = (Instant::now(), 0);
         let (mut last, mut since) = (None, began);
@@ -53,7 +104,7 @@ impl Drill<'_> {
                 self.log(format!("status: {advice:?} {text}"));
                 (last, since) = (Some(advice.clone()), Instant::now());
             }
-            let is_broken = *self.faults.borrow() != Faults::default();
+            let is_broken = !self.faults.borrow().is_empty();
             match advice {
                 _ if since.elapsed() < STEADY => continue,
                 Advice::Follow(crisis) if crisis.remedy != Remedy::default() => {
@@ -78,12 +129,16 @@ impl Drill<'_> {
         bail!("not healthy after {RECOVERY_TIME_MAX:?} and {followed} remedies")
     }
 
-    /// The advice, and the text of its crisis.
-    async fn advice(&self) -> Result<(Advice, String)> {
+    pub(super) async fn status(&self) -> Result<Json> {
         let output = self.execute("status --json", pending::<()>()).await?;
         std::fs::write(self.dir.join("last-status.json"), &output.stdout)?;
-        let status: Json = serde_json::from_slice(&output.stdout)
-            .with_context(|| format!("status printed no JSON: {output:?}"))?;
+        serde_json::from_slice(&output.stdout)
+            .with_context(|| format!("status printed no JSON: {output:?}"))
+    }
+
+    /// The advice, and the text of its crisis.
+    async fn advice(&self) -> Result<(Advice, String)> {
+        let status = self.status().await?;
         Ok(match status["crises"].get(0) {
             Some(first) => (Advice::Follow(Crisis::deserialize(first)?), first["text"].to_string()),
             None if status["healthy"] == true => (Advice::Healthy, String::new()),
@@ -99,8 +154,12 @@ impl Drill<'_> {
     async fn follow(&self, remedy: Remedy) -> Result<()> {
         if let Some(region) = &remedy.start {
             self.log(format!("start {region}"));
-            self.bring_back(self.region(region)?).await?;
-            self.await_pd(region).await?;
+            if region == WITNESS {
+                self.bring_back(WITNESS).await?;
+            } else {
+                self.bring_back(self.region(region)?).await?;
+                self.await_pd(region).await?;
+            }
         }
         if let Some(line) = remedy.command.map(|words| words.join(" ")) {
             ensure!(!line.contains("--force"), "the remedy `{line}` uses force");

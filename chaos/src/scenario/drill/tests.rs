@@ -1,5 +1,5 @@
 use super::check::{History, Loss, Period, Write};
-use super::plan::{DrillPlan, Name};
+use super::plan::{DrillPlan, HOMELESS, Name};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -133,4 +133,45 @@ fn after_a_takeover_no_other_region_may_acknowledge_a_later_write() {
     // Only the reply was late.
     late.writes[2].sent = late.writes[0].sent;
     assert_eq!(late.overlapping(), []);
+}
+
+#[test]
+fn consecutive_seeds_cover_every_kind_of_damage() {
+    let titles: BTreeSet<String> = (0..13).map(|seed| DrillPlan::damaged(seed).title).collect();
+    assert_eq!(titles.len(), 13);
+    assert_eq!(DrillPlan::damaged(15).title, r#"Restored("east")"#);
+    assert!(DrillPlan::damaged(u64::MAX).has_damage() && !DrillPlan::automatic(1).has_damage());
+}
+
+#[test]
+fn a_counter_may_be_lower_only_in_a_concurrent_write() {
+    let mut history = history(&["east", "east", "west"]);
+    assert!(history.went_back().is_none());
+    history.writes[1].counter = 3;
+    assert!(history.went_back().is_some());
+    history.writes[2].sent = history.writes[1].sent;
+    assert!(history.went_back().is_none());
+}
+
+#[test]
+fn every_region_may_write_without_a_home_but_nothing_may_be_lost() {
+    let mut history = history(&["east", "west"].repeat(5));
+    for write in &mut history.writes {
+        (write.namespace, write.counter) = (HOMELESS, 1);
+    }
+    let kept = keys(&["0", "1"]);
+    assert!(history.interleaved().is_empty() && history.forked(&kept).is_empty());
+    assert!(history.went_back().is_none());
+    assert_eq!(history.lost(&kept, &keys(&[])).len(), 8);
+}
+
+#[test]
+fn commands_in_problems_are_followed_unless_they_are_a_last_resort() {
+    let problems = [
+        "`north` is unreachable: wait, or run `flotilla link fence north --cluster west`",
+        "start it; if it is permanently lost, run `flotilla member remove west-syncer`",
+        "`flotilla lag --watch`, `flotilla link add NAME`, `flotilla failover --to west --force`",
+    ];
+    let status = serde_json::json!({ "clusters": [{ "problems": problems }] });
+    assert_eq!(super::remedies::commands_in_problems(&status), ["link fence north --cluster west"]);
 }

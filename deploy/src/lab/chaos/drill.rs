@@ -34,7 +34,11 @@ pub(super) async fn run(
         if dir.exists() {
             return Err(Exit::usage(format!("{} exists: choose another --dir", dir.display())));
         }
-        let plan = if args.auto { DrillPlan::automatic(seed) } else { DrillPlan::of(seed) };
+        let plan = match (args.damage, args.auto) {
+            (true, _) => DrillPlan::damaged(seed),
+            (false, true) => DrillPlan::automatic(seed),
+            (false, false) => DrillPlan::of(seed),
+        };
         let verdict = run_plan(args, &plan, &dir, stop).await?;
         let is_time_up = began.elapsed().as_secs() / 60 >= args.minutes.unwrap_or(0);
         if verdict != Verdict::Passed || is_time_up {
@@ -71,6 +75,8 @@ async fn run_plan(
         _ = stop.asked() => false,
     };
     let report = drill.report();
+    // Releases a hung disk, whose process could not stop otherwise.
+    drop(drill);
     let verdict = if finished || !report.passed() {
         Verdict::of(report.passed())
     } else {

@@ -94,6 +94,9 @@ pub struct ChaosArgs {
     /// In drill, lose an automatic home and bring it back, with no operator command.
     #[arg(long)]
     auto: bool,
+    /// In drill, damage a disk, syncer, PD, witness or link. Implies --auto. Needs strace.
+    #[arg(long)]
+    damage: bool,
     /// Number of process kills in storm (default 100) or join (default 5).
     #[arg(long)]
     kills: Option<usize>,
@@ -344,6 +347,9 @@ pub fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
     };
     if args.auto && !args.is(DRILL) {
         return Err(Exit::usage("--auto applies only to --scenario drill"));
+    }
+    if args.damage && !args.is(DRILL) {
+        return Err(Exit::usage("--damage applies only to --scenario drill"));
     }
     fits::check(&args, wanted)?;
     let scratch = std::env::temp_dir().join(format!("flotilla-settings-{}", std::process::id()));

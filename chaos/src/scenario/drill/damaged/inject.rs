@@ -1,0 +1,143 @@
+//! Makes one member or link useless, and repairs it.
+
+use crate::scenario::drill::faults::WITNESS;
+use crate::scenario::drill::plan::Name;
+use crate::scenario::drill::{Drill, eventually};
+use crate::wan::Path;
+use anyhow::{Context, Result, ensure};
+use flotilla_topology::ids::Role;
+use std::path::PathBuf;
+use std::process::Stdio;
+use tokio::process::{Child, Command};
+
+/// The system calls that wait for the disk.
+const SYNCS: &str = "fsync,fdatasync,pwrite64";
+
+/// A process is given by its site and role. The witness has the role of a PD.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Damage {
+    /// The region runs without this process.
+    Dead(Name, Role),
+    /// SIGSTOP: its connections stay open.
+    Frozen(Name, Role),
+    /// It answers, but no sync returns.
+    HungDisk(Name, Role),
+    /// The witness cannot create its file.
+    UnwritableWitness,
+    /// Only clients and the operator reach the region.
+    Isolated(Name),
+    /// Nothing passes from the first site to the second.
+    OneWayCut(Name, Name),
+    /// Datagrams are lost, so the PDs of two regions reach each other but their syncers do not.
+    NoDatagrams(Name, Name),
+}
+
+impl Damage {
+    /// Whether the region can commit nothing.
+    pub(crate) fn stops(self, region: Name) -> bool {
+        self == Damage::HungDisk(region, Role::Node)
+    }
+
+    /// Whether it ends with the region's processes.
+    pub(crate) fn ends_with(self, region: Name) -> bool {
+        matches!(self, Damage::Frozen(site, _) | Damage::HungDisk(site, _) if site == region)
+    }
+
+    fn affects(self, site: &str) -> bool {
+        match self {
+            Damage::Dead(at, _) | Damage::Frozen(at, _) | Damage::HungDisk(at, _) => at == site,
+            Damage::UnwritableWitness => site == WITNESS,
+            Damage::OneWayCut(a, b) | Damage::NoDatagrams(a, b) => a == site || b == site,
+            Damage::Isolated(_) => true,
+        }
+    }
+}
+
+/// Damage that is in effect.
+#[derive(Debug)]
+pub(crate) struct Injected {
+    pub damage: Damage,
+    /// The `strace` that holds up syncs. It is killed when dropped.
+    tracer: Option<Child>,
+}
+
+impl Drill<'_> {
+    pub(super) async fn inject(&self, damage: Damage) -> Result<()> {
+        let mut tracer = None;
+        match damage {
+            Damage::Dead(region, role) => self.kill(region, Some(role)).await?,
+            Damage::Frozen(site, role) => self.world.pause(&self.process(site, role)?)?,
+            Damage::HungDisk(site, role) => tracer = Some(self.hang_disk(site, role).await?),
+            Damage::UnwritableWitness => {
+                // The name is taken while the witness writes.
+                let path = self.next_votes_file()?;
+                eventually(async || std::fs::create_dir(&path).context("cannot block the file"))
+                    .await?;
+            }
+            Damage::Isolated(region) => self.cut(region)?,
+            Damage::OneWayCut(from, to) => self.world.cut(from, to)?,
+            Damage::NoDatagrams(a, b) => self.set_loss(a, b, 1.0)?,
+        }
+        self.faults.borrow_mut().injected = Some(Injected { damage, tracer });
+        Ok(())
+    }
+
+    /// Ends the damage, if there is any.
+    pub(crate) async fn repair(&self) -> Result<()> {
+        let injected = self.faults.borrow_mut().injected.take();
+        let Some(Injected { damage, tracer }) = injected else { return Ok(()) };
+        match damage {
+            Damage::Dead(region, _) | Damage::Isolated(region) => self.start(region).await?,
+            Damage::Frozen(site, role) => self.world.resume(&self.process(site, role)?)?,
+            Damage::HungDisk(..) => tracer.context("strace does not run")?.kill().await?,
+            Damage::UnwritableWitness => std::fs::remove_dir(self.next_votes_file()?)?,
+            Damage::OneWayCut(..) => self.world.heal()?,
+            Damage::NoDatagrams(a, b) => self.set_loss(a, b, 0.0)?,
+        }
+        Ok(())
+    }
+
+    /// Ends the damage if it is at this site or on one of its links.
+    pub(crate) async fn repair_at(&self, site: &str) -> Result<()> {
+        let damage = self.faults.borrow().injected.as_ref().map(|it| it.damage);
+        if damage.is_some_and(|it| it.affects(site)) { self.repair().await } else { Ok(()) }
+    }
+
+    fn process(&self, site: Name, role: Role) -> Result<String> {
+        if site == WITNESS {
+            return Ok(WITNESS.to_owned());
+        }
+        let member = self.members(site).into_iter().find(|it| it.role == role);
+        member.map(|it| it.name).with_context(|| format!("{site} has no {role:?}"))
+    }
+
+    fn next_votes_file(&self) -> Result<PathBuf> {
+        Ok(self.machines()?.data_dir(WITNESS).join("votes.json.new"))
+    }
+
+    fn set_loss(&self, a: Name, b: Name, loss: f64) -> Result<()> {
+        self.world.set_path(a, b, Path { loss, ..self.world.path(a, b) })?;
+        self.world.set_path(b, a, Path { loss, ..self.world.path(b, a) })
+    }
+
+    async fn hang_disk(&self, site: Name, role: Role) -> Result<Child> {
+        let (name, census) = (self.process(site, role)?, self.world.census());
+        let process = census().into_iter().find(|it| it.name == name);
+        let pid = process.with_context(|| format!("{name} does not run"))?.pid;
+        let options = format!("-f -p {pid} -e trace={SYNCS} -e inject={SYNCS}:delay_enter=600s");
+        let mut command = Command::new("strace");
+        command.args(options.split(' ')).kill_on_drop(true);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let tracer = command.spawn().context("cannot run strace, which a hung disk needs")?;
+        eventually(async || is_traced(pid)).await?;
+        Ok(tracer)
+    }
+}
+
+fn is_traced(pid: u32) -> Result<()> {
+    for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        let status = std::fs::read_to_string(task?.path().join("status"))?;
+        ensure!(!status.contains("TracerPid:\t0\n"), "strace cannot attach to process {pid}");
+    }
+    Ok(())
+}
