@@ -500,7 +500,15 @@ impl Config {
     /// The `rpo` of the topology file, in seconds: the dashboard compares the lag with it.
     pub(crate) fn rpo_seconds(&self) -> Result<Option<f64>, ConfigError> {
         let Some(path) = &self.topology else { return Ok(None) };
-        Ok(read_site(path)?.topology.file.wants.rpo.map(|rpo| rpo.ms() / 1000.0))
+        // An automatic home meets an RPO of 0 by waiting, whatever the lag.
+        let site = read_site(path)?;
+        Ok(site
+            .topology
+            .file
+            .wants
+            .rpo
+            .filter(|_| site.home.is_none())
+            .map(|rpo| rpo.ms() / 1000.0))
     }
 
     fn look_up(

@@ -11,6 +11,7 @@ mod failover;
 mod safe_time;
 
 use crate::state::definitions::DefinitionsRecord;
+use crate::state::durable::Change;
 use crate::state::durable::LoadError;
 use crate::state::{Assigned, Input, Settings, State};
 use crate::store::{Reign, Store, StoreError};
@@ -40,6 +41,10 @@ const REST: Duration = Duration::from_millis(500);
 
 /// How often the gauges are updated, which visits every group.
 const MEASURE: Duration = Duration::from_secs(1);
+
+/// How often a PD with automatic homes tests its store. It answers no other voter while the write
+/// hangs, so the status shows a bad disk before a takeover needs it.
+const STORE_TEST: Duration = Duration::from_secs(5);
 
 /// Why PD cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -261,8 +266,16 @@ impl Driver {
         self.publish(&state);
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut measured = Instant::now();
+        let (mut measured, mut tested) = (Instant::now(), Instant::now());
         loop {
+            if tested.elapsed() >= STORE_TEST
+                && state.votes().keys().any(|it| state.is_automatic(it))
+            {
+                self.store
+                    .commit(reign, vec![Change { key: "unused".into(), value: None }])
+                    .await?;
+                tested = Instant::now();
+            }
             if measured.elapsed() >= MEASURE {
                 measured = Instant::now();
                 measure_troubles(state.troubles(), state.under_replicated());
@@ -391,7 +404,7 @@ impl LagGauges {
 mod tests {
     use super::*;
     use crate::state::Bootstrap;
-    use crate::state::durable::{Change, Records};
+    use crate::state::durable::Records;
     use crate::store::embedded::EmbeddedStore;
     use flotilla_topology::ids::Incarnation;
     use futures::future::{BoxFuture, FutureExt, pending};

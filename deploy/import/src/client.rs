@@ -37,10 +37,11 @@ const PAYLOAD_IN_MEMORY_MAX: u64 = 128 << 10;
 /// The keys asked for in one SCAN.
 const SCAN_COUNT: &[u8] = b"1000";
 /// Errors after which the same command may succeed.
-const TRANSIENT: [&[u8]; 7] = [
+const TRANSIENT: [&[u8]; 8] = [
     b"UNKNOWN ",
     b"TRYAGAIN ",
     b"LOADING ",
+    b"NOREPLICAS ",
     b"BUSY ",
     b"MASTERDOWN ",
     b"NOMASTERLINK ",

@@ -52,7 +52,7 @@ enum Command {
     /// Add a peer without restarting PD, or re-add one that was removed.
     Add(AddArgs),
     /// Remove a peer. It must be paused or fenced first.
-    Remove(PeerArgs),
+    Remove(FenceArgs),
 }
 
 #[derive(Debug, Args)]
@@ -76,8 +76,8 @@ struct PeerArgs {
 struct FenceArgs {
     #[command(flatten)]
     link: PeerArgs,
-    /// Fence a survivor of a failover before the new home has its writes. This can lose
-    /// acknowledged writes.
+    /// Proceed although the peer may hold acknowledged writes that this cluster lacks, as after an
+    /// unfinished failover or a start from an older copy.
     #[arg(long)]
     force: bool,
 }
@@ -109,10 +109,10 @@ pub fn run(args: LinkArgs) -> anyhow::Result<ExitCode> {
         Command::Resume(args) => operate(args, LinkOp::Resume),
         Command::Rewind(args) => operate(args, LinkOp::Rewind),
         Command::Merge(args) => operate(args, LinkOp::Merge),
-        Command::Fence(args) => fence(args),
+        Command::Fence(args) => fence(args, LinkOp::Fence),
         Command::Return(args) => operate(args, LinkOp::Return),
         Command::Rejoin(args) => home::rejoin(args),
-        Command::Remove(args) => operate(args, LinkOp::Remove),
+        Command::Remove(args) => fence(args, LinkOp::Remove),
         Command::Add(args) => {
             let AddArgs { peer, id, syncer, rtt, operator } = args;
             let new = PeerCluster {
@@ -178,7 +178,7 @@ fn table(all: &[LinkSummary]) -> String {
     columns(&rows)
 }
 
-fn fence(FenceArgs { link, force }: FenceArgs) -> anyhow::Result<ExitCode> {
+fn fence(FenceArgs { link, force }: FenceArgs, op: LinkOp) -> anyhow::Result<ExitCode> {
     let (addresses, files, _) = link.operator.find(Some(&link.peer))?;
     let status = serve::block_on(pds::status(addresses, files))?;
     match flotilla_procedures::fence::loss(&status, &link.peer) {
@@ -188,7 +188,7 @@ fn fence(FenceArgs { link, force }: FenceArgs) -> anyhow::Result<ExitCode> {
         }
         None => {}
     }
-    operate(link, LinkOp::Fence)
+    operate(link, op)
 }
 
 fn operate(args: PeerArgs, op: LinkOp) -> anyhow::Result<ExitCode> {

@@ -5,14 +5,14 @@ use crate::syncs::Trace;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-fn automatic(flags: &[&str]) -> Demo {
+pub fn automatic(flags: &[&str]) -> Demo {
     let demo = Demo::start(&[&["--nodes", "1", "--partitions", "1"], flags].concat());
     demo.automate(&["--wait-regions", "1"]);
     demo.is_protected("east");
     demo
 }
 
-fn status_says(demo: &Demo, words: &str) -> String {
+pub fn status_says(demo: &Demo, words: &str) -> String {
     eventually(&format!("the status says: {words}"), || {
         let text = said(&demo.tool(&["status"]));
         if text.contains(words) { Ok(text) } else { Err(text) }

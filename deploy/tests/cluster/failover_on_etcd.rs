@@ -227,21 +227,11 @@ fn lose_home_in_switchover(has_closed: bool) {
     }
     demo.ctl(&["kill", "east"]);
     let exit = eventually("the command exits", || switchover.ended().ok_or("it runs".into()));
-    // West holds the lease, so no takeover starts while it waits for east's confirmation.
-    let needs_operator = !exit.success();
-    if needs_operator {
-        let status = said(&demo.tool(&["status"]));
-        assert!(status.contains("run `flotilla failover --to west`"), "{status}");
-        demo.moves_home(&["failover", "--to", "west"]);
-    }
+    assert!(exit.success(), "{}", switchover.output());
     writers.continue_for(BRIEFLY, "west");
 
     demo.ctl(&["wan", "east", "west", "--rtt", "60ms"]);
     demo.ctl(&["restart", "east"]);
-    if needs_operator {
-        let out = file("cut-off.jsonl");
-        demo.moves_home(&["failback", "--to", "east", "--out", out.to_str().unwrap()]);
-    }
     demo.is_protected("west");
     writers.continue_for(BRIEFLY, "west");
     writers.assert_no_value_repeats();

@@ -75,6 +75,7 @@ mod stretched;
 mod switched_on;
 mod syncs;
 mod takeover;
+mod takeovers;
 mod transactions;
 mod tutorial;
 mod two_datacenters;

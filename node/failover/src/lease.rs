@@ -2,12 +2,11 @@
 
 use crate::messages::{AloneFlag, Grant, LeaseRequest, Terms};
 use crate::policy::{Guard, Policy};
-use crate::progress::Progress;
+use crate::progress::{Position, Progress};
 use crate::timing::{LEASE_USED_MS, RECENT_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, GroupId};
-use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeMap;
 
 /// The grants that a node holds.
@@ -38,7 +37,7 @@ struct Answer {
     /// The assignment of the claim, if it was granted.
     granted: Option<Home>,
     marks: BTreeMap<GroupId, AloneFlag>,
-    lost: BTreeMap<GroupId, Hlc>,
+    lost: BTreeMap<GroupId, Position>,
 }
 
 /// What a node has heard from the voters about one namespace.
@@ -136,7 +135,7 @@ impl Holder {
     /// Whether some voter remembers an entry that a group with this history has lost (rule 8).
     pub fn is_rolled_back(&self, group: GroupId, progress: &Progress, now_ms: u64) -> bool {
         let recent = self.answers.values().filter(|it| now_ms < it.asked_ms + LEASE_USED_MS);
-        recent.filter_map(|it| it.lost.get(&group)).any(|clock| progress.has_lost(*clock))
+        recent.filter_map(|it| it.lost.get(&group)).any(|known| progress.has_lost(*known))
     }
 
     /// Whether a majority has recorded a group's mark under the assignment `home`.

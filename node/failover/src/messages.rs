@@ -1,7 +1,7 @@
 //! The requests and replies of RPC kind 141, as JSON.
 
 use crate::policy::{Clusters, Policy};
-use crate::progress::Progress;
+use crate::progress::{Position, Progress};
 use crate::record::{FlagOrder, Record};
 use crate::status::{FailoverStatus, Obstacle};
 use bytes::Bytes;
@@ -9,7 +9,6 @@ use flotilla_net::transport::RpcRefused;
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, GroupId};
 use flotilla_topology::policy::FormatLevel;
-use flotilla_topology::stamp::Hlc;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -117,7 +116,11 @@ pub struct LedGroup {
     /// It is strict, and refuses writes because no peer confirms them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refusing: bool,
-    /// Its history, from format level 4.
+    /// It has heard from the home since its last cold start, so it has every write that it has
+    /// confirmed: its link would have stopped at a loss.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub intact: bool,
+    /// Its history. Release 0.3.0 sends none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
 }
@@ -138,9 +141,9 @@ pub struct Grant {
     pub policy: Policy,
     /// To a home: the lease is renewed, and the marks are recorded. To a standby: the voter votes.
     pub granted: bool,
-    /// The groups of the claim that have lost an entry, each with its timestamp.
+    /// The groups of the claim that have gone back, each with the position that it had.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub lost: BTreeMap<GroupId, Hlc>,
+    pub lost: BTreeMap<GroupId, Position>,
 }
 
 /// What two voters tell each other. It is complete each time, so it may be lost or repeated.
@@ -165,9 +168,9 @@ pub struct Entry {
     pub intent: Option<Intent>,
     /// The answer to the receiver's last intent.
     pub verdict: Option<Verdict>,
-    /// The standbys that the sender knows to have kept every write that they have confirmed.
-    #[serde(default, skip_serializing_if = "Clusters::is_empty")]
-    pub intact: Clusters,
+    /// Why the sender's cluster would not get a majority if the home were lost now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outvoted: Option<Obstacle>,
 }
 
 /// A takeover that a cluster considers.

@@ -14,9 +14,6 @@ use std::collections::BTreeMap;
 pub const GAPS_MAX: usize = 16;
 /// The most groups of one namespace and cluster that a voter remembers.
 const GROUPS_MAX: usize = 4_096;
-/// A voter has seen a group stop if its clock was at most this far from the remembered one. It
-/// covers an idle group's ticks, the interval between requests, and that between a witness's writes.
-pub const UNSEEN_MS_MAX: u64 = 3_000;
 /// How often a witness stores the positions. That also shows a bad disk before a takeover needs it.
 pub const WITNESS_STORE_MS: u64 = 1_000;
 /// The same for a PD. Each write adds to etcd's history, and its cluster's links see a loss too.
@@ -29,15 +26,38 @@ pub struct Progress {
     pub incarnation: u32,
     /// The timestamp of its last committed entry.
     pub clock: Hlc,
-    /// Its cold starts as open intervals, oldest first. Those whose loss a rewind has repaired, or
-    /// an operator has accepted, are left out.
+    /// The epoch of its assignment if its cluster is the home, or else 0.
+    pub epoch: u64,
+    /// Its cold starts as open intervals, oldest first.
     pub gaps: Vec<(Hlc, Hlc)>,
+    /// The group itself would go on despite what it lost up to this time.
+    pub trusted_at: Hlc,
 }
 
 impl Progress {
-    /// Whether the group has lost an entry that it once committed with this timestamp.
-    pub fn has_lost(&self, clock: Hlc) -> bool {
-        self.gaps.iter().any(|(after, before)| *after < clock && clock < *before)
+    /// When the group's last cold start ended.
+    pub fn started(&self) -> Hlc {
+        self.gaps.last().map_or(Hlc::ZERO, |(_, before)| *before)
+    }
+
+    /// The cold starts that went back behind a position. With a wall clock that was restored too,
+    /// such a gap ends before the position, but is new to it.
+    fn losses(&self, known: Position) -> impl Iterator<Item = (Hlc, Hlc)> {
+        let from = known.started.min(known.clock);
+        self.gaps
+            .iter()
+            .copied()
+            .filter(move |(after, before)| *after < known.clock && from < *before)
+    }
+
+    /// Whether the group has lost entries up to a position. That is accepted only of a group that
+    /// was created again, or that a failover has made the home since: an older copy also trusts
+    /// itself when it learns of a takeover or a fence from its lost history.
+    pub fn has_lost(&self, known: Position) -> bool {
+        let is_accepted = |(after, before)| {
+            before <= self.trusted_at && (after == Hlc::ZERO || self.epoch > known.epoch)
+        };
+        !self.losses(known).all(is_accepted)
     }
 }
 
@@ -46,17 +66,19 @@ impl Progress {
 pub(crate) enum Continuity {
     /// The request was delayed, or the leader has not recorded its cold start yet.
     Outdated,
-    /// The group has lost the entry with this timestamp.
-    Lost(Hlc),
-    /// The group has lost nothing that it committed after this time.
-    Since(Hlc),
+    /// The group has gone back behind this position.
+    Lost(Position),
+    /// The group has all that the voter remembers.
+    Kept,
 }
 
+/// What a voter remembers of a group's last [`Progress`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Position {
+pub struct Position {
     clock: Hlc,
-    /// The end of the last cold start whose beginning the voter did not see.
-    since: Hlc,
+    started: Hlc,
+    /// The greatest one so far.
+    epoch: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,19 +107,18 @@ impl Positions {
             *copy = CopyPositions { era, groups: BTreeMap::new() };
         }
         if copy.groups.len() >= GROUPS_MAX && !copy.groups.contains_key(&group) {
-            return Continuity::Since(progress.clock);
+            return Continuity::Kept;
         }
         let known = copy.groups.entry(group).or_default();
-        if progress.has_lost(known.clock) {
-            return Continuity::Lost(known.clock);
+        if progress.has_lost(*known) {
+            return Continuity::Lost(*known);
         }
-        if progress.clock < known.clock {
+        if progress.clock < known.clock && progress.losses(*known).next().is_none() {
             return Continuity::Outdated;
         }
-        let unseen = progress.gaps.iter().filter(|it| it.0.ms() > known.clock.ms() + UNSEEN_MS_MAX);
-        known.since = unseen.map(|(_, before)| *before).fold(known.since, Hlc::max);
-        known.clock = progress.clock;
-        Continuity::Since(known.since)
+        let epoch = known.epoch.max(progress.epoch);
+        *known = Position { clock: progress.clock, started: progress.started(), epoch };
+        Continuity::Kept
     }
 
     /// Leaves out a cluster.
@@ -112,46 +133,45 @@ mod tests {
     use super::Continuity::*;
     use super::*;
 
-    fn at(seconds: u64) -> Hlc {
-        Hlc::from_ms(seconds * 1000)
+    fn at(clock: u64, gaps: &[(u64, u64)]) -> Progress {
+        let gaps = gaps.iter().map(|(after, before)| (Hlc(*after), Hlc(*before))).collect();
+        Progress { incarnation: 2, clock: Hlc(clock), epoch: 3, gaps, trusted_at: Hlc::ZERO }
     }
 
-    fn report(
-        all: &mut Positions,
-        incarnation: u32,
-        clock: u64,
-        gaps: &[(u64, u64)],
-    ) -> Continuity {
-        let gaps = gaps.iter().map(|(after, before)| (at(*after), at(*before))).collect();
-        let progress = Progress { incarnation, clock: at(clock), gaps };
-        all.advance(("jobs", 257), (ClusterId(1), GroupId(4)), &progress)
+    /// What a voter finds that has seen the group at 50, after a cold start.
+    fn compare(progress: Progress) -> (Continuity, Positions) {
+        let mut all = Positions::default();
+        let mut report = |it| all.advance(("jobs", 257), (ClusterId(1), GroupId(4)), &it);
+        assert_eq!(report(at(50, &[(5, 9)])), Kept);
+        (report(progress), all)
+    }
+
+    const LOST: Continuity = Lost(Position { clock: Hlc(50), started: Hlc(9), epoch: 3 });
+
+    #[test]
+    fn only_a_cold_start_from_behind_the_position_is_a_loss() {
+        assert_eq!(compare(at(40, &[(5, 9)])).0, Outdated, "a delayed request");
+        assert_eq!(compare(at(900, &[(5, 9), (50, 80)])).0, Kept);
+        assert_eq!(compare(at(900, &[(5, 9), (40, 60), (70, 80)])).0, LOST);
+        assert_eq!(compare(at(51, &[(5, 9), (20, 21)])).0, LOST, "its wall clock went back too");
     }
 
     #[test]
-    fn a_loss_shows_until_the_cluster_has_rejoined_or_the_gap_is_accepted() {
-        let all = &mut Positions::default();
-        assert_eq!(report(all, 2, 50, &[]), Since(at(0)));
-        assert_eq!(report(all, 2, 40, &[]), Outdated, "a delayed request is no loss");
-        assert_eq!(report(all, 2, 900, &[(40, 60), (70, 80)]), Lost(at(50)));
-        assert_eq!(report(all, 1, 901, &[(40, 60)]), Lost(at(50)), "from before a rejoin");
-        assert_eq!(report(&mut all.clone(), 2, 902, &[]), Since(at(0)));
-        assert_eq!(report(all, 3, 902, &[(40, 60)]), Since(at(60)));
-    }
-
-    #[test]
-    fn a_voter_vouches_only_across_cold_starts_that_it_saw_begin() {
-        let all = &mut Positions::default();
-        report(all, 1, 50, &[]);
-        assert_eq!(report(all, 1, 200, &[(50, 100)]), Since(at(0)));
-        assert_eq!(report(all, 1, 400, &[(50, 100), (210, 300)]), Since(at(300)));
+    fn a_loss_ends_with_a_rejoin_a_new_group_or_a_new_failover() {
+        let (older, trusted_at) = (|| at(900, &[(40, 60)]), Hlc(70));
+        assert_eq!(compare(Progress { incarnation: 1, ..older() }).0, LOST);
+        assert_eq!(compare(Progress { trusted_at, ..older() }).0, LOST);
+        assert_eq!(compare(Progress { epoch: 4, ..older() }).0, LOST);
+        assert_eq!(compare(Progress { epoch: 4, trusted_at, ..older() }).0, Kept);
+        assert_eq!(compare(Progress { incarnation: 3, ..older() }).0, Kept);
+        assert_eq!(compare(Progress { trusted_at, ..at(900, &[(0, 60)]) }).0, Kept);
     }
 
     #[test]
     fn stored_positions_have_this_form() {
-        let (mut all, clock) = (Positions::default(), Hlc(9));
-        let progress = Progress { incarnation: 2, clock, gaps: Vec::new() };
-        all.advance(("jobs", 257), (ClusterId(1), GroupId(4)), &progress);
-        let stored = r#"{"jobs":{"1":{"era":[257,2],"groups":{"4":{"clock":9,"since":0}}}}}"#;
+        let all = compare(at(51, &[(5, 9)])).1;
+        let stored =
+            r#"{"jobs":{"1":{"era":[257,2],"groups":{"4":{"clock":51,"started":9,"epoch":3}}}}}"#;
         assert_eq!(serde_json::to_string(&all).unwrap(), stored);
         assert_eq!(serde_json::from_str::<Positions>(stored).unwrap(), all);
     }

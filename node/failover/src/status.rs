@@ -31,6 +31,9 @@ pub enum Obstacle {
     Contested,
     /// Nothing but that the home is working.
     HomeWorks,
+    /// The candidate reaches too few voters. It is never part of a verdict, which release 0.3.0
+    /// could then not read.
+    NoMajority,
     /// Some group of the candidate would commit no write. Release 0.3.0 knows no variant from
     /// this one on, so they are sent as [`Obstacle::Unready`].
     #[serde(rename(serialize = "unready"))]
@@ -67,6 +70,7 @@ impl fmt::Display for Obstacle {
                 "it needs the other standbys, and a PD, a syncer or a link is down"
             }
             Obstacle::RolledBack => "it or another standby has started from an older copy",
+            Obstacle::NoMajority => "it reaches no majority of the voters without the home",
             Obstacle::Partner => "it could not take over all databases that move together",
             Obstacle::HomeWorks => "the home is working",
         })

@@ -96,7 +96,7 @@ impl Error {
         let reason = match code {
             "UNKNOWN" => return Error::Unknown { message: format!("unknown {text}") },
             "CROSSSLOT" => return Error::not_applied(Reason::NotAtomic, NOT_ATOMIC),
-            "TRYAGAIN" | "LOADING" => Reason::Unavailable,
+            "TRYAGAIN" | "LOADING" | "NOREPLICAS" => Reason::Unavailable,
             "NOAUTH" | "WRONGPASS" => Reason::Unauthenticated,
             "NOPERM" | "DENIED" => Reason::Forbidden,
             "WRONGTYPE" => Reason::WrongType,

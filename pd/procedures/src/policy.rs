@@ -6,7 +6,7 @@ use crate::voter::{Voter, wait_until};
 use anyhow::bail;
 use flotilla_failover::messages::Change;
 use flotilla_failover::policy::MAX_LOSS_DEFAULT_MS;
-use flotilla_failover::status::NamespaceStatus;
+use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ pub async fn prepare(
     if wanted.strict == Some(true) && level < FormatLevel::FOUR {
         bail!("refused: --strict needs format level 4: upgrade `{}`", clusters.name(target));
     }
-    let set = (namespaces.len() > 1 && level >= FormatLevel::FOUR).then(|| name.to_owned());
+    let set = (namespaces.len() > 1).then(|| name.to_owned());
     for namespace in namespaces {
         let known = status.namespace(&namespace).filter(|known| known.automatic);
         let home = snapshot.home(&namespace).filter(|home| home.home.cluster != target);
@@ -93,9 +93,8 @@ pub async fn apply(
         let was = before.namespace(&name).filter(|known| known.automatic);
         let strict = change.waits && change.strict.unwrap_or(was.is_some_and(|it| it.strict));
         is_strict |= automatic && strict;
-        let was = was.map(|it| (it.wait_regions == 1, it.strict, it.max_loss_ms, &it.set));
-        report.changed |=
-            was != automatic.then_some((change.waits, strict, change.max_loss_ms, &change.set));
+        let was = was.map(|it| (it.wait_regions == 1, it.strict, it.max_loss_ms));
+        report.changed |= was != automatic.then_some((change.waits, strict, change.max_loss_ms));
         report.say(match (automatic, change.waits) {
             (false, _) => format!("`{name}` fails over only on command"),
             (true, true) => {
@@ -112,7 +111,20 @@ pub async fn apply(
         }
     }
     if let Some(set) = set {
-        report.say(format!("the databases {set} fail over together while they share a home"));
+        let is_formed = |status: &FailoverStatus| {
+            names
+                .iter()
+                .all(|it| status.namespace(it).is_some_and(|it| it.set.as_ref() == Some(&set)))
+        };
+        if is_formed(&voter.status().await?) {
+            report.changed |= !is_formed(&before);
+            report.say(format!("the databases {set} fail over together while they share a home"));
+        } else {
+            report.say(format!(
+                "warning: the databases {set} may fail over separately: repeat this command when \
+                 every voter runs at format level 4"
+            ));
+        }
     }
     if is_strict {
         report.say(

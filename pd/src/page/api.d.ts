@@ -25,6 +25,8 @@ export interface Automatic {
   home: string;
   leased: boolean;
   alone: boolean;
+  strict?: boolean;
+  refusing?: boolean;
   voters: Voter[];
   standbys: { name: string; obstacle: string | null }[];
   obstacle: string | null;

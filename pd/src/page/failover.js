@@ -21,16 +21,17 @@ function vote({ reachable, voting, refusal }) {
 }
 
 /** @param {Automatic} state */
-function headline({ leased, obstacle }) {
+function headline({ leased, refusing, obstacle }) {
   if (!leased) return badge("bad", "The home has no lease");
+  if (refusing) return badge("bad", "Writes are refused: no region confirms them");
   return obstacle ? badge("warn", "Could not fail over now") : badge("ok", "Could fail over now");
 }
 
 /** @param {Automatic} state */
-function loss({ wait_regions: waits, alone, max_loss_ms: limit }) {
+function loss({ wait_regions: waits, alone, strict, max_loss_ms: limit }) {
   if (waits === 0) return fact("Loss limit", seconds(limit / 1000), "of recent writes");
   const note = alone ? "the home writes alone now" : `replies wait for ${count(waits, "region")}`;
-  return fact("Loss limit", "none lost", note, alone);
+  return fact("Loss limit", "none lost", strict ? `strict: ${note}` : note, alone);
 }
 
 /**

@@ -11,7 +11,7 @@ use flotilla_failover::progress::PD_STORE_MS;
 use flotilla_failover::record::{NAMESPACES_MAX, Records};
 use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
 use flotilla_failover::voter::{Names, Takeover, Voter};
-use flotilla_topology::api::{HOME_PROBLEM_PREFIX, Home};
+use flotilla_topology::api::{Facts, HOME_PROBLEM_PREFIX, Home};
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
@@ -104,7 +104,20 @@ impl State {
         self.voter.status(&self.voter_names(), self.live.now_ms)
     }
 
-    pub(super) fn voter_names(&self) -> Names {
+    pub(super) fn note_failover(&self, facts: &mut Facts) {
+        facts.lost_leases =
+            self.voter.lost_leases(&self.voter_names(), self.live.now_ms, self.live.wall_ms);
+        for status in self.failover_status().automatic() {
+            let refuses = status.refusing && status.home == self.settings.name;
+            facts.unconfirmed.extend(refuses.then(|| status.namespace.clone()));
+            facts.alone.extend(status.alone.then(|| status.namespace.clone()));
+            if !status.has_majority() {
+                facts.absent_voters = status.absent();
+            }
+        }
+    }
+
+    fn voter_names(&self) -> Names {
         let witnesses = &self.settings.voters.witnesses;
         let names = self.clusters().into_iter().chain(witnesses.clone()).collect();
         Names { names, witnesses: witnesses.keys().copied().collect() }
@@ -216,7 +229,7 @@ impl State {
         };
         let was_strict = known.filter(|policy| policy.guard.strict);
         let strict = change.waits && change.strict.unwrap_or(was_strict.is_some());
-        // A voter of an earlier release would pass the policy on without its strictness.
+        // A voter of an earlier release would pass the policy on without its strictness or set.
         let is_new = |id: &&ClusterId| was_strict.is_none_or(|it| !it.guard.voters.contains(id));
         let is_old = |id: &&ClusterId| self.level_of_voter(**id) < Some(FormatLevel::FOUR);
         if let Some(id) = voters.iter().filter(is_new).find(is_old).filter(|_| strict) {
@@ -228,7 +241,8 @@ impl State {
         if change.set.as_ref().is_some_and(|name| name.len() > SET_BYTES_MAX) {
             refuse!("a range of databases may have {SET_BYTES_MAX} characters");
         }
-        let set = change.set.clone().or_else(|| known?.set.clone());
+        let set = change.set.clone().filter(|_| !voters.iter().any(|id| is_old(&id)));
+        let set = set.or_else(|| known?.set.clone());
         let guard = Guard { version, automatic: true, waits: change.waits, strict, voters };
         Ok(Policy { guard, max_loss_ms: change.max_loss_ms, since, first_home, forced: None, set })
     }

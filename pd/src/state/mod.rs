@@ -394,10 +394,8 @@ impl State {
         facts.store_lost = self.behind().is_some();
         facts.expected_returns = self.expected_peers().map(|peer| peer.id).collect();
         facts.spared = self.spared();
-        facts.unconfirmed = self.voter.refusing(self.live.now_ms);
         facts.rejoining = self.return_reports().any(|report| report.rejoining);
-        facts.lost_leases =
-            self.voter.lost_leases(&self.voter_names(), self.live.now_ms, self.live.wall_ms);
+        self.note_failover(&mut facts);
         for report in self.durable.nodes.keys().filter_map(|node| self.report_of(node)) {
             facts.restoring.extend(&report.restoring);
         }

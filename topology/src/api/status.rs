@@ -35,6 +35,10 @@ pub struct Facts {
     pub lost_leases: Vec<LostLease>,
     /// The strict homes in this cluster that refuse writes, because no peer confirms them.
     pub unconfirmed: Vec<String>,
+    /// The namespaces whose home has stopped waiting for another region.
+    pub alone: Vec<String>,
+    /// The voters that do not vote, if the others are no majority for some automatic namespace.
+    pub absent_voters: Vec<String>,
     /// Groups whose leader commits nothing.
     pub stalled: Vec<GroupId>,
     /// Groups with an unfinished restore.

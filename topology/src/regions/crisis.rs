@@ -136,7 +136,11 @@ impl Regions<'_> {
             }
             defect => (defect.to_string(), self.replace_home(home, defect, namespace)),
         };
-        let cause = format!("the home `{}` {cause}", self.name(home));
+        let mut cause = format!("the home `{}` {cause}", self.name(home));
+        let was_alone = self.facts.values().flat_map(|it| &it.alone).any(|it| it == namespace);
+        if was_alone && matches!(remedy.1, Some(Action::Failover(..))) {
+            cause.push_str(", and a failover cuts off the writes that it acknowledged alone");
+        }
         Some(Finding { kind: CrisisKind::WritesStopped, cause, remedy })
     }
 
@@ -218,6 +222,10 @@ impl Regions<'_> {
         };
         let fenced: Vec<ClusterId> = self.clusters().into_iter().filter(is_lost).collect();
         let start = self.to_start(|id| !fenced.contains(&id) && !self.is_fenced(id));
+        // The new home would get no lease without that voter.
+        let mut voters = self.facts[&best].absent_voters.iter();
+        let voter = voters.find(|name| fenced.iter().all(|id| self.name(*id) != **name));
+        let start = start.or(voter.cloned());
         let named = fenced.iter().filter(|_| fenced.len() > 1).map(|id| self.name(*id));
         Steps(start, Some(Action::Failover(self.name(best), named.collect())))
     }

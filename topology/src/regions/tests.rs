@@ -237,3 +237,18 @@ fn a_wiped_home_that_lacks_its_assignment_accepts_no_writes() {
     west.map.peers[0].standing = Standing::Fenced;
     assert_eq!(Regions::of([&east, &west]).crises()[0].kind, CrisisKind::WritesStopped);
 }
+
+#[test]
+fn a_failover_is_advised_with_the_voter_that_it_needs_and_the_writes_that_it_cuts_off() {
+    let [_, mut west] = healthy();
+    assign(&mut west, EAST, HomeState::ReadOnly);
+    west.links[0].state = LinkState::Disconnected;
+    west.facts.absent_voters = vec!["east".into(), "witness".into()];
+    west.facts.alone = vec!["jobs".into()];
+    assert_eq!(
+        Regions::of([&west]).crises()[0].text,
+        "Writes to `jobs` have stopped: the home `east` is unreachable, and a failover cuts off the \
+         writes that it acknowledged alone. Bring `witness` back, then run `flotilla failover --to \
+         west`."
+    );
+}

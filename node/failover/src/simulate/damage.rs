@@ -6,8 +6,10 @@ use super::faults::{RECOVERY_MS, SETTLE_MS, paths};
 use super::history::violated;
 use super::world::World;
 use crate::policy::MAX_LOSS_DEFAULT_MS;
-use crate::progress::UNSEEN_MS_MAX;
 use crate::timing::IMPAIRED_MS;
+
+/// Voters can miss a shorter rollback, between two requests or two writes of a witness.
+const UNSEEN_MS_MAX: u64 = 3_000;
 
 impl World {
     /// The standby's copy ages while the home is blocked, so the policy must allow for that.
@@ -51,21 +53,13 @@ impl World {
         }
     }
 
-    /// The home dies together with other sites, which return after more than `--max-loss`.
+    /// The home dies together with the voters, which return after more than `--max-loss`.
     pub(super) fn lose_the_home_in_a_long_outage(&mut self) -> Result<(), Violation> {
         self.set_policy(true, true);
         self.advance(SETTLE_MS)?;
-        let (sites, clusters) = (self.voters.len(), self.clusters.len());
-        // Only a witness stores often enough to vouch for a standby across a power cut.
-        let is_power_cut = sites > clusters && self.pick(2) == 0;
+        let sites = self.voters.len();
         self.set_site(0, Life::Dead);
-        for at in 1..sites {
-            if is_power_cut {
-                self.set_site(at, Life::Dead)
-            } else {
-                self.set_voter(at, Life::Dead)
-            }
-        }
+        (1..sites).for_each(|at| self.set_voter(at, Life::Dead));
         self.advance(2 * self.max_loss_ms)?;
         (1..sites).for_each(|at| self.set_site(at, Life::Running));
         self.advance(RECOVERY_MS)?;

@@ -56,7 +56,7 @@ pub(super) struct World {
     pub max_loss_ms: u64,
     /// The operator's policies that wait for a peer are strict.
     pub strict: bool,
-    /// Lease requests carry the groups' histories, as they do from format level 4.
+    /// Lease requests carry the groups' histories, unlike those of release 0.3.0.
     pub reports_progress: bool,
     /// When the last cluster rejoined. It refuses what its earlier incarnation sent.
     pub rejoined_ms: u64,
@@ -256,6 +256,9 @@ impl World {
                 whole: !it.is_cut_off,
                 refusing: it.confirmation.as_ref().is_some_and(Confirmation::refuses),
                 progress: self.reports_progress.then(|| it.progress.clone()),
+                intact: self.reports_progress
+                    && !it.is_cold
+                    && it.safe_ms(id(at), (0..count).map(id)) > Some(it.progress.started().ms()),
                 reopening: false,
                 blocked: it.blocked,
                 safe_age_ms: it.safe_ms(id(at), (0..count).map(id)).map(|ms| now_ms - ms),

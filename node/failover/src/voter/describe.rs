@@ -55,13 +55,6 @@ impl Voter {
         lost.collect()
     }
 
-    /// The strict namespaces that refuse writes in the voter's own cluster.
-    pub fn refusing(&self, now_ms: u64) -> Vec<String> {
-        let refuses =
-            |watch: &Watch| watch.clusters.get(&self.me).is_some_and(|it| it.refuses(now_ms));
-        self.watches.iter().filter(|it| refuses(it.1)).map(|it| it.0.clone()).collect()
-    }
-
     /// The state of every namespace that the voter has a record of.
     pub fn status(&self, names: &Names, now_ms: u64) -> FailoverStatus {
         let all = self.records.iter().zip(self.watches.values());
@@ -96,11 +89,10 @@ impl Voter {
         let voters: Vec<VoterStatus> = guard.voters.iter().map(voter).collect();
         let standby = |voter: &VoterStatus| {
             let ours = self.obstacle(record, watch, voter.id, home, now_ms);
-            let is_obstacle = |it: &Obstacle| *it != Obstacle::HomeWorks;
-            let others = watch.heard.values().filter(|_| voter.id == self.me);
-            let others = others.filter(|heard| now_ms < heard.at_ms + LEASE_MS);
-            let theirs = others.filter_map(|heard| heard.entry.verdict.clone()?.obstacle);
-            let obstacle = ours.into_iter().chain(theirs).find(is_obstacle);
+            let ours = ours.filter(|it| *it != Obstacle::HomeWorks);
+            let silent = self.is_mute(watch, voter.id, now_ms).then_some(Obstacle::NoMajority);
+            let obstacle =
+                ours.or(silent).or_else(|| self.outvoted(record, watch, voter.id, now_ms));
             StandbyStatus { name: voter.name.clone(), obstacle: obstacle.map(|it| it.to_string()) }
         };
         let standbys = voters.iter().filter(|voter| !voter.witness && voter.id != home);

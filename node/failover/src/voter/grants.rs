@@ -21,22 +21,14 @@ impl Activity {
         (!recent.is_empty() && recent.len() >= self.partitions as usize).then_some(recent)
     }
 
-    /// Whether a standby is known to have lost nothing since it last heard from the home. Its link
-    /// would have stopped at an earlier loss.
+    /// Whether a standby is known to have every write that it has confirmed.
     pub(super) fn is_intact(&self, now_ms: u64) -> bool {
-        let is_intact = |seen: &&Sighting| match (seen.continuity, &seen.group.progress) {
-            (Some(Continuity::Since(since)), Some(progress)) => {
-                let age_ms = seen.group.safe_age_ms.unwrap_or(u64::MAX);
-                seen.group.whole && progress.clock.ms().saturating_sub(age_ms) > since.ms()
-            }
-            _ => false,
-        };
-        self.all_groups(now_ms).is_some_and(|groups| groups.iter().all(is_intact))
+        self.all_groups(now_ms).is_some_and(|groups| groups.iter().all(|seen| seen.group.intact))
     }
 
     /// Whether one of the cluster's groups has lost entries that it had reported.
     pub(super) fn is_rolled_back(&self) -> bool {
-        self.groups.values().any(Sighting::is_rolled_back)
+        self.groups.values().any(|seen| seen.is_rolled_back)
     }
 
     fn note(&mut self, claim: &LeaseRequest, histories: &Histories, now_ms: u64) {
@@ -47,14 +39,14 @@ impl Activity {
         for group in claim.led.iter().cloned() {
             let continuity = histories.get(&group.group).copied();
             let clock = |led: &LedGroup| led.progress.as_ref().map(|it| it.clock);
-            let lost = self.groups.get(&group.group).filter(|it| it.is_rolled_back());
+            let lost = self.groups.get(&group.group).filter(|it| it.is_rolled_back);
             if continuity == Some(Continuity::Outdated)
                 || lost.is_some_and(|it| clock(&it.group) > clock(&group))
             {
                 continue;
             }
             let seen = Sighting {
-                continuity,
+                is_rolled_back: matches!(continuity, Some(Continuity::Lost(_))),
                 at_ms: now_ms,
                 terms: claim.terms.clone(),
                 unlinked: claim.unlinked.clone(),
@@ -89,7 +81,9 @@ impl Voter {
             if claim.hears {
                 activity.note(claim, &histories, now_ms);
             }
-            let is_barred = is_withheld || activity.is_rolled_back();
+            let is_barred = is_withheld
+                || histories.values().any(|found| *found != Continuity::Kept)
+                || activity.is_rolled_back();
             let granted =
                 !record.learning && (!is_home || (!is_barred && may_serve(record, claim)));
             if is_home && granted {
@@ -103,8 +97,8 @@ impl Voter {
                 check_grant(record, watch, &claim.terms, now_ms);
             }
             let lost = histories.into_iter().filter_map(|(group, found)| match found {
-                Continuity::Lost(clock) => Some((group, clock)),
-                Continuity::Outdated | Continuity::Since(_) => None,
+                Continuity::Lost(known) => Some((group, known)),
+                Continuity::Outdated | Continuity::Kept => None,
             });
             let grant = Grant { policy: record.policy.clone(), granted, lost: lost.collect() };
             grants.insert(namespace.clone(), grant);
@@ -189,7 +183,7 @@ fn survey(record: &mut Record, from: ClusterId, activity: &mut Activity, now_ms:
     let home = record.known;
     let serves = |it: &&Sighting| {
         let LedGroup { whole, open, reopening, .. } = it.group;
-        it.terms.home == home && (whole || open || reopening) && !it.is_rolled_back()
+        it.terms.home == home && (whole || open || reopening) && !it.is_rolled_back
     };
     if home.cluster != from || !groups.iter().all(serves) {
         return;

@@ -3,7 +3,7 @@
 use super::{Activity, Sighting, Voter, Watch};
 use crate::record::{Record, Served};
 use crate::status::Obstacle;
-use crate::timing::{BID_MS, IMPAIRED_MS, LEASE_MS, RECENT_MS, SILENCE_MS};
+use crate::timing::{BID_MS, IMPAIRED_MS, LEASE_MS, SILENCE_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::ids::ClusterId;
 
@@ -32,6 +32,30 @@ impl Voter {
         found
     }
 
+    /// Why a standby would not get a majority if the home were lost, by the answers to its trial
+    /// vote. Only the standby's own voter has them, and passes the result on.
+    pub(super) fn outvoted(
+        &self,
+        record: &Record,
+        watch: &Watch,
+        standby: ClusterId,
+        now_ms: u64,
+    ) -> Option<Obstacle> {
+        let recent = |id| watch.heard.get(&id).filter(|heard| now_ms < heard.at_ms + LEASE_MS);
+        if standby != self.me {
+            return recent(standby)?.entry.outvoted.clone();
+        }
+        let (guard, home) = (&record.policy.guard, watch.bid.intent()?.replaces);
+        let verdict = |id| recent(id).filter(|_| id != home)?.entry.verdict.as_ref();
+        if guard
+            .has_majority(|id| id == standby || verdict(id).is_some_and(|it| is_fit(&it.obstacle)))
+        {
+            return None;
+        }
+        let mut obstacles = guard.voters.iter().filter_map(|id| verdict(*id)?.obstacle.clone());
+        Some(obstacles.find(|it| *it != Obstacle::HomeWorks).unwrap_or(Obstacle::NoMajority))
+    }
+
     /// Whether a home is about to be replaced for a group that does not work. Its lease is then left
     /// to expire meanwhile, and renewed again if the group recovers or no takeover follows.
     pub(super) fn withholds_lease(&self, namespace: &str, home: ClusterId, now_ms: u64) -> bool {
@@ -44,6 +68,7 @@ impl Voter {
         let can_take_over = |id: &ClusterId| {
             !self.is_mute(watch, *id, now_ms)
                 && is_fit(&self.obstacle(record, watch, *id, home, now_ms))
+                && self.outvoted(record, watch, *id, now_ms).is_none()
         };
         impaired.max().is_some_and(is_due) && watch.clusters.keys().any(can_take_over)
     }
@@ -161,8 +186,8 @@ impl Voter {
         }
         // Every acknowledged write is then in some survivor, unless that was restored unseen.
         let has_all_peers = served.is_some_and(|served| served.without.is_empty());
-        if policy.guard.waits && has_all_peers && sources().all(|id| is_vouched(watch, *id, now_ms))
-        {
+        let is_intact = |id| watch.clusters.get(id).is_some_and(|it| it.is_intact(now_ms));
+        if policy.guard.waits && has_all_peers && sources().all(is_intact) {
             return None;
         }
         // Some voter of any majority has made the home's last grant, or a later one.
@@ -181,13 +206,6 @@ impl Voter {
 
 fn is_fit(obstacle: &Option<Obstacle>) -> bool {
     matches!(obstacle, None | Some(Obstacle::HomeWorks))
-}
-
-/// Whether this voter or another knows that a standby has kept all that it has confirmed.
-fn is_vouched(watch: &Watch, standby: ClusterId, now_ms: u64) -> bool {
-    let mut recent = watch.heard.values().filter(|heard| now_ms < heard.at_ms + RECENT_MS);
-    watch.clusters.get(&standby).is_some_and(|it| it.is_intact(now_ms))
-        || recent.any(|heard| heard.entry.intact.contains(&standby))
 }
 
 /// For how long some group of the home has not served its assignment.

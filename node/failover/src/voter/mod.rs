@@ -15,7 +15,7 @@ pub use describe::Names;
 
 use crate::messages::{Entry, Gossip, Intent, LedGroup, Terms, Verdict};
 use crate::policy::{Clusters, Policy};
-use crate::progress::{Continuity, Positions};
+use crate::progress::Positions;
 use crate::record::{NAMESPACES_MAX, Record, Records};
 use crate::timing::{IMPAIRED_MS, LEASE_MS};
 use flotilla_base::flaws::{self, Flaw};
@@ -81,20 +81,13 @@ struct Sighting {
     terms: Terms,
     unlinked: Clusters,
     group: LedGroup,
-    /// `None` if the claim says nothing about the group's history.
-    continuity: Option<Continuity>,
+    is_rolled_back: bool,
 }
 
 #[derive(Debug, Clone)]
 struct Heard {
     at_ms: u64,
     entry: Entry,
-}
-
-impl Sighting {
-    fn is_rolled_back(&self) -> bool {
-        matches!(self.continuity, Some(Continuity::Lost(_)))
-    }
 }
 
 impl Watch {
@@ -202,9 +195,9 @@ impl Voter {
                 replaces,
                 obstacle: self.obstacle(record, watch, to, replaces, now_ms),
             });
-            let intact = watch.clusters.iter().filter(|(_, it)| it.is_intact(now_ms));
-            let (intact, intent) = (intact.map(|(id, _)| *id).collect(), watch.bid.intent());
-            (name.clone(), Entry { record: record.clone(), intent, verdict, intact })
+            let intent = watch.bid.intent();
+            let outvoted = self.outvoted(record, watch, self.me, now_ms);
+            (name.clone(), Entry { record: record.clone(), intent, verdict, outvoted })
         };
         Gossip {
             run: (now_ms >= self.started_ms + LEASE_MS).then_some(self.run),

@@ -53,6 +53,7 @@ fn request(from: ClusterId, mark: Option<(bool, u64)>) -> LeaseRequest {
         safe_age_ms: Some(9),
         mark,
         refusing: false,
+        intact: false,
         progress: None,
     };
     let terms = Terms { home: FIRST, without: Clusters::new() };
@@ -73,7 +74,7 @@ fn bid(voter: &mut Voter, record: Record, epoch: Option<u64>, now_ms: u64) -> Op
         record,
         intent: Some(Intent { replaces: EAST, epoch }),
         verdict: None,
-        intact: Clusters::new(),
+        outvoted: None,
     };
     voter.hear(
         WEST,

@@ -83,7 +83,7 @@ impl Leader {
         }
         self.choose_counter_id(rows)?;
         let view = View::new(rows, &mut self.run.overlay);
-        let asks_voters = self.gate.is_guarded() && self.policy.level >= FormatLevel::FOUR;
+        let asks_voters = self.gate.is_guarded() && self.policy.shipped_level >= FormatLevel::FOUR;
         if self.history == Tracking::Unconfirmed && (asks_voters || passed(&view)?.is_some()) {
             self.gate.hold(clock, current_id(&view)?, asks_voters);
         }

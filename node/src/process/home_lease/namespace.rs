@@ -11,7 +11,7 @@ use flotilla_group::sync::home::guard::{GuardReport, Guarded};
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
@@ -33,6 +33,8 @@ pub(super) struct Namespace {
 
 struct Replica {
     group: Arc<Group>,
+    /// When this process first saw the replica.
+    found: Hlc,
     report: GuardReport,
     delivery: Option<Delivery>,
     /// Commits what the voters have said.
@@ -89,8 +91,9 @@ impl Namespace {
             let Ok(Some(report)) = group.guard_report() else { continue };
             let id = group.context.group;
             let known = before.remove(&id).filter(|known| Arc::ptr_eq(&known.group, &group));
+            let found = known.as_ref().map_or_else(|| Hlc::from_ms(wall_ms()), |it| it.found);
             let (delivery, notice) = known.map_or((None, None), |it| (it.delivery, it.notice));
-            self.replicas.insert(id, Replica { group, report, delivery, notice });
+            self.replicas.insert(id, Replica { group, found, report, delivery, notice });
         }
     }
 
@@ -117,7 +120,7 @@ impl Namespace {
             hears: self.guards().any(|guard| self.holder.hears(guard, now_ms)),
             leased: terms.home.cluster == map.cluster && self.missing.is_none(),
             partitions: self.partitions,
-            led: current.filter_map(|replica| replica.as_led(map, blocked)).collect(),
+            led: current.filter_map(|replica| replica.as_led(blocked)).collect(),
             unlinked: places.unlinked(map, self.id),
             terms,
         })
@@ -156,7 +159,13 @@ impl Namespace {
 }
 
 impl Replica {
-    fn as_led(&self, map: &ClusterMap, blocked: &[GroupId]) -> Option<LedGroup> {
+    /// A cold start is recorded in the first entry after it, so an older clock proves nothing.
+    fn is_intact(&self) -> bool {
+        let GuardReport { progress, safe_ms, .. } = &self.report;
+        progress.clock > self.found && *safe_ms > Some(progress.started().ms())
+    }
+
+    fn as_led(&self, blocked: &[GroupId]) -> Option<LedGroup> {
         let (group, report) = (&self.group, &self.report);
         (group.leads() && has_working_leader(group)).then(|| LedGroup {
             group: group.context.group,
@@ -167,7 +176,8 @@ impl Replica {
             blocked: blocked.contains(&group.context.group),
             safe_age_ms: report.safe_ms.map(|safe_ms| wall_ms().saturating_sub(safe_ms)),
             refusing: group.lease.get().refuses,
-            progress: (map.level >= FormatLevel::FOUR).then(|| report.progress.clone()),
+            progress: Some(report.progress.clone()),
+            intact: self.is_intact(),
             mark: self.delivery.as_ref().and_then(Delivery::mark),
         })
     }
@@ -183,7 +193,7 @@ impl Replica {
         let id = self.group.context.group;
         let notice = if (*whole || *open) && holder.is_rolled_back(id, progress, now_ms) {
             tracing::error!(group = %id, "a voter knows of later entries: this is an older copy");
-            Notice::RolledBack
+            Notice::CutOff
         } else if let Some(next) = holder.next_guard(guard, terms.home) {
             Notice::Guard(next.clone())
         } else {

@@ -6,7 +6,7 @@
 
 use crate::router::Places;
 use crate::server::SessionView;
-use flotilla_eval::admission::{no_lease, read_only};
+use flotilla_eval::admission::{no_lease, no_region, read_only};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
@@ -17,9 +17,15 @@ pub(super) fn check_steps(
     session: SessionView,
     command: &Command,
 ) -> Result<(), Reply> {
+    // Only a leader knows that, so the leaders on other nodes may still refuse a later step.
+    let is_unconfirmed = |namespace: NamespaceId| {
+        let all = map.groups.iter().filter(|info| info.namespace == namespace);
+        all.filter_map(|info| places.group(info.id)).any(|group| group.lease.get().refuses)
+    };
     let check = |namespace: NamespaceId| match map.home_of(namespace) {
         Some(home) if home.home.cluster != map.cluster => Err(read_only(&home.name)),
         Some(_) if places.unleased.lock().contains(&namespace) => Err(no_lease()),
+        Some(_) if is_unconfirmed(namespace) => Err(no_region()),
         _ => Ok(()),
     };
     match command.spec.id {

@@ -92,3 +92,17 @@ fn the_notices_of_a_pd_are_shown_while_it_repeats_them() {
     world.pass(6_000, &["n1", "n2", "n3"], &[]);
     assert!(!is_shown(&world) && !world.state.status().facts.rejoining);
 }
+
+#[test]
+fn a_takeovers_fence_spares_a_namespace_until_it_moves_or_an_operator_fences() {
+    for end in [set(2, EAST), link("west", LinkOp::Fence)] {
+        let mut world = east();
+        world.pass(2_000, &["n1", "n2", "n3"], &[]);
+        world.fence_west_until_return();
+        world.restart();
+        assert_eq!(world.state.spared_names(WEST).as_deref(), Some("default"));
+        world.ask(end);
+        assert_eq!(world.state.status().facts.spared, []);
+    }
+    assert_eq!(World::after_takeover().state.status().facts.spared, []);
+}

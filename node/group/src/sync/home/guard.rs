@@ -75,12 +75,13 @@ pub(crate) fn report(
         };
         safe_ms = writers.iter().map(|peer| times.get(peer).copied()).min().flatten();
     }
-    let mut gaps = Record::read(view)?.map(|record| record.gaps).unwrap_or_default();
-    gaps.retain(|gap| gap.before > local.trusted_at);
+    let gaps = Record::read(view)?.map(|record| record.gaps).unwrap_or_default();
     let latest = gaps.iter().skip(gaps.len().saturating_sub(GAPS_MAX));
     let gaps = latest.map(|gap| (gap.after, gap.before)).collect();
+    let (incarnation, trusted_at) = (context.origin.incarnation.0, local.trusted_at);
+    let epoch = if home == context.origin.cluster { row.statement.home.epoch } else { 0 };
     Ok(Some(GuardReport {
-        progress: Progress { incarnation: context.origin.incarnation.0, clock, gaps },
+        progress: Progress { incarnation, clock, epoch, gaps, trusted_at },
         open,
         whole: has_rejoined && !local.is_cut_off() && !local.rewinding,
         reopening: row.open_in.is_some_and(|it| it < context.origin.incarnation),

@@ -20,7 +20,7 @@ type Decoded<T> = Result<T, DecodeError>;
 pub enum Notice {
     /// A peer knows this assignment.
     Assignment(Statement),
-    /// A peer has writes of this group that the group has lost, or a voter remembers some.
+    /// A peer has writes of this group that the group has lost.
     RolledBack,
     /// The group's copy must be rewound before it is written or shipped again.
     CutOff,
