@@ -36,7 +36,9 @@ fn restored(region: &str, members: &[&str], home: &str) -> Demo {
     demo.redis(home, 0).becomes(&["SET", "n", "100"], "OK");
     // Several lease requests tell the witness how far the regions have come.
     sleep(Duration::from_secs(3));
-    demo.ctl(&["kill", "east"]);
+    if home == "east" {
+        demo.ctl(&["kill", "east"]);
+    }
     demo.ctl(&["kill", "west"]);
     for dir in &dirs {
         std::fs::remove_dir_all(dir).unwrap();

@@ -31,22 +31,27 @@ pub enum Obstacle {
     Contested,
     /// Nothing but that the home is working.
     HomeWorks,
-    /// The candidate reaches too few voters. It is never part of a verdict, which release 0.3.0
-    /// could then not read.
+    /// The candidate reaches too few voters.
     NoMajority,
-    /// Some group of the candidate would commit no write. Release 0.3.0 knows no variant from
-    /// this one on, so they are sent as [`Obstacle::Unready`].
-    #[serde(rename(serialize = "unready"))]
+    /// Some group of the candidate would commit no write.
     Blocked,
     /// The candidate could not open, because another survivor's PD or its link with it is down.
-    #[serde(rename(serialize = "unready"))]
     Unlinked,
     /// The candidate, or another survivor, has lost entries that it had reported.
-    #[serde(rename(serialize = "unready"))]
     RolledBack,
     /// Another namespace of the set has an obstacle.
-    #[serde(rename(serialize = "unready"))]
     Partner,
+}
+
+impl Obstacle {
+    /// The nearest one that release 0.3.0 reads.
+    pub(crate) fn at_level_3(self) -> Obstacle {
+        use Obstacle::*;
+        match self {
+            NoMajority | Blocked | Unlinked | RolledBack | Partner => Unready,
+            known => known,
+        }
+    }
 }
 
 impl fmt::Display for Obstacle {

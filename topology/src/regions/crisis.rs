@@ -162,6 +162,9 @@ impl Regions<'_> {
     fn lacks_votes(&self, home: ClusterId, namespace: &str) -> Option<(String, Steps)> {
         let absent = &self.lost_lease(home, namespace)?.absent_voters;
         let clusters = self.clusters().into_iter().filter(|id| absent.contains(&self.name(*id)));
+        // A cluster that still has a majority shows that the home is the one that is cut off.
+        let has_majority = |id| self.facts.get(&id).is_some_and(|it| it.absent_voters.is_empty());
+        let clusters = clusters.map(|id| if has_majority(id) { home } else { id });
         let start = clusters.min_by_key(|id| self.is_fenced(*id)).map(|id| self.name(id));
         let start = start.or(absent.first().cloned()).unwrap_or_else(|| self.name(home));
         let why = match absent.is_empty() {

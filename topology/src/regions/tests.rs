@@ -206,7 +206,8 @@ fn a_home_without_its_lease_has_stopped_writes_and_is_no_second_home() {
     assign(&mut west, EAST, HomeState::ReadOnly);
     let stopped = "Writes to `jobs` have stopped: the home `east` has no lease, and gets no vote \
                    from `west`, `witness`. Bring `west` back.";
-    assert_eq!(Regions::of([&east, &west]).crises()[0].text, stopped);
+    let isolated = stopped.replace("Bring `west`", "Bring `east`");
+    assert_eq!(Regions::of([&east, &west]).crises()[0].text, isolated);
     assert_eq!(Regions::of([&east]).crises()[0].text, stopped, "it may have been replaced");
 
     take_over(&mut west);

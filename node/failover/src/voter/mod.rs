@@ -17,6 +17,7 @@ use crate::messages::{Entry, Gossip, Intent, LedGroup, Terms, Verdict};
 use crate::policy::{Clusters, Policy};
 use crate::progress::Positions;
 use crate::record::{NAMESPACES_MAX, Record, Records};
+use crate::status::Obstacle;
 use crate::timing::{IMPAIRED_MS, LEASE_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::api::Home;
@@ -189,11 +190,13 @@ impl Voter {
 
     /// What to tell another voter, as a request or as the reply to its gossip.
     pub fn gossip(&self, to: ClusterId, now_ms: u64) -> Gossip {
+        let readable =
+            |it: Obstacle| if self.level_of(to).is_some() { it } else { it.at_level_3() };
         let entry = |((name, record), watch): ((&String, &Record), &Watch)| {
             let asked = watch.heard.get(&to).and_then(|heard| heard.entry.intent);
             let verdict = asked.map(|Intent { replaces, .. }| Verdict {
                 replaces,
-                obstacle: self.obstacle(record, watch, to, replaces, now_ms),
+                obstacle: self.obstacle(record, watch, to, replaces, now_ms).map(readable),
             });
             let intent = watch.bid.intent();
             let outvoted = self.outvoted(record, watch, self.me, now_ms);

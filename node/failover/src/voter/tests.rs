@@ -4,7 +4,6 @@ use super::*;
 use crate::messages::{AloneFlag, ByNamespace, LeaseRequest};
 use crate::policy::Guard;
 use crate::record::FlagOrder;
-use crate::status::Obstacle;
 
 const EAST: ClusterId = ClusterId(1);
 const WEST: ClusterId = ClusterId(2);
@@ -124,11 +123,16 @@ fn a_stored_record_has_this_form() {
 }
 
 #[test]
-fn newer_obstacles_are_sent_as_one_that_every_release_reads() {
-    for obstacle in [Obstacle::Blocked, Obstacle::Unlinked, Obstacle::RolledBack, Obstacle::Partner]
-    {
-        let sent = serde_json::to_string(&obstacle).unwrap();
-        assert_eq!(serde_json::from_str::<Obstacle>(&sent).unwrap(), Obstacle::Unready);
+fn newer_obstacles_are_sent_only_to_a_release_that_reads_them() {
+    let (mut voter, mut blocked) = (witness(), request(WEST, None));
+    claim(&mut voter, EAST, Some((false, 0)), 0);
+    bid(&mut voter, record(), None, 0);
+    blocked.led[0].blocked = true;
+    voter.claim(WEST, &[(NAME.to_owned(), blocked)].into(), 0);
+    for (level, sent) in [(None, Obstacle::Unready), (Some(FormatLevel::FOUR), Obstacle::Blocked)] {
+        voter.hear(WEST, &Gossip { level, ..Gossip::default() }, 0);
+        let verdict = voter.gossip(WEST, 0).entries[NAME].verdict.clone().unwrap();
+        assert_eq!(verdict.obstacle, Some(sent));
     }
 }
 
