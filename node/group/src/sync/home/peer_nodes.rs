@@ -1,10 +1,13 @@
 //! What a cluster knows about where clients reach its peers. Syncers learn it with the peers' homes,
 //! and nodes ask them for it (RPC kind 150, without a payload).
+//!
+//! Ports other than the plain one are listed among a node's addresses by datacenter, under reserved
+//! labels. Every release stores and forwards those, and looks up only its own datacenter.
 
 use crate::messages::sync::{TEXT_BYTES_MAX, VECTOR_MAX, WireValue};
 use crate::sync::home::Statement;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_topology::api::NodeInfo;
+use flotilla_topology::api::{NodeAddresses, NodeInfo};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::lenient::split_address;
 use std::net::IpAddr;
@@ -14,6 +17,36 @@ const ITEMS_MAX: usize = 1 << 16;
 
 type Decoded<T> = Result<T, DecodeError>;
 
+/// Labels the cluster port. A datacenter follows if the address is only for that one.
+const CLUSTER_PORT: &str = "cluster/";
+
+/// An optional port on the host of a node's plain port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ExtraPort {
+    /// `sentinel_port`.
+    Sentinel,
+    /// `sentinel_replica_port`.
+    SentinelReplica,
+}
+
+impl ExtraPort {
+    /// Its key in [`NodeInfo::advertise`]. PD accepts only what could be a datacenter's name.
+    fn label(self) -> &'static str {
+        match self {
+            ExtraPort::Sentinel => ".sentinel_port",
+            ExtraPort::SentinelReplica => ".sentinel_replica_port",
+        }
+    }
+
+    /// Adds the port to a node's registration.
+    pub fn register(self, port: u16, info: &mut NodeInfo) {
+        let resp = format!("{}:{port}", split_address(&info.addresses.resp).0);
+        let addresses = NodeAddresses { resp, ..info.addresses.clone() };
+        info.advertise.insert(self.label().to_owned(), addresses);
+    }
+}
+
 /// A node whose plain port is open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -22,7 +55,8 @@ pub struct ClientNode {
     pub name: String,
     /// Its plain port, as `host:port`.
     pub address: String,
-    /// The datacenters that reach it under another address, each with that address.
+    /// The datacenters that reach it under another address, each with that address, and its
+    /// other ports.
     pub advertised: Vec<(String, String)>,
     /// The namespaces with a home whose first group it leads.
     pub leads: Vec<String>,
@@ -43,20 +77,43 @@ impl ClientNode {
             }
             _ => resp.to_owned(),
         };
-        if matches!(split_address(&info.addresses.resp).1, "" | "0") {
+        let is_closed = |address: &str| matches!(split_address(address).1, "" | "0");
+        if is_closed(&info.addresses.resp) {
             return None;
         }
         let address = dialable(&info.addresses.resp, &info.addresses.rpc);
         let others =
             info.advertise.iter().map(|(to, it)| (to.clone(), dialable(&it.resp, &it.rpc)));
-        let advertised = others.filter(|(_, other)| *other != address).collect();
+        let mut advertised: Vec<_> = others.filter(|(_, other)| *other != address).collect();
+        if !is_closed(&info.addresses.cluster_resp) {
+            let usual = dialable(&info.addresses.cluster_resp, &info.addresses.rpc);
+            let others = info.advertise.iter().map(|(to, it)| {
+                (format!("{CLUSTER_PORT}{to}"), dialable(&it.cluster_resp, &it.rpc))
+            });
+            advertised.extend(others.filter(|(_, other)| *other != usual));
+            advertised.push((CLUSTER_PORT.to_owned(), usual));
+        }
         Some(ClientNode { advertised, ..ClientNode::new(&info.name, &address) })
     }
 
     /// The address for clients in a datacenter.
     pub fn address_from(&self, datacenter: &str) -> &str {
-        let found = self.advertised.iter().find(|(to, _)| to == datacenter);
-        found.map_or(&self.address, |(_, address)| address)
+        self.labelled(datacenter).unwrap_or(&self.address)
+    }
+
+    /// The address of an optional port for clients in a datacenter, if the node has it.
+    pub fn extra_address_from(&self, port: ExtraPort, datacenter: &str) -> Option<String> {
+        let port = split_address(self.labelled(port.label())?).1;
+        Some(format!("{}:{port}", split_address(self.address_from(datacenter)).0))
+    }
+
+    /// The same for the cluster port. A syncer of release 0.3.0 does not report it.
+    pub fn cluster_address_from(&self, datacenter: &str) -> Option<&str> {
+        self.labelled(&format!("{CLUSTER_PORT}{datacenter}")).or(self.labelled(CLUSTER_PORT))
+    }
+
+    fn labelled(&self, label: &str) -> Option<&str> {
+        self.advertised.iter().find(|(to, _)| to == label).map(|(_, address)| address.as_str())
     }
 }
 
@@ -153,7 +210,7 @@ impl WireValue for Vec<PeerReport> {
 mod tests {
     use super::*;
     use crate::messages::sync::Answer;
-    use flotilla_topology::api::{Home, NodeAddresses};
+    use flotilla_topology::api::Home;
 
     fn node(resp: &str) -> Option<ClientNode> {
         let at = |resp: &str, rpc: &str| NodeAddresses {
@@ -176,6 +233,35 @@ mod tests {
         assert_eq!([wild.address_from("east"), wild.address_from("w")], ["h:1", "v:2"]);
         assert_eq!(node("a:1").unwrap().address, "a:1");
         assert_eq!(node("0.0.0.0:0"), None);
+    }
+
+    #[test]
+    fn other_ports_are_found_on_the_host_that_a_datacenter_uses() {
+        let at = |host: &str| NodeAddresses {
+            resp: format!("{host}:1"),
+            cluster_resp: format!("{host}:2"),
+            ..NodeAddresses::default()
+        };
+        let mut info = NodeInfo {
+            name: "n".into(),
+            datacenter: "e".into(),
+            addresses: at("h"),
+            advertise: [("w".to_owned(), at("[::1]"))].into(),
+            alive: true,
+        };
+        ExtraPort::Sentinel.register(3, &mut info);
+        let node = ClientNode::of(&info).unwrap();
+        let labels = Vec::from_iter(node.advertised.iter().map(|(label, _)| label.as_str()));
+        assert_eq!(labels, [".sentinel_port", "w", "cluster/w", "cluster/"]);
+        for (from, host) in [("e", "h"), ("w", "[::1]")] {
+            assert_eq!(node.address_from(from), format!("{host}:1"));
+            assert_eq!(node.cluster_address_from(from).unwrap(), format!("{host}:2"));
+            assert_eq!(
+                node.extra_address_from(ExtraPort::Sentinel, from),
+                Some(format!("{host}:3"))
+            );
+            assert_eq!(node.extra_address_from(ExtraPort::SentinelReplica, from), None);
+        }
     }
 
     #[test]
