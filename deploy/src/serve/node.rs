@@ -47,6 +47,10 @@ pub struct NodeArgs {
     /// Do not open the HTTP API of a standalone node.
     #[arg(long, requires = "standalone", conflicts_with_all = ["api_port", "config"])]
     no_api: bool,
+    /// Port at which a standalone node answers as a Redis Sentinel. Default: none.
+    #[arg(long, requires = "standalone", conflicts_with = "config",
+        value_parser = clap::value_parser!(u16).range(1..))]
+    sentinel_port: Option<u16>,
     #[command(flatten)]
     bind: bind::BindArgs,
     #[command(flatten)]
@@ -65,7 +69,9 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
             let config = args.security.apply(Config::standalone(dir, args.port));
             let api = standalone_api(args.port, args.api_port, args.no_api);
             let config = Config { partitions: args.partitions, api, ..config };
-            (args.bind.apply(config), true)
+            let mut settings = args.bind.apply(config);
+            settings.options.sentinel_port = args.sentinel_port;
+            (settings, true)
         }
         (None, None) => return Err(Exit::usage("pass --config, or --standalone and --dir")),
     };

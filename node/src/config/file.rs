@@ -152,6 +152,9 @@ mod tests {
         assert_eq!(options(""), Ok(None));
         assert_eq!(options("cluster_port_keys = 'All'"), Ok(Some("all")));
         assert!(options("cluster_port_keys = 'some'").unwrap_err().contains("`shard` or `all`"));
+        assert_eq!(options("sentinel_port = '26379'\ncluster_follows_home = 'yes'"), Ok(None));
+        assert!(options("sentinel_port = 65536").is_err());
+        assert!(options("sentinel_replica_port = 0").unwrap_err().contains("needs sentinel_port"));
         assert!(options("cluster_port_key = 'all'").unwrap_err().contains("`cluster_port_keys`"));
         assert!(load(&format!("{TYPED}cluster_port_keys = 'all'")).is_err());
         assert_eq!(options("raft_threads = '3'\ncompaction_threads = 256"), Ok(None));

@@ -28,6 +28,9 @@ impl Settings {
     /// Checks the values, for a standalone node or a cluster member.
     pub fn validate(&self, standalone: bool) -> Result<(), ConfigError> {
         self.config.validate(standalone)?;
+        if self.options.sentinel_port.is_some() && self.config.listen.resp.is_empty() {
+            return Err(ConfigError::Invalid(vec!["sentinel_port needs listen.resp".to_owned()]));
+        }
         self.options.validate()
     }
 
@@ -71,6 +74,16 @@ pub struct Options {
     /// Threads that compact RocksDB's files. Default: see [`Settings::compaction_threads`].
     #[serde(deserialize_with = "lenient::number")]
     pub compaction_threads: Option<usize>,
+    /// A port on the host of `listen.resp` that answers as a Redis Sentinel; 0 picks a free one.
+    /// With it, the node closes all clients of a namespace whose home leaves.
+    #[serde(deserialize_with = "lenient::number")]
+    pub sentinel_port: Option<u16>,
+    /// A second plain port, at which Sentinel clients see this node as a replica.
+    #[serde(deserialize_with = "lenient::number")]
+    pub sentinel_replica_port: Option<u16>,
+    /// Whether the cluster port redirects clients to a namespace's home in another cluster.
+    #[serde(deserialize_with = "lenient::flag")]
+    pub cluster_follows_home: bool,
 }
 
 /// The upper limit of `raft_threads` and `compaction_threads`.
@@ -84,7 +97,10 @@ impl Options {
             let count = count.filter(|count| !(1..=THREADS_MAX).contains(count))?;
             Some(format!("{key} ({count}) must be 1 to {THREADS_MAX}"))
         });
-        let problems: Vec<_> = problems.collect();
+        let mut problems: Vec<_> = problems.collect();
+        if self.sentinel_replica_port.is_some() && self.sentinel_port.is_none() {
+            problems.push("sentinel_replica_port needs sentinel_port".to_owned());
+        }
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
     }
 

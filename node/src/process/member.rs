@@ -6,6 +6,7 @@ use super::integrity::Integrity;
 use super::{StartError, cluster_port, home_lease, security, standalone};
 use crate::config::Config;
 use crate::users::Users;
+use flotilla_group::sync::home::peer_nodes::ExtraPort;
 use flotilla_net::pd_client::PdClient;
 use flotilla_net::tls::Tls;
 use flotilla_topology::api::{NodeAddresses, NodeInfo};
@@ -19,6 +20,7 @@ pub(super) struct Member<'a> {
     pub(super) addresses: &'a NodeAddresses,
     pub(super) identity: &'a DirectoryIdentity,
     pub(super) keeper: &'a Arc<GroupKeeper>,
+    pub(super) extra_ports: Vec<(ExtraPort, u16)>,
 }
 
 impl Member<'_> {
@@ -28,8 +30,11 @@ impl Member<'_> {
         integrity: &Integrity,
         stop: &CancellationToken,
     ) -> Result<(), StartError> {
-        let Member { config, addresses, identity, keeper } = self;
+        let Member { config, addresses, identity, keeper, extra_ports } = self;
         let mut map = standalone::map(config, addresses, identity.partitions());
+        for (extra, port) in extra_ports {
+            extra.register(port, &mut map.nodes[0]);
+        }
         // Exports identify a standalone node by its directory id, because all such nodes share one
         // cluster id and name.
         map.directories.insert(config.name.clone(), identity.directory);
@@ -45,8 +50,11 @@ impl Member<'_> {
         users: Arc<Users>,
         stop: &CancellationToken,
     ) -> Result<PdClient, StartError> {
-        let Member { config, addresses, identity, keeper } = self;
-        let info = node_info(config, addresses);
+        let Member { config, addresses, identity, keeper, extra_ports } = self;
+        let mut info = node_info(config, addresses);
+        for (extra, port) in extra_ports {
+            extra.register(port, &mut info);
+        }
         let cache = config.dir.join("map.json");
         let pd = PdClient::new(config.pd.clone(), tls.clone()).with_map_file(cache);
         let pd = pd.with_own_process_id();

@@ -36,10 +36,12 @@ use crate::process::integrity::Integrity;
 use crate::process::member::Member;
 use crate::router::{FORWARD_DEADLINE, Places, Router};
 use crate::rpc::{self, NodeService};
+use crate::server::discovery::{Following, Persona};
 use crate::server::{ClientPort, Server, ServerConfig, ServerConfigError};
 use flotilla_base::config::ConfigError;
 use flotilla_base::threads::NodeThreads;
 use flotilla_engine::rocks::EngineError;
+use flotilla_group::sync::home::peer_nodes::ExtraPort;
 use flotilla_net::http::Http;
 use flotilla_net::tls::{Tls, TlsError};
 use flotilla_net::transport;
@@ -200,6 +202,7 @@ impl Node {
         let server = Server::with_users(router.clone(), server_config(config), users.clone())?;
         let api_port = ApiPort::bind(config, client_tls.clone()).await?;
         let server = server.with_tls(client_tls).on(threads.workers());
+        let extra_ports = start_discovery(&server, &settings).await?;
         let (resp, cluster_resp) = listen_for_clients(&server, config, &places).await?;
         let rpc = match &tls {
             Some(tls) => {
@@ -227,7 +230,13 @@ impl Node {
             rpc: rpc.as_ref().map(|rpc| rpc.local_addr().to_string()).unwrap_or_default(),
             http: http.as_ref().map_or(CLOSED.to_owned(), |http| http.local_addr().to_string()),
         };
-        let member = Member { config, addresses: &addresses, identity: &identity, keeper: &keeper };
+        let member = Member {
+            config,
+            addresses: &addresses,
+            identity: &identity,
+            keeper: &keeper,
+            extra_ports,
+        };
         let mut own_pd = None;
         if standalone {
             member.serve_standalone(&integrity, &stop)?;
@@ -388,6 +397,37 @@ fn server_config(config: &Config) -> ServerConfig {
     }
 }
 
+/// Sets how clients follow a home, and opens the ports for Sentinel clients.
+async fn start_discovery(
+    server: &Server,
+    settings: &Settings,
+) -> Result<Vec<(ExtraPort, u16)>, StartError> {
+    let Options { sentinel_port, sentinel_replica_port, cluster_follows_home, .. } =
+        settings.options;
+    server.follow_homes(Following {
+        sentinel: sentinel_port.is_some(),
+        cluster: cluster_follows_home,
+    });
+    let host = settings.config.listen.resp.rsplit_once(':').map_or("", |(host, _)| host);
+    let mut bound = Vec::new();
+    for (what, port, persona, extra) in [
+        ("sentinel_port", sentinel_port, Persona::Sentinel, ExtraPort::Sentinel),
+        (
+            "sentinel_replica_port",
+            sentinel_replica_port,
+            Persona::Replica,
+            ExtraPort::SentinelReplica,
+        ),
+    ] {
+        let Some(port) = port else { continue };
+        let address = format!("{host}:{port}");
+        let local = server.listen_as(ClientPort::Plain, persona, &address).await;
+        let local = local.map_err(|source| StartError::Listen { address, what, source })?;
+        bound.push((extra, local.port()));
+    }
+    Ok(bound)
+}
+
 /// Opens the RESP ports. Returns the addresses of the plain port and the cluster port.
 async fn listen_for_clients(
     server: &Server,
@@ -452,7 +492,7 @@ async fn listen_as_replica(
     let Some(port) = config.replica_port else { return Ok(()) };
     let host = config.listen.cluster_resp.rsplit_once(':').map_or("", |(host, _)| host);
     let address = format!("{host}:{port}");
-    let local = server.listen_as_replica(&address).await;
+    let local = server.listen_as(ClientPort::Cluster, Persona::Node, &address).await;
     let local =
         local.map_err(|source| StartError::Listen { address, what: "replica_port", source })?;
     places.replica_ports.set(&config.name, Some(local.port()));

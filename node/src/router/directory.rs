@@ -7,7 +7,7 @@
 use crate::router::{Places, Target};
 use crate::server::discovery::{Directory, Endpoint, Writability};
 use flotilla_group::replica::Group;
-use flotilla_group::sync::home::peer_nodes::{ClientNode, PeerReport};
+use flotilla_group::sync::home::peer_nodes::{ClientNode, ExtraPort, PeerReport};
 use flotilla_net::transport::Class;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::Role;
@@ -40,8 +40,8 @@ impl Places {
             node.name == self.node || (is_trusted && self.is_connected_to(&node.name))
         });
         let live: Vec<_> = live.collect();
-        let local = live.iter().filter_map(|node| ClientNode::of(node));
-        let local: Vec<Endpoint> = local.map(|node| endpoint(map.cluster, &node)).collect();
+        let own = Vec::from_iter(live.iter().filter_map(|node| ClientNode::of(node)));
+        let local: Vec<Endpoint> = own.iter().map(|node| endpoint(map.cluster, node)).collect();
         let local_master = || {
             let has_leader = live.iter().any(|node| leader.as_ref() == Some(&node.name));
             let is_usable = has_leader || live.len() * 2 > map.nodes.len();
@@ -64,7 +64,31 @@ impl Places {
                 (master, if is_loading { Vec::new() } else { local.clone() })
             }
         };
-        Directory { master, replicas, nodes: [local, remote].concat() }
+        let opening = if writability == Writability::Opening { local_master() } else { None };
+        let mut all = Vec::from_iter(own.iter().map(|node| (map.cluster, node)));
+        for report in &reports {
+            all.extend(report.nodes.iter().map(|node| (report.peer, node)));
+        }
+        let at_port = |port: ExtraPort| {
+            Vec::from_iter(all.iter().filter_map(|(cluster, node)| {
+                let address = node.extra_address_from(port, &self.datacenter)?;
+                Some(Endpoint { cluster: *cluster, name: node.name.clone(), address })
+            }))
+        };
+        let master_cluster_port = master.as_ref().and_then(|master| {
+            let (_, node) =
+                all.iter().find(|(cluster, node)| master.is_of(*cluster, &node.name))?;
+            node.cluster_address_from(&self.datacenter).map(str::to_owned)
+        });
+        Directory {
+            master,
+            opening,
+            master_cluster_port,
+            replicas,
+            nodes: [local, remote].concat(),
+            sentinels: at_port(ExtraPort::Sentinel),
+            replica_ports: at_port(ExtraPort::SentinelReplica),
+        }
     }
 
     /// The leader of a namespace's first group, unless a local replica has lost contact with it.

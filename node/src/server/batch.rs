@@ -200,6 +200,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     /// Executes, queues or collects a command that the client may send.
     async fn dispatch(&mut self, mut command: Command) {
         if self.session.shared.pause.may_be_on()
+            && !self.session.is_sentinel()
             && !Box::pin(self.wait_while_paused(&command)).await
         {
             return;
@@ -266,10 +267,14 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     fn check(&mut self, request: Vec<Bytes>) -> Result<Command, Reply> {
+        if self.session.is_sentinel() {
+            return local::sentinel_port::admit(self.session, request);
+        }
         let command = Command::parse(request).map_err(|error: CommandError| error.reply())?;
         let name = local::display_name(&command);
         self.session.record.update(|state| state.command = name);
         self.session.authorize(&command)?;
+        self.session.check_region(&command)?;
         Ok(command)
     }
 
@@ -327,6 +332,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         }
         let Some(reply) = reply else { return };
         self.session.shared.stats.answered(spec, &reply, took);
+        self.session.note_reply(&reply);
         // No earlier reply is pending. A popped element is delivered even if the connection is
         // closing.
         self.reply_bytes += reply.size();
@@ -413,6 +419,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             Id::Exec => self.exec_and_show(&command).await,
             _ => self.txn(&command.args).await,
         };
+        match &reply {
+            Reply::Array(replies) => replies.iter().for_each(|one| self.session.note_reply(one)),
+            reply => self.session.note_reply(reply),
+        }
         let took = self.started.elapsed();
         self.session.shared.stats.answered(command.spec, &reply, took);
         self.timed_until(std::slice::from_ref(&command), took);
@@ -511,6 +521,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         transaction: Transaction,
         needs_final: bool,
     ) -> Reply {
+        self.session.written.note_changes(transaction.commands());
         self.note_write();
         if let Some(pushes) = &mut self.session.pushes {
             transaction.commands().for_each(|command| pushes.before_executing(command));
@@ -674,6 +685,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                         (size, reply) = (error.size(), error);
                     }
                     self.session.shared.stats.answered(spec, &reply, took);
+                    self.session.note_reply(&reply);
                     bytes += size;
                     Answer { reply: (!silent).then_some(reply), protocol }
                 }
@@ -729,6 +741,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let view = forwarding(view, &sub_batch[0]);
         if sub_batch.iter().any(|command| command.spec.is_write()) {
             self.note_write();
+            self.session.written.note_changes(&sub_batch);
         }
         let memory = Some(self.socket.replies.clone());
         let limits = BatchLimits::new(&sub_batch, view.reply_bytes_max, memory, self.deadline());

@@ -1,11 +1,11 @@
-//! Listens on the plain and cluster ports and spawns one task per client.
+//! Listens on the RESP ports and spawns one task per client.
 
 use super::acl_log::AclLog;
 use super::backend::{Backend, ClientPort};
 use super::clients::Clients;
 use super::config::{ServerConfig, ServerConfigError};
 use super::connection::serve;
-use super::discovery::{self, Departures};
+use super::discovery::{self, Departures, Following, Monitor, Persona};
 use super::input::RESERVED_FACTOR;
 use super::memory::{Budget, Charge};
 use super::pause::Pause;
@@ -21,8 +21,8 @@ use flotilla_base::threads::Workers;
 use flotilla_net::tls::client_port::ClientTls;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -52,6 +52,8 @@ pub(super) struct Shared {
     pub(super) pause: Pause,
     pub(super) clients: Arc<Clients>,
     pub(super) departures: Departures,
+    pub(super) sentinel: Monitor,
+    following: OnceLock<Following>,
     pub(super) users: Arc<Users>,
     pub(super) acl_log: AclLog,
     pub(super) monitors: Monitors,
@@ -69,6 +71,10 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    pub(super) fn following(&self) -> Following {
+        self.following.get().copied().unwrap_or_default()
+    }
+
     #[cfg(test)]
     pub(super) fn new(backend: Arc<dyn Backend>, config: ServerConfig) -> Shared {
         let users = Arc::new(Users::in_memory(config.requirepass.as_deref()));
@@ -90,6 +96,8 @@ impl Shared {
             stats: Stats::new(),
             clients: Arc::default(),
             departures: Departures::default(),
+            sentinel: Monitor::default(),
+            following: OnceLock::new(),
             users,
             acl_log: AclLog::default(),
             monitors: Monitors::default(),
@@ -169,15 +177,26 @@ impl Server {
 
     /// Listens on `address` (`host:port`; port 0 picks a free one) and returns the bound address.
     pub async fn listen(&self, client_port: ClientPort, address: &str) -> io::Result<SocketAddr> {
+        let local = self.listen_as(client_port, Persona::Node, address).await?;
+        self.shared.ports.lock()[client_port as usize] = local.port();
+        Ok(local)
+    }
+
+    /// Opens a further port.
+    pub(crate) async fn listen_as(
+        &self,
+        client_port: ClientPort,
+        persona: Persona,
+        address: &str,
+    ) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind(address).await?;
         let local = listener.local_addr()?;
-        self.shared.ports.lock()[client_port as usize] = local.port();
         let workers = self.workers.clone().unwrap_or_else(Workers::current);
         let _inside = workers.runtime().enter();
         let listener = TcpListener::from_std(listener.into_std()?)?;
         let accept = accept(
             listener,
-            client_port,
+            (client_port, persona),
             self.tls.clone(),
             self.shared.clone(),
             self.stop.child_token(),
@@ -195,15 +214,12 @@ impl Server {
         Ok(local)
     }
 
-    /// Opens a second cluster port, under which cluster clients know this node as a replica.
-    pub(crate) async fn listen_as_replica(&self, address: &str) -> io::Result<SocketAddr> {
-        let ports = *self.shared.ports.lock();
-        let local = self.listen(ClientPort::Cluster, address).await;
-        *self.shared.ports.lock() = ports;
-        local
+    /// Sets how clients are led to a home. Only the first call counts.
+    pub(crate) fn follow_homes(&self, following: Following) {
+        self.shared.following.get_or_init(|| following);
     }
 
-    /// The number of open connections on both ports.
+    /// The number of open connections on all ports.
     pub fn clients(&self) -> usize {
         self.shared.stats.clients.load(Ordering::Relaxed)
     }
@@ -238,7 +254,7 @@ impl Drop for Server {
 
 async fn accept(
     listener: TcpListener,
-    client_port: ClientPort,
+    (client_port, persona): (ClientPort, Persona),
     tls: Option<ClientTls>,
     shared: Arc<Shared>,
     stop: CancellationToken,
@@ -261,7 +277,7 @@ async fn accept(
                 // every read takes.
                 let stop = stop.child_token();
                 let local = prepare(&stream);
-                let arrival = Arrival { peer, local, permit, stop };
+                let arrival = Arrival { peer, local, persona, permit, stop };
                 match tls.clone() {
                     None => workers.spawn(tasks.track_future(client(stream, arrival))),
                     Some(tls) => workers.spawn(tasks.track_future(handshake(stream, tls, arrival))),
@@ -323,6 +339,7 @@ fn refuse(mut stream: TcpStream, shared: &Arc<Shared>, tasks: &TaskTracker) {
 struct Arrival {
     peer: SocketAddr,
     local: String,
+    persona: Persona,
     permit: ConnectionPermit,
     stop: CancellationToken,
 }
@@ -353,10 +370,11 @@ async fn handshake(stream: TcpStream, tls: ClientTls, arrival: Arrival) {
 }
 
 async fn client<S: AsyncRead + AsyncWrite + Unpin>(stream: S, arrival: Arrival) {
-    let Arrival { peer, local, permit, stop } = arrival;
+    let Arrival { peer, local, persona, permit, stop } = arrival;
     let shared = permit.shared.clone();
     let entered = shared.clients.enter(permit.client_port, peer.to_string(), local);
-    let session = Session::new(shared.clone(), entered.record.clone());
+    let mut session = Session::new(shared.clone(), entered.record.clone());
+    session.persona = persona;
     let charge = Charge::new(shared.budget.clone());
     serve(stream, session, charge, stop).await;
     drop(entered);

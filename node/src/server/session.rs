@@ -5,6 +5,7 @@
 use super::backend::{ClientPort, SessionView};
 use super::batch::SubBatchSize;
 use super::clients::ClientRecord;
+use super::discovery::{Conduct, Persona};
 use super::listener::Shared;
 use super::login::Login;
 use super::push::{Pushes, Space};
@@ -37,6 +38,8 @@ pub(super) struct Session {
     pub(super) shared: Arc<Shared>,
     pub(super) record: Arc<ClientRecord>,
     pub(super) client_port: ClientPort,
+    pub(super) persona: Persona,
+    pub(super) conduct: Conduct,
     pub(super) protocol: Protocol,
     pub(super) authenticated: bool,
     pub(super) login: Login,
@@ -70,6 +73,8 @@ impl Session {
             shared,
             record,
             client_port,
+            persona: Persona::Node,
+            conduct: Conduct::default(),
             protocol: Protocol::Resp2,
             authenticated: false,
             login,
@@ -85,6 +90,12 @@ impl Session {
         };
         session.log_out();
         session
+    }
+
+    /// Whether it is a connection to the Sentinel port.
+    #[inline]
+    pub(super) fn is_sentinel(&self) -> bool {
+        self.persona == Persona::Sentinel
     }
 
     /// RESET: restores the initial state, except for the client library's name and version.
@@ -135,8 +146,11 @@ impl Session {
         }
     }
 
-    /// The channel space of its namespace.
+    /// The channel space of its namespace, or that of the Sentinel port.
     pub(super) fn space(&self) -> Result<Arc<Space>, Reply> {
+        if self.is_sentinel() {
+            return Ok(self.shared.sentinel.space.clone());
+        }
         self.shared.backend.space(self.view()?.namespace)
     }
 
@@ -152,7 +166,9 @@ impl Session {
     }
 
     pub(super) fn show_to_monitors(&self, command: &Command) {
-        self.shared.monitors.show(&self.namespace, &self.record.peer, command);
+        if !self.is_sentinel() {
+            self.shared.monitors.show(&self.namespace, &self.record.peer, command);
+        }
     }
 
     /// Why a namespace cannot be used.

@@ -2,7 +2,7 @@
 //!
 //! A write only sets a flag. The flag is attributed to a namespace when the connection leaves it.
 
-use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::command::{Command, Family, Flags, Id};
 use flotilla_topology::database::{DATABASES, database_name};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[derive(Default)]
 pub(super) struct Written {
     selected: AtomicBool,
+    /// One of those writes is of a kind that only a home accepts.
+    needs_home: AtomicBool,
     others: BTreeSet<String>,
 }
 
@@ -23,6 +25,7 @@ impl Written {
 
     /// Must be called before the selected namespace changes.
     pub(super) fn leave(&mut self, namespace: &str) {
+        *self.needs_home.get_mut() = false;
         if std::mem::take(self.selected.get_mut()) {
             self.others.insert(namespace.to_owned());
         }
@@ -40,9 +43,22 @@ impl Written {
         self.others.extend(numbers.into_iter().filter_map(database_name).map(str::to_owned));
     }
 
-    /// Whether the selected namespace was written since the connection selected it.
-    pub(super) fn includes_selected(&self) -> bool {
-        self.selected.load(Ordering::Relaxed)
+    /// Notes whether any of these commands changes keys. A script is assumed to if it declares one.
+    #[inline]
+    pub(super) fn note_changes<'c>(&self, commands: impl IntoIterator<Item = &'c Command>) {
+        let changes_keys = |command: &Command| {
+            let flags = command.spec.flags;
+            let may_write = command.spec.family == Family::Scripting && !flags.has(Flags::READONLY);
+            flags.has(Flags::WRITE) || (may_write && command.first_key().is_some())
+        };
+        if !self.has_changed_selected() && commands.into_iter().any(changes_keys) {
+            self.needs_home.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the connection has changed keys of the selected namespace since it selected it.
+    pub(super) fn has_changed_selected(&self) -> bool {
+        self.needs_home.load(Ordering::Relaxed)
     }
 
     /// Whether a namespace was written before the connection selected its present one.
@@ -55,6 +71,18 @@ impl Written {
 mod tests {
     use super::*;
     use flotilla_group::testing::command;
+
+    #[test]
+    fn only_commands_that_change_keys_need_the_home() {
+        let mut written = Written::default();
+        written.note_changes(&["GET k", "PUBLISH c m", "EVAL s 0", "EVAL_RO s 1 k"].map(command));
+        for write in ["SET k v", "EVAL s 1 k"] {
+            assert!(!written.has_changed_selected());
+            written.note_changes(&[command(write)]);
+            assert!(written.has_changed_selected());
+            written.leave("default");
+        }
+    }
 
     #[test]
     fn only_namespaces_that_were_written_are_remembered() {

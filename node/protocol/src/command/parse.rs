@@ -52,7 +52,8 @@ impl CommandError {
         CommandError(Bytes::from(line))
     }
 
-    fn unknown(args: &[Bytes]) -> CommandError {
+    /// No command of the name `args[0]`.
+    pub fn unknown(args: &[Bytes]) -> CommandError {
         let name = args.first().map_or(&[][..], |name| name);
         if let Some(refused) = refusal_of(name) {
             let name = String::from_utf8_lossy(name);

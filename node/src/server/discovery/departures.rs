@@ -1,38 +1,115 @@
-//! Closes the connections that write to a namespace whose home has left, so that their clients look
-//! for the new one.
+//! Closes connections to a namespace whose home has left, so that their clients look for the new
+//! one. Each closes itself between two batches, so no reply is lost.
 //!
-//! That concerns the connections to the plain port that were open when the home left, whether they
-//! wrote before or write later, as a pool's idle ones do. Each closes itself between two batches, so
-//! no reply is lost. A later connection has chosen a replica, and only gets `-READONLY`.
+//! Without a Sentinel port, that concerns the writers that were connected when the home left,
+//! whether they wrote before or write later, as a pool's idle ones do. With it, all clients are
+//! closed, as Sentinel does when it demotes a Redis. Other nodes may still send clients here for a
+//! moment, so there are rules for later connections too.
 
 use super::Writability;
+use super::switches::CHANNEL;
 use crate::server::backend::ClientPort;
 use crate::server::listener::Shared;
 use crate::server::session::Session;
 use crate::server::socket::End;
 use arc_swap::ArcSwap;
-use flotilla_protocol::command::Command;
+use flotilla_group::messages::feed::SubscriptionKind;
+use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
+use flotilla_topology::policy::PublishScope;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 const CLOSED: End = End::Because("home_moved");
+/// How long after this node the other Sentinel ports may take to name the new master.
+const SETTLING: Duration = Duration::from_secs(3);
+/// For this long after a move, a refused write closes any connection.
+const REFUSALS_CLOSE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Departure {
     /// The newest connection at that time; 0 if the home was never here.
     last_client: u64,
     is_home_known: bool,
+    /// Whether messages that are published here stay in this cluster.
+    publishes_locally: bool,
+    stage: Stage,
+}
+
+/// How far the Sentinel ports have followed a departure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// This node has no such port, or the home has not been here since it started.
+    Unmanaged,
+    /// This node knows no new master, so it still names the old one.
+    Searching,
+    /// It has named the new master since then.
+    Settling(Instant),
+    /// All do. Connections up to `last_stray` may have been sent here by an outdated answer.
+    Settled { since: Instant, last_stray: u64 },
+}
+
+impl Departure {
+    fn advance(&mut self, knows_master: impl FnOnce() -> bool, last_client: u64, now: Instant) {
+        if self.stage == Stage::Searching && knows_master() {
+            (self.stage, self.last_client) = (Stage::Settling(now), last_client);
+        } else if let Stage::Settling(since) = self.stage
+            && now >= since + SETTLING
+        {
+            self.stage = Stage::Settled { since, last_stray: last_client };
+        }
+    }
+
+    /// The newest connection that is closed if it waits for pushes. No error would ever tell it.
+    fn last_listener(&self) -> u64 {
+        match self.stage {
+            Stage::Settled { last_stray, .. } => last_stray,
+            _ => self.last_client,
+        }
+    }
+
+    /// Whether a Sentinel port may have told this client that the master is here.
+    fn may_be_stray(&self, client: u64) -> bool {
+        match self.stage {
+            Stage::Unmanaged => false,
+            Stage::Searching | Stage::Settling(_) => true,
+            Stage::Settled { last_stray, .. } => client <= last_stray,
+        }
+    }
+
+    fn closes_after_refusal(&self, client: u64, at: Instant) -> bool {
+        client <= self.last_client
+            || self.may_be_stray(client)
+            || matches!(self.stage, Stage::Settled { since, .. } if at < since + REFUSALS_CLOSE)
+    }
 }
 
 /// The namespaces that take no writes in this cluster.
 #[derive(Default)]
 pub(in crate::server) struct Departures(ArcSwap<BTreeMap<String, Departure>>);
 
+impl Departures {
+    pub(in crate::server) fn includes(&self, namespace: &str) -> bool {
+        self.0.load().contains_key(namespace)
+    }
+}
+
+/// What a connection has done that decides whether it is closed.
+#[derive(Default)]
+pub(in crate::server) struct Conduct {
+    /// The namespace and the time of its latest `-READONLY`.
+    refused: Option<(String, Instant)>,
+    /// It has sent `SENTINEL` to the plain port.
+    discovers: bool,
+}
+
 /// Records the homes that have left, and makes the connections from before check themselves.
 pub(super) fn update(shared: &Shared, before: Option<&ClusterMap>, map: &ClusterMap) {
     let (known, mut now) = (shared.departures.0.load_full(), BTreeMap::new());
+    let (following, last_id) = (shared.following(), shared.clients.last_id());
     for info in map.namespaces.iter().filter(|_| !map.homes.is_empty()) {
         let (name, state) = (&info.spec.name, shared.backend.writability(map, info));
         if !state.is_replica() {
@@ -40,33 +117,75 @@ pub(super) fn update(shared: &Shared, before: Option<&ClusterMap>, map: &Cluster
         }
         // A node without a map has called itself the master of every namespace.
         let was_here = || before.is_none_or(|map| map.namespaces.iter().any(|it| it.id == info.id));
-        let last_client = match known.get(name) {
-            Some(departure) => departure.last_client,
-            None if was_here() => shared.clients.last_id(),
-            None => 0,
+        let starts_as_standby = before.is_none()
+            && map.home_of(info.id).is_some_and(|it| it.home.cluster != map.cluster);
+        let (last_client, stage) = match known.get(name) {
+            Some(departure) => (departure.last_client, departure.stage),
+            None if !was_here() => (0, Stage::Unmanaged),
+            None if following.sentinel && !starts_as_standby => (last_id, Stage::Searching),
+            None => (last_id, Stage::Unmanaged),
         };
         let is_home_known = state != Writability::Unknown;
-        now.insert(name.clone(), Departure { last_client, is_home_known });
+        let publishes_locally = info.options.publish == PublishScope::Local;
+        let mut departure = Departure { last_client, is_home_known, publishes_locally, stage };
+        let knows_master =
+            || shared.sentinel.get(info.id).is_some_and(|it| it.master.at.cluster != map.cluster);
+        departure.advance(knows_master, last_id, Instant::now());
+        now.insert(name.clone(), departure);
     }
     if now == *known {
         return;
     }
-    let newest = now.values().map(|departure| departure.last_client).max().unwrap_or(0);
+    let newest = now.values().map(Departure::last_listener).max().unwrap_or(0);
     shared.departures.0.store(Arc::new(now));
     for client in shared.clients.all() {
-        if client.id <= newest && client.client_port == ClientPort::Plain {
-            client.outlived_home.store(true, Ordering::Release);
+        // One that connected during this round may already have been refused.
+        if client.client_port == ClientPort::Plain || following.cluster {
+            client.outlived_home.fetch_or(client.id <= newest, Ordering::Release);
             client.mailbox.interrupt();
         }
     }
 }
 
 impl Session {
-    /// Ends a connection that writes to a namespace whose home has left. Call it between batches.
+    /// Redirects or refuses a command that belongs in another region. The error is its reply.
+    #[inline]
+    pub(in crate::server) fn check_region(&mut self, command: &Command) -> Result<(), Reply> {
+        match (self.client_port, command.spec.id) {
+            (ClientPort::Cluster, _) => self.redirection(command).map_or(Ok(()), Err),
+            (_, Id::Publish | Id::Spublish) => self.check_publisher(),
+            (_, id) => {
+                self.conduct.discovers |= id == Id::Sentinel;
+                Ok(())
+            }
+        }
+    }
+
+    /// Refuses a message that would miss the subscribers, which have followed the home.
+    fn check_publisher(&mut self) -> Result<(), Reply> {
+        let departure = self.shared.departures.0.load().get(&self.namespace).copied();
+        if !departure.is_some_and(|it| it.publishes_locally && it.may_be_stray(self.record.id)) {
+            return Ok(());
+        }
+        let refusal = Reply::error("READONLY the home of this namespace has moved: publish there");
+        self.note_reply(&refusal);
+        Err(refusal)
+    }
+
+    /// Notes a reply with the error code `READONLY`.
+    #[inline]
+    pub(in crate::server) fn note_reply(&mut self, reply: &Reply) {
+        if matches!(reply, Reply::Error(line) if line.starts_with(b"READONLY ")) {
+            self.conduct.refused = Some((self.namespace.clone(), Instant::now()));
+        }
+    }
+
+    /// Ends a connection that must follow a home. Call it between batches.
     #[inline]
     pub(in crate::server) fn check_home(&self) -> Result<(), End> {
-        let has_left = self.record.outlived_home.load(Ordering::Acquire) && self.has_left(|_| true);
-        if has_left { Err(CLOSED) } else { Ok(()) }
+        let is_concerned =
+            self.record.outlived_home.load(Ordering::Acquire) || self.conduct.refused.is_some();
+        if is_concerned && self.has_left(|_| true) { Err(CLOSED) } else { Ok(()) }
     }
 
     /// The same while `command` blocks. A leader that knows the new home ends a blocked write with
@@ -79,11 +198,57 @@ impl Session {
 
     #[cold]
     fn has_left(&self, counts: impl Fn(&Departure) -> bool) -> bool {
-        self.shared.departures.0.load().iter().any(|(name, departure)| {
-            let is_selected = *name == self.namespace && self.written.includes_selected();
-            self.record.id <= departure.last_client
-                && (is_selected || self.written.includes(name))
-                && counts(departure)
-        })
+        let departures = self.shared.departures.0.load();
+        let of = |namespace: &str| departures.get(namespace).copied().filter(&counts);
+        let was_refused = self.conduct.refused.as_ref().is_some_and(|(namespace, at)| {
+            of(namespace).is_some_and(|it| it.closes_after_refusal(self.record.id, *at))
+        });
+        (was_refused && self.client_port == ClientPort::Plain)
+            || of(&self.namespace).is_some_and(|it| self.must_follow(&it))
+    }
+
+    /// Whether the departure of the selected namespace closes this connection.
+    fn must_follow(&self, departure: &Departure) -> bool {
+        let is_older = self.record.id <= departure.last_client;
+        let listens = self.pushes.as_ref().is_some_and(|pushes| pushes.space().is_some());
+        if self.client_port == ClientPort::Cluster {
+            // The others are redirected at their next command.
+            is_older && listens && self.shared.following().cluster
+        } else if departure.stage == Stage::Unmanaged || self.uses_discovery() {
+            is_older && self.written.has_changed_selected()
+        } else {
+            is_older || (listens && self.record.id <= departure.last_listener())
+        }
+    }
+
+    /// Whether the client takes this node for a Sentinel. It must stay to hear of the switch.
+    fn uses_discovery(&self) -> bool {
+        let mut channels = self.pushes.iter().flat_map(|it| it.names(SubscriptionKind::Channel));
+        self.is_sentinel() || self.conduct.discovers || channels.any(|name| name == CHANNEL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_are_suspect_until_every_sentinel_names_the_new_master() {
+        let stage = Stage::Searching;
+        let mut it =
+            Departure { last_client: 1, is_home_known: true, publishes_locally: true, stage };
+        let start = Instant::now();
+        it.advance(|| false, 2, start);
+        assert_eq!((it.last_client, it.last_listener()), (1, 1));
+        it.advance(|| true, 3, start);
+        it.advance(|| true, 4, start + SETTLING / 2);
+        assert_eq!((it.last_client, it.last_listener()), (3, 3));
+        it.advance(|| true, 5, start + SETTLING);
+        it.advance(|| true, 6, start + SETTLING * 2);
+        assert_eq!((it.last_client, it.last_listener()), (3, 5));
+        assert!(it.may_be_stray(5) && !it.may_be_stray(6));
+        assert!(it.closes_after_refusal(6, start + REFUSALS_CLOSE / 2));
+        assert!(!it.closes_after_refusal(6, start + REFUSALS_CLOSE));
+        assert!(it.closes_after_refusal(5, start + REFUSALS_CLOSE));
     }
 }

@@ -1,12 +1,17 @@
 //! Leads clients to a node that takes their writes.
 //!
-//! `local::sentinel` answers those that ask. Here, one task watches for changes: `departures` closes
-//! the writers of a home that has left, and `switches` publishes `+switch-master`.
+//! `local::sentinel` and `local::sentinel_port` answer those that ask. Here, one task watches for
+//! changes: `monitor` keeps the state of the Sentinel port and publishes its events, `departures`
+//! closes the clients of a home that has left, and `switches` publishes `+switch-master` on the
+//! plain port. `redirect` leads cluster clients to the home.
 
 mod departures;
+mod monitor;
+mod redirect;
 mod switches;
 
-pub(super) use departures::Departures;
+pub(super) use departures::{Conduct, Departures};
+pub(super) use monitor::{Instance, Monitor, Monitored, sentinel_id};
 
 use super::listener::Shared;
 use super::login::selected_by;
@@ -23,6 +28,26 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const QUIET_ROUNDS: u32 = 5;
 /// Other names of a user's database 0. The first is the one in Sentinel's own examples.
 const ALIASES: [&str; 2] = ["mymaster", "0"];
+
+/// What a port presents itself as.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Persona {
+    /// The node, in the role that it has.
+    Node,
+    /// A Redis Sentinel, which serves no data.
+    Sentinel,
+    /// A replica, even in the home. Some clients refuse a replica whose `ROLE` is `master`.
+    Replica,
+}
+
+/// The optional ways in which clients are led to a home.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Following {
+    /// The node has a Sentinel port.
+    pub(crate) sentinel: bool,
+    /// `cluster_follows_home`.
+    pub(crate) cluster: bool,
+}
 
 /// Where a namespace takes writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +72,7 @@ impl Writability {
     }
 }
 
-/// The plain port of a live node.
+/// A port of a node: the plain one, unless stated otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     pub(crate) cluster: ClusterId,
@@ -56,15 +81,30 @@ pub struct Endpoint {
     pub(crate) address: String,
 }
 
+impl Endpoint {
+    /// Whether it belongs to this node.
+    pub(crate) fn is_of(&self, cluster: ClusterId, name: &str) -> bool {
+        self.cluster == cluster && self.name == name
+    }
+}
+
 /// The nodes for the clients of one namespace.
 #[derive(Debug, Clone, Default)]
 pub struct Directory {
     /// A node that takes writes, if one is known.
     pub(crate) master: Option<Endpoint>,
+    /// The future master, while the home is here and not open yet.
+    pub(crate) opening: Option<Endpoint>,
+    /// The address of the master's cluster port.
+    pub(crate) master_cluster_port: Option<String>,
     /// Nodes outside the home: the local ones, or at the home those of its peers.
     pub(crate) replicas: Vec<Endpoint>,
     /// All live nodes of this cluster and, with a home, of its peers.
     pub(crate) nodes: Vec<Endpoint>,
+    /// The Sentinel ports of `nodes`.
+    pub(crate) sentinels: Vec<Endpoint>,
+    /// The ports at which `nodes` present themselves as replicas.
+    pub(crate) replica_ports: Vec<Endpoint>,
 }
 
 /// Every name of a master that a user may ask for, with its namespace.
@@ -84,11 +124,17 @@ pub(super) async fn watch(shared: Arc<Shared>) {
     let mut named = switches::Named::default();
     for round in (0..QUIET_ROUNDS).cycle() {
         next_tick(INTERVAL).await;
+        shared.sentinel.space.take_demand(); // no other node counts these subscriptions
         let Some(map) = shared.backend.map() else { continue };
-        departures::update(&shared, before.as_deref(), &map);
         // Without homes, only a new map can cause a switch.
         let is_same = before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &map));
-        named.publish_switches(&shared, &map, is_same && map.homes.is_empty() && round > 0);
+        let can_wait = is_same && map.homes.is_empty() && round > 0;
+        // First, so that a client that is closed below is not sent back here.
+        if shared.following().sentinel && !can_wait {
+            shared.sentinel.update(&*shared.backend, &map);
+        }
+        departures::update(&shared, before.as_deref(), &map);
+        named.publish_switches(&shared, &map, can_wait);
         before = Some(map);
     }
 }

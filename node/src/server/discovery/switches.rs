@@ -12,7 +12,7 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::NamespaceId;
 use std::collections::BTreeMap;
 
-const CHANNEL: &str = "+switch-master";
+pub(super) const CHANNEL: &str = "+switch-master";
 
 /// For each namespace, the nodes that clients may have been sent to, each once and the latest last.
 /// They are tracked without subscribers too, so that a new one misses no switch.
@@ -30,7 +30,7 @@ impl Named {
         let (mut before, mut switches) = (std::mem::take(&mut self.0), BTreeMap::new());
         for info in &map.namespaces {
             let mut named = before.remove(&info.id).unwrap_or_default();
-            let switch = follow(&mut named, shared.backend.directory(map, info));
+            let switch = follow(&mut named, &shared.backend.directory(map, info));
             switches.extend(switch.map(|switch| (info.id, switch)));
             self.0.insert(info.id, named);
         }
@@ -48,8 +48,8 @@ impl Named {
 }
 
 /// Updates the named nodes. Returns the old and the new master if clients must move.
-fn follow(named: &mut Vec<Endpoint>, now: Directory) -> Option<[Endpoint; 2]> {
-    let master = now.master?;
+pub(super) fn follow(named: &mut Vec<Endpoint>, now: &Directory) -> Option<[Endpoint; 2]> {
+    let master = now.master.clone()?;
     let takes_writes = |node: &Endpoint| node.cluster == master.cluster && now.nodes.contains(node);
     let old = named.iter().rfind(|node| !takes_writes(node)).cloned();
     named.retain(|node| takes_writes(node) && *node != master);
@@ -73,8 +73,8 @@ mod tests {
         let mut named = Vec::new();
         let mut step = |master: Option<u8>, live: &[u8]| {
             let nodes = live.iter().copied().map(node).collect();
-            let now = Directory { master: master.map(node), replicas: Vec::new(), nodes };
-            follow(&mut named, now).map(|[old, new]| format!("{} {}", old.name, new.name))
+            let now = Directory { master: master.map(node), nodes, ..Directory::default() };
+            follow(&mut named, &now).map(|[old, new]| format!("{} {}", old.name, new.name))
         };
         assert_eq!(step(Some(11), &[11, 12, 21]), None);
         assert_eq!(step(Some(12), &[11, 12, 21]), None, "only the leader has changed");

@@ -49,6 +49,7 @@ pub(super) fn cluster(session: &mut Session, name: &str, args: &[Bytes]) -> Repl
 fn with_view<T>(session: &Session, read: impl FnOnce(&View<'_>) -> T) -> Option<T> {
     let backend = &*session.shared.backend;
     let map = backend.map().filter(|_| session.client_port == ClientPort::Cluster)?;
+    let map = session.map_of_home(&map).map_or(map, std::sync::Arc::new);
     let shards = Shards::of(&map, backend.namespace(&session.namespace)?);
     let port = u16::try_from(split_address(&session.record.local).1).ok();
     let at_replica_port = port.is_some() && port == backend.replica_port(backend.node());

@@ -13,32 +13,41 @@ use flotilla_protocol::resp::Reply;
 /// The most names in one request. The reply is about a thousand times larger than the names.
 const NAMES_MAX: usize = 1024;
 
-/// All commands.
-pub(super) fn all() -> Reply {
-    Reply::Array(TABLE.iter().map(entry).collect())
+/// Whether the connection's port has a command.
+fn has(session: &Session, spec: &Spec) -> bool {
+    !session.is_sentinel() || super::sentinel_port::has(spec.id)
 }
 
-pub(super) fn command(_session: &mut Session, name: &str, args: &[Bytes]) -> Reply {
+fn table(session: &Session) -> impl Iterator<Item = &'static Spec> {
+    TABLE.iter().filter(move |spec| has(session, spec))
+}
+
+/// All commands.
+pub(super) fn all(session: &Session) -> Reply {
+    Reply::Array(table(session).map(entry).collect())
+}
+
+pub(super) fn command(session: &mut Session, name: &str, args: &[Bytes]) -> Reply {
     match name {
-        "count" => Reply::Int(TABLE.len() as i64),
+        "count" => Reply::Int(table(session).count() as i64),
         "info" | "docs" if args.len() - 2 > NAMES_MAX => {
             Reply::error(format!("ERR COMMAND {name} takes {NAMES_MAX} names at most"))
         }
-        "info" if args.len() == 2 => all(),
-        "info" => Reply::Array(args[2..].iter().map(|name| info(name)).collect()),
-        "docs" => docs(&args[2..]),
+        "info" if args.len() == 2 => all(session),
+        "info" => Reply::Array(args[2..].iter().map(|name| info(session, name)).collect()),
+        "docs" => docs(session, &args[2..]),
         "getkeys" => get_keys(&args[2..], false),
         "getkeysandflags" => get_keys(&args[2..], true),
-        "list" => list(&args[2..]),
+        "list" => list(session, &args[2..]),
         _ => unreachable!("command|{name} is in the table"),
     }
 }
 
-fn info(name: &[u8]) -> Reply {
+fn info(session: &Session, name: &[u8]) -> Reply {
     match (lookup(name), find_subcommand(name)) {
-        (Some(spec), _) => entry(spec),
-        (None, Some(sub)) => sub_entry(sub),
-        (None, None) => Reply::Null,
+        (Some(spec), _) if has(session, spec) => entry(spec),
+        (None, Some(sub)) if has(session, sub.container()) => sub_entry(sub),
+        _ => Reply::Null,
     }
 }
 
@@ -186,13 +195,13 @@ fn counted_spec(spec: &Spec) -> Reply {
     key_spec(update, "index", map([("index", Reply::Int(at))]), ("keynum", number))
 }
 
-fn docs(names: &[Bytes]) -> Reply {
+fn docs(session: &Session, names: &[Bytes]) -> Reply {
     let named = |name: &Bytes| match (lookup(name), find_subcommand(name)) {
-        (Some(spec), _) => Some(doc(spec)),
-        (None, sub) => sub.map(sub_doc),
+        (Some(spec), _) => has(session, spec).then(|| doc(spec)),
+        (None, sub) => sub.filter(|sub| has(session, sub.container())).map(sub_doc),
     };
     Reply::Map(match names {
-        [] => TABLE.iter().map(doc).collect(),
+        [] => table(session).map(doc).collect(),
         names => names.iter().filter_map(named).collect(),
     })
 }
@@ -251,7 +260,7 @@ fn get_keys(args: &[Bytes], with_flags: bool) -> Reply {
 }
 
 /// COMMAND LIST: each command's name, followed by those of its subcommands.
-fn list(filter: &[Bytes]) -> Reply {
+fn list(session: &Session, filter: &[Bytes]) -> Reply {
     type Matches<'f> = Box<dyn Fn(&str, &[&str]) -> bool + 'f>;
     let matches: Matches<'_> = match filter {
         [] => Box::new(|_, _| true),
@@ -271,7 +280,7 @@ fn list(filter: &[Bytes]) -> Reply {
         _ => return syntax_error(),
     };
     let mut names = Vec::new();
-    for spec in TABLE {
+    for spec in table(session) {
         names.extend(matches(spec.name, &spec.categories()).then_some(spec.name));
         let subs = subcommands_of(spec.id);
         names.extend(

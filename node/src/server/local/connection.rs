@@ -131,7 +131,7 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Reply {
 /// The reply to HELLO.
 fn about(session: &Session) -> Reply {
     let version = if session.protocol == Protocol::Resp3 { 3 } else { 2 };
-    let mode = super::info::mode(session.client_port);
+    let mode = super::info::mode(session);
     let role = if replication::is_replica(session) { "replica" } else { "master" };
     let fields = [
         ("server", Reply::bulk("redis")),
@@ -142,7 +142,8 @@ fn about(session: &Session) -> Reply {
         ("role", Reply::bulk(role)),
         ("modules", Reply::Array(vec![])),
     ];
-    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
+    let fields = fields.into_iter().filter(|(name, _)| *name != "role" || !session.is_sentinel());
+    Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).collect())
 }
 
 /// SELECT takes a namespace name. 0 means the default namespace, and a number that names no

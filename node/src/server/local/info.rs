@@ -1,14 +1,17 @@
 //! INFO: the fields that tools expect, in Redis' sections, plus a `Flotilla` section.
 
 use super::super::backend::ClientPort;
+use super::super::discovery::Persona;
 use super::super::session::Session;
 use super::super::stats::CommandCounts;
+use super::cluster::split_address;
 use super::connection::REDIS_VERSION;
 use super::process::{Usage, human, os};
-use super::replication;
+use super::{replication, sentinel_replies};
 use bytes::Bytes;
 use flotilla_eval::counters::{EXPIRED_KEYS, KEYSPACE_HITS, KEYSPACE_MISSES};
 use flotilla_protocol::acl::namespace_named;
+use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
@@ -31,18 +34,50 @@ const SECTIONS: [(&str, &str, bool); 14] = [
     ("keyspace", "Keyspace", true),
 ];
 
+/// The sections of the Sentinel port.
+const SENTINEL_SECTIONS: [(&str, &str, bool); 5] = [
+    ("server", "Server", true),
+    ("clients", "Clients", true),
+    ("stats", "Stats", true),
+    ("cpu", "CPU", true),
+    ("sentinel", "Sentinel", true),
+];
+/// The fields by which clients recognize a Sentinel.
+const IDENTITY: [&str; 4] = ["redis_version", "redis_mode", "run_id", "tcp_port"];
+
 type Fields = Vec<(String, String)>;
 
 pub(super) fn info(session: &Session, args: &[Bytes]) -> Reply {
+    render(&SECTIONS, args, |name| section(session, name))
+}
+
+/// INFO on the Sentinel port. A user without the right to INFO gets only what discovery needs.
+pub(super) fn of_sentinel(session: &Session, command: &Command) -> Reply {
+    let sees_all = session.login.account().user.rights().check(command).is_ok();
+    render(&SENTINEL_SECTIONS, &command.args, |name| {
+        if name == "sentinel" {
+            return sentinel_replies::info(session);
+        }
+        let mut fields = own_fields(session, name);
+        fields.retain(|(field, _)| sees_all || IDENTITY.contains(&field.as_str()));
+        fields
+    })
+}
+
+fn render(
+    sections: &[(&str, &str, bool)],
+    args: &[Bytes],
+    fields_of: impl Fn(&str) -> Fields,
+) -> Reply {
     let wanted: Vec<String> =
         args[1..].iter().map(|arg| String::from_utf8_lossy(arg).to_ascii_lowercase()).collect();
     let named = |name: &str| wanted.iter().any(|wanted| wanted == name);
     let by_default = wanted.is_empty() || named("default");
     let everything = named("all") || named("everything");
     let mut out = String::new();
-    for (name, title, default) in SECTIONS {
+    for &(name, title, default) in sections {
         if everything || named(name) || by_default && default {
-            section(session, name, title, &mut out);
+            write_section(title, fields_of(name), &mut out);
         }
     }
     Reply::Verbatim(Bytes::from(out))
@@ -60,7 +95,7 @@ pub(super) fn lolwut(args: &[Bytes]) -> Reply {
     Reply::Verbatim(format!("Flotilla {own}, compatible with Redis ver. {REDIS_VERSION}\n").into())
 }
 
-fn section(session: &Session, name: &str, title: &str, out: &mut String) {
+fn section(session: &Session, name: &str) -> Fields {
     let mut fields = own_fields(session, name);
     for (field, value) in session.shared.backend.info(name) {
         match fields.iter_mut().find(|(own, _)| *own == field) {
@@ -74,6 +109,10 @@ fn section(session: &Session, name: &str, title: &str, out: &mut String) {
             |number: &str| rights.check_namespace(namespace_named(number.as_bytes())).is_ok();
         fields.retain(|(field, _)| field.strip_prefix("db").is_none_or(may_use));
     }
+    fields
+}
+
+fn write_section(title: &str, fields: Fields, out: &mut String) {
     if !out.is_empty() {
         out.push_str("\r\n");
     }
@@ -113,8 +152,9 @@ fn fixed<const N: usize>(fields: [(&str, &str); N]) -> Fields {
 }
 
 /// The server mode that a port reports in INFO and HELLO.
-pub(super) fn mode(client_port: ClientPort) -> &'static str {
-    match client_port {
+pub(super) fn mode(session: &Session) -> &'static str {
+    match session.client_port {
+        ClientPort::Plain if session.is_sentinel() => "sentinel",
         ClientPort::Plain => "standalone",
         ClientPort::Cluster => "cluster",
     }
@@ -126,7 +166,10 @@ fn cluster_enabled(client_port: ClientPort) -> u8 {
 
 fn server(session: &Session) -> Fields {
     let uptime = session.shared.started.elapsed().as_secs();
-    let port = session.shared.ports.lock()[session.client_port as usize];
+    let port = match session.persona {
+        Persona::Node => i64::from(session.shared.ports.lock()[session.client_port as usize]),
+        Persona::Sentinel | Persona::Replica => split_address(&session.record.local).1,
+    };
     let executable = std::env::current_exe().map(|path| path.display().to_string());
     fields([
         ("redis_version", REDIS_VERSION.into()),
@@ -134,7 +177,7 @@ fn server(session: &Session) -> Fields {
         ("redis_git_sha1", "00000000".into()),
         ("redis_git_dirty", "0".into()),
         ("redis_build_id", "0".into()),
-        ("redis_mode", mode(session.client_port).into()),
+        ("redis_mode", mode(session).into()),
         ("os", os()),
         ("arch_bits", "64".into()),
         ("multiplexing_api", "epoll".into()),

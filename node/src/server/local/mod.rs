@@ -15,6 +15,8 @@ mod pubsub;
 pub(super) mod regions;
 pub(super) mod replication;
 mod sentinel;
+pub(super) mod sentinel_port;
+mod sentinel_replies;
 pub(super) mod slot_keys;
 mod slowlog;
 
@@ -48,6 +50,9 @@ pub(super) fn answers(command: &Command) -> bool {
 pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
     let args = &command.args;
     match command.spec.id {
+        Id::Sentinel if session.is_sentinel() => sentinel_replies::sentinel(session, command),
+        Id::Role if session.is_sentinel() => sentinel_replies::role(session),
+        Id::Info if session.is_sentinel() => info::of_sentinel(session, command),
         Id::Ping => connection::ping(args),
         Id::Echo => Reply::Bulk(args[1].clone()),
         Id::Hello => connection::hello(session, args),
@@ -82,7 +87,7 @@ pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
                 unreachable!("{name} of such a command is answered by groups")
             })
         }
-        Id::Command if args.len() == 1 => commands::all(),
+        Id::Command if args.len() == 1 => commands::all(session),
         Id::Command => container(session, command, commands::command),
         _ => unreachable!("{} is not answered by connections", command.spec.name),
     }

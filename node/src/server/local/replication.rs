@@ -4,6 +4,7 @@
 //! anything left to save, and a replica that has a write has it on disk.
 
 use super::super::backend::ClientPort;
+use super::super::discovery::Persona;
 use super::super::session::Session;
 use super::cluster::{Master, split_address};
 use super::{NOT_AN_INTEGER, cluster, integer, syntax_error, timeout};
@@ -55,17 +56,19 @@ impl Wait {
 }
 
 /// The master whose replica this node is to a connection. On the plain port that is a node of the
-/// selected namespace's home, if the home is elsewhere.
+/// selected namespace's home, if the home is elsewhere or the port always presents a replica.
 pub(super) fn master_of(session: &Session) -> Option<Master> {
     if session.client_port == ClientPort::Cluster {
         return cluster::master_of(session);
     }
     let (backend, map) = (&session.shared.backend, session.shared.backend.map()?);
     let selected = map.namespaces.iter().find(|info| info.spec.name == session.namespace)?;
-    backend.writability(&map, selected).is_replica().then(|| {
+    let is_standby = backend.writability(&map, selected).is_replica();
+    (is_standby || session.persona == Persona::Replica).then(|| {
         let master = backend.directory(&map, selected).master;
         let (host, port) = master.as_ref().map_or(("?", 0), |it| split_address(&it.address));
-        let alive = master.is_some() && backend.is_readable(&map, selected, map.cluster);
+        let alive =
+            master.is_some() && (!is_standby || backend.is_readable(&map, selected, map.cluster));
         Master { host: host.to_owned(), port, alive }
     })
 }
@@ -79,7 +82,9 @@ pub(super) fn is_replica(session: &Session) -> bool {
         return false;
     };
     let selected = map.namespaces.iter().find(|info| info.spec.name == session.namespace);
-    selected.is_some_and(|info| backend.writability(&map, info).is_replica())
+    selected.is_some_and(|info| {
+        session.persona == Persona::Replica || backend.writability(&map, info).is_replica()
+    })
 }
 
 pub(super) fn role(session: &Session) -> Reply {

@@ -1,4 +1,5 @@
-//! SENTINEL: the subcommands with which clients discover a master. A master's name is a namespace.
+//! SENTINEL on the data ports: the subcommands with which clients discover a master. A master's
+//! name is a namespace.
 //!
 //! A node that knows no master answers as a Sentinel that does not monitor it, because that is the
 //! answer on which every client asks the next one.
@@ -17,13 +18,12 @@ type Fields = Vec<(&'static str, String)>;
 
 pub(super) fn sentinel(session: &mut Session, subcommand: &str, args: &[Bytes]) -> Reply {
     let session = &*session;
-    let (map, user) = (session.shared.backend.map(), &session.login.account().user);
-    let all = map.iter().flat_map(|map| {
-        let view = move |(name, info)| View { session, map, name, info };
-        masters(map, user).into_iter().map(view)
-    });
+    let map = session.shared.backend.map();
+    let all = views(session, map.as_deref());
     if subcommand == "masters" {
-        return Reply::Array(all.filter_map(|view| view.master(&view.directory())).collect());
+        return Reply::Array(
+            all.iter().filter_map(|view| view.master(&view.directory())).collect(),
+        );
     }
     let found = all.into_iter().find(|view| view.name.as_bytes() == args[2]);
     let found = found.map(|view| (view.directory(), view));
@@ -59,12 +59,19 @@ pub(super) fn sentinel(session: &mut Session, subcommand: &str, args: &[Bytes]) 
     }
 }
 
+/// The names that a connection's user may ask for.
+pub(super) fn views<'a>(session: &'a Session, map: Option<&'a ClusterMap>) -> Vec<View<'a>> {
+    let Some(map) = map else { return Vec::new() };
+    let all = masters(map, &session.login.account().user).into_iter();
+    all.map(|(name, info)| View { session, map, name, info }).collect()
+}
+
 /// One master's name, as a connection sees it.
-struct View<'a> {
-    session: &'a Session,
-    map: &'a ClusterMap,
-    name: &'a str,
-    info: &'a NamespaceInfo,
+pub(super) struct View<'a> {
+    pub(super) session: &'a Session,
+    pub(super) map: &'a ClusterMap,
+    pub(super) name: &'a str,
+    pub(super) info: &'a NamespaceInfo,
 }
 
 impl View<'_> {
@@ -73,12 +80,12 @@ impl View<'_> {
     }
 
     fn is_myself(&self, node: &Endpoint) -> bool {
-        node.cluster == self.map.cluster && node.name == self.session.shared.backend.node()
+        node.is_of(self.map.cluster, self.session.shared.backend.node())
     }
 
     /// The host and port of a node. If this node advertises an address that a remote client cannot
     /// use, it gives the one that the client has reached.
-    fn address(&self, node: &Endpoint) -> [String; 2] {
+    pub(super) fn address(&self, node: &Endpoint) -> [String; 2] {
         let (host, port) = split_address(&node.address);
         let is_remote = !is_loopback(&self.session.record.peer);
         let is_useless = is_wildcard(host) || (is_remote && is_loopback(&node.address));

@@ -3,6 +3,7 @@
 
 use super::client::Pushes;
 use crate::server::listener::Shared;
+use crate::server::local::sentinel_port::discovery_request;
 use crate::server::session::Session;
 use bytes::Bytes;
 use flotilla_group::messages::feed::SubscriptionKind;
@@ -46,6 +47,9 @@ impl Session {
     }
 
     fn allows(&self, rights: &Rights, pushes: &Pushes) -> bool {
+        if self.is_sentinel() {
+            return rights.check(&discovery_request()).is_ok();
+        }
         let may_monitor = || {
             let monitor = Command::parse(vec![Bytes::from_static(b"monitor")]);
             monitor.is_ok_and(|monitor| rights.check(&monitor).is_ok())

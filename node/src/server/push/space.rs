@@ -184,6 +184,15 @@ impl Space {
         }
     }
 
+    /// A space that no group feeds, so its rounds are complete at once. Its owner delivers the
+    /// messages, and calls [`Space::take_demand`] regularly.
+    pub(in crate::server) fn detached() -> Space {
+        let space = Space::new(SpaceId::Databases);
+        space.state.lock().is_followed = true;
+        space.report(Progress { round: u64::MAX, is_positioned: true });
+        space
+    }
+
     /// Registers a user of the space. True if the caller must start the follower.
     pub(super) fn join(self: &Arc<Self>, keys: bool) -> (Interest, bool) {
         let mut state = self.state.lock();
@@ -337,16 +346,27 @@ impl Space {
 
     /// Queues a message for this node's subscribers.
     pub fn deliver(&self, message: &Message) {
-        let Message { channel, payload, .. } = message;
+        self.deliver_to(message.kind, &message.channel, &message.payload, |_| true);
+    }
+
+    /// Queues a message for those of its subscribers that `receives` accepts.
+    pub(in crate::server) fn deliver_to(
+        &self,
+        kind: MessageKind,
+        channel: &Bytes,
+        payload: &Bytes,
+        receives: impl Fn(&ClientRecord) -> bool,
+    ) {
         let send = |clients: &Subscribers, word: &'static str, pattern: Option<&Bytes>| {
             let parts = pattern.into_iter().chain([channel, payload]).cloned().map(Reply::Bulk);
             let frame = std::iter::once(Reply::bulk(word)).chain(parts).collect();
             let push = Push::Frame(Arc::new(Reply::Push(frame)));
-            clients.values().for_each(|client| client.mailbox.push(push.clone()));
+            let receivers = clients.values().filter(|client| receives(client));
+            receivers.for_each(|client| client.mailbox.push(push.clone()));
         };
         let mut state = self.state.lock();
         let [channels, _, shards] = &state.names;
-        if message.kind == MessageKind::Shard {
+        if kind == MessageKind::Shard {
             shards.get(channel).inspect(|clients| send(clients, "smessage", None));
             return;
         }

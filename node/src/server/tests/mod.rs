@@ -8,6 +8,7 @@ mod databases;
 mod limits;
 mod pipelines;
 mod protocol;
+mod sentinel;
 mod session;
 mod tls;
 mod transactions;
@@ -16,6 +17,7 @@ mod waiting;
 use super::backend::{Backend, ClientPort, SessionView};
 use super::blocked::BlockedClient;
 use super::config::ServerConfig;
+use super::discovery::{Directory, Endpoint};
 use super::listener::Server;
 use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, Watch};
@@ -177,6 +179,11 @@ impl Backend for Fake {
 
     fn map(&self) -> Option<Arc<ClusterMap>> {
         self.with_map.then(|| Arc::new(map()))
+    }
+
+    fn directory(&self, map: &ClusterMap, _: &NamespaceInfo) -> Directory {
+        let own = Endpoint { cluster: map.cluster, name: "n1".into(), address: "n1:7000".into() };
+        Directory { master: Some(own.clone()), nodes: vec![own], ..Directory::default() }
     }
 
     fn node(&self) -> &str {

@@ -1,0 +1,272 @@
+//! What the Sentinel port knows about each namespace, and the events that report its changes.
+//!
+//! Replies and events come from one state, so a client that asks after an event sees its effect.
+//! Neither needs a group or PD.
+
+use super::switches::{CHANNEL, follow};
+use super::{ALIASES, Directory, Endpoint};
+use crate::server::backend::Backend;
+use crate::server::clients::ClientRecord;
+use crate::server::local::cluster::{node_id, split_address};
+use crate::server::login::home_of;
+use crate::server::push::Space;
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use flotilla_model::MessageKind;
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::{ClusterId, NamespaceId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a replica or Sentinel that is no longer offered stays listed as down.
+const DOWN_LISTED_MAX: Duration = Duration::from_secs(600);
+
+/// The run id of a node's Sentinel port.
+pub(in crate::server) fn sentinel_id(cluster: ClusterId, node: &str) -> String {
+    node_id(&format!("{cluster}/{node}/sentinel"))
+}
+
+/// A master, a replica or another Sentinel.
+#[derive(Debug, Clone)]
+pub(in crate::server) struct Instance {
+    pub(in crate::server) at: Endpoint,
+    pub(in crate::server) listed_since: Instant,
+    pub(in crate::server) down_since: Option<Instant>,
+}
+
+impl Instance {
+    fn new(at: Endpoint, now: Instant) -> Instance {
+        Instance { at, listed_since: now, down_since: None }
+    }
+
+    /// Returns the channel that reports the change, if it is one.
+    fn set_up(&mut self, is_up: bool, now: Instant) -> Option<&'static str> {
+        if is_up == self.down_since.is_none() {
+            return None;
+        }
+        self.down_since = (!is_up).then_some(now);
+        Some(if is_up { "-sdown" } else { "+sdown" })
+    }
+}
+
+/// A message whose text has the master's name between two parts.
+struct Event {
+    channel: &'static str,
+    before: String,
+    after: String,
+}
+
+impl Event {
+    fn text(&self, name: &str) -> String {
+        format!("{}{name} {}", self.before, self.after)
+    }
+}
+
+fn host_and_port(node: &Endpoint) -> String {
+    let (host, port) = split_address(&node.address);
+    format!("{host} {port}")
+}
+
+/// A namespace whose master has been known at some time.
+#[derive(Debug, Clone)]
+pub(in crate::server) struct Monitored {
+    pub(in crate::server) master: Instance,
+    pub(in crate::server) replicas: Vec<Instance>,
+    pub(in crate::server) sentinels: Vec<Instance>,
+    /// The nodes that clients may have been sent to: see [`follow`].
+    named: Vec<Endpoint>,
+}
+
+impl Monitored {
+    fn new(master: Endpoint, now: Instant) -> Monitored {
+        let master = Instance::new(master, now);
+        Monitored { master, replicas: Vec::new(), sentinels: Vec::new(), named: Vec::new() }
+    }
+
+    fn observe(
+        &mut self,
+        mut seen: Directory,
+        is_readable: impl Fn(ClusterId) -> bool,
+        now: Instant,
+    ) -> Vec<Event> {
+        // The old home closes its clients before the new one opens. They must not be sent back.
+        seen.master = seen.master.take().or(seen.opening.take());
+        let mut events = Vec::from_iter(self.observe_master(&seen, now));
+        let home = seen.master.map(|master| master.cluster);
+        // Clients pick any replica, so standbys are offered only if the home offers none.
+        let mut replicas = seen.replica_ports;
+        replicas.retain(|node| Some(node.cluster) == home);
+        if replicas.is_empty() {
+            let clusters = seen.replicas.chunk_by(|a, b| a.cluster == b.cluster);
+            replicas
+                .extend(clusters.filter(|nodes| is_readable(nodes[0].cluster)).flatten().cloned());
+        }
+        let after = host_and_port(&self.master.at);
+        for (channel, node) in reconcile(&mut self.replicas, replicas, "+slave", now) {
+            let before = format!("slave {} {} @ ", node.address, host_and_port(&node));
+            events.push(Event { channel, before, after: after.clone() });
+        }
+        for (channel, node) in reconcile(&mut self.sentinels, seen.sentinels, "+sentinel", now) {
+            let id = sentinel_id(node.cluster, &node.name);
+            let before = format!("sentinel {id} {} @ ", host_and_port(&node));
+            events.push(Event { channel, before, after: after.clone() });
+        }
+        events
+    }
+
+    fn observe_master(&mut self, seen: &Directory, now: Instant) -> Option<Event> {
+        if let Some([old, new]) = follow(&mut self.named, seen) {
+            let after = format!("{} {}", host_and_port(&old), host_and_port(&new));
+            self.master = Instance::new(new, now);
+            self.replicas.clear(); // as in Sentinel, they are announced again
+            return Some(Event { channel: CHANNEL, before: String::new(), after });
+        }
+        let after = host_and_port(&self.master.at);
+        if let Some(master) = &seen.master {
+            self.master.at.clone_from(master);
+        }
+        let channel = self.master.set_up(seen.master.is_some(), now)?;
+        Some(Event { channel, before: "master ".to_owned(), after })
+    }
+}
+
+/// Updates a list from the instances that are `up`, which come first. Returns the changes.
+fn reconcile(
+    listed: &mut Vec<Instance>,
+    up: Vec<Endpoint>,
+    added: &'static str,
+    now: Instant,
+) -> Vec<(&'static str, Endpoint)> {
+    let mut changes = Vec::new();
+    for it in listed.iter_mut() {
+        let channel = it.set_up(up.contains(&it.at), now);
+        changes.extend(channel.map(|channel| (channel, it.at.clone())));
+    }
+    listed.retain(|it| it.down_since.is_none_or(|since| now < since + DOWN_LISTED_MAX));
+    for node in up {
+        if listed.iter().all(|it| it.at != node) {
+            // A node is listed once, under its latest address.
+            listed.retain(|it| !it.at.is_of(node.cluster, &node.name));
+            listed.push(Instance::new(node.clone(), now));
+            changes.push((added, node));
+        }
+    }
+    listed.sort_by_key(|it| it.down_since.is_some());
+    changes
+}
+
+/// The state of a node's Sentinel port.
+pub(in crate::server) struct Monitor {
+    /// Its channels, which no client can publish to.
+    pub(in crate::server) space: Arc<Space>,
+    namespaces: ArcSwap<BTreeMap<NamespaceId, Arc<Monitored>>>,
+}
+
+impl Default for Monitor {
+    fn default() -> Monitor {
+        Monitor { space: Arc::new(Space::detached()), namespaces: ArcSwap::default() }
+    }
+}
+
+impl Monitor {
+    /// `None` until this process has known a master of the namespace.
+    pub(in crate::server) fn get(&self, namespace: NamespaceId) -> Option<Arc<Monitored>> {
+        self.namespaces.load().get(&namespace).cloned()
+    }
+
+    /// Looks at every namespace, and publishes what has changed.
+    pub(super) fn update(&self, backend: &dyn Backend, map: &ClusterMap) {
+        let (now, mut all, mut events) = (Instant::now(), BTreeMap::new(), Vec::new());
+        for info in &map.namespaces {
+            let mut seen = backend.directory(map, info);
+            seen.sentinels.retain(|node| !node.is_of(map.cluster, backend.node()));
+            let known = self.get(info.id).map(Arc::unwrap_or_clone);
+            let first = || seen.master.clone().map(|master| Monitored::new(master, now));
+            let Some(mut it) = known.or_else(first) else { continue };
+            let changes = it.observe(seen, |id| backend.is_readable(map, info, id), now);
+            events.extend(changes.into_iter().map(|event| (info.spec.name.as_str(), event)));
+            all.insert(info.id, Arc::new(it));
+        }
+        self.namespaces.store(Arc::new(all));
+        let mut aliases = ALIASES.to_vec();
+        aliases.retain(|alias| map.namespaces.iter().all(|info| info.spec.name != *alias));
+        for (namespace, event) in events {
+            for name in aliases.iter().copied().chain([namespace]) {
+                self.publish(&event, name, namespace);
+            }
+        }
+    }
+
+    /// Sends an event to the users who may use the namespace, and know it under this name.
+    fn publish(&self, event: &Event, name: &str, namespace: &str) {
+        let receives = |client: &ClientRecord| {
+            client.state().account.is_some_and(|account| {
+                (name == namespace || home_of(&account.user) == namespace)
+                    && account.user.rights().check_namespace(namespace.as_bytes()).is_ok()
+            })
+        };
+        let (channel, text) = (Bytes::from(event.channel), Bytes::from(event.text(name)));
+        self.space.deliver_to(MessageKind::Plain, &channel, &text, receives);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A port of the only node of a cluster.
+    fn at(cluster: u8, port: u16) -> Endpoint {
+        Endpoint {
+            cluster: ClusterId(cluster),
+            name: "n".into(),
+            address: format!("h{cluster}:{port}"),
+        }
+    }
+
+    fn texts(it: &mut Monitored, seen: &Directory, is_readable: bool, now: Instant) -> Vec<String> {
+        let events = it.observe(seen.clone(), |_| is_readable, now);
+        events.iter().map(|event| format!("{} {}", event.channel, event.text("m"))).collect()
+    }
+
+    #[test]
+    fn a_standby_reports_the_loss_of_the_home_its_return_and_a_takeover() {
+        let alone = Directory {
+            replicas: vec![at(2, 1)],
+            nodes: vec![at(2, 1)],
+            replica_ports: vec![at(2, 2)],
+            ..Directory::default()
+        };
+        let healthy = Directory {
+            master: Some(at(1, 1)),
+            nodes: vec![at(2, 1), at(1, 1)],
+            replica_ports: vec![at(2, 2), at(1, 2)],
+            sentinels: vec![at(1, 3)],
+            ..alone.clone()
+        };
+        let now = Instant::now();
+        let mut it = Monitored::new(at(1, 1), now);
+        let replica = "slave h1:2 h1 2 @ m h1 1";
+        let sentinel = format!("sentinel {} h1 3 @ m h1 1", sentinel_id(ClusterId(1), "n"));
+        let all = |channel: &str| {
+            ["master m h1 1", replica, sentinel.as_str()].map(|it| format!("{channel} {it}"))
+        };
+        assert_eq!(
+            texts(&mut it, &healthy, true, now),
+            [format!("+slave {replica}"), format!("+sentinel {sentinel}")]
+        );
+        assert!(texts(&mut it, &healthy, true, now).is_empty());
+        assert_eq!(texts(&mut it, &alone, false, now), all("+sdown"));
+        assert_eq!((&it.master.at, it.master.down_since), (&at(1, 1), Some(now)));
+        assert_eq!(texts(&mut it, &healthy, true, now), all("-sdown"));
+        assert_eq!(texts(&mut it, &alone, false, now), all("+sdown"));
+        assert_eq!(texts(&mut it, &alone, true, now), ["+slave slave h2:1 h2 1 @ m h1 1"]);
+
+        let opening = Directory { opening: Some(at(2, 1)), ..alone };
+        assert_eq!(
+            texts(&mut it, &opening, true, now + DOWN_LISTED_MAX),
+            ["+switch-master m h1 1 h2 1", "+slave slave h2:2 h2 2 @ m h2 1"]
+        );
+        assert!(it.sentinels.is_empty() && it.master.down_since.is_none());
+    }
+}
