@@ -1,0 +1,175 @@
+//! The Sentinel port, and what happens to connections when a home leaves.
+
+use crate::harness::{Demo, Redis, busy, eventually, light};
+use crate::pubsub::Listener;
+
+const FIND: [&str; 3] = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"];
+const CLOSED: &str = "(closed)";
+
+/// A port of the first node of east, and the same of west.
+fn ports(demo: &Demo, port: &str) -> [String; 2] {
+    ["east", "west"].map(|at| demo.cluster(at)["nodes"][0][port].as_str().unwrap().to_owned())
+}
+
+fn spaced(address: &str) -> String {
+    address.replace(':', " ")
+}
+
+/// Two regions of one node, with the home in east.
+fn start(flags: &[&str]) -> Demo {
+    let mut args = vec!["--rtt", "10ms", "--nodes", "1"];
+    args.extend_from_slice(flags);
+    let demo = Demo::start_colocated(&args);
+    demo.moves_home(&["namespace", "home", "default", "east"]);
+    let plain = ports(&demo, "resp");
+    for node in &plain {
+        Redis::new(node).becomes(&FIND, &spaced(&plain[0]));
+    }
+    demo
+}
+
+/// A connection that has sent these requests, and got `reply` to the last.
+fn after(address: &str, requests: &[&str], reply: &str) -> Listener {
+    let mut connection = Listener::new(address);
+    let replies = Vec::from_iter(requests.iter().map(|request| connection.call(request)));
+    assert_eq!(replies.last().unwrap(), reply, "{requests:?}: {replies:?}");
+    connection
+}
+
+/// Waits for a reply that contains `part`, and returns it.
+fn shows(address: &str, request: &str, part: &str) -> String {
+    eventually(&format!("{request} shows {part}"), || {
+        let reply = Listener::new(address).call(request);
+        if reply.contains(part) { Ok(reply) } else { Err(reply) }
+    })
+}
+
+/// Reads events up to one that contains `part`.
+fn hears(listener: &mut Listener, part: &str) {
+    loop {
+        let frame = listener.frame();
+        assert!(frame != CLOSED && !frame.contains("forged"), "{frame} before {part}");
+        if frame.contains(part) {
+            return;
+        }
+    }
+}
+
+#[test]
+fn every_kind_of_client_is_led_to_the_new_home() {
+    let _machine = light();
+    let demo = start(&["--cluster-follows-home"]);
+    let ([east, west], cluster) = (ports(&demo, "resp"), ports(&demo, "cluster_resp"));
+    let sentinels = ["east", "west"].map(|region| demo.sentinel(region, 0));
+    shows(&sentinels[0], "SENTINEL SENTINELS mymaster", &sentinels[1].replace(':', " port "));
+    Redis::new(&sentinels[1]).becomes(&FIND, &spaced(&east));
+
+    // The home's replica passes a check of its role, and is never stale.
+    let replicas = shows(&sentinels[0], "SENTINEL REPLICAS mymaster", "flags slave");
+    assert!(!replicas.contains(&west), "{replicas}");
+    let mut replica = Listener::new(replicas.split(' ').nth(1).unwrap());
+    assert!(replica.call("ROLE").starts_with(&format!("slave {} connected", spaced(&east))));
+    let mut writer = Listener::new(&east);
+    for _ in 0..20 {
+        assert_eq!(writer.call("INCR n"), replica.call("GET n"));
+    }
+
+    assert_eq!(writer.call("ACL SETUSER app on >pw +@connection namespaces=3"), "OK");
+    shows(&sentinels[0], "AUTH app pw", "OK");
+    let mut limited = after(&sentinels[0], &["AUTH app pw", "PSUBSCRIBE *"], "psubscribe * 1");
+    let mut events = sentinels.each_ref().map(|at| Listener::subscribed(at, "PSUBSCRIBE *"));
+    assert_eq!(writer.call("PUBLISH +switch-master forged"), "0");
+    let subscriber = Listener::subscribed(&east, "SUBSCRIBE news");
+    let (reader, idle) = (after(&east, &["GET n"], "20"), after(&east, &["PING"], "PONG"));
+    let mut other = after(&east, &["SELECT 1", "INCR n"], "1");
+    let mut clustered = after(&cluster[0], &["SET foo v"], "OK");
+
+    demo.moves_home(&["switchover", "--to", "west"]);
+    for listener in &mut events {
+        hears(listener, &format!("+switch-master mymaster {} {}", spaced(&east), spaced(&west)));
+        hears(listener, "+slave slave");
+    }
+    assert_eq!(limited.pushes(), Vec::<String>::new());
+    for mut connection in [writer, replica, subscriber, reader, idle] {
+        assert_eq!(connection.frame(), CLOSED);
+    }
+    assert_eq!(other.call("INCR n"), "2");
+    let mut late = Listener::new(&east);
+    assert!(late.call("SET k v").starts_with("READONLY"));
+    assert_eq!(late.frame(), CLOSED);
+
+    for request in ["SET foo w", "GET foo"] {
+        assert_eq!(clustered.call(request), format!("MOVED 12182 {}", cluster[1]));
+    }
+    let home = spaced(&cluster[1]);
+    assert!(clustered.call("CLUSTER SLOTS").starts_with(&format!("0 16383 {home}")));
+    assert!(clustered.call("ROLE").starts_with(&format!("slave {home}")));
+    assert_eq!([clustered.call("READONLY"), clustered.call("GET foo")], ["OK", "v"]);
+    after(&cluster[1], &["SET foo w"], "OK");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_home_in_doubt_is_still_named_and_flagged() {
+    let _machine = light();
+    let demo = start(&[]);
+    let (sentinel, east) = (demo.sentinel("west", 0), spaced(&ports(&demo, "resp")[0]));
+    Redis::new(&sentinel).becomes(&FIND, &east);
+    let mut events = Listener::subscribed(&sentinel, "PSUBSCRIBE [-+]sdown");
+    for syncer in ["west-syncer", "east-syncer"] {
+        demo.ctl(&["kill", syncer]);
+        hears(&mut events, &format!(" +sdown master mymaster {east}"));
+        assert_eq!(Redis::new(&sentinel).call(&FIND), east);
+        shows(&sentinel, "SENTINEL MASTER mymaster", "flags s_down,master");
+        shows(&sentinel, "SENTINEL CKQUORUM mymaster", "NOQUORUM");
+        demo.ctl(&["restart", syncer]);
+        hears(&mut events, &format!(" -sdown master mymaster {east}"));
+        hears(&mut events, " -sdown slave");
+    }
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_port_answers_and_publishes_without_a_leader_and_without_pd() {
+    let _machine = busy();
+    let demo = Demo::start_colocated(&["--rtt", "10ms"]);
+    let sentinel = demo.sentinel("east", 0);
+    shows(&sentinel, "SENTINEL CKQUORUM mymaster", "OK 3 usable");
+    let mut events = Listener::subscribed(&sentinel, "SUBSCRIBE +sdown");
+    for name in ["east-pd", "east-n2", "east-n3"] {
+        demo.ctl(&["kill", name]);
+    }
+    hears(&mut events, "master mymaster");
+    shows(&sentinel, "SENTINEL MASTER mymaster", "flags s_down,master");
+    let mut events = Listener::subscribed(&sentinel, "SUBSCRIBE -sdown");
+    for name in ["east-pd", "east-n2"] {
+        demo.ctl(&["restart", name]);
+    }
+    hears(&mut events, "-sdown sentinel");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn without_the_port_only_writers_are_closed() {
+    let _machine = light();
+    let demo = start(&["--no-sentinel"]);
+    let [east, _] = ports(&demo, "resp");
+    let mut writer = after(&east, &["SET k v"], "OK");
+    let mut others = [
+        after(&east, &["MULTI", "GET k", "EXEC"], "v"),
+        after(&east, &["EVAL \"return 1\" 0"], "1"),
+        after(&east, &["PUBLISH news hello"], "0"),
+        after(&east, &["SET k v", "SELECT 1"], "OK"),
+    ];
+    demo.moves_home(&["switchover", "--to", "west"]);
+    assert_eq!(writer.frame(), CLOSED);
+    for connection in &mut others {
+        assert_eq!(connection.call("SELECT 0"), "OK");
+        let refusal = connection.call("EVAL \"return redis.call('SET', 'k', 'w')\" 0");
+        assert!(refusal.starts_with("READONLY"), "{refusal}");
+        assert_eq!(connection.frame(), CLOSED);
+    }
+    assert!(
+        Listener::new(&ports(&demo, "cluster_resp")[0]).call("SET k w").starts_with("READONLY")
+    );
+}
