@@ -58,6 +58,21 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     let with_api: toml::Table = with_api["db-node-0"].parse().unwrap();
     assert_eq!(with_api["listen"]["api"].as_str(), Some("0.0.0.0:8001"));
     assert!(with_api["advertise"].get("api").is_none());
+    let sentinel =
+        json!({"node": {"ports": {"sentinel": 26379}, "config": "cluster_follows_home = true"}});
+    let text = rendered(&sentinel);
+    for part in [
+        "sentinel_port = 26379\\n",
+        "cluster_follows_home = true\\n",
+        "{name: sentinel, port: 26379}",
+        "containerPort: 26379",
+    ] {
+        assert!(text.contains(part), "{part}");
+    }
+    // An image before 0.4.0 would refuse the key.
+    for values in [json!({}), json!({"node": {"ports": {"sentinel": 0}}})] {
+        assert!(!rendered(&values).contains("sentinel"), "{values}");
+    }
     let named = files(&json!({"pd": {"httpHosts": ["pd.example"]}}));
     let hosts = named["db-pd-0"].parse::<toml::Table>().unwrap()["http_hosts"].to_string();
     assert!(hosts.contains("\"db-pd.default.svc\"") && hosts.contains("\"pd.example\""), "{hosts}");
@@ -89,6 +104,9 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     for (values, reason) in [
         (json!({"pd": {"replicas": 3}}), "several PDs need pd.etcdEndpoints"),
         (json!({"node": {"config": "threads = "}}), "node.config is not TOML"),
+        (json!({"node": {"ports": {"sentinel": true}}}), "must be 1024 to 65535"),
+        (json!({"node": {"ports": {"sentinel": 6379}}}), "node.ports.resp are both 6379"),
+        (json!({"pd": {"ports": {"sentinel": 26379}}}), "only nodes have a Sentinel port"),
         (json!({"node": {"replicas": 2}}), "below pd.bootstrap.replicas"),
         (
             json!({"node": {"replicas": 1}, "pd": {"bootstrap": {"replicas": 1}}}),
@@ -108,11 +126,14 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
     let _machine = light();
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let port = free_ports(4);
+    let port = free_ports(5);
     let values = json!({
         "archivers": {"main": {"options": ["--keep=7d"]}},
         "exporters": {"main": {}},
-        "node": {"ports": {"rpc": port, "http": port + 1, "resp": port + 2, "clusterResp": port + 3}},
+        "node": {"ports": {
+            "rpc": port, "http": port + 1, "resp": port + 2, "clusterResp": port + 3,
+            "sentinel": port + 4,
+        }},
         "pd": {"ports": {"rpc": port, "http": port + 1}, "httpHosts": ["localhost"]},
         "syncer": {"replicas": 1, "ports": {"rpc": port, "http": port + 1, "link": port + 2}},
     });
@@ -156,6 +177,9 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
     let redis = |pod: &str| Redis::new(&format!("{}:{}", pods[pod], port + 2));
     redis("db-node-0").becomes(&["MSET", "a", "1", "b", "2"], "OK");
     redis("db-node-2").becomes(&["GET", "b"], "2");
+    let mut sentinel = Redis::new(&format!("{}:{}", pods["db-node-2"], port + 4));
+    let master = sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]);
+    Redis::new(&master.replace(' ', ":")).becomes(&["GET", "a"], "1");
 
     let state = format!("--state={}", path("tls/clusters.json"));
     for command in values_of::<Vec<String>>(&manifests, "command") {

@@ -35,7 +35,7 @@ app.kubernetes.io/component: {{ .role }}
 {{- $host := include "flotilla.host" . }}
 {{- $listen := dict }}
 {{- $advertise := dict }}
-{{- range $name, $port := $values.ports }}
+{{- range $name, $port := omit $values.ports "sentinel" }}
   {{- $_ := set $listen (snakecase $name) (printf "0.0.0.0:%d" (int $port)) }}
   {{- $_ := set $advertise (snakecase $name) (printf "%s:%d" $host (int $port)) }}
 {{- end }}
@@ -83,6 +83,9 @@ app.kubernetes.io/component: {{ .role }}
   {{- $_ := set $config "pd" $pds }}
   {{- $_ := set $config "datacenter" (toString $all.cluster.datacenter) }}
   {{- $_ := set $config "advertise" (omit $advertise "api") }}
+  {{- with int $values.ports.sentinel }}
+    {{- $_ := set $config "sentinel_port" . }}
+  {{- end }}
   {{- if $values.passwordSecret }}
     {{- $_ := set $config "requirepass_file" "/etc/flotilla/password/password" }}
   {{- end }}

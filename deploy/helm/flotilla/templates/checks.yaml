@@ -22,6 +22,20 @@
 {{- if and $.Release.IsInstall (lt (int .node.replicas) (int .pd.bootstrap.nodes)) }}
 {{- fail "node.replicas is below pd.bootstrap.nodes, so PD would wait forever" }}
 {{- end }}
+{{- if or .pd.ports.sentinel .syncer.ports.sentinel ((.witness).ports).sentinel }}
+{{- fail "only nodes have a Sentinel port: set node.ports.sentinel" }}
+{{- end }}
+{{- $sentinel := default 0 .node.ports.sentinel }}
+{{- if ne (toString $sentinel) "0" }}
+{{- if or (lt (int $sentinel) 1024) (gt (int $sentinel) 65535) }}
+{{- fail "node.ports.sentinel must be 1024 to 65535, or 0 for none" }}
+{{- end }}
+{{- range $name, $port := omit .node.ports "sentinel" }}
+{{- if eq (int $port) (int $sentinel) }}
+{{- fail (printf "node.ports.sentinel and node.ports.%s are both %d" $name (int $port)) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- if and .syncer.external.addresses (lt (len .syncer.external.addresses) (int .syncer.replicas)) }}
 {{- fail "syncer.external.addresses needs one address for each syncer" }}
 {{- end }}

@@ -13,6 +13,9 @@ spec:
   ports:
     - {name: resp, port: {{ int .Values.node.ports.resp }}}
     - {name: cluster-resp, port: {{ int .Values.node.ports.clusterResp }}}
+    {{- with int .Values.node.ports.sentinel }}
+    - {name: sentinel, port: {{ . }}}
+    {{- end }}
     {{- with .Values.node.ports.api }}
     - {name: api, port: {{ int . }}}
     {{- end }}

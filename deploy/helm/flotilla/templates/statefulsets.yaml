@@ -51,9 +51,11 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
           ports:
             {{- range $port, $number := $values.ports }}
+            {{- if or (ne $port "sentinel") (int $number) }}
             - name: {{ kebabcase $port }}
               containerPort: {{ int $number }}
               protocol: {{ ternary "UDP" "TCP" (eq $port "link") }}
+            {{- end }}
             {{- end }}
           # Generous, because a new process is not healthy until it has reached PD.
           startupProbe:
