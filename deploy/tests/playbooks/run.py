@@ -358,6 +358,10 @@ class Scenario:
         wait_for("paris is the home", lambda: writers() == ["paris"])
         self.play_twice("switchover.yml", to="virginia")
         assert writers() == ["virginia"]
+        find = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
+        sentinel = self.client("paris-3", 26379)
+        homes = [[at, "6379"] for name, at in self.network.addresses.items() if "virginia" in name]
+        wait_for("the Sentinel port names virginia", lambda: sentinel.call(*find) in homes)
         virginia = [host for name, host in self.hosts.items() if name.startswith("virginia")]
         for host in virginia:
             host.run("ip", "link", "set", "eth0", "down")
@@ -444,7 +448,7 @@ def changes(output: str) -> int:
 def succeeds(client: Client, *words: str) -> bool:
     try:
         client.call(*words)
-    except Refused:
+    except (Refused, ConnectionResetError):  # A node closes its clients when the home leaves.
         return False
     return True
 

@@ -102,6 +102,8 @@ pub struct Ports {
     pub cluster_resp: u16,
     /// A node's replica port; 0 for none.
     pub replica: u16,
+    /// A node's Sentinel port; 0 for none.
+    pub sentinel: u16,
     /// A node's RPC port.
     pub node_rpc: u16,
     /// A node's HTTP port.
@@ -128,6 +130,7 @@ impl Default for Ports {
             resp: 6379,
             cluster_resp: 6380,
             replica: 6381,
+            sentinel: 0,
             node_rpc: 7500,
             node_http: 7501,
             pd_rpc: 7400,
@@ -161,11 +164,12 @@ impl Ports {
     }
 
     /// Each port with its key in the file and the role that binds it; `None` for a witness.
-    pub(super) fn keyed(&mut self) -> [(&'static str, Option<Role>, &mut u16); 12] {
+    pub(super) fn keyed(&mut self) -> [(&'static str, Option<Role>, &mut u16); 13] {
         [
             ("resp", Some(Role::Node), &mut self.resp),
             ("cluster_resp", Some(Role::Node), &mut self.cluster_resp),
             ("replica", Some(Role::Node), &mut self.replica),
+            ("sentinel", Some(Role::Node), &mut self.sentinel),
             ("node_rpc", Some(Role::Node), &mut self.node_rpc),
             ("node_http", Some(Role::Node), &mut self.node_http),
             ("pd_rpc", Some(Role::Pd), &mut self.pd_rpc),

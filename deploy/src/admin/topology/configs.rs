@@ -73,6 +73,9 @@ fn node(deployment: &Deployment, cluster: &Cluster, host: &Host) -> Value {
     if host.ports.replica != 0 {
         config["replica_port"] = json!(host.ports.replica);
     }
+    if host.ports.sentinel != 0 {
+        config["sentinel_port"] = json!(host.ports.sentinel);
+    }
     if deployment.hosts.password_file.is_some() {
         config["requirepass_file"] = json!(format!("{ETC}/password"));
     }

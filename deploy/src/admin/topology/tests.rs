@@ -110,6 +110,24 @@ fn two_regions_get_files_that_their_servers_and_tools_accept() {
 }
 
 #[test]
+fn nodes_have_a_sentinel_port_only_if_the_file_names_one() {
+    let node = |topology: &str| {
+        let folder = Folder::with(topology);
+        folder.render("");
+        folder.read("hosts/paris-1/node.toml")
+    };
+    for example in [TWO_REGIONS, STRETCHED] {
+        assert!(node(example).contains("\nsentinel_port = 26379\n"));
+    }
+    for line in ["", "ports.sentinel = 0", "ports.replica = 0", "ports.resp = 26379"] {
+        let text = node(&TWO_REGIONS.replace("ports.sentinel = 26379", line));
+        assert!(!text.contains("sentinel") && !text.contains("follows_home"), "{line}: {text}");
+    }
+    let text = node(&TWO_REGIONS.replace("# cluster_follows_home", "cluster_follows_home"));
+    assert!(text.contains("\ncluster_follows_home = true\n"), "{text}");
+}
+
+#[test]
 fn a_witness_gets_its_files_and_only_the_topology_changes_on_other_hosts() {
     let folder = Folder::with(TWO_REGIONS);
     folder.render("");

@@ -238,6 +238,7 @@ fn distinct_ports(
     for (key, role, port) in ports.keyed() {
         let is_tcp = key != "link";
         if binds(role)
+            && *port != 0
             && let Some(other) = seen.insert((*port, is_tcp), key)
         {
             let message = format!("the ports {other} and {key} are both {port}");
@@ -283,10 +284,15 @@ fn staffed(checker: &mut Checker<'_>, hosts: &Hosts, cluster: &At<Cluster>, link
         let message = format!("cluster {name} has no node in datacenter {empty}");
         checker.problem(*line, message, "add a host there, or take the datacenter out");
     }
-    if nodes.windows(2).any(|pair| (pair[0].ports.replica == 0) != (pair[1].ports.replica == 0)) {
-        let message = format!("only some nodes of cluster {name} have a replica port");
-        checker.problem(*line, message, "set the port `replica` to 0 for all of them or none");
-    }
+    let mut all_or_none = |key: &str, port: fn(&Ports) -> u16| {
+        if nodes.windows(2).any(|pair| (port(&pair[0].ports) == 0) != (port(&pair[1].ports) == 0)) {
+            let message = format!("only some nodes of cluster {name} have a {key} port");
+            let remedy = format!("set the port `{key}` to 0 for all of them or none");
+            checker.problem(*line, message, remedy);
+        }
+    };
+    all_or_none("replica", |ports| ports.replica);
+    all_or_none("sentinel", |ports| ports.sentinel);
 }
 
 fn derive_addresses(hosts: &Hosts, cluster: &mut Cluster) {

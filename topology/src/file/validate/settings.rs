@@ -10,7 +10,7 @@ use std::path::Path;
 use toml::Spanned;
 
 /// Configuration keys that follow from the file, each with the keys that decide it.
-const DERIVED: [(&str, &str); 12] = [
+const DERIVED: [(&str, &str); 13] = [
     ("name", "host.name"),
     ("cluster", "host.cluster"),
     ("cluster_name", "cluster.name"),
@@ -20,6 +20,7 @@ const DERIVED: [(&str, &str); 12] = [
     ("listen", "host.listen and deploy.ports"),
     ("advertise", "host.address and deploy.ports"),
     ("replica_port", "deploy.ports.replica"),
+    ("sentinel_port", "deploy.ports.sentinel"),
     ("tls", "the CA in the output directory"),
     ("topology", "the topology file itself"),
     ("requirepass", "deploy.password_file"),
@@ -158,7 +159,7 @@ impl Checker<'_> {
                 );
                 continue;
             };
-            let is_off = key == "replica" && *number.get_ref() == 0;
+            let is_off = matches!(key.as_str(), "replica" | "sentinel") && *number.get_ref() == 0;
             // The services have no capabilities, so they cannot bind a privileged port.
             let range = (if is_off { 0 } else { 1024 }, u16::MAX);
             if let Some(number) = self.number(&format!("port {key}"), Some(number), range) {
