@@ -72,6 +72,9 @@ pub struct NodeState {
     /// The HTTP API, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
+    /// The Sentinel port, if it is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sentinel: Option<String>,
     /// Internal port.
     pub rpc: String,
     /// Path of the log file.

@@ -303,6 +303,12 @@ impl Writer<'_> {
         if make.api {
             super::apis::configure(&mut config, node);
         }
+        if let Some(address) = node.sentinel {
+            config["sentinel_port"] = json!(address.port());
+        }
+        if make.cluster_follows_home {
+            config["cluster_follows_home"] = json!(true);
+        }
         let limits = [
             ("connections_max", make.connections_max.map(|count| count as u64)),
             ("disk_reserve", make.disk_reserve),

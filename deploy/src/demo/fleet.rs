@@ -3,7 +3,7 @@
 
 use super::layout::{Cluster, Layout, Process};
 use super::roads::Roads;
-use super::{added, files, witness};
+use super::{added, files, sentinels, witness};
 use crate::admin::state::{
     ClientFiles, ClusterState, DemoState, NodeState, PdState, StateFile, SyncerState,
 };
@@ -50,6 +50,8 @@ pub struct Fleet {
     runner: Runner,
     clients: BTreeMap<ClusterId, ClientFiles>,
     apis: super::apis::Apis,
+    /// Reserves the nodes' Sentinel ports.
+    sentinel_ports: parking_lot::Mutex<Vec<tokio::net::TcpSocket>>,
     /// Behind the runner: processes end before their disks go.
     disks: BTreeMap<String, SmallDisk>,
 }
@@ -62,7 +64,7 @@ impl Fleet {
         dir: &Path,
         rtt: Duration,
     ) -> anyhow::Result<(Fleet, mpsc::Receiver<Death>)> {
-        let (original, layout) = (layout.clone(), added::restore(dir, &layout)?);
+        let (original, mut layout) = (layout.clone(), added::restore(dir, &layout)?);
         let mut held = Vec::new();
         for port in layout.ports() {
             held.push(HeldPort::wanted(port).map_err(|taken| {
@@ -72,6 +74,7 @@ impl Fleet {
                 ))
             })?);
         }
+        let sentinel_ports = parking_lot::Mutex::new(sentinels::reserve(&mut layout)?);
         let program = program(&layout)?;
         files::prepare(dir, &original)?;
         let disks = files::mount_disks(dir, &layout)?;
@@ -103,6 +106,7 @@ impl Fleet {
             runner,
             clients,
             apis,
+            sentinel_ports,
             disks,
         };
         Ok((fleet, deaths))
@@ -119,22 +123,25 @@ impl Fleet {
         let authority = self.authority.lock().await;
         let (mut layout, mut roads) = (self.current(), self.roads.clone());
         let taken = layout.ports();
-        let (cluster, node) = layout.add_node(datacenter)?;
-        let (cluster, node) = (cluster.clone(), node.clone());
+        let cluster = layout.add_node(datacenter)?.name.clone();
         let ports = layout.ports().into_iter().filter(|port| !taken.contains(port));
         let held: Vec<HeldPort> =
             ports.map(HeldPort::wanted).collect::<Result<_, _>>().map_err(Exit::usage)?;
+        let sentinel_port = sentinels::reserve(&mut layout)?;
+        let cluster = layout.cluster(&cluster)?;
+        let node = cluster.nodes.last().context("the new node is not in its cluster")?;
         for from in &cluster.datacenters {
-            roads.open_node(&self.relay, from, &node).await?;
+            roads.open_node(&self.relay, from, node).await?;
         }
         let (dir, rtt) = (self.dir.as_path(), self.rtt);
         files::Writer { dir, layout: &layout, roads: &roads, rtt, authority: &authority }
-            .write_node(&cluster, &node)?;
+            .write_node(cluster, node)?;
         let process = layout.processes().into_iter().find(|process| process.name == node.name);
         let process = process.context("the new node is not in the layout")?;
         let program = program(&layout)?;
         added::record(dir, datacenter)?;
         *self.grown.lock() = layout;
+        self.sentinel_ports.lock().extend(sentinel_port);
         drop(held);
         self.runner.start(plan(&process, dir, &program))?;
         Ok(process)
@@ -464,6 +471,7 @@ impl Fleet {
             cluster_resp: node.at.cluster_resp.clone(),
             http: node.at.http.clone(),
             api: self.api(node),
+            sentinel: node.sentinel.map(|address| address.to_string()),
             rpc: node.at.rpc.clone(),
             log: files::log(&self.dir, &node.name),
         }

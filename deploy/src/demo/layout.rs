@@ -100,6 +100,10 @@ pub struct Make {
     pub api: bool,
     /// Whether functions, indexes and users are replicated between the clusters.
     pub follow_definitions: bool,
+    /// Whether nodes have a Sentinel port. These are outside the layout too: see `sentinels`.
+    pub sentinel: bool,
+    /// Whether the cluster ports redirect clients to a namespace's home.
+    pub cluster_follows_home: bool,
 }
 
 impl Make {
@@ -182,6 +186,8 @@ pub struct Node {
     pub datacenter: String,
     /// Where it listens.
     pub at: NodeAddresses,
+    /// Its Sentinel port, once one is reserved.
+    pub sentinel: Option<std::net::SocketAddr>,
 }
 
 /// A placement driver.
@@ -295,8 +301,8 @@ impl Layout {
         found.ok_or_else(|| Exit::usage(format!("there is no cluster `{name}`")))
     }
 
-    /// Adds the next node of a datacenter, and returns it with its cluster.
-    pub fn add_node(&mut self, datacenter: &str) -> anyhow::Result<(&Cluster, &Node)> {
+    /// Adds the next node of a datacenter, and returns the cluster, in which it is the last one.
+    pub fn add_node(&mut self, datacenter: &str) -> anyhow::Result<&Cluster> {
         let is_here = |node: &&Node| node.datacenter == datacenter;
         let mut clusters = self.clusters.iter_mut();
         let Some(cluster) = clusters.find(|it| it.nodes.iter().any(|node| is_here(&node))) else {
@@ -310,8 +316,7 @@ impl Layout {
         // The first node's plain port is the datacenter's first port.
         let base = here[0].at.resp.parse::<std::net::SocketAddr>()?.port();
         cluster.nodes.push(node(datacenter, usize::from(base), count));
-        let cluster = &*cluster;
-        Ok((cluster, &cluster.nodes[cluster.nodes.len() - 1]))
+        Ok(cluster)
     }
 
     /// Whether a cluster is told of another one from the beginning.
@@ -394,6 +399,7 @@ fn node(datacenter: &str, base: usize, n: usize) -> Node {
             rpc: at(base + 40 + n),
             http: at(base + 60 + n),
         },
+        sentinel: None,
     }
 }
 

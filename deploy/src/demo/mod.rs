@@ -13,6 +13,7 @@ pub mod overrides;
 mod roads;
 mod run;
 mod screen;
+mod sentinels;
 mod show;
 mod witness;
 
@@ -72,6 +73,13 @@ pub struct DemoArgs {
     /// Do not replicate functions, indexes and users between the clusters.
     #[arg(long)]
     local_definitions: bool,
+    /// Give the nodes no Sentinel port. Readers and subscribers then stay connected when a home
+    /// leaves.
+    #[arg(long)]
+    no_sentinel: bool,
+    /// Redirect Redis Cluster clients to the home with -MOVED.
+    #[arg(long)]
+    cluster_follows_home: bool,
     /// First port; each datacenter uses the next 100 ports.
     #[arg(long, default_value_t = 7000)]
     port: u16,
@@ -141,6 +149,8 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         make: Make {
             replace_after,
             api: true,
+            sentinel: !args.no_sentinel,
+            cluster_follows_home: args.cluster_follows_home,
             follow_definitions: make.follow_definitions && !args.local_definitions,
             ..make
         },

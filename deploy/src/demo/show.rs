@@ -47,8 +47,13 @@ fn write_welcome(
         for datacenter in &cluster.datacenters {
             datacenter_lines(out, cluster, datacenter)?;
             let nodes = cluster.nodes.iter().filter(|node| node.datacenter == *datacenter);
-            let apis: Vec<String> = nodes.filter_map(|node| fleet.api(node)).collect();
+            let apis: Vec<String> = nodes.clone().filter_map(|node| fleet.api(node)).collect();
             writeln!(out, "  {:<10} HTTP API at {}", "", apis.join(", "))?;
+            let sentinels: Vec<String> =
+                nodes.filter_map(|node| node.sentinel).map(|at| at.to_string()).collect();
+            if !sentinels.is_empty() {
+                writeln!(out, "  {:<10} Sentinel at {}", "", sentinels.join(", "))?;
+            }
         }
     }
     if let Some(witness) = &layout.witness {

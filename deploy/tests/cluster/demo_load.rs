@@ -31,6 +31,7 @@ fn the_load_writes_in_each_datacenter_survives_a_kill_and_can_be_stopped() {
 fn without_the_flag_the_demo_has_no_keys_until_the_load_is_turned_on() {
     let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "1"]);
+    assert!(demo.cluster("east")["nodes"][0].get("sentinel").is_none(), "--no-sentinel");
     let mut redis = demo.redis("east", 0);
     assert_eq!(redis.call(&["DBSIZE"]), "0");
     demo.ctl(&["load", "on"]);

@@ -182,17 +182,24 @@ impl Demo {
         Demo::start_colocated(&[args, partitions].concat())
     }
 
-    /// Starts one with the defaults that users get: the colocated databases 0 to 15.
+    /// Starts one with the colocated databases 0 to 15.
     pub fn start_colocated(args: &[&str]) -> Demo {
         Demo::start_in(tempfile::tempdir().expect("a temporary directory"), args)
     }
 
-    /// Starts one on the data in the folder `demo` of `dir`.
-    pub fn start_in(dir: TempDir, args: &[&str]) -> Demo {
+    /// Starts one with the defaults that users get: colocated databases, and Sentinel ports. Its
+    /// nodes close all clients of a namespace whose home leaves, which fails their next command.
+    pub fn start_with_sentinel(args: &[&str]) -> Demo {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         Demo::start_program(Path::new(binary()), dir, args)
     }
 
-    /// The same with another binary.
+    /// Starts one without Sentinel ports, on the data in the folder `demo` of `dir`.
+    pub fn start_in(dir: TempDir, args: &[&str]) -> Demo {
+        Demo::start_program(Path::new(binary()), dir, &[args, &["--no-sentinel"]].concat())
+    }
+
+    /// Starts the demo of any release, with that release's defaults.
     pub fn start_program(program: &Path, dir: TempDir, args: &[&str]) -> Demo {
         let path = |name: &str| dir.path().join(name).display().to_string();
         let (demo_dir, state) = (path("demo"), path("state.json"));
@@ -264,6 +271,13 @@ impl Demo {
     /// A connection to the plain port of a node.
     pub fn redis(&self, cluster: &str, node: usize) -> Redis {
         Redis::new(self.cluster(cluster)["nodes"][node]["resp"].as_str().expect("an address"))
+    }
+
+    /// The address of a node's Sentinel port.
+    pub fn sentinel(&self, cluster: &str, node: usize) -> String {
+        let cluster = self.cluster(cluster);
+        let address = cluster["nodes"][node]["sentinel"].as_str();
+        address.expect("a node of a demo from `start_with_sentinel`").to_owned()
     }
 
     /// A command to the demo.

@@ -40,7 +40,7 @@ fn the_commands_of_the_tutorial_print_what_it_shows() {
         page.contains("make demo DEMO_ARGS=\"--witness ")
             && makefile.contains(") demo --load $(DEMO_ARGS)")
     );
-    let demo = Demo::start_colocated(&["--load", "--witness"]);
+    let demo = Demo::start_with_sentinel(&["--load", "--witness"]);
     let first = demo.cluster("east")["nodes"][0]["resp"].as_str().unwrap().to_owned();
     let offset = first.parse::<std::net::SocketAddr>().unwrap().port() - DEFAULT_PORT;
 
