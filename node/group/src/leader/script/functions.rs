@@ -35,7 +35,13 @@ impl Leader {
     ) -> io::Result<Ended> {
         let before = StoredLibrary::read_all(&View::new(rows, &mut self.run.overlay))?;
         let timer = self.run.timer;
-        let mut catalog = Catalog { sandbox, timer, before: &before, libraries: before.clone() };
+        let mut catalog = Catalog {
+            sandbox,
+            timer,
+            before: &before,
+            libraries: before.clone(),
+            loaded: Vec::new(),
+        };
         let executed = match &command.args[1..] {
             [word, update, codes @ ..] if word == FOLLOW => {
                 catalog.follow(update, codes).map(|update| (Reply::Ok, Some(update)))
@@ -46,15 +52,23 @@ impl Leader {
             Ok(executed) => executed,
             Err(error) => return Ok(Ended::Replied(error)),
         };
-        let after = catalog.libraries;
-        if after != before || update.is_some() {
+        let (after, loaded) = (catalog.libraries, catalog.loaded);
+        let changes = after != before || update.is_some();
+        if changes || !loaded.is_empty() {
             let at = self.next_context(rows, clock, true)?;
             let is_versioned = versions::are_kept(&self.policy, &at);
+            if !changes && !is_versioned {
+                return Ok(Ended::Replied(reply));
+            }
             let mut ledger =
                 versions::read(&View::new(rows, &mut self.run.overlay), Kind::Library)?;
-            let contents = library_contents(&before);
+            let mut contents = library_contents(&before);
             match update {
-                None => ledger.record(&contents, &library_contents(&after), at.now_ms),
+                None => {
+                    // Loading the same code again must win against an earlier load elsewhere.
+                    contents.retain(|name, _| !loaded.contains(name));
+                    ledger.record(&contents, &library_contents(&after), at.now_ms);
+                }
                 Some(update) => {
                     if !is_versioned || !ledger.apply(&contents, &update) {
                         return Ok(Ended::Replied(Reply::Null));
@@ -99,6 +113,8 @@ struct Catalog<'a> {
     timer: Timer,
     before: &'a [StoredLibrary],
     libraries: Vec<StoredLibrary>,
+    /// The names of those that the command has loaded, changed or not.
+    loaded: Vec<String>,
 }
 
 fn is(word: &[u8], name: &str) -> bool {
@@ -211,6 +227,7 @@ impl Catalog<'_> {
     fn insert(&mut self, stored: StoredLibrary) -> bool {
         let replaced = self.position(stored.library.name.as_bytes());
         let replaced = replaced.map(|index| self.libraries.remove(index));
+        self.loaded.push(stored.library.name.clone());
         self.libraries.push(stored);
         replaced.is_some()
     }

@@ -119,6 +119,23 @@ mod tests {
     }
 
     #[test]
+    fn loading_the_same_code_again_wins_against_an_earlier_load_elsewhere() {
+        let (mut east, mut west) = (Solo::new(true), Solo::new(true));
+        load(&mut east, "a", "good");
+        pull(&mut west, &east, Kind::Library);
+        let good = east.line("FUNCTION LIST");
+        load(&mut west, "a", "bad");
+        // The two clocks are independent, and each load advances the version's time.
+        for _ in 0..4 {
+            load(&mut east, "a", "good");
+        }
+        assert_eq!(pull(&mut east, &west, Kind::Library), "+OK");
+        assert_eq!(pull(&mut west, &east, Kind::Library), "+OK");
+        assert_eq!(east.line("FUNCTION LIST"), good);
+        assert_eq!(west.line("FUNCTION LIST"), good);
+    }
+
+    #[test]
     fn an_index_is_created_replaced_and_dropped_like_that_of_the_peer() {
         let (mut east, mut west) = (Solo::new(true), Solo::new(true));
         let (name, kind) = (Bytes::from("i"), Kind::Index);
