@@ -16,7 +16,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("node/engine", "base model raft"),
     ("node/protocol", "base"),
     ("node/script", "base protocol"),
-    ("node/definitions", "base"),
+    ("node/definitions", "base protocol"),
     ("node/eval", "base model protocol definitions"),
     ("node/group", "base net failover raft model engine protocol script definitions eval"),
     ("node/client", "base net protocol"),

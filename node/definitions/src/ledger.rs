@@ -1,5 +1,7 @@
 //! The versions of one set of definitions, with tombstones for the deleted ones.
 
+use crate::history::History;
+use crate::messages;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use serde::{Deserialize, Serialize};
@@ -58,6 +60,9 @@ pub struct Change {
     pub from: Version,
     /// The new version.
     pub to: Version,
+    /// Its history, if it is that of a user and has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<History>,
 }
 
 impl Change {
@@ -92,6 +97,9 @@ pub struct Ledger {
     pub forgotten_ms: u64,
     /// The id of an update that the namespace's other groups may still lack.
     pub unfinished: Option<u64>,
+    /// The history of each version that has one. Only users do, so a group's row has none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub histories: BTreeMap<String, History>,
 }
 
 impl Ledger {
@@ -100,6 +108,7 @@ impl Ledger {
     pub fn of(&self, contents: &Contents) -> Ledger {
         let mut listed = self.clone();
         listed.versions.retain(|name, version| version.value == contents.get(name).copied());
+        listed.histories.retain(|name, _| listed.versions.contains_key(name));
         for (name, value) in contents {
             let untimed = Version { value: Some(*value), ..Version::default() };
             listed.versions.entry(name.clone()).or_insert(untimed);
@@ -115,6 +124,7 @@ impl Ledger {
             let version = self.versions.entry(name.clone()).or_default();
             version.changed_ms = now_ms.max(version.changed_ms.saturating_add(1));
             version.value = after.get(name).copied();
+            self.histories.remove(name);
         }
         self.trim();
     }
@@ -122,6 +132,7 @@ impl Ledger {
     /// Records deletions without a time, which other clusters neither follow nor undo.
     pub fn record_reset(&mut self, before: &Contents) {
         self.versions.extend(before.keys().map(|name| (name.clone(), Version::default())));
+        self.histories.retain(|name, _| !before.contains_key(name));
         self.trim();
     }
 
@@ -133,7 +144,11 @@ impl Ledger {
         if !update.changes.iter().all(is_current) {
             return false;
         }
-        self.versions.extend(update.changes.iter().map(|it| (it.name.clone(), it.to)));
+        for Change { name, to, history, .. } in &update.changes {
+            self.versions.insert(name.clone(), *to);
+            self.histories.remove(name);
+            self.histories.extend(history.clone().map(|it| (name.clone(), it)));
+        }
         self.unfinished = update.begins.or(self.unfinished);
         self.unfinished.take_if(|id| Some(*id) == update.finishes);
         self.trim();
@@ -141,7 +156,8 @@ impl Ledger {
     }
 
     /// Drops the oldest tombstones, and then the oldest other versions, until the limits hold.
-    fn trim(&mut self) {
+    /// The latest histories get the room that is left.
+    pub(crate) fn trim(&mut self) {
         let size = |name: &str| name.escape_default().count() + VERSION_BYTES;
         let mut bytes: usize = self.versions.keys().map(|name| size(name)).sum();
         let mut tombstones = self.versions.values().filter(|it| it.value.is_none()).count();
@@ -157,6 +173,15 @@ impl Ledger {
             if !exists {
                 tombstones -= 1;
                 self.forgotten_ms = self.forgotten_ms.max(changed_ms);
+            }
+        }
+        self.histories.retain(|name, _| self.versions.contains_key(name));
+        let ages = self.histories.iter().map(|(name, it)| (it.latest_ms(), name.clone()));
+        let oldest_first = BTreeSet::from_iter(ages);
+        for (_, name) in oldest_first.into_iter().rev() {
+            bytes += messages::encode(&(&name, &self.histories[&name])).len();
+            if bytes > BYTES_MAX {
+                self.histories.remove(&name);
             }
         }
     }
@@ -193,6 +218,6 @@ impl Ledger {
             versions.insert(name, version.into());
         }
         input.finish()?;
-        Ok(Ledger { versions, forgotten_ms, unfinished })
+        Ok(Ledger { versions, forgotten_ms, unfinished, histories: BTreeMap::new() })
     }
 }

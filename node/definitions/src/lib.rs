@@ -7,14 +7,17 @@
 //! * Only a recorded deletion deletes. A cluster that merely lacks a definition gets it.
 //! * Only a change by a client has a time. A restored or older definition overwrites nothing.
 //! * A difference that is older than the replication is never resolved without an operator.
+//! * No change of a user undoes a revocation that its cluster had not seen.
 //!
 //! This crate is internal to Flotilla: its API may change in any release.
 
+pub mod history;
 pub mod ledger;
 pub mod merge;
 pub mod messages;
 pub mod report;
 #[cfg(test)]
 mod tests;
+pub mod users;
 
 pub use ledger::{Change, Contents, Ledger, Update, Version, fingerprint};

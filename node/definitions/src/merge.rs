@@ -1,10 +1,13 @@
 //! The merge rule: last-writer-wins for each definition, but only among changes that were made
-//! while the two clusters replicated it.
+//! while the two clusters replicated it. Users with histories are merged by those instead
+//! ([`crate::users`]).
 //!
 //! `since_ms` is when that replication started: the later of the times at which each cluster had
 //! the option, the peer and the synced namespace. A wipe starts it again.
 
+use crate::history::History;
 use crate::ledger::{Change, Ledger, Version};
+use crate::users;
 use std::collections::BTreeSet;
 
 /// What a cluster does about one definition of a peer.
@@ -12,7 +15,8 @@ use std::collections::BTreeSet;
 pub enum Action {
     /// Nothing: the peer has the same, or an older one.
     Keep,
-    /// It stores this version, with the peer's definition if that is another.
+    /// It stores this version, with the peer's definition if that is another. A user is merged
+    /// with it.
     Take(Version),
     /// Neither may replace the other until an operator chooses.
     Conflict,
@@ -32,6 +36,9 @@ fn may_have_forgotten(ledger: &Ledger, version: Version) -> bool {
 /// is one from both sides.
 pub fn decide(name: &str, own: &Ledger, peer: &Ledger, since_ms: u64) -> Action {
     let shared = |theirs: Version| Version { shared_ms: since_ms, ..theirs };
+    let (our_history, their_history) = (own.histories.get(name), peer.histories.get(name));
+    let tracked =
+        users::comparable((version(own, name), our_history), (version(peer, name), their_history));
     match (own.versions.get(name).copied(), peer.versions.get(name).copied()) {
         (Some(ours), None) if ours.value.is_some() && may_have_forgotten(peer, ours) => {
             Action::Conflict
@@ -41,7 +48,12 @@ pub fn decide(name: &str, own: &Ledger, peer: &Ledger, since_ms: u64) -> Action 
         (None, Some(theirs)) if theirs.value.is_some() => Action::Conflict,
         (None, Some(_)) => Action::Keep,
         (Some(ours), Some(theirs)) if ours.value == theirs.value => {
-            if ours.changed_ms >= theirs.changed_ms && is_replicated(ours, since_ms) {
+            let has_history = match tracked {
+                Some(((_, own), (_, peer))) => own.joined(peer) == *own,
+                None => our_history.is_some() || history(name, own, peer).is_none(),
+            };
+            if ours.changed_ms >= theirs.changed_ms && is_replicated(ours, since_ms) && has_history
+            {
                 return Action::Keep;
             }
             let changed_ms = ours.changed_ms.max(theirs.changed_ms);
@@ -54,13 +66,23 @@ pub fn decide(name: &str, own: &Ledger, peer: &Ledger, since_ms: u64) -> Action 
             let (older, newer) = if is_behind { (ours, theirs) } else { (theirs, ours) };
             if newer.changed_ms < since_ms || !is_replicated(older, since_ms) {
                 Action::Conflict
-            } else if is_behind {
+            } else if tracked.map_or(is_behind, |(own, peer)| !users::replaces(name, own, peer)) {
                 Action::Take(shared(theirs))
             } else {
                 Action::Keep
             }
         }
     }
+}
+
+/// The history that goes with the version which `own` takes from `peer`.
+fn history<'a>(name: &str, own: &'a Ledger, peer: &'a Ledger) -> Option<&'a History> {
+    let side = |it: &'a Ledger| (version(it, name), it.histories.get(name));
+    let (ours, theirs) = (side(own), side(peer));
+    let is_newer =
+        (ours.0.changed_ms, ours.1.is_some()) >= (theirs.0.changed_ms, theirs.1.is_some());
+    let stays = ours.0.value == theirs.0.value && users::comparable(ours, theirs).is_none();
+    if stays && is_newer { ours.1 } else { theirs.1 }
 }
 
 /// The names that either ledger has.
@@ -71,7 +93,12 @@ pub fn names<'a>(own: &'a Ledger, peer: &'a Ledger) -> BTreeSet<&'a String> {
 /// Everything that `own` takes from `peer`.
 pub fn changes(own: &Ledger, peer: &Ledger, since_ms: u64) -> Vec<Change> {
     let change = |name: &String| match decide(name, own, peer, since_ms) {
-        Action::Take(to) => Some(Change { name: name.clone(), from: version(own, name), to }),
+        Action::Take(to) => Some(Change {
+            name: name.clone(),
+            from: version(own, name),
+            to,
+            history: history(name, own, peer).cloned(),
+        }),
         Action::Keep | Action::Conflict => None,
     };
     peer.versions.keys().filter_map(change).collect()
@@ -88,6 +115,7 @@ pub fn resolve(name: &str, own: &Ledger, peer: &Ledger, now_ms: u64, since_ms: u
         name: name.to_owned(),
         from,
         to: Version { changed_ms, shared_ms: since_ms, ..theirs },
+        history: None,
     }
 }
 

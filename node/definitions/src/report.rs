@@ -1,5 +1,6 @@
 //! How the definitions of two clusters differ, and the lines that tell an operator.
 
+use crate::Ledger;
 use crate::messages::{Kind, Scope};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -9,6 +10,8 @@ use std::fmt;
 const NAMED_MAX: usize = 16;
 /// Characters of a name that are shown.
 const NAME_CHARS_MAX: usize = 80;
+/// How long the status names a user whose concurrent changes were merged.
+const MERGE_NOTICE_MS: u64 = 24 * 3_600_000;
 
 /// Why two clusters differ in a definition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -112,4 +115,24 @@ impl Comparison {
         let (cluster, peer, reason) = (&self.cluster, &self.peer, self.incomplete.as_ref()?);
         Some(format!("the definitions of `{cluster}` and `{peer}` cannot be compared: {reason}"))
     }
+}
+
+/// The line that names the users whose last change was recently merged with a concurrent one.
+pub fn merged_users_line(users: &Ledger, now_ms: u64) -> Option<String> {
+    let is_recent = |ms: u64| now_ms.saturating_sub(ms) < MERGE_NOTICE_MS;
+    let merged = users.histories.iter().filter(|(_, it)| it.concurrent_ms().is_some_and(is_recent));
+    let names = merged.map(|(name, _)| name.replace(char::is_control, "\u{fffd}"));
+    let named = first_few(names.map(|name| format!("user `{name:.NAME_CHARS_MAX$}`")).collect())?;
+    Some(format!(
+        "concurrent changes of {named} were merged, and revocations won: check with `ACL GETUSER`"
+    ))
+}
+
+/// `None` if there are none.
+fn first_few(mut named: Vec<String>) -> Option<String> {
+    if named.len() > NAMED_MAX {
+        let more = named.split_off(NAMED_MAX).len();
+        named.push(format!("{more} more"));
+    }
+    (!named.is_empty()).then(|| named.join(", "))
 }

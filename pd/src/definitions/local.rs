@@ -3,10 +3,11 @@
 
 use crate::driver::{DriverHandle, View};
 use crate::state::Input;
-use crate::state::definitions::{DefinitionsInput, user_contents};
+use crate::state::definitions::DefinitionsInput;
 use flotilla_definitions::messages::{
     Applied, Bodies, Body, GroupLedgers, Kind, Listed, NodeQuery, Scope, Wanted, decode, encode,
 };
+use flotilla_definitions::users::user_contents;
 use flotilla_definitions::{Change, Update};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, kinds};

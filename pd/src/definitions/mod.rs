@@ -15,9 +15,10 @@ use crate::driver::{DriverHandle, View};
 use crate::state::Input;
 use crate::state::definitions::{DefinitionsInput, Findings};
 use bytes::Bytes;
+use flotilla_base::clock;
 use flotilla_definitions::fingerprint;
 use flotilla_definitions::messages::{PdQuery, decode, encode};
-use flotilla_definitions::report::{Cause, Comparison};
+use flotilla_definitions::report::{Cause, Comparison, merged_users_line};
 use flotilla_net::tls::Tls;
 use flotilla_topology::api::PeerCluster;
 use flotilla_topology::ids::{ClusterId, Identity, Role};
@@ -126,6 +127,9 @@ impl Definitions {
                 }
             }
             findings.notices.extend(latest.incomplete_line().filter(|_| self.follows));
+        }
+        if let Some(view) = self.driver.view() {
+            findings.notices.extend(merged_users_line(&view.definitions.users, clock::wall_ms()));
         }
         let report = DefinitionsInput::Report { follows: self.follows, findings };
         self.driver.call(Input::Definitions(report)).await;

@@ -210,6 +210,14 @@ impl Definitions {
         if !answer.is_empty() {
             (exchange.listed, exchange.known) = (decode(&answer)?, Some(fingerprint(&answer)));
         }
+        if view.map.level < FormatLevel::FOUR {
+            // This cluster may not store histories yet, and must get them again once it may.
+            for ledger in exchange.listed.iter_mut().filter_map(|it| it.ledger.as_mut()) {
+                if !std::mem::take(&mut ledger.histories).is_empty() {
+                    exchange.known = None;
+                }
+            }
+        }
         Ok(())
     }
 

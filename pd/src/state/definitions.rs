@@ -1,9 +1,10 @@
 //! What PD stores for the replication of definitions: the ledger of the users, and since when each
 //! set has been replicated with each peer. `crate::definitions` runs the replication.
 
-use super::{Done, Refusal, State, refuse};
-use flotilla_definitions::{Contents, Ledger, Update, fingerprint, messages};
-use flotilla_topology::api::{UserChange, UserRules, UserTable};
+use super::{Done, Refusal, State};
+use flotilla_definitions::users::{self, FollowError, user_contents};
+use flotilla_definitions::{Ledger, Update};
+use flotilla_topology::api::{UserRules, UserTable};
 use flotilla_topology::ids::{ClusterId, NamespaceId};
 use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
@@ -48,12 +49,6 @@ pub enum DefinitionsInput {
     Users { update: Update, rules: Vec<UserRules> },
 }
 
-/// The fingerprints of the users.
-pub fn user_contents(table: &UserTable) -> Contents {
-    let of = |rules: &UserRules| fingerprint(&messages::encode(rules));
-    table.users.iter().map(|(name, user)| (name.clone(), of(&user.rules))).collect()
-}
-
 impl State {
     /// Sets the time that changes of users get.
     pub fn set_wall_ms(&mut self, wall_ms: u64) {
@@ -77,11 +72,15 @@ impl State {
         if self.durable.level() < FormatLevel::THREE || !is_linked {
             return;
         }
-        let (before, after) = (user_contents(before), user_contents(&self.durable.users.table));
-        let now_ms = self.live.wall_ms;
-        match is_reset {
-            true => self.definitions_mut().users.record_reset(&before),
-            false => self.definitions_mut().users.record(&before, &after, now_ms),
+        let (after, cluster) = (self.durable.users.table.clone(), self.settings.cluster);
+        let (level, now_ms) = (self.durable.level(), self.live.wall_ms);
+        let record = self.definitions_mut();
+        if is_reset {
+            record.users.record_reset(&user_contents(before));
+        } else if level >= FormatLevel::FOUR && !record.since.is_empty() {
+            users::record(&mut record.users, (before, &*after), cluster, now_ms);
+        } else {
+            record.users.record(&user_contents(before), &user_contents(&after), now_ms);
         }
     }
 
@@ -97,7 +96,7 @@ impl State {
                 self.start_and_end_replication(follows);
                 Ok(Done::Plain)
             }
-            DefinitionsInput::Users { update, rules } => self.follow_users(&update, rules),
+            DefinitionsInput::Users { update, rules } => self.follow_users(update, rules),
         }
     }
 
@@ -125,20 +124,14 @@ impl State {
         }
     }
 
-    fn follow_users(&mut self, update: &Update, rules: Vec<UserRules>) -> Result<Done, Refusal> {
+    fn follow_users(&mut self, update: Update, rules: Vec<UserRules>) -> Result<Done, Refusal> {
         let table = self.durable.users.table.clone();
-        if !self.definitions_mut().users.apply(&user_contents(&table), update) {
-            return Ok(Done::Users { applied: false });
-        }
-        let (mut rules, mut changes) = (rules.into_iter(), Vec::new());
-        for change in update.changes.iter().filter(|change| change.changes_value()) {
-            let to = change.to.value.and_then(|_| rules.next());
-            if to.as_ref().map(|to| fingerprint(&messages::encode(to))) != change.to.value {
-                refuse!("the peer has sent other rules than it had listed");
+        match users::follow(&mut self.definitions_mut().users, &table, update, rules) {
+            Ok(changes) => self.store_changes(&changes),
+            Err(FollowError::Outdated) => Ok(Done::Users { applied: false }),
+            Err(FollowError::WrongRules) => {
+                Err(Refusal("the peer has sent other rules than it had listed".to_owned()))
             }
-            let from = table.rules(&change.name).cloned();
-            changes.push(UserChange { name: change.name.clone(), from, to });
         }
-        self.store_changes(&changes)
     }
 }

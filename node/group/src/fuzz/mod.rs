@@ -42,7 +42,7 @@ pub fn targets() -> Vec<Target> {
     all.extend(feed::targets());
     all.extend(backup::targets());
     all.extend(scripts::targets());
-    all.push(definitions::target());
+    all.extend([definitions::target(), definitions::users_target()]);
     all.extend(flotilla_raft::fuzz::targets());
     all.push(flotilla_base::cgroup::fuzz_target());
     all.extend(flotilla_base::config::fuzz::targets());

@@ -7,7 +7,7 @@ use super::KeyAccess;
 use super::catalog::entry_of;
 use super::denied::Denied;
 use super::rule_error::{Fault, has_separator, push_within};
-use super::selector::Selector;
+use super::selector::{Selector, common_globs};
 use crate::command::{Command, Flags, glob_matches};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -121,6 +121,24 @@ impl Rights {
     /// The patterns of the allowed namespaces; `None` if all are allowed.
     pub fn namespaces(&self) -> Option<&[String]> {
         self.namespaces.as_deref()
+    }
+
+    /// Allows only what both do, and nothing if that takes too many rules. A selector in
+    /// parentheses is kept if both have it.
+    pub(super) fn intersection(&self, other: &Rights) -> Rights {
+        let Ok(plain) = self.selectors[0].intersection(&other.selectors[0]) else {
+            return Rights::none();
+        };
+        let mut selectors = self.selectors[1..].to_vec();
+        selectors.retain(|it| other.selectors[1..].contains(it));
+        selectors.sort_by_cached_key(Selector::rules);
+        selectors.dedup();
+        selectors.insert(0, plain);
+        let namespaces = match (&self.namespaces, &other.namespaces) {
+            (Some(ours), Some(theirs)) => Some(common_globs(ours, theirs)),
+            (ours, theirs) => ours.as_ref().or(theirs.as_ref()).cloned(),
+        };
+        Rights { selectors, namespaces }
     }
 
     /// Applies one rule; a selector is one rule. After an error the rights must be discarded.

@@ -1,5 +1,9 @@
 //! A selector: a set of commands, with the keys and channels that they may use.
 
+mod intersection;
+
+pub(super) use intersection::common_globs;
+
 use super::KeyAccess;
 use super::catalog::{self, Entry};
 use super::denied::Denied;

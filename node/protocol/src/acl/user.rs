@@ -161,6 +161,18 @@ impl User {
         self
     }
 
+    /// A disabled user without passwords that may do only what both may. The order of the two does
+    /// not matter.
+    #[must_use]
+    pub fn common_rights(&self, other: &User) -> User {
+        User {
+            sanitize_payload: self.sanitize_payload.max(other.sanitize_payload),
+            default_namespace: self.default_namespace.clone().max(other.default_namespace.clone()),
+            rights: self.rights.intersection(&other.rights),
+            ..User::default()
+        }
+    }
+
     /// Whether the user can log in with the password of this hash. All passwords are compared.
     pub fn accepts(&self, given: PasswordHash) -> bool {
         let matches = self.passwords.iter().fold(false, |found, hash| found | (*hash == given));

@@ -1,7 +1,8 @@
 //! Tests of what PD stores for the replication of definitions.
 
 use super::*;
-use crate::state::definitions::{DefinitionsInput, Findings, user_contents};
+use crate::state::definitions::{DefinitionsInput, Findings};
+use flotilla_definitions::users::user_contents;
 use flotilla_definitions::{Change, Update, Version};
 use flotilla_topology::api::{UserChange, UserRules, UserTable};
 
@@ -46,7 +47,7 @@ fn only_the_change_of_a_client_gives_a_user_a_time() {
 fn a_peers_user_is_stored_with_its_version_and_only_with_the_listed_rules() {
     let to =
         version(&ask(&linked(70), PdRequest::ChangeUsers { changes: creation("on") })).unwrap();
-    let changes = vec![Change { name: "app".into(), from: Version::default(), to }];
+    let changes = vec![Change { name: "app".into(), from: Version::default(), to, history: None }];
     let follow = |rule: &str| {
         let update = Update { changes: changes.clone(), ..Update::default() };
         let input = DefinitionsInput::Users { update, rules: vec![UserRules(vec![rule.into()])] };
