@@ -104,6 +104,9 @@ async fn diff(clusters: &Clusters) -> anyhow::Result<ExitCode> {
             Ok(comparisons) => {
                 for it in comparisons {
                     failures.extend(it.incomplete_line());
+                    if let Some(line) = it.events_line() {
+                        eprintln!("note: {line}");
+                    }
                     differs |= !it.differences.is_empty();
                     for difference in &it.differences {
                         println!(
@@ -179,6 +182,8 @@ pub async fn before_switchover(
             Scope::Namespace(name, _) => namespaces.contains(name),
         });
         lines.extend(comparison.lines().into_iter().map(|(_, line)| line));
+        comparison.events.retain(|name, _| namespaces.contains(name));
+        lines.extend(comparison.events_line());
         lines.extend(comparison.incomplete_line());
     }
     lines

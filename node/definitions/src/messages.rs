@@ -65,6 +65,12 @@ pub struct Listed {
     pub ledger: Option<Ledger>,
     /// Since when the cluster has replicated it with the other one; `None` if it does not.
     pub since_ms: Option<u64>,
+    /// With the users: the caller is fenced, so the other scopes are left out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fenced: bool,
+    /// With the libraries: see [`GroupLedgers::events`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub events: Option<String>,
 }
 
 /// A request to a cluster's leading PD.
@@ -117,6 +123,9 @@ pub struct GroupLedgers {
     pub libraries: Ledger,
     /// Of its indexes.
     pub indexes: Ledger,
+    /// Its `notify-keyspace-events`, which is only compared. Release 0.3.0 sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub events: Option<String>,
 }
 
 /// The outcome of changes.

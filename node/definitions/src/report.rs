@@ -1,7 +1,7 @@
 //! How the definitions of two clusters differ, and the lines that tell an operator.
 
 use crate::Ledger;
-use crate::messages::{Kind, Scope};
+use crate::messages::{Kind, Listed, Scope};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,6 +51,9 @@ pub struct Comparison {
     pub differences: Vec<Difference>,
     /// Why some or all definitions were not compared.
     pub incomplete: Option<String>,
+    /// The cluster's and the peer's `notify-keyspace-events`, in each namespace where they differ.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub events: BTreeMap<String, (String, String)>,
 }
 
 impl fmt::Display for Difference {
@@ -108,6 +111,33 @@ impl Comparison {
             lines.push((cause, line));
         }
         lines
+    }
+
+    /// Sets [`Comparison::events`].
+    pub fn compare_events(&mut self, own: &[Listed], peer: &[Listed]) {
+        let peer = BTreeMap::from_iter(peer.iter().map(|it| (&it.scope, &it.events)));
+        let differing = own.iter().filter_map(|it| {
+            let Scope::Namespace(name, _) = &it.scope else { return None };
+            let (ours, theirs) = (it.events.as_ref()?, peer.get(&it.scope)?.as_ref()?);
+            (ours != theirs).then(|| (name.clone(), (ours.clone(), theirs.clone())))
+        });
+        self.events = differing.collect();
+    }
+
+    /// The line that names the differences in `notify-keyspace-events`, if there are any.
+    pub fn events_line(&self) -> Option<String> {
+        let mut by_values: BTreeMap<_, Vec<String>> = BTreeMap::new();
+        for (name, values) in &self.events {
+            by_values.entry(values).or_default().push(format!("`{name}`"));
+        }
+        let named = by_values.into_iter().filter_map(|((ours, theirs), names)| {
+            Some(format!("{} ({ours:?} and {theirs:?})", first_few(names)?))
+        });
+        let (cluster, peer, named) = (&self.cluster, &self.peer, first_few(named.collect())?);
+        Some(format!(
+            "`{cluster}` and `{peer}` differ in notify-keyspace-events of {named}: it is not \
+             replicated, so run CONFIG SET in each cluster"
+        ))
     }
 
     /// The line that says why the comparison is incomplete, if it is.

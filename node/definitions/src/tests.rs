@@ -1,6 +1,7 @@
 use crate::ledger::TOMBSTONES_MAX;
 use crate::merge::{self, Action};
-use crate::messages::{Body, decode, encode};
+use crate::messages::{Body, Kind, Listed, Scope, decode, encode};
+use crate::report::Comparison;
 use crate::{Contents, Ledger, Update, fingerprint};
 use proptest::prelude::*;
 
@@ -220,6 +221,25 @@ fn a_body_carries_any_bytes_and_is_never_shown() {
     assert_eq!(decode::<Body>(&encode(&Body::new(&bytes))).unwrap().bytes(), bytes);
     assert!(!format!("{:?}", Body::new(b"secret")).contains("secret"));
     assert!(!decode::<u64>(b"\"secret\"").unwrap_err().contains("secret"));
+}
+
+fn libraries(cluster: &Cluster) -> Listed {
+    let (scope, ledger) = (Scope::Namespace("jobs".into(), Kind::Library), Some(cluster.listed()));
+    Listed { scope, ledger, since_ms: Some(SINCE), fenced: false, events: None }
+}
+
+#[test]
+fn different_keyspace_events_are_named_unless_the_peer_lists_none() {
+    let listed = |events: Option<&str>| {
+        [Listed { events: events.map(String::from), ..libraries(&Cluster::default()) }]
+    };
+    let line = |theirs| {
+        let mut comparison = Comparison::default();
+        comparison.compare_events(&listed(Some("xE")), &listed(theirs));
+        comparison.events_line()
+    };
+    assert!(line(Some("")).unwrap().contains(r#"notify-keyspace-events of `jobs` ("xE" and "")"#));
+    assert_eq!((line(Some("xE")), line(None)), (None, None));
 }
 
 proptest! {

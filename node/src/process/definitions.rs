@@ -6,7 +6,7 @@
 use crate::router::{Places, Router};
 use crate::rpc::{REFUSED_NOW, REFUSED_ROLE};
 use bytes::Bytes;
-use flotilla_definitions::messages::{Bodies, Body, GroupLedgers, Kind, NodeQuery, decode, encode};
+use flotilla_definitions::messages::{Bodies, Body, GroupLedgers, NodeQuery, decode, encode};
 use flotilla_group::leader::versions;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
 use flotilla_topology::ids::{GroupId, Identity, Role};
@@ -72,6 +72,5 @@ async fn answer(places: Arc<Places>, router: Arc<Router>, payload: Bytes) -> Res
 /// `None` if the node cannot read them now, which PD reports.
 fn ledgers(places: &Places, group: GroupId) -> Option<GroupLedgers> {
     let rows = places.group(group)?.rows();
-    let read = |kind| versions::ledger(&rows, kind).ok();
-    Some(GroupLedgers { group, libraries: read(Kind::Library)?, indexes: read(Kind::Index)? })
+    versions::ledgers(&rows, group).ok()
 }

@@ -11,7 +11,7 @@ use flotilla_definitions::users::user_contents;
 use flotilla_definitions::{Change, Update};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, kinds};
-use flotilla_topology::api::{ClusterMap, GroupInfo, NodeInfo, PdResponse};
+use flotilla_topology::api::{ClusterMap, GroupInfo, NamespaceInfo, NodeInfo, PdResponse};
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Role};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -46,6 +46,39 @@ fn locate<'a>(map: &'a ClusterMap, name: &str) -> Result<(&'a GroupInfo, &'a Nod
     let info = map.namespaces.iter().find(|info| info.spec.synced && info.spec.name == name);
     let found = info.and_then(|info| first_group(map, info.id));
     found.ok_or_else(|| format!("no live node of `{}` has a synced `{name:.64}`", map.name))
+}
+
+/// The users, with the start of their replication with `peer`.
+pub(super) fn list_users(view: &View, peer: ClusterId) -> Listed {
+    let users = view.users.as_ref().map(|table| {
+        let mut ledger = view.definitions.users.of(&user_contents(table));
+        // Its initial rules are a version like any other, which no older one may replace.
+        if !view.definitions.began_following {
+            ledger.versions.entry(DEFAULT_USER.to_owned()).or_default();
+        }
+        ledger
+    });
+    let since_ms = view.definitions.since.get(&peer).map(|since| since.users_ms);
+    Listed { scope: Scope::Users, ledger: users, since_ms, fenced: false, events: None }
+}
+
+/// The same for the scopes of a namespace.
+pub(super) fn list_namespace(
+    view: &View,
+    peer: ClusterId,
+    info: &NamespaceInfo,
+    read: Option<GroupLedgers>,
+) -> [Listed; 2] {
+    let since = view.definitions.since.get(&peer);
+    let since_ms = since.and_then(|since| since.namespaces_ms.get(&info.id).copied());
+    let events = read.as_ref().and_then(|it| it.events.clone());
+    let (libraries, indexes) = read.map(|it| (it.libraries, it.indexes)).unzip();
+    [(Kind::Library, libraries, events), (Kind::Index, indexes, None)].map(
+        |(kind, ledger, events)| {
+            let scope = Scope::Namespace(info.spec.name.clone(), kind);
+            Listed { scope, ledger, since_ms, fenced: false, events }
+        },
+    )
 }
 
 impl Local {
@@ -95,25 +128,9 @@ impl Local {
         let mut read: BTreeMap<NamespaceId, GroupLedgers> =
             answers.filter_map(|it| Some((*namespaces.get(&it.group)?, it))).collect();
 
-        let since = view.definitions.since.get(&peer);
-        let users = view.users.as_ref().map(|table| {
-            let mut ledger = view.definitions.users.of(&user_contents(table));
-            // Its initial rules are a version like any other, which no older one may replace.
-            if !view.definitions.began_following {
-                ledger.versions.entry(DEFAULT_USER.to_owned()).or_default();
-            }
-            ledger
-        });
-        let since_ms = since.map(|since| since.users_ms);
-        let mut listed = vec![Listed { scope: Scope::Users, ledger: users, since_ms }];
+        let mut listed = vec![list_users(view, peer)];
         for info in synced {
-            let since_ms = since.and_then(|since| since.namespaces_ms.get(&info.id).copied());
-            let (libraries, indexes) =
-                read.remove(&info.id).map(|it| (it.libraries, it.indexes)).unzip();
-            for (kind, ledger) in [(Kind::Library, libraries), (Kind::Index, indexes)] {
-                let scope = Scope::Namespace(info.spec.name.clone(), kind);
-                listed.push(Listed { scope, ledger, since_ms });
-            }
+            listed.extend(list_namespace(view, peer, info, read.remove(&info.id)));
         }
         listed
     }

@@ -5,8 +5,8 @@
 //! them with its own cluster's (`local`). With `follow_definitions` in both, it then fetches and
 //! applies what is newer there. Nothing is queued, so any process may die at any time. Invariants:
 //! * A PD changes only its own cluster, and takes nothing from a fenced peer.
-//! * Bodies, and so password hashes, go only to the PD of a peer that is not fenced or paused, and
-//!   only with the option.
+//! * Bodies, and so password hashes, go only to the PD of a peer that is not removed or paused,
+//!   and only with the option. A fenced peer gets only the users, so that revocations reach it.
 
 mod local;
 mod round;
@@ -17,7 +17,7 @@ use crate::state::definitions::{DefinitionsInput, Findings};
 use bytes::Bytes;
 use flotilla_base::clock;
 use flotilla_definitions::fingerprint;
-use flotilla_definitions::messages::{PdQuery, decode, encode};
+use flotilla_definitions::messages::{Listed, PdQuery, Scope, decode, encode};
 use flotilla_definitions::report::{Cause, Comparison, merged_users_line};
 use flotilla_net::tls::Tls;
 use flotilla_topology::api::PeerCluster;
@@ -126,6 +126,7 @@ impl Definitions {
                     Cause::Conflict | Cause::Failed(_) => findings.problems.push(line),
                 }
             }
+            findings.notices.extend(latest.events_line());
             findings.notices.extend(latest.incomplete_line().filter(|_| self.follows));
         }
         if let Some(view) = self.driver.view() {
@@ -143,21 +144,30 @@ impl Definitions {
             let found = counting().find(|peer| peer.id == id);
             found.ok_or_else(|| format!("cluster {id} is fenced or no peer in `{}`", view.map.name))
         };
+        let follows_users = |peer: &&PeerCluster| {
+            peer.id == caller.cluster && view.definitions.since.contains_key(&peer.id)
+        };
+        let reader =
+            view.map.peers.iter().find(follows_users).map_or_else(|| find(caller.cluster), Ok);
         let query = decode(payload)?;
         if !may_ask(view.map.cluster, caller, &query) {
             return Err(format!("{caller} may not make this request about definitions"));
         }
         match query {
             PdQuery::List { known, address } => {
-                let cluster = find(caller.cluster)?;
+                let cluster = reader?;
                 *self.peer(cluster.id).address.lock() = Some(address);
-                let mut listed = self.local.list(&view, cluster.id).await;
+                let mut listed = match cluster.counts() {
+                    true => self.local.list(&view, cluster.id).await,
+                    false => vec![Listed { fenced: true, ..local::list_users(&view, cluster.id) }],
+                };
                 listed.iter_mut().filter(|_| cluster.paused).for_each(|it| it.since_ms = None);
                 let listed = encode(&listed);
                 Ok(if known == Some(fingerprint(&listed)) { Bytes::new() } else { listed })
             }
             PdQuery::Fetch(scope, wanted) => {
-                if find(caller.cluster)?.paused || !self.follows {
+                let cluster = if scope == Scope::Users { reader } else { find(caller.cluster) };
+                if cluster?.paused || !self.follows {
                     return Err(format!("`{}` sends no definitions to this peer", view.map.name));
                 }
                 self.local.fetch(&view, &scope, wanted).await.map(|bodies| encode(&bodies))
@@ -197,7 +207,6 @@ fn may_ask(cluster: ClusterId, caller: &Identity, query: &PdQuery) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_definitions::messages::Scope;
 
     #[test]
     fn only_other_pds_fetch_users_and_only_operators_resolve_conflicts() {

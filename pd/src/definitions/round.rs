@@ -65,8 +65,10 @@ struct Sides<'a> {
 /// Also returns why a scope is left out, if one is. That a namespace is missing in one cluster is
 /// for the links to report.
 fn pairs<'a>(own: &'a [Listed], peer: &'a [Listed]) -> (Vec<Pair<'a>>, Option<String>) {
+    let fenced = "the peer has fenced this cluster, and sends only its users";
+    let mut incomplete = peer.iter().any(|it| it.fenced).then(|| fenced.to_owned());
     let peer: BTreeMap<&Scope, &Listed> = peer.iter().map(|it| (&it.scope, it)).collect();
-    let (mut pairs, mut incomplete) = (Vec::new(), None);
+    let mut pairs = Vec::new();
     for (ours, theirs) in own.iter().filter_map(|ours| Some((ours, *peer.get(&ours.scope)?))) {
         let since_ms = ours.since_ms.zip(theirs.since_ms).map(|(ours, theirs)| ours.max(theirs));
         match (&ours.ledger, &theirs.ledger, &ours.scope) {
@@ -146,10 +148,13 @@ impl Definitions {
                 tracing::info!(?scope, ?outcome, "repeated a copy to all groups");
             }
         }
+        // After a takeover, the last list of the old home still shows what the new one lacks.
+        comparison.compare_events(&own, &exchange.listed);
         if !peer.counts() {
             return Ok(());
         }
         self.list_peer(&view, peer, exchange).await?;
+        comparison.compare_events(&own, &exchange.listed);
         // The peer may have been fenced while it was asked.
         let view = self.view()?;
         if !view.map.peers.iter().any(|now| now.id == peer.id && now.counts()) {

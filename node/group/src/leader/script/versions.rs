@@ -2,11 +2,13 @@
 
 use super::libraries::StoredLibrary;
 use bytes::Bytes;
-use flotilla_definitions::messages::Kind;
+use flotilla_definitions::messages::{GroupLedgers, Kind};
 use flotilla_definitions::{Contents, Ledger, fingerprint};
+use flotilla_eval::notify::{format_flags, read_setting};
 use flotilla_eval::versions::{self, index_contents, index_name};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_script::Digest;
+use flotilla_topology::ids::GroupId;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -43,6 +45,13 @@ pub fn ledger(rows: &dyn Rows, kind: Kind) -> io::Result<Ledger> {
         }
     }
     Err(io::Error::other("the definitions keep changing"))
+}
+
+/// What PD compares of a namespace whose first group has these rows.
+pub fn ledgers(rows: &dyn Rows, group: GroupId) -> io::Result<GroupLedgers> {
+    let (libraries, indexes) = (ledger(rows, Kind::Library)?, ledger(rows, Kind::Index)?);
+    let flags = read_setting(&View::new(rows, &mut Overlay::new()))?.flags;
+    Ok(GroupLedgers { group, libraries, indexes, events: Some(format_flags(flags)) })
 }
 
 /// The code of each library, or the encoded definition of each index, by name and fingerprint.
