@@ -35,7 +35,7 @@ fn read_status(state: &str) -> Json {
 }
 
 /// What a cluster's PD says about the automatic failover of `default`.
-fn failover_status(state: &str, cluster: &str) -> Json {
+pub fn failover_status(state: &str, cluster: &str) -> Json {
     read_status(state)["failover"][cluster]["namespaces"][0].clone()
 }
 

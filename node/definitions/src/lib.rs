@@ -15,6 +15,7 @@ pub mod history;
 pub mod ledger;
 pub mod merge;
 pub mod messages;
+pub mod receipt;
 pub mod report;
 #[cfg(test)]
 mod tests;

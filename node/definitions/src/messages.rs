@@ -1,6 +1,7 @@
 //! The JSON requests about definitions that PDs and nodes serve, and their answers.
 
 use crate::ledger::{Change, Ledger};
+use crate::receipt::Subject;
 use bytes::Bytes;
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use serde::de::DeserializeOwned;
@@ -86,6 +87,13 @@ pub enum PdQuery {
     },
     /// From a peer's PD.
     Fetch(Scope, Wanted),
+    /// From a node. Answered by the names of the namespaces whose definitions wait for a standby.
+    Awaited,
+    /// From the leader of a home's first group: has a standby store these versions and the users,
+    /// or only the subject. Answered by a [`Receipt`](crate::receipt::Receipt).
+    Confirm(Box<GroupLedgers>, Option<Subject>),
+    /// The same, as the home's PD passes it on to a standby's.
+    Store(Vec<Listed>, Option<Subject>),
     /// From an operator: merges and compares now. Answered by a
     /// [`Comparison`](crate::report::Comparison) for each peer that is not fenced.
     Compare,
@@ -101,7 +109,7 @@ pub enum PdQuery {
     },
 }
 
-/// PD's request to a node.
+/// A request to a node, from PD unless it says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeQuery {
@@ -112,6 +120,9 @@ pub enum NodeQuery {
     /// Changes a namespace, with a body for each change that needs one. Without changes, it copies
     /// the first group's definitions to the others. Answered by [`Applied`].
     Apply(NamespaceId, Kind, Vec<Change>, Vec<Body>),
+    /// From a node, to the leader of a home's first group. Answered by a
+    /// [`Receipt`](crate::receipt::Receipt).
+    Confirm(GroupId, Subject),
 }
 
 /// The ledgers of a namespace's first group.

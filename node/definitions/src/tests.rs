@@ -1,6 +1,7 @@
 use crate::ledger::TOMBSTONES_MAX;
 use crate::merge::{self, Action};
 use crate::messages::{Body, Kind, Listed, Scope, decode, encode};
+use crate::receipt::{Receipt, Subject};
 use crate::report::Comparison;
 use crate::{Contents, Ledger, Update, fingerprint};
 use proptest::prelude::*;
@@ -240,6 +241,43 @@ fn different_keyspace_events_are_named_unless_the_peer_lists_none() {
     };
     assert!(line(Some("")).unwrap().contains(r#"notify-keyspace-events of `jobs` ("xE" and "")"#));
     assert_eq!((line(Some("xE")), line(None)), (None, None));
+}
+
+/// The receipt for one library, or for all.
+fn receipt(standby: &Cluster, home: &Cluster, name: Option<&str>) -> Receipt {
+    let (standby, home) = ([libraries(standby)], [libraries(home)]);
+    let subject = name.map(|it| Subject { scope: home[0].scope.clone(), names: vec![it.into()] });
+    Receipt::of((&standby[..], &home[..]), subject.as_ref(), |_, name| {
+        (name == "clash").then(|| "it clashes".to_owned())
+    })
+}
+
+#[test]
+fn a_standby_confirms_only_what_all_its_groups_have() {
+    for value in [Some(2), None] {
+        let (mut east, mut west) = pair();
+        east.set("app", value, 120);
+        assert!(matches!(receipt(&west, &east, Some("app")), Receipt::Pending(_)));
+        west.pull(&east, SINCE);
+        west.ledger.unfinished = Some(1);
+        assert!(matches!(receipt(&west, &east, None), Receipt::Pending(_)));
+        west.ledger.unfinished = None;
+        assert_eq!(receipt(&west, &east, Some("app")), Receipt::Kept);
+        west.set("app", Some(3), 130);
+        assert_eq!(receipt(&west, &east, Some("app")), Receipt::Kept);
+    }
+}
+
+#[test]
+fn a_definition_that_needs_an_operator_fails_only_its_own_command() {
+    let (mut east, mut west) = pair();
+    west.store("conflict", Some(1));
+    for name in ["conflict", "clash"] {
+        east.set(name, Some(2), 120);
+        assert!(matches!(receipt(&west, &east, Some(name)), Receipt::Rejected(_)));
+    }
+    assert_eq!(receipt(&west, &east, Some("app")), Receipt::Kept);
+    assert_eq!(receipt(&west, &east, None), Receipt::Kept);
 }
 
 proptest! {

@@ -1,6 +1,6 @@
-//! PD's calls about function libraries and indexes on the node's RPC port.
+//! The calls about definitions on the node's RPC port.
 //!
-//! They read the local replica without a barrier, so that they wake no idle group. An old state
+//! PD's read the local replica without a barrier, so that they wake no idle group. An old state
 //! does no harm: its versions lose, and a change that is based on it is refused.
 
 use crate::router::{Places, Router};
@@ -36,20 +36,29 @@ impl Service for DefinitionService {
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
         if kind != kinds::NODE_DEFINITIONS {
             return self.others.call(peer, kind, payload, reply);
-        } else if peer.role != Role::Pd {
+        } else if !matches!(peer.role, Role::Pd | Role::Node) {
             let line = format!("{peer} may not send requests of kind {kind}");
             return reply.send(Err(RpcRefused::new(REFUSED_ROLE, line)));
         }
-        let (places, router) = (self.places.clone(), self.router.clone());
+        let (places, router, role) = (self.places.clone(), self.router.clone(), peer.role);
         self.runtime.spawn(async move {
-            let answer = answer(places, router, payload).await;
+            let answer = answer(places, router, role, payload).await;
             reply.send(answer.map_err(|reason| RpcRefused::new(REFUSED_NOW, reason)));
         });
     }
 }
 
-async fn answer(places: Arc<Places>, router: Arc<Router>, payload: Bytes) -> Result<Bytes, String> {
+async fn answer(
+    places: Arc<Places>,
+    router: Arc<Router>,
+    role: Role,
+    payload: Bytes,
+) -> Result<Bytes, String> {
     let read = match decode(&payload)? {
+        NodeQuery::Confirm(group, subject) => {
+            return Ok(encode(&places.leader_receipt(group, &subject).await));
+        }
+        _ if role != Role::Pd => return Err("only PD may read and change definitions".to_owned()),
         NodeQuery::List(groups) => tokio::task::spawn_blocking(move || {
             Ok(encode(&Vec::from_iter(groups.into_iter().filter_map(|id| ledgers(&places, id)))))
         }),

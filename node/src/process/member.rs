@@ -61,6 +61,7 @@ impl Member<'_> {
         cluster_port::start(&config.dir, pd.map().as_deref(), &keeper.places, stop)
             .map_err(|e| unusable(config, e))?;
         security::follow_users(users, pd.clone(), keeper.clone(), stop.clone());
+        keeper.places.follow_awaited(pd.clone(), &config.dir, stop);
         groups::join(keeper.clone(), pd.clone(), info, identity.directory, stop.clone()).await?;
         home_lease::start(config, keeper.clone(), tls.clone(), stop);
         let fences = super::mesh::watch_fences(keeper.clone(), pd.clone());

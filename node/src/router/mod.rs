@@ -19,6 +19,7 @@
 mod barrier;
 mod commands;
 mod condition;
+mod definition_waits;
 mod directory;
 mod exec;
 mod failures;
@@ -429,6 +430,10 @@ impl Backend for Router {
     ) -> BoxFuture<'static, Reply> {
         let executed = self.index_command(session, command, rights);
         Box::pin(async move { executed.await.unwrap_or_else(|refused| refused) })
+    }
+
+    fn confirm_users(self: Arc<Self>, names: Vec<String>) -> BoxFuture<'static, Result<(), Reply>> {
+        Box::pin(async move { self.await_users(names).await })
     }
 
     fn note_deletion(

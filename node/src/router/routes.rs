@@ -7,6 +7,7 @@ use crate::router::commands::replicas::ReplicaPorts;
 use crate::router::commands::script_cache::ScriptCache;
 use crate::router::commands::shard_keys::ClusterPortSetting;
 use crate::router::condition::HomeRows;
+use crate::router::definition_waits::Awaited;
 use crate::router::peer_nodes::PeerNodes;
 use crate::router::policies::Policies;
 use crate::server::{Budget, Hub, ReplyMemory};
@@ -64,6 +65,7 @@ pub struct Places {
     clients_memory: OnceLock<Arc<Budget>>,
     pub(super) key_counts: Arc<KeyCounts>,
     pub(crate) backups: Backups,
+    pub(super) awaited: Awaited,
     pub(crate) replica_ports: ReplicaPorts,
     pub(crate) cluster_port: ClusterPortSetting,
     pub(super) wait_limits: WaitLimits,
@@ -106,6 +108,7 @@ impl Places {
             clients_memory: OnceLock::new(),
             key_counts: Arc::default(),
             backups: Backups::default(),
+            awaited: Awaited::default(),
             replica_ports: ReplicaPorts::default(),
             cluster_port: ClusterPortSetting::default(),
             wait_limits: WaitLimits::default(),

@@ -147,6 +147,11 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(async { Reply::error("ERR this server has no indexes") })
     }
 
+    /// Waits until a takeover would keep the stored change of these users, if a home asks for that.
+    fn confirm_users(self: Arc<Self>, _: Vec<String>) -> BoxFuture<'static, Result<(), Reply>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Whether this node belongs to no cluster. The next three methods are then not called.
     fn is_standalone(&self) -> bool {
         true

@@ -72,7 +72,7 @@ pub use push::{Demand, Hub, Progress, Space, space_of};
 pub use self::{BatchLimits as RunLimits, BlockedClient as Patience, ClientPort as Door};
 
 /// Counts an unknown outcome, and returns the error line that reports it.
-pub(crate) fn unknown_outcome(line: &'static str) -> flotilla_protocol::resp::Reply {
+pub(crate) fn unknown_outcome(line: impl Into<bytes::Bytes>) -> flotilla_protocol::resp::Reply {
     metrics::counter!("flotilla_unknown_outcomes_total").increment(1);
     flotilla_protocol::resp::Reply::error(line)
 }

@@ -52,6 +52,15 @@ impl EditError {
 }
 
 impl Edit {
+    /// The users that it names.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let names = match self {
+            Edit::Set { name, .. } => std::slice::from_ref(name),
+            Edit::Delete { names } => names.as_slice(),
+        };
+        names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
+    }
+
     /// The changes to make to `table`. `configured` is the hash of the node's `requirepass`.
     pub(super) fn changes(
         &self,

@@ -8,6 +8,7 @@
 //! * Bodies, and so password hashes, go only to the PD of a peer that is not removed or paused,
 //!   and only with the option. A fenced peer gets only the users, so that revocations reach it.
 
+mod confirm;
 mod local;
 mod round;
 
@@ -18,8 +19,10 @@ use bytes::Bytes;
 use flotilla_base::clock;
 use flotilla_definitions::fingerprint;
 use flotilla_definitions::messages::{Listed, PdQuery, Scope, decode, encode};
+use flotilla_definitions::receipt::Receipt;
 use flotilla_definitions::report::{Cause, Comparison, merged_users_line};
 use flotilla_net::tls::Tls;
+use flotilla_net::transport::Client;
 use flotilla_topology::api::PeerCluster;
 use flotilla_topology::ids::{ClusterId, Identity, Role};
 use flotilla_topology::policy::FormatLevel;
@@ -30,6 +33,7 @@ use round::Exchange;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 /// The time between two rounds with a peer.
@@ -48,6 +52,7 @@ pub(crate) struct Definitions {
     /// The PDs of the clusters in the topology file.
     configured: BTreeMap<ClusterId, Vec<String>>,
     peers: Mutex<BTreeMap<ClusterId, Arc<Peer>>>,
+    confirmations: Semaphore,
 }
 
 #[derive(Default)]
@@ -56,6 +61,7 @@ struct Peer {
     exchange: Arc<tokio::sync::Mutex<Exchange>>,
     /// The address from which its PD has last asked.
     address: Mutex<Option<String>>,
+    pds: Mutex<Vec<Client>>,
     latest: Mutex<Comparison>,
 }
 
@@ -67,7 +73,17 @@ impl Definitions {
         (driver, tls): (DriverHandle, Tls),
     ) -> Arc<Definitions> {
         let (local, peers) = (Local::new(driver.clone(), tls.clone()), Mutex::default());
-        Arc::new(Definitions { follows, address, driver, tls, local, configured, peers })
+        let confirmations = Semaphore::new(confirm::CONFIRMATIONS_MAX);
+        Arc::new(Definitions {
+            follows,
+            address,
+            driver,
+            tls,
+            local,
+            configured,
+            peers,
+            confirmations,
+        })
     }
 
     /// Starts rounds whenever this PD leads. A slow peer delays no other.
@@ -172,6 +188,15 @@ impl Definitions {
                 }
                 self.local.fetch(&view, &scope, wanted).await.map(|bodies| encode(&bodies))
             }
+            PdQuery::Awaited => Ok(encode(&self.awaited(&view).await?)),
+            PdQuery::Confirm(ledgers, subject) => {
+                let receipt = self.confirm(&view, &ledgers, subject.as_ref()).await;
+                Ok(encode(&receipt.unwrap_or_else(Receipt::Pending)))
+            }
+            PdQuery::Store(listed, subject) => {
+                let home = find(caller.cluster)?;
+                Ok(encode(&self.store(home, &listed, subject.as_ref()).await?))
+            }
             PdQuery::Compare => {
                 let compare = |cluster: PeerCluster| async move {
                     let peer = self.peer(cluster.id);
@@ -192,10 +217,13 @@ impl Definitions {
     }
 }
 
-/// The PDs of other clusters read, and this cluster's operators decide.
+/// The PDs of other clusters read, this cluster's nodes wait, and its operators decide.
 fn may_ask(cluster: ClusterId, caller: &Identity, query: &PdQuery) -> bool {
     match query {
-        PdQuery::List { .. } | PdQuery::Fetch(..) => {
+        PdQuery::Awaited | PdQuery::Confirm(..) => {
+            caller.cluster == cluster && caller.role == Role::Node
+        }
+        PdQuery::List { .. } | PdQuery::Fetch(..) | PdQuery::Store(..) => {
             caller.cluster != cluster && caller.role == Role::Pd
         }
         PdQuery::Compare | PdQuery::Copy { .. } => {
@@ -218,6 +246,8 @@ mod tests {
             )
         };
         assert_eq!(allowed(PdQuery::Fetch(Scope::Users, Vec::new())), ["2/pd"]);
+        assert_eq!(allowed(PdQuery::Store(Vec::new(), None)), ["2/pd"]);
+        assert_eq!(allowed(PdQuery::Awaited), ["1/node"]);
         let copy = PdQuery::Copy { from: ClusterId(2), names: Vec::new(), dry_run: false };
         assert_eq!(allowed(copy), ["1/client"]);
     }

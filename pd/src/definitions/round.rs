@@ -37,6 +37,17 @@ pub(super) struct Exchange {
     refused: BTreeMap<Scope, Attempt>,
 }
 
+impl Exchange {
+    /// Why the peer's version of a definition could not be stored in the last round.
+    pub(super) fn refusal(&self, scope: &Scope, name: &str) -> Option<String> {
+        let attempt = self.refused.get(scope)?;
+        match attempt.changes.iter().zip(&attempt.outcomes).find(|(it, _)| it.name == name)? {
+            (_, Applied::Refused(reason)) => Some(reason.clone()),
+            _ => None,
+        }
+    }
+}
+
 /// Changes, and what became of each.
 #[derive(Clone)]
 struct Attempt {
@@ -107,7 +118,11 @@ impl Pair<'_> {
 }
 
 /// Asks all PDs of a cluster at once, so that a dead one does not hide the leader.
-async fn ask(pds: &[Client], query: &PdQuery, deadline: Duration) -> Result<Bytes, String> {
+pub(super) async fn ask(
+    pds: &[Client],
+    query: &PdQuery,
+    deadline: Duration,
+) -> Result<Bytes, String> {
     let mut calls = Vec::new();
     for pd in pds {
         let payload = encode(query);
@@ -192,6 +207,20 @@ impl Definitions {
         Ok(())
     }
 
+    /// The connections to a peer's PDs.
+    pub(super) fn pds_of(&self, peer: &PeerCluster) -> Vec<Client> {
+        let known = self.peer(peer.id);
+        let addresses = self.configured.get(&peer.id).filter(|it| !it.is_empty()).cloned();
+        let heard = Vec::from_iter(known.address.lock().clone());
+        let (addresses, mut pds) = (addresses.unwrap_or(heard), known.pds.lock());
+        if !pds.iter().map(Client::addr).eq(addresses.iter().map(String::as_str)) {
+            let expect = Expect { cluster: peer.id, role: Role::Pd, name: None };
+            let dial = |address: String| Client::new(address, &self.tls, expect.clone());
+            *pds = addresses.into_iter().map(dial).collect();
+        }
+        pds.clone()
+    }
+
     /// Brings [`Exchange::listed`] up to date.
     async fn list_peer(
         &self,
@@ -202,14 +231,7 @@ impl Definitions {
         if view.map.peer_levels.get(&peer.id).is_some_and(|level| *level < FormatLevel::THREE) {
             return Err(format!("`{}` is below format level 3", peer.name));
         }
-        let addresses = self.configured.get(&peer.id).filter(|it| !it.is_empty()).cloned();
-        let heard = Vec::from_iter(self.peer(peer.id).address.lock().clone());
-        let addresses = addresses.unwrap_or(heard);
-        if !exchange.pds.iter().map(Client::addr).eq(addresses.iter().map(String::as_str)) {
-            let expect = Expect { cluster: peer.id, role: Role::Pd, name: None };
-            let dial = |address: String| Client::new(address, &self.tls, expect.clone());
-            exchange.pds = addresses.into_iter().map(dial).collect();
-        }
+        exchange.pds = self.pds_of(peer);
         let query = PdQuery::List { known: exchange.known, address: self.address.clone() };
         let answer = ask(&exchange.pds, &query, LIST_DEADLINE).await?;
         if !answer.is_empty() {

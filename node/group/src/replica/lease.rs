@@ -36,9 +36,31 @@ pub struct Permission {
     pub alone: Option<Home>,
     /// No peer confirms the writes of a strict group.
     pub refuses: bool,
+    /// A timestamp that a peer must confirm like a write, because a change of definitions waits.
+    pub probed: Option<Hlc>,
+    /// Rises whenever definitions may have been acknowledged that no peer has.
+    pub definitions_released: u64,
+    /// The value of that count up to which a peer has confirmed them.
+    pub definitions_confirmed: u64,
 }
 
 impl Permission {
+    /// Whether a change of definitions may be acknowledged without a peer. If so, it is counted.
+    pub fn release_definitions(&mut self, guarded: &Guarded) -> bool {
+        let is_released = self.is_alone(guarded) && self.state(guarded) == LeaseState::Held;
+        self.definitions_released += u64::from(is_released);
+        is_released
+    }
+
+    /// Whether a takeover could lose acknowledged definitions.
+    pub fn has_unconfirmed_definitions(&self) -> bool {
+        self.definitions_confirmed < self.definitions_released
+    }
+
+    fn is_alone(&self, guarded: &Guarded) -> bool {
+        self.alone == Some(guarded.terms.home) && !guarded.guard.strict
+    }
+
     fn state(&self, Guarded { guard, terms }: &Guarded) -> LeaseState {
         match self.lease.permits(guard, terms, boot_ms()) {
             true if guard.strict && self.refuses => LeaseState::Unconfirmed,
@@ -50,8 +72,7 @@ impl Permission {
 
     /// Whether a write may be acknowledged; `None` while that is undecided.
     fn decide(&self, guarded: &Guarded, written: Hlc) -> Option<bool> {
-        let alone = self.alone == Some(guarded.terms.home) && !guarded.guard.strict;
-        let released = Released { delivered: self.delivered, alone };
+        let released = Released { delivered: self.delivered, alone: self.is_alone(guarded) };
         match self.state(guarded) {
             LeaseState::Held | LeaseState::Unconfirmed => {
                 (!guarded.guard.waits || released.includes(written)).then_some(true)

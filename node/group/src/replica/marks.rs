@@ -33,9 +33,7 @@ impl Group {
         let written = self.applied().own.hlc;
         // The last write may be one that ships nothing, and peers may not know the history's id.
         if *self.announced.lock() < Some(written) {
-            let (answer, verdict) = oneshot::channel();
-            let sent = self.work.send(Work::Announce { answer }.into()).await;
-            if sent.is_err() || !matches!(verdict.await, Ok(EntryOutcome::Applied(_))) {
+            if !self.commit_announcement().await {
                 return Ok(self.not_leader());
             }
             let mut announced = self.announced.lock();
@@ -44,6 +42,22 @@ impl Group {
         let history = self.with_view(history::current_id)?;
         let (group, slots) = (self.context.group, self.context.slots);
         Ok(Answer::Done(WriteMark { group, slots, history, written }))
+    }
+
+    async fn commit_announcement(&self) -> bool {
+        let (answer, verdict) = oneshot::channel();
+        let is_sent = self.work.send(Work::Announce { answer }.into()).await.is_ok();
+        is_sent && matches!(verdict.await, Ok(EntryOutcome::Applied(_)))
+    }
+
+    /// Gives the peers something to confirm, so that a group without writes notices their loss.
+    pub async fn probe_peers(&self) {
+        // The first entry advances the clock, and the second ships a watermark beyond it.
+        let is_advanced = self.commit_announcement().await;
+        let clock = self.applied().clock;
+        if is_advanced && self.commit_announcement().await {
+            self.lease.update(|it| it.probed = it.probed.max(Some(clock)));
+        }
     }
 
     /// Whether the group still needs a peer's state before it sends anything in this incarnation.

@@ -191,6 +191,11 @@ impl PdClient {
         Ok(self.ask(request).await?.answer)
     }
 
+    /// The connections to all known PDs, for RPCs of other kinds.
+    pub fn connections(&self) -> Vec<Client> {
+        self.core.pds.lock().clients.clone()
+    }
+
     /// The map, now and whenever it changes; `None` until the first one is known.
     pub fn watch_map(&self) -> watch::Receiver<Option<Arc<ClusterMap>>> {
         let mut task = self.watcher.0.lock();

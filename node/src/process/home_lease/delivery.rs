@@ -25,6 +25,8 @@ use tokio_util::task::AbortOnDropHandle;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How often a write that no peer has confirmed is followed by an entry that is shipped at once.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a peer is asked for definitions that were acknowledged without it.
+const DEFINITIONS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long replies may still wait after their leader has stopped leading an open home.
 const LINGER_MS: u64 = 3_000;
 
@@ -37,12 +39,15 @@ pub(super) struct Delivery {
     ended_ms: u64,
     /// The peers whose confirmation does not count.
     ignored: watch::Sender<Peers>,
-    _task: AbortOnDropHandle<((), ())>,
+    /// The group has the namespace's definitions, and the peers may lack acknowledged ones.
+    has_unconfirmed_definitions: bool,
+    _task: AbortOnDropHandle<((), (), ())>,
 }
 
 impl Delivery {
+    /// The voters keep a group recorded as alone until a peer has the definitions too.
     pub(super) fn mark(&self) -> Option<AloneFlag> {
-        self.leader.as_ref()?.1.mark()
+        self.leader.as_ref()?.1.mark().filter(|it| it.alone || !self.has_unconfirmed_definitions)
     }
 
     pub(super) fn is_leaving(&self) -> bool {
@@ -76,9 +81,18 @@ impl Delivery {
         delivery.ignored.send_replace(ignored);
         let (id, tenure) = (group.context.group, (terms.home, group.term()));
         delivery.leader.take_if(|(known, _)| *known != tenure);
+        let awaits_definitions = places.awaits_definitions_of(group);
         group.lease.update(|permission| {
+            if delivery.leader.is_none() {
+                // The previous leader may have been alone.
+                permission.definitions_released += 1;
+                permission.probed = None;
+            }
+            delivery.has_unconfirmed_definitions =
+                awaits_definitions && permission.has_unconfirmed_definitions();
             // Read while no reply is released, so that it covers all that were released alone.
             let (written, delivered) = (group.applied().own.hlc, permission.delivered);
+            let written = written.max(permission.probed.unwrap_or(Hlc::ZERO));
             let (_, state) = delivery.leader.get_or_insert_with(|| {
                 let seq = LEADERS.fetch_add(1, Ordering::Relaxed) << 24;
                 let incarnation = group.context.origin.incarnation.0;
@@ -108,8 +122,16 @@ impl Delivery {
     fn start(places: &Arc<Places>, group: &Arc<Group>, ignored: &Peers) -> Delivery {
         let (ignored, watched) = watch::channel(ignored.clone());
         let polls = poll(places.clone(), group.clone(), watched);
-        let task = tokio::spawn(futures::future::join(polls, announce(group.clone())));
-        Delivery { leader: None, ended_ms: 0, ignored, _task: AbortOnDropHandle::new(task) }
+        let definitions = confirm_definitions(places.clone(), group.clone());
+        let task =
+            tokio::spawn(futures::future::join3(polls, announce(group.clone()), definitions));
+        Delivery {
+            leader: None,
+            ended_ms: 0,
+            ignored,
+            has_unconfirmed_definitions: false,
+            _task: AbortOnDropHandle::new(task),
+        }
     }
 }
 
@@ -142,6 +164,21 @@ async fn ask_syncer(
     match Answer::decode(&answer.ok()?).ok()? {
         Answer::Done(delivered) => Some(delivered),
         _ => None,
+    }
+}
+
+/// Has a peer confirm the definitions that were acknowledged while the group was alone.
+async fn confirm_definitions(places: Arc<Places>, group: Arc<Group>) {
+    loop {
+        let before = group.lease.get();
+        if before.has_unconfirmed_definitions()
+            && before.alone.is_none()
+            && places.awaits_definitions_of(&group)
+            && places.standby_receipt(&group, None).await.is_settled()
+        {
+            group.lease.update(|it| it.definitions_confirmed = before.definitions_released);
+        }
+        sleep(DEFINITIONS_INTERVAL).await;
     }
 }
 

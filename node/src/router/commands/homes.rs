@@ -17,20 +17,32 @@ pub(super) fn check_steps(
     session: SessionView,
     command: &Command,
 ) -> Result<(), Reply> {
+    let check = |namespace: NamespaceId| check_home((places, map), namespace);
+    match command.spec.id {
+        Id::Move | Id::Migrate => check(session.namespace),
+        Id::FlushAll => map.databases().try_for_each(|(_, info)| check(info.id)),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a change of functions or indexes that would wait for a standby in vain.
+pub(super) fn check_definitions(
+    (places, map): (&Places, &ClusterMap),
+    namespace: NamespaceId,
+) -> Result<(), Reply> {
+    places.awaited_home(map, namespace).map_or(Ok(()), |_| check_home((places, map), namespace))
+}
+
+fn check_home((places, map): (&Places, &ClusterMap), namespace: NamespaceId) -> Result<(), Reply> {
     // Only a leader knows that, so the leaders on other nodes may still refuse a later step.
     let is_unconfirmed = |namespace: NamespaceId| {
         let all = map.groups.iter().filter(|info| info.namespace == namespace);
         all.filter_map(|info| places.group(info.id)).any(|group| group.lease.get().refuses)
     };
-    let check = |namespace: NamespaceId| match map.home_of(namespace) {
+    match map.home_of(namespace) {
         Some(home) if home.home.cluster != map.cluster => Err(read_only(&home.name)),
         Some(_) if places.unleased.lock().contains(&namespace) => Err(no_lease()),
         Some(_) if is_unconfirmed(namespace) => Err(no_region()),
-        _ => Ok(()),
-    };
-    match command.spec.id {
-        Id::Move | Id::Migrate => check(session.namespace),
-        Id::FlushAll => map.databases().try_for_each(|(_, info)| check(info.id)),
         _ => Ok(()),
     }
 }

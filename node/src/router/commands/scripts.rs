@@ -4,10 +4,12 @@
 //! A connection pool may load a script through one node and call it through another, so a node
 //! asks the others before it answers `NOSCRIPT`.
 
+use super::homes::check_definitions;
 use crate::router::Router;
 use crate::server::{BatchLimits, ClientPort, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
+use flotilla_definitions::messages::Kind;
 use flotilla_eval::admission::{require_level_2, require_scripts};
 use flotilla_group::messages::script::{
     CacheRequest, Caller, DIGESTS_MAX, is_function_call, key_count, seal,
@@ -197,13 +199,20 @@ impl Router {
         let Some((first, others)) = groups.split_first() else {
             return Reply::error("TRYAGAIN the namespace has no groups yet, or is gone");
         };
-        let reply = self.function_in(session, map, *first, command, limits).await;
         let writes =
             subcommand(Id::Function, &command.args).is_ok_and(|sub| sub.flags.has(Flags::WRITE));
-        if others.is_empty() || !writes || reply.is_try_again() {
+        if writes && let Err(refusal) = check_definitions((&*self.places, map), session.namespace) {
+            return refusal;
+        }
+        let reply = self.function_in(session, map, *first, command, limits).await;
+        if !writes || reply.is_try_again() {
             return reply;
         }
-        match self.copy_functions(session, map, (*first, others), command).await {
+        let copied = match others.is_empty() {
+            true => Ok(()),
+            false => self.copy_functions(session, map, (*first, others), command).await,
+        };
+        match copied {
             Err(Reply::Error(why)) if !reply.is_error() => {
                 tracing::warn!(why = ?String::from_utf8_lossy(&why), "functions were not copied");
                 unknown_outcome(
@@ -211,7 +220,13 @@ impl Router {
                      the command",
                 )
             }
-            _ => reply,
+            _ if reply.is_error() => reply,
+            _ => {
+                let changed = (Kind::Library, changed_library(command, &reply));
+                let kept =
+                    self.await_definition(map, session.namespace, changed, limits.deadline());
+                kept.await.err().unwrap_or(reply)
+            }
         }
     }
 
@@ -259,4 +274,14 @@ impl Router {
             self.execute_in_group(session, map, group, from_ref(command), limits).await;
         replies.pop().unwrap_or_else(|| Reply::error("ERR FUNCTION was not answered"))
     }
+}
+
+/// The library that a successful FUNCTION has loaded or deleted; `None` if it may have changed any.
+fn changed_library(command: &Command, reply: &Reply) -> Option<String> {
+    let name = match reply {
+        Reply::Bulk(loaded) => loaded,
+        _ if command.args[1].eq_ignore_ascii_case(b"delete") => command.args.get(2)?,
+        _ => return None,
+    };
+    Some(String::from_utf8_lossy(name).into_owned())
 }

@@ -4,10 +4,12 @@
 //! is not atomic. A read that finds groups with different definitions finishes the change itself,
 //! so an interrupted command never leaves a search with a part of the results.
 
+use super::homes::check_definitions;
 use crate::router::Router;
 use crate::router::transact::no_map;
 use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
 use bytes::Bytes;
+use flotilla_definitions::messages::Kind;
 use flotilla_eval::search::gather::{self, Incomplete, Results};
 use flotilla_eval::search::{Call, Request, Search};
 use flotilla_model::index::Definition;
@@ -72,11 +74,12 @@ impl Router {
         match &request {
             Request::Create(definition) => {
                 check_change(&rights, &command, &definition.prefixes)?;
+                check_definitions((&*self.places, &*map), session.namespace)?;
                 let reply = groups.change(Call::Create(definition)).await?;
                 if let Some(hint) = gather::prefix_hint(definition).filter(|_| reply == Reply::Ok) {
                     tracing::warn!(index = %definition.name.escape_ascii(), "{hint}");
                 }
-                Ok(reply)
+                groups.confirmed(&definition.name, reply).await
             }
             Request::Drop { name, delete_hashes } => {
                 // Only a user who may not write all keys depends on the index's prefixes.
@@ -86,12 +89,13 @@ impl Router {
                     let definition = Definition::from_wire(&found).map_err(unreadable)?;
                     check_change(&rights, &command, &definition.prefixes)?;
                 }
+                check_definitions((&*self.places, &*map), session.namespace)?;
                 if *delete_hashes {
                     groups.delete_hashes(name).await?;
                 }
                 match groups.change(Call::Drop(name)).await? {
                     Reply::Null => Err(request.unknown_index()),
-                    reply => Ok(reply),
+                    reply => groups.confirmed(name, reply).await,
                 }
             }
             Request::List => match groups.ask_first(Call::List).await {
@@ -160,6 +164,16 @@ impl Groups<'_> {
             )),
             _ => Ok(reply),
         }
+    }
+
+    /// The reply to a change of an index, once a takeover would keep that.
+    async fn confirmed(&self, name: &[u8], reply: Reply) -> Result<Reply, Reply> {
+        if reply == Reply::Ok {
+            let changed = (Kind::Index, Some(name.escape_ascii().to_string()));
+            let namespace = self.session.namespace;
+            self.router.await_definition(self.map, namespace, changed, self.deadline).await?;
+        }
+        Ok(reply)
     }
 
     async fn copy_catalog(&self) -> Result<(), Reply> {

@@ -35,14 +35,21 @@ pub(in crate::server) async fn edit(session: &mut Session, command: &Command) ->
         }
         false => Edit::Delete { names: args[2..].to_vec() },
     };
-    let changed = session.shared.users.edit(&edit).await;
+    let changed = store(session, &edit).await;
     // A client that deleted its own user gets this reply, and is then disconnected.
     let _ = session.refresh_login();
     match (changed, edit) {
-        (Err(error), _) => error.reply(),
+        (Err(error), _) => error,
         (Ok(_), Edit::Set { .. }) => Reply::Ok,
         (Ok(count), Edit::Delete { .. }) => Reply::Int(count as i64),
     }
+}
+
+/// Returns the number of changed users. No missing standby keeps a revocation from applying here.
+pub(super) async fn store(session: &Session, edit: &Edit) -> Result<usize, Reply> {
+    let changed = session.shared.users.edit(edit).await.map_err(|error| error.reply())?;
+    session.shared.backend.clone().confirm_users(edit.names()).await?;
+    Ok(changed)
 }
 
 pub(super) fn acl(session: &mut Session, name: &str, args: &[Bytes]) -> Reply {

@@ -25,5 +25,5 @@ pub(in crate::server) async fn set(session: &Session, command: &Command) -> Repl
     let rule: Bytes =
         if password.is_empty() { "nopass".into() } else { [b">", &password[..]].concat().into() };
     let edit = Edit::Set { name: DEFAULT_USER.into(), rules: vec!["resetpass".into(), rule] };
-    session.shared.users.edit(&edit).await.map_or_else(|error| error.reply(), |_| Reply::Ok)
+    super::acl::store(session, &edit).await.err().unwrap_or(Reply::Ok)
 }
