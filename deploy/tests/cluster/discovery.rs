@@ -1,12 +1,13 @@
 //! Clients find the node that takes their writes: Sentinel, roles and the check for "writable".
 
-use crate::frameworks::Program;
-use crate::harness::{Demo, Process, Redis, busy, eventually, free_ports, light, show};
+mod applications;
+mod comparison;
+mod user;
+
+use crate::harness::{Demo, Redis, light};
 use crate::standalone::Standalone;
-use flotilla_base::clock::wall_ms;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 
 const WRITABLE: &str = "/available?writable=1";
 const FIND: [&str; 3] = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"];
@@ -127,126 +128,4 @@ fn discovery_roles_and_checks_follow_the_home_and_its_writers_are_closed() {
     ask_east.becomes(&FIND, "nil");
     assert!(!ask_east.call(&["SENTINEL", "MASTERS"]).contains("mymaster"));
     assert!(ask_east.call(&["ROLE"]).starts_with("slave ? 0 connect "));
-}
-
-/// Starts HAProxy with the manual's file, in which only the addresses are replaced.
-fn start_haproxy(demo: &Demo, dir: &Path) -> (Process, String) {
-    let manual = std::fs::read_to_string("../docs/develop/regions.md").unwrap();
-    let section = manual.split_once("### HAProxy").expect("the section").1;
-    let mut file = section.split("```").nth(1).unwrap().trim_start_matches("text").to_owned();
-    for (cluster, network) in [("east", 1), ("west", 2)] {
-        for (at, node) in demo.cluster(cluster)["nodes"].as_array().unwrap().iter().enumerate() {
-            let [resp, http] = ["resp", "http"].map(|port| node[port].as_str().unwrap());
-            let server = format!("{resp} port {}", http.rsplit(':').next().unwrap());
-            file = file.replace(&format!("10.{network}.0.{}:6379", at + 1), &server);
-        }
-    }
-    let port = free_ports(2);
-    for (shown, port) in [(6379, port), (6380, port + 1)] {
-        file = file.replace(&format!("bind :{shown}\n"), &format!("bind 127.0.0.1:{port}\n"));
-    }
-    let mut words = file.split_whitespace().filter(|word| word.contains(':'));
-    assert!(words.all(|word| word.starts_with("127.0.0.1:")), "an address is left in {file}");
-    let path = dir.join("haproxy.cfg");
-    std::fs::write(&path, file).unwrap();
-    let (args, log) = (["-db", "-f", path.to_str().unwrap()], dir.join("haproxy.log"));
-    let haproxy = Process::start_program(Path::new("/usr/sbin/haproxy"), &args, &log);
-    (haproxy, format!("127.0.0.1:{port}"))
-}
-
-/// Applications that each write the time to their key `time:NAME`, and are never restarted.
-struct Applications {
-    programs: Vec<(&'static str, Program)>,
-    multidb: Process,
-    _haproxy: Process,
-}
-
-impl Applications {
-    fn start(demo: &Demo, dir: &Path) -> Applications {
-        let sentinels = [addresses(demo, "east"), addresses(demo, "west")].concat().join(",");
-        let (haproxy, proxy) = start_haproxy(demo, dir);
-        let programs = [
-            ("redis-py", ("python3", "sentinel_redis_py.py"), ("SENTINELS", &sentinels)),
-            ("bullmq", ("node", "sentinel_bullmq.js"), ("SENTINELS", &sentinels)),
-            ("sidekiq", ("ruby", "sentinel_sidekiq.rb"), ("SENTINELS", &sentinels)),
-            ("haproxy", ("python3", "sentinel_redis_py.py"), ("PROXY", &proxy)),
-        ];
-        let start =
-            |(name, program, env)| (name, Program::with_env(program, &[env], dir.join(name)));
-        let multidb = demo.start_multidb_client(&dir.join("multidb"));
-        Applications { programs: programs.map(start).into(), multidb, _haproxy: haproxy }
-    }
-
-    /// Waits until each has written a time after `since_ms` in `home`, and prints how long it took.
-    fn write_again(&self, demo: &Demo, home: &str, event: &str, since_ms: u64) {
-        let mut nodes: Vec<Redis> = addresses(demo, home).iter().map(|at| Redis::new(at)).collect();
-        let (mut waiting, done_ms) = (Vec::from_iter(&self.programs), wall_ms());
-        eventually(&format!("all write in {home} after {event}"), || {
-            waiting.retain(|(name, _)| {
-                let get = ["GET", &format!("time:{name}")];
-                let time = nodes.iter_mut().find_map(|node| node.try_call(&get).ok());
-                let has_written = time.and_then(|it| show(&it).parse().ok()) > Some(done_ms);
-                if has_written {
-                    println!("{event}: {name} writes after {} ms", wall_ms() - since_ms);
-                }
-                !has_written
-            });
-            waiting.first().map_or(Ok(()), |(name, it)| Err(format!("{name}: {}", it.output())))
-        });
-    }
-
-    /// Makes a change, after which `home` takes the writes.
-    fn survive(&self, demo: &Demo, home: &str, event: &str, change: impl FnOnce()) {
-        let began_ms = wall_ms();
-        change();
-        println!("{event}: done after {} ms", wall_ms() - began_ms);
-        self.write_again(demo, home, event, began_ms);
-        eventually(&format!("the multi-database client is in {home} after {event}"), || {
-            let output = self.multidb.output();
-            let last = output.lines().rfind(|line| ["east", "west"].contains(line));
-            if last == Some(home) { Ok(()) } else { Err(output) }
-        });
-    }
-}
-
-/// Kills the node that discovery names in the home, and restarts it once all write again.
-fn lose_the_master(demo: &Demo, applications: &Applications, home: &str) {
-    let master = demo.redis(home, 0).call(&FIND).replace(' ', ":");
-    let index = addresses(demo, home).iter().position(|at| *at == master).expect("a local node");
-    let name = demo.cluster(home)["nodes"][index]["name"].as_str().unwrap().to_owned();
-    let began_ms = wall_ms();
-    demo.ctl(&["kill", &name]);
-    applications.write_again(demo, home, "a node's death", began_ms);
-    demo.ctl(&["restart", &name]);
-    demo.does(&["status", "--wait", "--timeout", "60s"]);
-}
-
-#[test]
-#[ignore = "slow: run by make test-extra"]
-fn applications_keep_writing_through_the_loss_of_a_node_a_switchover_and_the_loss_of_a_region() {
-    let _machine = busy();
-    let temp = tempfile::tempdir().unwrap();
-    let demo = Demo::start(&["--witness", "--partitions", "1"]);
-    for cluster in ["east", "west"] {
-        demo.does(&["namespace", "colocate", "default", "--cluster", cluster]);
-    }
-    let run = |words: &[&str]| drop(demo.moves_home(words));
-    demo.automate(&["--wait-regions", "1"]);
-    let applications = Applications::start(&demo, temp.path());
-    applications.survive(&demo, "east", "the start", || {});
-    lose_the_master(&demo, &applications, "east");
-    applications.survive(&demo, "west", "a switchover", || run(&["switchover", "--to", "west"]));
-    applications.survive(&demo, "east", "a region's death", || {
-        demo.is_protected("west");
-        demo.ctl(&["kill", "west"]);
-    });
-    applications.survive(&demo, "east", "its return", || {
-        demo.ctl(&["restart", "west"]);
-        demo.is_protected("east");
-        demo.does(&["status", "--wait", "--timeout", "90s"]);
-    });
-    applications.survive(&demo, "west", "the way back", || run(&["switchover", "--to", "west"]));
-    drop(applications);
-    demo.verify_equal();
-    demo.stop();
 }

@@ -44,6 +44,8 @@ impl Program {
         let (interpreter, file) = program;
         let installed = libraries().join("frameworks");
         assert!(installed.exists(), "{} is missing: run `make setup-test`", installed.display());
+        let modules = [installed.join("node"), libraries().join("node-redis")];
+        let modules = std::env::join_paths(modules.map(|dir| dir.join("node_modules"))).unwrap();
         let output = File::create(&log).unwrap();
         let child = Command::new(interpreter)
             .arg(file)
@@ -51,7 +53,7 @@ impl Program {
             .envs(env.iter().copied())
             .env("PYTHONPATH", installed.join("python"))
             .env("PYTHONDONTWRITEBYTECODE", "1")
-            .env("NODE_PATH", installed.join("node/node_modules"))
+            .env("NODE_PATH", modules)
             .stdin(Stdio::piped())
             .stdout(output.try_clone().unwrap())
             .stderr(output)

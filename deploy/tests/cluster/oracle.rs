@@ -4,7 +4,7 @@
 mod redis8;
 pub mod servers;
 mod steps;
-mod talk;
+pub mod talk;
 
 use crate::harness::{eventually, light};
 use flotilla_protocol::command::{BEYOND_REDIS, SUBCOMMANDS, TABLE};

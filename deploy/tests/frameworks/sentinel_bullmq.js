@@ -4,15 +4,9 @@
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 const Redis = require("ioredis");
+const { connection, report } = require("./sentinels");
 
-const sentinels = process.env.SENTINELS.split(",").map((address) => {
-  const [host, port] = address.split(":");
-  return { host, port: Number(port) };
-});
-const connection = { sentinels, name: "mymaster" };
-const report = (error) => console.error(error.message);
-
-const redis = new Redis({ ...connection, failoverDetector: true });
+const redis = new Redis(connection);
 const queue = new Queue("times", { connection });
 const worker = new Worker("times", (job) => redis.set("time:bullmq", job.data), { connection });
 for (const client of [redis, queue, worker]) client.on("error", report);

@@ -4,15 +4,12 @@ import os
 import time
 
 import redis
+from sentinels import LOGIN, SENTINEL_KWARGS, SENTINELS
 
 if "PROXY" in os.environ:
     key, client = "time:haproxy", redis.Redis.from_url("redis://" + os.environ["PROXY"])
 else:
-    addresses = [address.split(":") for address in os.environ["SENTINELS"].split(",")]
-    sentinels = [(host, int(port)) for host, port in addresses]
-    # By default redis-py retries a dead Sentinel for seconds before it asks the next.
-    options = {"socket_timeout": 1, "retry": None}
-    sentinel = redis.Sentinel(sentinels, sentinel_kwargs=options)
+    sentinel = redis.Sentinel(SENTINELS, sentinel_kwargs=SENTINEL_KWARGS, socket_timeout=5, **LOGIN)
     key, client = "time:redis-py", sentinel.master_for("mymaster")
 
 while True:
