@@ -27,7 +27,8 @@ node:
   # A Secret with the key `password`, for the user `default`. Empty: clients need no password.
   passwordSecret: ""
   # `api: 8001` adds the HTTP API. Without TLS, list the service's names as `api.hosts` in `config`.
-  # `sentinel: 26379` adds the Sentinel port, which needs an image of 0.4.0 or later.
+  # `sentinel: 26379` adds the Sentinel port, which needs an image of 0.4.0 or later. The next
+  # port is then the nodes' `sentinel_replica_port`.
   ports: {resp: 6379, clusterResp: 6380, rpc: 7500, http: 7501}
   storage: {size: 20Gi, className: ""}
   # A node derives its caches from the memory limit.

@@ -63,6 +63,7 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     let text = rendered(&sentinel);
     for part in [
         "sentinel_port = 26379\\n",
+        "sentinel_replica_port = 26380\\n",
         "cluster_follows_home = true\\n",
         "{name: sentinel, port: 26379}",
         "containerPort: 26379",
@@ -104,7 +105,7 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     for (values, reason) in [
         (json!({"pd": {"replicas": 3}}), "several PDs need pd.etcdEndpoints"),
         (json!({"node": {"config": "threads = "}}), "node.config is not TOML"),
-        (json!({"node": {"ports": {"sentinel": true}}}), "must be 1024 to 65535"),
+        (json!({"node": {"ports": {"sentinel": true}}}), "must be 1024 to 65534"),
         (json!({"node": {"ports": {"sentinel": 6379}}}), "node.ports.resp are both 6379"),
         (json!({"pd": {"ports": {"sentinel": 26379}}}), "only nodes have a Sentinel port"),
         (json!({"node": {"replicas": 2}}), "below pd.bootstrap.replicas"),
@@ -126,7 +127,7 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
     let _machine = light();
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let port = free_ports(5);
+    let port = free_ports(6);
     let values = json!({
         "archivers": {"main": {"options": ["--keep=7d"]}},
         "exporters": {"main": {}},

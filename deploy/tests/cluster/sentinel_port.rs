@@ -19,7 +19,7 @@ fn spaced(address: &str) -> String {
 fn start(flags: &[&str]) -> Demo {
     let mut args = vec!["--rtt", "10ms", "--nodes", "1"];
     args.extend_from_slice(flags);
-    let demo = Demo::start_colocated(&args);
+    let demo = Demo::start_with_sentinel(&args);
     demo.moves_home(&["namespace", "home", "default", "east"]);
     let plain = ports(&demo, "resp");
     for node in &plain {
@@ -132,7 +132,7 @@ fn a_home_in_doubt_is_still_named_and_flagged() {
 #[ignore = "slow: run by make test-extra"]
 fn the_port_answers_and_publishes_without_a_leader_and_without_pd() {
     let _machine = busy();
-    let demo = Demo::start_colocated(&["--rtt", "10ms"]);
+    let demo = Demo::start_with_sentinel(&["--rtt", "10ms"]);
     let sentinel = demo.sentinel("east", 0);
     shows(&sentinel, "SENTINEL CKQUORUM mymaster", "OK 3 usable");
     let mut events = Listener::subscribed(&sentinel, "SUBSCRIBE +sdown");

@@ -104,6 +104,8 @@ pub struct Ports {
     pub replica: u16,
     /// A node's Sentinel port; 0 for none.
     pub sentinel: u16,
+    /// The port at which Sentinel clients see a node as a replica; 0 for none.
+    pub sentinel_replica: u16,
     /// A node's RPC port.
     pub node_rpc: u16,
     /// A node's HTTP port.
@@ -131,6 +133,7 @@ impl Default for Ports {
             cluster_resp: 6380,
             replica: 6381,
             sentinel: 0,
+            sentinel_replica: 0,
             node_rpc: 7500,
             node_http: 7501,
             pd_rpc: 7400,
@@ -164,12 +167,13 @@ impl Ports {
     }
 
     /// Each port with its key in the file and the role that binds it; `None` for a witness.
-    pub(super) fn keyed(&mut self) -> [(&'static str, Option<Role>, &mut u16); 13] {
+    pub(super) fn keyed(&mut self) -> [(&'static str, Option<Role>, &mut u16); 14] {
         [
             ("resp", Some(Role::Node), &mut self.resp),
             ("cluster_resp", Some(Role::Node), &mut self.cluster_resp),
             ("replica", Some(Role::Node), &mut self.replica),
             ("sentinel", Some(Role::Node), &mut self.sentinel),
+            ("sentinel_replica", Some(Role::Node), &mut self.sentinel_replica),
             ("node_rpc", Some(Role::Node), &mut self.node_rpc),
             ("node_http", Some(Role::Node), &mut self.node_http),
             ("pd_rpc", Some(Role::Pd), &mut self.pd_rpc),

@@ -85,6 +85,7 @@ app.kubernetes.io/component: {{ .role }}
   {{- $_ := set $config "advertise" (omit $advertise "api") }}
   {{- with int $values.ports.sentinel }}
     {{- $_ := set $config "sentinel_port" . }}
+    {{- $_ := set $config "sentinel_replica_port" (add1 .) }}
   {{- end }}
   {{- if $values.passwordSecret }}
     {{- $_ := set $config "requirepass_file" "/etc/flotilla/password/password" }}

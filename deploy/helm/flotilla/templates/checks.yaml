@@ -27,12 +27,14 @@
 {{- end }}
 {{- $sentinel := default 0 .node.ports.sentinel }}
 {{- if ne (toString $sentinel) "0" }}
-{{- if or (lt (int $sentinel) 1024) (gt (int $sentinel) 65535) }}
-{{- fail "node.ports.sentinel must be 1024 to 65535, or 0 for none" }}
+{{- if or (lt (int $sentinel) 1024) (gt (int $sentinel) 65534) }}
+{{- fail "node.ports.sentinel must be 1024 to 65534, or 0 for none" }}
 {{- end }}
 {{- range $name, $port := omit .node.ports "sentinel" }}
 {{- if eq (int $port) (int $sentinel) }}
 {{- fail (printf "node.ports.sentinel and node.ports.%s are both %d" $name (int $port)) }}
+{{- else if eq (int $port) (int (add1 $sentinel)) }}
+{{- fail (printf "node.ports.%s is the port after node.ports.sentinel, which serves reads from replicas" $name) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -70,11 +70,13 @@ fn node(deployment: &Deployment, cluster: &Cluster, host: &Host) -> Value {
         "listen": addresses(&host.listen, &ports),
         "advertise": addresses(&host.address, &ports),
     });
-    if host.ports.replica != 0 {
-        config["replica_port"] = json!(host.ports.replica);
-    }
-    if host.ports.sentinel != 0 {
-        config["sentinel_port"] = json!(host.ports.sentinel);
+    let optional = [
+        ("replica_port", host.ports.replica),
+        ("sentinel_port", host.ports.sentinel),
+        ("sentinel_replica_port", host.ports.sentinel_replica),
+    ];
+    for (key, port) in optional.into_iter().filter(|(_, port)| *port != 0) {
+        config[key] = json!(port);
     }
     if deployment.hosts.password_file.is_some() {
         config["requirepass_file"] = json!(format!("{ETC}/password"));

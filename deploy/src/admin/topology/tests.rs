@@ -118,9 +118,14 @@ fn nodes_have_a_sentinel_port_only_if_the_file_names_one() {
     };
     for example in [TWO_REGIONS, STRETCHED] {
         assert!(node(example).contains("\nsentinel_port = 26379\n"));
+        assert!(node(example).contains("\nsentinel_replica_port = 26380\n"));
     }
     for line in ["", "ports.sentinel = 0", "ports.replica = 0", "ports.resp = 26379"] {
-        let text = node(&TWO_REGIONS.replace("ports.sentinel = 26379", line));
+        let text = node(
+            &TWO_REGIONS
+                .replace("ports.sentinel = 26379", line)
+                .replace("ports.sentinel_replica = 26380", ""),
+        );
         assert!(!text.contains("sentinel") && !text.contains("follows_home"), "{line}: {text}");
     }
     let text = node(&TWO_REGIONS.replace("# cluster_follows_home", "cluster_follows_home"));

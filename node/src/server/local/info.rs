@@ -48,27 +48,27 @@ const IDENTITY: [&str; 4] = ["redis_version", "redis_mode", "run_id", "tcp_port"
 type Fields = Vec<(String, String)>;
 
 pub(super) fn info(session: &Session, args: &[Bytes]) -> Reply {
-    render(&SECTIONS, args, |name| section(session, name))
+    Reply::Verbatim(render(&SECTIONS, args, |name| section(session, name)))
 }
 
 /// INFO on the Sentinel port. A user without the right to INFO gets only what discovery needs.
 pub(super) fn of_sentinel(session: &Session, command: &Command) -> Reply {
     let sees_all = session.login.account().user.rights().check(command).is_ok();
-    render(&SENTINEL_SECTIONS, &command.args, |name| {
+    Reply::Bulk(render(&SENTINEL_SECTIONS, &command.args, |name| {
         if name == "sentinel" {
             return sentinel_replies::info(session);
         }
         let mut fields = own_fields(session, name);
         fields.retain(|(field, _)| sees_all || IDENTITY.contains(&field.as_str()));
         fields
-    })
+    }))
 }
 
 fn render(
     sections: &[(&str, &str, bool)],
     args: &[Bytes],
     fields_of: impl Fn(&str) -> Fields,
-) -> Reply {
+) -> Bytes {
     let wanted: Vec<String> =
         args[1..].iter().map(|arg| String::from_utf8_lossy(arg).to_ascii_lowercase()).collect();
     let named = |name: &str| wanted.iter().any(|wanted| wanted == name);
@@ -80,7 +80,7 @@ fn render(
             write_section(title, fields_of(name), &mut out);
         }
     }
-    Reply::Verbatim(Bytes::from(out))
+    Bytes::from(out)
 }
 
 /// LOLWUT: the version, without a drawing.

@@ -10,7 +10,7 @@ use std::path::Path;
 use toml::Spanned;
 
 /// Configuration keys that follow from the file, each with the keys that decide it.
-const DERIVED: [(&str, &str); 13] = [
+const DERIVED: [(&str, &str); 14] = [
     ("name", "host.name"),
     ("cluster", "host.cluster"),
     ("cluster_name", "cluster.name"),
@@ -21,6 +21,7 @@ const DERIVED: [(&str, &str); 13] = [
     ("advertise", "host.address and deploy.ports"),
     ("replica_port", "deploy.ports.replica"),
     ("sentinel_port", "deploy.ports.sentinel"),
+    ("sentinel_replica_port", "deploy.ports.sentinel_replica"),
     ("tls", "the CA in the output directory"),
     ("topology", "the topology file itself"),
     ("requirepass", "deploy.password_file"),
@@ -159,7 +160,8 @@ impl Checker<'_> {
                 );
                 continue;
             };
-            let is_off = matches!(key.as_str(), "replica" | "sentinel") && *number.get_ref() == 0;
+            let is_off = matches!(key.as_str(), "replica" | "sentinel" | "sentinel_replica")
+                && *number.get_ref() == 0;
             // The services have no capabilities, so they cannot bind a privileged port.
             let range = (if is_off { 0 } else { 1024 }, u16::MAX);
             if let Some(number) = self.number(&format!("port {key}"), Some(number), range) {
