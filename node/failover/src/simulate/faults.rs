@@ -362,6 +362,8 @@ impl World {
                 group.adopt(map.home);
                 if map.without.contains(&id(at)) {
                     (group.has, group.received) = (*copy, Default::default());
+                    // A new incarnation restarts the group, which ends the replies that it holds.
+                    group.pending.clear();
                 }
             }
         }
