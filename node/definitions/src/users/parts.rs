@@ -72,12 +72,16 @@ fn merge_passwords(ours: Side<'_>, theirs: Side<'_>) -> Vec<String> {
         // The greater list also has `requirepass`, which overrides `nopass`.
         return std::cmp::max(lists[0], lists[1]).clone();
     }
+    // `nopass` accepts every password, so the other list is what both allow.
+    if let Some(at) = lists.iter().position(|list| **list == [NOPASS]) {
+        return lists[1 - at].clone();
+    }
     let mut sides = [(ours, theirs), (theirs, ours)]
         .map(|(side, other)| (side.1.replaced_ms(other.1), surviving_passwords(side, other)));
     sides.sort();
     let [(replaced_ms, earlier), (_, mut later)] = sides;
     // If both have replaced a password, the later replacement wins.
-    if replaced_ms.is_none() || later.is_empty() {
+    if replaced_ms.is_none() || later.is_subset(&earlier) {
         later.extend(earlier);
     }
     later.into_iter().collect()

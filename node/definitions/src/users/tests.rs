@@ -136,6 +136,19 @@ fn the_later_of_two_replacements_sets_the_password() {
 }
 
 #[test]
+fn removing_one_of_two_passwords_keeps_the_others() {
+    for (earlier, kept) in [("nopass", ">b"), ("<old >new", ">new")] {
+        let mut all = clusters("app");
+        all[0].edit(">b", 15);
+        settle(&mut all, &PAIRS);
+        all[0].edit(earlier, 20);
+        all[1].edit("<old", 30);
+        settle(&mut all, &PAIRS);
+        assert!(all[0].allows(kept) && !all[0].allows(">old"), "{earlier}");
+    }
+}
+
+#[test]
 fn a_deletion_wins_and_is_reported_until_the_user_is_created_again() {
     let mut all = merged("app", DELETE, "-flushall");
     for it in &all {

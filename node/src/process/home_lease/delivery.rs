@@ -16,7 +16,7 @@ use flotilla_topology::ids::Role;
 use flotilla_topology::stamp::Hlc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -27,6 +27,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a peer is asked for definitions that were acknowledged without it.
 const DEFINITIONS_INTERVAL: Duration = Duration::from_millis(200);
+/// How often it is logged that this fails.
+const WARN_INTERVAL: Duration = Duration::from_secs(30);
 /// How long replies may still wait after their leader has stopped leading an open home.
 const LINGER_MS: u64 = 3_000;
 
@@ -169,14 +171,23 @@ async fn ask_syncer(
 
 /// Has a peer confirm the definitions that were acknowledged while the group was alone.
 async fn confirm_definitions(places: Arc<Places>, group: Arc<Group>) {
+    let mut quiet_since = Instant::now();
     loop {
         let before = group.lease.get();
-        if before.has_unconfirmed_definitions()
-            && before.alone.is_none()
-            && places.awaits_definitions_of(&group)
-            && places.standby_receipt(&group, None).await.is_settled()
-        {
-            group.lease.update(|it| it.definitions_confirmed = before.definitions_released);
+        let is_due = before.has_unconfirmed_definitions() && before.alone.is_none();
+        if is_due && places.awaits_definitions_of(&group) {
+            let receipt = places.standby_receipt(&group, None).await;
+            if receipt.is_settled() {
+                group.lease.update(|it| it.definitions_confirmed = before.definitions_released);
+            } else if quiet_since.elapsed() >= WARN_INTERVAL {
+                quiet_since = Instant::now();
+                tracing::warn!(
+                    group = %group.context.group, ?receipt,
+                    "no standby confirms the definitions, so a home that was alone stays so"
+                );
+            }
+        } else {
+            quiet_since = Instant::now();
         }
         sleep(DEFINITIONS_INTERVAL).await;
     }

@@ -17,7 +17,11 @@ pub(super) fn check_steps(
     session: SessionView,
     command: &Command,
 ) -> Result<(), Reply> {
-    let check = |namespace: NamespaceId| check_home((places, map), namespace);
+    let check = |namespace: NamespaceId| match map.home_of(namespace) {
+        Some(home) if home.home.cluster != map.cluster => Err(read_only(&home.name)),
+        Some(_) => check_home((places, map), namespace),
+        None => Ok(()),
+    };
     match command.spec.id {
         Id::Move | Id::Migrate => check(session.namespace),
         Id::FlushAll => map.databases().try_for_each(|(_, info)| check(info.id)),
@@ -34,15 +38,13 @@ pub(super) fn check_definitions(
 }
 
 fn check_home((places, map): (&Places, &ClusterMap), namespace: NamespaceId) -> Result<(), Reply> {
+    if places.unleased.lock().contains(&namespace) {
+        return Err(no_lease());
+    }
     // Only a leader knows that, so the leaders on other nodes may still refuse a later step.
-    let is_unconfirmed = |namespace: NamespaceId| {
-        let all = map.groups.iter().filter(|info| info.namespace == namespace);
-        all.filter_map(|info| places.group(info.id)).any(|group| group.lease.get().refuses)
-    };
-    match map.home_of(namespace) {
-        Some(home) if home.home.cluster != map.cluster => Err(read_only(&home.name)),
-        Some(_) if places.unleased.lock().contains(&namespace) => Err(no_lease()),
-        Some(_) if is_unconfirmed(namespace) => Err(no_region()),
-        _ => Ok(()),
+    let all = map.groups.iter().filter(|info| info.namespace == namespace);
+    match all.filter_map(|info| places.group(info.id)).any(|group| group.lease.get().refuses) {
+        true => Err(no_region()),
+        false => Ok(()),
     }
 }

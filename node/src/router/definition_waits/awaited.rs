@@ -73,8 +73,9 @@ impl Places {
         map: &'a ClusterMap,
         namespace: NamespaceId,
     ) -> Option<(&'a str, GroupId)> {
-        let is_here = map.home_of(namespace)?.home.cluster == map.cluster;
-        let name = map.namespaces.iter().find(|it| it.id == namespace)?.spec.name.as_str();
+        let info = map.namespaces.iter().find(|it| it.id == namespace)?;
+        let (name, is_here) =
+            (info.spec.name.as_str(), self.condition(map, info)?.0 == map.cluster);
         let first = map.groups.iter().find(|it| it.namespace == namespace)?;
         (is_here && self.awaited.names.lock().contains(name)).then_some((name, first.id))
     }

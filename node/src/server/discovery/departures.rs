@@ -167,7 +167,9 @@ impl Session {
         if !departure.is_some_and(|it| it.publishes_locally && it.may_be_stray(self.record.id)) {
             return Ok(());
         }
-        let refusal = Reply::error("READONLY the home of this namespace has moved: publish there");
+        let refusal = Reply::error(
+            "READONLY this region is not the open home of this namespace: publish there",
+        );
         self.note_reply(&refusal);
         Err(refusal)
     }

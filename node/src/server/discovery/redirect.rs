@@ -27,8 +27,8 @@ impl Session {
         if self.readonly && command.spec.flags.has(Flags::READONLY) {
             return None;
         }
-        let (_, address) = self.home_node()?;
-        Some(Reply::error(format!("MOVED {} {address}", Slot::of(command.first_key()?).0)))
+        let (key, (_, address)) = (command.first_key()?, self.home_node()?);
+        Some(Reply::error(format!("MOVED {} {address}", Slot::of(key).0)))
     }
 
     /// The map that `CLUSTER` shows in place of `map`, while clients are led to another cluster.
