@@ -12,4 +12,5 @@ for (const [key, failoverDetector] of [
   const subscriber = new Redis({ ...connection, failoverDetector }).on("error", report);
   subscriber.on("message", (_channel, time) => writer.set(key, time).catch(report));
   subscriber.subscribe("time");
+  if (failoverDetector) setInterval(() => subscriber.ping().catch(report), 5000);
 }

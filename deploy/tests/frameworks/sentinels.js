@@ -10,6 +10,8 @@ const connection = {
   name: "mymaster",
   failoverDetector: true,
   sentinelCommandTimeout: 1000,
+  sentinelReconnectStrategy: () => 2000,
+  socketTimeout: 15000,
   ...login,
   sentinelUsername: login.username,
   sentinelPassword: login.password,
