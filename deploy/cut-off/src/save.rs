@@ -15,6 +15,7 @@ use flotilla_model::Effect;
 use flotilla_topology::api::{GroupInfo, Home};
 use flotilla_topology::ids::LogId;
 use flotilla_topology::slot::Slot;
+use futures::future::try_join_all;
 use serde::Serialize;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -25,6 +26,8 @@ use std::path::{Path, PathBuf};
 const NAMES_MAX: usize = 1000;
 /// The approximate number of keys that are fetched together.
 const BATCH_KEYS_MAX: usize = 2048;
+/// The namespaces whose watermarks are fetched together, since each takes several round trips.
+const NAMESPACES_AT_ONCE: usize = 8;
 
 /// A finished file.
 #[derive(Debug, Serialize)]
@@ -47,6 +50,18 @@ pub struct Diverged<'a> {
     pub failed_over: bool,
 }
 
+impl Diverged<'_> {
+    /// The survivor's groups, each with its watermarks and its cold starts.
+    async fn received(&self) -> anyhow::Result<Vec<(&GroupInfo, SyncSnapshotMeta, Vec<Gap>)>> {
+        let mut all = Vec::new();
+        for group in self.survivor.groups(self.namespace) {
+            let rows = self.survivor.snapshot(group, LogId::default(), None).await?;
+            all.push((group, rows.release().await, self.survivor.gaps(group).await?));
+        }
+        Ok(all)
+    }
+}
+
 /// Writes the file and syncs it. It has its final name only once it is complete.
 pub async fn save(
     returning: &Nodes<'_>,
@@ -56,12 +71,12 @@ pub async fn save(
 ) -> anyhow::Result<Saved> {
     let mut file = NewFile::create(path).with_context(|| cannot_write(path))?;
     file.bytes_max = bytes_max;
-    for Diverged { namespace, home, ref survivor, failed_over } in namespaces {
-        let mut watermarks = Vec::new();
-        for group in survivor.groups(namespace) {
-            let rows = survivor.snapshot(group, LogId::default(), None).await?;
-            watermarks.push((group, rows.release().await, survivor.gaps(group).await?));
-        }
+    let mut received = Vec::new();
+    for some in namespaces.chunks(NAMESPACES_AT_ONCE) {
+        received.extend(try_join_all(some.iter().map(Diverged::received)).await?);
+    }
+    for (diverged, watermarks) in namespaces.iter().zip(received) {
+        let Diverged { namespace, home, ref survivor, failed_over } = *diverged;
         for group in returning.groups(namespace) {
             let rows = returning.snapshot(group, LogId::default(), Some(home)).await?;
             let shared = watermarks.iter().filter(|(it, ..)| it.slots.intersects(&group.slots));

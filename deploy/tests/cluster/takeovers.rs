@@ -1,7 +1,7 @@
 //! What an automatic takeover may move, and what it must leave alone.
 
 use crate::damaged_members::{automatic, status_says};
-use crate::harness::{Demo, alone, busy, eventually, said};
+use crate::harness::{Demo, Redis, alone, busy, eventually, said};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::path::Path;
@@ -16,10 +16,16 @@ fn refuses(demo: &Demo, cluster: &str, code: &str) {
     });
 }
 
+/// A client of database 1.
+fn second(demo: &Demo, cluster: &str) -> Redis {
+    let mut client = demo.redis(cluster, 0);
+    client.call(&["SELECT", "1"]);
+    client
+}
+
 /// Both regions die with `n` at 100 in `home`. These members of `region` then start from a snapshot
 /// in which it is 1, and east is the home.
-fn restored(region: &str, members: &[&str], home: &str) -> Demo {
-    let demo = automatic(&["--witness"]);
+fn restore(demo: &Demo, region: &str, members: &[&str], home: &str, meanwhile: impl FnOnce()) {
     demo.redis("east", 0).call(&["SET", "n", "1"]);
     let dir = |it| Path::new(&demo.state).with_file_name(format!("demo/data/{region}-{it}"));
     let dirs = Vec::from_iter(members.iter().map(dir));
@@ -34,6 +40,7 @@ fn restored(region: &str, members: &[&str], home: &str) -> Demo {
         demo.ctl(&["kill", "east"]);
     }
     demo.redis(home, 0).becomes(&["SET", "n", "100"], "OK");
+    meanwhile();
     // Several lease requests tell the witness how far the regions have come.
     sleep(Duration::from_secs(3));
     if home == "east" {
@@ -45,15 +52,15 @@ fn restored(region: &str, members: &[&str], home: &str) -> Demo {
         std::fs::rename(dir.with_extension("old"), dir).unwrap();
     }
     demo.ctl(&["restart", region]);
-    status_says(&demo, "this copy may hold writes that were cut off");
+    status_says(demo, "this copy may hold writes that were cut off");
     assert!(demo.redis(region, 0).try_call(&["INCR", "n"]).is_err());
-    demo
 }
 
 #[test]
 fn a_home_that_starts_from_an_older_snapshot_gives_way() {
     let _machine = busy();
-    let demo = restored("east", &["n1", "pd"], "east");
+    let demo = automatic(&["--witness"]);
+    restore(&demo, "east", &["n1", "pd"], "east", || ());
     let fence = said(&demo.tool(&["link", "fence", "west", "--cluster", "east"]));
     assert!(fence.contains("--force"), "{fence}");
     demo.ctl(&["restart", "west"]);
@@ -71,7 +78,8 @@ fn an_older_snapshot_becomes_the_home_only_by_force() {
     for (region, members, home) in
         [("west", all, "east"), ("east", all, "east"), ("west", &["n1"], "west")]
     {
-        let demo = restored(region, members, home);
+        let demo = automatic(&["--witness"]);
+        restore(&demo, region, members, home, || ());
         let refused = demo.tool(&["failover", "--to", region, "--timeout", "20s"]);
         assert!(said(&refused).contains("--force"), "{}", said(&refused));
         demo.does(&["failover", "--to", region, "--force", "--timeout", "30s"]);
@@ -79,6 +87,30 @@ fn an_older_snapshot_becomes_the_home_only_by_force() {
         assert_eq!(demo.redis(region, 0).call(&["GET", "n"]), "1");
         demo.stop();
     }
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_newer_region_can_return_after_an_older_snapshot_was_forced() {
+    let _machine = busy();
+    let demo = Demo::start_colocated(&["--witness", "--nodes", "1"]);
+    demo.automate(&["--wait-regions", "1"]);
+    restore(&demo, "east", &["n1", "pd"], "east", || {
+        second(&demo, "east").call(&["SET", "late", "a"]);
+        second(&demo, "west").becomes(&["GET", "late"], "a");
+    });
+    demo.does(&["failover", "--to", "east", "--force"]);
+    second(&demo, "east").becomes(&["SET", "new", "b"], "OK");
+    demo.ctl(&["restart", "west"]);
+    status_says(&demo, "Run `flotilla failback --to west");
+    let out = Path::new(&demo.state).with_file_name("cut-off.jsonl");
+    let failback = said(&demo.tool(&["failback", "--to", "west", "--out", out.to_str().unwrap()]));
+    assert!(failback.contains("run `flotilla link rejoin east"), "{failback}");
+    demo.does(&["link", "rejoin", "east", "--timeout", "80s"]);
+    demo.is_protected("east");
+    second(&demo, "west").becomes(&["MGET", "late", "new"], "a b");
+    demo.verify_equal();
+    demo.stop();
 }
 
 #[test]
@@ -142,24 +174,19 @@ fn databases_that_got_their_home_together_move_together() {
     let demo = Demo::start_colocated(&["--witness", "--nodes", "1"]);
     demo.moves_home(&["namespace", "home", "0-1", "east", "--auto", "--wait-regions", "1"]);
     demo.is_protected("east");
-    let second = |cluster| {
-        let mut client = demo.redis(cluster, 0);
-        client.call(&["SELECT", "1"]);
-        client
-    };
     demo.ctl(&["wan", "east", "west", "--rate", "4mbit"]);
     let mut rng = SmallRng::seed_from_u64(1);
     let large = String::from_iter((0..4 << 20).map(|_| rng.random_range('!'..='~')));
-    second("east").call(&["SET", "large", &large]);
+    second(&demo, "east").call(&["SET", "large", &large]);
     demo.ctl(&["isolate", "east"]);
     status_says(&demo, "does not fail over: `west` cannot take over, because it could not take");
     demo.ctl(&["heal"]);
-    second("west").becomes(&["EXISTS", "large"], "1");
+    second(&demo, "west").becomes(&["EXISTS", "large"], "1");
     demo.is_protected("east");
     demo.redis("east", 0).becomes(&["SET", "still", "the home"], "OK");
     demo.ctl(&["kill", "east"]);
     demo.redis("west", 0).becomes(&["SET", "open", "now"], "OK");
-    second("west").becomes(&["SET", "open", "now"], "OK");
+    second(&demo, "west").becomes(&["SET", "open", "now"], "OK");
     demo.stop();
 }
 

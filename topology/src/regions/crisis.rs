@@ -194,6 +194,9 @@ impl Regions<'_> {
                 Steps(None, Some(Action::ForcedFailover(self.name(peers[0]), Vec::new())))
             }
             Defect::LostState | Defect::Rewinding | Defect::Absent => self.repair(home, namespace),
+            Defect::Fenced if self.facts.get(&home).is_some_and(|it| it.rejoining) => {
+                self.rejoin(home)
+            }
             _ => self.fail_over(home, peers, namespace),
         }
     }

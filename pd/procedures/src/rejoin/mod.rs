@@ -3,7 +3,7 @@
 //!
 //! The command keeps no state. It reads the status of every cluster, takes the next step that
 //! follows from it, and repeats that until all links are live, so it can be interrupted and run
-//! again. It does not fence the cluster: the peers then keep their tombstones until the cluster has
+//! again. As a rule it does not fence the cluster: the peers then keep their tombstones until it has
 //! them, and the new incarnation alone makes them refuse the old one.
 
 mod notices;
@@ -32,6 +32,8 @@ const OBSTACLE_POLLS: u32 = 20;
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a dry run waits for the links to report a verdict.
 const DRY_RUN_WAIT: Duration = Duration::from_secs(10);
+/// The time for a cluster's groups to commit a fence, with one election. They do not report it.
+const FENCE_WAIT: Duration = Duration::from_secs(5);
 
 /// The rejoin of one cluster.
 pub struct Rejoin<'a> {
@@ -87,6 +89,13 @@ impl Rejoin<'_> {
                         self.operate(from, to, LinkOp::Merge, report).await?;
                     }
                     stage = Stage::Reconciling;
+                }
+                Step::Release(peer) => {
+                    self.operate(peer, self.cluster, LinkOp::Fence, report).await?;
+                    if report.dry_run {
+                        return Ok(());
+                    }
+                    tokio::time::sleep(FENCE_WAIT).await;
                 }
                 Step::Raise { to, fenced_by } => {
                     let own = self.cluster;

@@ -35,6 +35,9 @@ pub enum Step {
         to: Incarnation,
         fenced_by: Vec<ClusterId>,
     },
+    /// Fence the cluster at this peer, whose own rejoin waits for the cluster's lost history. Each
+    /// would otherwise wait for the other's state.
+    Release(ClusterId),
     Wait(String),
     /// Every link is live; lines for the operator.
     Done(Vec<String>),
@@ -89,6 +92,17 @@ impl Mesh {
         let diverged = self.peers.iter().any(|peer| must_rejoin(&self.own, peer));
         let pairs: Vec<_> = self.pairs().map(|(a, b)| (a.map.cluster, b.map.cluster)).collect();
         let only_fenced = !force && !diverged && !fenced_by.is_empty();
+        if let [peer] = &self.peers[..]
+            && stage == Stage::Start
+            && diverged
+            && fenced_by.is_empty()
+            && standing_at(&self.own, peer) == Some(Standing::Returning)
+        {
+            return match peer.map.homes.iter().any(|home| home.discard.is_some()) {
+                true => Step::Wait(format!("`{}` has not finished its rewind", peer.map.name)),
+                false => Step::Release(peer.map.cluster),
+            };
+        }
         match stage {
             Stage::Start if force || diverged || !fenced_by.is_empty() => {
                 return match self.obstacle() {
@@ -275,6 +289,16 @@ mod tests {
         assert!(matches!(mesh.next(Stage::Start, false), Step::Wait(_)), "east has not noticed");
         mesh.peers[0].links[0].peer_incarnation = Some(Incarnation(5));
         assert!(matches!(mesh.next(Stage::Start, false), Step::Done(_)));
+    }
+
+    #[test]
+    fn a_peer_whose_rejoin_waits_for_an_older_copy_is_released_first() {
+        let mut mesh = mesh();
+        mesh.own.map.peers[0].standing = Standing::Returning;
+        stop(&mut mesh.own, LinkReason::SenderRolledBack);
+        assert_eq!(mesh.next(Stage::Start, false), Step::Release(ClusterId(1)));
+        mesh.peers[0].map.peers[0].standing = Standing::Fenced;
+        assert_eq!(mesh.next(Stage::Start, false), raise(2, &[1]));
     }
 
     #[test]
