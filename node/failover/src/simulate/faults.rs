@@ -40,6 +40,7 @@ impl World {
             10 => self.block_the_home()?,
             11 => self.pause_the_home_beside_a_damaged_standby()?,
             12 => self.lose_the_home_in_a_long_outage()?,
+            13 => self.wipe_a_voter_while_the_home_is_alone()?,
             _ => return self.restore_a_cluster(),
         }
         self.recover()
@@ -117,6 +118,16 @@ impl World {
         if self.history.takeovers == 0 && self.pick(3) == 0 {
             self.start_switchover();
         }
+        self.advance(RECOVERY_MS)
+    }
+
+    /// With two clusters, only that voter knew that the standby must not take over.
+    fn wipe_a_voter_while_the_home_is_alone(&mut self) -> Result<(), Violation> {
+        self.advance(SETTLE_MS)?;
+        self.disturb(&[paths(0, 1), paths(1, 0)].concat(), None);
+        self.advance(SETTLE_MS)?;
+        self.set_site(0, Life::Dead);
+        self.restart_voter(self.voters.len() - 1, true);
         self.advance(RECOVERY_MS)
     }
 
