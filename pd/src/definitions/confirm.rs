@@ -54,7 +54,8 @@ impl Definitions {
             let (pds, query) = (self.pds_of(peer), PdQuery::Store(listed, subject.cloned()));
             calls.push(async move {
                 let answer = ask(&pds, &query, STORE_DEADLINE).await;
-                answer.and_then(|it| decode(&it)).unwrap_or_else(Receipt::Pending)
+                let pending = |why| Receipt::Pending(format!("cluster `{}`: {why}", peer.name));
+                answer.and_then(|it| decode(&it)).unwrap_or_else(pending)
             });
         }
         let mut receipts = Vec::new();

@@ -94,10 +94,11 @@ impl Monitored {
         seen.master = seen.master.take().or(seen.opening.take());
         let mut events = Vec::from_iter(self.observe_master(&seen, now));
         let home = seen.master.map(|master| master.cluster);
-        // Clients pick any replica, so standbys are offered only if the home offers none.
+        // Clients pick any replica and keep it, so stale standbys never stand in for the home's.
         let mut replicas = seen.replica_ports;
-        replicas.retain(|node| Some(node.cluster) == home);
-        if replicas.is_empty() {
+        if !replicas.is_empty() {
+            replicas.retain(|node| Some(node.cluster) == home);
+        } else {
             let clusters = seen.replicas.chunk_by(|a, b| a.cluster == b.cluster);
             replicas
                 .extend(clusters.filter(|nodes| is_readable(nodes[0].cluster)).flatten().cloned());
@@ -260,7 +261,10 @@ mod tests {
         assert_eq!((&it.master.at, it.master.down_since), (&at(1, 1), Some(now)));
         assert_eq!(texts(&mut it, &healthy, true, now), all("-sdown"));
         assert_eq!(texts(&mut it, &alone, false, now), all("+sdown"));
-        assert_eq!(texts(&mut it, &alone, true, now), ["+slave slave h2:1 h2 1 @ m h1 1"]);
+        assert!(texts(&mut it, &alone, true, now).is_empty());
+        let plain = Directory { replica_ports: Vec::new(), ..alone.clone() };
+        assert!(texts(&mut it, &plain, false, now).is_empty());
+        assert_eq!(texts(&mut it, &plain, true, now), ["+slave slave h2:1 h2 1 @ m h1 1"]);
 
         let opening = Directory { opening: Some(at(2, 1)), ..alone };
         assert_eq!(
