@@ -1,6 +1,7 @@
 // An ioredis subscriber stores each time that the test publishes, until it is killed. A second one
 // has no failover detector, so it moves only when the server closes its connection.
 
+const { setInterval } = require("node:timers");
 const Redis = require("ioredis");
 const { connection, report } = require("./sentinels");
 
