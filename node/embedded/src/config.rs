@@ -74,6 +74,15 @@ pub struct Config {
     /// start sets their number. Default: half of `threads`, from 2 to 16.
     #[serde(default, deserialize_with = "lenient::number")]
     pub compaction_threads: Option<usize>,
+    /// A port on the host of `listen.resp` that answers as a Redis Sentinel.
+    #[serde(default, deserialize_with = "lenient::number")]
+    pub sentinel_port: Option<u16>,
+    /// A second plain port, at which Sentinel clients see this node as a replica.
+    #[serde(default, deserialize_with = "lenient::number")]
+    pub sentinel_replica_port: Option<u16>,
+    /// Whether `listen.cluster_resp` redirects clients to a namespace's home in another cluster.
+    #[serde(default, deserialize_with = "lenient::flag")]
+    pub cluster_follows_home: bool,
 }
 
 /// The table `raft`: how a node takes part in its cluster.
@@ -290,6 +299,9 @@ impl Config {
             cluster_port_keys: None,
             raft_threads: None,
             compaction_threads: None,
+            sentinel_port: None,
+            sentinel_replica_port: None,
+            cluster_follows_home: false,
         }
     }
 
@@ -356,6 +368,9 @@ impl Config {
         settings.options.cluster_port_keys = self.cluster_port_keys;
         settings.options.raft_threads = self.raft_threads;
         settings.options.compaction_threads = self.compaction_threads;
+        settings.options.sentinel_port = self.sentinel_port;
+        settings.options.sentinel_replica_port = self.sentinel_replica_port;
+        settings.options.cluster_follows_home = self.cluster_follows_home;
         settings
     }
 
@@ -461,6 +476,10 @@ mod tests {
             cluster_port_keys = 'All'
             raft_threads = 3
             compaction_threads = '5'
+            sentinel_port = 26379
+            sentinel_replica_port = 26380
+            cluster_follows_home = true
+            listen.resp = '127.0.0.1:6379'
         ";
         for key in flotilla_base::config::field_names::<flotilla_node::config::Options>() {
             assert!(text.contains(key), "add {key} to the embedded configuration and to this test");
