@@ -1,7 +1,8 @@
 //! The versions of one set of definitions, with tombstones for the deleted ones.
 
+#[doc(hidden)]
+pub use crate::hash::fingerprint;
 use crate::history::History;
-use crate::messages;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use serde::{Deserialize, Serialize};
@@ -18,12 +19,6 @@ const VERSION_BYTES: usize = 56;
 
 /// The fingerprint of each definition that exists, by name.
 pub type Contents = BTreeMap<String, u64>;
-
-/// The 64-bit FNV-1a hash. It tells definitions apart, and protects against no forgery.
-pub fn fingerprint(bytes: &[u8]) -> u64 {
-    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, mix)
-}
 
 type Compact = (u64, u64, Option<u64>);
 
@@ -179,7 +174,8 @@ impl Ledger {
         let ages = self.histories.iter().map(|(name, it)| (it.latest_ms(), name.clone()));
         let oldest_first = BTreeSet::from_iter(ages);
         for (_, name) in oldest_first.into_iter().rev() {
-            bytes += messages::encode(&(&name, &self.histories[&name])).len();
+            let json = serde_json::to_vec(&(&name, &self.histories[&name]));
+            bytes += json.expect("a history is valid JSON").len();
             if bytes > BYTES_MAX {
                 self.histories.remove(&name);
             }
@@ -220,4 +216,9 @@ impl Ledger {
         input.finish()?;
         Ok(Ledger { versions, forgotten_ms, unfinished, histories: BTreeMap::new() })
     }
+}
+
+/// The version of a definition; the default if the ledger has none.
+pub fn version(ledger: &Ledger, name: &str) -> Version {
+    ledger.versions.get(name).copied().unwrap_or_default()
 }

@@ -11,6 +11,7 @@
 //!
 //! This crate is internal to Flotilla: its API may change in any release.
 
+mod hash;
 pub mod history;
 pub mod ledger;
 pub mod merge;
@@ -21,4 +22,5 @@ pub mod report;
 mod tests;
 pub mod users;
 
-pub use ledger::{Change, Contents, Ledger, Update, Version, fingerprint};
+pub use hash::fingerprint;
+pub use ledger::{Change, Contents, Ledger, Update, Version};

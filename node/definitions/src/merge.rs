@@ -6,6 +6,8 @@
 //! the option, the peer and the synced namespace. A wipe starts it again.
 
 use crate::history::History;
+#[doc(hidden)]
+pub use crate::ledger::version;
 use crate::ledger::{Change, Ledger, Version};
 use crate::users;
 use std::collections::BTreeSet;
@@ -117,9 +119,4 @@ pub fn resolve(name: &str, own: &Ledger, peer: &Ledger, now_ms: u64, since_ms: u
         to: Version { changed_ms, shared_ms: since_ms, ..theirs },
         history: None,
     }
-}
-
-/// The version of a definition; the default if the ledger has none.
-pub fn version(ledger: &Ledger, name: &str) -> Version {
-    ledger.versions.get(name).copied().unwrap_or_default()
 }

@@ -1,12 +1,20 @@
 //! The JSON requests about definitions that PDs and nodes serve, and their answers.
 
 use crate::ledger::{Change, Ledger};
-use crate::receipt::Subject;
 use bytes::Bytes;
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+
+/// The definitions that a command has changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subject {
+    /// Their set.
+    pub scope: Scope,
+    /// Their names; empty for the whole set.
+    pub names: Vec<String>,
+}
 
 /// The kinds of definitions that a namespace has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

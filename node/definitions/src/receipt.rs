@@ -1,18 +1,10 @@
 //! Whether a standby has stored a home's definitions, for `--wait-regions`. Format level 4.
 
+use crate::ledger::version;
 use crate::merge::{self, Action};
-use crate::messages::{Listed, Scope};
+use crate::messages::{Listed, Scope, Subject};
 use crate::report::Cause;
 use serde::{Deserialize, Serialize};
-
-/// The definitions that a command has changed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Subject {
-    /// Their set.
-    pub scope: Scope,
-    /// Their names; empty for the whole set.
-    pub names: Vec<String>,
-}
 
 /// What a takeover would do to some definitions. Among the answers of several peers the least
 /// counts.
@@ -55,7 +47,7 @@ impl Receipt {
                 subject.is_none_or(|it| it.names.is_empty() || it.names.contains(name))
             };
             for name in peer.versions.keys().filter(counts) {
-                let from = merge::version(own, name);
+                let from = version(own, name);
                 let cause = match merge::decide(name, own, peer, since_ms) {
                     Action::Conflict => Cause::Conflict,
                     Action::Take(to)

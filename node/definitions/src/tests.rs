@@ -1,7 +1,7 @@
 use crate::ledger::TOMBSTONES_MAX;
 use crate::merge::{self, Action};
-use crate::messages::{Body, Kind, Listed, Scope, decode, encode};
-use crate::receipt::{Receipt, Subject};
+use crate::messages::{Body, Kind, Listed, Scope, Subject, decode, encode};
+use crate::receipt::Receipt;
 use crate::report::Comparison;
 use crate::{Contents, Ledger, Update, fingerprint};
 use proptest::prelude::*;

@@ -11,7 +11,12 @@ pub(super) const TABLES: &[Table] = &[
 ];
 
 const CLIENTS_AND_COMMANDS: &[Metric] = &[
-    gauge("flotilla_clients", "`door`: `plain`, `cluster`", "Open client connections, by port."),
+    gauge(
+        "flotilla_clients",
+        "`door`: `plain`, `cluster`",
+        "Open client connections, by port. `plain` includes `sentinel_port` and \
+         `sentinel_replica_port`.",
+    ),
     gauge("flotilla_clients_waiting", "", "Clients blocked in a command such as `BLPOP`."),
     counter("flotilla_clients_accepted_total", "", "Connections accepted."),
     counter(

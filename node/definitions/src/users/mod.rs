@@ -9,7 +9,7 @@ mod parts;
 mod tests;
 
 use crate::history::{History, Vector};
-use crate::merge::version;
+use crate::ledger::version;
 use crate::{Change, Contents, Ledger, Update, Version, fingerprint, messages};
 use flotilla_protocol::acl::DEFAULT_USER;
 use flotilla_topology::api::{UserChange, UserRules, UserTable};

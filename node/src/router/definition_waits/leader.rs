@@ -3,7 +3,8 @@
 use super::NO_LEADER;
 use crate::router::Places;
 use flotilla_definitions::messages::PdQuery;
-use flotilla_definitions::receipt::{Receipt, Subject};
+use flotilla_definitions::messages::Subject;
+use flotilla_definitions::receipt::Receipt;
 use flotilla_group::leader::versions;
 use flotilla_group::replica::Group;
 use flotilla_group::sync::home::guard::Guarded;

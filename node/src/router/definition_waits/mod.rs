@@ -8,8 +8,8 @@ pub(super) use awaited::Awaited;
 
 use crate::router::{Router, Target};
 use crate::server::{Deadline, unknown_outcome};
-use flotilla_definitions::messages::{Kind, NodeQuery, Scope, decode, encode};
-use flotilla_definitions::receipt::{Receipt, Subject};
+use flotilla_definitions::messages::{Kind, NodeQuery, Scope, Subject, decode, encode};
+use flotilla_definitions::receipt::Receipt;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
