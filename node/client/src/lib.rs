@@ -16,4 +16,5 @@ pub mod exit;
 pub mod fuzz;
 pub mod leader;
 pub mod resp;
+pub mod survival;
 pub mod tls;

@@ -6,6 +6,7 @@
 
 mod condition;
 mod crisis;
+mod history;
 mod observe;
 mod remedy;
 #[cfg(test)]
@@ -14,6 +15,7 @@ mod tests;
 pub use crate::older_peers::{REJOINING_NOTICE_PREFIX, expected_return_notice};
 pub use condition::{Answer, Condition, Defect, Question, Reason};
 pub use crisis::{Crisis, CrisisKind};
+pub use history::{AtRisk, History};
 pub use remedy::{Action, Remedy};
 
 use crate::api::{

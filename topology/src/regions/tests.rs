@@ -253,3 +253,21 @@ fn a_failover_is_advised_with_the_voter_that_it_needs_and_the_writes_that_it_cut
          west`."
     );
 }
+
+#[test]
+fn writes_survive_once_every_standby_has_them_unless_the_cluster_has_rejoined() {
+    let [mut east, _] = healthy();
+    assert_eq!(History::of(&east.map, "jobs").risk(&east, "jobs", NOW_MS), None, "no home");
+    assign(&mut east, EAST, HomeState::Open);
+    let history = History::of(&east.map, "jobs");
+    let risk = |east: &Status| history.risk(east, "jobs", NOW_MS);
+    assert_eq!(risk(&east), Some(AtRisk::Unconfirmed(vec!["west".into()])));
+    health(&mut east).safe_times[0].delivered_ms = Some(NOW_MS);
+    assert_eq!(risk(&east), None);
+    assign(&mut east, WEST, HomeState::ReadOnly);
+    assert_eq!(risk(&east), None, "a switchover");
+    east.map.peers[0].standing = Standing::Fenced;
+    assert_eq!(risk(&east), Some(AtRisk::NoStandby));
+    east.map.incarnation.0 += 1;
+    assert_eq!(risk(&east), Some(AtRisk::CutOff));
+}

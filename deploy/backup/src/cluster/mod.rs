@@ -19,7 +19,9 @@ use flotilla_net::tls::{Tls, reload_certificates};
 use flotilla_net::transport::{Class, RpcError, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo, NamespaceInfo, PdRequest, PdResponse, Status};
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
-use flotilla_topology::regions::{Answer::Warn, Condition, Defect, Question, Regions};
+use flotilla_topology::regions::{
+    Answer::Warn, AtRisk, Condition, Defect, History, Question, Regions,
+};
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use standalone::Standalone;
@@ -161,6 +163,19 @@ impl Cluster {
             }
         };
         stream::iter(links).for_each_concurrent(GROUPS_AT_ONCE, probe).await;
+    }
+
+    /// Waits until the writes so far would survive a takeover. `history` is from before the first.
+    pub async fn await_survival(
+        &self,
+        namespace: &str,
+        history: History,
+    ) -> std::result::Result<(), AtRisk> {
+        let status = async || {
+            self.confirm().await.ok()?;
+            self.status.lock().clone()
+        };
+        flotilla_client::survival::await_survival(namespace, history, status).await
     }
 
     /// The map as it was last fetched.
