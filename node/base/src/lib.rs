@@ -16,6 +16,7 @@ pub mod flaws;
 pub mod fuzz;
 pub mod integer;
 pub mod memory;
+pub mod text;
 pub mod threads;
 pub mod ticks;
 pub mod time;
