@@ -9,7 +9,8 @@ use crate::snapshots::{self, Reader};
 use crate::store::Store;
 use flotilla_group::messages::backup::Position;
 use flotilla_topology::api::{ClusterMap, GroupInfo, NamespaceInfo};
-use std::collections::BTreeSet;
+use flotilla_topology::regions::History;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A row file is closed at this many bytes of rows.
 const FILE_BYTES: usize = 8 << 20;
@@ -25,6 +26,14 @@ pub async fn take(
         .iter()
         .flat_map(|it| cluster::groups_of(map, it).into_iter().map(move |group| (*it, group)))
         .collect();
+    cluster.check_not_replaced().await?;
+    let stale_since_ms = |info: &NamespaceInfo| {
+        map.home_of(info.id)?;
+        cluster.recent_status()?;
+        Some((info.id, cluster.condition(info).current_through_ms()?))
+    };
+    let stale = BTreeMap::from_iter(namespaces.iter().copied().filter_map(stale_since_ms));
+    let policies = cluster.policies();
     let copy = async |info: &GroupInfo, reader: Reader<'_>| copy((store, id), info, reader).await;
     let mut copied = snapshots::copy_all(cluster, (id, &groups), report, copy).await?;
     let describe = |info: &&NamespaceInfo| {
@@ -39,6 +48,9 @@ pub async fn take(
             routing: info.options.routing,
             expiration: info.options.expiration,
             home: map.home_of(info.id).map(|home| home.name.clone()),
+            failover: policies.get(&info.spec.name).cloned(),
+            history: Some(History::of(map, &info.spec.name)),
+            stale_since_ms: stale.get(&info.id).copied(),
             placement: map.placement.namespaces.get(&info.spec.name).cloned(),
             groups: groups.iter().filter_map(|group| copied.remove(&group.id)).collect(),
         }
@@ -71,10 +83,11 @@ pub async fn take(
 }
 
 /// Changes whenever a setting or a user changes that only a new base would record.
-pub fn settings_digest(map: &ClusterMap) -> u64 {
+pub fn settings_digest(cluster: &Cluster, map: &ClusterMap) -> u64 {
     let homes = Vec::from_iter(map.homes.iter().map(|home| (home.namespace, &home.name)));
     let settings = (&map.namespaces, homes, &map.placement.namespaces, map.users_version);
-    crc32c::crc32c(&serde_json::to_vec(&settings).expect("all keys are strings")).into()
+    let json = serde_json::to_vec(&(settings, cluster.policies())).expect("all keys are strings");
+    crc32c::crc32c(&json).into()
 }
 
 /// Writes the rows of one snapshot to files.

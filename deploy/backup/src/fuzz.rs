@@ -61,6 +61,9 @@ fn sample_manifest() -> Manifest {
         routing: PrefixRule::new(b':', 2).map_or(Routing::Key, Routing::Prefix),
         expiration: flotilla_topology::policy::Expiration::Local,
         home: Some("west".into()),
+        failover: Some(Default::default()),
+        history: None,
+        stale_since_ms: Some(3),
         placement: None,
         groups: vec![Snapshot { group, slots, position, time_ms: 5, rows: 1, files }],
     };

@@ -10,9 +10,10 @@ use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_group::messages::backup::{put_rows, take_rows};
 use flotilla_model::view::Row;
-use flotilla_topology::api::Placement;
+use flotilla_topology::api::{FailoverPolicy, Placement};
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, NamespaceId};
 use flotilla_topology::policy::{Expiration, PublishScope};
+use flotilla_topology::regions::History;
 use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{SLOT_COUNT, SlotRange};
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,15 @@ pub struct Namespace {
     /// The name of its home cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
+    /// How its home fails over, unless the tool or PD was of a release before 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<FailoverPolicy>,
+    /// The history that was copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<History>,
+    /// If the copy was stale: the time after which it may lack writes of the home, or 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stale_since_ms: Option<u64>,
     /// The datacenters of its replicas and leaders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,

@@ -3,4 +3,5 @@
 mod checkout;
 mod layers;
 mod manual;
+mod settings;
 mod sources;

@@ -11,7 +11,7 @@ use flotilla_failover::progress::PD_STORE_MS;
 use flotilla_failover::record::{NAMESPACES_MAX, Records};
 use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
 use flotilla_failover::voter::{Names, Takeover, Voter};
-use flotilla_topology::api::{Facts, HOME_PROBLEM_PREFIX, Home};
+use flotilla_topology::api::{Facts, FailoverPolicy, HOME_PROBLEM_PREFIX, Home};
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
@@ -107,7 +107,17 @@ impl State {
     pub(super) fn note_failover(&self, facts: &mut Facts) {
         facts.lost_leases =
             self.voter.lost_leases(&self.voter_names(), self.live.now_ms, self.live.wall_ms);
+        for record in self.durable.namespaces.values().filter(|it| it.home.is_some()) {
+            facts.failover.insert(record.info.spec.name.clone(), FailoverPolicy::default());
+        }
         for status in self.failover_status().automatic() {
+            if let Some(policy) = facts.failover.get_mut(&status.namespace) {
+                (policy.automatic, policy.max_loss_ms) = (true, status.max_loss_ms);
+                (policy.waits, policy.strict) = (status.wait_regions == 1, status.strict);
+                policy.set.clone_from(&status.set);
+            }
+            let is_leased = status.leased && status.home == self.settings.name;
+            facts.leased.extend(is_leased.then(|| status.namespace.clone()));
             let refuses = status.refusing && status.home == self.settings.name;
             facts.unconfirmed.extend(refuses.then(|| status.namespace.clone()));
             facts.alone.extend(status.alone.then(|| status.namespace.clone()));
@@ -336,7 +346,9 @@ impl State {
         }
         let status = self.failover_status();
         let mut namespaces: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-        for status in status.automatic().filter(|status| status.settled) {
+        // A witness may remember a namespace that a new deployment does not have.
+        let exists = |name: &str| self.find_namespace(name).is_ok();
+        for status in status.automatic().filter(|it| it.settled && exists(&it.namespace)) {
             for what in problems(status) {
                 namespaces.entry(what).or_default().push(&status.namespace);
             }

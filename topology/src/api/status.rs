@@ -3,7 +3,7 @@
 use super::{ClusterStatus, Home};
 use crate::ids::{ClusterId, GroupId, NamespaceId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 
 /// All that PD reports. Its JSON is that of the [`ClusterStatus`], with one more field.
@@ -31,6 +31,10 @@ pub struct Facts {
     pub spared: Vec<Spared>,
     /// This cluster is rejoining its peers by itself, and needs no operator so far.
     pub rejoining: bool,
+    /// The policy of each namespace with a home.
+    pub failover: BTreeMap<String, FailoverPolicy>,
+    /// The automatic homes in this cluster that hold their lease.
+    pub leased: Vec<String>,
     /// The homes in this cluster that lack their lease.
     pub lost_leases: Vec<LostLease>,
     /// The strict homes in this cluster that refuse writes, because no peer confirms them.
@@ -45,6 +49,36 @@ pub struct Facts {
     pub restoring: Vec<GroupId>,
     /// The index of the first problem that is not about homes, restores or fenced peers.
     pub first_local_problem: Option<usize>,
+}
+
+/// How a namespace fails over, as `flotilla namespace home` has set it. The default is manual.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct FailoverPolicy {
+    /// Whether `--auto` is set.
+    pub automatic: bool,
+    /// The value of `--max-loss`.
+    pub max_loss_ms: u64,
+    /// Whether `--wait-regions` is 1.
+    pub waits: bool,
+    /// Whether `--strict` is set.
+    pub strict: bool,
+    /// The databases that fail over together, as the operator named them.
+    pub set: Option<String>,
+}
+
+impl FailoverPolicy {
+    /// The command that gives a namespace this policy, if it is automatic.
+    pub fn command(&self, namespace: &str, home: &str) -> String {
+        format!(
+            "`flotilla namespace home {} {home} --auto --max-loss {}ms --wait-regions {}{}`",
+            self.set.as_deref().unwrap_or(namespace),
+            self.max_loss_ms,
+            u8::from(self.waits),
+            if self.strict { " --strict" } else { "" }
+        )
+    }
 }
 
 /// The namespaces whose groups still count a fenced peer, as if it were only unreachable.

@@ -243,7 +243,7 @@ impl Writer<'_> {
         let age = |base: &Base| Duration::from_millis(wall_ms().saturating_sub(base.time_ms));
         let is_due = catalog.bases.last().is_none_or(|base| age(base) >= self.options.base_every)
             || (Instant::now() >= self.settings_due
-                && catalog.settings != Some(base::settings_digest(map)));
+                && catalog.settings != Some(base::settings_digest(self.cluster, map)));
         let is_wanted = catalog.open_chains().any(|chain| is_due || !catalog.has_base_for(chain));
         if !is_wanted || Instant::now() < not_before {
             return;

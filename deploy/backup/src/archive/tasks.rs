@@ -71,11 +71,12 @@ async fn take(
         return Ok(None);
     }
     let (id, began) = (rand::random(), Instant::now());
+    let settings = base::settings_digest(cluster, map);
     let folder = Base::folder(store, id);
     let manifest = base::take(cluster, (map, &whole), (&folder, id), &|_, _, _| {}).await?;
     let (time_ms, first_segment) = (manifest.times_ms().1, catalog.last_segment + 1);
     let base = Base { id, time_ms, first_segment, chains: chains().map(|it| it.id).collect() };
-    Ok(Some(Copied { base, settings: base::settings_digest(map), took: began.elapsed() }))
+    Ok(Some(Copied { base, settings, took: began.elapsed() }))
 }
 
 async fn sweep(store: &Store, catalog: &Catalog) -> Result<()> {

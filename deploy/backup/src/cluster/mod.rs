@@ -17,7 +17,9 @@ use flotilla_group::messages::backup::{Answer, Call, Step};
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_net::tls::{Tls, reload_certificates};
 use flotilla_net::transport::{Class, RpcError, kinds};
-use flotilla_topology::api::{ClusterMap, GroupInfo, NamespaceInfo, PdRequest, PdResponse, Status};
+use flotilla_topology::api::{
+    ClusterMap, FailoverPolicy, GroupInfo, NamespaceInfo, PdRequest, PdResponse, Status,
+};
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use flotilla_topology::regions::{
     Answer::Warn, AtRisk, Condition, Defect, History, Question, Regions,
@@ -44,6 +46,8 @@ const MAP_TIMEOUT: Duration = Duration::from_secs(2);
 const MAP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the probe of an idle link may take. A node gives up before that.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// An older status says nothing about the present.
+const STATUS_AGE_MAX: Duration = Duration::from_secs(4);
 /// A copy that is further behind a peer than this is stale.
 const STALE_MS: u64 = 10_000;
 
@@ -58,6 +62,8 @@ pub struct Cluster {
     map: Mutex<Arc<ClusterMap>>,
     /// The status that came with the map. A standalone node has none.
     status: Mutex<Option<Status>>,
+    /// When that status arrived.
+    fetched: Mutex<Instant>,
     /// The times up to which probes have found that a namespace has all writes of a peer.
     probed: Mutex<BTreeMap<(NamespaceId, ClusterId), u64>>,
     /// Whether a copy that PD shows to be incomplete counts as stale.
@@ -119,12 +125,24 @@ impl Cluster {
         let (map, status) = route.fetch_map().await?;
         let (map, status) = (Mutex::new(Arc::new(map)), Mutex::new(status));
         let (probed, leaders) = Default::default();
-        Ok(Cluster { route, map, status, probed, allows_incomplete: false, leaders })
+        let fetched = Mutex::new(Instant::now());
+        Ok(Cluster { route, map, status, fetched, probed, allows_incomplete: false, leaders })
     }
 
     /// Whether to copy a namespace that lacks a peer's data, with a warning.
     pub fn allowing_incomplete(self, allows_incomplete: bool) -> Cluster {
         Cluster { allows_incomplete, ..self }
+    }
+
+    /// PD's status, unless PD has not answered lately or has lost its store.
+    pub fn recent_status(&self) -> Option<Status> {
+        let is_recent = self.fetched.lock().elapsed() < STATUS_AGE_MAX;
+        self.status.lock().clone().filter(|status| is_recent && !status.facts.store_lost)
+    }
+
+    /// The failover policies of the namespaces with a home, as PD last reported them.
+    pub fn policies(&self) -> BTreeMap<String, FailoverPolicy> {
+        self.status.lock().as_ref().map(|it| it.facts.failover.clone()).unwrap_or_default()
     }
 
     /// The condition of a namespace when the map was last fetched.
@@ -209,6 +227,7 @@ impl Cluster {
         }
         *self.map.lock() = Arc::new(map);
         *self.status.lock() = status;
+        *self.fetched.lock() = Instant::now();
         Ok(())
     }
 

@@ -125,6 +125,20 @@ pub fn differences(map: &ClusterMap, source: &Namespace, name: &str) -> Vec<Stri
     lines
 }
 
+/// A warning if the source failed over automatically, and the namespace `name` has another policy.
+pub fn missing_policy(cluster: &Cluster, source: &Namespace, name: &str) -> Option<String> {
+    let mut wanted = source.failover.clone().filter(|it| it.automatic)?;
+    wanted.set.take_if(|_| name != source.name);
+    let mut present = cluster.policies().remove(name).unwrap_or_default();
+    present.set.take_if(|_| wanted.set.is_none());
+    let map = cluster.map();
+    let home = map.home_named(name).map(|it| &it.name).or(source.home.as_ref())?;
+    (present != wanted).then(|| {
+        let command = wanted.command(name, home);
+        format!("`{name}` lacks the automatic failover of its source, which {command} sets")
+    })
+}
+
 /// The names of the backup's users that the cluster lacks. With `add`, it gets them.
 pub async fn missing_users(cluster: &Cluster, backup: &Manifest, add: bool) -> Result<Vec<String>> {
     let Some(mut users) = backup.users.clone().filter(|users| !users.is_empty()) else {
