@@ -1,6 +1,6 @@
 //! Describes and verifies a backup or an archive, without a cluster.
 
-use crate::archive::{Base, Catalog, ChainState, Segment};
+use crate::archive::{Base, Catalog, ChainState, Gap, Segment, StaleCause};
 use crate::error::Result;
 use crate::manifest::Manifest;
 use crate::point::Source;
@@ -27,6 +27,8 @@ pub struct Summary {
     pub bases: Vec<BaseSummary>,
     /// The number of log segments.
     pub segments: u64,
+    /// The stale and abandoned times of an archive.
+    pub stale: Vec<StaleSummary>,
     /// The latest gaps, the oldest first.
     pub gaps: Vec<GapSummary>,
     /// The latest flushes and cleans, the oldest first.
@@ -40,12 +42,14 @@ pub struct BaseSummary {
     pub first_snapshot: String,
     /// The time of its last snapshot.
     pub last_snapshot: String,
-    /// In an archive: the last time that can be restored from it.
+    /// In an archive: the last time whose live state can be restored from it.
     pub restorable_until: Option<String>,
     /// In an archive: that time for each namespace, if it is restored by itself.
     pub namespaces_until: BTreeMap<String, String>,
     /// Its namespaces.
     pub namespaces: Vec<String>,
+    /// A line for each namespace that was stale when it was copied.
+    pub stale: Vec<String>,
     /// Its rows.
     pub rows: u64,
     /// Its row files.
@@ -65,6 +69,29 @@ pub struct GapSummary {
     pub from: String,
     /// When the gap was found.
     pub to: String,
+    /// The time of the namespace's next base, before which nothing can be restored.
+    pub restorable_from: Option<String>,
+}
+
+/// Times at which a namespace was not in its live state.
+#[derive(Debug, Clone, Serialize)]
+pub struct StaleSummary {
+    /// The namespace.
+    pub namespace: String,
+    /// What is wrong with these times.
+    pub cause: StaleCause,
+    /// The last time before them.
+    pub from: String,
+    /// The last of them; `None` while the state lasts.
+    pub to: Option<String>,
+    /// The same in words.
+    pub text: String,
+}
+
+fn next_base_ms(catalog: &Catalog, gap: &Gap) -> Option<u64> {
+    let mut later = catalog.bases.iter().filter(|base| base.time_ms > gap.from_ms);
+    let next = later.find(|base| catalog.chains_of(base).any(|it| it.namespace == gap.namespace));
+    next.map(|base| base.time_ms)
 }
 
 fn describe_base(manifest: &Manifest, until_ms: Option<u64>) -> BaseSummary {
@@ -75,6 +102,7 @@ fn describe_base(manifest: &Manifest, until_ms: Option<u64>) -> BaseSummary {
         restorable_until: until_ms.map(|ms| format_time(ms.max(last_ms))),
         namespaces_until: BTreeMap::new(),
         namespaces: manifest.namespaces.iter().map(|it| it.name.clone()).collect(),
+        stale: manifest.namespaces.iter().filter_map(|it| it.stale_warning()).collect(),
         rows: manifest.snapshots().map(|snapshot| snapshot.rows).sum(),
         files: manifest.files().count() as u64,
         bytes: manifest.files().map(|file| file.bytes).sum(),
@@ -93,18 +121,29 @@ pub async fn describe(store: &Store, source: &Source) -> Result<Summary> {
         Source::Archive(catalog) => ("archive", catalog.id, catalog.cluster_name.clone()),
     };
     let id = format!("{id:016x}");
-    let mut summary =
-        Summary { kind, id, cluster, bases: vec![], segments: 0, gaps: vec![], deletions: vec![] };
+    let mut summary = Summary {
+        kind,
+        id,
+        cluster,
+        bases: vec![],
+        segments: 0,
+        stale: vec![],
+        gaps: vec![],
+        deletions: vec![],
+    };
     match source {
         Source::Backup(manifest) => summary.bases.push(describe_base(manifest, None)),
         Source::Archive(catalog) => {
             for base in &catalog.bases {
+                let current_ms =
+                    |name: &str, ms| catalog.staleness.current_ms(name, ms).max(base.time_ms);
                 let chains = catalog.chains_of(base).filter(|it| it.state != ChainState::Dropped);
-                let until_ms = chains.map(|chain| chain.complete_ms).min().unwrap_or(0);
+                let until_ms =
+                    chains.map(|it| current_ms(&it.namespace, it.complete_ms)).min().unwrap_or(0);
                 let ends = catalog.ends_of(base).into_iter();
                 summary.bases.push(BaseSummary {
                     namespaces_until: ends
-                        .map(|(name, ms)| (name.to_owned(), format_time(ms)))
+                        .map(|(name, ms)| (name.to_owned(), format_time(current_ms(name, ms))))
                         .collect(),
                     ..describe_base(&base.manifest(store).await?, Some(until_ms))
                 });
@@ -116,6 +155,14 @@ pub async fn describe(store: &Store, source: &Source) -> Result<Summary> {
                 group: gap.group.0,
                 from: format_time(gap.from_ms),
                 to: format_time(gap.to_ms),
+                restorable_from: next_base_ms(catalog, gap).map(format_time),
+            }));
+            summary.stale.extend(catalog.staleness.periods.iter().map(|it| StaleSummary {
+                namespace: it.namespace.clone(),
+                cause: it.cause,
+                from: format_time(it.from_ms),
+                to: it.to_ms.map(format_time),
+                text: it.line(),
             }));
         }
     }

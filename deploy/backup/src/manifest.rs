@@ -118,6 +118,17 @@ pub struct RowFile {
     pub sha256: String,
 }
 
+impl Namespace {
+    /// A warning if the copy was stale.
+    pub fn stale_warning(&self) -> Option<String> {
+        let lacks = match self.stale_since_ms? {
+            0 => "any write of the home".to_owned(),
+            ms => format!("the writes after {}", flotilla_base::time::format_time(ms)),
+        };
+        Some(format!("namespace `{}` is stale: it may lack {lacks}", self.name.escape_debug()))
+    }
+}
+
 impl Manifest {
     /// The manifest at a location, if there is one.
     pub async fn find(store: &Store) -> Result<Option<Manifest>> {

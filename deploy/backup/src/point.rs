@@ -1,6 +1,6 @@
 //! Chooses what a restore reads: a base, its namespaces, and the log up to a time.
 
-use crate::archive::{Base, Catalog, Chain, ChainState};
+use crate::archive::{Base, Catalog, Chain, ChainState, StaleCause, StalePeriod};
 use crate::error::{Error, Result};
 use crate::manifest::{Manifest, Namespace};
 use crate::store::Store;
@@ -29,6 +29,10 @@ pub struct Point {
     pub id: u64,
     /// The time of the state.
     pub at_ms: u64,
+    /// The time up to which it has every write: `at_ms`, unless a namespace was stale.
+    pub current_ms: u64,
+    /// The stale and abandoned periods of an archive that include the state.
+    pub stale: Vec<StalePeriod>,
     /// The namespaces, as the base has them.
     pub namespaces: Vec<Namespace>,
     /// The folder of the base.
@@ -50,6 +54,20 @@ pub struct Log {
     pub segments: RangeInclusive<u64>,
     /// The group of each chain, by the chain's id.
     pub chains: BTreeMap<u64, GroupId>,
+}
+
+impl Point {
+    /// Refuses a state with writes that a failover has undone.
+    pub(crate) fn check_not_abandoned(&self) -> Result<()> {
+        match self.stale.iter().find(|it| it.cause == StaleCause::Abandoned) {
+            None => Ok(()),
+            Some(period) => Err(Error::Refused(format!(
+                "in this archive, {}. Restore from the new home's archive or another time, or \
+                 accept this state with --force",
+                period.line()
+            ))),
+        }
+    }
 }
 
 impl Source {
@@ -81,7 +99,7 @@ impl Source {
         match self {
             Source::Backup(manifest) => of_backup(manifest, store, names, at_ms),
             Source::Archive(catalog) => {
-                let Choice { base, chains, at_ms, warnings } = choose(catalog, names, at_ms)?;
+                let Choice { base, chains, at_ms, mut warnings } = choose(catalog, names, at_ms)?;
                 let chosen: BTreeSet<&str> = chains.iter().map(|it| &*it.namespace).collect();
                 let mut namespaces = base.manifest(store).await?.namespaces;
                 namespaces.retain(|namespace| chosen.contains(&*namespace.name));
@@ -92,7 +110,23 @@ impl Source {
                 };
                 let is_partial = names.is_empty() && !missing_from(catalog, base, at_ms).is_empty();
                 let (id, base) = (catalog.id, Base::folder(store, base.id));
-                Ok(Point { id, at_ms, namespaces, base, log: Some(log), is_partial, warnings })
+                let (mut stale, mut current_ms) = (Vec::<StalePeriod>::new(), at_ms);
+                for name in chosen {
+                    stale.extend(catalog.staleness.at(name, at_ms).into_iter().cloned());
+                    current_ms = current_ms.min(catalog.staleness.current_ms(name, at_ms));
+                }
+                warnings.extend(stale.iter().map(StalePeriod::line));
+                Ok(Point {
+                    id,
+                    at_ms,
+                    namespaces,
+                    base,
+                    log: Some(log),
+                    current_ms,
+                    stale,
+                    is_partial,
+                    warnings,
+                })
             }
         }
     }
@@ -120,10 +154,23 @@ fn of_backup(
     let (id, base) = (manifest.id, store.clone());
     let left_out = join_names(manifest.left_out.iter().map(String::as_str));
     let warns = names.is_empty() && !manifest.left_out.is_empty();
-    let warnings = Vec::from_iter(
+    let mut warnings = Vec::from_iter(
         warns.then(|| format!("the backup was taken without the namespaces {left_out}")),
     );
-    Ok(Point { id, at_ms, namespaces, base, log: None, is_partial: false, warnings })
+    warnings.extend(namespaces.iter().filter_map(Namespace::stale_warning));
+    let since = namespaces.iter().filter_map(|it| it.stale_since_ms.filter(|ms| *ms > 0));
+    let (current_ms, stale) = (since.fold(at_ms, u64::min), Vec::new());
+    Ok(Point {
+        id,
+        at_ms,
+        namespaces,
+        base,
+        log: None,
+        current_ms,
+        stale,
+        is_partial: false,
+        warnings,
+    })
 }
 
 #[derive(Debug)]

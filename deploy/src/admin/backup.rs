@@ -258,6 +258,7 @@ fn lines(summary: &Summary, location: &str) -> Vec<String> {
             base.files,
             base.bytes
         ));
+        lines.extend(base.stale.iter().map(|line| format!("    {line}")));
         let ends = base.namespaces_until.iter();
         lines.extend(ends.map(|(name, until)| format!("    `{}` to {until}", name.escape_debug())));
     }
@@ -265,9 +266,11 @@ fn lines(summary: &Summary, location: &str) -> Vec<String> {
         lines.push("  no base is complete, so nothing can be restored yet".to_owned());
     }
     lines.extend(summary.deletions.iter().map(|deletion| format!("  {}", deletion.line())));
+    lines.extend(summary.stale.iter().map(|period| format!("  {}", period.text)));
     for gap in &summary.gaps {
+        let to = gap.restorable_from.as_deref().unwrap_or("the next base");
         let (namespace, group) = (gap.namespace.escape_debug(), gap.group);
-        lines.push(format!("  gap in group {group} of `{namespace}`: {} to {}", gap.from, gap.to));
+        lines.push(format!("  gap in group {group} of `{namespace}`: {} to {to}", gap.from));
     }
     lines
 }

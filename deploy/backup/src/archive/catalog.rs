@@ -2,6 +2,7 @@
 
 use super::deletions::{self, Deletion};
 use super::segment::Part;
+use super::staleness::Staleness;
 use crate::cluster::Directories;
 use crate::error::Result;
 use crate::file;
@@ -53,6 +54,9 @@ pub struct Catalog {
     pub bases: Vec<Base>,
     /// The latest gaps, the oldest first.
     pub gaps: Vec<Gap>,
+    /// The times at which the cluster did not have the live state.
+    #[serde(default, skip_serializing_if = "Staleness::is_empty")]
+    pub staleness: Staleness,
     /// The number of all gaps.
     pub gaps_total: u64,
     /// The latest flushes and cleans.
@@ -172,6 +176,7 @@ impl Catalog {
             chains: Vec::new(),
             bases: Vec::new(),
             gaps: Vec::new(),
+            staleness: Staleness::default(),
             gaps_total: 0,
             deletions: Vec::new(),
         }

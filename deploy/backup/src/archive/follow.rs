@@ -142,9 +142,10 @@ impl Writer<'_> {
         }
         let map = self.cluster.map();
         self.catalog.directories = Directories::of(&map);
+        let staleness_changed = self.observe();
         let (started, is_whole) = self.follow_map(&map).await?;
         // A segment may name only chains that the stored catalog has.
-        if started || after_failure {
+        if started || after_failure || staleness_changed {
             self.save().await?;
         }
         if is_whole {
@@ -172,6 +173,18 @@ impl Writer<'_> {
             self.move_holds().await;
         }
         Ok(more)
+    }
+
+    /// Records which namespaces are stale. Returns whether that has changed.
+    fn observe(&mut self) -> bool {
+        let (cluster, staleness) = (self.cluster, &mut self.catalog.staleness);
+        let Some(status) = cluster.recent_status() else { return false };
+        let before = staleness.periods.clone();
+        let namespaces = archived(&status.map, &self.options.namespaces);
+        staleness.observe((&status, wall_ms()), &namespaces, |info| {
+            cluster.condition(info).current_through_ms()
+        });
+        staleness.periods != before
     }
 
     async fn save(&self) -> Result<()> {

@@ -17,6 +17,7 @@ mod catalog;
 mod deletions;
 mod follow;
 mod segment;
+mod staleness;
 mod takeover;
 mod tasks;
 
@@ -24,4 +25,5 @@ pub use catalog::{Base, Catalog, Chain, ChainState, Gap};
 pub use deletions::{Deletion, DeletionSummary};
 pub use follow::{Options, follow};
 pub use segment::{Part, Segment};
+pub use staleness::{StaleCause, StalePeriod, Staleness};
 pub use takeover::plan;

@@ -333,8 +333,9 @@ pub async fn abandon(cluster: &Cluster, names: &[String], dry_run: bool) -> Resu
     Ok(ended)
 }
 
-/// Refuses the backup of a deployment that the cluster is not part of.
+/// Refuses the backup of a deployment that the cluster is not part of, and an abandoned state.
 async fn check_origin(cluster: &Cluster, point: &Point) -> Result<()> {
+    point.check_not_abandoned()?;
     let (backup, map) = (super::manifest_of(point).await?, cluster.map());
     let peers = map.peers.iter().map(|peer| (peer.id, &peer.name));
     let mut known = peers.chain([(map.cluster, &map.name)]);
