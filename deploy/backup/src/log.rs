@@ -7,7 +7,7 @@ use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
 use crate::error::{Error, Result};
 use flotilla_base::codec::DecodeError;
 use flotilla_group::messages::backup::{
-    Answer, Call, Hold, LABEL_BYTES_MAX, Position, Progress, SAVED_KINDS, Step,
+    Answer, Call, Hold, InPlaceRun, LABEL_BYTES_MAX, Position, Progress, SAVED_KINDS, Step,
 };
 use flotilla_group::sync::home::LocalRow;
 use flotilla_group::sync::incarnation::IncarnationState;
@@ -179,6 +179,9 @@ fn leaves_restoring(op: &RowOp) -> Option<bool> {
     match op {
         RowOp::Put { key, value, .. } if key[..] == Progress::ROW => {
             Progress::decode(value).ok().map(|progress| progress.loading)
+        }
+        RowOp::Put { key, value, .. } if key[..] == InPlaceRun::ROW => {
+            InPlaceRun::decode(value).ok().map(|run| run.is_rebuilding())
         }
         RowOp::Delete { key } if key[..] == Progress::ROW => Some(false),
         _ => None,

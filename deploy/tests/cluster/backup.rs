@@ -4,6 +4,7 @@ mod archive;
 mod bad_input;
 mod data;
 mod export;
+mod history;
 mod in_place;
 mod s3;
 mod s3_faults;

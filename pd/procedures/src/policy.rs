@@ -1,15 +1,19 @@
 //! Turns automatic failover on or off.
 
-use crate::clusters::Clusters;
+use crate::clusters::{Clusters, POLL_INTERVAL};
 use crate::report::Report;
 use crate::voter::{Voter, wait_until};
 use anyhow::bail;
 use flotilla_failover::messages::Change;
 use flotilla_failover::policy::MAX_LOSS_DEFAULT_MS;
 use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
+use flotilla_topology::api::FailoverPolicy;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use std::time::{Duration, Instant};
+
+/// How long a new PD may take to learn the format levels of the other voters.
+const LEVELS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The policy that an operator asks for. What is `None` stays as it is.
 #[derive(Debug, Clone, Copy)]
@@ -141,6 +145,54 @@ pub async fn apply(
         });
     }
     Ok(())
+}
+
+/// Gives the homes in a newly deployed cluster these automatic policies.
+///
+/// A witness that has outlived the clusters remembers their marks and positions. Voters drop those
+/// when a policy is turned on, so one that is on already is turned off first.
+pub async fn reinstate(
+    clusters: &Clusters,
+    target: ClusterId,
+    policies: &[(String, FailoverPolicy)],
+    deadline: Instant,
+    report: &Report,
+) -> anyhow::Result<()> {
+    let (voter, began) = (Voter::of(clusters, target)?, Instant::now());
+    let change = |(name, policy): &(String, FailoverPolicy), automatic, dry_run| Change {
+        namespace: name.clone(),
+        automatic,
+        waits: policy.waits,
+        strict: Some(policy.strict),
+        set: policy.set.clone(),
+        max_loss_ms: policy.max_loss_ms,
+        forced: false,
+        dry_run,
+    };
+    for policy in policies {
+        while let Err(error) = voter.change(change(policy, true, true)).await {
+            if began.elapsed() >= LEVELS_TIMEOUT {
+                return Err(error);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    let names = Vec::from_iter(policies.iter().map(|(name, _)| name.clone()));
+    let before = voter.status().await?;
+    let mut renewed = Vec::new();
+    for policy in
+        policies.iter().filter(|it| before.namespace(&it.0).is_some_and(|it| it.automatic))
+    {
+        voter.change(change(policy, false, false)).await?;
+        renewed.push(policy.0.clone());
+    }
+    wait_until(&voter, &renewed, deadline, report, unwritable).await?;
+    for policy in policies {
+        voter.change(change(policy, true, false)).await?;
+    }
+    let has_standby = clusters.status(target).await?.map.peers.iter().any(|it| it.counts());
+    wait_until(&voter, &names, deadline, report, if has_standby { unprotected } else { unwritable })
+        .await
 }
 
 /// Why the home does not write under its policy yet.

@@ -180,7 +180,7 @@ impl Staleness {
         let confirmed_ms = confirmed_ms.unwrap_or(now_ms);
         if is_home {
             // A period that spans another cluster's term stays, although this is the home again.
-            if term.is_none_or(|it| it.history.home != history.home) {
+            if term.is_some_and(|it| it.history.home != history.home) {
                 self.split_open_period(name, now_ms);
             }
             self.terms.insert(name.clone(), HomeTerm { history, confirmed_ms, left_ms: None });

@@ -183,6 +183,14 @@ impl Cluster {
         stream::iter(links).for_each_concurrent(GROUPS_AT_ONCE, probe).await;
     }
 
+    /// Waits a few seconds for all that a peer has written to a namespace. Needs format level 4.
+    pub async fn catch_up(&self, namespace: &str, peer: ClusterId) -> Result<()> {
+        let map = self.map();
+        let info = select(&map, &[namespace.to_owned()])?[0];
+        let group = groups_of(&map, info).first().map(|it| it.id).ok_or_else(unexpected)?;
+        self.at_leader(group, &Call::CatchUp { group, peer }, PROBE_TIMEOUT).await.map(drop)
+    }
+
     /// Waits until the writes so far would survive a takeover. `history` is from before the first.
     pub async fn await_survival(
         &self,

@@ -4,6 +4,8 @@
 //! deleted, and nothing is written before every target and every file has been checked. Each group
 //! records how far it has come, so a repeated command resumes.
 
+mod rebuild;
+
 use super::batches::{Batch, Batches, Census};
 use super::{each_group, in_target, settings};
 use crate::cluster::{self, Cluster, LEADER_TIMEOUT, unexpected};
@@ -294,7 +296,10 @@ impl<'a> Target<'a> {
             super::check_checksum(has, number, checksum)
         };
         batches.each(send).await?;
-        Ok((self.in_all_groups(InPlaceStep::Finish { attempt }).await?, skipped))
+        // A rebuild ends with `finish`, once all clusters have its keys.
+        let last =
+            if run.rebuilds { InPlaceStep::Inspect } else { InPlaceStep::Finish { attempt } };
+        Ok((self.in_all_groups(last).await?, skipped))
     }
 
     /// Adds the backup's functions, indexes and `notify-keyspace-events`, each if there are none.

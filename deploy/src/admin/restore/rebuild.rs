@@ -1,25 +1,29 @@
 //! `flotilla restore --rebuild`: gives newly deployed clusters everything that a backup holds.
 //!
-//! Users and homes come before the keys, so that no client finds the data unguarded. Every step
-//! checks what is there already, so the command can be interrupted and repeated. A namespace whose
-//! rebuild has finished is never changed again.
+//! Users, homes and policies come before the keys, so that no client finds the data unguarded.
+//! Every step checks what is there already, so the command can be interrupted and repeated. A
+//! namespace whose rebuild has finished is never changed again.
 
-use super::connect_to;
+mod ending;
+mod failover;
+mod members;
+
 use crate::admin::backup::access::exit;
-use crate::exit::Exit;
-use anyhow::{Context, bail};
-use flotilla_backup::Report;
+use anyhow::bail;
+use flotilla_backup::archive::StaleCause;
 use flotilla_backup::cluster::Cluster;
 use flotilla_backup::manifest::{Manifest, Namespace};
 use flotilla_backup::point::{Point, Source};
 use flotilla_backup::replay::Replay;
-use flotilla_backup::restore::in_place::{Options, Target};
+use flotilla_backup::restore::in_place::{Counts, Options, Target};
 use flotilla_backup::restore::{self, Request, settings};
 use flotilla_backup::store::Store;
+use flotilla_backup::{Report, format_time};
 use flotilla_procedures::clusters::{Clusters, POLL_INTERVAL, link_fault, timed_out};
 use flotilla_procedures::report::Report as Steps;
 use flotilla_topology::api::{Home, PdRequest};
-use flotilla_topology::regions::Action;
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::regions::{Action, History};
 use std::time::{Duration, Instant};
 
 /// How long a home may take to accept writes, and the links of a namespace to start.
@@ -35,7 +39,7 @@ enum Stage {
 
 struct Rebuild<'a> {
     listed: &'a Clusters,
-    /// The cluster that was backed up, and then the peers that it has not fenced.
+    /// The cluster that was backed up, or one that has fenced it, and then its unfenced peers.
     clusters: Vec<Cluster>,
     point: Point,
     options: Options,
@@ -48,10 +52,19 @@ pub(super) async fn run(
     (steps, report): (&mut Steps, Report<'_>),
 ) -> anyhow::Result<()> {
     let source = Source::read(store).await.map_err(exit)?;
-    let point = source.point(store, &request.namespaces, request.at_ms).await.map_err(exit)?;
+    let mut point = source.point(store, &request.namespaces, request.at_ms).await.map_err(exit)?;
     let backup = restore::manifest_of(&point).await.map_err(exit)?;
     point.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
-    let clusters = connect(listed, &backup).await?;
+    let clusters = members::connect(listed, &backup).await?;
+    // What the rebuild goes on without, and fails for at its end.
+    let mut lacks = if point.is_partial { point.warnings.clone() } else { Vec::new() };
+    if clusters[0].map().name != backup.cluster_name {
+        lacks.extend(point.namespaces.iter().filter(|it| !it.synced).map(|it| {
+            let (name, owner) = (&it.name, &backup.cluster_name);
+            format!("`{name}` belongs in `{owner}`: repeat the command once that has rejoined")
+        }));
+        point.namespaces.retain(|it| it.synced);
+    }
     // Clients that have come back early keep their writes, in any cluster.
     let options = Options { only_missing: true, rebuilds: true, ..Options::default() };
     let rebuild = Rebuild { listed, clusters, point, options };
@@ -67,50 +80,76 @@ pub(super) async fn run(
         }
         stages.push((namespace, stage));
     }
+    let new = Vec::from_iter(stages.iter().filter(|it| it.1 == Stage::New).map(|it| it.0));
+    if !new.is_empty() && request.at_ms.is_none() {
+        check_latest(&rebuild.point)?;
+    }
     let replay = Replay::to(&rebuild.point, &request.scratch, report).await.map_err(exit)?;
-    let at = flotilla_backup::format_time(rebuild.point.at_ms);
+    let at = format_time(rebuild.point.current_ms);
     steps.say(format!("the files for the state of `{}` at {at} are intact", backup.cluster_name));
+    if !(new.is_empty() || force || request.dry_run) {
+        members::await_started(&rebuild.clusters, steps).await;
+    }
     // A user that is missing after the first run has been deleted.
-    let has_new = stages.iter().any(|(_, stage)| *stage == Stage::New);
-    if request.users || (request.namespaces.is_empty() && has_new) {
+    if request.users || (request.namespaces.is_empty() && !new.is_empty()) {
         rebuild.add_users(&backup, steps).await?;
     }
     if !request.dry_run {
-        rebuild.prepare(&unfinished, steps).await?;
+        rebuild.create(&unfinished, steps).await?;
+        lacks.extend(rebuild.set_policies(&new, steps).await);
+        rebuild.begin(&unfinished).await?;
     }
+    let (mut written, mut missing) = (Vec::new(), 0);
     for (namespace, stage) in stages {
         let outcome = if stage == Stage::Finished {
-            rebuild.check_still_filled(namespace, &replay, report).await?;
-            "rebuilt already".to_owned()
+            let (absent, words) = rebuild.count_missing(namespace, &replay, report).await?;
+            missing += absent;
+            rebuild.finish(namespace, steps).await?;
+            words
         } else if request.dry_run {
             "would be rebuilt".to_owned()
         } else {
             steps.changed = true;
-            rebuild.fill(namespace, &replay, report).await?
+            let history = History::of(&rebuild.writer(namespace).map(), &namespace.name);
+            let counts = rebuild.fill(namespace, &replay, report).await?;
+            let words = super::counts_in_words(&counts, false);
+            written.push((namespace, history, counts));
+            words
         };
         steps.say(format!("namespace {}: {outcome}", rebuild.describe(namespace)));
     }
     if request.dry_run {
         return Ok(());
     }
-    if rebuild.point.is_partial {
-        bail!("not every namespace was rebuilt: {}", rebuild.point.warnings.join("; "));
+    rebuild.end(&written, steps).await?;
+    for namespace in &rebuild.point.namespaces {
+        match settings::missing_policy(rebuild.writer(namespace), namespace, &namespace.name) {
+            Some(line) if unfinished.contains(&namespace) => lacks.push(line),
+            Some(line) => eprintln!("warning: {line}"),
+            None => {}
+        }
     }
-    steps.say(format!("rebuilt the state at {at}"));
+    if !lacks.is_empty() {
+        bail!("not every namespace was rebuilt in full: {}", lacks.join("; "));
+    }
+    steps.say(match missing {
+        0 => format!("rebuilt the state at {at}"),
+        _ => format!("{missing} keys of the state at {at} are missing"),
+    });
     Ok(())
 }
 
-async fn connect(listed: &Clusters, backup: &Manifest) -> anyhow::Result<Vec<Cluster>> {
-    if backup.standalone.is_some() {
-        return Err(Exit::usage("this is the backup of a standalone node: use --users instead"));
+/// Refuses the end of an archive whose cluster may have been replaced as the home before that.
+fn check_latest(point: &Point) -> anyhow::Result<()> {
+    if point.stale.iter().any(|it| it.cause != StaleCause::Lagging) {
+        bail!(
+            "this archive is current only up to {}, so nothing was changed: rebuild from the \
+             archive of the cluster that took over or, if there is none, accept this one with --at {}",
+            format_time(point.current_ms),
+            format_time(point.at_ms)
+        );
     }
-    let own = connect_to(listed, listed.find(&backup.cluster_name)?).await?;
-    let (map, mut clusters) = (own.map(), vec![own]);
-    for peer in map.peers.iter().filter(|it| it.counts()) {
-        let connected = connect_to(listed, peer.id).await;
-        clusters.push(connected.with_context(|| format!("deploy or fence `{}`", peer.name))?);
-    }
-    Ok(clusters)
+    Ok(())
 }
 
 impl Rebuild<'_> {
@@ -176,19 +215,22 @@ impl Rebuild<'_> {
 
     /// Asks every cluster, because the home may have moved since.
     async fn stage(&self, namespace: &Namespace) -> anyhow::Result<Stage> {
-        let mut stage = Stage::New;
+        let (mut stage, mut is_unfinished) = (Stage::New, false);
         for cluster in self.holders(namespace) {
             if settings::find(&cluster.map(), &namespace.name).is_none() {
                 continue;
             }
             let target = self.target(cluster, namespace).await?;
-            if target.has_finished() {
+            is_unfinished |= target.is_unfinished();
+            if target.proves_finish() {
                 return Ok(Stage::Finished);
-            } else if target.has_begun() {
+            } else if target.has_finished() {
+                stage = Stage::Finished;
+            } else if target.has_begun() && stage == Stage::New {
                 stage = Stage::Begun;
             }
         }
-        Ok(stage)
+        Ok(if is_unfinished { Stage::Begun } else { stage })
     }
 
     /// Refuses a namespace with keys.
@@ -224,17 +266,27 @@ impl Rebuild<'_> {
         Ok(())
     }
 
-    /// Gives namespaces their settings and homes, and marks them as unfinished.
-    async fn prepare(&self, namespaces: &[&Namespace], steps: &Steps) -> anyhow::Result<()> {
+    /// Gives namespaces their settings and homes.
+    async fn create(&self, namespaces: &[&Namespace], steps: &Steps) -> anyhow::Result<()> {
         for namespace in namespaces {
             for cluster in self.holders(namespace) {
                 settings::apply(cluster, namespace).await.map_err(exit)?;
             }
         }
-        self.assign_homes(namespaces, steps).await?;
+        self.assign_homes(namespaces, steps).await
+    }
+
+    /// Marks namespaces as unfinished in every cluster. Nodes of earlier releases accept that only
+    /// where they accept writes.
+    async fn begin(&self, namespaces: &[&Namespace]) -> anyhow::Result<()> {
         for namespace in namespaces {
-            let target = self.target(self.writer(namespace), namespace).await?;
-            target.begin().await.map_err(exit)?;
+            let writer = self.writer(namespace).map().cluster;
+            for cluster in self.holders(namespace) {
+                let map = cluster.map();
+                if map.cluster == writer || map.level >= FormatLevel::FOUR {
+                    self.target(cluster, namespace).await?.begin().await.map_err(exit)?;
+                }
+            }
         }
         Ok(())
     }
@@ -291,42 +343,22 @@ impl Rebuild<'_> {
         Ok(())
     }
 
-    /// Writes the definitions and the keys. Returns what was written, in words.
+    /// Writes the definitions and the keys.
     async fn fill(
         &self,
         namespace: &Namespace,
         replay: &Replay,
         report: Report<'_>,
-    ) -> anyhow::Result<String> {
+    ) -> anyhow::Result<Counts> {
         for cluster in self.holders(namespace) {
             self.target(cluster, namespace).await?.define(replay).await.map_err(exit)?;
         }
         self.await_links(namespace).await?;
         let target = self.target(self.writer(namespace), namespace).await?;
         let counts = target.write(replay, false, report).await.map_err(exit)?;
-        counts.check_whole().map_err(exit)?;
         for line in settings::differences(&self.clusters[0].map(), namespace, &namespace.name) {
             eprintln!("warning: {line}");
         }
-        Ok(super::counts_in_words(&counts, false))
-    }
-
-    /// Refuses to call a namespace rebuilt that has lost most of its keys since.
-    async fn check_still_filled(
-        &self,
-        namespace: &Namespace,
-        replay: &Replay,
-        report: Report<'_>,
-    ) -> anyhow::Result<()> {
-        let target = self.target(self.writer(namespace), namespace).await?;
-        let counts = target.write(replay, true, report).await.map_err(exit)?;
-        let (name, missing) = (&namespace.name, counts.created);
-        if missing > counts.kept {
-            bail!(
-                "`{name}` was rebuilt before, and {missing} of its keys are gone again: restore \
-                 them with --in-place --only-missing --namespace {name}"
-            );
-        }
-        Ok(())
+        Ok(counts)
     }
 }

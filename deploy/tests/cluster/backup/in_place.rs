@@ -35,7 +35,7 @@ impl Shell {
 
     /// Runs the first block of commands under a heading. The time in it is that of the last bulk
     /// delete that an earlier command has listed.
-    fn follow_manual(&self, demo: &Demo, heading: &str) {
+    pub fn follow_manual(&self, demo: &Demo, heading: &str) {
         let section = MANUAL.split_once(heading).unwrap().1;
         let block = section.split("```").nth(1).unwrap().replace("\\\n    ", "");
         let mut time = String::new();

@@ -123,7 +123,10 @@ impl Tools {
         let out = fresh();
         let (archiver, archive) = (self.start("backup", &out), path(&self.dir, &out));
         logs(&archiver, text);
-        let listed = if code == 0 { caught_up(&archive) } else { list(&archive) };
+        if code == 0 {
+            newest_base_becomes(&archive, |_| true);
+        }
+        let listed = list(&archive);
         assert_eq!(listed["bases"][0].is_null(), code != 0, "{listed}");
     }
 }

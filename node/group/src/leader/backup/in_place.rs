@@ -29,7 +29,8 @@ impl Leader {
         }
         let before = InPlaceRun::read(&View::new(rows, &mut self.run.overlay))?;
         let writes_keys = match step {
-            InPlaceStep::Begin(new) => new.progress.loading,
+            // A standby records a rebuild too, so that it is still unfinished after a takeover.
+            InPlaceStep::Begin(new) => new.progress.loading && !new.rebuilds,
             step => matches!(step, InPlaceStep::Write { .. }),
         };
         if writes_keys && let Some(answer) = self.closed_to_restore(rows)? {

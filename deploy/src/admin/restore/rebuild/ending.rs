@@ -1,0 +1,103 @@
+//! Ends a rebuild once all clusters have its keys, and checks one that has ended before.
+
+use super::{READY_TIMEOUT, Rebuild};
+use crate::admin::backup::access::exit;
+use anyhow::bail;
+use flotilla_backup::Report;
+use flotilla_backup::manifest::Namespace;
+use flotilla_backup::replay::Replay;
+use flotilla_backup::restore::in_place::Counts;
+use flotilla_backup::restore::settings;
+use flotilla_procedures::clusters::{POLL_INTERVAL, timed_out};
+use flotilla_procedures::report::Report as Steps;
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::regions::{AtRisk, History};
+use futures::future::try_join_all;
+use std::time::Instant;
+
+impl Rebuild<'_> {
+    /// Ends the rebuild of the namespaces that this run has written, each in the given history.
+    pub(super) async fn end(
+        &self,
+        written: &[(&Namespace, History, Counts)],
+        steps: &mut Steps,
+    ) -> anyhow::Result<()> {
+        try_join_all(written.iter().map(|it| self.await_delivery(it.0, it.1))).await?;
+        for (namespace, ..) in written {
+            self.finish(namespace, steps).await?;
+        }
+        written.iter().try_for_each(|(.., counts)| counts.check_whole()).map_err(exit)
+    }
+
+    async fn await_delivery(&self, namespace: &Namespace, history: History) -> anyhow::Result<()> {
+        let (name, writer) = (&namespace.name, self.writer(namespace));
+        if history.home.is_some() {
+            return match writer.await_survival(name, history).await {
+                // A fenced cluster has been warned of.
+                Ok(()) | Err(AtRisk::NoStandby) => Ok(()),
+                Err(risk) => bail!(
+                    "the rebuild of `{name}` has not finished, because {risk}: follow `flotilla \
+                     status`, and repeat the command"
+                ),
+            };
+        }
+        let (from, deadline) = (writer.map().cluster, Instant::now() + READY_TIMEOUT);
+        for cluster in self.holders(namespace) {
+            let map = cluster.map();
+            if map.cluster == from || map.level < FormatLevel::FOUR {
+                continue;
+            }
+            while let Err(error) = cluster.catch_up(name, from).await {
+                if Instant::now() >= deadline {
+                    return Err(timed_out(&format!(
+                        "`{}` lacks keys of `{name}`: {error}",
+                        map.name
+                    )));
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the unfinished state in each cluster that has it.
+    pub(super) async fn finish(&self, of: &Namespace, steps: &mut Steps) -> anyhow::Result<()> {
+        for cluster in self.holders(of) {
+            if settings::find(&cluster.map(), &of.name).is_none() {
+                continue;
+            }
+            let target = self.target(cluster, of).await?;
+            steps.changed |= target.is_unfinished();
+            if !steps.dry_run {
+                target.finish().await.map_err(exit)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// How many keys a rebuilt namespace lacks now, also in words. Fails if that is most of them.
+    pub(super) async fn count_missing(
+        &self,
+        namespace: &Namespace,
+        replay: &Replay,
+        report: Report<'_>,
+    ) -> anyhow::Result<(u64, String)> {
+        let (name, writer) = (&namespace.name, self.writer(namespace));
+        let target = self.target(writer, namespace).await?;
+        let counts = target.write(replay, true, report).await.map_err(exit)?;
+        let (missing, all) = (counts.created, counts.created + counts.kept);
+        if missing == 0 {
+            return Ok((0, "rebuilt already".to_owned()));
+        }
+        let words = format!(
+            "rebuilt before, and {missing} of its {all} keys are gone again: unless clients have \
+             deleted them, restore them with --in-place --only-missing --namespace {name} \
+             --cluster {}",
+            writer.map().name
+        );
+        if missing > counts.kept {
+            bail!("`{name}` was {words}");
+        }
+        Ok((missing, words))
+    }
+}
