@@ -1,7 +1,9 @@
 //! Fuzz targets for the requests and rows of backups.
 
 use crate::messages::backup::{Answer, Call, Definitions, Hold, Position, Progress, Step};
-use crate::messages::backup::{DeletionNote, InPlaceRun, InPlaceStep};
+use crate::messages::backup::{
+    DeletionNote, InPlaceRun, InPlaceStep, decode_staged, encode_staged,
+};
 use flotilla_base::fuzz::Target;
 use flotilla_eval::load::{Item, Piece};
 use flotilla_model::Type;
@@ -38,7 +40,7 @@ pub(super) fn targets() -> Vec<Target> {
         Step::Release { archive: 5, dry_run: true },
         Step::Inspect,
         Step::Begin(progress),
-        Step::Load { attempt: 1, batch: 2, checksum: 3, pieces },
+        Step::Load { attempt: 1, batch: 2, checksum: 3, pieces: pieces.clone() },
         Step::Commit { attempt: 1, batches: 2, definitions },
         Step::Abort { attempt: 1 },
     ];
@@ -73,5 +75,6 @@ pub(super) fn targets() -> Vec<Target> {
         Target::new("backup-holds", vec![vec![hold]], Hold::decode_all, |it| Hold::encode_all(it)),
         Target::new("deletion-note", vec![note], DeletionNote::decode, DeletionNote::encode),
         Target::new("restore-progress", vec![progress], Progress::decode, Progress::encode),
+        Target::new("restore-staged", pieces, decode_staged, encode_staged),
     ]
 }

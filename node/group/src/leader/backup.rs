@@ -6,6 +6,7 @@
 //! * A step that is refused has written nothing.
 
 mod in_place;
+mod staged;
 
 use super::script::libraries::StoredLibrary;
 use super::{Leader, LeaderClock, Work};
@@ -14,6 +15,7 @@ use crate::messages::exec::Outcome;
 use crate::messages::transaction::Ask;
 use crate::proposer::JobId;
 use bytes::Bytes;
+use flotilla_base::text::printable;
 use flotilla_eval::load::{self, Piece};
 use flotilla_eval::{EvalContext, Txn, notify};
 use flotilla_model::Parts;
@@ -35,7 +37,7 @@ fn refused(reason: impl Into<String>) -> io::Result<Answer> {
 }
 
 fn quote(key: &[u8]) -> String {
-    format!("\"{}\"", key[..key.len().min(QUOTED_BYTES_MAX)].escape_ascii())
+    format!("\"{}\"", printable(&key[..key.len().min(QUOTED_BYTES_MAX)]))
 }
 
 impl Leader {

@@ -33,6 +33,7 @@
 //! | 0x71, 5 | 0 or 1 | the versions of the function libraries, or of the indexes |
 //! | 0x72 | | the first expiry index row without an `expired` event |
 //! | 0x77 `DEPENDENCY` | | writes of another group that peers must get first |
+//! | 0x7A `STAGED` | number (8) | a piece of a key that is being restored |
 //!
 //! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
 //! so rows sort by (slot, key, element) and the row ranges of different keys never overlap. The
@@ -108,6 +109,8 @@ pub const RECEIPTS: u8 = 0x6F;
 pub const LOSER: u8 = 0x70;
 /// The last dependency on another group. Format level 3.
 pub const DEPENDENCY: u8 = 0x77;
+/// The pieces of a restored key that has yet to replace the live one. Format level 4.
+pub const STAGED: u8 = 0x7A;
 
 const ESCAPE: u8 = 0x00;
 const ESCAPED_ZERO: u8 = 0xFF;

@@ -201,6 +201,21 @@ async fn step(group: &Group, step: Step) -> io::Result<Answer> {
     Ok(Answer::At(Position { log_id: applied.log_id, guard: applied.fence, time_ms }))
 }
 
+/// Repeats a step for as long as it installs a staged key; each round uses up some of its pieces.
+/// The key is locked meanwhile, so this goes on even if the caller has gone.
+async fn step_until_installed(group: Arc<Group>, asked: Step) -> io::Result<Answer> {
+    let rounds = tokio::spawn(async move {
+        loop {
+            match step(&group, asked.clone()).await {
+                Ok(Answer::Done) => {}
+                answer => return answer,
+            }
+        }
+    });
+    // The task is cancelled when the node stops.
+    rounds.await.unwrap_or(Ok(Answer::Retry { leader: None }))
+}
+
 impl Places {
     /// Serves a request from an authorized operator.
     pub(crate) async fn serve_backup(&self, call: Call) -> Answer {
@@ -248,7 +263,11 @@ impl Places {
                     ))));
                 }
                 let Some(group) = self.group(group) else { return Ok(None) };
-                step(&group, asked).await?
+                if matches!(&asked, Step::InPlace(it) if it.may_install()) {
+                    step_until_installed(group, asked).await?
+                } else {
+                    step(&group, asked).await?
+                }
             }
             Call::CatchUp { group, peer } => {
                 let Some(map) = self.map() else { return Ok(None) };

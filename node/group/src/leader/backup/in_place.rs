@@ -2,14 +2,18 @@
 //!
 //! The keys are new writes of this cluster, so they pass the home's gate and are shipped like any
 //! others. Each batch is written once and in order: its rows and the count share an entry.
+//!
+//! A key of several pieces that replaces a live one is staged first. Once its installation has
+//! begun, every step that would continue or end the restore finishes that first.
 
-use super::refused;
+use super::{refused, staged};
 use crate::leader::Leader;
 use crate::leader::script::libraries::StoredLibrary;
 use crate::messages::backup::{Answer, Definitions, InPlaceRun, InPlaceStep};
 use crate::sync::incarnation;
 use bytes::Bytes;
-use flotilla_eval::{EvalContext, load};
+use flotilla_eval::EvalContext;
+use flotilla_eval::load::{self, Piece};
 use flotilla_model::Parts;
 use flotilla_model::view::{Rows, View};
 use flotilla_topology::policy::FormatLevel;
@@ -37,6 +41,16 @@ impl Leader {
             return Ok(answer);
         }
         let (mut run, incarnation) = (before.clone(), self.context.origin.incarnation);
+        if step.may_install()
+            && run.incarnation == incarnation
+            && staged::is_installing(&View::new(rows, &mut self.run.overlay))?
+        {
+            match self.closed_to_restore(rows)? {
+                None if self.install_staged(rows, at, &mut run)? => return Ok(Answer::Done),
+                Some(retry @ Answer::Retry { .. }) => return Ok(retry),
+                _ => {}
+            }
+        }
         match step {
             InPlaceStep::Count(keys) => {
                 return load::count_existing(&self.txn(rows, at), keys).map(Answer::Count);
@@ -55,6 +69,7 @@ impl Leader {
                     }
                     self.maintenance.moved = true;
                 }
+                staged::discard(&mut View::new(rows, &mut self.run.overlay))?;
                 run = InPlaceRun { incarnation, ..new.clone() };
             }
             InPlaceStep::Write { attempt, .. } | InPlaceStep::Finish { attempt }
@@ -72,22 +87,74 @@ impl Leader {
                     return refused("a batch arrived out of order");
                 } else if let Some(reason) = self.refuses_pieces(rows, at, pieces) {
                     return refused(reason);
+                } else if pieces.iter().skip(1).any(|piece| piece.offset > 0) {
+                    return refused("only the first piece of a batch may continue a key");
+                } else if !self.write_batch(rows, at, pieces, &mut run)? {
+                    return Ok(Answer::Done);
                 }
-                let mut txn = self.txn(rows, at);
-                for piece in pieces {
-                    load::write_live(&mut txn, piece, run.only_missing, &mut run.tally)?;
-                }
-                self.maintenance.moved = true;
                 (run.progress.batches, run.progress.checksum) = (*batch, *checksum);
             }
             InPlaceStep::Finish { .. } => run.progress.loading = false,
             InPlaceStep::Inspect | InPlaceStep::Begin(_) | InPlaceStep::Write { .. } => {}
         }
         if run != before {
-            let row = Bytes::from_static(&InPlaceRun::ROW);
-            View::new(rows, &mut self.run.overlay).put(row, run.encode(), Parts::NONE);
+            self.save_in_place_run(rows, &run);
         }
         Ok(Answer::InPlace(run))
+    }
+
+    fn save_in_place_run(&mut self, rows: &dyn Rows, run: &InPlaceRun) {
+        let row = Bytes::from_static(&InPlaceRun::ROW);
+        View::new(rows, &mut self.run.overlay).put(row, run.encode(), Parts::NONE);
+    }
+
+    /// Returns false if it has only advanced the staged key that the batch completes.
+    fn write_batch(
+        &mut self,
+        rows: &dyn Rows,
+        at: EvalContext,
+        pieces: &[Piece],
+        run: &mut InPlaceRun,
+    ) -> io::Result<bool> {
+        if self.install_staged(rows, at, run)? {
+            return Ok(false);
+        }
+        let stages = !run.only_missing && self.policy.level >= FormatLevel::FOUR;
+        for piece in pieces {
+            if piece.offset > 0
+                && staged::append(&mut View::new(rows, &mut self.run.overlay), piece)?
+            {
+                if piece.end.is_some() {
+                    return Ok(false);
+                }
+            } else if stages
+                && piece.offset == 0
+                && piece.end.is_none()
+                && load::count_existing(&self.txn(rows, at), std::slice::from_ref(&piece.key))? > 0
+            {
+                staged::start(&mut View::new(rows, &mut self.run.overlay), piece)?;
+            } else {
+                // This skips the last piece of a key that has been installed.
+                load::write_live(&mut self.txn(rows, at), piece, run.only_missing, &mut run.tally)?;
+            }
+        }
+        self.maintenance.moved = true;
+        Ok(true)
+    }
+
+    /// Writes the next pieces of a key that is staged as a whole. Returns whether there were any.
+    fn install_staged(
+        &mut self,
+        rows: &dyn Rows,
+        at: EvalContext,
+        run: &mut InPlaceRun,
+    ) -> io::Result<bool> {
+        let taken = staged::take(&mut View::new(rows, &mut self.run.overlay), at.now_ms)?;
+        let Some(piece) = taken else { return Ok(false) };
+        load::write_live(&mut self.txn(rows, at), &piece, false, &mut run.tally)?;
+        self.maintenance.moved = true;
+        self.save_in_place_run(rows, run);
+        Ok(true)
     }
 
     fn closed_to_restore(&mut self, rows: &dyn Rows) -> io::Result<Option<Answer>> {

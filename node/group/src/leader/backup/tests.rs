@@ -5,8 +5,9 @@ use crate::proposer::EntryOutcome;
 use crate::testing::Solo;
 use flotilla_eval::StreamWait;
 use flotilla_eval::load::Item;
-use flotilla_model::Type;
+use flotilla_model::{Type, keys};
 use flotilla_topology::ids::Incarnation;
+use flotilla_topology::policy::FormatLevel;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -157,6 +158,8 @@ fn run_of(answer: Answer) -> InPlaceRun {
 fn a_list_is_restored_in_place_once_and_is_locked_between_its_pieces() {
     for synced in [false, true] {
         let solo = &mut Solo::new(synced);
+        // Nothing is staged at this level.
+        solo.leader.policy.level = FormatLevel::THREE;
         solo.line("SET k bad EX 100");
         begin_in_place(solo, 1, false);
         write(solo, (1, 1), piece(Type::List, 0, &["a"], None));
@@ -200,6 +203,7 @@ fn a_partial_key_is_not_continued_after_a_delete_and_goes_with_an_abandoned_rest
         assert_eq!(run_of(write(solo, (1, 2), last_piece())).tally.cut_short, Some("k".into()));
         assert_list(solo, "client");
 
+        solo.line("DEL k");
         begin_in_place(solo, 2, false);
         write(solo, (2, 1), first_piece());
         step(solo, Step::InPlace(InPlaceStep::Begin(InPlaceRun::default())));
@@ -264,4 +268,62 @@ fn consumers_get_no_entry_of_a_stream_before_its_last_piece() {
     solo.line("XADD k 3-0 f v");
     let delivered = solo.line(read);
     assert!(["1-0", "2-0", "3-0"].iter().all(|id| delivered.contains(id)), "{delivered}");
+}
+
+/// Sends a list of `count` pieces over a live key, and returns its last piece.
+fn stage(solo: &mut Solo, count: u64, end: u64) -> Piece {
+    solo.line("RPUSH k old");
+    begin_in_place(solo, 1, false);
+    for batch in (1..count).flat_map(|batch| [batch, batch]) {
+        run_of(write(solo, (1, batch), piece(Type::List, batch - 1, &["new"], None)));
+        assert_list(solo, "old");
+    }
+    piece(Type::List, count - 1, &["last"], Some(end))
+}
+
+fn has_staged_rows(solo: &Solo) -> bool {
+    solo.rows.keys().any(|row| row[0] == keys::STAGED)
+}
+
+#[test]
+fn a_rollback_at_any_point_leaves_the_old_value_or_the_whole_new_one() {
+    let new = format!("{}last", "new ".repeat(19));
+    for (synced, rounds) in (0..6).flat_map(|rounds| [(false, rounds), (true, rounds)]) {
+        let solo = &mut Solo::new(synced);
+        let last = stage(solo, 20, 0);
+        for _ in 0..rounds {
+            write(solo, (1, 20), last.clone());
+        }
+        solo.restart();
+        let abandon = Step::InPlace(InPlaceStep::Begin(InPlaceRun::default()));
+        let ended = (0..3).map(|_| step(solo, abandon.clone())).find(|it| *it != Answer::Done);
+        assert!(!run_of(ended.unwrap()).progress.loading);
+        assert_list(solo, if rounds < 2 { "old" } else { &new });
+        assert!(!has_staged_rows(solo));
+    }
+}
+
+#[test]
+fn a_staged_key_replaces_the_live_one_in_one_entry_which_is_all_that_peers_get() {
+    let solo = &mut Solo::new(true);
+    let last = stage(solo, 3, 0);
+    for _ in 0..2 {
+        assert_eq!(write(solo, (1, 3), last.clone()), Answer::Done);
+    }
+    let run = run_of(write(solo, (1, 3), last));
+    assert_eq!(run.tally, load::Tally { existing: 1, ..Default::default() });
+    assert_list(solo, "new new last");
+    let shipped = solo.log.iter().filter(|entry| !solo.shipped(entry).is_empty());
+    assert_eq!(shipped.count(), 2, "the old value and the new one");
+}
+
+#[test]
+fn a_staged_key_that_has_expired_replaces_nothing() {
+    let solo = &mut Solo::new(false);
+    let last = stage(solo, 20, 4_000);
+    solo.wall_ms = 5_000;
+    write(solo, (1, 20), last.clone());
+    assert_eq!(run_of(write(solo, (1, 20), last)).progress.batches, 20);
+    assert_list(solo, "old");
+    assert!(!has_staged_rows(solo));
 }

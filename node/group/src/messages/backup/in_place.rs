@@ -1,7 +1,7 @@
 //! The steps of a restore into a live group, and its row. They need format level 3.
 
 use super::state::Progress;
-use super::step::{Definitions, put_pieces, take_pieces};
+use super::step::{Definitions, put_piece, put_pieces, take_piece, take_pieces};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_eval::load::{Piece, Tally};
@@ -38,8 +38,9 @@ pub enum InPlaceStep {
     Inspect,
     /// Counts how many of these keys exist.
     Count(Vec<Bytes>),
-    /// Starts a restore in place of any other one, whose partial key is deleted, unless it has
-    /// started already. The default run only abandons the other one, also outside the home.
+    /// Starts a restore in place of any other one, unless it has started already. The other one's
+    /// partial key is completed if it was staged, and otherwise deleted. The default run only
+    /// abandons the other one, also outside the home.
     Begin(InPlaceRun),
     /// Writes the batch with this number, unless the group has it. With `catches_up`, the node
     /// first waits for the writes that linked clusters have accepted so far.
@@ -105,7 +106,29 @@ impl InPlaceRun {
     }
 }
 
+/// The value of the row of a staged piece.
+pub(crate) fn encode_staged(piece: &Piece) -> Bytes {
+    let mut out = Encoder::new();
+    out.put_u8(VERSION);
+    put_piece(&mut out, piece);
+    out.into_bytes()
+}
+
+pub(crate) fn decode_staged(value: &Bytes) -> Result<Piece, DecodeError> {
+    let mut input = Decoder::shared(value);
+    input.version(VERSION)?;
+    let piece = take_piece(&mut input)?;
+    input.finish()?;
+    Ok(piece)
+}
+
 impl InPlaceStep {
+    /// Whether it may first have to install a staged key, which takes several entries. The leader
+    /// answers each of those with `Done`, and its node then asks again.
+    pub fn may_install(&self) -> bool {
+        matches!(self, InPlaceStep::Begin(_) | InPlaceStep::Write { .. })
+    }
+
     pub(super) fn put(&self, out: &mut Encoder) {
         match self {
             InPlaceStep::Inspect => out.put_u8(0),
@@ -161,6 +184,17 @@ impl InPlaceStep {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_eval::load::Item;
+    use flotilla_model::Type;
+
+    #[test]
+    fn a_staged_piece_has_its_golden_bytes() {
+        let items = vec![Item { name: "f".into(), value: "v".into(), expires_ms: 7 }];
+        let piece = Piece { key: "k".into(), ty: Type::Hash, offset: 4, items, end: Some(9) };
+        let golden = vec![1, 1, b'k', Type::Hash.number(), 4, 1, 9, 1, 1, b'f', 1, b'v', 7];
+        assert_eq!(encode_staged(&piece), golden);
+        assert_eq!(decode_staged(&golden.into()), Ok(piece));
+    }
 
     #[test]
     fn the_row_has_its_golden_bytes() {

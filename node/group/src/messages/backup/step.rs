@@ -143,17 +143,19 @@ impl Step {
 
 pub(super) fn put_pieces(out: &mut Encoder, pieces: &[Piece]) {
     out.put_varint(pieces.len() as u64);
-    for Piece { key, ty, offset, items, end } in pieces {
-        out.put_bytes(key);
-        out.put_u8(ty.number());
-        out.put_varint(*offset);
-        out.put_option(*end, Encoder::put_varint);
-        out.put_varint(items.len() as u64);
-        for Item { name, value, expires_ms } in items {
-            out.put_bytes(name);
-            out.put_bytes(value);
-            out.put_varint(*expires_ms);
-        }
+    pieces.iter().for_each(|piece| put_piece(out, piece));
+}
+
+pub(super) fn put_piece(out: &mut Encoder, Piece { key, ty, offset, items, end }: &Piece) {
+    out.put_bytes(key);
+    out.put_u8(ty.number());
+    out.put_varint(*offset);
+    out.put_option(*end, Encoder::put_varint);
+    out.put_varint(items.len() as u64);
+    for Item { name, value, expires_ms } in items {
+        out.put_bytes(name);
+        out.put_bytes(value);
+        out.put_varint(*expires_ms);
     }
 }
 
@@ -161,7 +163,7 @@ pub(super) fn take_pieces(input: &mut Decoder<'_>) -> Result<Vec<Piece>, DecodeE
     (0..input.count(usize::MAX, 5)?).map(|_| take_piece(input)).collect()
 }
 
-fn take_piece(input: &mut Decoder<'_>) -> Result<Piece, DecodeError> {
+pub(super) fn take_piece(input: &mut Decoder<'_>) -> Result<Piece, DecodeError> {
     let (key, unknown) = (input.bytes(usize::MAX)?, input.error("a type that this release knows"));
     let ty = Type::from_number(input.u8()?).ok_or(unknown)?;
     let (offset, end) = (input.varint()?, input.option(|input| input.varint())?);
