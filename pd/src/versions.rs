@@ -1,8 +1,11 @@
-//! The version of each member, and whether it lacks a password, from its heartbeats. No decision
-//! depends on these, so they are kept beside the state machine and added to the status on the way
-//! out.
+//! The version of each member, whether it lacks a password, and its locked keys, from its
+//! heartbeats. No decision depends on these, so they are kept beside the state machine and added to
+//! the status on the way out.
 
-use flotilla_topology::api::{Call, ClusterStatus, MemberVersion, PdRequest, VERSION};
+use flotilla_topology::api::{
+    Call, ClusterMap, ClusterStatus, LockedKey, MemberVersion, PdRequest, RESTORE_PROBLEM_PREFIX,
+    VERSION,
+};
 use flotilla_topology::ids::{Identity, Role};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -13,9 +16,22 @@ const MEMBERS_MAX: usize = 512;
 const VERSION_CHARS_MAX: usize = 64;
 
 /// What a member adds to a call.
+#[derive(Default)]
 struct Caller {
     release: String,
     unprotected: bool,
+    locked_keys: Vec<LockedKey>,
+}
+
+fn locked_key_problem(map: &ClusterMap, key: &LockedKey) -> Option<String> {
+    let group = map.groups.iter().find(|it| it.id == key.group)?;
+    let namespace = map.namespaces.iter().find(|it| it.id == group.namespace)?;
+    Some(format!(
+        "{RESTORE_PROBLEM_PREFIX}`{}` has written only a part of the key \"{}\", which answers \
+         LOADING: if `flotilla restore` has stopped, repeat it in a cluster that accepts writes, \
+         or delete the key",
+        namespace.spec.name, key.name
+    ))
 }
 
 /// The versions that members have reported to this PD.
@@ -36,7 +52,9 @@ impl Versions {
         known.remove(&key);
         if let Some(release) = call.release.as_ref().filter(|_| known.len() < MEMBERS_MAX) {
             let release = release.chars().take(VERSION_CHARS_MAX).collect();
-            known.insert(key, Caller { release, unprotected: call.unprotected });
+            let locked_keys =
+                call.locked_keys.iter().take(LockedKey::REPORTED_MAX).cloned().collect();
+            known.insert(key, Caller { release, unprotected: call.unprotected, locked_keys });
         }
     }
 
@@ -48,8 +66,12 @@ impl Versions {
         for member in &health.members {
             let (role, name) = (member.role, member.name.clone());
             let own =
-                member.leads.then(|| Caller { release: VERSION.to_owned(), unprotected: false });
+                member.leads.then(|| Caller { release: VERSION.to_owned(), ..Caller::default() });
             let Some(caller) = own.or(before.remove(&(role, name.clone()))) else { continue };
+            if member.alive {
+                let keys = caller.locked_keys.iter();
+                status.problems.extend(keys.filter_map(|key| locked_key_problem(&status.map, key)));
+            }
             let version = caller.release.clone();
             known.insert((role, name.clone()), caller);
             health.versions.push(MemberVersion { role, name, version });

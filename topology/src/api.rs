@@ -19,7 +19,7 @@ mod transfers;
 mod usage;
 mod users;
 
-pub use archives::ArchiveStatus;
+pub use archives::{ArchiveStatus, LockedKey};
 pub use calls::{Assignment, Call, PdCall, PdRequest, PdResponse, Response};
 pub use health::{
     ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport, RESTORE_PROBLEM_PREFIX,

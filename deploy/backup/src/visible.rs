@@ -2,7 +2,8 @@
 //! without timestamps, tombstones or per-cluster counter totals.
 
 use bytes::Bytes;
-use flotilla_eval::load::{Item, Piece};
+use flotilla_base::text::printable;
+use flotilla_eval::load::{self, Item, Piece};
 use flotilla_eval::notify;
 use flotilla_group::messages::backup::{DEFINITIONS, Definitions};
 use flotilla_model::keys::{self, RowKey};
@@ -48,11 +49,38 @@ pub struct Key {
     pub floor: Floor,
 }
 
+/// Warns that a copy lacks a key because that is [partial](Key::is_partial).
+pub fn warn_of_partial(name: &[u8]) {
+    tracing::warn!(
+        "the key \"{}\" is left out: an in-place restore had written only a part of it at that \
+         time, and the source of that restore has all of it",
+        printable(name)
+    );
+}
+
+/// Warns of each partial key whose metadata is among these rows.
+pub(crate) fn warn_of_partial_rows(rows: &[Row]) {
+    for (row, value) in rows {
+        if row.first() == Some(&keys::HEAD)
+            && decode_head_since(value, Stamp::ZERO).is_ok_and(|head| load::marks_partial(&head))
+            && let Ok(RowKey::Head { key, .. }) = keys::decode(row)
+        {
+            warn_of_partial(&key);
+        }
+    }
+}
+
 impl Key {
-    /// Whether it was deleted or has expired as a whole.
+    /// Whether an in-place restore has written only some of its pieces.
+    pub fn is_partial(&self) -> bool {
+        load::marks_partial(&self.head)
+    }
+
+    /// Whether it was deleted, has expired as a whole, or is partial.
     pub fn is_hidden(&self) -> bool {
         match self.ty {
             Type::String => !self.head.string.exists(self.floor),
+            _ if self.is_partial() => true,
             _ => self.head.claim.is_none_or(|claim| self.floor.hides(claim.stamp)),
         }
     }

@@ -4,9 +4,11 @@
 
 use crate::process::backlog::Backlog;
 use flotilla_base::clock;
+use flotilla_base::text::printable;
+use flotilla_eval::load;
 use flotilla_group::messages::backup::Hold;
 use flotilla_group::replica::Group;
-use flotilla_topology::api::{ArchiveStatus, BacklogBudget};
+use flotilla_topology::api::{ArchiveStatus, BacklogBudget, LockedKey};
 use flotilla_topology::ids::GroupId;
 use std::io;
 use std::sync::Arc;
@@ -14,6 +16,8 @@ use std::time::Instant;
 
 /// A group's log retention budget for archives while disk space is low: writes take priority.
 const SCARCE: BacklogBudget = BacklogBudget { bytes: 32 << 20, age_seconds: u64::MAX };
+/// Bytes of a locked key that the status shows.
+const SHOWN_BYTES_MAX: usize = 256;
 
 fn holds(group: &Group) -> io::Result<Vec<Hold>> {
     if group.applied().backup.archived { Hold::read(&group.rows()) } else { Ok(Vec::new()) }
@@ -64,6 +68,20 @@ pub(super) fn restoring(groups: &[Arc<Group>]) -> Vec<GroupId> {
         flags.loading || flags.restoring_in_place
     });
     loading.map(|group| group.context.group).collect()
+}
+
+/// The keys that a restore in any cluster has left half written, in the groups that this node leads.
+pub(super) fn locked_keys(groups: &[Arc<Group>]) -> Vec<LockedKey> {
+    let all = groups.iter().filter(|group| group.leads()).flat_map(|group| {
+        // A group whose rows cannot be read is reported as damaged elsewhere.
+        let keys = load::partial_keys(&group.rows()).unwrap_or_default();
+        keys.into_iter().map(move |key| {
+            let start = printable(&key[..key.len().min(SHOWN_BYTES_MAX)]);
+            let rest = if key.len() > SHOWN_BYTES_MAX { "..." } else { "" };
+            LockedKey::new(group.context.group, start + rest)
+        })
+    });
+    all.take(LockedKey::REPORTED_MAX).collect()
 }
 
 pub(super) fn set_gauges(groups: &[Arc<Group>]) {

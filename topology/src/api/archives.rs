@@ -1,6 +1,27 @@
-//! The state of continuous archives and exports, as group leaders record it.
+//! The state of continuous archives, exports and restores, as group leaders record it.
 
+use crate::ids::GroupId;
 use serde::{Deserialize, Serialize};
+
+/// A key of which a restore has written only some pieces.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LockedKey {
+    /// Its group.
+    pub group: GroupId,
+    /// Its name as printable text, shortened if it is long.
+    pub name: String,
+}
+
+impl LockedKey {
+    /// The most keys that one node reports.
+    pub const REPORTED_MAX: usize = 8;
+
+    /// A key of this group.
+    pub fn new(group: GroupId, name: String) -> LockedKey {
+        LockedKey { group, name }
+    }
+}
 
 /// An archive, summed up over some groups that it follows.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]

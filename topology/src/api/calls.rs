@@ -21,6 +21,9 @@ pub struct Call<R = PdRequest> {
     /// The caller is a node that serves remote clients without a password.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unprotected: bool,
+    /// The locked keys of the groups that the calling node leads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locked_keys: Vec<super::LockedKey>,
     /// What every release sends.
     #[serde(flatten)]
     pub base: PdCall<R>,
@@ -32,7 +35,12 @@ impl<R> Call<R> {
         let (seen_epoch, level) = (Epoch(0), FormatLevel::CURRENT);
         let base =
             PdCall { seen_epoch, process: 0, certificate_seconds_left: None, level, request };
-        Call { release: Some(VERSION.to_owned()), unprotected: false, base }
+        Call {
+            release: Some(VERSION.to_owned()),
+            unprotected: false,
+            locked_keys: Vec::new(),
+            base,
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::manifest::Namespace;
 use crate::replay::Replay;
 use crate::visible::{self, Key, Visible, WEIGHT_MAX};
 use bytes::Bytes;
-use flotilla_eval::load::{PARTIAL_KEY_EXPIRY_MS, Piece};
+use flotilla_eval::load::Piece;
 use flotilla_group::messages::backup::{Answer, InPlaceStep, Step};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::routing::Routing;
@@ -81,23 +81,23 @@ impl Census {
 }
 
 impl Batches {
-    /// A key that an in-place restore was writing at the time of the backup is left out.
     fn selects(&self, key: &Key) -> bool {
         let expiry = key.head.deadline(self.at_ms);
-        let is_partial = key.ty.has_elements() && expiry == Some(PARTIAL_KEY_EXPIRY_MS);
-        key.name.starts_with(&self.prefix)
-            && !is_partial
-            && expiry.is_none_or(|ms| ms > self.expired_ms)
+        key.name.starts_with(&self.prefix) && expiry.is_none_or(|ms| ms > self.expired_ms)
     }
 
-    /// The number of keys, including those that have no visible element.
+    /// The number of keys, including those that have no visible element. Warns of partial keys.
     pub(super) async fn estimate_keys(&self) -> Result<u64> {
         let this = self.clone();
         let count = move || -> io::Result<u64> {
             let mut count = 0;
             for snapshot in &this.source.groups {
                 for key in Visible::at(&this.replay.rows(snapshot.group), this.at_ms)?.keys() {
-                    count += key.map(|key| u64::from(!key.is_hidden() && this.selects(&key)))?;
+                    let key = key?;
+                    if key.is_partial() && this.selects(&key) {
+                        visible::warn_of_partial(&key.name);
+                    }
+                    count += u64::from(!key.is_hidden() && this.selects(&key));
                 }
             }
             Ok(count)

@@ -11,7 +11,7 @@ mod touched;
 
 use crate::record::{Op, Record, element_name};
 use bytes::Bytes;
-use flotilla_backup::visible::{Key, Visible};
+use flotilla_backup::visible::{Key, Visible, warn_of_partial};
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_model::{Parts, Type, chunks, keys};
@@ -110,6 +110,10 @@ impl Step<'_> {
         rows: &KeyRows,
         emit: Emit<'_>,
     ) -> io::Result<()> {
+        let was_partial = old.is_some_and(Key::is_partial);
+        if let Some(new) = new.filter(|new| new.is_partial() && !was_partial) {
+            warn_of_partial(&new.name);
+        }
         let existed = old.map_or(Ok(false), |old| exists(&self.before, old))?;
         let shown = old.filter(|_| existed);
         let new = match new {
@@ -127,7 +131,9 @@ impl Step<'_> {
         } else {
             // Under another key tombstone, rows that the entry leaves alone may show differently.
             if let Some(old) = old
-                && ((old.ty, old.floor) != (new.ty, new.floor) || self.loses_range(old)?)
+                && (was_partial
+                    || (old.ty, old.floor) != (new.ty, new.floor)
+                    || self.loses_range(old)?)
             {
                 return whole_key(&self.after, new, emit);
             }

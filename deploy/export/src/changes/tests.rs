@@ -1,5 +1,8 @@
 use super::*;
 use crate::testing::seeded;
+use flotilla_eval::load::{Item, Piece};
+use flotilla_group::messages::backup::{self, InPlaceRun, InPlaceStep, Progress};
+use flotilla_group::messages::transaction::Ask;
 use flotilla_group::testing::Solo;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -79,6 +82,33 @@ impl Follower {
         };
         snapshot(&self.rows, at_ms, &mut emit).unwrap();
         records
+    }
+}
+
+#[test]
+fn a_restored_key_has_no_record_before_its_last_piece() {
+    let ask = |step| Ask::Backup(Box::new(backup::Step::InPlace(step)));
+    for synced in [false, true] {
+        let (mut solo, mut follower) = (Solo::new(synced), Follower::default());
+        let progress = Progress { attempt: 1, loading: true, ..Progress::default() };
+        solo.ask(ask(InPlaceStep::Begin(InPlaceRun { progress, ..InPlaceRun::default() })));
+        for (offset, end) in [(0, None), (1, None), (2, Some(0))] {
+            assert!(follower.follow(&solo).is_empty());
+            assert!(read(&follower.snapshot(solo.wall_ms), solo.wall_ms).is_empty());
+            let items = vec![Item { name: Bytes::new(), value: "v".into(), expires_ms: 0 }];
+            let pieces = vec![Piece { key: "k".into(), ty: Type::List, offset, items, end }];
+            let (attempt, batch, checksum) = (1, offset + 1, 0);
+            solo.ask(ask(InPlaceStep::Write {
+                attempt,
+                batch,
+                checksum,
+                catches_up: false,
+                pieces,
+            }));
+        }
+        let keys = read(follower.follow(&solo), solo.wall_ms);
+        let (_, expiry, _, elements) = &keys[&Bytes::from("k")];
+        assert_eq!((*expiry, elements.len()), (None, 3));
     }
 }
 

@@ -546,8 +546,15 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Sets the expiry of a visible key to `at`, or removes it if that is 0.
+    /// Sets the expiry of a visible key to `at`, or removes it if that is 0. A collection gets the
+    /// next millisecond instead of [`PARTIAL_KEY_EXPIRY_MS`], which would lock it.
     pub(crate) fn set_expiry(&mut self, key: &mut Key, at: u64) {
+        let is_mark = at == PARTIAL_KEY_EXPIRY_MS && key.head.ty().is_some_and(Type::has_elements);
+        self.set_expiry_or_mark(key, at + u64::from(is_mark));
+    }
+
+    /// As [`Txn::set_expiry`], for a restore, which may mark the key as partial.
+    pub(crate) fn set_expiry_or_mark(&mut self, key: &mut Key, at: u64) {
         let Some(ty) = key.head.ty() else { return };
         let low = key.head.low(self.context.now_ms);
         key.head.expiry = match at {

@@ -15,7 +15,7 @@ use crate::transport::{Class, Client, Expect, RpcError, kinds};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::{checked_json, files};
-use flotilla_topology::api::{Call, ClusterMap, PdRequest, PdResponse, Response};
+use flotilla_topology::api::{Call, ClusterMap, LockedKey, PdRequest, PdResponse, Response};
 use flotilla_topology::ids::{Epoch, GroupId, Role};
 use parking_lot::Mutex;
 use std::io;
@@ -97,6 +97,7 @@ struct Core {
     tls: Tls,
     process: u64,
     unprotected: AtomicBool,
+    locked_keys: Mutex<Vec<LockedKey>>,
     pds: Mutex<Pds>,
     map_file: Option<PathBuf>,
     /// The version of the map in the file. Locked during a write, so that an older map cannot
@@ -129,6 +130,7 @@ impl PdClient {
             tls,
             process: *PROCESS,
             unprotected: AtomicBool::new(false),
+            locked_keys: Mutex::default(),
             pds: Mutex::new(Pds { configured: addrs, clients }),
             map_file: None,
             kept: tokio::sync::Mutex::default(),
@@ -166,6 +168,11 @@ impl PdClient {
     /// Tells PD with every later call whether this node serves remote clients without a password.
     pub fn report_unprotected(&self, unprotected: bool) {
         self.core.unprotected.store(unprotected, Ordering::Relaxed);
+    }
+
+    /// Tells PD with every later call which keys a restore has locked.
+    pub fn report_locked_keys(&self, keys: Vec<LockedKey>) {
+        *self.core.locked_keys.lock() = keys;
     }
 
     /// Appears to PD as a process of its own, so that PD can tell apart two nodes that one program
@@ -252,6 +259,7 @@ impl Core {
         (call.base.seen_epoch, call.base.process) = (self.seen_epoch(), self.process);
         call.base.certificate_seconds_left = crate::tls::certificate_seconds_left();
         call.unprotected = self.unprotected.load(Ordering::Relaxed);
+        call.locked_keys = self.locked_keys.lock().clone();
         let payload = serde_json::to_vec(&call)
             .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
         let payload = Bytes::from(payload);

@@ -7,7 +7,7 @@
 //! registered under its name, even if it started without PD.
 
 use super::GroupKeeper;
-use crate::process::StartError;
+use crate::process::{StartError, archives};
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_topology::api::{NodeInfo, PdRequest, PdResponse};
 use std::sync::Arc;
@@ -146,6 +146,7 @@ pub(super) async fn send_heartbeats(
             _ = tick.tick() => {}
         }
         let request = if registered {
+            pd.report_locked_keys(archives::locked_keys(&keeper.places.groups()));
             // The report first: the voters must be at least as new as its map epoch.
             let report = Some(keeper.report());
             PdRequest::NodeHeartbeat { name: name(), replicas: keeper.statuses(), report }

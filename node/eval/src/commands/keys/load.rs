@@ -11,14 +11,19 @@ use crate::merge::CONFLICT_WINDOW_MS;
 use crate::notify::{Class, KeyState};
 pub use crate::txn::PARTIAL_KEY_EXPIRY_MS;
 use crate::txn::field_expiry::FieldExpiry;
-use crate::txn::{Key, Txn};
+use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
-use flotilla_model::{Type, keys};
+use flotilla_model::keys::{self, RowKey};
+use flotilla_model::view::Rows;
+use flotilla_model::{Head, Type, decode_head};
+use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use std::io;
 
 /// A synced group with more deleted keys than this does not count as empty until they are collected.
 const TOMBSTONES_SCANNED_MAX: usize = 16_384;
+/// Rows of the expiry index that a search for partial keys reads.
+const MARKS_SCANNED_MAX: usize = 64;
 
 /// An element of a collection, or the value of a string.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -226,7 +231,7 @@ fn mark(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<Option<Stamp>> {
         Some(_) if key.is_partial() => 0,
         _ => return Ok(None),
     };
-    txn.set_expiry(&mut key, expiry_ms);
+    txn.set_expiry_or_mark(&mut key, expiry_ms);
     txn.save(key);
     txn.update_indexes()?;
     Ok(piece.end.is_none().then(|| txn.stamp()))
@@ -235,6 +240,31 @@ fn mark(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<Option<Stamp>> {
 /// Whether a restore has written only some pieces of a key.
 pub fn is_partial(txn: &Txn<'_>, key: &Bytes) -> io::Result<bool> {
     Ok(txn.load(key)?.is_partial())
+}
+
+/// Whether this is the metadata of a partial key. One that has lost all its elements is not.
+pub fn marks_partial(head: &Head) -> bool {
+    head.standing_expiry().is_some_and(|it| {
+        it.at == PARTIAL_KEY_EXPIRY_MS
+            && it.ty.has_elements()
+            && (it.ty == Type::Stream || head.known_count(0) != Some(0))
+    })
+}
+
+/// The first partial keys of a group, whichever cluster has written them.
+pub fn partial_keys(rows: &dyn Rows) -> io::Result<Vec<Bytes>> {
+    let first_row = |at_ms| keys::expiry(at_ms, Slot(0), b"");
+    let marks = first_row(PARTIAL_KEY_EXPIRY_MS)..first_row(PARTIAL_KEY_EXPIRY_MS + 1);
+    let mut found = Vec::new();
+    for row in rows.scan(marks, false).take(MARKS_SCANNED_MAX) {
+        if let RowKey::Expiry { slot, key, .. } = keys::decode(&row?.0).map_err(corrupt)?
+            && let Some(head) = rows.get(&keys::head(slot, &key))?
+            && marks_partial(&decode_head(&head).map_err(corrupt)?)
+        {
+            found.push(key);
+        }
+    }
+    Ok(found)
 }
 
 /// Deletes the key that a restore was writing, if it is still partial.

@@ -219,10 +219,12 @@ fn another_cluster_knows_a_partial_key_and_replaces_it_with_only_missing() {
     peer.merge(0, &home.shipped(home.log.last().unwrap()));
     assert!(peer.line("LLEN k").starts_with("-LOADING"));
     assert_eq!(step(peer, Step::InPlace(InPlaceStep::Count(vec!["k".into()]))), Answer::Count(0));
+    assert_eq!(load::partial_keys(&peer.rows).unwrap(), ["k"]);
     begin_in_place(peer, 2, true);
     write(peer, (2, 1), first_piece());
     assert_eq!(run_of(write(peer, (2, 2), last_piece())).tally.missing, 1);
     assert_list(peer, "a b c");
+    assert!(load::partial_keys(&peer.rows).unwrap().is_empty());
 }
 
 #[test]
@@ -326,4 +328,17 @@ fn a_staged_key_that_has_expired_replaces_nothing() {
     assert_eq!(run_of(write(solo, (1, 20), last)).progress.batches, 20);
     assert_list(solo, "old");
     assert!(!has_staged_rows(solo));
+}
+
+#[test]
+fn no_expiry_of_a_client_locks_a_key() {
+    let (solo, mark) = (&mut Solo::new(false), load::PARTIAL_KEY_EXPIRY_MS);
+    solo.line("RPUSH k a");
+    solo.line(&format!("PEXPIREAT k {mark}"));
+    solo.line(&format!("SET string v PXAT {mark}"));
+    assert_eq!(solo.line("PEXPIRETIME k"), format!(":{}", mark + 1));
+    assert_eq!(solo.line("PEXPIRETIME string"), format!(":{mark}"));
+    assert!(load::partial_keys(&solo.rows).unwrap().is_empty());
+    assert_eq!(solo.line("PERSIST k"), ":1");
+    assert_list(solo, "a");
 }
