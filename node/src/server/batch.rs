@@ -236,7 +236,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         // A whole-keyspace command must see all earlier writes and no later one, so it gets its own
         // sub-batch.
         let alone = command.spans_groups();
-        if alone || self.changes_forwarding(&command) {
+        if alone || self.changes_forwarding(&command) || deletions::deletes_many_keys(&command) {
             self.flush().await;
             if self.end.is_some() {
                 return;

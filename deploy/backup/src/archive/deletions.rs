@@ -1,7 +1,7 @@
 //! Finds bulk deletes in the archived log, so that an operator knows which time to restore.
 //!
-//! A flush or a clean of this cluster is preceded by a note. One of a linked cluster arrives as
-//! key tombstones only, and is recognised by their number.
+//! A flush, a clean or a large `DEL` of this cluster is preceded by a note. One of a linked cluster
+//! arrives as key tombstones only, and is recognised by their number.
 
 use flotilla_base::time::format_time;
 use flotilla_group::messages::backup::DeletionNote;
@@ -16,10 +16,10 @@ use std::collections::BTreeSet;
 const DELETIONS_MAX: usize = 128;
 /// An entry from another cluster that deletes this many keys counts as a bulk delete.
 const REMOTE_KEYS_MIN: usize = 32;
-/// Such entries belong to one bulk delete unless they are further apart than this.
-const REMOTE_PAUSE_MS: u64 = 5_000;
+/// Such entries, or one client's deletes, belong together unless they are further apart than this.
+const SERIES_PAUSE_MS: u64 = 5_000;
 
-/// A flush or a clean.
+/// A flush, a clean, or a series of deletes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deletion {
     /// The namespaces that it reached.
@@ -32,7 +32,7 @@ pub struct Deletion {
     pub before_ms: u64,
     /// The same for the last entry that was recognised.
     latest_ms: u64,
-    /// The id in its notes; none if it came from another cluster.
+    /// The id in its notes; none for a series of deletes, or if it came from another cluster.
     id: Option<u64>,
 }
 
@@ -64,8 +64,8 @@ impl Deletion {
     }
 
     fn is_same(&self, other: &Deletion) -> bool {
-        let is_near = other.before_ms + REMOTE_PAUSE_MS >= self.before_ms
-            && other.before_ms <= self.latest_ms + REMOTE_PAUSE_MS;
+        let is_near = other.before_ms + SERIES_PAUSE_MS >= self.before_ms
+            && other.before_ms <= self.latest_ms + SERIES_PAUSE_MS;
         (self.id, &self.client) == (other.id, &other.client) && (self.id.is_some() || is_near)
     }
 }
@@ -86,7 +86,8 @@ fn find(entry: &Entry, own: ClusterId, namespace: &str) -> Option<Deletion> {
             }
             _ => None,
         })?;
-        (Some(note.id), note.before_ms, note.command, note.client)
+        let is_series = matches!(note.command.as_str(), "DEL" | "UNLINK");
+        ((!is_series).then_some(note.id), note.before_ms, note.command, note.client)
     } else {
         entry.ops.iter().filter(deletes_key).nth(REMOTE_KEYS_MIN - 1)?;
         let before_ms = entry.header.clock.ms().saturating_sub(1);
@@ -113,5 +114,10 @@ pub(super) fn record(
             None => list.push(found),
         }
     }
-    list.drain(..list.len().saturating_sub(DELETIONS_MAX));
+    // An application's routine deletes must not push the flushes and cleans out.
+    while list.len() > DELETIONS_MAX {
+        let has_many = list.iter().filter(|it| it.id.is_none()).count() > DELETIONS_MAX / 2;
+        let oldest = list.iter().position(|it| has_many && it.id.is_none());
+        list.remove(oldest.unwrap_or(0));
+    }
 }

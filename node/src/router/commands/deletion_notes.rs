@@ -1,4 +1,4 @@
-//! Records who flushes or cleans a namespace: in this node's log, and in the logs of its groups,
+//! Records who deletes keys in bulk: in this node's log, and in the logs of its groups,
 //! from which archives list the time to restore.
 
 use crate::router::Router;
