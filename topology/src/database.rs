@@ -38,6 +38,17 @@ pub fn database_number(namespace: &str) -> Option<u8> {
     (0..).zip(NAMES).find_map(|(number, name)| (name == namespace).then_some(number))
 }
 
+/// The namespaces that a word names: itself, or else the existing databases of `0` or `0-15`.
+pub fn expand_name(word: &str, exists: impl Fn(&str) -> bool) -> Vec<String> {
+    let (first, last) = word.split_once('-').unwrap_or((word, word));
+    let number = |text: &str| text.parse().ok().filter(|it| database_name(*it).is_some());
+    let numbers =
+        number(first).zip(number(last)).into_iter().flat_map(|(first, last)| first..=last);
+    let databases = numbers.filter_map(database_name).filter(|name| exists(name));
+    let databases: Vec<String> = databases.map(str::to_owned).collect();
+    if exists(word) || databases.is_empty() { vec![word.to_owned()] } else { databases }
+}
+
 /// Joins the names of namespaces for display, with three or more consecutive databases as a range:
 /// `default, 1-15, jobs`.
 pub fn join_names<'n>(names: impl IntoIterator<Item = &'n str>) -> String {

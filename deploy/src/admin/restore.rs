@@ -13,6 +13,7 @@ use flotilla_backup::restore::in_place::{self, Counts};
 use flotilla_backup::restore::{self, Action, Request, RestoredNamespace};
 use flotilla_base::time::parse_time;
 use flotilla_procedures::clusters::Clusters;
+use flotilla_topology::database::expand_name;
 use flotilla_topology::ids::ClusterId;
 use serde_json::json;
 use std::ffi::OsString;
@@ -33,7 +34,7 @@ pub struct RestoreArgs {
         value_parser = access::location)]
     from: Option<String>,
     /// Restore only this namespace of the backup; repeat for several. Default: all, or with
-    /// --in-place `default`.
+    /// --in-place `default`. --in-place and --rollback also take a range of databases, as in 0-15.
     #[arg(long, value_name = "NAME", value_parser = access::namespace)]
     namespace: Vec<String>,
     /// Restore one namespace under this name: the one given by --namespace, or else `default`.
@@ -223,6 +224,9 @@ async fn rebuild(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
 async fn roll_back(args: &RestoreArgs) -> anyhow::Result<()> {
     let cluster = args.common.open(true).await?;
     let names = if args.into.is_some() { args.into.as_slice() } else { &args.namespace };
+    let map = cluster.map();
+    let exists = |name: &str| map.namespaces.iter().any(|it| it.spec.name == name);
+    let names = &Vec::from_iter(names.iter().flat_map(|word| expand_name(word, exists)));
     let dry_run = args.common.dry_run();
     let undone = restore::roll_back(&cluster, names, dry_run).await.map_err(exit)?;
     let abandoned = in_place::abandon(&cluster, names, dry_run).await.map_err(exit)?;

@@ -7,7 +7,7 @@ pub use flotilla_cut_off::Relay;
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_net::tls::{Tls, TlsFiles};
 use flotilla_topology::api::{ClusterMap, NamespaceHome, PdRequest, PdResponse, Response, Status};
-use flotilla_topology::database::database_name;
+use flotilla_topology::database::expand_name;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Regions;
 use futures::future::{BoxFuture, join_all};
@@ -237,13 +237,7 @@ impl Snapshot {
         let exists = |name: &str| {
             self.statuses.values().flat_map(|it| &it.map.namespaces).any(|it| it.spec.name == name)
         };
-        let (first, last) = word.split_once('-').unwrap_or((word, word));
-        let number = |text: &str| text.parse().ok().filter(|it| database_name(*it).is_some());
-        let numbers =
-            number(first).zip(number(last)).into_iter().flat_map(|(first, last)| first..=last);
-        let databases = numbers.filter_map(database_name).filter(|name| exists(name));
-        let databases: Vec<String> = databases.map(str::to_owned).collect();
-        if exists(word) || databases.is_empty() { vec![word.to_owned()] } else { databases }
+        expand_name(word, exists)
     }
 
     /// The greatest assignment of a namespace in any map.

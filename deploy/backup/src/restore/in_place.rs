@@ -18,11 +18,13 @@ use crate::store::Store;
 use crate::visible;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
+use flotilla_base::text::printable;
 use flotilla_base::time::format_time;
 use flotilla_group::messages::backup::{Answer, InPlaceRun, InPlaceStep, Progress, Step};
-use flotilla_topology::database::{DEFAULT_NAMESPACE, database_number};
+use flotilla_topology::database::{DEFAULT_NAMESPACE, database_number, expand_name, join_names};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::regions::{AtRisk, History};
 use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::SlotRange;
 use serde::Serialize;
@@ -104,6 +106,15 @@ async fn step(cluster: &Cluster, group: GroupId, step: InPlaceStep) -> Result<In
     }
 }
 
+/// What abandoning a restore does to the key that it was writing.
+fn fate_of_partial(key: &[u8]) -> String {
+    format!(
+        "the key \"{}\" is half written: abandoning the restore deletes that part, or completes \
+         the key if the cluster has received all of it",
+        printable(key)
+    )
+}
+
 /// `run` as a part of the same attempt as `other`.
 fn continuing(run: &InPlaceRun, other: &InPlaceRun) -> InPlaceRun {
     let progress = Progress { attempt: other.progress.attempt, ..run.progress };
@@ -171,8 +182,7 @@ impl<'a> Target<'a> {
             format!("only its home accepts writes: pass --cluster {}", home.name)
         } else if let Some(other) = others.next() {
             let partial = self.unfinished().filter_map(|run| run.tally.partial.as_ref());
-            let partial = partial
-                .map(|key| format!("; that deletes the partial key \"{}\"", key.escape_ascii()));
+            let partial = partial.map(|key| format!("; {}", fate_of_partial(key)));
             format!(
                 "another in-place restore, of the state at {}, has not finished: repeat that one, \
                  or abandon it with --force{}",
@@ -244,7 +254,7 @@ impl<'a> Target<'a> {
                     format!(
                         "the key \"{}\" was deleted or changed while it was being written, and \
                          lacks elements: restore it with --in-place and its name as --prefix",
-                        key.escape_ascii()
+                        printable(&key)
                     )
                 }));
             }
@@ -329,6 +339,9 @@ pub async fn abandon(cluster: &Cluster, names: &[String], dry_run: bool) -> Resu
                 run => run?,
             };
             ended.extend(run.progress.loading.then(|| namespace.spec.name.clone()));
+            if let Some(key) = &run.tally.partial {
+                tracing::warn!("in `{}`, {}", namespace.spec.name, fate_of_partial(key));
+            }
             if run.progress.loading && !dry_run {
                 step(cluster, group.id, InPlaceStep::Begin(InPlaceRun::default())).await?;
             }
@@ -381,6 +394,53 @@ fn last_deletion(source: &Source, names: &[String], at_ms: u64) -> Option<String
         .map(|it| format!("this state follows {}", it.summary().line()))
 }
 
+/// Names the other namespaces of the bulk delete that follows the chosen state.
+fn also_deleted(source: &Source, names: &[String], at_ms: u64) -> Option<String> {
+    let Source::Archive(catalog) = source else { return None };
+    let later = catalog.deletions.iter().filter(|it| it.before_ms >= at_ms);
+    let relevant = later.filter(|it| names.iter().any(|name| it.namespaces.contains(name)));
+    let next = relevant.min_by_key(|it| it.before_ms)?;
+    let mut others = Vec::from_iter(next.namespaces.iter().filter(|name| !names.contains(name)));
+    others.sort_by_key(|name| database_number(name));
+    let others = join_names(others.into_iter().map(String::as_str));
+    (!others.is_empty()).then(|| {
+        let (command, flags) = (&next.command, others.replace(", ", " --namespace "));
+        format!("{command} also reached {others}: restore those with --namespace {flags}")
+    })
+}
+
+/// The namespaces of a request, with its ranges of databases expanded.
+fn chosen_names(source: &Source, request: &super::Request) -> Result<Vec<String>> {
+    let exists = |name: &str| match source {
+        Source::Backup(manifest) => manifest.namespaces.iter().any(|it| it.name == name),
+        Source::Archive(catalog) => catalog.chains.iter().any(|it| it.namespace == name),
+    };
+    let names = Vec::from_iter(request.namespaces.iter().flat_map(|it| expand_name(it, exists)));
+    match names.len() {
+        0 => Ok(vec![DEFAULT_NAMESPACE.to_owned()]),
+        2.. if request.into.is_some() => Err(super::into_takes_one()),
+        _ => Ok(names),
+    }
+}
+
+/// Waits until the keys of a target would survive a takeover. Returns a warning if there is no
+/// standby to wait for, or the operator does not want to.
+async fn await_standbys(target: &Target<'_>, history: History) -> Result<Option<String>> {
+    let name = &target.name;
+    if target.options.force {
+        let warning = format!("in `{name}`, a takeover loses the keys that no standby has yet");
+        return Ok(history.home.is_some().then_some(warning));
+    }
+    match target.cluster.await_survival(name, history).await {
+        Ok(()) => Ok(None),
+        Err(risk @ AtRisk::NoStandby) => Ok(Some(format!("in `{name}`, {risk}"))),
+        Err(risk) => Err(Error::Refused(format!(
+            "the keys of `{name}` were written, but {risk}: follow `flotilla status`, and after a \
+             failover repeat the command in the new home"
+        ))),
+    }
+}
+
 /// Restores the namespaces of the request, or else `default`, or resumes doing so.
 pub async fn restore(
     cluster: &Cluster,
@@ -388,12 +448,8 @@ pub async fn restore(
     (request, options): (&super::Request, &Options),
     report: Report<'_>,
 ) -> Result<Restored> {
-    let names = match &request.namespaces[..] {
-        [] => vec![DEFAULT_NAMESPACE.to_owned()],
-        [_, _, ..] if request.into.is_some() => return Err(super::into_takes_one()),
-        names => names.to_vec(),
-    };
-    let source = Source::read(store).await?;
+    let (source, first_map) = (Source::read(store).await?, cluster.map());
+    let names = chosen_names(&source, request)?;
     let mut point = source.point(store, &names, request.at_ms).await?;
     if !options.force {
         check_origin(cluster, &point).await?;
@@ -424,13 +480,31 @@ pub async fn restore(
     }
     namespaces.iter().try_for_each(Counts::check_whole)?;
     let (at, deletion) = (format_time(point.at_ms), last_deletion(&source, &names, point.at_ms));
+    let others = also_deleted(&source, &names, point.at_ms);
     if namespaces.iter().all(|it| it.created + it.replaced + it.kept == 0) {
-        let hint = deletion.unwrap_or_else(|| "check --namespace, --at and --prefix".to_owned());
+        let hint = if options.prefix.iter().any(|byte| b"*?[".contains(byte)) {
+            "--prefix is not a pattern: pass only the text that the keys start with".to_owned()
+        } else {
+            let hints = [Some("check --namespace, --at and --prefix".to_owned()), others, deletion];
+            Vec::from_iter(hints.into_iter().flatten()).join("; ")
+        };
         let names = names.join("`, `");
         return Err(Error::Refused(format!("`{names}` had no such key at {at}; {hint}")));
     }
     let mut warnings = point.warnings;
     let brings_nothing_back = namespaces.iter().all(|it| it.created == 0);
     warnings.extend(deletion.filter(|_| request.at_ms.is_none() || brings_nothing_back));
+    warnings.extend(others);
+    warnings.extend(namespaces.iter().filter(|it| it.gone > 0).map(|it| {
+        format!(
+            "in `{}`, {} keys of the interrupted run are gone again: the same command with \
+             --only-missing --at {at} brings them back",
+            it.into, it.gone
+        )
+    }));
+    if !request.dry_run {
+        let waits = all.iter().map(|it| await_standbys(it, History::of(&first_map, &it.name)));
+        warnings.extend(each_group(waits).await?.into_iter().flatten());
+    }
     Ok(Restored { at, namespaces, warnings })
 }

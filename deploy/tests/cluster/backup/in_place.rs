@@ -188,7 +188,12 @@ fn an_in_place_restore_selects_counts_and_resumes() {
     send(&mut redis, "FLUSHDB");
     interrupt(&node, &words);
     refused(restore(&["--only-missing"]), "has not finished");
-    assert_eq!(counts(&[]), [30_000, 0, 0]);
+    let written = send(&mut redis, "RANDOMKEY");
+    send(&mut redis, &format!("DEL {written}"));
+    let resumed = json(restore(&[]));
+    assert_eq!(resumed["namespaces"][0]["created"], 30_000);
+    assert!(resumed["warnings"].to_string().contains("--only-missing"), "{resumed}");
+    assert_eq!(counts(&["--only-missing", "--prefix", &written])[0], 1);
     assert_eq!(send(&mut redis, "LRANGE l:7 0 -1"), "a 7");
 
     let other = Node::ready();
@@ -242,6 +247,10 @@ fn a_large_key_is_made_whole_after_a_failover_during_its_restore() {
 
     demo.ctl(&["kill", "paris"]);
     demo.moves_home(&["failover", "--to", "virginia", "--force"]);
+    eventually("the new home names the key", || {
+        let status = said(&demo.tool(&["status"]));
+        if status.contains("only a part of the key \"queue\"") { Ok(()) } else { Err(status) }
+    });
     demo.does(&[&words[..], &["virginia"]].concat());
     virginia.becomes(&["LLEN", "queue"], "60000");
     demo.ctl(&["restart", "paris"]);
@@ -258,6 +267,9 @@ fn a_large_key_is_made_whole_after_a_failover_during_its_restore() {
     demo.does(&["restore", "--rollback", "--cluster", "paris"]);
     demo.does(&["status", "--wait"]);
     demo.redis("virginia", 0).becomes(&["EXISTS", "queue"], "0");
+
+    demo.ctl(&["cut", "paris", "virginia"]);
+    refused(demo.tool(&[&words[..], &["paris"]].concat()), "would not survive a takeover");
     demo.stop();
 }
 
@@ -278,14 +290,55 @@ fn a_resumed_restore_names_a_large_key_that_lost_its_start_and_skips_no_namespac
     node.tool(&[&words[..], &["--dry-run"]].concat());
     assert!(is_loading(&mut redis, "queue"));
     let (during, other) = (path(&node.dir, "during"), Node::ready());
-    json(node.tool(&["backup", "--out", &during]));
-    json(other.tool(&["restore", "--from", &during]));
+    for output in
+        [node.tool(&["backup", "--out", &during]), other.tool(&["restore", "--from", &during])]
+    {
+        assert!(said(&output).contains("\"queue\" is left out"), "{}", said(&output));
+        json(output);
+    }
     assert_eq!(send(&mut other.database("0"), "EXISTS queue"), "0");
     send(&mut redis, "DEL queue");
     refused(node.tool(&words), "\"queue\" was deleted or changed");
     assert_eq!(send(&mut node.database("1"), "GET one"), "1");
     json(node.tool(&[&words[..4], &["--prefix", "queue"]].concat()));
     assert_eq!(send(&mut redis, "LLEN queue"), "60000");
+    send(&mut redis, "RPUSH queue later");
+    assert_eq!(json(node.tool(&words[..4]))["namespaces"][0]["replaced"], 1);
+    assert_eq!(send(&mut redis, "LLEN queue"), "60000");
+}
+
+#[test]
+fn an_archive_lists_each_bulk_delete_and_a_restore_names_what_it_leaves_out() {
+    let _machine = light();
+    let node = Node::ready();
+    let (archive, mut redis) = (path(&node.dir, "archive"), node.database("0"));
+    fill_mixed(&mut redis, 5_000);
+    send(&mut node.database("3"), "SET three 3");
+    let _archiver = follow(&archive, &["--node", &node.address]);
+    caught_up(&archive);
+    send(&mut redis, "FLOTILLA CLEAN PREFIX größe");
+    send(
+        &mut redis,
+        &format!("UNLINK{}", String::from_iter((0..1_000).map(|n| format!(" s:{n}")))),
+    );
+    send(&mut redis, "FLUSHALL");
+    let listed = caught_up(&archive)["deletions"].clone();
+    let before = |command: &str| {
+        let mut all = listed.as_array().unwrap().iter();
+        let found = all.find(|it| it["command"].as_str().unwrap().contains(command));
+        found.unwrap_or_else(|| panic!("{listed}"))["before"].as_str().unwrap().to_owned()
+    };
+    let restore = |command: &str, more: &[&str]| {
+        let words = ["restore", "--from", &archive, "--in-place", "--only-missing", "--at"];
+        node.tool(&[&words[..], &[before(command).as_str()], more].concat())
+    };
+    assert!(before("größe") <= before("UNLINK"));
+    refused(restore("FLUSHALL", &["--prefix", "h:*"]), "not a pattern");
+    let warnings = json(restore("FLUSHALL", &[]))["warnings"].to_string();
+    assert!(warnings.contains("--namespace 1-15"), "{warnings}");
+    json(restore("FLUSHALL", &["--namespace", "0-15"]));
+    assert_eq!(send(&mut node.database("3"), "GET three"), "3");
+    assert_eq!(json(restore("UNLINK", &[]))["namespaces"][0]["created"], 1_000);
 }
 
 #[test]
