@@ -86,18 +86,14 @@ impl Batches {
         key.name.starts_with(&self.prefix) && expiry.is_none_or(|ms| ms > self.expired_ms)
     }
 
-    /// The number of keys, including those that have no visible element. Warns of partial keys.
+    /// The number of keys, including those that have no visible element.
     pub(super) async fn estimate_keys(&self) -> Result<u64> {
         let this = self.clone();
         let count = move || -> io::Result<u64> {
             let mut count = 0;
             for snapshot in &this.source.groups {
                 for key in Visible::at(&this.replay.rows(snapshot.group), this.at_ms)?.keys() {
-                    let key = key?;
-                    if key.is_partial() && this.selects(&key) {
-                        visible::warn_of_partial(&key.name);
-                    }
-                    count += u64::from(!key.is_hidden() && this.selects(&key));
+                    count += key.map(|key| u64::from(!key.is_hidden() && this.selects(&key)))?;
                 }
             }
             Ok(count)
@@ -154,13 +150,14 @@ impl Batches {
             *held += weight;
             Ok(())
         };
+        let selects = |key: &Key| {
+            if key.is_partial() && self.selects(key) {
+                visible::warn_of_partial(&key.name);
+            }
+            self.selects(key)
+        };
         for snapshot in &source.groups {
-            visible::keys_where(
-                &replay.rows(snapshot.group),
-                *at_ms,
-                &|key| self.selects(key),
-                &mut add,
-            )?;
+            visible::keys_where(&replay.rows(snapshot.group), *at_ms, &selects, &mut add)?;
         }
         open.into_iter().try_for_each(|(index, (pieces, _))| send((index, pieces)))
     }

@@ -12,6 +12,7 @@ use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_topology::api::{NodeInfo, PdRequest, PdResponse};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// The interval between heartbeats to PD.
@@ -135,6 +136,7 @@ pub(super) async fn send_heartbeats(
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut registered, mut had_name) = (false, false);
     let mut former = PreviousProcess::default();
+    let mut scan: Option<JoinHandle<()>> = None;
     let name = || keeper.places.node.clone();
     loop {
         tokio::select! {
@@ -146,7 +148,12 @@ pub(super) async fn send_heartbeats(
             _ = tick.tick() => {}
         }
         let request = if registered {
-            pd.report_locked_keys(archives::locked_keys(&keeper.places.groups()));
+            // The scan may wait for the disk, which a heartbeat must not.
+            if scan.as_ref().is_none_or(JoinHandle::is_finished) {
+                let (pd, groups) = (pd.clone(), keeper.places.groups());
+                let report = move || pd.report_locked_keys(archives::locked_keys(&groups));
+                scan = Some(tokio::task::spawn_blocking(report));
+            }
             // The report first: the voters must be at least as new as its map epoch.
             let report = Some(keeper.report());
             PdRequest::NodeHeartbeat { name: name(), replicas: keeper.statuses(), report }
