@@ -2,6 +2,7 @@
 
 use crate::commands::shared::args::is;
 use bytes::Bytes;
+use flotilla_base::text::printable;
 use flotilla_base::time::{self, Nanos};
 use flotilla_topology::slot::{SLOT_COUNT, Slot};
 use std::ops::Range;
@@ -69,7 +70,8 @@ impl KeyTime {
 }
 
 pub(super) fn quoted(argument: &[u8]) -> String {
-    format!("'{}'", argument[..argument.len().min(QUOTED_BYTES_MAX)].escape_ascii())
+    let text = printable(&argument[..argument.len().min(QUOTED_BYTES_MAX)]);
+    format!("'{}'", text.replace('\'', "\\'"))
 }
 
 /// An empty argument usually comes from a variable that is not set, and would widen the clean.
