@@ -107,7 +107,10 @@ impl PdService {
                 async move { driver.call(ahead).await.as_ref().map(encode).ok_or_else(busy) };
             return self.spawn(reply, answer);
         }
-        self.spawn(reply, answer(driver, self.recorder.clone(), call, self.stop.clone()));
+        self.spawn(
+            reply,
+            answer(driver, self.recorder.clone(), peer.role, call, self.stop.clone()),
+        );
     }
 }
 
@@ -157,6 +160,7 @@ fn decode(payload: &[u8]) -> Result<Call, String> {
 async fn answer(
     driver: DriverHandle,
     recorder: Arc<Recorder>,
+    caller: Role,
     call: Call,
     stop: CancellationToken,
 ) -> Answer {
@@ -171,7 +175,7 @@ async fn answer(
     };
     let mut response = driver.call(input).await.ok_or_else(busy)?;
     match &mut response.answer {
-        PdResponse::Status { status } => recorder.versions.add_to(status),
+        PdResponse::Status { status } => recorder.versions.add_for(caller, status),
         PdResponse::Refused { reason } | PdResponse::Taken { reason, .. } => {
             metrics::counter!("flotilla_pd_refused_total", "method" => method).increment(1);
             // A reason may quote the caller, whose line break would forge a log line.

@@ -23,14 +23,19 @@ struct Caller {
     locked_keys: Vec<LockedKey>,
 }
 
-fn locked_key_problem(map: &ClusterMap, key: &LockedKey) -> Option<String> {
+fn locked_key_problem(map: &ClusterMap, key: &LockedKey, reader: Role) -> Option<String> {
     let group = map.groups.iter().find(|it| it.id == key.group)?;
     let namespace = map.namespaces.iter().find(|it| it.id == group.namespace)?;
+    // The dashboard has no login, and shows what any PD has read.
+    let shown = match reader {
+        Role::Client => format!("the key \"{}\"", key.name),
+        _ => "a key that `flotilla status` names".to_owned(),
+    };
     Some(format!(
-        "{RESTORE_PROBLEM_PREFIX}`{}` has written only a part of the key \"{}\", which answers \
+        "{RESTORE_PROBLEM_PREFIX}`{}` has written only a part of {shown}, which answers \
          LOADING: if `flotilla restore` has stopped, repeat it in a cluster that accepts writes, \
          or delete the key",
-        namespace.spec.name, key.name
+        namespace.spec.name
     ))
 }
 
@@ -60,6 +65,11 @@ impl Versions {
 
     /// Adds what the members have reported to this PD's own status, and forgets former members.
     pub(crate) fn add_to(&self, status: &mut ClusterStatus) {
+        self.add_for(Role::Pd, status);
+    }
+
+    /// As [`Versions::add_to`], for another process. Only an operator gets the names of keys.
+    pub(crate) fn add_for(&self, reader: Role, status: &mut ClusterStatus) {
         let Some(health) = &mut status.health else { return };
         let mut known = self.0.lock();
         let mut before = std::mem::take(&mut *known);
@@ -70,7 +80,9 @@ impl Versions {
             let Some(caller) = own.or(before.remove(&(role, name.clone()))) else { continue };
             if member.alive {
                 let keys = caller.locked_keys.iter();
-                status.problems.extend(keys.filter_map(|key| locked_key_problem(&status.map, key)));
+                status
+                    .problems
+                    .extend(keys.filter_map(|key| locked_key_problem(&status.map, key, reader)));
             }
             let version = caller.release.clone();
             known.insert((role, name.clone()), caller);
