@@ -44,7 +44,7 @@ pub(super) fn notices(pd_dir: &Path, pd: &str) -> Vec<String> {
             0 => drop(std::fs::remove_file(path)),
             _ => lines.push(format!(
                 "PD `{pd}` has saved writes that a failover cut off: restore them with `flotilla \
-                 cut-off apply {}`, then delete the file",
+                 cut-off apply {}`, and keep the file unless that succeeds with no key skipped",
                 path.display()
             )),
         }
@@ -92,6 +92,7 @@ mod tests {
         std::fs::File::create(&path).unwrap().set_len(BYTES_MAX - 10).unwrap();
         let lines = notices(dir.path(), "pd");
         assert!(lines.len() == 1 && lines[0].contains(&format!("apply {}`", path.display())));
+        assert!(lines[0].ends_with("keep the file unless that succeeds with no key skipped"));
         assert!(partial.exists() && !empty.exists());
         prepare(dir.path(), "east").unwrap();
         assert!(path.exists() && !partial.exists());
