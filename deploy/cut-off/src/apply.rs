@@ -2,24 +2,31 @@
 //!
 //! Only rows show whether a key has changed, so keys are read through the RPC port, and written as
 //! a Redis client. A small new key is created by one pipelined command that checks its absence.
-//! Every other key is watched, read again, and written by a transaction.
+//! Every other key is watched, read again, and written by a transaction. A merge that overwrites
+//! nothing ends its watch first, since a busy key would abort it every time.
 
 use super::edits::{Command, word};
 use super::journal::{Entry, Journal, State};
+use super::links::Links;
+use super::merge::Merge;
 use super::nodes::Nodes;
-use super::plan::{Decision, Reason, SavedKey, Write};
+use super::plan::{Decision, Kind, Reason, SavedKey, Write};
 use super::report::Report;
+use super::run::Options;
 use anyhow::{Context, bail};
 use flotilla_base::clock::wall_ms;
+use flotilla_base::text::printable;
 use flotilla_client::blocking::Connection;
 use flotilla_client::resp::{self, Pipeline};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::routing::Routing;
+use flotilla_topology::policy::NamespaceOptions;
 use flotilla_topology::slot::Slot;
 use std::collections::VecDeque;
 
 /// Aborted transactions on one key. A change of leader aborts one although the key is unchanged.
 const ABORTS_MAX: usize = 5;
+/// A refused transaction is repeated with this many times fewer commands, down to one.
+const SHRINK_FACTOR: usize = 8;
 /// The arguments of all commands that one call of [`CREATE`] runs.
 const SCRIPT_ARGUMENTS_MAX: usize = 4096;
 /// Runs commands unless the key exists. Each is its name, a count and that many arguments.
@@ -29,41 +36,124 @@ const CREATE: &str = "if redis.call('EXISTS', KEYS[1]) == 1 then return false en
     if type(reply) == 'table' and reply.err then return at == 1 and reply or {reply} end \
     at = last + 1 end return 1";
 /// Errors that concern one key. Any other ends the run.
-const KEY_ERRORS: [&[u8]; 4] = [b"ERR ", b"NOPERM ", b"WRONGTYPE ", b"EXECABORT "];
+const KEY_ERRORS: [&[u8]; 5] = [b"ERR ", b"LOADING ", b"NOPERM ", b"WRONGTYPE ", b"EXECABORT "];
+
+/// What to do with a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// Add the keys to the links.
+    Link,
+    /// Tell the links which keys have changed since then.
+    Check,
+    Apply,
+}
 
 /// A key that is not finished.
-struct Task {
-    saved: SavedKey,
+pub(super) struct Task {
+    pub(super) saved: SavedKey,
+    /// Its number in the file.
+    number: usize,
     slot: Slot,
-    last: Option<Entry>,
+    pub(super) last: Option<Entry>,
+    /// Whether the home has some of its transactions.
+    is_partial: bool,
     aborts: usize,
     /// The index of its connection.
     connection: usize,
 }
 
+/// What follows a transaction.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    Finish,
+    Continue,
+    /// With the node's error.
+    Fail(Vec<u8>),
+}
+
+impl Task {
+    pub(super) fn new(number: usize, saved: SavedKey, slot: Slot, journal: &Journal) -> Task {
+        let last = journal.earlier(saved.id);
+        Task { saved, number, slot, last, is_partial: false, aborts: 0, connection: 0 }
+    }
+
+    /// Journals the outcome of a write, whose records had the states `before`.
+    pub(super) fn settle(
+        &mut self,
+        journal: &mut Journal,
+        (write, before): (&Write, &[State]),
+        reply: &Reply,
+    ) -> Next {
+        let replies = resp::items(reply);
+        let failed = replies.iter().find(|it| matches!(it, Reply::Error(_)));
+        let state = match reply {
+            Reply::Error(line) if line.starts_with(b"UNKNOWN") => State::Sent,
+            Reply::Error(_) | Reply::Null | Reply::NullArray => State::NotApplied,
+            _ if failed.is_none() => State::Applied,
+            // `CREATE` returns only the error, even after other commands.
+            _ if write.is_new_key => State::Sent,
+            _ if replies.iter().all(|it| matches!(it, Reply::Error(_))) => State::NotApplied,
+            _ => State::Sent,
+        };
+        journal.settle(write, before, state);
+        if write.kind != Kind::Merge {
+            // An earlier run's write stays in doubt if this one had no effect.
+            let earlier = self.last.filter(|_| state == State::NotApplied);
+            let entry = earlier.unwrap_or(Entry { state, ..write.entry });
+            journal.add(self.saved.id, entry);
+            self.last = Some(entry);
+        }
+        self.is_partial |= state != State::NotApplied;
+        // The limits on a transaction's time and size have no error code of their own.
+        let is_refused = matches!(reply, Reply::Error(line) if line.starts_with(b"ERR "));
+        let commands = self.saved.commands_max.min(write.commands.len());
+        if is_refused && commands > 1 {
+            self.saved.commands_max = commands.div_ceil(SHRINK_FACTOR);
+            return Next::Continue;
+        }
+        self.aborts += usize::from(state == State::NotApplied);
+        match failed.unwrap_or(reply) {
+            Reply::Error(line) => Next::Fail(line.to_vec()),
+            _ if state == State::Applied && write.entry.is_last => Next::Finish,
+            _ => Next::Continue,
+        }
+    }
+
+    /// The reason to skip the key after an error.
+    pub(super) fn failure(&self, error: String) -> Reason {
+        if self.is_partial { Reason::Unfinished(error) } else { Reason::Refused(error) }
+    }
+}
+
 pub(super) struct Applier<'a> {
     pub(super) namespace: &'a str,
-    pub(super) routing: Routing,
+    pub(super) settings: NamespaceOptions,
     pub(super) nodes: &'a Nodes<'a>,
     /// At least one.
     pub(super) connections: Vec<Connection>,
     pub(super) journal: &'a mut Journal,
     pub(super) report: &'a mut Report,
-    pub(super) retry_uncertain: bool,
+    pub(super) options: &'a Options,
+    pub(super) links: Links,
 }
 
 impl Applier<'_> {
-    pub(super) async fn apply(&mut self, keys: Vec<SavedKey>) -> anyhow::Result<()> {
-        let tasks =
-            keys.into_iter().zip((0..self.connections.len()).cycle()).map(|(saved, connection)| {
-                let (slot, last) = (self.routing.slot(&saved.key), self.journal.earlier(saved.id));
-                Task { saved, slot, last, aborts: 0, connection }
-            });
+    /// Takes keys with their numbers in the file.
+    pub(super) async fn run(
+        &mut self,
+        pass: Pass,
+        keys: Vec<(usize, SavedKey)>,
+    ) -> anyhow::Result<()> {
+        let keys = keys.into_iter().zip((0..self.connections.len()).cycle());
+        let tasks = keys.map(|((number, saved), connection)| {
+            let slot = self.settings.routing.slot(&saved.key);
+            Task { connection, ..Task::new(number, saved, slot, self.journal) }
+        });
         let tasks = tasks.collect();
         let (mut creations, mut queue) = (Vec::new(), VecDeque::new());
-        for (task, write) in self.decide(tasks).await? {
+        for (task, write) in self.decide(pass, tasks).await? {
             match creation(&write) {
-                Some(command) => creations.push((task, write.entry, vec![command])),
+                Some(command) => creations.push((task, write, vec![command])),
                 None => queue.push_back(task),
             }
         }
@@ -71,19 +161,24 @@ impl Applier<'_> {
         while !queue.is_empty() {
             let count = queue.len().min(self.connections.len());
             let watched = self.watch(queue.drain(..count).collect())?;
-            let transactions = self.decide(watched).await?.into_iter().map(|(task, mut write)| {
-                write.commands.insert(0, vec![word("MULTI")]);
-                write.commands.push(vec![word("EXEC")]);
-                (task, write.entry, write.commands)
-            });
+            let transactions =
+                self.decide(pass, watched).await?.into_iter().map(|(task, write)| {
+                    let commands = transaction(&write);
+                    (task, write, commands)
+                });
             queue.extend(self.send(transactions.collect())?);
         }
         Ok(())
     }
 
-    /// Reads the keys, reports those that need no write, and returns the others.
-    async fn decide(&mut self, mut tasks: Vec<Task>) -> anyhow::Result<Vec<(Task, Write)>> {
-        let (nodes, mut writes) = (self.nodes, Vec::new());
+    /// Reads the keys, and returns those to write.
+    async fn decide(
+        &mut self,
+        pass: Pass,
+        mut tasks: Vec<Task>,
+    ) -> anyhow::Result<Vec<(Task, Write)>> {
+        let (nodes, mut decided) = (self.nodes, Vec::new());
+        let Options { merge: is_allowed, retry_uncertain, .. } = *self.options;
         let groups = nodes.groups(self.namespace);
         while let Some(slot) = tasks.first().map(|task| task.slot) {
             let group = groups.iter().find(|group| group.slots.contains(slot));
@@ -92,28 +187,61 @@ impl Applier<'_> {
             let snapshot = nodes.current(group).await?;
             let mut reader = snapshot.keys(own.iter().map(|task| (task.slot, &task.saved.key)));
             for task in own {
-                let rows = reader.next_key().await?;
-                match task.saved.decide(&rows, task.last, self.retry_uncertain, wall_ms()) {
-                    Decision::Present(confirmed) => {
-                        self.report.already_applied += 1;
-                        if let Some(entry) = confirmed {
-                            self.journal.add(task.saved.id, entry);
-                        }
-                    }
-                    Decision::Superseded => {
-                        self.report.already_applied += 1;
-                        self.report.superseded += 1;
-                    }
-                    Decision::Skip(reason) => {
-                        self.report.skip(self.namespace, &task.saved, &reason)
-                    }
-                    Decision::Write(_) if self.report.dry_run => self.report.applied += 1,
-                    Decision::Write(write) => writes.push((task, write)),
+                let home = &reader.next_key().await?;
+                let (saved, journal, now_ms) = (&task.saved, &*self.journal, wall_ms());
+                let merge = Merge { saved, home, journal, is_allowed, retry_uncertain, now_ms };
+                let decision = merge.decide(task.last);
+                if pass == Pass::Link {
+                    let slot = (!self.settings.colocated).then_some(task.slot);
+                    self.links.add((task.number, slot), saved, &decision, now_ms)?;
+                } else if decision.leaves_records() {
+                    self.links.skip(task.number);
+                }
+                if pass == Pass::Apply {
+                    decided.push((task, decision));
                 }
             }
             snapshot.release().await;
         }
-        Ok(writes)
+        Ok(decided.into_iter().filter_map(|(task, it)| self.admit(task, it)).collect())
+    }
+
+    /// Reports a key that gets no write, and returns any other.
+    fn admit(&mut self, mut task: Task, decision: Decision) -> Option<(Task, Write)> {
+        match decision {
+            Decision::Present(confirmed) => {
+                self.report.already_applied += 1;
+                if let Some(entry) = confirmed {
+                    self.journal.add(task.saved.id, entry);
+                }
+            }
+            Decision::Superseded => {
+                self.report.already_applied += 1;
+                self.report.superseded += 1;
+            }
+            Decision::Skip(reason) => self.skip(&task, &reason),
+            Decision::Write(write) => {
+                task.is_partial |= write.entry.before != 0;
+                match self.links.held_by(task.number).filter(|_| !task.is_partial) {
+                    Some(key) => self.skip(&task, &Reason::Linked(key)),
+                    None if self.report.dry_run => self.finish(&task, &write),
+                    None => return Some((task, write)),
+                }
+            }
+        }
+        None
+    }
+
+    fn skip(&mut self, task: &Task, reason: &Reason) {
+        self.links.skip(task.number);
+        self.report.skip(self.namespace, &task.saved, reason);
+    }
+
+    fn finish(&mut self, task: &Task, write: &Write) {
+        match write.left {
+            0 => self.report.apply(write.kind),
+            left => self.skip(task, &Reason::Unmerged(left)),
+        }
     }
 
     /// Watches each key on a connection of its own.
@@ -137,10 +265,11 @@ impl Applier<'_> {
     }
 
     /// Journals and sends the writes, and returns the keys that need another transaction.
-    fn send(&mut self, writes: Vec<(Task, Entry, Vec<Command>)>) -> anyhow::Result<Vec<Task>> {
+    fn send(&mut self, writes: Vec<(Task, Write, Vec<Command>)>) -> anyhow::Result<Vec<Task>> {
         let mut pipelines: Vec<_> = self.connections.iter().map(|_| Pipeline::default()).collect();
-        for (task, entry, commands) in &writes {
-            self.journal.add(task.saved.id, *entry);
+        let mut states = Vec::new();
+        for (task, write, commands) in &writes {
+            states.push(self.journal.announce(task.saved.id, write)?);
             commands.iter().for_each(|command| pipelines[task.connection].push_with(&[], command));
         }
         self.journal.sync()?;
@@ -149,15 +278,20 @@ impl Applier<'_> {
             each.map(|(connection, pipeline)| connection.send(pipeline)).collect();
         // After a failure the other replies are still read, so that few keys stay uncertain.
         let (mut unfinished, mut result) = (Vec::new(), Ok(()));
-        for (task, entry, commands) in writes {
+        for ((mut task, write, commands), before) in writes.into_iter().zip(states) {
             if health[task.connection].is_err() {
                 continue;
             }
             match self.connections[task.connection].result(commands.len()) {
-                Ok(reply) => {
-                    let settled = self.settle(task, entry, &reply);
-                    result = result.and(settled.map(|task| unfinished.extend(task)));
-                }
+                Ok(reply) => match task.settle(self.journal, (&write, &before[..]), &reply) {
+                    Next::Finish => self.finish(&task, &write),
+                    Next::Fail(line) => result = result.and(self.refused(&task, &line)),
+                    Next::Continue if task.aborts < ABORTS_MAX => unfinished.push(task),
+                    Next::Continue => {
+                        let error = format!("{ABORTS_MAX} transactions were aborted");
+                        self.skip(&task, &task.failure(error));
+                    }
+                },
                 Err(error) => health[task.connection] = Err(error),
             }
         }
@@ -166,46 +300,20 @@ impl Applier<'_> {
         result.map(|()| unfinished)
     }
 
-    /// Journals and reports the outcome of a write, and returns the key unless it is finished.
-    fn settle(
-        &mut self,
-        mut task: Task,
-        entry: Entry,
-        reply: &Reply,
-    ) -> anyhow::Result<Option<Task>> {
-        let failed = resp::items(reply).iter().find(|it| matches!(it, Reply::Error(_)));
-        let state = match reply {
-            Reply::Error(line) if line.starts_with(b"UNKNOWN") => State::Sent,
-            Reply::Error(_) | Reply::Null | Reply::NullArray => State::NotApplied,
-            _ if failed.is_some() => State::Sent,
-            _ => State::Applied,
-        };
-        // An earlier run's write stays in doubt if this one had no effect.
-        let earlier = task.last.filter(|_| state == State::NotApplied);
-        let entry = earlier.unwrap_or(Entry { state, ..entry });
-        self.journal.add(task.saved.id, entry);
-        task.last = Some(entry);
-        task.aborts += usize::from(state == State::NotApplied);
-        match failed.unwrap_or(reply) {
-            Reply::Error(line) => self.refused(&task, line)?,
-            _ if state == State::Applied && entry.is_last => self.report.applied += 1,
-            _ if task.aborts < ABORTS_MAX => return Ok(Some(task)),
-            _ => {
-                let reason = Reason::Refused(format!("{ABORTS_MAX} transactions were aborted"));
-                self.report.skip(self.namespace, &task.saved, &reason);
-            }
-        }
-        Ok(None)
-    }
-
     fn refused(&mut self, task: &Task, line: &[u8]) -> anyhow::Result<()> {
-        let error = line.escape_ascii().to_string();
+        let error = printable(line);
         if !KEY_ERRORS.iter().any(|prefix| line.starts_with(prefix)) {
             bail!("`{}` answered {error}", self.nodes.map.name);
         }
-        self.report.skip(self.namespace, &task.saved, &Reason::Refused(error));
+        self.skip(task, &task.failure(error));
         Ok(())
     }
+}
+
+fn transaction(write: &Write) -> Vec<Command> {
+    let start: &[&str] = if write.is_blind { &["MULTI", "DISCARD", "MULTI"] } else { &["MULTI"] };
+    let start = start.iter().map(|name| vec![word(name)]);
+    start.chain(write.commands.iter().cloned()).chain([vec![word("EXEC")]]).collect()
 }
 
 /// The one command that creates a small key, or answers null if the key exists.

@@ -28,16 +28,19 @@ pub(super) struct Edits<'a> {
     /// What the commands leave, if they do not reach the target.
     pub(super) contents: Contents,
     bytes: usize,
+    commands_max: usize,
 }
 
 impl<'a> Edits<'a> {
-    pub(super) fn new(key: &'a Bytes, contents: Contents) -> Edits<'a> {
-        Edits { key, commands: Vec::new(), contents, bytes: 0 }
+    pub(super) fn new(key: &'a Bytes, contents: Contents, commands_max: usize) -> Edits<'a> {
+        Edits { key, commands: Vec::new(), contents, bytes: 0, commands_max }
     }
 
-    fn push(&mut self, name: &'static str, arguments: impl IntoIterator<Item = Bytes>) {
+    pub(super) fn push(&mut self, name: &'static str, arguments: impl IntoIterator<Item = Bytes>) {
+        // A further member would inherit the option of `ZADD key NX`.
+        let is_open = |last: &Command| last[0] == name && (name != "ZADD" || last[2] != "NX");
         match self.commands.last_mut() {
-            Some(last) if last[0] == name && VARIADIC.contains(&name) => last.extend(arguments),
+            Some(last) if VARIADIC.contains(&name) && is_open(last) => last.extend(arguments),
             _ => self
                 .commands
                 .push([name.into(), self.key.clone()].into_iter().chain(arguments).collect()),
@@ -77,14 +80,16 @@ impl<'a> Edits<'a> {
     }
 
     /// Counts an element, and returns whether it fits into the transaction.
-    fn admit(&mut self, name: &Bytes, value: &[Bytes]) -> bool {
+    pub(super) fn admit(&mut self, name: &Bytes, value: &[Bytes]) -> bool {
         let is_first = self.bytes == 0;
         // An index row repeats the key and the name.
         self.bytes += 2 * (self.key.len() + name.len()) + ELEMENT_OVERHEAD_BYTES;
         self.bytes += value.iter().map(Bytes::len).sum::<usize>();
-        is_first
-            || (self.bytes <= TRANSACTION_BYTES_MAX
-                && self.commands.len() < TRANSACTION_COMMANDS_MAX)
+        // The smallest transaction still has room for `DEL` and one command with many elements.
+        let is_variadic = |last: &Command| VARIADIC.iter().any(|name| last[0] == *name);
+        let has_room = self.commands.len() < self.commands_max
+            || (self.commands.len() <= 2 && self.commands.last().is_some_and(is_variadic));
+        is_first || (self.bytes <= TRANSACTION_BYTES_MAX && has_room)
     }
 
     /// Removals come last, so that the key and its expiry exist throughout.
@@ -114,7 +119,7 @@ impl<'a> Edits<'a> {
         true
     }
 
-    fn put(&mut self, ty: Type, name: &Bytes, item: &Item) {
+    pub(super) fn put(&mut self, ty: Type, name: &Bytes, item: &Item) {
         let (named, value) = (std::iter::once(name.clone()), item.value.iter().cloned());
         match ty {
             Type::String => self.push("SET", value),

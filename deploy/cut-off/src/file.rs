@@ -2,7 +2,7 @@
 
 use super::plan::SavedKey;
 use super::record::Record;
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -17,6 +17,7 @@ const NAMESPACES_MAX: usize = 256;
 const BYTE_ORDER_MARK: &[u8] = b"\xEF\xBB\xBF";
 
 /// Consecutive records of one key.
+#[derive(Clone)]
 struct Run {
     /// Equal for all runs of the key.
     key: u128,
@@ -33,6 +34,14 @@ pub(super) struct Index {
 }
 
 impl Index {
+    /// Only the keys with these ascending numbers. The first key of the file has the number 0.
+    pub(super) fn select(&self, numbers: &[usize]) -> Index {
+        let keys = self.runs.chunk_by(|a, b| a.key == b.key).zip((0..self.keys as usize).rev());
+        let keys = keys.filter(|(_, number)| numbers.binary_search(number).is_ok());
+        let runs = keys.flat_map(|(runs, _)| runs).cloned().collect();
+        Index { first_line: self.first_line, keys: numbers.len() as u64, runs }
+    }
+
     /// Keeps the keys in the order of the file, so that it is read sequentially.
     fn sort(&mut self) {
         self.runs.sort_unstable_by_key(|run| (run.key, run.start));
@@ -42,6 +51,22 @@ impl Index {
             self.keys += 1;
         }
         self.runs.sort_unstable_by_key(|run| std::cmp::Reverse((run.key, run.start)));
+    }
+}
+
+/// Names the form of a text that is not JSON Lines in UTF-8, with the remedy.
+fn other_form(text: &[u8]) -> Option<&'static str> {
+    let has_bare_cr = || text.windows(2).any(|it| it[0] == b'\r' && it[1] != b'\n');
+    match text.trim_ascii_start() {
+        [0x1f, 0x8b, ..] => Some("it is compressed with gzip: unpack it with `gunzip`"),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] => {
+            Some("it is UTF-16: convert it to UTF-8 with `iconv`")
+        }
+        [b'[', ..] => Some("it is a JSON array: convert it to lines with `jq -c '.[]'`"),
+        [b'{', ..] if has_bare_cr() => {
+            Some(r"it has CR line ends: convert them with `tr '\r' '\n'`")
+        }
+        _ => None,
     }
 }
 
@@ -83,7 +108,10 @@ impl RecordFile {
         let read = self.input.by_ref().take(room).read_until(b'\n', text)? as u64;
         self.offset += read;
         self.lines += 1;
-        ensure!(read < room, "line {}: a record has {RECORD_BYTES_MAX} bytes or more", self.lines);
+        if read >= room {
+            let long = format!("a record has {RECORD_BYTES_MAX} bytes or more");
+            bail!("line {}: {}", self.lines, other_form(text).unwrap_or(&long));
+        }
         Ok(read > 0)
     }
 
@@ -106,7 +134,8 @@ impl RecordFile {
             let start = text.len();
             is_open = self.read_line(&mut text)? && text[start] != b'}';
         }
-        let record = Record::parse(&text).map_err(|why| anyhow!("line {line}: {why}"))?;
+        let record = Record::parse(&text)
+            .map_err(|why| anyhow!("line {line}: {}", other_form(&text).unwrap_or(&why)))?;
         Ok(Some((line, record)))
     }
 

@@ -2,9 +2,13 @@
 //!
 //! The home cannot show that a write was applied: a list that was pushed and then consumed leaves no
 //! row. The journal has a header line and then entries of a fixed size, of which the last one for
-//! each key counts. It holds only hashes.
+//! each id counts. It holds only hashes. An id stands for a key, a record or a namespace.
+//!
+//! The entry of a namespace has the history that the following entries were written in. Its state
+//! is `Applied` once those writes would survive a takeover.
 
 use super::key::digest;
+use super::plan::{self, Kind};
 use super::save::sync_directory_of;
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, BufMut};
@@ -16,8 +20,10 @@ use std::path::Path;
 
 const HEADER: &[u8] = b"flotilla cut-off journal 1\n";
 const ENTRY_BYTES: usize = 46;
-/// Keys of earlier runs. Each takes up to about 100 bytes of memory.
-const KEYS_MAX: usize = 1 << 26;
+/// Ids in memory, where each takes up to about 100 bytes.
+const IDS_MAX: usize = 1 << 27;
+/// The id of a namespace has all of these bits.
+const NAMESPACE_BITS: u128 = u128::MAX << 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
@@ -42,6 +48,16 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// An entry that has only a state.
+    pub(super) fn of(state: State) -> Entry {
+        Entry { state, is_last: true, records: 0, before: 0, after: 0 }
+    }
+
+    /// Whether this or an earlier transaction may have changed the key.
+    pub(super) fn has_begun(self) -> bool {
+        self.state != State::NotApplied || self.before != 0
+    }
+
     fn encode(&self, id: u128) -> Vec<u8> {
         let mut out = Vec::with_capacity(ENTRY_BYTES);
         out.put_u128(id);
@@ -66,11 +82,17 @@ impl Entry {
     }
 }
 
+fn namespace_id(name: &str) -> u128 {
+    digest([name.as_bytes()]) | NAMESPACE_BITS
+}
+
 #[derive(Default)]
 pub(super) struct Journal {
     /// Locked; `None` if it is only read.
     file: Option<File>,
     earlier: HashMap<u128, Entry>,
+    /// For each namespace, the ids whose writes a takeover could still have cut off.
+    unconfirmed: HashMap<u128, Vec<u128>>,
     unwritten: Vec<u8>,
 }
 
@@ -108,13 +130,25 @@ impl Journal {
         let (mut input, mut header) = (BufReader::new(file), Vec::new());
         let mut length = input.by_ref().take(HEADER.len() as u64).read_to_end(&mut header)? as u64;
         ensure!(header == HEADER, "it is not a journal that this release can read");
+        let mut namespace = None;
         while size - length >= ENTRY_BYTES as u64 {
             let mut bytes = [0; ENTRY_BYTES];
             input.read_exact(&mut bytes)?;
             let damaged = || format!("it is damaged at byte {length}");
             let (id, entry) = Entry::decode(&bytes).with_context(damaged)?;
             self.earlier.insert(id, entry);
-            ensure!(self.earlier.len() <= KEYS_MAX, "it has more than {KEYS_MAX} keys");
+            ensure!(self.earlier.len() <= IDS_MAX, "it has more than {IDS_MAX} keys and elements");
+            match (id >= NAMESPACE_BITS, entry.state, namespace) {
+                (true, State::Applied, _) => {
+                    self.unconfirmed.remove(&id);
+                    namespace = None;
+                }
+                (true, ..) => namespace = Some(id),
+                (false, State::Applied, Some(it)) => {
+                    self.unconfirmed.entry(it).or_default().push(id)
+                }
+                _ => {}
+            }
             length += ENTRY_BYTES as u64;
         }
         Ok(length)
@@ -123,6 +157,67 @@ impl Journal {
     /// The last entry that an earlier run wrote for a key.
     pub(super) fn earlier(&self, id: u128) -> Option<Entry> {
         self.earlier.get(&id).copied()
+    }
+
+    /// The state of a record.
+    pub(super) fn state(&self, id: u128) -> State {
+        self.earlier(id).map_or(State::NotApplied, |entry| entry.state)
+    }
+
+    /// Begins the writes to a namespace, given a hash of its history. If that has changed, the
+    /// unconfirmed writes of earlier runs are in doubt again.
+    pub(super) fn begin(&mut self, namespace: &str, history: u64) {
+        let own = namespace_id(namespace);
+        let unconfirmed = self.unconfirmed.remove(&own).unwrap_or_default();
+        if self.earlier(own).is_some_and(|it| it.records != history) {
+            for id in unconfirmed {
+                let entry = Entry { state: State::Sent, before: 0, ..self.earlier[&id] };
+                self.set(id, entry);
+            }
+        }
+        self.add(own, Entry { records: history, ..Entry::of(State::Sent) });
+    }
+
+    /// Records that the writes to a namespace would survive a takeover.
+    pub(super) fn confirm(&mut self, namespace: &str) -> anyhow::Result<()> {
+        self.add(namespace_id(namespace), Entry::of(State::Applied));
+        self.sync()
+    }
+
+    /// Journals a write before it is sent, and returns the states that its records had.
+    pub(super) fn announce(
+        &mut self,
+        key: u128,
+        write: &plan::Write,
+    ) -> anyhow::Result<Vec<State>> {
+        ensure!(
+            self.earlier.len() + write.records.len() <= IDS_MAX,
+            "the journal would have more than {IDS_MAX} keys and elements"
+        );
+        if write.kind != Kind::Merge {
+            self.add(key, write.entry);
+        }
+        let states = write.records.iter().map(|id| self.state(*id)).collect();
+        write.records.iter().for_each(|id| self.set(*id, Entry::of(State::Sent)));
+        Ok(states)
+    }
+
+    /// Journals the outcome of a write for its records, which had the states `before`.
+    pub(super) fn settle(&mut self, write: &plan::Write, before: &[State], state: State) {
+        let completes = write.entry.is_last || write.kind == Kind::Merge;
+        for (id, before) in write.records.iter().zip(before) {
+            match state {
+                State::NotApplied => self.set(*id, Entry::of(*before)),
+                State::Applied if completes => self.set(*id, Entry::of(state)),
+                _ => {}
+            }
+        }
+    }
+
+    /// Adds an entry that this run reads again.
+    fn set(&mut self, id: u128, entry: Entry) {
+        self.earlier.insert(id, entry);
+        self.add(id, entry);
     }
 
     pub(super) fn add(&mut self, id: u128, entry: Entry) {

@@ -2,8 +2,9 @@
 //!
 //! * `save` reads both clusters (`nodes`), and `compare` turns the rows of each key (`key`) into
 //!   records.
-//! * `run` reads the `file` of `record`s, has `plan` decide on each key, and writes through
-//!   `apply`. The `journal` keeps a later run from repeating a write, and `report` prints.
+//! * `run` reads the `file` of `record`s, has `plan` or `merge` decide on each key, and writes
+//!   through `apply`. `links` keeps the keys of one write together, the `journal` keeps a later run
+//!   from repeating a write, and `report` prints.
 //!
 //! Both hold a batch of keys in memory, and all rows of one affected key.
 //!
@@ -16,6 +17,8 @@ mod edits;
 mod file;
 mod journal;
 mod key;
+mod links;
+mod merge;
 mod nodes;
 mod plan;
 mod record;

@@ -1,10 +1,12 @@
 //! Decides, without I/O, what to do with one saved key.
 
-use super::edits::{Command, Edits};
+use super::edits::{Command, Edits, TRANSACTION_COMMANDS_MAX};
 use super::journal::{Entry, State};
 use super::key::{Contents, KeyRows, digest};
+use super::links::payload;
 use super::record::{Base, Op, Record};
 use bytes::Bytes;
+use flotilla_eval::load::PARTIAL_KEY_EXPIRY_MS;
 use flotilla_model::Type;
 
 /// Why a key is skipped.
@@ -15,6 +17,14 @@ pub(super) enum Reason {
     Unverifiable,
     Uncertain,
     Partial,
+    /// Only some of its transactions were applied, for this cause.
+    Unfinished(String),
+    /// A merge leaves this many records.
+    Unmerged(usize),
+    /// One write may have changed it and this skipped key.
+    Linked(Bytes),
+    /// A restore has written only some of its pieces, in the home or in the file.
+    Locked,
     /// With the node's error.
     Refused(String),
 }
@@ -29,12 +39,38 @@ pub(super) enum Decision {
     Write(Write),
 }
 
-/// One transaction, which is valid only while the key stays as it was read.
+impl Decision {
+    /// Whether the home will lack some of the key's records.
+    pub(super) fn leaves_records(&self) -> bool {
+        matches!(self, Decision::Skip(_) | Decision::Write(Write { left: 1.., .. }))
+    }
+}
+
+/// What the records do to the home's key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Put,
+    /// It loses some elements.
+    Remove,
+    Delete,
+    Merge,
+}
+
+/// One transaction.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Write {
     pub(super) commands: Vec<Command>,
     pub(super) is_new_key: bool,
+    /// It overwrites nothing. Any other is valid only while the key stays as it was read.
+    pub(super) is_blind: bool,
+    pub(super) kind: Kind,
     pub(super) entry: Entry,
+    /// The ids of the records that a later merge must not add again.
+    pub(super) records: Vec<u128>,
+    /// The [`payload`] of each value that the key loses.
+    pub(super) lost: Vec<u64>,
+    /// The number of records that cannot be merged.
+    pub(super) left: usize,
 }
 
 /// The records of one key.
@@ -44,8 +80,10 @@ pub(super) struct SavedKey {
     /// Its id in the journal.
     pub(super) id: u128,
     /// At least one, with the oldest first.
-    records: Vec<Record>,
+    pub(super) records: Vec<Record>,
     digest: u64,
+    /// The approximate number of commands in each of its transactions.
+    pub(super) commands_max: usize,
 }
 
 impl SavedKey {
@@ -56,7 +94,8 @@ impl SavedKey {
             .iter()
             .map(|it| digest([&it.name[..], &it.stamp.hlc.0.to_be_bytes(), &[it.op as u8]]));
         let digest = each.fold(0, u128::wrapping_add) as u64;
-        SavedKey { key: records[0].key.clone(), id: records[0].key_id(), records, digest }
+        let (key, id) = (records[0].key.clone(), records[0].key_id());
+        SavedKey { key, id, records, digest, commands_max: TRANSACTION_COMMANDS_MAX }
     }
 
     /// The records from the last delete on.
@@ -66,7 +105,7 @@ impl SavedKey {
     }
 
     /// Whether the result does not depend on what the key held.
-    fn replaces(&self) -> bool {
+    pub(super) fn replaces(&self) -> bool {
         self.effective().any(|it| it.op == Op::Delete || it.ty == Some(Type::String))
     }
 
@@ -76,7 +115,7 @@ impl SavedKey {
     }
 
     /// When the key expires according to the file, if it says; 0 for never.
-    fn expires_ms(&self) -> Option<u64> {
+    pub(super) fn expires_ms(&self) -> Option<u64> {
         let first = &self.records[0];
         let last = self.effective().filter(|it| matches!(it.op, Op::Expire | Op::Persist)).last();
         // A key that was written again after its expiry has none.
@@ -85,7 +124,7 @@ impl SavedKey {
         set.or(first.base.map(|_| first.key_expires_ms))
     }
 
-    fn has_expired(&self, now_ms: u64) -> bool {
+    pub(super) fn has_expired(&self, now_ms: u64) -> bool {
         let is_past = |at| (1..=now_ms).contains(&at);
         let is_over = |it: &Record| it.obsolete || is_past(it.item.expires_ms);
         let writes = self.records.rsplit(|it| it.op == Op::Delete).next().unwrap_or_default();
@@ -141,7 +180,7 @@ impl SavedKey {
         retry_uncertain: bool,
         now_ms: u64,
     ) -> Decision {
-        let last = last.filter(|it| it.state != State::NotApplied || it.before != 0);
+        let last = last.filter(|it| it.has_begun());
         let Some(last) = last else { return self.begin(home, now_ms) };
         let current = home.contents(now_ms);
         let found = current.digest();
@@ -182,6 +221,12 @@ impl SavedKey {
         }
         let current = home.contents(now_ms);
         let target = self.applied_to(current.clone(), now_ms);
+        let is_locked = |it: &Contents| {
+            it.ty.is_some_and(Type::has_elements) && it.expires_ms == PARTIAL_KEY_EXPIRY_MS
+        };
+        if is_locked(&target) || (is_locked(&current) && !self.replaces()) {
+            return Decision::Skip(Reason::Locked);
+        }
         let is_equal = target.digest() == current.digest();
         let only_expiry = self.effective().all(|it| matches!(it.op, Op::Expire | Op::Persist));
         match self.conflict(home, now_ms) {
@@ -212,10 +257,29 @@ impl SavedKey {
 
     fn write(&self, current: Contents, target: &Contents, replaces: bool, before: u64) -> Decision {
         let is_new_key = current.ty.is_none();
-        let mut edits = Edits::new(&self.key, current);
+        let (mut lost, mut removes) = (Vec::new(), false);
+        for (name, item) in &current.items {
+            let new = target.items.get(name).filter(|_| target.ty == current.ty);
+            let old = payload(current.ty, name, item);
+            removes |= new.is_none();
+            if new.is_none_or(|new| payload(target.ty, name, new) != old) {
+                lost.push(old);
+            }
+        }
+        let kind = match target.ty {
+            None => Kind::Delete,
+            Some(_) if removes => Kind::Remove,
+            Some(_) => Kind::Put,
+        };
+        let mut edits = Edits::new(&self.key, current, self.commands_max);
         let is_last = edits.towards(target, replaces, before != 0);
         let after = if is_last { target.digest() } else { edits.contents.digest() };
         let entry = Entry { state: State::Sent, is_last, records: self.digest, before, after };
-        Decision::Write(Write { commands: edits.commands, is_new_key, entry })
+        // The first transaction puts them in doubt, and the last one confirms them.
+        let noted = self.effective().filter(|it| it.appends() && (before == 0 || is_last));
+        let (commands, records) = (edits.commands, noted.map(Record::id).collect());
+        let write =
+            Write { commands, is_new_key, is_blind: false, kind, entry, records, lost, left: 0 };
+        Decision::Write(write)
     }
 }

@@ -121,6 +121,25 @@ impl Record {
         })
     }
 
+    /// Its id in the journal, which is the same in every file that has the write.
+    pub(super) fn id(&self) -> u128 {
+        let (time, rest) = (self.stamp.hlc.0.to_be_bytes(), [self.stamp.cluster.0, self.op as u8]);
+        digest([self.namespace.as_bytes(), &self.key, &self.name, &time, &rest])
+    }
+
+    /// Whether merging it twice would add two elements.
+    pub(super) fn appends(&self) -> bool {
+        self.op == Op::Put && matches!(self.ty, Some(Type::List | Type::Stream))
+    }
+
+    /// When the list element that it puts was created: a position ends with that timestamp.
+    pub(super) fn pushed_at(&self) -> Option<Stamp> {
+        let (cluster, rest) = self.name.split_last()?;
+        let hlc = Hlc(u64::from_be_bytes(*rest.last_chunk()?));
+        let is_push = self.op == Op::Put && self.ty == Some(Type::List);
+        is_push.then_some(Stamp { hlc, cluster: ClusterId(*cluster) })
+    }
+
     /// Equal for the records that one failback saved of one key.
     pub(super) fn key_id(&self) -> u128 {
         let base = self.base.map(|base| base.to_string()).unwrap_or_default();

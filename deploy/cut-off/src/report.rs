@@ -1,7 +1,8 @@
 //! Prints the result of `cut-off apply`. Skipped keys are printed at once, as there may be millions.
 
-use super::plan::{Reason, SavedKey};
+use super::plan::{Kind, Reason, SavedKey};
 use super::record::{Op, text};
+use flotilla_base::text::printable;
 use flotilla_model::Type;
 use serde_json::json;
 
@@ -9,16 +10,22 @@ use serde_json::json;
 pub(super) struct Report {
     json: bool,
     pub(super) dry_run: bool,
-    pub(super) applied: u64,
+    applied: u64,
+    /// Those of `applied` that are deleted, that lose some elements, and that are merged.
+    deleted: u64,
+    reduced: u64,
+    merged: u64,
     pub(super) already_applied: u64,
     /// Those of `already_applied` that have changed afterwards.
     pub(super) superseded: u64,
     pub(super) skipped: u64,
+    /// Whether every standby has the writes.
+    pub(super) replicated: bool,
 }
 
 /// The reason's name and its explanation.
-fn describe(reason: &Reason) -> (&'static str, &str) {
-    match reason {
+fn describe(reason: &Reason) -> (&'static str, String) {
+    let (name, detail): (_, &str) = match reason {
         Reason::Changed => ("changed", "it was written or deleted since"),
         Reason::Expired => ("expired", "its expiry has passed"),
         Reason::Unverifiable => ("unverifiable", "it exists, and its records have no `base`"),
@@ -26,8 +33,22 @@ fn describe(reason: &Reason) -> (&'static str, &str) {
         Reason::Partial => {
             ("partial", "some writes were applied, and the key or its records differ now")
         }
-        Reason::Refused(error) => ("refused", error),
-    }
+        Reason::Refused(error) => ("refused", error.as_str()),
+        Reason::Locked => {
+            ("locked", "a restore wrote only a part of it: repeat `flotilla restore`")
+        }
+        Reason::Unfinished(cause) => {
+            return ("partial", format!("only some writes were applied: {cause}"));
+        }
+        Reason::Unmerged(left) => {
+            return ("unmerged", format!("the merge leaves out {left} of its records"));
+        }
+        Reason::Linked(key) => {
+            let key = printable(key);
+            return ("linked", format!("one write may have changed it and the skipped \"{key}\""));
+        }
+    };
+    (name, detail.to_owned())
 }
 
 impl Report {
@@ -42,12 +63,19 @@ impl Report {
         self.applied + self.already_applied + self.skipped
     }
 
+    pub(super) fn apply(&mut self, kind: Kind) {
+        self.applied += 1;
+        self.deleted += u64::from(kind == Kind::Delete);
+        self.reduced += u64::from(kind == Kind::Remove);
+        self.merged += u64::from(kind == Kind::Merge);
+    }
+
     pub(super) fn skip(&mut self, namespace: &str, saved: &SavedKey, reason: &Reason) {
         let ((reason, detail), key) = (describe(reason), &saved.key);
         let mut entry =
             json!({ "namespace": namespace, "key": text(key), "reason": reason, "detail": detail });
         let mut line =
-            format!("skipped \"{}\" in `{namespace}`: {reason} ({detail})", key.escape_ascii());
+            format!("skipped \"{}\" in `{namespace}`: {reason} ({detail})", printable(key));
         let mut counters: Vec<_> = saved.effective().filter(|it| it.op == Op::Increment).collect();
         counters.sort_by_key(|it| &it.name);
         let mut fields = Vec::new();
@@ -59,7 +87,7 @@ impl Report {
             line += &amount
                 .map_or("; lost amount unknown".to_owned(), |it| format!("; lost amount {it}"));
             if totals[0].ty == Some(Type::Hash) {
-                line += &format!(" in field \"{}\"", totals[0].name.escape_ascii());
+                line += &format!(" in field \"{}\"", printable(&totals[0].name));
                 fields.push(json!({ "field": text(&totals[0].name), "amount": amount }));
             } else {
                 entry["amount"] = amount.into();
@@ -76,10 +104,13 @@ impl Report {
     }
 
     pub(super) fn finish(&self, complete: bool) {
-        let Report { json, dry_run, applied, already_applied, superseded, skipped } = *self;
+        let Report { json, dry_run, applied, already_applied, superseded, skipped, .. } = *self;
+        let Report { deleted, reduced, merged, replicated, .. } = *self;
         if json {
             println!(
                 "\n  ],\n  \"applied\": {applied},\n  \"already_applied\": {already_applied},\n  \
+                 \"deleted\": {deleted},\n  \"reduced\": {reduced},\n  \"merged\": {merged},\n  \
+                 \"replicated\": {replicated},\n  \
                  \"superseded\": {superseded},\n  \"complete\": {complete},\n  \"dry_run\": \
                  {dry_run}\n}}"
             );
@@ -87,9 +118,22 @@ impl Report {
         }
         let verb = if dry_run { "would be applied" } else { "applied" };
         println!("keys: {applied} {verb}, {already_applied} already applied, {skipped} skipped");
+        let written = applied - deleted - reduced - merged;
+        if written < applied {
+            println!(
+                "of the {applied}: {written} written, {deleted} DELETED, {reduced} with elements \
+                 removed, {merged} merged"
+            );
+        }
         if superseded > 0 {
             println!(
                 "{superseded} that the journal lists as applied were written or deleted later"
+            );
+        }
+        if skipped > 0 {
+            println!(
+                "keep the file: only it has the skipped writes (--merge adds elements to `changed` \
+                 keys, and --independent applies `linked` ones)"
             );
         }
         if dry_run {

@@ -1,15 +1,23 @@
-//! One run of `cut-off apply`: checks the file and the login, and then applies batches.
+//! One run of `cut-off apply`: checks the file and the login, links the keys, applies them in
+//! batches, and waits for the standbys.
 
 use crate::Progress;
-use crate::apply::Applier;
+use crate::apply::{Applier, Pass};
 use crate::file::{Index, RecordFile};
 use crate::journal::Journal;
+use crate::key::digest;
+use crate::links::Links;
 use crate::nodes::Nodes;
 use crate::plan::SavedKey;
 use crate::report::Report;
-use anyhow::Context;
+use anyhow::{Context, bail};
 use flotilla_client::blocking::Login;
 use flotilla_client::exit::{self, Exit};
+use flotilla_client::survival::await_survival;
+use flotilla_topology::api::Status;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::{AtRisk, History};
+use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -32,6 +40,10 @@ pub struct Options {
     pub dry_run: bool,
     /// Also create the missing counters, lists and streams that a killed run may have applied.
     pub retry_uncertain: bool,
+    /// Add the saved elements to keys that have changed since.
+    pub merge: bool,
+    /// Also apply the keys that are linked to a skipped one.
+    pub independent: bool,
 }
 
 /// A file whose records are all valid.
@@ -47,16 +59,22 @@ impl Input {
         Ok(Input { file, indexes })
     }
 
+    /// Whether the file has no records.
+    pub fn is_empty(&self) -> bool {
+        self.indexes.is_empty()
+    }
+
     /// Applies the file, prints the result, and returns the number of skipped keys. `home_of` gets
     /// each namespace and the line that first names it. `is_stopped` is asked between two batches,
-    /// when the outcome of every write is known.
+    /// when the outcome of every write is known. `status_of` asks a cluster's PD.
     pub async fn apply<'a>(
         mut self,
         options: &Options,
         home_of: impl Fn(&str, u64) -> anyhow::Result<Nodes<'a>>,
+        status_of: impl AsyncFn(ClusterId) -> Option<Status>,
         (progress, mut is_stopped): (Box<Progress>, impl FnMut() -> bool),
     ) -> anyhow::Result<u64> {
-        let Options { ref login, journal: ref path, json, dry_run, retry_uncertain } = *options;
+        let Options { ref login, journal: ref path, json, dry_run, .. } = *options;
         let (total, mut targets) = (self.indexes.values().map(|it| it.keys).sum(), Vec::new());
         for (namespace, index) in self.indexes {
             let nodes = home_of(&namespace, index.first_line)?;
@@ -66,29 +84,54 @@ impl Input {
         let journal = &mut Journal::open(path, !dry_run && !targets.is_empty())
             .with_context(|| format!("cannot use the journal {}", path.display()))?;
         let report = &mut Report::start(json, dry_run);
+        let file = &mut self.file;
+        let mut run = async |applier: &mut Applier<'_>,
+                             pass: Pass,
+                             index: &Index,
+                             numbers: &[usize]| {
+            let (mut index, mut numbers) = (index.select(numbers), numbers.iter().copied());
+            while let Some(batch) = next_batch(file, &mut index)? {
+                if is_stopped() {
+                    return Err(Exit::error(exit::INTERRUPTED, "interrupted"));
+                }
+                applier.run(pass, numbers.by_ref().take(batch.len()).zip(batch).collect()).await?;
+                progress(applier.report.keys(), Some(total), applier.namespace);
+            }
+            anyhow::Ok(())
+        };
         let applied = async {
-            for (namespace, nodes, index) in &mut targets {
-                let info = nodes.namespace(namespace).context("the namespace is gone")?;
-                let (routing, count) = (info.options.routing, index.keys.min(CONNECTIONS_MAX));
-                let connections = login.connect(nodes.map, namespace, count as usize)?;
+            for (namespace, nodes, index) in &targets {
+                let settings = nodes.namespace(namespace).context("the namespace is gone")?.options;
+                let history = serde_json::to_vec(&History::of(nodes.map, namespace))?;
+                journal.begin(namespace, digest([&history[..]]) as u64);
+                let count = index.keys.min(CONNECTIONS_MAX) as usize;
+                let connections = login.connect(nodes.map, namespace, count)?;
+                let (links, keys) = (Links::default(), index.keys as usize);
                 let mut applier = Applier {
                     namespace,
-                    routing,
+                    settings,
                     nodes,
                     connections,
                     journal,
                     report,
-                    retry_uncertain,
+                    options,
+                    links,
                 };
-                while let Some(batch) = next_batch(&mut self.file, index)? {
-                    if is_stopped() {
-                        return Err(Exit::error(exit::INTERRUPTED, "interrupted"));
-                    }
-                    applier.apply(batch).await?;
-                    progress(applier.report.keys(), Some(total), namespace);
+                if !options.independent {
+                    run(&mut applier, Pass::Link, index, &Vec::from_iter(0..keys)).await?;
                 }
+                let mut rounds = applier.links.rounds(keys);
+                let unordered = rounds.pop().unwrap_or_default();
+                for round in rounds {
+                    run(&mut applier, Pass::Apply, index, &round).await?;
+                }
+                run(&mut applier, Pass::Check, index, &unordered).await?;
+                run(&mut applier, Pass::Apply, index, &unordered).await?;
             }
-            Ok(())
+            if !dry_run && report.keys() > 0 {
+                report.replicated = confirm(&targets, journal, &status_of).await?;
+            }
+            anyhow::Ok(())
         };
         let result = applied.await;
         drop(progress);
@@ -98,6 +141,30 @@ impl Input {
             Exit::error(exit::number_of(&error), line)
         })
     }
+}
+
+/// Waits until the writes would survive a takeover, and returns whether each namespace has a standby.
+async fn confirm(
+    targets: &[(String, Nodes<'_>, Index)],
+    journal: &mut Journal,
+    status_of: &impl AsyncFn(ClusterId) -> Option<Status>,
+) -> anyhow::Result<bool> {
+    let waits = targets.iter().map(|(namespace, nodes, _)| {
+        let (history, cluster) = (History::of(nodes.map, namespace), nodes.map.cluster);
+        await_survival(namespace, history, async move || status_of(cluster).await)
+    });
+    let mut is_replicated = true;
+    for ((namespace, ..), result) in targets.iter().zip(join_all(waits).await) {
+        match result {
+            Ok(()) => journal.confirm(namespace)?,
+            Err(risk @ AtRisk::NoStandby) => {
+                eprintln!("warning: `{namespace}`: {risk}: keep the file until then");
+                is_replicated = false;
+            }
+            Err(risk) => bail!("`{namespace}`: {risk}: keep the file, and see `flotilla status`"),
+        }
+    }
+    Ok(is_replicated)
 }
 
 fn next_batch(file: &mut RecordFile, index: &mut Index) -> anyhow::Result<Option<Vec<SavedKey>>> {

@@ -49,8 +49,17 @@ struct ApplyArgs {
     #[arg(long, value_name = "FILE")]
     journal: Option<PathBuf>,
     /// Also create the missing counters, lists and streams that a killed run may have applied.
+    /// With --merge, also append the elements that it may have appended.
     #[arg(long)]
     retry_uncertain: bool,
+    /// In keys that changed since, append the saved list and stream entries, and set the fields and
+    /// members that the home has not touched.
+    #[arg(long)]
+    merge: bool,
+    /// Also apply keys that one write may have changed together with a skipped key. Half of a move
+    /// can lose or duplicate its value.
+    #[arg(long)]
+    independent: bool,
     #[command(flatten)]
     login: LoginArgs,
 }
@@ -60,16 +69,21 @@ pub fn run(args: &CutOffArgs) -> anyhow::Result<ExitCode> {
     let Action::Apply(args) = &args.action;
     let unusable = || format!("cannot apply {}", args.file.display());
     let input = Input::open(&args.file).with_context(unusable).map_err(Exit::usage_chain)?;
+    if input.is_empty() {
+        let file = args.file.display();
+        eprintln!("warning: {file} is empty: nothing was cut off, or a copy or filter has failed");
+    }
     let (clusters, login) = (pds::clusters(args.state.as_ref())?, args.login.load()?);
     let journal = args.journal.clone().unwrap_or_else(|| args.file.with_file_name(JOURNAL_NAME));
-    let ApplyArgs { json, dry_run, retry_uncertain, .. } = *args;
-    let options = Options { login, journal, json, dry_run, retry_uncertain };
+    let ApplyArgs { json, dry_run, retry_uncertain, merge, independent, .. } = *args;
+    let options = Options { login, journal, json, dry_run, retry_uncertain, merge, independent };
     let skipped = serve::block_on(async {
         let (all, mut stop) = (clusters.ask_all().await, Stop::listen()?);
         let home_of = |name: &str, line| clusters.nodes(&all, open_home(&all, name, line)?);
         let progress = Progress::start(if dry_run { "checking" } else { "applying" }, "keys");
         let is_stopped = || stop.asked().now_or_never().is_some();
-        input.apply(&options, home_of, (progress.into_callback(), is_stopped)).await
+        let status_of = async |id: ClusterId| clusters.status(id).await.ok();
+        input.apply(&options, home_of, status_of, (progress.into_callback(), is_stopped)).await
     })?;
     Ok(if skipped == 0 { ExitCode::SUCCESS } else { exit::SKIPPED.into() })
 }

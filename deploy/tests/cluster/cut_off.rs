@@ -127,3 +127,58 @@ fn a_data_set_is_validated_first_and_loads_across_an_interruption() {
     assert!(output.contains(r#"skipped "a\x1b\n" in `default`: unverifiable"#), "{output}");
     demo.stop();
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_move_is_skipped_or_merged_whole_and_a_run_is_repeated_after_a_failover() {
+    let _machine = light();
+    let demo = Demo::start_colocated(&["--rtt", "10ms", "--nodes", "1"]);
+    demo.moves_home(&["namespace", "home", "default", "east"]);
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    run(&mut east, "RPUSH todo job1; SET gone old");
+    west.becomes(&["DBSIZE"], "2");
+    demo.ctl(&["cut", "east", "west"]);
+    // The wait separates the delete from the millisecond of the move.
+    run(&mut east, "DEL gone; BLPOP none 0.05; LMOVE todo doing LEFT RIGHT");
+    run(&mut east, "XADD x * f a; HSET größe a 1");
+    demo.ctl(&["kill", "east"]);
+    demo.ctl(&["heal"]);
+    demo.moves_home(&["failover", "--to", "west", "--force"]);
+    run(&mut west, "RPUSH doing job2; XADD x * f b; HSET größe b 2");
+    demo.ctl(&["restart", "east"]);
+    demo.redis("east", 0).becomes(&["HGET", "größe", "a"], "1");
+    let file = Path::new(&demo.state).with_file_name("cut-off.jsonl");
+    let words = ["cut-off", "apply", file.to_str().unwrap()];
+    demo.does(&["failback", "--out", words[2]]);
+
+    east = demo.redis("east", 0);
+    let plan = said(&demo.tool(&[&words[..], &["--dry-run"]].concat()));
+    for part in ["0 written, 1 DELETED", "skipped \"größe\"", "keep the file"] {
+        assert!(plan.contains(part), "{plan}");
+    }
+    assert_eq!(apply(&demo, &file, &["--dry-run", "--independent"], 8)["deleted"], 2);
+    let listed = skipped(&apply(&demo, &file, &[], 8));
+    assert_eq!(listed, "doing changed, größe changed, todo linked, x changed");
+    let reads = "LLEN todo; LRANGE doing 0 -1; XLEN x; HLEN größe";
+    assert_eq!(run(&mut east, reads), "1; job2; 1; 1");
+    for merged in [3, 0] {
+        assert_eq!(apply(&demo, &file, &["--merge"], 0)["merged"], merged);
+        assert_eq!(run(&mut demo.redis("west", 0), reads), "0; job2 job1; 2; 2");
+    }
+
+    std::fs::write(&file, "").unwrap();
+    assert!(said(&demo.tool(&words)).contains("is empty"));
+    let record = json!({
+        "namespace": "default", "key": "k", "timestamp": "5.0@1", "op": "put", "type": "string",
+        "value": "v",
+    });
+    std::fs::write(&file, record.to_string()).unwrap();
+    demo.ctl(&["cut", "east", "west"]);
+    let result = apply(&demo, &file, &[], 1);
+    assert_eq!((&result["applied"], &result["replicated"]), (&json!(1), &json!(false)));
+    demo.ctl(&["kill", "east"]);
+    demo.moves_home(&["failover", "--to", "west", "--force"]);
+    assert_eq!(apply(&demo, &file, &[], 0)["applied"], 1);
+    assert_eq!(run(&mut demo.redis("west", 0), "GET k"), "v");
+    demo.stop();
+}

@@ -59,11 +59,56 @@ fn a_file_may_be_reordered_and_reformatted_and_an_error_names_its_line() {
     let [a, b, c] = [put(b"x", b"1"), put(b"\xff", b"1"), put(b"x", b"2")];
     fs::write(&path, format!("\u{feff}{a}\r\n \r\n{b:#}\n{c}\n{a}")).unwrap();
     let (mut file, mut indexes) = RecordFile::open(&path).unwrap();
+    for (number, key, records) in [(1, 0xff, 1), (0, b'x', 2)] {
+        let mut index = indexes["jobs"].select(&[number]);
+        let (saved, _) = file.next_key(&mut index).unwrap().unwrap();
+        assert_eq!((saved.key[0], saved.records.len()), (key, records));
+        assert!(file.next_key(&mut index).unwrap().is_none());
+    }
     let keys = std::iter::from_fn(|| file.next_key(indexes.get_mut("jobs").unwrap()).unwrap());
     let keys: Vec<_> = keys.map(|(it, _)| (it.key[0], it.effective().count())).collect();
     assert_eq!(keys, [(b'x', 2), (0xff, 1)]);
     fs::write(&path, format!("{a}\n\n{{}}\n")).unwrap();
     assert_eq!(RecordFile::open(&path).err().unwrap().to_string(), "line 3: `op` is missing");
+}
+
+#[test]
+fn a_file_in_another_form_is_refused_by_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, line) = (dir.path().join("cut.jsonl"), put(b"k", b"f"));
+    let wide = format!("\u{feff}{line}\n");
+    for (bytes, form) in [
+        (Vec::from_iter(wide.encode_utf16().flat_map(u16::to_le_bytes)), "UTF-16"),
+        (wide.encode_utf16().skip(1).flat_map(u16::to_be_bytes).collect(), "UTF-16"),
+        (vec![0x1f, 0x8b, 8, 0], "gzip"),
+        (format!("[{line}]").into_bytes(), "JSON array"),
+        (format!("[\n{line}\n]").into_bytes(), "JSON array"),
+        (format!("{line}\r{line}\r").into_bytes(), "CR line ends"),
+    ] {
+        fs::write(&path, bytes).unwrap();
+        let error = RecordFile::open(&path).err().unwrap().to_string();
+        assert!(error.contains(form), "{error}");
+    }
+}
+
+#[test]
+fn another_history_puts_only_unconfirmed_writes_in_doubt() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("journal");
+    let mut journal = Journal::open(&path, true).unwrap();
+    for (namespace, id) in [("a", 1), ("b", 2)] {
+        journal.begin(namespace, 10);
+        journal.add(id, Entry::of(State::Applied));
+    }
+    journal.confirm("a").unwrap();
+    drop(journal);
+    for (history, state) in [(10, State::Applied), (11, State::Sent), (11, State::Sent)] {
+        let mut journal = Journal::open(&path, true).unwrap();
+        journal.begin("a", history);
+        journal.begin("b", history);
+        journal.sync().unwrap();
+        assert_eq!([journal.state(1), journal.state(2)], [State::Applied, state]);
+    }
 }
 
 #[test]

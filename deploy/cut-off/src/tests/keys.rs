@@ -16,14 +16,18 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const CUT_MS: u64 = 2000;
-const SAVE_MS: u64 = 3000;
+pub(super) const SAVE_MS: u64 = 3000;
 const CHANGED: Decision = Decision::Skip(Reason::Changed);
 
-fn run(solo: &mut Solo, lines: &str) {
+pub(super) fn run(solo: &mut Solo, lines: &str) {
     lines.split_terminator("; ").for_each(|line| drop(solo.line(line)));
 }
 
 fn rows(solo: &Solo) -> KeyRows {
+    rows_of(solo, b"k")
+}
+
+pub(super) fn rows_of(solo: &Solo, name: &[u8]) -> KeyRows {
     let (mut stored, mut key) = (BTreeMap::new(), KeyRows::default());
     for op in solo.log.iter().flat_map(|entry| &entry.ops) {
         match op {
@@ -34,24 +38,25 @@ fn rows(solo: &Solo) -> KeyRows {
         }
     }
     let units = Units::new(&stored, SlotRange::ALL, &Resume::at(SlotRange::ALL), 0);
-    units.for_each(|unit| key.add(unit.unwrap().effect));
+    let effects = units.map(|unit| unit.unwrap().effect);
+    effects.filter(|it| it.key()[..] == *name).for_each(|it| key.add(it));
     key
 }
 
-fn parsed(records: &[Value]) -> SavedKey {
+pub(super) fn parsed(records: &[Value]) -> SavedKey {
     SavedKey::new(
         records.iter().map(|it| Record::parse(it.to_string().as_bytes()).unwrap()).collect(),
     )
 }
 
-struct Regions {
-    old: Solo,
-    home: Solo,
+pub(super) struct Regions {
+    pub(super) old: Solo,
+    pub(super) home: Solo,
     is_wiped: bool,
 }
 
 impl Regions {
-    fn new(shared: &str, cut_off: &str) -> Regions {
+    pub(super) fn new(shared: &str, cut_off: &str) -> Regions {
         let [mut old, mut home] = [true; 2].map(Solo::new);
         run(&mut old, shared);
         run(&mut home, shared);
@@ -61,14 +66,18 @@ impl Regions {
     }
 
     fn records(&self) -> Vec<Value> {
+        self.records_of(b"k")
+    }
+
+    pub(super) fn records_of(&self, key: &[u8]) -> Vec<Value> {
         let comparison = Comparison {
-            returning: &rows(&self.old),
-            survivor: &rows(&self.home),
+            returning: &rows_of(&self.old, key),
+            survivor: &rows_of(&self.home, key),
             arrived: &|stamp| stamp.hlc.ms() < CUT_MS,
             seen: &|stamp| stamp.hlc.ms() < CUT_MS && !self.is_wiped,
             now_ms: SAVE_MS,
         };
-        comparison.records("jobs", b"k").collect()
+        comparison.records("jobs", key).collect()
     }
 
     fn save(&self) -> SavedKey {
