@@ -233,6 +233,9 @@ impl Connection {
                  it again with --restart --flush (with --merge: --restart)"
             ));
         }
+        if line.starts_with(b"READONLY ") {
+            return Error::Moved(message);
+        }
         if is_transient(line) { Error::Unavailable(message) } else { Error::Failed(message) }
     }
 
@@ -337,6 +340,8 @@ pub(crate) enum Patience {
     GaveUp,
 }
 
+pub(crate) type Guard = Box<dyn Fn(&mut Connection) -> Result<()> + Send>;
+
 /// A connection to any of some equivalent servers, which is opened when it is needed.
 pub(crate) struct Client {
     role: &'static str,
@@ -349,7 +354,9 @@ pub(crate) struct Client {
     /// source that has restarted empty would otherwise report every key as deleted.
     pub(crate) history: Option<(String, u64)>,
     /// Checks each new connection before anything else is sent.
-    pub(crate) guard: fn(&mut Connection) -> Result<()>,
+    pub(crate) guard: Guard,
+    /// Runs before work is repeated. An error ends the wait for the server.
+    pub(crate) outage_check: Option<SilenceCheck>,
     /// Selected instead of any database.
     pub(crate) namespace: Option<String>,
     pub(crate) patience: Patience,
@@ -372,7 +379,8 @@ impl Client {
             timeout,
             name,
             history,
-            guard: |_| Ok(()),
+            guard: Box::new(|_: &mut Connection| Ok(())),
+            outage_check: None,
             namespace,
             patience: Patience::Waits,
             connection,
@@ -430,6 +438,7 @@ impl Client {
                     if failing_since.get_or_insert_with(Instant::now).elapsed() < self.timeout
                         || attempts < ATTEMPTS_MIN =>
                 {
+                    self.outage_check.as_ref().map_or(Ok(()), |check| check())?;
                     std::thread::sleep(RETRY_PAUSE);
                 }
                 outcome => return outcome,

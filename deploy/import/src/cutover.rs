@@ -17,7 +17,7 @@ fn emptied(state: &State, access: &Access) -> Result<Option<String>> {
     if nodes.is_empty() {
         return Ok(None);
     }
-    spot_check::emptied(
+    spot_check::lost_since_end(
         state,
         &mut Client::new("target", nodes, Duration::ZERO, &state.client_name),
     )
@@ -68,7 +68,11 @@ pub fn cut_over(
         (true, _) if state.streams().is_empty() => {
             return Err(failed("the import does not follow"));
         }
-        (true, _) if dry_run => return Ok(Report { changed: true, ..state.report }),
+        (true, _) if dry_run => {
+            let streams = if state.phase == Phase::Copied { state.streams() } else { Vec::new() };
+            let source_offsets = streams.iter().map(|stream| stream.offset).collect();
+            return Ok(Report { changed: true, source_offsets, ..state.report });
+        }
         (true, _) => dir.request_cutover()?,
     }
     observer(Event::Note("waiting for the importer to catch up and compare"));

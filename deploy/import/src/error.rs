@@ -21,6 +21,9 @@ pub enum Error {
     /// The server lacks the database or namespace, or the user may not select it.
     #[error("{0}")]
     SelectRefused(String),
+    /// The target is not the namespace's home, or has another history than before.
+    #[error("{0}")]
+    Moved(String),
     /// Anything else.
     #[error("{0}")]
     Failed(String),

@@ -12,6 +12,7 @@
 //! * `exact` is not stored. After a restart, the first change of each key copies it whole, which
 //!   overwrites whatever was replayed after the stored offset.
 
+use crate::checkpoint;
 use crate::client::{Connection, parallel};
 use crate::compare::{self, DUMP_KEYS, Side};
 use crate::error::{Error, Result, shown};
@@ -82,7 +83,7 @@ pub(crate) struct Follower<'r> {
     round_bytes: usize,
     exact: HashMap<(u32, Bytes), Exact>,
     exact_bytes: usize,
-    libraries_changed: bool,
+    pub(crate) libraries_changed: bool,
     /// The offset of the last command that a client of the source has certainly sent.
     pub(crate) last_write: u64,
     /// Commands without keys that were reported as not copied.
@@ -391,6 +392,7 @@ impl<'r> Follower<'r> {
                 let codes = import.source_libraries()?;
                 import.restore_libraries(db, &codes)?;
                 import.adopt(db)?;
+                checkpoint::advance(import)?;
             }
             let commands = std::mem::take(&mut self.work.entry(db).or_default().replay);
             self.replay(import, db, commands);

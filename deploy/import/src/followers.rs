@@ -1,13 +1,13 @@
 //! Follows all shards of the source in turn, watches their state, and cuts over once for all.
 
 use crate::client::Patience;
-use crate::compare;
 use crate::error::{Error, Result};
 use crate::follow::Follower;
 use crate::options::Event;
 use crate::refresh::offset_in;
-use crate::spot_check;
+use crate::state::Phase;
 use crate::target::Import;
+use crate::{checkpoint, compare, home, spot_check};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,22 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the source must be without writes before the cut-over.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
+/// The same while no other region confirms them, and each holds up the import in vain.
+const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Advances the checkpoint, and returns when to do so again.
+fn advance_checkpoint(import: &mut Import<'_>) -> Result<Instant> {
+    let confirmed = match checkpoint::advance(import) {
+        // Only an import that has something to write gives up on its target.
+        Err(Error::Unavailable(_)) => false,
+        confirmed => confirmed?,
+    };
+    if import.state.checkpoint.as_ref().is_none_or(|it| it.phase == Phase::Copied) {
+        import.dir.remove_snapshots()?;
+    }
+    Ok(Instant::now() + if confirmed { CHECKPOINT_INTERVAL } else { UNCONFIRMED_INTERVAL })
+}
 
 /// A shard whose keys cannot be read.
 #[derive(Clone, Copy)]
@@ -100,7 +116,10 @@ impl<'r> Followers<'r> {
         if import.is_save_due() && import.state.streams() != positions {
             import.state.set_streams(positions);
             import.save()?;
-            self.all.iter().try_for_each(|one| one.receiver.journal.trim(one.position.offset))?;
+            let kept = import.state.checkpoint.as_ref().map(|it| it.streams.clone());
+            for (one, from) in self.all.iter().zip(kept.unwrap_or_else(|| import.state.streams())) {
+                one.receiver.journal.trim(from.offset)?;
+            }
         }
         if self.watched_at.elapsed() >= WATCH_INTERVAL { self.watch(import) } else { Ok(()) }
     }
@@ -180,6 +199,7 @@ impl<'r> Followers<'r> {
         self.catch_up(import)?;
         self.check_quiet(&stopped_at)?;
         import.workers[0].sources.iter_mut().try_for_each(|source| source.check_history())?;
+        home::check(import)?;
         if let Some(lacking) = lacking.filter(|_| comparison.is_none()) {
             return Err(lacking);
         }
@@ -189,12 +209,16 @@ impl<'r> Followers<'r> {
 
     /// Follows until a cut-over succeeds.
     pub(crate) fn run(&mut self, import: &mut Import<'_>) -> Result<()> {
+        let mut checkpoint_at = advance_checkpoint(import)?;
         import.note(&format!(
             "following the source; stop its writers, then run: flotilla import --cutover --dir {:?}",
             import.dir.0
         ));
         loop {
             self.paced_round(import)?;
+            if Instant::now() >= checkpoint_at {
+                checkpoint_at = advance_checkpoint(import)?;
+            }
             if !import.dir.is_cutover_requested() {
                 continue;
             }

@@ -33,7 +33,8 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Keeps the stored bytes that follow `applied` without a gap, and deletes all others.
+    /// Keeps the stored bytes that follow `applied` without a gap, and deletes later ones. Earlier
+    /// ones stay until they are trimmed, but are checked only by opening the journal there.
     pub(crate) fn open(dir: &Path, applied: u64) -> Result<Journal> {
         let mut journal = Journal {
             dir: dir.to_owned(),
@@ -61,9 +62,9 @@ impl Journal {
         found.sort();
         let segments = self.segments.get_mut();
         for (start, end, path) in found {
-            if (start..end).contains(&segments.end) {
+            if start < end && start <= segments.end {
                 segments.starts.push_back(start);
-                segments.end = end;
+                segments.end = segments.end.max(end);
             } else {
                 std::fs::remove_file(path)?;
             }
@@ -169,6 +170,8 @@ mod tests {
         let journal = open(105);
         journal.append(b"op").unwrap();
         assert_eq!(all_after(&journal, 105), "fghijklmnop");
+        assert_eq!(all_after(&open(113), 113), "nop");
+        assert_eq!(all_after(&open(105), 105), "fghijklmnop");
         // A power cut has shortened a segment in the middle.
         std::fs::write(temp.path().join("108"), "ij").unwrap();
         assert_eq!(all_after(&open(105), 105), "fghij");

@@ -8,10 +8,12 @@
 //!    that the stream names again (`follow`).
 //! 4. It compares both sides (`compare`).
 //!
-//! Progress is kept in a directory (`state`), and nothing of the importer's in the target.
+//! Progress is kept in a directory (`state`), and nothing of the importer's in the target. After
+//! a failover there, the import continues in the new home (`home`) from its `checkpoint`.
 //!
 //! This crate is internal to Flotilla: its API may change in any release.
 
+mod checkpoint;
 mod client;
 mod cluster;
 mod compare;
@@ -23,6 +25,7 @@ mod follow;
 mod followers;
 #[cfg(feature = "lab")]
 pub mod fuzz;
+mod home;
 mod input;
 mod journal;
 mod layout;

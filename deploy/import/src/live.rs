@@ -30,6 +30,8 @@ pub(crate) fn follow(import: &mut Import<'_>) -> Result<()> {
         if has_gap {
             resyncs += 1;
             start_again(import, &error.to_string(), resyncs)?;
+        } else if matches!(error, Error::Moved(_)) {
+            return Err(error);
         } else if import.layout.is_cluster() && failovers < FAILOVERS_MAX {
             failovers += 1;
             import.layout = layout_after_failover(import, error)?;
@@ -77,7 +79,9 @@ fn copy_and_follow(import: &mut Import<'_>, receivers: &[Receiving]) -> Result<(
         load::copy(import, (&files, &summary), from, |layout, db, records| {
             all.iter_mut().try_for_each(|follower| follower.copied(layout, db, records))
         })?;
-        import.dir.remove_snapshots()?;
+    } else {
+        // Tokens do not cover functions, so a new home may lack them.
+        all[0].libraries_changed = import.has_home();
     }
     Followers::new(all).run(import)
 }

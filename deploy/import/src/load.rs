@@ -6,11 +6,11 @@ use crate::input::is_whole_aof;
 use crate::layout::Layout;
 use crate::options::{Event, Source};
 use crate::rdb::{AOF_REMEDY, Keys, Position, Rdb, Summary};
-use crate::spot_check;
 use crate::state::Phase;
 use crate::target::Import;
 use crate::value::Record;
 use crate::write::write;
+use crate::{checkpoint, home, spot_check};
 use std::time::Instant;
 
 /// Batches per connection between two checkpoints.
@@ -62,6 +62,7 @@ pub(crate) fn check_target(import: &mut Import<'_>, summary: &Summary) -> Result
 
 /// The first writes, once all data has been checked: the libraries, and any flushes.
 pub(crate) fn prepare_target(import: &mut Import<'_>, summary: &Summary) -> Result<()> {
+    home::check(import)?;
     // Libraries come first: the target may refuse their code.
     for db in import.function_databases(summary.keys.keys().copied()) {
         let codes = import.libraries_for(db, &summary.extras.libraries)?;
@@ -72,7 +73,8 @@ pub(crate) fn prepare_target(import: &mut Import<'_>, summary: &Summary) -> Resu
         import.state.must_flush = false;
         import.save()?;
     }
-    summary.keys.keys().try_for_each(|db| import.adopt(*db))
+    summary.keys.keys().try_for_each(|db| import.adopt(*db))?;
+    checkpoint::advance(import).map(drop)
 }
 
 /// Ends the copy of a snapshot or file. If the target has lost keys meanwhile, the next run starts
@@ -82,7 +84,9 @@ pub(crate) fn confirm(import: &mut Import<'_>, summary: &Summary) -> Result<()> 
     let checked = spot_check::check_copy(import);
     match checked {
         Ok(()) => import.state.phase = Phase::Copied,
-        Err(Error::Failed(_)) => import.state.phase = Phase::Copying(Position::START),
+        Err(Error::Failed(_)) => {
+            (import.state.phase, import.state.checkpoint) = (Phase::Copying(Position::START), None);
+        }
         Err(_) => {}
     }
     import.save().and(checked)

@@ -4,9 +4,13 @@ use crate::compare::{Side, scan_all};
 use crate::error::{Error, Result, shown};
 use crate::layout::resharded;
 use crate::options::{Existing, Source, matches};
-use crate::spot_check;
 use crate::state::{Phase, Report, State};
 use crate::target::Import;
+use crate::{home, spot_check};
+use std::time::Duration;
+
+/// How long a new `--to` may take to show that the import's home has moved there.
+const NEW_TARGET_WAIT: Duration = Duration::from_secs(10);
 
 pub(crate) fn mismatch(import: &Import<'_>, how: &str) -> Error {
     Error::Usage(format!(
@@ -69,7 +73,7 @@ fn check_result(import: &mut Import<'_>, stored: &State) -> Result<()> {
     if !import.is_source_unchanged(&stored.write_marks)? {
         return Err(stored.outdated("the source may have changed since"));
     }
-    let emptied = spot_check::emptied(stored, &mut import.workers[0].target)?;
+    let emptied = spot_check::lost_since_end(stored, &mut import.workers[0].target)?;
     emptied.map_or(Ok(()), |why| Err(stored.outdated(&why)))
 }
 
@@ -97,6 +101,8 @@ pub(crate) fn resume(import: &mut Import<'_>) -> Result<Option<String>> {
             import.dir.0.display()
         )));
     }
+    let another = format!("from {} with another source, target or --db", stored.source);
+    let may_have_moved = stored.checkpoint.is_some() && stored.has_same_data(&import.state);
     if is_finished {
         // A repeat must not overwrite what clients have written since, but an emptied target has
         // nothing to lose.
@@ -112,9 +118,8 @@ pub(crate) fn resume(import: &mut Import<'_>) -> Result<Option<String>> {
             "this import has already finished, at {}; --restart would run it again",
             stored.finished_at()
         ));
-    } else if !is_same {
-        let how = format!("from {} with another source, target or --db", stored.source);
-        return Err(mismatch(import, &how));
+    } else if !is_same && !may_have_moved {
+        return Err(mismatch(import, &another));
     } else if stored.merge != import.state.merge {
         return Err(mismatch(
             import,
@@ -135,18 +140,26 @@ pub(crate) fn resume(import: &mut Import<'_>) -> Result<Option<String>> {
         import.note("resuming the import");
     }
     stored.client_name.clone_from(&import.state.client_name);
-    stored.targets.clone_from(&import.state.targets);
+    let old_targets = std::mem::replace(&mut stored.targets, import.state.targets.clone());
     stored.target_urls.clone_from(&import.state.target_urls);
-    let Report { databases, libraries, comparison, excluded, stale_snapshot_at, .. } =
-        std::mem::take(&mut stored.report);
+    let Report {
+        databases, libraries, comparison, excluded, stale_snapshot_at, unconfirmed, ..
+    } = std::mem::take(&mut stored.report);
     stored.report = Report {
         databases,
         libraries,
         comparison,
         excluded,
         stale_snapshot_at,
+        unconfirmed,
         ..import.state.report.clone()
     };
     import.state = stored;
+    if !is_finished {
+        let timeout = if is_same { import.options.timeout } else { NEW_TARGET_WAIT };
+        if !home::relocate(import, timeout)? && old_targets.is_disjoint(&import.state.targets) {
+            return Err(mismatch(import, &another));
+        }
+    }
     Ok(interrupted)
 }

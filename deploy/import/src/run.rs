@@ -6,7 +6,7 @@ use crate::rdb::{Position, Rdb, Summary};
 use crate::resume::{mismatch, resume};
 use crate::state::{Dir, Phase, Report};
 use crate::target::Import;
-use crate::{compare, input, live, load, scan, snapshot, spot_check};
+use crate::{checkpoint, compare, home, input, live, load, scan, snapshot, spot_check};
 use flotilla_base::clock::wall_ms;
 
 /// Runs or resumes an import. Differences are in the report, and are no error.
@@ -48,13 +48,15 @@ fn copy(import: &mut Import<'_>, file: Option<Rdb>) -> Result<()> {
         // The next run must know the name of this run's connections.
         import.save()?;
     }
-    match file {
-        Some(rdb) => copy_and_compare(import, &[rdb])?,
-        None if import.options.follow => {
-            live::follow(import).inspect_err(|_| note_stored_snapshot(import))?
+    let copied = home::follow(import, |import| {
+        match &file {
+            Some(rdb) => copy_and_compare(import, std::slice::from_ref(rdb))?,
+            None if import.options.follow => live::follow(import)?,
+            None => copy_once(import)?,
         }
-        None => copy_once(import)?,
-    }
+        checkpoint::finish(import)
+    });
+    copied.inspect_err(|_| note_failure(import))?;
     (import.state.phase, import.state.finished_ms) = (Phase::Finished, Some(wall_ms()));
     import.save()?;
     match &import.options.source {
@@ -64,9 +66,12 @@ fn copy(import: &mut Import<'_>, file: Option<Rdb>) -> Result<()> {
     }
 }
 
-/// If the source has lost its data, the stored snapshot is the only whole copy.
-fn note_stored_snapshot(import: &Import<'_>) {
-    if matches!(import.state.phase, Phase::Copying(_)) {
+fn note_failure(import: &Import<'_>) {
+    if import.has_home() {
+        import.note("if the target's home has moved, add a node of the new home with --to");
+    }
+    // If the source has lost its data, the stored snapshot is the only whole copy.
+    if import.options.follow && matches!(import.state.phase, Phase::Copying(_)) {
         import.note(&format!(
             "the target has only a part of the snapshot. If the source has lost its data, do not \
              use --restart: import each file {}* with --merge and another --dir",

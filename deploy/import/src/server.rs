@@ -32,7 +32,7 @@ impl Info {
 
     /// Fails unless the server is the plain port of a Flotilla node.
     pub(crate) fn of_target(target: &mut Connection) -> Result<Info> {
-        let info = Info(target.ask(&[b"INFO", b"server", b"flotilla"])?);
+        let info = Info(target.ask(&[b"INFO", b"server", b"flotilla", b"replication"])?);
         let is_flotilla = match &info.0 {
             Reply::Error(line) if line.starts_with(b"NOAUTH") => {
                 return Err(target.refusal("INFO", line));
@@ -85,6 +85,12 @@ impl Info {
         is_same("cluster_id") == Some(false)
             || is_same("flotilla_cluster") == Some(false)
             || is_same("flotilla_node") == Some(true) && is_same("run_id") == Some(false)
+    }
+
+    /// Whether the other node's cluster is a peer of this node's.
+    pub(crate) fn is_linked_to(&self, other: &Info) -> bool {
+        let peers = self.field("flotilla_peers").unwrap_or_default();
+        peers.split_terminator(',').any(|name| other.is("flotilla_cluster", name))
     }
 
     /// Texts that each change with every write, so one that is unchanged proves that there was

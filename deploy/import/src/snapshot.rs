@@ -49,6 +49,7 @@ pub(crate) fn take(import: &mut Import<'_>) -> Result<Vec<Receiving>> {
     import.check_namespaces()?;
     import.mark_source()?;
     import.state.snapshot_ms = Some(wall_ms());
+    import.state.checkpoint = None;
     // The stored state must not describe the old data while it is being replaced.
     import.save()?;
     import.dir.remove_data()?;

@@ -6,9 +6,10 @@ use crate::error::{Error, Result, shown};
 use crate::samples::{LIFETIME_MIN_MS, NEVER, Samples};
 use crate::state::State;
 use crate::target::Import;
+use crate::{checkpoint, home};
 
 /// Says which namespace has none of its samples, if one has none. Clients may have deleted some.
-pub(crate) fn emptied(state: &State, target: &mut Client) -> Result<Option<String>> {
+fn emptied(state: &State, target: &mut Client) -> Result<Option<String>> {
     for (db, keys) in state.samples.lasting() {
         let Some(example) = keys.first().map(|key| shown(key)) else { continue };
         let namespace = state.selection.get(&db).cloned().unwrap_or_else(|| db.to_string());
@@ -22,8 +23,14 @@ pub(crate) fn emptied(state: &State, target: &mut Client) -> Result<Option<Strin
     Ok(None)
 }
 
+/// Says how the target has lost keys of a finished import, if it has.
+pub(crate) fn lost_since_end(state: &State, target: &mut Client) -> Result<Option<String>> {
+    Ok(checkpoint::lost(state, target, &state.report.unconfirmed)?.or(emptied(state, target)?))
+}
+
 /// Fails if the target has been emptied since the copy began.
 pub(crate) fn check_copy(import: &mut Import<'_>) -> Result<()> {
+    home::check(import)?;
     match emptied(&import.state, &mut import.workers[0].target)? {
         None => Ok(()),
         Some(why) => Err(Error::Failed(format!(

@@ -1,7 +1,9 @@
 //! The import directory: its lock, the stored progress, and the request to cut over.
 
+use crate::checkpoint::Checkpoint;
 use crate::cluster::Slots;
 use crate::error::{Error, Result};
+use crate::home::Histories;
 use crate::rdb::{Position, is_default};
 use crate::samples::Samples;
 use flotilla_base::files;
@@ -75,6 +77,12 @@ pub struct Report {
     /// When the snapshot was taken, if that was in an earlier run and the source has changed since.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stale_snapshot_at: Option<String>,
+    /// The source databases with a home whose keys no other cluster had confirmed at the end.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unconfirmed: Vec<u32>,
+    /// In the dry run of a cut-over: the replication offset of each master that has been applied.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub source_offsets: Vec<u64>,
     /// Absent if there was no comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,
@@ -150,6 +158,12 @@ pub(crate) struct State {
     pub(crate) write_marks: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) finished_ms: Option<u64>,
+    /// The target's histories in which this progress holds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) histories: Histories,
+    /// Absent unless a namespace has a home.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) checkpoint: Option<Checkpoint>,
     pub(crate) report: Report,
 }
 
@@ -202,9 +216,12 @@ impl State {
 
     /// Whether both copy the same data to the same place. Nodes of the target may come and go.
     pub(crate) fn is_same_import(&self, other: &State) -> bool {
+        self.has_same_data(other) && !self.targets.is_disjoint(&other.targets)
+    }
+
+    pub(crate) fn has_same_data(&self, other: &State) -> bool {
         (self.source == other.source || !self.nodes.is_disjoint(&other.nodes))
             && self.selection == other.selection
-            && !self.targets.is_disjoint(&other.targets)
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::client::{Client, Connection, RETRY_PAUSE, Worker};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result, shown};
+use crate::home;
 use crate::layout::Layout;
 use crate::options::{Event, Existing, Observer, Options, Source};
 use crate::server::Info;
@@ -25,6 +26,8 @@ pub(crate) struct Import<'a> {
     pub(crate) dir: Dir,
     pub(crate) state: State,
     pub(crate) layout: Layout,
+    /// The target's nodes that are in use; at least one.
+    pub(crate) nodes: Vec<Endpoint>,
     /// At least one.
     pub(crate) workers: Vec<Worker>,
     saved_at: Instant,
@@ -42,8 +45,8 @@ fn may_be_source(options: &Options, layout: &Layout, namespace: &str) -> bool {
 }
 
 /// Checks each target that answers. Fails at once if none does, since a wrong address is more
-/// likely than an outage.
-fn check_targets(options: &Options, layout: &Layout) -> Result<()> {
+/// likely than an outage. Returns the id of the first one's cluster.
+fn check_targets(options: &Options, layout: &Layout) -> Result<Option<String>> {
     let overlaps = options.databases.is_empty()
         || options.existing == Existing::Flush
         || options.databases.values().any(|name| may_be_source(options, layout, name));
@@ -59,10 +62,11 @@ fn check_targets(options: &Options, layout: &Layout) -> Result<()> {
                 return Err(Error::Usage(format!("the target {endpoint} {why}")));
             }
             Ok(info) => {
-                if let Some((other, _)) = answered.iter().find(|it| it.1.is_unrelated_to(&info)) {
+                let is_foreign = |it: &Info| it.is_unrelated_to(&info) && !it.is_linked_to(&info);
+                if let Some((other, _)) = answered.iter().find(|it| is_foreign(&it.1)) {
                     return Err(Error::Usage(format!(
-                        "the targets {other} and {endpoint} are not nodes of one cluster, so each \
-                         would get a part of the keys: check --to"
+                        "the targets {other} and {endpoint} are not nodes of one cluster or of \
+                         linked ones: check --to"
                     )));
                 }
                 answered.push((endpoint, info));
@@ -72,7 +76,7 @@ fn check_targets(options: &Options, layout: &Layout) -> Result<()> {
             Err(error) => return Err(error),
         }
     }
-    outcome
+    outcome.map(|()| answered.first().and_then(|it| it.1.field("cluster_id")))
 }
 
 fn new_state(options: &Options, layout: &Layout, checksum: Option<u64>) -> State {
@@ -107,18 +111,17 @@ impl<'a> Import<'a> {
             Source::Server(seed) => Layout::discover(seed, options)?,
             Source::File(_) => Layout::default(),
         };
-        check_targets(options, &layout)?;
+        let cluster = check_targets(options, &layout)?;
         let state = new_state(options, &layout, checksum);
-        let worker = |number| {
-            let (nodes, name) = (options.targets.clone(), &state.client_name);
-            let mut target =
-                Client::new("target", nodes, options.timeout, name).starting_at(number);
-            target.guard = |node| Info::of_target(node).map(drop);
+        let nodes = options.targets.clone();
+        let worker = |_| {
+            let target = Client::new("target", nodes.clone(), options.timeout, &state.client_name);
             Worker { target, sources: Vec::new(), uses_ttl: false, dir: options.dir.clone() }
         };
         let workers = (0..options.connections.max(1)).map(worker).collect();
         let (dir, saved_at) = (Dir(options.dir.clone()), Instant::now());
-        let mut import = Import { options, observer, dir, state, layout, workers, saved_at };
+        let mut import = Import { options, observer, dir, state, layout, nodes, workers, saved_at };
+        home::choose(&mut import, cluster);
         import.reconnect_source();
         import.check_mode().map(|()| import)
     }
@@ -154,7 +157,7 @@ impl<'a> Import<'a> {
     /// newer one of this run, so this waits until the nodes have closed those connections.
     pub(crate) fn wait_for_previous_run(&self, client_name: &str) {
         let (started, listed) = (Instant::now(), format!(" name={client_name} "));
-        for endpoint in &self.options.targets {
+        for endpoint in &self.nodes {
             let Ok(mut node) = Connection::open("target", endpoint) else { continue };
             while started.elapsed() < PREVIOUS_RUN_WAIT
                 && node.call(&[b"CLIENT", b"LIST"]).is_ok_and(|clients| {
@@ -195,7 +198,7 @@ impl<'a> Import<'a> {
         // A write that changes nothing.
         self.at_target(db, |target| match target.ask(&[b"LTRIM", key.as_bytes(), b"0", b"-1"])? {
             Reply::Error(line) if line.starts_with(b"READONLY") => {
-                Err(Error::Failed(format!("{} is read-only: {}", target.peer, shown(&line))))
+                Err(Error::Moved(format!("{} is read-only: {}", target.peer, shown(&line))))
             }
             _ => Ok(()),
         })
@@ -245,6 +248,7 @@ impl<'a> Import<'a> {
         if self.state.adopted.contains(&db) {
             return Ok(());
         }
+        home::check_database(self, db)?;
         if self.options.existing == Existing::Flush {
             self.flush(db)?;
         }

@@ -257,7 +257,9 @@ fn exit_of(error: &Error, advice: &str) -> anyhow::Error {
     let code = match error {
         Error::Usage(_) => exit::USAGE,
         Error::Unavailable(_) => exit::CANNOT_CONNECT,
-        Error::StillWritten(_) | Error::SelectRefused(_) | Error::Failed(_) => exit::FAILED,
+        Error::StillWritten(_) | Error::SelectRefused(_) | Error::Moved(_) | Error::Failed(_) => {
+            exit::FAILED
+        }
     };
     Exit::error(code, format!("{error}{advice}"))
 }

@@ -19,7 +19,7 @@ pub struct ImportArgs {
     /// (plain or gzip), or `-` for standard input. Any node of a Redis Cluster stands for all.
     #[arg(long, value_name = "URL|FILE", required_unless_present = "cutover")]
     from: Option<String>,
-    /// The plain port of a node, as a URL. Repeat it to survive the loss of a node.
+    /// The plain port of a node, as a URL. Repeat it to survive the loss of a node or a region.
     #[arg(long, value_name = "URL", required_unless_present = "cutover")]
     to: Vec<String>,
     /// Import only this database, optionally into another namespace. May be repeated.
@@ -270,6 +270,9 @@ fn print(report: &Report, args: &ImportArgs) {
     if report.writes_followed > 0 {
         println!("followed {} writes", report.writes_followed);
     }
+    for offset in &report.source_offsets {
+        println!("the target has the source's writes up to offset {offset}");
+    }
     let Some(comparison) = &report.comparison else {
         let text = if args.dry_run { "dry run: nothing was changed" } else { "not compared" };
         return println!("{text}");
@@ -311,10 +314,17 @@ pub fn run(args: &ImportArgs) -> anyhow::Result<ExitCode> {
             Error::Usage(_) => exit::USAGE,
             Error::Unavailable(_) => exit::CANNOT_CONNECT,
             Error::StillWritten(_) => exit::MOVING,
-            Error::SelectRefused(_) | Error::Failed(_) => exit::FAILED,
+            Error::SelectRefused(_) | Error::Moved(_) | Error::Failed(_) => exit::FAILED,
         };
         Exit::error(code, error.to_string())
     })?;
+    for db in &report.unconfirmed {
+        eprintln!(
+            "warning: no other region had confirmed database {db} when the import ended, so its \
+             keys would not survive the loss of the home: keep the source until `WAITDC 1 1000` \
+             returns 1 in that home"
+        );
+    }
     if args.json {
         println!("{}", serde_json::to_string_pretty(&report)?);
     } else {

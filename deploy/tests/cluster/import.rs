@@ -1,5 +1,6 @@
 //! `flotilla import`, from real servers and their RDB files.
 
+mod homes;
 mod inputs;
 pub mod parts;
 mod redis_cluster;

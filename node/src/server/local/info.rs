@@ -202,7 +202,11 @@ fn flotilla(session: &Session) -> Fields {
     let map = backend.map();
     let epoch = map.as_ref().map_or(0, |map| map.epoch.0);
     let cluster = map.as_ref().map_or(String::new(), |map| map.name.clone());
-    fields([
+    let home = map.as_ref().and_then(|map| map.home_named(&session.namespace));
+    let peers = || map.iter().flat_map(|map| &map.peers);
+    let peer_names: Vec<&str> = peers().map(|peer| peer.name.as_str()).collect();
+    let unfenced = peers().filter(|peer| peer.counts()).count();
+    let mut all = fields([
         ("flotilla_version", env!("CARGO_PKG_VERSION").into()),
         ("flotilla_node", backend.node().into()),
         ("flotilla_datacenter", backend.datacenter().into()),
@@ -210,7 +214,11 @@ fn flotilla(session: &Session) -> Fields {
         ("flotilla_map_epoch", epoch.to_string()),
         ("flotilla_door", session.client_port.as_str().into()),
         ("flotilla_namespace", session.namespace.clone()),
-    ])
+        ("flotilla_peers", peer_names.join(",")),
+        ("flotilla_unfenced_peers", unfenced.to_string()),
+    ]);
+    all.extend(home.map(|it| ("flotilla_home_epoch".to_owned(), it.home.epoch.to_string())));
+    all
 }
 
 fn clients(session: &Session) -> Fields {
