@@ -1,5 +1,6 @@
 //! Why an import stops.
 
+use flotilla_base::text::printable;
 use std::io;
 use std::path::Path;
 
@@ -38,9 +39,8 @@ impl Error {
     }
 }
 
-/// The start of a name or reply, as printable ASCII.
+/// The start of a name or reply, with unprintable bytes escaped.
 pub(crate) fn shown(name: &[u8]) -> String {
     let more = if name.len() > NAME_SHOWN_BYTES { "..." } else { "" };
-    let escaped = name[..name.len().min(NAME_SHOWN_BYTES)].escape_ascii().to_string();
-    format!("{}{more}", escaped.replace("\\'", "'"))
+    format!("{}{more}", printable(&name[..name.len().min(NAME_SHOWN_BYTES)]))
 }

@@ -3,6 +3,7 @@
 use crate::cluster;
 use crate::digest::Digest;
 use crate::follow::stream_limits;
+use crate::gzip::{Gunzip, packed};
 use crate::rdb::{Keys, Position, Rdb, SAMPLE_BODY, file_of};
 use crate::touched::change_of;
 use bytes::{Bytes, BytesMut};
@@ -41,17 +42,23 @@ fn read_stream(bytes: &Bytes) -> Result<Bytes, DecodeError> {
     Ok(bytes.clone())
 }
 
+fn read_gzip(bytes: &Bytes) -> Result<Bytes, DecodeError> {
+    std::io::copy(&mut Gunzip::new(&bytes[..]), &mut std::io::sink()).map_err(refused)?;
+    Ok(bytes.clone())
+}
+
 fn read_nodes(bytes: &Bytes) -> Result<Bytes, DecodeError> {
     let nodes = cluster::parse(&String::from_utf8_lossy(bytes)).ok_or_else(|| refused(()))?;
     cluster::check_whole(&nodes).map(|()| bytes.clone()).map_err(refused)
 }
 
-/// The targets for RDB files, the replication stream and CLUSTER NODES.
+/// The targets for RDB and gzip files, the replication stream and CLUSTER NODES.
 pub fn targets() -> Vec<Target> {
     let stream =
         vec!["SELECT 1\r\nCOPY a b DB 2\r\nMOVE a 1\r\nSORT a STORE b\r\nSADD s m\r\n".into()];
     vec![
         Target::of_bytes("RDB file", vec![Bytes::from_static(SAMPLE_BODY)], read_file),
+        Target::of_bytes("gzip file", vec![packed(SAMPLE_BODY).into()], read_gzip),
         Target::of_bytes("replication stream", stream, read_stream),
         Target::of_bytes("CLUSTER NODES", vec![cluster::SAMPLE_NODES.into()], read_nodes),
     ]

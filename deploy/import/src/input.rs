@@ -2,20 +2,20 @@
 //! a gzip file is first copied to a nameless file in the import directory.
 
 use crate::error::{Error, Result};
+use crate::gzip::{self, Gunzip};
 use crate::options::{Event, Observer};
 use crate::rdb::{AOF_REMEDY, Rdb};
 use crate::state::Dir;
 use crate::value::DiskFile;
-use flate2::read::MultiGzDecoder;
 use std::fs::File;
-use std::io::{self, Cursor, IsTerminal, Read};
+use std::io::{self, BufReader, Cursor, IsTerminal, Read};
 use std::path::Path;
 
 /// Enough to recognise each format.
 const HEAD_BYTES: u64 = 512;
 const SPOOL_STEP_BYTES: u64 = 4 << 20;
 const SPOOL_BYTES_MAX: u64 = 1 << 40;
-const GZIP_MAGIC: &[u8] = b"\x1F\x8B";
+const GZIP_LAYERS_MAX: usize = 4;
 /// Formats that must be unpacked first: the name, and the offset and bytes of the signature.
 const PACKED: [(&str, usize, &[u8]); 6] = [
     ("zstd", 0, b"\x28\xB5\x2F\xFD"),
@@ -88,14 +88,20 @@ pub(crate) fn open(path: &Path, dir: &Dir, observer: Observer<'_>) -> Result<Rdb
         false => Box::new(File::open(path).map_err(Error::file(path))?),
     };
     let unreadable = |error| Error::Failed(format!("{name} cannot be read: {error}"));
-    let is_gzip = peek(&mut input).map_err(unreadable)?.starts_with(GZIP_MAGIC);
-    if is_gzip {
-        input = Box::new(MultiGzDecoder::new(input));
+    let mut layers = 0;
+    while peek(&mut input).map_err(unreadable)?.starts_with(gzip::MAGIC) {
+        layers += 1;
+        if layers > GZIP_LAYERS_MAX {
+            return Err(Error::Failed(format!(
+                "{name} is compressed with gzip more than {GZIP_LAYERS_MAX} times: unpack it"
+            )));
+        }
+        input = Box::new(Gunzip::new(BufReader::new(input)));
     }
     if let Some(why) = unsupported(&peek(&mut input).map_err(unreadable)?) {
         return Err(Error::Failed(format!("{name} {why}")));
     }
-    if !is_stdin && !is_gzip && path.is_file() {
+    if !is_stdin && layers == 0 && path.is_file() {
         return Rdb::open(path);
     }
     dir.create()?;

@@ -25,6 +25,7 @@ mod follow;
 mod followers;
 #[cfg(feature = "lab")]
 pub mod fuzz;
+mod gzip;
 mod home;
 mod input;
 mod journal;

@@ -40,6 +40,9 @@ pub(crate) fn check(import: &mut Import<'_>, files: &[Rdb]) -> Result<Summary> {
     if files.iter().any(|rdb| !rdb.is_verified) {
         import.note("warning: the data has no checksum, so only its structure was checked");
     }
+    for bytes in files.iter().map(|rdb| rdb.ignored_bytes).filter(|bytes| *bytes > 0) {
+        import.note(&format!("warning: {bytes} bytes after the RDB data are ignored, as in Redis"));
+    }
     for module in &summary.extras.modules {
         import.note(&format!("warning: the settings or indexes of module {module} are not copied"));
     }

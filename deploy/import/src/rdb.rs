@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 const HEADER_BYTES: u64 = 9;
 const CHECKSUM_BYTES: u64 = 8;
+/// The hexadecimal digits that end a diskless transfer. `redis-cli --rdb -` passes them on.
+const TRANSFER_MARK_BYTES: u64 = 40;
 /// Files have a checksum from this version on.
 const VERSION_WITH_CHECKSUM: u16 = 5;
 /// The newest version that RESTORE accepts. Valkey numbers its own from 80.
@@ -90,6 +92,8 @@ pub(crate) struct Rdb {
     pub(crate) checksum: u64,
     /// Whether the file has a stored checksum. Redis can be told to leave it out.
     pub(crate) is_verified: bool,
+    /// The bytes after the checksum, without the mark of a diskless transfer.
+    pub(crate) ignored_bytes: u64,
 }
 
 /// What the imported databases of a file hold.
@@ -116,6 +120,8 @@ pub(crate) struct Extras {
     pub(crate) is_aof_base: bool,
     /// Commands follow the end mark, as in an AOF with an RDB preamble.
     has_commands: bool,
+    /// The position after an end mark that is not at the end.
+    early_end: Option<u64>,
 }
 
 impl Rdb {
@@ -131,7 +137,7 @@ impl Rdb {
         }
     }
 
-    /// Checks the header, and the checksum of all `len` bytes.
+    /// Checks the header and the checksum of a file of `len` bytes.
     pub(crate) fn new(name: String, source: Arc<dyn RdbSource>, len: u64) -> Result<Rdb> {
         let refused = |why: &str| Error::Failed(format!("{name} {why}"));
         let read = |position, len: u64| {
@@ -148,28 +154,55 @@ impl Rdb {
             )));
         }
         let footer = if version >= VERSION_WITH_CHECKSUM { CHECKSUM_BYTES } else { 0 };
+        // No RDB file ends like this, because its end mark is no digit.
+        let has_mark = len > TRANSFER_MARK_BYTES
+            && read(len - TRANSFER_MARK_BYTES, TRANSFER_MARK_BYTES)?
+                .iter()
+                .all(u8::is_ascii_hexdigit);
+        let len = if has_mark { len - TRANSFER_MARK_BYTES } else { len };
         let end = len.checked_sub(footer).filter(|end| *end > HEADER_BYTES);
         let end = end.ok_or_else(|| refused("is truncated"))?;
-        let mut digest = CHECKSUM.digest();
-        for position in (0..end).step_by(CHECKSUM_STEP_BYTES as usize) {
-            digest.update(&read(position, CHECKSUM_STEP_BYTES.min(end - position))?);
+        let mut rdb =
+            Rdb { name, source, end, version, checksum: 0, is_verified: false, ignored_bytes: 0 };
+        let mut is_intact = rdb.verify(footer)?;
+        if footer > 0 && !rdb.is_verified {
+            // The last bytes may be no checksum at all: Redis ignores whatever follows that.
+            if let Some(early) = rdb.early_end()? {
+                (rdb.end, rdb.ignored_bytes) = (early, end - early);
+                is_intact = rdb.verify(footer)?;
+            }
         }
-        let (checksum, stored) = (digest.finalize(), read(end, footer)?);
-        let is_verified = stored.iter().any(|byte| *byte != 0);
-        let rdb = Rdb { name, source, end, version, checksum, is_verified };
-        if is_verified && stored[..] != checksum.to_le_bytes() {
-            return Err(rdb.checksum_error());
+        if !is_intact {
+            let why = "is truncated or altered: its checksum does not match";
+            return Err(Error::Failed(format!("{} {why}", rdb.name)));
         }
         Ok(rdb)
     }
 
-    /// An intact AOF does not end with a checksum either.
-    fn checksum_error(&self) -> Error {
+    /// Computes the checksum. Returns whether the stored one is the same, or absent.
+    fn verify(&mut self, footer: u64) -> Result<bool> {
+        let read = |position, len: u64| {
+            let bytes = self.source.read_at(position, len as usize);
+            bytes.map_err(|error| Error::Failed(format!("{} cannot be read: {error}", self.name)))
+        };
+        let mut digest = CHECKSUM.digest();
+        for position in (0..self.end).step_by(CHECKSUM_STEP_BYTES as usize) {
+            digest.update(&read(position, CHECKSUM_STEP_BYTES.min(self.end - position))?);
+        }
+        let stored = read(self.end, footer)?;
+        let is_absent = stored.iter().all(|byte| *byte == 0);
+        self.checksum = digest.finalize();
+        // Zeros after a valid checksum make the checksum of everything zero.
+        self.is_verified = !is_absent && stored[..] == self.checksum.to_le_bytes();
+        Ok(self.is_verified || is_absent)
+    }
+
+    /// The position after the end mark, if more than a checksum follows it. Fails for an AOF.
+    fn early_end(&self) -> Result<Option<u64>> {
         let mut keys = Keys::new(std::slice::from_ref(self), Position::START, &|_, _| false);
-        let why = "is truncated or altered: its checksum does not match";
         match keys.batch() {
-            Err(error) if keys.extras.has_commands => error,
-            _ => Error::Failed(format!("{} {why}", self.name)),
+            Err(error) if keys.extras.has_commands => Err(error),
+            _ => Ok(keys.extras.early_end),
         }
     }
 
@@ -385,8 +418,16 @@ impl<'a> Keys<'a> {
 
     fn end_file(&mut self) -> io::Result<()> {
         if self.reader.position() != self.rdb().end {
+            self.extras.early_end = Some(self.reader.position());
             let next = self.rdb().source.read_at(self.reader.position() + CHECKSUM_BYTES, 1);
             self.extras.has_commands = next.is_ok_and(|next| next == "*" || next == "#");
+            let header = self.rdb().source.read_at(self.reader.position() + CHECKSUM_BYTES, 5);
+            if header.is_ok_and(|header| header == "REDIS" || header == "VALKE") {
+                // Redis would load only the first, and lose the other keys.
+                self.extras.early_end = None;
+                let why = "another RDB file follows the first: import each with --merge";
+                return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+            }
             let aof = format!("it is an AOF with an RDB preamble; {AOF_REMEDY}");
             return Err(match self.extras.has_commands {
                 true => io::Error::new(io::ErrorKind::Unsupported, aof),
@@ -479,6 +520,34 @@ mod tests {
         let huge = [&b"\0\x03big\x80\x01\0\0\x01"[..], &vec![0; (16 << 20) + 1]].concat();
         let error = check(file_of(&huge)).unwrap_err().to_string();
         assert!(error.contains("\"big\"") && error.contains("16 MiB"), "{error}");
+    }
+
+    #[test]
+    fn data_after_the_checksum_is_ignored_and_hides_no_damage() {
+        let file = file_of(SAMPLE_BODY);
+        let checksum = open(file.clone()).unwrap().checksum;
+        for (tail, ignored) in [(b"3f".repeat(20), 0), (vec![0; 512], 512), (vec![b'\n'], 1)] {
+            let mut longer = [&file[..], &tail[..]].concat();
+            let rdb = open(longer.clone()).unwrap();
+            assert!(rdb.is_verified);
+            assert_eq!((rdb.checksum, rdb.ignored_bytes), (checksum, ignored));
+            assert_eq!(listed(&[rdb], Position::START).len(), 3);
+            longer[file.len() - 10] ^= 1;
+            assert!(check(longer).unwrap_err().to_string().contains("altered"));
+        }
+    }
+
+    #[test]
+    fn a_second_file_after_the_first_is_refused_by_name() {
+        let file = file_of(SAMPLE_BODY);
+        let error = check(file.repeat(2)).unwrap_err().to_string();
+        assert!(error.contains("another RDB file follows"), "{error}");
+    }
+
+    #[test]
+    fn errors_show_printable_keys_as_they_are() {
+        let error = check(file_of("\x63\x07größe".as_bytes())).unwrap_err().to_string();
+        assert!(error.contains("\"größe\""), "{error}");
     }
 
     #[test]

@@ -25,6 +25,7 @@ fn gzip_and_pipes_are_read_and_other_formats_are_named() {
         said(&output)
     };
     shell(&format!("cat dump.rdb {tail} >old.aof; gzip -k dump.rdb; tar czf all.tgz dump.rdb"));
+    shell(&format!("redis-cli -p {} --rdb - | cat >diskless.rdb", source.port()));
     shell("head -c -4 dump.rdb.gz >short.gz");
     let enterprise = b"REDIS0011\xFE\0\x6B\x80\x7F\0\0\0\0\x01k\x01v\xFF\0\0\0\0\0\0\0\0";
     std::fs::write(dir.join("enterprise.rdb"), enterprise).unwrap();
@@ -50,6 +51,8 @@ fn gzip_and_pipes_are_read_and_other_formats_are_named() {
         r#""$0" import --to "$1" --from dump.rdb.gz"#,
         r#"cat dump.rdb | "$0" import --to "$1" --from -"#,
         r#"cat dump.rdb.gz | "$0" import --to "$1" --from /dev/stdin"#,
+        r#"(cat dump.rdb.gz; head -c 999 /dev/zero) | gzip | "$0" import --to "$1" --from -"#,
+        r#"cat diskless.rdb | "$0" import --to "$1" --from -"#,
     ] {
         assert!(shell(script).contains("equal: compared 2 keys"));
         assert_eq!(target.run("DEL a b"), "2");
