@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const KEY_BYTES_MAX: usize = 64 << 10;
 /// About what the target stores for an element besides its key and contents.
 const ROW_OVERHEAD_BYTES: u64 = 64;
-/// A key above this weight is written in parts and compared in pages, and its later changes are
+/// A key above this weight is written by itself and compared in pages, and its later changes are
 /// replayed where that is safe.
 const LARGE_WEIGHT: u64 = 256 << 10;
 /// The version and the checksum at the end of a DUMP payload.

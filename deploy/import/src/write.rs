@@ -2,7 +2,7 @@
 //! failure, also one whose outcome is unknown.
 
 use crate::client::{Client, Connection, RETRY_PAUSE};
-use crate::error::{Result, shown};
+use crate::error::{Error, Result, shown};
 use crate::value::Record;
 use bytes::Bytes;
 use flotilla_base::integer::format_integer;
@@ -16,6 +16,11 @@ pub(crate) const PIPELINE_COMMANDS: usize = 1024;
 /// One command adds at most so many words to a large key, or about so many bytes of rows.
 const PART_WORDS: usize = 1024;
 const PART_BYTES: usize = 256 << 10;
+/// A key up to this weight is written by one RESTORE. Its rows may take four times as much, and one
+/// command writes at most 20 MiB.
+const ATOMIC_WEIGHT_MAX: u64 = 4 << 20;
+/// The RDB type of a string.
+const STRING_FORM: u8 = 0;
 /// How often the end of one pipeline is sent again after `-TRYAGAIN`.
 const RESENDS_MAX: usize = 8;
 
@@ -53,20 +58,59 @@ pub(crate) fn write(
     }
     for record in records {
         if record.shape.is_large() {
-            target.retry(namespace, |connection| write_in_parts(connection, record))?;
+            write_large(target, namespace, record)?;
             continue;
         }
-        let (expiry, payload) =
-            (record.expires_ms.unwrap_or(0).to_string(), record.value.payload()?);
-        let key = &record.key;
-        pipeline.push(&[b"RESTORE", key, expiry.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
-        keys.push(key);
+        push_restore(&mut pipeline, record)?;
+        keys.push(&record.key);
         if pipeline.bytes().len() >= PIPELINE_BYTES {
             target.retry(namespace, |connection| execute(connection, &pipeline, &keys))?;
             (pipeline, keys) = Default::default();
         }
     }
     target.retry(namespace, |connection| execute(connection, &pipeline, &keys))
+}
+
+fn push_restore(pipeline: &mut Pipeline, record: &Record) -> Result<()> {
+    let (expiry, payload) = (record.expires_ms.unwrap_or(0).to_string(), record.value.payload()?);
+    pipeline.push(&[b"RESTORE", &record.key, expiry.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+    Ok(())
+}
+
+/// Replaces a key with one command if it fits, so that readers see its old value or its new one.
+fn write_large(target: &mut Client, namespace: &str, record: &Record) -> Result<()> {
+    let (key, mut pipeline) = (&record.key, Pipeline::default());
+    if record.value.form == STRING_FORM {
+        let expiry = record.expires_ms.map(|ms| [Bytes::from("PXAT"), ms.to_string().into()]);
+        let expiry: Vec<Bytes> = expiry.into_iter().flatten().collect();
+        record.value.walk(key, |item| {
+            if let RdbItem::String(value) = item {
+                pipeline.push_with(&[b"SET", key, &value], &expiry);
+            }
+            Ok(())
+        })?;
+        return target.retry(namespace, |connection| execute(connection, &pipeline, &[key]));
+    }
+    let name = format!("key \"{}\"", shown(key));
+    if record.shape.weight <= ATOMIC_WEIGHT_MAX {
+        push_restore(&mut pipeline, record)?;
+        let fits = target.retry(namespace, |connection| {
+            connection.send(&pipeline)?;
+            match connection.reply()? {
+                // The target has a lower `limits.value_bytes_max`.
+                Reply::Error(line) if line.starts_with(b"ERR Protocol error") => Ok(false),
+                reply => connection.check(reply, || name.clone()).map(|_| true),
+            }
+        })?;
+        if fits {
+            return Ok(());
+        }
+    }
+    let mut written = target.retry(namespace, |connection| write_in_parts(connection, record));
+    if let Err(Error::Unavailable(why) | Error::Moved(why) | Error::Failed(why)) = &mut written {
+        *why = format!("{why}; {name} may be half written until the import is resumed");
+    }
+    written
 }
 
 /// Replaces a key by an empty one, adds its elements, and sets its expiry last.
@@ -228,7 +272,7 @@ mod tests {
         });
         let endpoints = vec![Endpoint::parse(&url, &Access::default()).unwrap()];
         let mut target = Client::new("target", endpoints, Duration::from_secs(60), "test");
-        write(&mut target, "0", &[record], &[]).unwrap();
+        target.retry("0", |connection| write_in_parts(connection, &record)).unwrap();
         drop(target);
         let (list, starts) = server.join().unwrap();
         assert!(list == elements, "the list differs after {error}");

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-/// Enough elements for a key to be copied in parts.
+/// Enough elements for a key to be compared in pages, and to have its changes replayed.
 const LARGE: usize = 4_000;
 const KEYS: usize = 300;
 const LIBRARY: &str =

@@ -130,3 +130,29 @@ fn collections_too_large_for_dump_are_read_from_a_named_namespace() {
     report(dir, &["--from", &from, "--to", &to], 0);
     assert_same((&mut node.client(0), &mut node.client(3)), "*", true);
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_key_is_replaced_at_once_if_it_fits_and_is_otherwise_named_when_half_written() {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (source, target) = (filled("redis-server", dir, &[]), Server::node(dir, &[]));
+    let args = ["--from", &source.url, "--to", &target.url, "--merge"];
+    target.client(0).becomes(&["RPUSH", "big:list", "old"], "1");
+    target.run("ACL SETUSER default -del -rpush");
+    report(dir, &args, 0);
+    assert_equal(&source, &target, &[0], false);
+
+    let filler = "x".repeat(1 << 10);
+    let adds = ["RPUSH big:list", "SADD big:set", "ZADD big:zset 1", "XADD big:stream * f"];
+    for add in adds {
+        pipe(&source.address, (0..4200).map(|n| format!("{add} {n}{filler}")));
+    }
+    pipe(&source.address, (0..4200).map(|n| format!("HSET big:hash {n} {filler}")));
+    target.run("ACL SETUSER default +del");
+    refused(dir, &[&args[..], &["--restart"]].concat(), 1, "\"big:list\" may be half written");
+    target.run("ACL SETUSER default +@all");
+    report(dir, &args, 0);
+    assert_equal(&source, &target, &[0], false);
+}
