@@ -96,6 +96,9 @@ pub async fn export(cluster: &Cluster, request: &Request, report: Report<'_>) ->
     // Before the snapshots: a source that catches up later does not complete them.
     let stale_ms = snapshots::current_through_ms(cluster, &namespaces).await?;
     let databases = copy(cluster, (&map, &namespaces), &rows, report).await?;
+    crate::run::check_incarnation(cluster, &map).await?;
+    // The cluster may have lost the home meanwhile.
+    let stale_ms = stale_ms.or(snapshots::current_through_ms(cluster, &namespaces).await?);
     let times_ms = databases.iter().flat_map(|it| &it.groups).map(|(_, time_ms)| *time_ms);
     let complete_until = format_time(times_ms.chain(stale_ms).min().unwrap_or(0));
 

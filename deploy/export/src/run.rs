@@ -16,8 +16,9 @@ use flotilla_backup::{Error, Phase, Report, Result, blocking, format_time};
 use flotilla_base::clock::wall_ms;
 use flotilla_group::messages::backup::Hold;
 use flotilla_model::entry::RowOp;
-use flotilla_topology::api::GroupInfo;
+use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::GroupId;
+use flotilla_topology::regions::History;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -72,6 +73,8 @@ pub struct Summary {
     pub gaps: u64,
     /// Whether the groups hold their logs for the next run.
     pub follows: bool,
+    /// The home and the cluster's incarnation that were last read.
+    pub history: Option<History>,
 }
 
 /// Brings an export up to date, and with `follow` keeps it so until `stop`. A follower logs and
@@ -118,6 +121,9 @@ pub async fn export(
         ended = exporter.run(stop) => ended?,
         replaced = cluster.watch() => return Err(replaced),
     }
+    if !options.follow {
+        check_incarnation(cluster, &map).await?;
+    }
     let stale_ms = match before_ms {
         None => snapshots::current_through_ms(cluster, &namespace).await?,
         known => known,
@@ -128,6 +134,19 @@ pub async fn export(
         blocking(move || crate::output::drop_rows(&dir)).await?;
     }
     Ok(summary)
+}
+
+/// Fails if the cluster has rejoined since `before`, so that groups may be of different histories.
+pub(crate) async fn check_incarnation(cluster: &Cluster, before: &ClusterMap) -> Result<()> {
+    cluster.refresh().await;
+    if cluster.map().incarnation == before.incarnation {
+        return Ok(());
+    }
+    Err(Error::Incomplete(format!(
+        "`{}` has rejoined during the export, which may have read writes that were undone: repeat \
+         the command",
+        before.name
+    )))
 }
 
 /// Ends the following of the export in a directory: deletes its copy of the rows, and removes its
@@ -276,7 +295,23 @@ impl Exporter<'_> {
         Ok(groups.filter(|group| !self.state.groups.contains_key(group)).collect())
     }
 
+    /// Records the namespace's history. A rewind needs no more, because the log shows it as a gap.
+    async fn note_history(&mut self) -> Result<()> {
+        let new = History::of(&self.cluster.map(), &self.export.namespace_name);
+        match self.state.history {
+            Some(old) if old == new => return Ok(()),
+            Some(old) if old.incarnation != new.incarnation => tracing::warn!(
+                "this cluster has rejoined: earlier records may hold writes that were undone, \
+                 which the next snapshot removes from the views"
+            ),
+            Some(_) => tracing::info!("the home has moved; the export stays with this cluster"),
+            None => {}
+        }
+        self.update(move |state| state.history = Some(new)).await
+    }
+
     async fn snapshot_if_needed(&mut self) -> Result<()> {
+        self.note_history().await?;
         let age = Duration::from_millis(wall_ms().saturating_sub(self.state.compacted_ms));
         self.compact |= self.options.compact_every.is_some_and(|every| age >= every);
         if self.missing_groups()?.is_empty() && !self.compact {
@@ -405,6 +440,7 @@ impl Exporter<'_> {
             complete_until: complete_ms.filter(|_| is_whole).map(format_time),
             gaps: self.state.gaps,
             follows: self.state.follows,
+            history: self.state.history,
         }
     }
 }

@@ -86,8 +86,28 @@ fn stream_encoding(name: &str) -> Result<StreamEncoding, &'static str> {
     }
 }
 
+/// A hint if the name in `--out` promises something that the export is not.
+fn name_hint(out: &str, format: Option<OutputFormat>) -> Option<&'static str> {
+    let out = out.to_ascii_lowercase();
+    let endings = [".gz", ".zst", ".xz", ".bz2", ".lz4", ".zip"];
+    let unpacked = endings.iter().find_map(|ending| out.strip_suffix(*ending));
+    match format {
+        Some(OutputFormat::Rdb) => {
+            unpacked.and(Some("will not be compressed: name it *.rdb, and compress it afterwards"))
+        }
+        _ => unpacked.unwrap_or(&out).ends_with(".rdb").then_some(
+            "names a directory of records: for a file that Redis loads, pass --format rdb",
+        ),
+    }
+}
+
 /// Runs `flotilla export`.
 pub fn run(mut args: ExportArgs) -> anyhow::Result<ExitCode> {
+    if let Some(out) = &args.out
+        && let Some(hint) = name_hint(out, args.format)
+    {
+        eprintln!("warning: {out} {hint}");
+    }
     let format = match args.format {
         Some(OutputFormat::Rdb) => return run_rdb(args),
         _ if args.drop_field_expiry => {
@@ -233,6 +253,16 @@ fn show(args: &ExportArgs, summary: &Summary) -> anyhow::Result<()> {
 mod tests {
     use super::*;
     use crate::parses;
+
+    #[test]
+    fn a_misleading_name_gets_a_hint() {
+        let rdb = Some(OutputFormat::Rdb);
+        for name in ["dump.rdb", "DUMP.RDB.gz"] {
+            assert!(name_hint(name, None).unwrap().contains("--format rdb"));
+        }
+        assert!(name_hint("dump.rdb.gz", rdb).unwrap().contains("not be compressed"));
+        assert_eq!((name_hint("dump.rdb", rdb), name_hint("out", None)), (None, None));
+    }
 
     #[test]
     fn it_must_be_clear_what_to_export() {

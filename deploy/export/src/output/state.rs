@@ -3,6 +3,7 @@
 use flotilla_group::messages::backup::Position;
 use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::ids::{GroupId, LogId};
+use flotilla_topology::regions::History;
 use flotilla_topology::slot::SlotRange;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -21,6 +22,9 @@ pub(crate) struct State {
     pub(crate) follows: bool,
     /// The gaps so far, in all groups.
     pub(crate) gaps: u64,
+    /// The history of the namespace that was last read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<History>,
     /// The groups whose rows the copy has. Any other needs a snapshot.
     pub(crate) groups: BTreeMap<GroupId, Cursor>,
 }
