@@ -165,12 +165,14 @@ impl Rdb {
         let mut rdb =
             Rdb { name, source, end, version, checksum: 0, is_verified: false, ignored_bytes: 0 };
         let mut is_intact = rdb.verify(footer)?;
-        if footer > 0 && !rdb.is_verified {
-            // The last bytes may be no checksum at all: Redis ignores whatever follows that.
-            if let Some(early) = rdb.early_end()? {
-                (rdb.end, rdb.ignored_bytes) = (early, end - early);
-                is_intact = rdb.verify(footer)?;
-            }
+        // Redis ignores whatever follows the checksum. Zeros there keep a CRC valid.
+        let may_have_tail = !rdb.is_verified || rdb.checksum.to_le_bytes().ends_with(&[0]);
+        if footer > 0
+            && may_have_tail
+            && let Some(early) = rdb.early_end()?
+        {
+            (rdb.end, rdb.ignored_bytes) = (early, end - early);
+            is_intact = rdb.verify(footer)?;
         }
         if !is_intact {
             let why = "is truncated or altered: its checksum does not match";
@@ -192,7 +194,6 @@ impl Rdb {
         let stored = read(self.end, footer)?;
         let is_absent = stored.iter().all(|byte| *byte == 0);
         self.checksum = digest.finalize();
-        // Zeros after a valid checksum make the checksum of everything zero.
         self.is_verified = !is_absent && stored[..] == self.checksum.to_le_bytes();
         Ok(self.is_verified || is_absent)
     }
@@ -526,7 +527,9 @@ mod tests {
     fn data_after_the_checksum_is_ignored_and_hides_no_damage() {
         let file = file_of(SAMPLE_BODY);
         let checksum = open(file.clone()).unwrap().checksum;
-        for (tail, ignored) in [(b"3f".repeat(20), 0), (vec![0; 512], 512), (vec![b'\n'], 1)] {
+        for (tail, ignored) in
+            [(b"3f".repeat(20), 0), (vec![0; 512], 512), (vec![0; 3], 3), (vec![b'\n'], 1)]
+        {
             let mut longer = [&file[..], &tail[..]].concat();
             let rdb = open(longer.clone()).unwrap();
             assert!(rdb.is_verified);

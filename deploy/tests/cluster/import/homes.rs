@@ -14,7 +14,7 @@ fn automatic_demo() -> (Demo, [String; 2]) {
 
 /// Changes 200 keys and deletes one, while nothing that east acknowledges reaches west.
 fn write_unshipped(demo: &Demo, source: &Server) {
-    demo.ctl(&["kill", "east-syncer"]);
+    demo.ctl(&["cut", "east", "west"]);
     pipe(&source.address, (0..200).map(|n| format!("SET k{n} new")));
     source.run("DEL gone");
 }
@@ -22,6 +22,7 @@ fn write_unshipped(demo: &Demo, source: &Server) {
 fn lose_east(demo: &Demo) {
     demo.ctl(&["kill", "east"]);
     demo.redis("west", 0).becomes(&["DEL", "none"], "0");
+    demo.ctl(&["heal"]);
 }
 
 #[test]
