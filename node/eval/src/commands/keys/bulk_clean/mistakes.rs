@@ -1,10 +1,19 @@
-//! Selections that are well formed, but almost certainly select more than was meant.
+//! Selections that are well formed, but have a second reading that is more likely to be meant.
 
 use super::options::{BulkClean, KeyTime, quoted};
 use flotilla_base::time::{self, NANOS_PER_DAY, NANOS_PER_MS, Nanos};
 
-/// How far in the future a range that starts in the past may end.
+/// A range from the past that ends further ahead than this may have a misread end.
 const END_AHEAD_MAX: Nanos = 366 * NANOS_PER_DAY;
+
+/// Whether a bound is a number that starts as a date does: `20260301`, `260301` or `25032026`.
+fn is_compact_date(bound: &[u8]) -> bool {
+    let Some(digits) = bound.get(..8).filter(|it| it.iter().all(u8::is_ascii_digit)) else {
+        return false;
+    };
+    let pairs = [0usize, 2, 4, 6].map(|at| (digits[at] - b'0') * 10 + (digits[at + 1] - b'0'));
+    matches!(pairs, [19..=21, _, 1..=12, 1..=31] | [_, 1..=12, 1..=31, _])
+}
 
 impl BulkClean {
     /// Refuses a likely mistake. The error has no `ERR` in front.
@@ -13,11 +22,11 @@ impl BulkClean {
         let to = self.to.as_deref().unwrap_or_default();
         self.check_relative("FROM", &self.from)?;
         self.check_relative("TO", to)?;
-        for range in self.time_ranges() {
-            if range.start <= now && (now + END_AHEAD_MAX..Nanos::MAX).contains(&range.end) {
+        for (range, end) in self.time_ranges().zip(&self.time_ends) {
+            if range.start <= now && range.end >= now + END_AHEAD_MAX && is_compact_date(end) {
                 return Err(format!(
-                    "the time range ends at {}, more than a year from now: write a date as \
-                     2026-03-01T14, or +inf for no end",
+                    "the time range ends at {}, but that number also reads as a date: write the \
+                     end as 2026-03-01T14, or +inf for no end",
                     time::format_time((range.end / NANOS_PER_MS) as u64)
                 ));
             }
@@ -57,9 +66,11 @@ impl BulkClean {
         ))
     }
 
-    /// A bound can start with a prefix of one byte by chance.
+    /// A bound can start with a prefix of one byte by chance, or be the same number as the prefix.
     fn check_relative(&self, option: &str, bound: &[u8]) -> Result<(), String> {
-        match bound.strip_prefix(&self.prefix[..]).filter(|_| self.prefix.len() > 1) {
+        let is_same_number = self.prefix == bound && bound.iter().all(u8::is_ascii_digit);
+        let is_chance = self.prefix.len() <= 1 || is_same_number;
+        match bound.strip_prefix(&self.prefix[..]).filter(|_| !is_chance) {
             Some(rest) => Err(format!(
                 "{option} repeats the prefix, but is compared with what follows it: write {}, or \
                  use ALLKEYS (--all-keys) with whole names in both FROM and TO",

@@ -35,6 +35,8 @@ pub struct BulkClean {
     pub(super) time: Option<KeyTime>,
     /// When the key's value was last written.
     pub(super) written: Option<Range<Nanos>>,
+    /// The end of each of [`BulkClean::time_ranges`], as it was given.
+    pub(super) time_ends: Vec<Bytes>,
     /// Keys are only counted.
     pub dry_run: bool,
     /// Where to continue, if only one step is to be executed.
@@ -160,6 +162,7 @@ impl BulkClean {
             to,
             time: time.map(|bounds| key_time(bounds, field, separator)).transpose()?,
             written: written.map(time_range).transpose()?,
+            time_ends: time.into_iter().chain(written).map(|bounds| bounds[1].clone()).collect(),
             dry_run: dry_run.is_some(),
             cursor: cursor.transpose()?,
             words,
