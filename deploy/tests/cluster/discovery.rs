@@ -2,6 +2,7 @@
 
 mod applications;
 mod comparison;
+mod standby;
 mod user;
 
 use crate::harness::{Demo, Redis, light};

@@ -311,6 +311,10 @@ fn a_moved_key_survives_a_failover_of_all_databases() {
     demo.route_answers("west", "/available", 200, "");
     demo.ctl(&["cut", "east", "west"]);
     demo.route_answers("west", "/available?namespace=1&max_lag_ms=200", 503, "peer `east`");
+    demo.route_answers("west", "/available?max_lag_ms=200", 503, "peer `east`");
+    let mut local = demo.redis("west", 0);
+    local.call(&["SELECT", "9"]);
+    local.becomes(&["SET", "used", "v"], "OK");
     demo.route_answers("west", "/available?max_lag_ms=200", 200, "");
     demo.ctl(&["heal"]);
     let moved = demo.moves_home(&["namespace", "home", "0-15", "east"]);

@@ -64,6 +64,9 @@ pub struct Config {
     /// Whether only clients on loopback may log in as a user that has no password.
     #[serde(default, deserialize_with = "lenient::flag")]
     pub protected_mode: bool,
+    /// Whether the lag check of `/v1/bdbs` also passes in a standby, as in a node's file.
+    #[serde(default, deserialize_with = "lenient::flag")]
+    pub bdbs_ignore_home: bool,
     /// What `listen.cluster_resp` answers for, as in a node's file.
     #[serde(default, deserialize_with = "some_word")]
     pub cluster_port_keys: Option<ClusterPortKeys>,
@@ -296,6 +299,7 @@ impl Config {
             limits: Limits::default(),
             storage: Storage::default(),
             protected_mode: false,
+            bdbs_ignore_home: false,
             cluster_port_keys: None,
             raft_threads: None,
             compaction_threads: None,
@@ -365,6 +369,7 @@ impl Config {
     pub(crate) fn for_node(&self, own_pd: Option<String>) -> Settings {
         let mut settings = Settings::from(self.node_config(own_pd));
         settings.options.protected_mode = self.protected_mode;
+        settings.options.bdbs_ignore_home = self.bdbs_ignore_home;
         settings.options.cluster_port_keys = self.cluster_port_keys;
         settings.options.raft_threads = self.raft_threads;
         settings.options.compaction_threads = self.compaction_threads;
@@ -473,6 +478,7 @@ mod tests {
         let text = "
             dir = 'data'
             protected_mode = 'yes'
+            bdbs_ignore_home = true
             cluster_port_keys = 'All'
             raft_threads = 3
             compaction_threads = '5'

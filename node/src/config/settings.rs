@@ -84,6 +84,10 @@ pub struct Options {
     /// Whether the cluster port redirects clients to a namespace's home in another cluster.
     #[serde(deserialize_with = "lenient::flag")]
     pub cluster_follows_home: bool,
+    /// Whether the lag check of `/v1/bdbs/UID/availability` also passes in a standby that keeps
+    /// up, as in release 0.2.0.
+    #[serde(deserialize_with = "lenient::flag")]
+    pub bdbs_ignore_home: bool,
 }
 
 /// The upper limit of `raft_threads` and `compaction_threads`.

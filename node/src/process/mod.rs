@@ -222,7 +222,7 @@ impl Node {
         }
         keeper.keep_format(config.dir.clone(), identity.level()).await;
         integrity.clone().scrub(places.clone(), stop.clone());
-        let routes = http_routes(&keeper, &api_port, &stop);
+        let routes = http_routes(&keeper, &settings.options, &api_port, &stop);
         let http = bind_http(&config.listen.http, keeper.clone(), routes).await?;
         let addresses = NodeAddresses {
             resp,
@@ -462,6 +462,7 @@ async fn listen_on(
 /// The routes of the HTTP port besides health and metrics.
 fn http_routes(
     keeper: &Arc<GroupKeeper>,
+    options: &Options,
     api_port: &ApiPort,
     stop: &CancellationToken,
 ) -> axum::Router {
@@ -469,7 +470,7 @@ fn http_routes(
     flotilla_net::http::ready_route(move || ready.readiness())
         .merge(api_port.routes())
         .merge(report::serving::route(keeper.clone()))
-        .merge(report::availability::routes(keeper.clone(), stop.clone()))
+        .merge(report::availability::routes(keeper.clone(), options, stop.clone()))
 }
 
 async fn bind_http(

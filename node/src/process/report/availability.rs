@@ -9,6 +9,7 @@
 mod probe;
 mod rule;
 
+use crate::config::Options;
 use crate::process::groups::GroupKeeper;
 use axum::Router;
 use axum::extract::{Path, Query, State};
@@ -18,6 +19,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo, Standing};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
+use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::regions::{Defect, Question};
 use probe::Probes;
 use rule::Duty;
@@ -36,6 +38,8 @@ const FIRST_RESULT_WAIT: Duration = Duration::from_millis(1_500);
 struct Availability {
     keeper: Arc<GroupKeeper>,
     probes: Arc<Probes>,
+    /// See [`Options::bdbs_ignore_home`].
+    bdbs_ignore_home: bool,
 }
 
 /// What to do while a peer cannot be asked.
@@ -79,13 +83,14 @@ struct DatabaseCheck {
 }
 
 /// The routes of the check. Its measurements end with `stop`.
-pub fn routes(keeper: Arc<GroupKeeper>, stop: CancellationToken) -> Router {
+pub fn routes(keeper: Arc<GroupKeeper>, options: &Options, stop: CancellationToken) -> Router {
     let probes = Probes::new(keeper.places.clone(), stop);
+    let bdbs_ignore_home = options.bdbs_ignore_home;
     Router::new()
         .route("/available", get(available))
         .route("/v1/bdbs", get(databases))
         .route("/v1/bdbs/{uid}/availability", get(database_available))
-        .with_state(Arc::new(Availability { keeper, probes }))
+        .with_state(Arc::new(Availability { keeper, probes, bdbs_ignore_home }))
 }
 
 type Shared = State<Arc<Availability>>;
@@ -123,7 +128,8 @@ async fn database_available(
     // home every cluster takes them, and `default` need not exist.
     let name = check.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
     let has_home = node.keeper.places.map().is_some_and(|map| map.home_named(name).is_some());
-    let implied = if has_home { Writable::Required } else { Writable::Optional };
+    let implied =
+        if has_home && !node.bdbs_ignore_home { Writable::Required } else { Writable::Optional };
     let lag = Check {
         max_lag_ms: check.availability_lag_tolerance_ms,
         namespace: check.namespace,
@@ -200,27 +206,51 @@ impl Availability {
         }
         let home_of = |info: &&NamespaceInfo| map.home_of(info.id).map(|it| it.home.cluster);
         let homes: Vec<_> = namespaces.iter().map(home_of).collect();
-        let takes_writes = homes.iter().any(|home| home.is_none_or(|home| home == map.cluster));
         let mut measured = Vec::new();
         for peer in map.peers.iter().filter(|peer| peer.standing == Standing::Live) {
             for (info, home) in namespaces.iter().zip(&homes) {
-                let strict = check.unreachable == Unreachable::Fail;
-                let duty = Duty::of(peer.id, *home, takes_writes, strict);
-                measured.push((peer, *info, duty, self.probes.watch(peer.id, info.id)));
+                measured.push((peer, *info, *home, self.probes.watch(peer.id, info.id)));
             }
+        }
+        let first_results = tokio::time::Instant::now() + FIRST_RESULT_WAIT;
+        for (.., lag) in &mut measured {
+            let _ = tokio::time::timeout_at(first_results, lag.wait_for(|lag| lag.measured)).await;
         }
         let max_lag = Duration::from_millis(check.max_lag_ms.unwrap_or(MAX_LAG_DEFAULT_MS));
-        let first_results = tokio::time::Instant::now() + FIRST_RESULT_WAIT;
-        let (mut lines, mut blamed) = (Vec::new(), BTreeSet::new());
-        for (peer, info, duty, mut lag) in measured {
-            let _ = tokio::time::timeout_at(first_results, lag.wait_for(|lag| lag.measured)).await;
-            let fault = lag.borrow().fault(duty, max_lag, Instant::now());
-            if let Some(fault) = fault.filter(|_| blamed.insert(peer.id)) {
-                lines
-                    .push(format!("peer `{}`, namespace `{}`: {fault}", peer.name, info.spec.name));
+        let (strict, now) = (check.unreachable == Unreachable::Fail, Instant::now());
+        let faults = |takes_writes: bool| {
+            let (mut lines, mut blamed) = (Vec::new(), BTreeSet::new());
+            for (peer, info, home, lag) in &measured {
+                let duty = Duty::of(peer.id, *home, takes_writes, strict);
+                let fault = lag.borrow().fault(duty, max_lag, now);
+                if let Some(fault) = fault.filter(|_| blamed.insert(peer.id)) {
+                    let name = &info.spec.name;
+                    lines.push(format!("peer `{}`, namespace `{name}`: {fault}", peer.name));
+                }
             }
+            lines
+        };
+        let (by_homes, with_writers) = (faults(homes.contains(&Some(map.cluster))), faults(true));
+        // A namespace without a home has writers here too, unless it is unused, as most databases
+        // are. Keys are counted only when the answer depends on them.
+        let homeless: BTreeSet<_> =
+            namespaces.iter().map(|info| info.id).filter(|id| map.home_of(*id).is_none()).collect();
+        if by_homes != with_writers && self.has_keys(homeless).await {
+            with_writers
+        } else {
+            by_homes
         }
-        lines
+    }
+
+    /// Whether any of these namespaces is known to have a key.
+    async fn has_keys(&self, namespaces: BTreeSet<NamespaceId>) -> bool {
+        let places = self.keeper.places.clone();
+        let counted = tokio::task::spawn_blocking(move || {
+            let Some(map) = places.map() else { return false };
+            let totals = places.count_keys(&map, |id| namespaces.contains(&id));
+            totals.values().any(|tally| tally.keys > 0)
+        });
+        counted.await.unwrap_or(false)
     }
 }
 

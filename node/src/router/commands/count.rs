@@ -1,4 +1,4 @@
-//! Key counts for `INFO keyspace`.
+//! Key counts for `INFO keyspace` and the availability check.
 //!
 //! No counter is stored, because expiries and merges change the number of keys without a command.
 //! So INFO has one background thread visit the keys of each local replica that has changed since
@@ -21,7 +21,7 @@ use flotilla_net::transport::{Class, kinds};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::database::database_number;
-use flotilla_topology::ids::{GroupId, Role};
+use flotilla_topology::ids::{GroupId, NamespaceId, Role};
 use flotilla_topology::policy::FormatLevel;
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, VecDeque};
@@ -197,6 +197,38 @@ impl KeyCounts {
 }
 
 impl Places {
+    /// The latest key counts of the wanted namespaces. May block.
+    pub(crate) fn count_keys(
+        &self,
+        map: &ClusterMap,
+        is_wanted: impl Fn(NamespaceId) -> bool,
+    ) -> BTreeMap<NamespaceId, KeyTally> {
+        let counts = &self.key_counts;
+        counts.remove_dropped(map);
+        let (mut namespaces, mut groups) = (Vec::new(), Vec::new());
+        let mut remote: BTreeMap<&str, Vec<GroupId>> = BTreeMap::new();
+        for info in map.groups.iter().filter(|info| is_wanted(info.namespace)) {
+            namespaces.push(info.namespace);
+            groups.push(info.id);
+            if let Some(group) = self.group(info.id) {
+                counts.start_local(group);
+            } else if let Some(node) = host_of(map, info).filter(|_| map.level >= FormatLevel::TWO)
+            {
+                remote.entry(node).or_default().push(info.id);
+            }
+        }
+        for (node, groups) in remote {
+            for some in groups.chunks(REMOTE_GROUPS_MAX) {
+                counts.start_remote(self, node, some);
+            }
+        }
+        let mut totals: BTreeMap<NamespaceId, KeyTally> = BTreeMap::new();
+        for (namespace, tally) in namespaces.into_iter().zip(counts.wait_for(&groups)) {
+            totals.entry(namespace).or_default().add(tally);
+        }
+        totals
+    }
+
     /// Answers another node's request for the key counts of local replicas. May block.
     pub(crate) fn answer_key_counts(&self, groups: &[GroupId]) -> Bytes {
         let local: Vec<_> = groups.iter().map(|group| self.group(*group)).collect();
@@ -236,32 +268,11 @@ impl Router {
     /// The fields of `INFO keyspace`: one for each database that has keys.
     pub(in crate::router) fn keyspace_info(&self) -> Vec<(String, String)> {
         let Some(map) = self.places.map() else { return Vec::new() };
-        let counts = &self.places.key_counts;
-        counts.remove_dropped(&map);
         let databases: BTreeMap<_, _> =
             map.databases().map(|(number, info)| (info.id, number)).collect();
-        let (mut numbers, mut groups) = (Vec::new(), Vec::new());
-        let mut remote: BTreeMap<&str, Vec<GroupId>> = BTreeMap::new();
-        for info in &map.groups {
-            let Some(number) = databases.get(&info.namespace) else { continue };
-            numbers.push(*number);
-            groups.push(info.id);
-            if let Some(group) = self.places.group(info.id) {
-                counts.start_local(group);
-            } else if let Some(node) = host_of(&map, info).filter(|_| map.level >= FormatLevel::TWO)
-            {
-                remote.entry(node).or_default().push(info.id);
-            }
-        }
-        for (node, groups) in remote {
-            for some in groups.chunks(REMOTE_GROUPS_MAX) {
-                counts.start_remote(&self.places, node, some);
-            }
-        }
-        let mut totals: BTreeMap<u8, KeyTally> = BTreeMap::new();
-        for (number, tally) in numbers.into_iter().zip(counts.wait_for(&groups)) {
-            totals.entry(number).or_default().add(tally);
-        }
+        let totals = self.places.count_keys(&map, |id| databases.contains_key(&id));
+        let totals: BTreeMap<u8, KeyTally> =
+            totals.into_iter().map(|(id, tally)| (databases[&id], tally)).collect();
         let field = |(number, tally): (u8, KeyTally)| {
             let KeyTally { keys, expires, .. } = tally;
             let ttl = tally.mean_expiry_ms().saturating_sub(clock::wall_ms());

@@ -19,8 +19,8 @@ pub(super) enum Duty {
 }
 
 impl Duty {
-    /// `takes_writes`: some namespace of the same check accepts writes here. With writers on both
-    /// sides of a cut, neither gives way.
+    /// `takes_writes`: some namespace of the same check has its home here, or has keys and no home.
+    /// With writers on both sides of a cut, neither gives way.
     pub fn of(peer: ClusterId, home: Option<ClusterId>, takes_writes: bool, strict: bool) -> Duty {
         match home {
             Some(home) if home != peer => Duty::None,
