@@ -106,7 +106,15 @@ impl Pd {
     /// As [`Pd::start`], inside another program: installs no metrics recorder, and opens
     /// `listen.http` only `with_http`.
     pub async fn start_embedded(config: Config, with_http: bool) -> Result<Pd, StartError> {
-        Pd::open_boxed(config.into(), with_http).await
+        Pd::start_embedded_from(config.into(), with_http).await
+    }
+
+    /// As [`Pd::start_embedded`], with the keys that [`Config`] lacks.
+    pub async fn start_embedded_from(
+        settings: Settings,
+        with_http: bool,
+    ) -> Result<Pd, StartError> {
+        Pd::open_boxed(settings, with_http).await
     }
 
     /// Boxed, so that the future is compiled here and not again in every crate that awaits it.

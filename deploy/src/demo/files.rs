@@ -339,6 +339,10 @@ impl Writer<'_> {
                 "replicas": self.layout.make.replicas(cluster.nodes.len()),
             },
         });
+        // Another program may be of a release that refuses the key.
+        if self.layout.program.is_none() {
+            config["http_hosts"] = json!(["localhost"]);
+        }
         if self.layout.make.follow_definitions {
             config["follow_definitions"] = json!(true);
         }

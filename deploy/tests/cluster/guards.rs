@@ -308,10 +308,23 @@ fn an_open_node_is_reported_and_pd_refuses_foreign_hosts() {
         assert_eq!([get(path, "pd.example"), get(path, "localhost:1")], [403, 200], "{path}");
     }
     assert_eq!(get("/metrics", "pd.example"), 200);
-    let text = std::fs::read_to_string(demo.config("east-pd")).unwrap();
-    std::fs::write(demo.config("east-pd"), format!("http_hosts = ['pd.example']\n{text}")).unwrap();
-    demo.ctl(&["kill", "east-pd"]);
-    demo.ctl(&["restart", "east-pd"]);
+    let pd_file = demo.config("east-pd");
+    let mut unset: toml::Table = std::fs::read_to_string(&pd_file).unwrap().parse().unwrap();
+    unset.remove("http_hosts");
+    let restart_pd = |line: &str| {
+        std::fs::write(&pd_file, format!("{line}\n{unset}")).unwrap();
+        demo.ctl(&["kill", "east-pd"]);
+        demo.ctl(&["restart", "east-pd"]);
+    };
+    // A reverse proxy in front of a port on loopback passes its own name.
+    restart_pd("");
+    eventually("PD answers", || {
+        let output = demo.tool(&["status"]);
+        if output.status.success() { Ok(()) } else { Err(said(&output)) }
+    });
+    assert_eq!(get("/api/v1/status", "dashboard.example"), 200);
+    contains(demo.log("east-pd"), "DNS rebinding").unwrap();
+    restart_pd("http_hosts = ['pd.example']");
 
     let file = demo.config("east-n1");
     let mut config: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();

@@ -130,6 +130,9 @@ pub struct PdConfig {
     /// Where it serves its dashboard and status, without authentication. Default: nowhere.
     #[serde(default, deserialize_with = "lenient::address")]
     pub http: Option<String>,
+    /// The host names that `http` answers to, as in PD's file. Default: any.
+    #[serde(default, deserialize_with = "lenient::list")]
+    pub http_hosts: Vec<String>,
     /// Replicas of the data: 1, 3 or 5. A new cluster serves once this many nodes have joined, and
     /// an existing one grows to it. Default: 3.
     #[serde(default = "replicas_default", deserialize_with = "lenient::number")]
@@ -275,6 +278,7 @@ impl PdConfig {
         PdConfig {
             address: address.to_owned(),
             http: None,
+            http_hosts: Vec::new(),
             replicas: replicas_default(),
             partitions: partitions_default(),
             store: StoreConfig::Embedded,
@@ -335,6 +339,9 @@ impl Config {
         }
         if let Some(pd) = self.pd.as_ref().filter(|pd| !matches!(pd.replicas, 1 | 3 | 5)) {
             problems.push(format!("pd.replicas ({}) must be 1, 3 or 5", pd.replicas));
+        }
+        if let Some(pd) = &self.pd {
+            problems.extend(flotilla_net::hosts::problems("pd.http_hosts", &pd.http_hosts));
         }
         if !problems.is_empty() {
             return Err(ConfigError::Invalid(problems));
@@ -512,6 +519,7 @@ mod tests {
             (format!("threads = 0\n{joins}"), "threads (0)"),
             (format!("raft_threads = 0\n{joins}"), "raft_threads (0)"),
             (format!("memory = '1MiB'\n{joins}"), "memory must be at least"),
+            (format!("{founds}http_hosts = ['a:1']"), "pd.http_hosts (`a:1`)"),
             (format!("{founds}replicas = 2"), "pd.replicas (2)"),
             (format!("{founds}partitions = 0"), "[pd] partitions (0)"),
         ] {

@@ -24,7 +24,14 @@ pub(crate) async fn start(config: &Config) -> Result<Option<Pd>, StartError> {
         return Ok(None);
     };
     let operator = Tls::load(&raft.tls(Role::Client))?;
-    let pd = Pd::start_embedded(full, wanted.http.is_some()).await?;
+    let mut settings = flotilla_pd::Settings::from(full);
+    settings.options.http_hosts.clone_from(&wanted.http_hosts);
+    if wanted.http.is_some() && !settings.checks_hosts() {
+        tracing::warn!(
+            "pd.http answers to any host name, which allows DNS rebinding: set pd.http_hosts"
+        );
+    }
+    let pd = Pd::start_embedded_from(settings, wanted.http.is_some()).await?;
     tokio::spawn(grow(PdClient::new(vec![local_address(&pd)], operator), wanted.replicas));
     Ok(Some(pd))
 }

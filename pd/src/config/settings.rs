@@ -3,7 +3,6 @@
 
 use super::Config;
 use flotilla_base::config::{ConfigError, Source, field_names};
-use flotilla_net::hosts::is_loopback;
 use flotilla_topology::lenient;
 use serde::Deserialize;
 use std::path::Path;
@@ -50,7 +49,8 @@ impl Settings {
 #[non_exhaustive]
 pub struct Options {
     /// Names that requests for the dashboard and its JSON may have in their `Host` header, besides
-    /// IP addresses, `localhost` and the hosts of this PD's own addresses. `*` allows any.
+    /// IP addresses, `localhost` and the hosts of this PD's own addresses. `*` or an empty list
+    /// allows any.
     #[serde(deserialize_with = "lenient::list")]
     pub http_hosts: Vec<String>,
     /// Replicate function libraries, indexes and users with the peers that have this option too.
@@ -58,9 +58,9 @@ pub struct Options {
 }
 
 impl Options {
-    /// Whether the dashboard refuses foreign host names. Other machines may know a port by any
-    /// name, so a port that is not on loopback is checked only if `http_hosts` lists the names.
-    pub fn checks_hosts(&self, config: &Config) -> bool {
-        !self.http_hosts.is_empty() || is_loopback(&config.listen.http)
+    /// Whether the dashboard refuses foreign host names. Clients may know a port by any name, also
+    /// one on loopback behind a reverse proxy, so it does only if `http_hosts` lists the names.
+    pub fn checks_hosts(&self, _config: &Config) -> bool {
+        !self.http_hosts.is_empty()
     }
 }

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use flotilla_base::config::ConfigError;
+use flotilla_net::hosts::is_loopback;
 use flotilla_topology::file::deployment::{DIR_DEFAULT, Host, Process, merge, with_port};
 use flotilla_topology::file::{Cluster, Problem};
 use flotilla_topology::ids::Role;
@@ -37,6 +38,11 @@ pub fn text(deployment: &Deployment, host: &Host, process: &Process) -> anyhow::
     };
     merge(&mut table, &toml::Table::try_from(own)?);
     merge(&mut table, &process.settings);
+    // On other addresses the dashboard may have DNS names that only the operator knows.
+    let http = table.get("listen").and_then(|listen| listen.get("http")?.as_str());
+    if process.role == Role::Pd && http.is_some_and(is_loopback) {
+        table.entry("http_hosts").or_insert(toml::Value::from(vec!["localhost"]));
+    }
     Ok(format!("{HEADER}{}", toml::to_string(&table)?))
 }
 

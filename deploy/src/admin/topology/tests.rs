@@ -186,6 +186,22 @@ fn a_stretched_cluster_gets_its_round_trip_time_and_all_its_pds() {
 }
 
 #[test]
+fn a_rendered_dashboard_on_loopback_checks_host_names() {
+    let hosts = |setting: &str, listen: &str| {
+        let address = "address = \"10.0.1.11\"";
+        let text = TWO_REGIONS.replace("http_hosts = [\"localhost\"]", setting);
+        let folder =
+            Folder::with(&text.replace(address, &format!("{address}\nlisten = '{listen}'")));
+        folder.render("");
+        let file = folder.path("hosts/paris-1/pd.toml");
+        flotilla_pd::Settings::load(&file).unwrap().options.http_hosts
+    };
+    assert_eq!(hosts("", "127.0.0.1"), ["localhost"]);
+    assert_eq!(hosts("http_hosts = ['pd.example']", "127.0.0.1"), ["pd.example"]);
+    assert!(hosts("", "0.0.0.0").is_empty());
+}
+
+#[test]
 fn a_second_run_and_a_dry_run_change_nothing() {
     let folder = Folder::with(TWO_REGIONS);
     let planned = folder.render("--dry-run");
