@@ -81,11 +81,13 @@ fn risky_cleans_ask_only_on_a_terminal(address: &str) {
     // `script` runs the command on a pseudo-terminal.
     let on_terminal =
         r#"echo "$ANSWER" | script -qec '"$BIN" clean --node $NODE $FLAGS' /dev/null"#;
+    let without_input = r#"script -qec '"$BIN" clean --node $NODE $FLAGS </dev/null' /dev/null"#;
     let in_script = r#""$BIN" clean --node $NODE $FLAGS"#;
     let future = format!("--prefix t: --before {}", flotilla_base::clock::wall_ms() + 86_400_000);
     for (shell, flags, answer, shown, left) in [
         (on_terminal, "--all-keys", "", "Delete ALL keys", "1"),
         (on_terminal, "--all-keys", "y", "deleted 1 keys", "0"),
+        (without_input, "--all-keys", "n", "deleted 1 keys", "0"),
         (on_terminal, "--all-keys --yes", "n", "deleted 1 keys", "0"),
         (on_terminal, "--prefix t: --older-than 6M", "n", "with a time before 20", "1"),
         (on_terminal, "--prefix t: --older-than 1y6m", "n", "m means minutes", "1"),

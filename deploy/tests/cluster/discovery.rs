@@ -102,6 +102,12 @@ fn discovery_roles_and_checks_follow_the_home_and_its_writers_are_closed() {
     assert!(ask_west.call(&["SENTINEL", "REPLICAS", "mymaster"]).contains(&west));
     assert!(ask_east.call(&["ROLE"]).starts_with("master"));
     assert_eq!(ask_west.call(&[FIND[0], FIND[1], "1"]), at_west, "database 1 has no home");
+    let mut of_database = Redis::new(&west);
+    assert!(of_database.call(&["HELLO"]).contains("role replica"));
+    of_database.call(&["SELECT", "1"]);
+    assert!(of_database.call(&["HELLO"]).contains("role master"));
+    assert!(of_database.call(&["ROLE"]).starts_with("master"));
+    of_database.becomes(&["SET", "a", "1"], "OK");
     demo.route_answers("east", WRITABLE, 200, "");
     demo.route_answers("west", WRITABLE, 503, "its home is `east`");
     demo.route_answers("west", "/available?writable=1&namespace=1", 200, "");

@@ -74,6 +74,8 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     for values in [json!({}), json!({"node": {"ports": {"sentinel": 0}}})] {
         assert!(!rendered(&values).contains("sentinel"), "{values}");
     }
+    let pinned = rendered(&json!({"image": {"tag": "0.2.0"}, "node": {"readinessPath": "/ready"}}));
+    assert!(!pinned.contains("path: \"/serving\""), "an image of 0.2.0 lacks that route");
     let named = files(&json!({"pd": {"httpHosts": ["pd.example"]}}));
     let hosts = named["db-pd-0"].parse::<toml::Table>().unwrap()["http_hosts"].to_string();
     assert!(hosts.contains("\"db-pd.default.svc\"") && hosts.contains("\"pd.example\""), "{hosts}");

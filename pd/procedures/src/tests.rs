@@ -205,6 +205,7 @@ fn a_failover_refuses_a_target_that_is_incomplete_or_too_far_behind() {
     assert!(all.fail_over_with(Consent { force: true, ..within(19) }).is_err());
     all.safe_times(NORTH)[0].received_ms = Some(SAFE_MS + 61_000);
     assert!(all.fail_over(false).unwrap_err().contains("behind `east` in `jobs`"));
+    assert!(all.fail_over_with(within(120)).is_ok(), "--max-loss accepts a known lag");
     assert!(all.crises()[0].ends_with("If it is lost, run `flotilla failover --to north`."));
     all.safe_times(WEST).clear();
     assert!(all.fail_over(false).unwrap_err().contains("may lack any of its keys"));

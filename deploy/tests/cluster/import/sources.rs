@@ -105,6 +105,11 @@ fn moves_are_replayed_and_a_full_source_is_followed() {
     let mut client = source.client(0);
     client.call(&["LPOP", "jobs"]);
     assert_eq!(client.call(&["WAIT", "1", "500"]), "0", "the importer counts as a replica");
+    assert!(source.run("INFO replication").contains(",offset=0,"));
+    eventually("the importer shows its lag", || {
+        let output = importer.output();
+        if output.contains(" writes (0 bytes behind)") { Ok(()) } else { Err(output) }
+    });
     cut_over(dir, &mut importer);
 }
 
