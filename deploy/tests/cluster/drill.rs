@@ -58,3 +58,21 @@ fn a_standby_from_an_older_snapshot_does_not_take_over() {
 fn a_takeover_harms_no_namespace_that_it_does_not_move() {
     assert_passes_with(&["--damage"], "4");
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn an_archive_offers_no_abandoned_write_without_a_warning() {
+    assert_passes_with(&["--tools"], "2");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn an_import_that_follows_notices_a_failover_and_a_failback() {
+    assert_passes_with(&["--tools"], "6");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn cut_off_writes_are_applied_once_across_a_second_failover() {
+    assert_passes_with(&["--tools"], "8");
+}

@@ -14,7 +14,7 @@ use rand::{Rng, SeedableRng};
 use std::future::pending;
 use std::time::Duration;
 
-const FAILBACK: &str = "failback --to east";
+pub(super) const FAILBACK: &str = "failback --to east";
 /// Writes that east acknowledges in each namespace just before it is lost.
 const WRITES_MIN: usize = 4;
 const LOSSES: [(&str, Step); 5] = [

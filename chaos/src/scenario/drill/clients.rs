@@ -15,7 +15,7 @@ pub(super) const KEYS: usize = 2000;
 const VALUE_BYTES: usize = 512;
 const PIPELINE_MAX: usize = 200;
 /// Longer than the 5 s for which an opening home holds a write.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 const WRITE_PAUSE: Duration = Duration::from_millis(80);
 /// One write in so many is followed by `WAITDC`.
 const CONFIRM_EVERY: usize = 5;
@@ -25,10 +25,13 @@ pub(super) fn numbered(prefix: &str) -> Vec<String> {
 }
 
 impl Drill<'_> {
+    /// The Redis port of a region's node.
+    pub(super) fn address(&self, region: &str) -> Result<String> {
+        self.members(region).into_iter().find_map(|member| member.resp).context("no such region")
+    }
+
     async fn connect(&self, region: &str, namespace: &str) -> Result<Client> {
-        let address = self.members(region).into_iter().find_map(|member| member.resp);
-        let mut client =
-            Client::connect(&address.context("no such region")?, REPLY_TIMEOUT).await?;
+        let mut client = Client::connect(&self.address(region)?, REPLY_TIMEOUT).await?;
         let reply = client.call(&["SELECT", namespace]).await?;
         ensure!(matches!(reply, Value::Simple(_)), "SELECT {namespace} in {region}: {reply:?}");
         Ok(client)

@@ -34,7 +34,10 @@ impl Drill<'_> {
     /// Runs a command without logging it, and kills it if `interrupt` finishes first.
     pub(super) async fn execute(&self, line: &str, interrupt: impl Future) -> Result<Output> {
         let mut command = tokio::process::Command::new(self.program);
-        command.args(line.split(' ')).args(["--state", "state.json"]).current_dir(self.dir);
+        command.args(line.split(' ')).current_dir(self.dir);
+        if !line.starts_with("import") {
+            command.args(["--state", "state.json"]);
+        }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.kill_on_drop(true).spawn().context("cannot run flotilla")?;
         let mut out = child.stdout.take().context("no pipe")?.take(OUTPUT_BYTES_MAX);

@@ -106,6 +106,7 @@ impl<'a> Drill<'a> {
         let counts = Counts { writes: writes.len() as u64, ..Counts::default() };
         let (scenario, went_back) = match self.plan.automatic {
             _ if self.plan.has_damage() => ("drill --damage", history.went_back()),
+            _ if matches!(self.plan.steps[..], [Step::Across(..)]) => ("drill --tools", None),
             Some(_) => ("drill --auto", None),
             None => ("drill", None),
         };
@@ -222,6 +223,8 @@ impl<'a> Drill<'a> {
             Step::TestFailover { freeze } => self.test_failover(*freeze).await,
             Step::FollowProblems => self.follow_problems().await,
             Step::FollowCrisis => self.follow_crisis().await,
+            Step::Across(case, loss) => self.run_across(*case, loss).await,
+            Step::AwaitToolWrite => self.await_tool_write().await,
             Step::Start(region) => self.start(region).await,
             Step::Snapshot(region) => self.snapshot(region).await,
             Step::Wipe(region) | Step::Restore(region) => self.replace_disks(region).await,

@@ -1,6 +1,7 @@
 //! The steps of a drill, as a pure function of the seed.
 
 use super::damaged::Damage;
+use super::tools::Case;
 use Step::{AwaitFullSync, Ballast, Cut, During, Interrupted, Kill, KillProcess, MustRun};
 use Step::{Restore, Run, Snapshot, Start, Throttle, Unthrottle, WaitMs, Wipe};
 use flotilla_topology::ids::Role;
@@ -84,6 +85,10 @@ pub(super) enum Step {
     FollowProblems,
     /// Follows the remedy of the first crisis, once.
     FollowCrisis,
+    /// Runs a data tool across these steps, which take the home away, and across east's return.
+    Across(Case, Vec<Step>),
+    /// Waits until east has one of the keys that the tool writes.
+    AwaitToolWrite,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

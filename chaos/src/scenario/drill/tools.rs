@@ -1,18 +1,28 @@
 //! Runs the data tools beside the procedure: archivers, backups, exports and restores in place.
 //!
-//! A tool may fail or wait at any time. Only its successes are checked.
+//! A tool may fail or wait at any time. Only its successes are checked. With `--tools`, a single
+//! tool runs across an automatic failover, and must also succeed when it is repeated.
 
+mod claim;
+mod import;
+mod plan;
+mod readers;
 mod results;
+mod run;
+mod writers;
 
+pub(super) use plan::Case;
 pub(super) use results::Taken;
 
+use super::automatic::FAILBACK;
 use super::check::{LAST_COPY_SURVIVES, SUCCESS_IS_WHOLE};
 use super::clients::KEYS;
-use super::plan::{EAST, Name};
-use super::{Drill, SERVES, eventually};
+use super::plan::{EAST, Name, Step};
+use super::{Drill, eventually};
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
 use results::Tool;
+use run::Success;
 use serde_json::Value as Json;
 use std::future::pending;
 use std::time::Duration;
@@ -20,16 +30,15 @@ use tokio::time::sleep;
 
 /// The namespace that is archived and restored in place. No plan drops it.
 const DEFAULT: Name = "default";
-/// Any tool is killed after this time, so archivers also crash and resume.
-const KILL_AFTER: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(1500);
 /// The most backups and exports of one region. Each takes about a megabyte until the drill ends.
 const RUNS_MAX: usize = 100;
-/// Prunes early, so that a bad base soon replaces the good ones. Status ignores the archive's lag.
-const ARCHIVE_OPTIONS: &str = "--base-every 5s --keep 5s --max-lag 1h";
+/// Prunes early, so that a bad base soon replaces the good ones.
+const PRUNING: &str = "--base-every 5s --keep 5s";
+/// Status ignores the lag of an archive or export with these options.
+const FOLLOW: &str = "--follow --max-lag 1h";
 /// The number of keys that are deleted and restored in place.
 const MARKERS: usize = 20;
-const PANICKED: i32 = 101;
 
 fn markers() -> Vec<String> {
     (0..MARKERS).map(|number| format!("marker:{number}")).collect()
@@ -37,6 +46,10 @@ fn markers() -> Vec<String> {
 
 fn archive_of(region: Name) -> String {
     format!("archive-{region}")
+}
+
+fn archiver(region: Name) -> String {
+    format!("backup {FOLLOW} --out {} --namespace {DEFAULT} --cluster {region}", archive_of(region))
 }
 
 impl Drill<'_> {
@@ -48,12 +61,8 @@ impl Drill<'_> {
         self.must_run(&format!("backup --out markers --namespace {DEFAULT} --cluster {EAST}"))
             .await?;
         for region in self.plan.regions {
-            let has_base = async || {
-                ensure!(!self.rows_of_bases(region).await?.is_empty(), "{region} has no base");
-                Ok(())
-            };
             tokio::select! {
-                archived = eventually(has_base) => archived?,
+                archived = self.await_base(region) => archived?,
                 () = self.keep_archiving(region) => {}
             }
         }
@@ -72,30 +81,37 @@ impl Drill<'_> {
         tokio::join!(join_all(regions), self.keep_restoring());
     }
 
-    /// Runs a tool and logs one line. Returns what it printed if it exits with 0.
-    async fn tool(&self, line: &str) -> Option<Json> {
-        let run = async {
-            let output = self.execute(&format!("{line} --json"), sleep(KILL_AFTER)).await?;
-            let (status, stderr) = (output.status, String::from_utf8_lossy(&output.stderr));
-            ensure!(status.code() != Some(PANICKED), "it panicked: {stderr}");
-            let reason = stderr.lines().last().filter(|_| !status.success());
-            self.log(format!("  {status} of `{line}` {}", reason.unwrap_or_default()));
-            Ok(status.success().then(|| serde_json::from_slice(&output.stdout)).transpose()?)
-        };
-        run.await.unwrap_or_else(|error| {
-            self.violated(SERVES, format!("`{line}`: {error:#}"));
-            None
-        })
+    /// Runs one tool across the loss of east, its return and a failback.
+    pub(super) async fn run_across(&self, case: Case, loss: &[Step]) -> Result<()> {
+        match case {
+            Case::Backup => Box::pin(self.copy_across(&[Tool::Backup], loss)).await,
+            Case::Archive => Box::pin(self.archive_across(loss)).await,
+            Case::Export => Box::pin(self.copy_across(&[Tool::JsonLines, Tool::Rdb], loss)).await,
+            Case::ExportFollow => Box::pin(self.follow_export_across(loss)).await,
+            Case::Import => Box::pin(self.import_across(loss)).await,
+            Case::ImportFollow => Box::pin(self.follow_import_across(loss)).await,
+            Case::InPlace => Box::pin(self.restore_across(loss)).await,
+            Case::CutOff => Box::pin(self.apply_across(loss)).await,
+            Case::Rebuild => Box::pin(self.rebuild_across(loss)).await,
+        }
     }
 
-    /// Restarts an archiver whenever it exits, as a supervisor does.
+    /// Brings east back, waits until it is a standby, and makes it the home.
+    async fn return_home(&self) -> Result<()> {
+        self.take_steps(&[Step::Start(EAST), Step::AwaitStandby], false).await?;
+        self.must_run(FAILBACK).await
+    }
+
     async fn keep_archiving(&self, region: Name) {
-        let (out, source) =
-            (archive_of(region), format!("--namespace {DEFAULT} --cluster {region}"));
-        loop {
-            self.tool(&format!("backup --follow --out {out} {source} {ARCHIVE_OPTIONS}")).await;
-            sleep(PAUSE).await;
-        }
+        self.supervise(format!("{} {PRUNING}", archiver(region))).await;
+    }
+
+    async fn await_base(&self, region: Name) -> Result<()> {
+        eventually(async || {
+            ensure!(!self.rows_of_bases(region).await?.is_empty(), "{region} has no base");
+            Ok(())
+        })
+        .await
     }
 
     async fn rows_of_bases(&self, region: Name) -> Result<Vec<u64>> {
@@ -128,7 +144,7 @@ impl Drill<'_> {
             let (out, began) = (format!("copy-{region}-{number}"), self.now());
             let source = format!("--namespace {namespace} --cluster {region}");
             let line = format!("{} --out {out} {source}", tool.command());
-            if let Some(result) = self.tool(&line).await {
+            if let Some(Success { result, .. }) = self.tool(&line).await {
                 let (ended, rows) = (self.now(), result["bases"][0]["rows"].as_u64());
                 let taken = Taken { tool, region, namespace, out, began, ended, rows };
                 self.taken.borrow_mut().push(taken);

@@ -35,6 +35,7 @@ pub(super) async fn run(
             return Err(Exit::usage(format!("{} exists: choose another --dir", dir.display())));
         }
         let plan = match (args.damage, args.auto) {
+            _ if args.tools => DrillPlan::tools(seed),
             (true, _) => DrillPlan::damaged(seed),
             (false, true) => DrillPlan::automatic(seed),
             (false, false) => DrillPlan::of(seed),

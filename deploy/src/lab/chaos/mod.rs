@@ -97,6 +97,9 @@ pub struct ChaosArgs {
     /// In drill, damage a disk, syncer, PD, witness or link. Implies --auto. Needs strace.
     #[arg(long)]
     damage: bool,
+    /// In drill, run a data tool across a failover. Implies --auto. Needs redis-server.
+    #[arg(long, conflicts_with = "damage")]
+    tools: bool,
     /// Number of process kills in storm (default 100) or join (default 5).
     #[arg(long)]
     kills: Option<usize>,
@@ -345,11 +348,10 @@ pub fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
             Exit::usage(format!("{error}, {}", others.join(", ")))
         })?),
     };
-    if args.auto && !args.is(DRILL) {
-        return Err(Exit::usage("--auto applies only to --scenario drill"));
-    }
-    if args.damage && !args.is(DRILL) {
-        return Err(Exit::usage("--damage applies only to --scenario drill"));
+    for (flag, is_set) in [("auto", args.auto), ("damage", args.damage), ("tools", args.tools)] {
+        if is_set && !args.is(DRILL) {
+            return Err(Exit::usage(format!("--{flag} applies only to --scenario drill")));
+        }
     }
     fits::check(&args, wanted)?;
     let scratch = std::env::temp_dir().join(format!("flotilla-settings-{}", std::process::id()));

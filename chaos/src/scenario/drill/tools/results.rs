@@ -1,13 +1,14 @@
 //! Reads back what the data tools have written, once the regions are healthy again.
 
 use super::{DEFAULT, archive_of};
+use crate::resp::Value;
 use crate::scenario::drill::check::{LAST_COPY_SURVIVES, SUCCESS_IS_WHOLE};
 use crate::scenario::drill::clients::{PRELOADED, numbered};
 use crate::scenario::drill::plan::{EAST, Name};
 use crate::scenario::drill::{Drill, SERVES, eventually};
-use anyhow::{Context, Result, ensure};
-use serde_json::Value as Json;
-use std::collections::BTreeSet;
+use anyhow::{Context, Result, bail, ensure};
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ impl Drill<'_> {
         for region in self.plan.regions {
             let restored = async {
                 let archive = archive_of(region);
-                self.restore_aside(&archive, DEFAULT).await?;
+                self.restore_aside(&archive, DEFAULT, &archive).await?;
                 self.has_preloaded(EAST, &archive).await
             };
             self.check(LAST_COPY_SURVIVES, restored.await);
@@ -78,35 +79,69 @@ impl Drill<'_> {
         let own = self.history.borrow().written_before(region, namespace, *began);
         let mut expected = &own & kept;
         expected.extend(numbered(PRELOADED));
-        let missing = match tool {
-            Tool::Backup => {
-                self.restore_aside(out, namespace).await?;
-                self.missing(EAST, out, Vec::from_iter(expected)).await?.into_iter().collect()
-            }
-            Tool::JsonLines => &expected - &keys_in_json_lines(&self.dir.join(out))?,
-            Tool::Rdb => &expected - &names_in_rdb(&std::fs::read(self.dir.join(out))?),
-        };
+        let missing = &expected - &self.read_back(*tool, out, namespace).await?;
         ensure!(missing.is_empty(), "it lacks {} keys, first {:?}", missing.len(), missing.first());
         Ok(())
     }
 
-    /// Restores a namespace into a new one in east, which is named after the backup.
-    async fn restore_aside(&self, from: &str, namespace: Name) -> Result<()> {
-        let target = format!("--into {from} --partitions 1 --cluster {EAST}");
+    /// The keys in a tool's output.
+    pub(super) async fn read_back(
+        &self,
+        tool: Tool,
+        out: &str,
+        namespace: Name,
+    ) -> Result<BTreeSet<String>> {
+        match tool {
+            Tool::Backup => self.restore_aside(out, namespace, out).await,
+            Tool::JsonLines => keys_in_json_lines(&self.dir.join(out)),
+            Tool::Rdb => Ok(names_in_rdb(&std::fs::read(self.dir.join(out))?)),
+        }
+    }
+
+    /// Restores a namespace into a new one in east, and returns its keys. `from` may end in options.
+    pub(super) async fn restore_aside(
+        &self,
+        from: &str,
+        namespace: Name,
+        into: &str,
+    ) -> Result<BTreeSet<String>> {
+        let target = format!("--into {into} --partitions 1 --cluster {EAST}");
         self.must_run(&format!("restore --from {from} --namespace {namespace} {target}")).await?;
-        eventually(async || self.send(EAST, from, &[["DBSIZE"]]).await.map(drop)).await
+        eventually(async || self.send(EAST, into, &[["DBSIZE"]]).await.map(drop)).await?;
+        let replies = self.send(EAST, into, &[["KEYS", "*"]]).await?;
+        let [Value::Array(keys)] = &replies[..] else { bail!("KEYS answered {replies:?}") };
+        Ok(keys.iter().filter_map(Value::text).collect())
     }
 }
 
-/// The keys of an export that consists of one snapshot.
+/// The keys that an export of strings has after its last record.
 fn keys_in_json_lines(dir: &Path) -> Result<BTreeSet<String>> {
-    let mut keys = BTreeSet::new();
+    #[derive(Deserialize)]
+    struct Record {
+        seq: u64,
+        group_id: u64,
+        op: String,
+        key: Option<String>,
+    }
+    let mut records = BTreeMap::new();
     for file in std::fs::read_dir(dir.join("data"))? {
         for line in std::fs::read_to_string(file?.path())?.lines() {
-            keys.extend(serde_json::from_str::<Json>(line)?["key"].as_str().map(str::to_owned));
+            let record: Record = serde_json::from_str(line)?;
+            records.insert(record.seq, record);
         }
     }
-    Ok(keys)
+    let mut groups: BTreeMap<u64, BTreeSet<String>> = BTreeMap::new();
+    for Record { group_id, op, key, .. } in records.into_values() {
+        let keys = groups.entry(group_id).or_default();
+        match (op.as_str(), key) {
+            ("clear", _) => keys.clear(),
+            ("delete", Some(key)) => {
+                keys.remove(&key);
+            }
+            (_, key) => keys.extend(key),
+        }
+    }
+    Ok(groups.into_values().flatten().collect())
 }
 
 /// Every text that follows the type byte of a string and a one-byte length. The drill's values have

@@ -1,0 +1,84 @@
+//! The steps of a drill of one data tool, as a pure function of the seed.
+
+use crate::scenario::drill::plan::{DrillPlan, EAST, NAMESPACES, REGIONS, Step};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+
+/// The tool that runs across the failover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Case {
+    Backup,
+    Archive,
+    Export,
+    ExportFollow,
+    Import,
+    ImportFollow,
+    InPlace,
+    CutOff,
+    Rebuild,
+}
+
+/// From seed 1. Their number is odd, so each gets odd and even seeds.
+const CASES: [Case; 9] = [
+    Case::Backup,
+    Case::Archive,
+    Case::Export,
+    Case::ExportFollow,
+    Case::Import,
+    Case::ImportFollow,
+    Case::InPlace,
+    Case::CutOff,
+    Case::Rebuild,
+];
+/// For each round of the cases: whether east is also killed, and whether writes wait for west.
+const ROUNDS: [(bool, bool); 4] = [(false, false), (true, true), (true, false), (false, true)];
+
+impl DrillPlan {
+    /// A drill of one data tool across an automatic failover and a return. Any 9 consecutive seeds
+    /// cover every tool, and any 36 every kind of loss for each.
+    pub fn tools(seed: u64) -> DrillPlan {
+        let rng = &mut SmallRng::seed_from_u64(seed);
+        let count = (CASES.len() * ROUNDS.len()) as u64;
+        let index = ((seed % count + count - 1) % count) as usize;
+        let (case, (kills, waits)) = (CASES[index % CASES.len()], ROUNDS[index / CASES.len()]);
+        // Writes that wait are not cut off, so there would be nothing to apply.
+        let waits = waits && case != Case::CutOff;
+        let is_midway = match case {
+            Case::Import | Case::InPlace | Case::CutOff => kills,
+            // It needs every region until it begins to write.
+            Case::Rebuild => true,
+            _ => false,
+        };
+        let mut loss = Vec::from_iter(is_midway.then_some(Step::AwaitToolWrite));
+        loss.push(Step::Cut(EAST));
+        if kills {
+            loss.extend([Step::WaitMs(rng.random_range(100..1000)), Step::Kill(EAST)]);
+        }
+        // The wait exceeds the time that east has to notice the end of its lease.
+        loss.extend([Step::AwaitTakeover, Step::WaitMs(rng.random_range(6000..8000))]);
+        let name = if kills { "kill" } else { "cut" };
+        let title = format!("{case:?} + {name}{}", if waits { ", --wait-regions 1" } else { "" });
+        let (regions, namespaces) = (&REGIONS[..2], &NAMESPACES[..1]);
+        let steps = vec![Step::Across(case, loss)];
+        DrillPlan { regions, namespaces, seed, title, steps, automatic: Some(waits) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn consecutive_seeds_cover_every_tool_and_loss() {
+        for (seed, case) in (1..).zip(CASES) {
+            assert_eq!(DrillPlan::tools(seed).title, format!("{case:?} + cut"));
+        }
+        for first in [0, 17, u64::MAX - 35] {
+            let plans = Vec::from_iter((0..36).map(|it| DrillPlan::tools(first + it)));
+            assert!(plans.iter().all(|it| it.has_witness() && *it == DrillPlan::tools(it.seed)));
+            // `CutOff` never waits.
+            assert_eq!(BTreeSet::from_iter(plans.iter().map(|it| &it.title)).len(), 34);
+        }
+    }
+}
