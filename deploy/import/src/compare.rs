@@ -99,6 +99,7 @@ fn judge(
         {
             None
         }
+        (_, ms) if record.has_partial_mark() && ms == record.expires_ms.map(|own| own + 1) => None,
         (_, ms) => (ms != record.expires_ms).then_some("expiry"),
     };
     Ok(kind.map(|kind| (record.key.clone(), kind)).into_iter().collect())

@@ -118,6 +118,8 @@ pub(crate) struct Extras {
     pub(crate) stream_db: u32,
     /// The file is the first part of an AOF.
     pub(crate) is_aof_base: bool,
+    /// Servers write auxiliary fields, and `flotilla export` writes none.
+    is_from_server: bool,
     /// Commands follow the end mark, as in an AOF with an RDB preamble.
     has_commands: bool,
     /// The position after an end mark that is not at the end.
@@ -227,6 +229,17 @@ impl Summary {
             if summary.keys.len() > DATABASES_MAX {
                 let name = &keys.rdb().name;
                 return Err(Error::Failed(format!("{name} has over {DATABASES_MAX} databases")));
+            }
+            // An export of release 0.3.0 does not leave such keys out.
+            if !keys.extras.is_from_server
+                && let Some(record) = records.iter().find(|record| record.has_partial_mark())
+            {
+                return Err(Error::Failed(format!(
+                    "{} has only a part of key \"{}\" of database {db}, which was being restored \
+                     during the export: export again, or leave it out with --exclude",
+                    keys.rdb().name,
+                    shown(&record.key)
+                )));
             }
             summary.samples.add(db, &records);
             if let Some(record) = records.iter().find(|record| record.shape.has_groups) {
@@ -380,6 +393,7 @@ impl<'a> Keys<'a> {
             opcode::FREQUENCY => self.reader.array::<1>().map(drop)?,
             opcode::AUX => {
                 let (name, value) = (self.reader.string()?, self.reader.string()?);
+                self.extras.is_from_server = true;
                 self.extras.is_aof_base |= name == "aof-base" && value == "1";
                 if name == "repl-stream-db" {
                     self.extras.stream_db = String::from_utf8_lossy(&value).parse().unwrap_or(0);
@@ -538,6 +552,20 @@ mod tests {
             longer[file.len() - 10] ^= 1;
             assert!(check(longer).unwrap_err().to_string().contains("altered"));
         }
+    }
+
+    #[test]
+    fn a_half_restored_key_of_an_export_is_refused_by_name() {
+        let mark = flotilla_eval::load::PARTIAL_KEY_EXPIRY_MS.to_le_bytes();
+        let file = |start: &[u8], key: &[u8]| {
+            file_of(&[start, &[opcode::EXPIRY_MS][..], &mark[..], key].concat())
+        };
+        let list = b"\x01\x04jobs\x01\x01v";
+        let error = check(file(b"", list)).unwrap_err().to_string();
+        assert!(error.contains("only a part of key \"jobs\""), "{error}");
+        assert!(Summary::of(&[open(file(b"", list)).unwrap()], &|_, _| false, |_, _| ()).is_ok());
+        assert!(check(file(b"\xFA\x09redis-ver\x017", list)).is_ok());
+        assert!(check(file(b"", b"\0\x01s\x01v")).is_ok());
     }
 
     #[test]

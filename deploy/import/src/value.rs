@@ -2,6 +2,7 @@
 
 use crate::error::{Error, Result, shown};
 use bytes::Bytes;
+use flotilla_eval::load::PARTIAL_KEY_EXPIRY_MS;
 use flotilla_eval::{RdbItem, RdbReader, RdbSource, seal_payload};
 use std::fs::File;
 use std::io;
@@ -20,6 +21,8 @@ const ROW_OVERHEAD_BYTES: u64 = 64;
 const LARGE_WEIGHT: u64 = 256 << 10;
 /// The version and the checksum at the end of a DUMP payload.
 const FOOTER_BYTES: u64 = 10;
+/// The RDB type of a string.
+pub(crate) const STRING_FORM: u8 = 0;
 /// Ends the error for a key that the target cannot hold.
 pub(crate) const EXCLUDE_REMEDY: &str = "; change the key, or leave it out with --exclude";
 
@@ -189,6 +192,12 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// Whether it has the expiry with which Flotilla marks a half-restored collection. The target
+    /// stores that expiry 1 ms later.
+    pub(crate) fn has_partial_mark(&self) -> bool {
+        self.expires_ms == Some(PARTIAL_KEY_EXPIRY_MS) && self.value.form != STRING_FORM
+    }
+
     /// Inspects a value that DUMP has returned.
     pub(crate) fn new(key: Bytes, expires_ms: Option<u64>, value: Value) -> Result<Record> {
         match Shape::read(&mut value.reader(), (value.form, value.version), &key) {

@@ -3,7 +3,7 @@
 
 use crate::client::{Client, Connection, RETRY_PAUSE};
 use crate::error::{Error, Result, shown};
-use crate::value::Record;
+use crate::value::{Record, STRING_FORM};
 use bytes::Bytes;
 use flotilla_base::integer::format_integer;
 use flotilla_client::resp::Pipeline;
@@ -19,8 +19,6 @@ const PART_BYTES: usize = 256 << 10;
 /// A key up to this weight is written by one RESTORE. Its rows may take four times as much, and one
 /// command writes at most 20 MiB.
 const ATOMIC_WEIGHT_MAX: u64 = 4 << 20;
-/// The RDB type of a string.
-const STRING_FORM: u8 = 0;
 /// How often the end of one pipeline is sent again after `-TRYAGAIN`.
 const RESENDS_MAX: usize = 8;
 

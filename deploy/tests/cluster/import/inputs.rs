@@ -156,3 +156,16 @@ fn a_key_is_replaced_at_once_if_it_fits_and_is_otherwise_named_when_half_written
     report(dir, &args, 0);
     assert_equal(&source, &target, &[0], false);
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_expiry_that_marks_a_half_restored_key_is_an_ordinary_one_in_redis() {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (source, target) = (Server::redis("redis-server", dir, &[]), Server::node(dir, &[]));
+    source.run("RPUSH list a");
+    source.run("PEXPIREAT list 251987654321013");
+    report(dir, &["--from", &source.url, "--to", &target.url], 0);
+    assert_eq!(target.run("LLEN list"), "1");
+}
