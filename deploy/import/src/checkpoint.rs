@@ -7,7 +7,7 @@
 
 use crate::client::Client;
 use crate::error::{Error, Result, shown};
-use crate::home;
+use crate::home::{self, Histories};
 use crate::server::Info;
 use crate::state::{Phase, State, StreamPosition};
 use crate::target::Import;
@@ -66,6 +66,12 @@ pub(crate) fn advance(import: &mut Import<'_>) -> Result<bool> {
         confirmed = confirmed && is_confirmed(import, *db, CONFIRM_WAIT)?;
     }
     home::check(import)?;
+    if new.tokens.is_empty() && import.state.checkpoint.is_none() {
+        import.note(
+            "warning: the target refuses FLOTILLA TOKEN, so this import cannot continue in another \
+             home: give its user +waitdc +flotilla|token +flotilla|after",
+        );
+    }
     if let Some(old) = import.state.checkpoint.take().filter(|_| !confirmed) {
         let pairs = new.streams.iter().zip(&old.streams);
         let kept = pairs.map(|(new, old)| new.offset.saturating_sub(old.offset)).max();
@@ -80,16 +86,27 @@ pub(crate) fn advance(import: &mut Import<'_>) -> Result<bool> {
 }
 
 /// Says which of these databases may lack writes from before the checkpoint, if one does.
-pub(crate) fn lost(state: &State, target: &mut Client, all: &[u32]) -> Result<Option<String>> {
+/// `written` has the histories that took the writes.
+pub(crate) fn lost(
+    state: &State,
+    target: &mut Client,
+    all: &[u32],
+    written: &Histories,
+) -> Result<Option<String>> {
     for db in all {
         let namespace = state.selection.get(db).cloned().unwrap_or_else(|| db.to_string());
-        let has_arrived = match state.checkpoint.as_ref().and_then(|it| it.tokens.get(db)) {
-            None => false,
-            Some(token) => target.retry(&namespace, |target| {
-                let words: [&[u8]; 4] = [b"FLOTILLA", b"AFTER", token.as_bytes(), ARRIVAL_WAIT_MS];
-                Ok(!target.ask(&words)?.is_error())
-            })?,
-        };
+        let token = state.checkpoint.as_ref().and_then(|it| it.tokens.get(db));
+        let has_arrived = target.retry(&namespace, |target| {
+            if let Some(token) = token {
+                match target.ask(&[b"FLOTILLA", b"AFTER", token.as_bytes(), ARRIVAL_WAIT_MS])? {
+                    Reply::Error(line) if line.starts_with(b"NOPERM") => {}
+                    reply => return Ok(!reply.is_error()),
+                }
+            }
+            // Without tokens, only the copy that took the writes is known to have them.
+            let info = Info::of_target(target)?;
+            Ok(written.get(db).is_some_and(|history| history.is_home(&info)))
+        })?;
         if !has_arrived {
             return Ok(Some(format!(
                 "database {} of the target may have lost imported keys in a failover or a rejoin",
@@ -101,8 +118,8 @@ pub(crate) fn lost(state: &State, target: &mut Client, all: &[u32]) -> Result<Op
 }
 
 /// Goes back to the checkpoint, because the history of these databases has changed.
-pub(crate) fn rewind(import: &mut Import<'_>, changed: &[u32]) -> Result<()> {
-    if let Some(why) = lost(&import.state, &mut import.workers[0].target, changed)? {
+pub(crate) fn rewind(import: &mut Import<'_>, changed: &[u32], old: &Histories) -> Result<()> {
+    if let Some(why) = lost(&import.state, &mut import.workers[0].target, changed, old)? {
         return Err(Error::Failed(format!(
             "{why}: copy everything again with {} and a node of its home in --to",
             import.state.restart_flags()

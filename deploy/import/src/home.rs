@@ -39,9 +39,18 @@ impl History {
         })
     }
 
+    fn is_same_copy(&self, other: &History) -> bool {
+        (&self.cluster, &self.incarnation) == (&other.cluster, &other.incarnation)
+    }
+
+    /// Whether this copy is the home, by a node's INFO. A copy loses writes only when it rejoins.
+    pub(crate) fn is_home(&self, info: &Info) -> bool {
+        info.is("role", "master") && History::of(info).is_some_and(|now| now.is_same_copy(self))
+    }
+
     /// Whether it has every write that was acknowledged in `old`.
     fn continues(&self, old: &History) -> bool {
-        (&self.cluster, &self.incarnation) == (&old.cluster, &old.incarnation)
+        self.is_same_copy(old)
             && self.home_epoch.zip(old.home_epoch).is_none_or(|(new, old)| new == old)
     }
 }
@@ -235,7 +244,7 @@ pub(crate) fn relocate(import: &mut Import<'_>, timeout: Duration) -> Result<boo
     import.state.targets.extend(import.nodes.iter().map(ToString::to_string));
     import.state.target_urls = import.nodes.iter().map(Endpoint::url).collect();
     if !changed.is_empty() {
-        checkpoint::rewind(import, &changed)?;
+        checkpoint::rewind(import, &changed, &old)?;
         import.note(&format!(
             "the target's home has changed; continuing at {} from the last checkpoint. Do not \
              apply this import's keys from a cut-off file: they are copied again",

@@ -25,7 +25,8 @@ fn emptied(state: &State, target: &mut Client) -> Result<Option<String>> {
 
 /// Says how the target has lost keys of a finished import, if it has.
 pub(crate) fn lost_since_end(state: &State, target: &mut Client) -> Result<Option<String>> {
-    Ok(checkpoint::lost(state, target, &state.report.unconfirmed)?.or(emptied(state, target)?))
+    let lost = checkpoint::lost(state, target, &state.report.unconfirmed, &state.histories)?;
+    Ok(lost.or(emptied(state, target)?))
 }
 
 /// Fails if the target has been emptied since the copy began.

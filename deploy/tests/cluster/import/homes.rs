@@ -1,6 +1,6 @@
 //! Imports and exports while the home of the namespace moves.
 
-use super::parts::{Server, assert_same, caught_up, follower, pipe, report, stops};
+use super::parts::{Server, assert_same, caught_up, follower, pipe, refused, report, stops};
 use crate::harness::{Demo, busy, eventually};
 use serde_json::{Value as Json, json};
 
@@ -103,4 +103,22 @@ fn an_import_continues_in_the_new_home_and_says_that_it_has_no_standby() {
     stops(&mut importer, 0, "would not survive");
     assert_eq!(demo.redis("west", 0).call(&["DEL", "own"]), "1");
     assert_same((&mut source.client(0), &mut demo.redis("west", 0)), "*", false);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_user_who_may_not_use_tokens_imports_with_a_warning_and_can_repeat_that() {
+    let _machine = busy();
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, (demo, [east, _])) = (temp.path(), automatic_demo());
+    let source = Server::redis("redis-server", dir, &[]);
+    source.run("SET k v");
+    source.run("SAVE");
+    let user = ["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@read", "+@write", "+info"];
+    demo.redis("east", 0).becomes(&user, "OK");
+    let to = format!("redis://app:secret@{east}");
+    let args = ["--from", "dump.rdb", "--to", &to];
+    refused(dir, &args, 0, "+flotilla|token");
+    let repeated = report(dir, &args, 0);
+    assert_eq!((&repeated["changed"], &repeated["unconfirmed"]), (&json!(false), &json!([0])));
 }
