@@ -95,7 +95,11 @@ impl Input {
                     return Err(Exit::error(exit::INTERRUPTED, "interrupted"));
                 }
                 applier.run(pass, numbers.by_ref().take(batch.len()).zip(batch).collect()).await?;
-                progress(applier.report.keys(), Some(total), applier.namespace);
+                let mut detail = applier.namespace.to_owned();
+                if pass != Pass::Apply {
+                    detail += &format!(", {} keys left to check for links", numbers.len());
+                }
+                progress(applier.report.keys(), Some(total), &detail);
             }
             anyhow::Ok(())
         };
