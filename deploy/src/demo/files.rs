@@ -487,7 +487,9 @@ mod tests {
             let rtt = Duration::from_millis(60);
             write(dir.path(), &layout, &Roads::default(), rtt).unwrap();
             for cluster in &layout.clusters {
-                let pd = flotilla_pd::Config::load(&config(dir.path(), &cluster.pd.name)).unwrap();
+                let pd = flotilla_pd::Settings::load(&config(dir.path(), &cluster.pd.name))
+                    .unwrap()
+                    .config;
                 pd.settings().unwrap();
                 for node in &cluster.nodes {
                     NodeConfig::load(&config(dir.path(), &node.name)).unwrap();
@@ -527,8 +529,9 @@ mod tests {
         let dir = dir.path();
         prepare(dir, &layout).unwrap();
         write(dir, &layout, &Roads::default(), Duration::from_millis(60)).unwrap();
-        let settings =
-            |name: &str| flotilla_pd::Config::load(&config(dir, name)).unwrap().settings().unwrap();
+        let settings = |name: &str| {
+            flotilla_pd::Settings::load(&config(dir, name)).unwrap().config.settings().unwrap()
+        };
         let peers = |name: &str| settings(name).peers.into_iter().map(|peer| peer.name);
         assert_eq!(peers("a-pd").collect::<Vec<_>>(), ["b"]);
         assert_eq!(peers("c-pd").collect::<Vec<_>>(), ["a", "b"], "else nothing of it is synced");

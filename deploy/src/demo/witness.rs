@@ -83,7 +83,8 @@ mod tests {
         let own = WitnessConfig::load(&config(NAME)).unwrap();
         assert_eq!((own.id, own.listen.rpc.as_str()), (ClusterId(3), "127.0.0.1:7280"));
         let [east, west] = ["east-pd", "west-pd"].map(|pd| {
-            let witnesses = flotilla_pd::Config::load(&config(pd)).unwrap().witnesses().unwrap();
+            let witnesses =
+                flotilla_pd::Settings::load(&config(pd)).unwrap().config.witnesses().unwrap();
             witnesses[&own.id].1.clone()
         });
         assert!(east != west && east != own.listen.rpc && west != own.listen.rpc);
