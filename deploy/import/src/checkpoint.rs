@@ -6,14 +6,13 @@
 //! * The snapshot and the journal are kept from the checkpoint on.
 
 use crate::client::Client;
+use crate::destination::{Import, home};
 use crate::error::{Error, Result, shown};
-use crate::home::{self, Histories};
+use crate::history::Histories;
 use crate::server::Info;
-use crate::state::{Phase, State, StreamPosition};
-use crate::target::Import;
+use crate::state::{Checkpoint, State};
 use flotilla_client::resp;
 use flotilla_protocol::resp::Reply;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -25,14 +24,6 @@ const FINAL_WAIT: Duration = Duration::from_secs(30);
 const ARRIVAL_WAIT_MS: &[u8] = b"10000";
 /// With more of a shard's stream kept for it, a checkpoint is replaced by an unconfirmed one.
 const KEPT_BYTES_MAX: u64 = 8 << 30;
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Checkpoint {
-    pub(crate) phase: Phase,
-    pub(crate) streams: Vec<StreamPosition>,
-    /// `FLOTILLA TOKEN` of each source database whose namespace is synced.
-    tokens: BTreeMap<u32, String>,
-}
 
 fn current(import: &mut Import<'_>) -> Result<Checkpoint> {
     let mut tokens = BTreeMap::new();

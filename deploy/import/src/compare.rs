@@ -1,6 +1,7 @@
 //! Compares the target with a snapshot, a file or the running source.
 
 use crate::client::{Connection, Dumped, Worker, filter_by_ttl, parallel};
+use crate::destination::{Import, libraries};
 use crate::digest::{Digest, hash_of};
 use crate::error::{Error, Result, shown};
 use crate::load::next_round;
@@ -8,7 +9,6 @@ use crate::options::{Event, Existing};
 use crate::oversized;
 use crate::rdb::{Keys, Position, Rdb, Summary};
 use crate::state::{Comparison, DIFFERENCES_NAMED_MAX, Difference};
-use crate::target::{Import, libraries};
 use crate::value::Record;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;

@@ -15,13 +15,13 @@
 use crate::checkpoint;
 use crate::client::{Connection, parallel};
 use crate::compare::{self, DUMP_KEYS, Side};
+use crate::destination::Import;
 use crate::error::{Error, Result, shown};
 use crate::layout::Layout;
 use crate::options::{Existing, Options};
 use crate::refresh::{Exact, Tracking, is_replayable, outlives_lag, refresh};
 use crate::replica::Receiver;
 use crate::state::StreamPosition;
-use crate::target::Import;
 use crate::touched::{Change, change_of, may_be_expiry};
 use crate::value::Record;
 use crate::write::{PIPELINE_BYTES, PIPELINE_COMMANDS};

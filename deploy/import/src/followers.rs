@@ -1,13 +1,13 @@
 //! Follows all shards of the source in turn, watches their state, and cuts over once for all.
 
 use crate::client::Patience;
+use crate::destination::{Import, home};
 use crate::error::{Error, Result};
 use crate::follow::Follower;
 use crate::options::Event;
 use crate::refresh::offset_in;
 use crate::state::Phase;
-use crate::target::Import;
-use crate::{checkpoint, compare, home, spot_check};
+use crate::{checkpoint, compare, spot_check};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,7 @@
 //! Runs an import that follows, across gaps in the stream and failovers in a Redis Cluster.
 
 use crate::client::RETRY_PAUSE;
+use crate::destination::Import;
 use crate::error::{Error, Result};
 use crate::follow::Follower;
 use crate::followers::Followers;
@@ -9,7 +10,6 @@ use crate::options::Existing;
 use crate::replica::Receiving;
 use crate::resume::mismatch;
 use crate::state::Phase;
-use crate::target::Import;
 use crate::{load, snapshot};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

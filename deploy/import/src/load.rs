@@ -1,16 +1,16 @@
 //! Copies the keys of a snapshot or file into the target.
 
 use crate::client::parallel;
+use crate::destination::{Import, home};
 use crate::error::{Error, Result};
 use crate::input::is_whole_aof;
 use crate::layout::Layout;
 use crate::options::{Event, Source};
 use crate::rdb::{AOF_REMEDY, Keys, Position, Rdb, Summary};
 use crate::state::Phase;
-use crate::target::Import;
 use crate::value::Record;
 use crate::write::write;
-use crate::{checkpoint, home, spot_check};
+use crate::{checkpoint, spot_check};
 use std::time::Instant;
 
 /// Batches per connection between two checkpoints.

@@ -1,12 +1,12 @@
 //! Decides what the stored state of an earlier run means for this one.
 
 use crate::compare::{Side, scan_all};
+use crate::destination::Import;
 use crate::error::{Error, Result, shown};
 use crate::layout::resharded;
 use crate::options::{Existing, Source, matches};
 use crate::state::{Phase, Report, State};
-use crate::target::Import;
-use crate::{home, spot_check};
+use crate::{moves, spot_check};
 use std::time::Duration;
 
 /// How long a new `--to` may take to show that the import's home has moved there.
@@ -157,7 +157,7 @@ pub(crate) fn resume(import: &mut Import<'_>) -> Result<Option<String>> {
     import.state = stored;
     if !is_finished {
         let timeout = if is_same { import.options.timeout } else { NEW_TARGET_WAIT };
-        if !home::relocate(import, timeout)? && old_targets.is_disjoint(&import.state.targets) {
+        if !moves::relocate(import, timeout)? && old_targets.is_disjoint(&import.state.targets) {
             return Err(mismatch(import, &another));
         }
     }

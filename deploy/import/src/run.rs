@@ -1,12 +1,12 @@
 //! The phases of an import, from wherever the stored state says that it stands.
 
+use crate::destination::Import;
 use crate::error::Result;
 use crate::options::{Observer, Options, Source};
 use crate::rdb::{Position, Rdb, Summary};
 use crate::resume::{mismatch, resume};
 use crate::state::{Dir, Phase, Report};
-use crate::target::Import;
-use crate::{checkpoint, compare, home, input, live, load, scan, snapshot, spot_check};
+use crate::{checkpoint, compare, input, live, load, moves, scan, snapshot, spot_check};
 use flotilla_base::clock::wall_ms;
 
 /// Runs or resumes an import. Differences are in the report, and are no error.
@@ -48,7 +48,7 @@ fn copy(import: &mut Import<'_>, file: Option<Rdb>) -> Result<()> {
         // The next run must know the name of this run's connections.
         import.save()?;
     }
-    let copied = home::follow(import, |import| {
+    let copied = moves::follow(import, |import| {
         match &file {
             Some(rdb) => copy_and_compare(import, std::slice::from_ref(rdb))?,
             None if import.options.follow => live::follow(import)?,

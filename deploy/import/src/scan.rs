@@ -3,12 +3,12 @@
 
 use crate::client::{Worker, parallel};
 use crate::compare::{self, DUMP_KEYS, Side, fetch};
+use crate::destination::Import;
 use crate::error::Result;
 use crate::load;
 use crate::options::Event;
 use crate::rdb::Summary;
 use crate::samples::Samples;
-use crate::target::Import;
 use crate::value::Record;
 use crate::write::write;
 use bytes::Bytes;

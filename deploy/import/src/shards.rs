@@ -1,10 +1,10 @@
 //! What a run asks of the shards of its source.
 
 use crate::client::{Client, Connection, history_lost};
+use crate::destination::{Import, is_unknown_command, libraries};
 use crate::error::{Error, Result};
 use crate::options::Source;
 use crate::server::Info;
-use crate::target::{Import, is_unknown_command, libraries};
 use bytes::Bytes;
 use flotilla_client::resp;
 use flotilla_protocol::resp::Reply;

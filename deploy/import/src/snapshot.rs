@@ -1,13 +1,13 @@
 //! Gets a snapshot of each shard of the source.
 
 use crate::client::{Connection, history_lost};
+use crate::destination::Import;
 use crate::error::{Error, Result};
 use crate::journal::Journal;
 use crate::options::Event;
 use crate::rdb::{Position, Rdb};
 use crate::replica::{self, Receiver, Receiving, Start};
 use crate::state::{Phase, StreamPosition};
-use crate::target::Import;
 use crate::value::DiskFile;
 use flotilla_base::clock::wall_ms;
 use std::fs::File;

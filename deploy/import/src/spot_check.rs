@@ -1,12 +1,12 @@
 //! Spot checks with a few keys. They notice a target that was emptied or replaced, also where no
 //! comparison runs: with `--no-compare`, and when a finished import is repeated.
 
+use crate::checkpoint;
 use crate::client::{Client, filter_by_ttl};
+use crate::destination::{Import, home};
 use crate::error::{Error, Result, shown};
 use crate::samples::{LIFETIME_MIN_MS, NEVER, Samples};
 use crate::state::State;
-use crate::target::Import;
-use crate::{checkpoint, home};
 
 /// Says which namespace has none of its samples, if one has none. Clients may have deleted some.
 fn emptied(state: &State, target: &mut Client) -> Result<Option<String>> {

@@ -1,9 +1,8 @@
 //! The import directory: its lock, the stored progress, and the request to cut over.
 
-use crate::checkpoint::Checkpoint;
 use crate::cluster::Slots;
 use crate::error::{Error, Result};
-use crate::home::Histories;
+use crate::history::Histories;
 use crate::rdb::{Position, is_default};
 use crate::samples::Samples;
 use flotilla_base::files;
@@ -169,6 +168,15 @@ pub(crate) struct State {
 
 fn shown_time(ms: Option<u64>) -> String {
     ms.map_or_else(|| "an unknown time".to_owned(), format_time)
+}
+
+/// The progress from which an import continues in another home.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    pub(crate) phase: Phase,
+    pub(crate) streams: Vec<StreamPosition>,
+    /// `FLOTILLA TOKEN` of each source database whose namespace is synced.
+    pub(crate) tokens: BTreeMap<u32, String>,
 }
 
 impl State {

@@ -1,71 +1,15 @@
-//! Knows which history of the target the import writes to, and follows the home when it moves.
+//! Finds the target's home, and notices when it moves.
 //!
-//! All connections go to one cluster. When its history changes, the work ends with
-//! [`Error::Moved`], and starts again in the new home from the last checkpoint.
+//! All connections go to one cluster. When its history changes, the work ends with [`Error::Moved`].
 
-use crate::checkpoint;
+use super::Import;
 use crate::client::{Client, Connection};
 use crate::endpoint::{Endpoint, SilenceCheck};
 use crate::error::{Error, Result, shown};
+use crate::history::{Histories, History, cluster_of, epochs};
 use crate::server::Info;
-use crate::target::Import;
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// How often one run starts again because the target has refused it or changed.
-const MOVES_MAX: usize = 1024;
-/// How often it does so in a row without any progress.
-const IDLE_MOVES_MAX: usize = 5;
-const SEARCH_PAUSE: Duration = Duration::from_secs(1);
-
-/// The history of a namespace in one cluster, as INFO shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct History {
-    cluster: String,
-    incarnation: String,
-    /// Absent without a home, and at nodes before 0.4.0.
-    pub(crate) home_epoch: Option<u64>,
-}
-
-impl History {
-    /// `None` if the user may not run INFO, or the node has no map yet.
-    fn of(info: &Info) -> Option<History> {
-        Some(History {
-            cluster: info.field("cluster_id")?,
-            incarnation: info.field("incarnation").filter(|it| it != "0")?,
-            home_epoch: info.field("flotilla_home_epoch").and_then(|it| it.parse().ok()),
-        })
-    }
-
-    fn is_same_copy(&self, other: &History) -> bool {
-        (&self.cluster, &self.incarnation) == (&other.cluster, &other.incarnation)
-    }
-
-    /// Whether this copy is the home, by a node's INFO. A copy loses writes only when it rejoins.
-    pub(crate) fn is_home(&self, info: &Info) -> bool {
-        info.is("role", "master") && History::of(info).is_some_and(|now| now.is_same_copy(self))
-    }
-
-    /// Whether it has every write that was acknowledged in `old`.
-    fn continues(&self, old: &History) -> bool {
-        self.is_same_copy(old)
-            && self.home_epoch.zip(old.home_epoch).is_none_or(|(new, old)| new == old)
-    }
-}
-
-/// By source database.
-pub(crate) type Histories = BTreeMap<u32, History>;
-
-/// Rises whenever one of the homes moves.
-fn epochs(all: &Histories) -> u64 {
-    all.values().filter_map(|it| it.home_epoch).fold(0, u64::saturating_add)
-}
-
-fn cluster_of(all: &Histories) -> Option<String> {
-    all.values().next().map(|it| it.cluster.clone())
-}
 
 /// What one node says about the import's namespaces.
 struct Probe {
@@ -156,7 +100,7 @@ impl Import<'_> {
 
 /// Finds the cluster that accepts writes to all these databases, and keeps only its nodes. An
 /// import that has begun also asks the home that a standby names.
-fn search(import: &mut Import<'_>, databases: Vec<u32>) -> Result<Option<Histories>> {
+pub(crate) fn search(import: &mut Import<'_>, databases: Vec<u32>) -> Result<Option<Histories>> {
     let (old, namespaces) = (&import.state.histories, import.namespaces(databases));
     let mut nodes = import.known_nodes();
     let mut probes: Vec<_> = nodes.iter().map(|node| probe(node, &namespaces)).collect();
@@ -216,86 +160,4 @@ pub(crate) fn check_database(import: &mut Import<'_>, db: u32) -> Result<()> {
 /// The same for all databases that the import writes.
 pub(crate) fn check(import: &mut Import<'_>) -> Result<()> {
     import.state.adopted.clone().into_iter().try_for_each(|db| check_database(import, db))
-}
-
-/// Connects to the current home, and goes back to the checkpoint if that has another history.
-/// Returns whether a home has moved.
-pub(crate) fn relocate(import: &mut Import<'_>, timeout: Duration) -> Result<bool> {
-    let (old, started) = (import.state.histories.clone(), Instant::now());
-    if old.is_empty() {
-        return Ok(false);
-    }
-    let new = loop {
-        if let Some(found) = search(import, old.keys().copied().collect())? {
-            break found;
-        } else if started.elapsed() >= timeout {
-            return Err(Error::Unavailable(
-                "no node in reach is the home of all databases of this import: see `flotilla \
-                 status`, and repeat the command with a node of their home in --to"
-                    .to_owned(),
-            ));
-        }
-        std::thread::sleep(SEARCH_PAUSE);
-    };
-    let changed: Vec<u32> = old.keys().copied().filter(|db| !new[db].continues(&old[db])).collect();
-    // Nothing is saved before the rewind has succeeded, so a failure here meets the next run too.
-    import.state.histories.extend(changed.iter().map(|db| (*db, new[db].clone())));
-    import.reconnect_target(cluster_of(&new));
-    import.state.targets.extend(import.nodes.iter().map(ToString::to_string));
-    import.state.target_urls = import.nodes.iter().map(Endpoint::url).collect();
-    if !changed.is_empty() {
-        checkpoint::rewind(import, &changed, &old)?;
-        import.note(&format!(
-            "the target's home has changed; continuing at {} from the last checkpoint. Do not \
-             apply this import's keys from a cut-off file: they are copied again",
-            import.nodes[0]
-        ));
-    }
-    Ok(epochs(&new) > epochs(&old))
-}
-
-/// Does resumable work, and resumes it whenever the home moves.
-pub(crate) fn follow<'a>(
-    import: &mut Import<'a>,
-    mut work: impl FnMut(&mut Import<'a>) -> Result<()>,
-) -> Result<()> {
-    let (mut moves, mut idle_moves, mut reached) = (0, 0, None);
-    loop {
-        let why = match work(import) {
-            Err(Error::Moved(why)) if !import.state.histories.is_empty() => why,
-            outcome => return outcome,
-        };
-        let state = &import.state;
-        let now = Some((state.phase.clone(), state.streams(), state.histories.clone()));
-        idle_moves = if now == reached { idle_moves + 1 } else { 0 };
-        (moves, reached) = (moves + 1, now);
-        if moves > MOVES_MAX || idle_moves >= IDLE_MOVES_MAX {
-            return Err(Error::Moved(why));
-        }
-        import.note(&format!("{why}; looking for the home"));
-        std::thread::sleep(SEARCH_PAUSE);
-        let timeout = import.options.timeout;
-        relocate(import, timeout)?;
-        import.save()?;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn another_cluster_incarnation_or_epoch_is_another_history() {
-        let of = |cluster: &str, incarnation: &str, home_epoch| History {
-            cluster: cluster.to_owned(),
-            incarnation: incarnation.to_owned(),
-            home_epoch,
-        };
-        let old = of("1", "1", Some(1));
-        for new in [of("2", "1", Some(1)), of("1", "2", None), of("1", "1", Some(3))] {
-            assert!(!new.continues(&old), "{new:?}");
-        }
-        let without_epoch = of("1", "1", None);
-        assert!(old.continues(&without_epoch) && without_epoch.continues(&old));
-    }
 }

@@ -1,9 +1,10 @@
 //! Prepares the target's namespaces, and keeps the state of one run.
 
+pub(crate) mod home;
+
 use crate::client::{Client, Connection, RETRY_PAUSE, Worker};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result, shown};
-use crate::home;
 use crate::layout::Layout;
 use crate::options::{Event, Existing, Observer, Options, Source};
 use crate::server::Info;
