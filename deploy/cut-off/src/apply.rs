@@ -6,22 +6,22 @@
 //! nothing ends its watch first, since a busy key would abort it every time.
 
 use super::edits::{Command, word};
-use super::journal::{Entry, Journal, State};
+use super::journal::{Entry, Journal, Kind, State, Write};
 use super::links::Links;
 use super::merge::Merge;
 use super::nodes::Nodes;
-use super::plan::{Decision, Kind, Reason, SavedKey, Write};
+use super::plan::{Decision, Reason, SavedKey};
 use super::report::Report;
-use super::run::Options;
 use anyhow::{Context, bail};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::text::printable;
-use flotilla_client::blocking::Connection;
+use flotilla_client::blocking::{Connection, Login};
 use flotilla_client::resp::{self, Pipeline};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::NamespaceOptions;
 use flotilla_topology::slot::Slot;
 use std::collections::VecDeque;
+use std::path::PathBuf;
 
 /// Aborted transactions on one key. A change of leader aborts one although the key is unchanged.
 const ABORTS_MAX: usize = 5;
@@ -37,6 +37,24 @@ const CREATE: &str = "if redis.call('EXISTS', KEYS[1]) == 1 then return false en
     at = last + 1 end return 1";
 /// Errors that concern one key. Any other ends the run.
 const KEY_ERRORS: [&[u8]; 5] = [b"ERR ", b"LOADING ", b"NOPERM ", b"WRONGTYPE ", b"EXECABORT "];
+
+/// How to apply a file.
+pub struct Options {
+    /// The login for the homes' Redis ports.
+    pub login: Login,
+    /// Where to record the applied keys.
+    pub journal: PathBuf,
+    /// Print the result as JSON.
+    pub json: bool,
+    /// Change nothing.
+    pub dry_run: bool,
+    /// Also create the missing counters, lists and streams that a killed run may have applied.
+    pub retry_uncertain: bool,
+    /// Add the saved elements to keys that have changed since.
+    pub merge: bool,
+    /// Also apply the keys that are linked to a skipped one.
+    pub independent: bool,
+}
 
 /// What to do with a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -7,14 +7,14 @@
 //! The entry of a namespace has the history that the following entries were written in. Its state
 //! is `Applied` once those writes would survive a takeover.
 
+use super::edits::Command;
 use super::key::digest;
-use super::plan::{self, Kind};
 use super::save::sync_directory_of;
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, BufMut};
 use std::collections::HashMap;
 use std::fs::{File, TryLockError};
-use std::io::{BufReader, Read, Write};
+use std::io::{BufReader, Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -80,6 +80,33 @@ impl Entry {
         };
         (entry.encode(id) == bytes).then_some((id, entry))
     }
+}
+
+/// What the records do to the home's key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Put,
+    /// It loses some elements.
+    Remove,
+    Delete,
+    Merge,
+}
+
+/// One transaction.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Write {
+    pub(super) commands: Vec<Command>,
+    pub(super) is_new_key: bool,
+    /// It overwrites nothing. Any other is valid only while the key stays as it was read.
+    pub(super) is_blind: bool,
+    pub(super) kind: Kind,
+    pub(super) entry: Entry,
+    /// The ids of the records that a later merge must not add again.
+    pub(super) records: Vec<u128>,
+    /// The `payload` of each value that the key loses.
+    pub(super) lost: Vec<u64>,
+    /// The number of records that cannot be merged.
+    pub(super) left: usize,
 }
 
 fn namespace_id(name: &str) -> u128 {
@@ -185,11 +212,7 @@ impl Journal {
     }
 
     /// Journals a write before it is sent, and returns the states that its records had.
-    pub(super) fn announce(
-        &mut self,
-        key: u128,
-        write: &plan::Write,
-    ) -> anyhow::Result<Vec<State>> {
+    pub(super) fn announce(&mut self, key: u128, write: &Write) -> anyhow::Result<Vec<State>> {
         ensure!(
             self.earlier.len() + write.records.len() <= IDS_MAX,
             "the journal would have more than {IDS_MAX} keys and elements"
@@ -203,7 +226,7 @@ impl Journal {
     }
 
     /// Journals the outcome of a write for its records, which had the states `before`.
-    pub(super) fn settle(&mut self, write: &plan::Write, before: &[State], state: State) {
+    pub(super) fn settle(&mut self, write: &Write, before: &[State], state: State) {
         let completes = write.entry.is_last || write.kind == Kind::Merge;
         for (id, before) in write.records.iter().zip(before) {
             match state {

@@ -6,6 +6,7 @@ use flotilla_model::{Effect, Element, Head, Type};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use ring::digest::{Context, SHA256};
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The name of a string's only element.
 static NO_NAME: Bytes = Bytes::new();
@@ -18,6 +19,21 @@ pub(super) fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
         context.update(part);
     }
     u128::from_be_bytes(*context.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+}
+
+/// A fast hash, which must not be stored.
+pub(super) fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// A hash of the part of an element that a move to a key of any type keeps.
+pub(super) fn payload(ty: Option<Type>, name: &Bytes, item: &Item) -> u64 {
+    match ty {
+        Some(Type::Set | Type::SortedSet) => hash(std::slice::from_ref(name)),
+        _ => hash(item.value.as_slice()),
+    }
 }
 
 /// All rows of a key, including hidden ones.

@@ -28,10 +28,11 @@ mod save;
 #[cfg(test)]
 mod tests;
 
+pub use apply::Options;
 pub use nodes::{Nodes, Relay};
 #[cfg(feature = "lab")]
 pub use record::fuzz_target;
-pub use run::{Input, Options};
+pub use run::Input;
 pub use save::{Diverged, Saved, save};
 
 /// Takes the amount done, the total if it is known, and a detail.

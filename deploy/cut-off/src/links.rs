@@ -3,16 +3,16 @@
 //! A file has the last state of each element and no commands. So keys are linked by marks: hashes of
 //! what one write leaves in all its keys. Marks that are equal by chance only skip a key needlessly.
 
-use super::key::Item;
-use super::plan::{Decision, Kind, SavedKey};
+use super::journal::Kind;
+use super::key::{hash, payload};
+use super::plan::{Decision, SavedKey};
 use super::record::{Op, Record};
 use anyhow::ensure;
 use bytes::Bytes;
-use flotilla_model::Type;
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::Hash;
 
 /// Marks of one namespace. A record has about four, of 8 or 16 bytes.
 const MARKS_MAX: usize = 1 << 29;
@@ -29,20 +29,6 @@ enum Mark {
     Move(u64),
     /// A value that one key gained and another lost. It outlasts later writes, unlike a timestamp.
     Value(u64),
-}
-
-fn hash(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
-}
-
-/// A hash of the part of an element that a move to a key of any type keeps.
-pub(super) fn payload(ty: Option<Type>, name: &Bytes, item: &Item) -> u64 {
-    match ty {
-        Some(Type::Set | Type::SortedSet) => hash(std::slice::from_ref(name)),
-        _ => hash(item.value.as_slice()),
-    }
 }
 
 fn stamps(record: &Record) -> impl Iterator<Item = Stamp> + use<> {

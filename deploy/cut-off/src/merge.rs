@@ -3,10 +3,9 @@
 //! Such a key cannot show what an earlier run has added, so the journal has an entry for each record.
 
 use super::edits::{Edits, word};
-use super::journal::{Entry, Journal, State};
-use super::key::{Contents, KeyRows, element_stamps};
-use super::links::payload;
-use super::plan::{Decision, Kind, Reason, SavedKey, Write};
+use super::journal::{Entry, Journal, Kind, State, Write};
+use super::key::{Contents, KeyRows, element_stamps, payload};
+use super::plan::{Decision, Reason, SavedKey};
 use super::record::{Op, Record};
 use flotilla_model::Type;
 use flotilla_topology::stamp::Stamp;

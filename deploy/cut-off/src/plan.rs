@@ -1,9 +1,8 @@
 //! Decides, without I/O, what to do with one saved key.
 
-use super::edits::{Command, Edits, TRANSACTION_COMMANDS_MAX};
-use super::journal::{Entry, State};
-use super::key::{Contents, KeyRows, digest};
-use super::links::payload;
+use super::edits::{Edits, TRANSACTION_COMMANDS_MAX};
+use super::journal::{Entry, Kind, State, Write};
+use super::key::{Contents, KeyRows, digest, payload};
 use super::record::{Base, Op, Record};
 use bytes::Bytes;
 use flotilla_eval::load::PARTIAL_KEY_EXPIRY_MS;
@@ -44,33 +43,6 @@ impl Decision {
     pub(super) fn leaves_records(&self) -> bool {
         matches!(self, Decision::Skip(_) | Decision::Write(Write { left: 1.., .. }))
     }
-}
-
-/// What the records do to the home's key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    Put,
-    /// It loses some elements.
-    Remove,
-    Delete,
-    Merge,
-}
-
-/// One transaction.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Write {
-    pub(super) commands: Vec<Command>,
-    pub(super) is_new_key: bool,
-    /// It overwrites nothing. Any other is valid only while the key stays as it was read.
-    pub(super) is_blind: bool,
-    pub(super) kind: Kind,
-    pub(super) entry: Entry,
-    /// The ids of the records that a later merge must not add again.
-    pub(super) records: Vec<u128>,
-    /// The [`payload`] of each value that the key loses.
-    pub(super) lost: Vec<u64>,
-    /// The number of records that cannot be merged.
-    pub(super) left: usize,
 }
 
 /// The records of one key.

@@ -1,6 +1,7 @@
 //! Prints the result of `cut-off apply`. Skipped keys are printed at once, as there may be millions.
 
-use super::plan::{Kind, Reason, SavedKey};
+use super::journal::Kind;
+use super::plan::{Reason, SavedKey};
 use super::record::{Op, text};
 use flotilla_base::text::printable;
 use flotilla_model::Type;

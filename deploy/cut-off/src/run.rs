@@ -2,7 +2,7 @@
 //! batches, and waits for the standbys.
 
 use crate::Progress;
-use crate::apply::{Applier, Pass};
+use crate::apply::{Applier, Options, Pass};
 use crate::file::{Index, RecordFile};
 use crate::journal::Journal;
 use crate::key::digest;
@@ -11,7 +11,6 @@ use crate::nodes::Nodes;
 use crate::plan::SavedKey;
 use crate::report::Report;
 use anyhow::{Context, bail};
-use flotilla_client::blocking::Login;
 use flotilla_client::exit::{self, Exit};
 use flotilla_client::survival::await_survival;
 use flotilla_topology::api::Status;
@@ -19,7 +18,7 @@ use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::{AtRisk, History};
 use futures::future::join_all;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The keys of one batch, which are all that a crash can leave uncertain.
 const BATCH_KEYS_MAX: usize = 1024;
@@ -27,24 +26,6 @@ const BATCH_KEYS_MAX: usize = 1024;
 const BATCH_BYTES_MAX: u64 = 8 << 20;
 /// Connections to the home. Each can watch one key at a time.
 const CONNECTIONS_MAX: u64 = 32;
-
-/// How to apply a file.
-pub struct Options {
-    /// The login for the homes' Redis ports.
-    pub login: Login,
-    /// Where to record the applied keys.
-    pub journal: PathBuf,
-    /// Print the result as JSON.
-    pub json: bool,
-    /// Change nothing.
-    pub dry_run: bool,
-    /// Also create the missing counters, lists and streams that a killed run may have applied.
-    pub retry_uncertain: bool,
-    /// Add the saved elements to keys that have changed since.
-    pub merge: bool,
-    /// Also apply the keys that are linked to a skipped one.
-    pub independent: bool,
-}
 
 /// A file whose records are all valid.
 pub struct Input {

@@ -2,10 +2,10 @@
 
 use super::keys::{Regions, SAVE_MS, parsed, rows_of, run};
 use crate::apply::{Next, Task};
-use crate::journal::Journal;
+use crate::journal::{Journal, Kind, Write};
 use crate::links::Links;
 use crate::merge::Merge;
-use crate::plan::{Decision, Kind, Reason, SavedKey, Write};
+use crate::plan::{Decision, Reason, SavedKey};
 use flotilla_eval::load::PARTIAL_KEY_EXPIRY_MS;
 use flotilla_group::testing::{Solo, command};
 use flotilla_protocol::resp::Reply;
