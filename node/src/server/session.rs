@@ -16,6 +16,7 @@ use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::routing::Routing;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The namespace of a connection that has not selected one.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
@@ -48,6 +49,8 @@ pub(super) struct Session {
     /// Namespaces that were selected before. WAIT covers them too.
     pub(super) earlier_namespaces: std::collections::BTreeSet<String>,
     pub(super) written: Written,
+    /// Where and when a large `DEL` or `UNLINK` was last noted as a bulk delete.
+    pub(super) noted_delete: Option<(NamespaceId, Instant)>,
     pub(super) silence: Silence,
     pub(super) transaction: Pending,
     /// Whether to close the connection once the pending replies are written.
@@ -82,6 +85,7 @@ impl Session {
             namespace: DEFAULT_NAMESPACE.to_owned(),
             earlier_namespaces: Default::default(),
             written: Written::default(),
+            noted_delete: None,
             silence: Silence::Off,
             transaction: Pending::default(),
             closing: false,

@@ -317,10 +317,10 @@ fn an_archive_lists_each_bulk_delete_and_a_restore_names_what_it_leaves_out() {
     let _archiver = follow(&archive, &["--node", &node.address]);
     caught_up(&archive);
     send(&mut redis, "FLOTILLA CLEAN PREFIX größe");
-    send(
-        &mut redis,
-        &format!("UNLINK{}", String::from_iter((0..1_000).map(|n| format!(" s:{n}")))),
-    );
+    let unlink = format!("UNLINK{}", String::from_iter((0..1_000).map(|n| format!(" s:{n}"))));
+    for _ in 0..10 {
+        send(&mut redis, &unlink);
+    }
     send(&mut redis, "FLUSHALL");
     let listed = caught_up(&archive)["deletions"].clone();
     let before = |command: &str| {
@@ -332,6 +332,7 @@ fn an_archive_lists_each_bulk_delete_and_a_restore_names_what_it_leaves_out() {
         let words = ["restore", "--from", &archive, "--in-place", "--only-missing", "--at"];
         node.tool(&[&words[..], &[before(command).as_str()], more].concat())
     };
+    assert!(node.process.output().matches("UNLINK").count() < 10, "a series needs few notes");
     assert!(before("größe") <= before("UNLINK"));
     refused(restore("FLUSHALL", &["--prefix", "h:*"]), "not a pattern");
     let warnings = json(restore("FLUSHALL", &[]))["warnings"].to_string();

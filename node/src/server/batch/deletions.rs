@@ -2,10 +2,14 @@
 
 use super::Batch;
 use flotilla_protocol::command::{Command, Id};
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A `DEL` or `UNLINK` of this many keys is a bulk delete, and worth a round trip to every group.
 const BULK_KEYS_MIN: usize = 1_000;
+/// A connection's further ones get no note for this long. Archives list notes that are up to 5 s
+/// apart as one series anyway.
+const NOTE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[inline]
 pub(super) fn deletes_many_keys(command: &Command) -> bool {
@@ -21,6 +25,13 @@ pub(super) fn deletes_in_bulk(command: &Command) -> bool {
 impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     pub(super) async fn note_deletion(&mut self, command: &Command) {
         let Ok(view) = self.session.view() else { return };
+        if deletes_many_keys(command) {
+            let noted = self.session.noted_delete;
+            if noted.is_some_and(|(id, at)| id == view.namespace && at.elapsed() < NOTE_INTERVAL) {
+                return;
+            }
+            self.session.noted_delete = Some((view.namespace, Instant::now()));
+        }
         let (peer, state) = (&self.session.record.peer, self.session.record.state());
         let client =
             format!("addr={peer} user={} name={}", state.user(), state.name.escape_ascii());
