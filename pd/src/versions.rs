@@ -29,7 +29,7 @@ fn locked_key_problem(map: &ClusterMap, key: &LockedKey, reader: Role) -> Option
     // The dashboard has no login, and shows what any PD has read.
     let shown = match reader {
         Role::Client => format!("the key \"{}\"", key.name),
-        _ => "a key that `flotilla status` names".to_owned(),
+        _ => "a key (named to operators with a client certificate)".to_owned(),
     };
     Some(format!(
         "{RESTORE_PROBLEM_PREFIX}`{}` has written only a part of {shown}, which answers \

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// A PD answers in milliseconds; a machine under load may take longer.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a status waits for its details from an internal port, which may be firewalled.
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of commands that ask clusters.
 #[derive(Debug, Clone, Args)]
@@ -89,6 +91,25 @@ pub struct Told {
     pub known: Known,
     /// The status that its PD reported.
     pub status: Status,
+}
+
+impl Told {
+    /// Reads a status with problems again with the certificate, as the HTTP port names no keys.
+    pub async fn add_key_names(&mut self) {
+        let Known { pds, rpc, client: Some(files), hints, .. } = &self.known else { return };
+        if pds.is_empty() || rpc.is_empty() || self.status.problems.is_empty() {
+            return;
+        }
+        let asked = tokio::time::timeout(DETAILS_TIMEOUT, by_certificate(rpc, files)).await;
+        // Health is left to the first answer, which `status --wait` has confirmed.
+        if let Ok(Ok(mut status)) = asked
+            && status.map.cluster == self.status.map.cluster
+            && !status.problems.is_empty()
+        {
+            status.problems = hints.complete_all(&status.problems);
+            self.status = status;
+        }
+    }
 }
 
 /// The results of querying all clusters.

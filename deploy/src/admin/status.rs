@@ -38,10 +38,11 @@ pub struct StatusArgs {
 pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     let (answers, failover, transfers) = serve::block_on(async {
-        let answers = match args.wait {
+        let mut answers = match args.wait {
             true => fresh::wait_until(&known, args.timeout, is_healthy).await,
             false => find::ask_all(known).await,
         };
+        join_all(answers.told.iter_mut().map(Told::add_key_names)).await;
         let failover = join_all(answers.told.iter().map(home_status::status_of)).await;
         let transfers = join_all(answers.told.iter().map(|one| transfers::of(&one.status))).await;
         Ok((answers, failover, transfers))
