@@ -332,6 +332,7 @@ pub async fn abandon(cluster: &Cluster, names: &[String], dry_run: bool) -> Resu
         return Ok(ended);
     }
     for namespace in cluster::select(&map, names)? {
+        let is_writable = map.home_of(namespace.id).is_none_or(|it| it.home.cluster == map.cluster);
         for group in cluster::groups_of(&map, namespace) {
             let run = match step(cluster, group.id, InPlaceStep::Inspect).await {
                 // Another restore has locked the group.
@@ -339,7 +340,8 @@ pub async fn abandon(cluster: &Cluster, names: &[String], dry_run: bool) -> Resu
                 run => run?,
             };
             ended.extend(run.progress.loading.then(|| namespace.spec.name.clone()));
-            if let Some(key) = &run.tally.partial {
+            // A standby changes no key, and its home may have restored this one since.
+            if let Some(key) = run.tally.partial.as_ref().filter(|_| is_writable) {
                 tracing::warn!("in `{}`, {}", namespace.spec.name, fate_of_partial(key));
             }
             if run.progress.loading && !dry_run {
