@@ -64,6 +64,7 @@ fn rebuild_and_take_over(keeps_witness: bool) {
             demo.does(&words(&format!("namespace create {name} {options} {region}")));
         }
     }
+    demo.does(&words("status --wait --timeout 60s"));
     demo.automate(&words("--wait-regions 1 --max-loss 25s"));
     demo.moves_home(&words("namespace home jobs east --auto --wait-regions 1"));
     demo.moves_home(&words("namespace home 1-2 east --auto --wait-regions 1 --strict"));
