@@ -195,6 +195,17 @@ pub async fn reinstate(
         .await
 }
 
+/// Waits until these homes in a cluster write under their policies.
+pub async fn await_adoption(
+    clusters: &Clusters,
+    target: ClusterId,
+    names: &[String],
+    deadline: Instant,
+    report: &Report,
+) -> anyhow::Result<()> {
+    wait_until(&Voter::of(clusters, target)?, names, deadline, report, unwritable).await
+}
+
 /// Why the home does not write under its policy yet.
 fn unwritable(status: &NamespaceStatus) -> Option<String> {
     if !status.adopted {

@@ -122,6 +122,7 @@ pub(super) async fn run(
         return Ok(());
     }
     rebuild.end(&written, steps).await?;
+    lacks.extend(rebuild.await_policies(&new, steps).await);
     for namespace in &rebuild.point.namespaces {
         match settings::missing_policy(rebuild.writer(namespace), namespace, &namespace.name) {
             Some(line) if unfinished.contains(&namespace) => lacks.push(line),

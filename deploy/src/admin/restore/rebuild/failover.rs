@@ -44,4 +44,24 @@ impl Rebuild<'_> {
         }
         failures
     }
+
+    /// Waits for the policies that an earlier run has set, which a missing voter may still hold up.
+    /// Returns the failures.
+    pub(super) async fn await_policies(&self, new: &[&Namespace], steps: &Steps) -> Vec<String> {
+        let (mut failures, deadline) = (Vec::new(), Instant::now() + READY_TIMEOUT);
+        for cluster in &self.clusters {
+            let (id, policies) = (cluster.map().cluster, cluster.policies());
+            let earlier = self.point.namespaces.iter().filter(|it| !new.contains(it));
+            let homed = earlier.filter(|it| self.writer(it).map().cluster == id);
+            let mut names = Vec::from_iter(homed.map(|it| it.name.clone()));
+            names.retain(|name| policies.get(name).is_some_and(|it| it.automatic));
+            if !names.is_empty()
+                && let Err(error) =
+                    policy::await_adoption(self.listed, id, &names, deadline, steps).await
+            {
+                failures.push(format!("automatic failover is not in force ({error:#})"));
+            }
+        }
+        failures
+    }
 }
