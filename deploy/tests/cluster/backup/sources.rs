@@ -241,7 +241,7 @@ fn a_stale_region_is_copied_with_a_warning_and_a_rewinding_one_is_not() {
     demo.ctl(&["heal"]);
     demo.verify_equal();
     demo.moves_home(&words("switchover --to west"));
-    let (archive, followers) = tools.followers();
+    let (archive, mut followers) = tools.followers();
     demo.ctl(&words("cut west east"));
     demo.moves_home(&words("failover --to east --force"));
     set_keys(&mut demo.redis("east", 0), 3000);
@@ -257,6 +257,8 @@ fn a_stale_region_is_copied_with_a_warning_and_a_rewinding_one_is_not() {
     assert_eq!(restored_keys(&archive), "100");
     demo.ctl(&words("wan east west --rate none"));
     caught_up(&archive);
+    // The archiver would prune the base that a slow restore is reading.
+    followers[0].kill();
     assert_eq!(restored_keys(&archive), "3000");
     logs(&followers[1], "records=3");
     demo.stop();
