@@ -292,7 +292,7 @@ fn an_idle_region_is_not_stale_and_one_from_an_older_copy_is_not_copied() {
     demo.verify_equal();
     demo.restore_west();
     demo.restart_west();
-    tools.all_say(1, "restored from an older copy");
+    tools.all_say(1, "was wiped or restored");
     is_copied_after_a_rejoin(&demo, &tools, "100");
     demo.stop();
 }
