@@ -293,7 +293,9 @@ fn staffed(checker: &mut Checker<'_>, hosts: &Hosts, cluster: &At<Cluster>, link
     };
     all_or_none("replica", |ports| ports.replica);
     all_or_none("sentinel", |ports| ports.sentinel);
-    if nodes.iter().any(|host| host.ports.sentinel == 0 && host.ports.sentinel_replica != 0) {
+    if nodes.iter().all(|host| host.ports.sentinel == 0)
+        && nodes.iter().any(|host| host.ports.sentinel_replica != 0)
+    {
         let message = format!("cluster {name} has a sentinel_replica port, but no sentinel port");
         checker.problem(*line, message, "set both ports, or neither");
     }
