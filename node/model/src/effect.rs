@@ -134,17 +134,17 @@ impl Effect {
 
     /// The format level that a cluster needs in order to store it.
     pub fn level(&self) -> FormatLevel {
-        let is_new = match self {
+        let (element, needs_two) = match self {
             Effect::Head { head, .. } => {
-                head.ty() == Some(Type::Stream)
-                    || head.expiry.is_some_and(|it| it.ty == Type::Stream)
-                    || !head.versions.is_empty()
+                let is_stream = head.ty() == Some(Type::Stream)
+                    || head.expiry.is_some_and(|it| it.ty == Type::Stream);
+                (&head.string, is_stream || !head.versions.is_empty())
             }
             Effect::Element { ty, element, .. } => {
-                matches!(ty, Type::Stream | Type::String) || element.expires_ms() != 0
+                (element, matches!(ty, Type::Stream | Type::String))
             }
         };
-        if is_new { FormatLevel::TWO } else { FormatLevel::ONE }
+        element.level().max(if needs_two { FormatLevel::TWO } else { FormatLevel::ONE })
     }
 
     /// The highest timestamp in the effect. The receiver's clock must advance at least this far.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_base::integer::{format_integer, parse_integer};
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Stamp;
 use std::cmp::Ordering;
 
@@ -93,6 +94,11 @@ pub struct Reset {
 /// An origin that no cluster has. Its reset marks a [permanent removal](Element::remove_for_good).
 const PERMANENT_REMOVAL: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(0) };
 
+/// Whether it is one of the other origins that no cluster has. They need format level 4.
+fn is_reserved(origin: Origin) -> bool {
+    origin.cluster == PERMANENT_REMOVAL.cluster && origin != PERMANENT_REMOVAL
+}
+
 impl Sum {
     /// The timestamp that is compared with a key tombstone.
     fn tombstone_stamp(&self) -> Stamp {
@@ -139,6 +145,23 @@ impl Element {
     /// permanently removed element has none. Decoding does not check this.
     pub fn has_valid_totals(&self) -> bool {
         self.sums.iter().all(|sum| sum.start <= sum.stamp && self.permanent_removal().is_none())
+    }
+
+    /// The format level that a cluster needs in order to store it.
+    pub fn level(&self) -> FormatLevel {
+        if self.has_level_4_parts() {
+            FormatLevel::FOUR
+        } else if self.expires_ms() != 0 {
+            FormatLevel::TWO
+        } else {
+            FormatLevel::ONE
+        }
+    }
+
+    /// Whether it has totals or resets that a release below format level 4 would misread.
+    pub(crate) fn has_level_4_parts(&self) -> bool {
+        self.sums.iter().any(|sum| is_reserved(sum.slot))
+            || self.resets.iter().any(|reset| is_reserved(reset.slot))
     }
 
     /// The CRDT join.

@@ -83,8 +83,10 @@ mod element_flag {
     pub const RESETS: u8 = 16;
     /// The register has an expiry.
     pub const EXPIRES: u8 = 32;
+    /// A total or reset needs format level 4. Earlier releases would misread it, and refuse this.
+    pub const LEVEL_4: u8 = 64;
     /// The mask of all known flags.
-    pub const ALL: u8 = 63;
+    pub const ALL: u8 = 127;
 }
 
 /// Encodings of the key tombstone for which the element count is valid.
@@ -295,6 +297,7 @@ fn put_element(out: &mut Encoder, element: &Element, base: Stamp) {
     }
     set(element_flag::SUMS, !element.sums.is_empty());
     set(element_flag::RESETS, !element.resets.is_empty());
+    set(element_flag::LEVEL_4, element.has_level_4_parts());
     out.put_u8(flags);
     if let Some(register) = &element.register {
         if register.stamp != base {
@@ -357,7 +360,11 @@ fn take_element(input: &mut Decoder<'_>, base: Stamp) -> Result<Element, DecodeE
     if !input.is_empty() {
         return Err(input.error("the end of an element without a value"));
     }
-    Ok(Element { register, resets, sums })
+    let element = Element { register, resets, sums };
+    if has(element_flag::LEVEL_4) != element.has_level_4_parts() {
+        return Err(unknown);
+    }
+    Ok(element)
 }
 
 /// The minimum size of an encoded counter total: origin, two timestamps and amount.

@@ -203,6 +203,12 @@ impl<'a> Txn<'a> {
         self.context.synced.is_on()
     }
 
+    /// Whether writes follow the merge rules of format level 4: the namespace is synced, and this
+    /// cluster and all its peers can read their state. Reads and merges never depend on this.
+    pub(crate) fn merges_at_level_4(&self) -> bool {
+        self.is_synced() && self.policy.level.min(self.policy.shipped_level) >= FormatLevel::FOUR
+    }
+
     /// Decodes a metadata row. Evaluation must always use this, which fills in missing timestamps.
     pub(crate) fn read_head(&self, row: &Bytes) -> io::Result<Head> {
         decode_head_since(row, self.context.synced.unstamped()).map_err(corrupt)
