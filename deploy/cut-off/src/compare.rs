@@ -2,10 +2,10 @@
 //! survivor never received. Rows hold state, so a value that was overwritten again has no record.
 
 use super::key::{KeyRows, arguments};
-use super::record::{Base, text};
+use super::record::{Base, amount_json, text};
 use bytes::Bytes;
 use flotilla_base::time::format_time;
-use flotilla_model::{Element, Sum, Type};
+use flotilla_model::{Amount, Element, Sum, Type};
 use flotilla_topology::stamp::Stamp;
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -114,10 +114,10 @@ impl Comparison<'_> {
             record["op"] = "increment".into();
             let value = element.value(self.returning.head.floor_at(self.now_ms));
             let value = value.or_else(|| element.value(flotilla_model::Floor::NONE));
+            let value = value.and_then(|value| arguments(ty, value).pop());
             record["value"] = value.map_or(Value::Null, |value| text(&value));
             if let Some(amount) = self.lost_amount(sum, self.survivor.element(ty, name)) {
-                let number = i64::try_from(amount);
-                record["amount"] = number.map_or_else(|_| amount.to_string().into(), Value::from);
+                record["amount"] = amount_json(amount);
             }
             if element.resets.iter().any(|it| it.slot == sum.slot && it.stamp >= sum.stamp) {
                 record["obsolete"] = true.into();
@@ -129,16 +129,17 @@ impl Comparison<'_> {
 
     /// The part of a counter total that never arrived. It is unknown if the survivor had another
     /// part, and has deleted it.
-    fn lost_amount(&self, ours: &Sum, theirs: Option<&Element>) -> Option<i128> {
+    fn lost_amount(&self, ours: &Sum, theirs: Option<&Element>) -> Option<Amount> {
         let totals = theirs.into_iter().flat_map(|element| {
             let sums = element.sums.iter().map(|it| (it.slot, it.stamp, it.sum));
             sums.chain(element.resets.iter().map(|it| (it.slot, it.stamp, it.sum)))
         });
         let same = totals.filter(|(id, stamp, _)| *id == ours.slot && *stamp >= ours.start);
+        let total = Amount::unpack(ours.sum);
         match same.max_by_key(|(_, stamp, _)| *stamp) {
-            Some((_, stamp, _)) if stamp >= ours.stamp => Some(0),
-            Some((_, _, sum)) => ours.sum.checked_sub(sum),
-            None => self.is_cut_off(ours.start).then_some(ours.sum),
+            Some((_, stamp, _)) if stamp >= ours.stamp => Some(Amount::Integer(0)),
+            Some((_, _, sum)) => Some(total.minus(Amount::unpack(sum))),
+            None => self.is_cut_off(ours.start).then_some(total),
         }
     }
 }

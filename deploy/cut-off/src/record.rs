@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
 use flotilla_base::time::parse_time;
 use flotilla_eval::VALUE_BYTES_MAX;
-use flotilla_model::Type;
+use flotilla_model::{Amount, Type};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use serde_json::{Value, json};
@@ -23,6 +23,12 @@ pub(super) fn text(bytes: &[u8]) -> Value {
         Ok(text) => text.into(),
         Err(_) => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
     }
+}
+
+/// A number if the amount is a 64-bit integer, and else a string, which no reader rounds.
+pub(super) fn amount_json(amount: Amount) -> Value {
+    let text = amount.to_string();
+    parse_integer(text.as_bytes()).map_or(Value::String(text), Value::from)
 }
 
 /// The survivor's key when the file was saved. It is a string, because jq rounds large numbers.
@@ -93,8 +99,8 @@ impl Record {
         let op = fields.required("op", "put, increment, remove, delete, expire or persist", op)?;
         let ty = match op {
             Op::Delete | Op::Expire | Op::Persist => None,
-            Op::Increment => Some(fields.required("type", "string or hash", |it| {
-                type_of(it).filter(|ty| matches!(ty, Type::String | Type::Hash))
+            Op::Increment => Some(fields.required("type", "string, hash or zset", |it| {
+                type_of(it).filter(|ty| matches!(ty, Type::String | Type::Hash | Type::SortedSet))
             })?),
             Op::Put | Op::Remove => Some(fields.required("type", "a Redis type", type_of)?),
         };
@@ -115,7 +121,7 @@ impl Record {
             name: fields.name(ty)?,
             obsolete: obsolete || (op == Op::Increment && value.is_empty()),
             item: Item { value, expires_ms },
-            amount: fields.optional("amount", "an integer", amount)?,
+            amount: fields.optional("amount", "a number", amount)?,
             base: fields.optional("base", "as `flotilla failback` wrote it", base)?,
             key_expires_ms: fields.optional("key_expires", TIME, time)?.unwrap_or(0),
         })
@@ -125,6 +131,18 @@ impl Record {
     pub(super) fn id(&self) -> u128 {
         let (time, rest) = (self.stamp.hlc.0.to_be_bytes(), [self.stamp.cluster.0, self.op as u8]);
         digest([self.namespace.as_bytes(), &self.key, &self.name, &time, &rest])
+    }
+
+    /// What an increment has lost, if that is known and finite.
+    pub(super) fn lost_amount(&self) -> Option<Amount> {
+        let amount = self.amount.as_ref()?;
+        let text = amount.as_str().map_or_else(|| amount.to_string(), str::to_owned);
+        match self.ty? {
+            Type::SortedSet => {
+                Amount::of_value(Type::SortedSet, &text.parse::<f64>().ok()?.to_be_bytes())
+            }
+            ty => Amount::of_value(ty, text.as_bytes()),
+        }
     }
 
     /// Whether merging it twice would add two elements.
@@ -184,7 +202,6 @@ impl Fields {
     fn value(&self, op: Op, ty: Option<Type>) -> Result<Vec<Bytes>, String> {
         Ok(match (op, ty) {
             (Op::Put, Some(Type::Set)) => Vec::new(),
-            (Op::Put, Some(Type::SortedSet)) => vec![self.required("value", "a score", score)?],
             (Op::Put, Some(Type::Stream)) => {
                 self.required("value", "fields and values", |all| {
                     let all = all.as_array().filter(|all| !all.is_empty() && all.len() % 2 == 0)?;
@@ -193,6 +210,9 @@ impl Fields {
             }
             // The counter was removed afterwards.
             (Op::Increment, _) if self.0.get("value") == Some(&Value::Null) => Vec::new(),
+            (Op::Put | Op::Increment, Some(Type::SortedSet)) => {
+                vec![self.required("value", "a score", score)?]
+            }
             (Op::Put | Op::Increment, _) => vec![self.required("value", TEXT, bytes)?],
             _ => Vec::new(),
         })
@@ -240,7 +260,7 @@ fn score(value: &Value) -> Option<Bytes> {
 }
 
 fn amount(value: &Value) -> Option<Value> {
-    (value.is_number() || value.as_str()?.parse::<i128>().is_ok()).then(|| value.clone())
+    (value.is_number() || score(value).is_some()).then(|| value.clone())
 }
 
 /// Also reads what `format_time` writes after the year 9999: a signed year, or milliseconds.

@@ -2,9 +2,9 @@
 
 use super::journal::Kind;
 use super::plan::{Reason, SavedKey};
-use super::record::{Op, text};
+use super::record::{Op, amount_json, text};
 use flotilla_base::text::printable;
-use flotilla_model::Type;
+use flotilla_model::{Amount, Type};
 use serde_json::json;
 
 #[derive(Default)]
@@ -84,12 +84,14 @@ impl Report {
         for totals in counters.chunk_by(|a, b| a.name == b.name) {
             let amount = totals
                 .iter()
-                .try_fold(0_i64, |sum, it| sum.checked_add(it.amount.as_ref()?.as_i64()?));
+                .try_fold(Amount::Integer(0), |sum, it| Some(sum.plus(it.lost_amount()?)));
             line += &amount
                 .map_or("; lost amount unknown".to_owned(), |it| format!("; lost amount {it}"));
-            if totals[0].ty == Some(Type::Hash) {
-                line += &format!(" in field \"{}\"", printable(&totals[0].name));
-                fields.push(json!({ "field": text(&totals[0].name), "amount": amount }));
+            let amount = amount.map(amount_json);
+            if totals[0].ty != Some(Type::String) {
+                let noun = if totals[0].ty == Some(Type::Hash) { "field" } else { "member" };
+                line += &format!(" in {noun} \"{}\"", printable(&totals[0].name));
+                fields.push(json!({ noun: text(&totals[0].name), "amount": amount }));
             } else {
                 entry["amount"] = amount.into();
             }

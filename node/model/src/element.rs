@@ -5,11 +5,11 @@
 //! same timestamp, and each cluster replaces it by that tombstone on its own ([`Element::expire`]).
 //! Methods that take no time treat a stored value as present, whether or not it has expired.
 
-use crate::expiry_stamp;
+use crate::amount::Amount;
 use crate::floor::Floor;
+use crate::{Type, expiry_stamp};
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_base::integer::{format_integer, parse_integer};
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Stamp;
@@ -74,7 +74,7 @@ pub struct Sum {
     pub start: Stamp,
     /// The timestamp of the last increment.
     pub stamp: Stamp,
-    /// The sum of the increments. Wider than any value, so that it never wraps.
+    /// The sum of the increments, as a packed [`Amount`]. An integer is stored as it is.
     pub sum: i128,
 }
 
@@ -100,6 +100,11 @@ fn is_reserved(origin: Origin) -> bool {
 }
 
 impl Sum {
+    /// The packed amount after an integer increment, if it fits.
+    fn plus(&self, amount: i64) -> Option<i128> {
+        Amount::unpack(self.sum).plus(Amount::Integer(amount.into())).pack()
+    }
+
     /// The timestamp that is compared with a key tombstone.
     fn tombstone_stamp(&self) -> Stamp {
         if flaws::has(Flaw::SumByLast) { self.stamp } else { self.start }
@@ -160,8 +165,8 @@ impl Element {
 
     /// Whether it has totals or resets that a release below format level 4 would misread.
     pub(crate) fn has_level_4_parts(&self) -> bool {
-        self.sums.iter().any(|sum| is_reserved(sum.slot))
-            || self.resets.iter().any(|reset| is_reserved(reset.slot))
+        self.sums.iter().any(|sum| is_reserved(sum.slot) || Amount::is_float(sum.sum))
+            || self.resets.iter().any(|it| is_reserved(it.slot) || Amount::is_float(it.sum))
     }
 
     /// The CRDT join.
@@ -201,14 +206,17 @@ impl Element {
     }
 
     /// The amount that a total adds to the register; `None` if it is hidden or fully overwritten.
-    fn contribution(&self, sum: &Sum, floor: Floor) -> Option<i128> {
+    fn contribution(&self, sum: &Sum, floor: Floor) -> Option<Amount> {
         if floor.hides(sum.tombstone_stamp()) {
             return None;
         }
+        let amount = Amount::unpack(sum.sum);
         match self.reset_of(sum.slot) {
             Some(reset) if sum.stamp <= reset.stamp => None,
-            Some(reset) if sum.start <= reset.stamp => Some(sum.sum.saturating_sub(reset.sum)),
-            _ => Some(sum.sum),
+            Some(reset) if sum.start <= reset.stamp => {
+                Some(amount.minus(Amount::unpack(reset.sum)))
+            }
+            _ => Some(amount),
         }
     }
 
@@ -217,26 +225,19 @@ impl Element {
     }
 
     /// The sum of all contributions; `None` if no total contributes.
-    fn contributions(&self, floor: Floor) -> Option<i128> {
+    fn contributions(&self, floor: Floor) -> Option<Amount> {
         let each = self.sums.iter().filter_map(|sum| self.contribution(sum, floor));
-        each.reduce(i128::saturating_add)
+        each.reduce(Amount::plus)
     }
 
     /// The value that is visible under the key tombstone `floor`. Counter totals are ignored if the
-    /// register is not an integer, and the result saturates at the limits of `i64`.
+    /// register is not a number. If all are integers, the register must be one too, and the result
+    /// saturates at the limits of `i64`.
     pub fn value(&self, floor: Floor) -> Option<Bytes> {
         let value = self.unhidden_register(floor).and_then(|register| register.value.as_ref());
-        let added = self.contributions(floor);
-        match (value, added) {
-            (None, None) => None,
-            (Some(value), None) => Some(value.clone()),
-            (None, Some(added)) => Some(format_integer(saturate(added))),
-            (Some(value), Some(added)) => match parse_integer(value) {
-                None => Some(value.clone()),
-                Some(base) => {
-                    Some(format_integer(saturate(added.saturating_add(i128::from(base)))))
-                }
-            },
+        match self.contributions(floor) {
+            None => value.cloned(),
+            Some(added) => Some(added.on_top_of(value)),
         }
     }
 
@@ -268,6 +269,11 @@ impl Element {
     /// The earliest timestamp that a key tombstone would have to hide to change the visible value.
     pub fn earliest_visible(&self, floor: Floor) -> Option<Stamp> {
         self.visible(floor).map(|(judged_by, _)| judged_by).min()
+    }
+
+    /// The timestamp that a key tombstone would have to hide to leave nothing of the visible value.
+    pub fn latest_start(&self, floor: Floor) -> Option<Stamp> {
+        self.visible(floor).map(|(judged_by, _)| judged_by).max()
     }
 
     /// Writes `value`, or a tombstone for `None`, and overwrites all current counter totals.
@@ -328,18 +334,60 @@ impl Element {
     /// Adds to the counter total of the origin `slot`. A hidden or overwritten total restarts from
     /// zero, so that it carries no earlier increments.
     pub fn add(&mut self, slot: Origin, stamp: Stamp, amount: i64, floor: Floor) {
-        let amount = i128::from(amount);
-        let at = self.sums.binary_search_by_key(&slot, |sum| sum.slot);
-        let restarted = Sum { slot, start: stamp, stamp, sum: amount };
-        match at {
-            Err(place) => self.sums.insert(place, restarted),
-            Ok(place) => {
-                let old = self.sums[place];
-                let continues = self.contribution(&old, floor).is_some();
-                let sum = old.sum.saturating_add(amount);
-                self.sums[place] = if continues { Sum { stamp, sum, ..old } } else { restarted };
-            }
+        self.put_total(match self.running_total(slot, floor) {
+            Some(old) => Sum { stamp, sum: old.plus(amount).unwrap_or(old.sum), ..old },
+            None => Sum { slot, start: stamp, stamp, sum: amount.into() },
+        });
+    }
+
+    /// Whether the total has room for [`Element::add`]. Only one with floats in it can run out.
+    pub fn can_add(&self, slot: Origin, amount: i64, floor: Floor) -> bool {
+        self.running_total(slot, floor).is_none_or(|old| old.plus(amount).is_some())
+    }
+
+    /// The total that the next increment of the origin `slot` continues.
+    fn running_total(&self, slot: Origin, floor: Floor) -> Option<Sum> {
+        let own = self.sums.iter().find(|sum| sum.slot == slot);
+        own.filter(|sum| self.contribution(sum, floor).is_some()).copied()
+    }
+
+    /// Stores a total in place of the one of the same origin.
+    pub fn put_total(&mut self, total: Sum) {
+        match self.sums.binary_search_by_key(&total.slot, |sum| sum.slot) {
+            Ok(place) => self.sums[place] = total,
+            Err(place) => self.sums.insert(place, total),
         }
+    }
+
+    /// The float total of the origin `slot` with which the value, in a key of type `ty`, becomes
+    /// exactly `shown`. If there is none, the increment must be written as a value.
+    pub fn total_showing(
+        &self,
+        slot: Origin,
+        stamp: Stamp,
+        (ty, shown): (Type, &Bytes),
+        floor: Floor,
+    ) -> Option<Sum> {
+        let base = match self.unhidden_register(floor).and_then(|it| it.value.as_ref()) {
+            Some(value) => Amount::of_value(ty, value)?,
+            None => Amount::Decimal(0),
+        };
+        // Integer totals that the value leaves out would count beside a float total. Every cluster
+        // would then make up for them, and together they would subtract them more than once.
+        if let Some(added @ Amount::Integer(_)) = self.contributions(floor)
+            && Amount::of_value(ty, &self.value(floor)?)? != base.plus(added)
+        {
+            return None;
+        }
+        let others = self.sums.iter().filter(|sum| sum.slot != slot);
+        let rest = others.filter_map(|sum| self.contribution(sum, floor)).fold(base, Amount::plus);
+        let start = self.running_total(slot, floor).map_or(stamp, |old| old.start);
+        let reset = self.reset_of(slot).filter(|reset| start <= reset.stamp);
+        let overwritten = Amount::unpack(reset.map_or(0, |reset| reset.sum));
+        let sum = Amount::of_value(ty, shown)?.minus(rest).plus(overwritten).pack()?;
+        let (total, mut after) = (Sum { slot, start, stamp, sum }, self.clone());
+        after.put_total(total);
+        (after.value(floor).as_ref() == Some(shown)).then_some(total)
     }
 
     /// The element that a rejoining cluster keeps, given a surviving cluster's state `theirs`.
@@ -449,10 +497,6 @@ impl Element {
         let resets = self.resets.iter().map(|reset| reset.by.max(reset.stamp));
         register.chain(sums).chain(resets).max().unwrap_or(Stamp::ZERO)
     }
-}
-
-fn saturate(value: i128) -> i64 {
-    value.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64
 }
 
 /// Merges two lists that are sorted by origin, keeping the higher-ranked item of each origin.

@@ -22,6 +22,7 @@
 //!
 //! This crate is internal to Flotilla: its API may change in any release.
 
+mod amount;
 pub mod chunks;
 mod effect;
 mod element;
@@ -41,6 +42,7 @@ pub(crate) mod tests;
 mod version;
 pub mod view;
 
+pub use amount::{Amount, WideFloat};
 pub use effect::{Effect, effect_of};
 pub use element::{Element, Register, Reset, Sum};
 pub use floor::Floor;

@@ -21,6 +21,7 @@
 //! each list preceded by its length; then the value up to the end of the row, without a length, so
 //! that it can share the row's buffer. An element row is a version byte followed by an element with
 //! base zero. Expiring fields and versions need format level 2; level 1 refuses their flags.
+//! Float amounts and reserved origins need level 4, and set a flag for the same purpose.
 //!
 //! In an unsynced namespace all timestamps are zero, so rows store none. If sync is enabled later,
 //! such rows are read with the timestamp of the enabling entry as their base, and are equivalent to

@@ -41,8 +41,14 @@ fn registers() -> impl Strategy<Value = Register> {
         .prop_map(|(stamp, value, expires_ms)| Register { stamp, value, expires_ms })
 }
 
+/// Stored amounts: integers, decimals and scores.
+fn amounts() -> impl Strategy<Value = i128> {
+    let zeros = prop_oneof![Just(0_i128), Just(5_i128 << 124), Just(7_i128 << 124)];
+    (zeros, -3_i128..4).prop_map(|(zero, offset)| zero + offset)
+}
+
 fn sums() -> impl Strategy<Value = Sum> {
-    (slots(), stamps(), stamps(), -3i128..4).prop_map(|(slot, a, b, sum)| Sum {
+    (slots(), stamps(), stamps(), amounts()).prop_map(|(slot, a, b, sum)| Sum {
         slot,
         start: a.min(b),
         stamp: a.max(b),
@@ -51,7 +57,7 @@ fn sums() -> impl Strategy<Value = Sum> {
 }
 
 fn resets() -> impl Strategy<Value = Reset> {
-    (slots(), stamps(), stamps(), -3i128..4).prop_map(|(slot, a, b, sum)| Reset {
+    (slots(), stamps(), stamps(), amounts()).prop_map(|(slot, a, b, sum)| Reset {
         slot,
         stamp: a.min(b),
         sum,

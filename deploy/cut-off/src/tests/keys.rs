@@ -5,7 +5,7 @@ use crate::edits::TRANSACTION_COMMANDS_MAX;
 use crate::journal::{Entry, State};
 use crate::key::KeyRows;
 use crate::plan::{Decision, Reason, SavedKey};
-use crate::record::Record;
+use crate::record::{Record, amount_json};
 use flotilla_group::testing::{Solo, command};
 use flotilla_model::entry::RowOp;
 use flotilla_model::full_state::{Resume, Units};
@@ -145,18 +145,24 @@ fn an_increment_has_its_lost_amount_if_that_can_be_known() {
         ("SET k 100", "DECRBY k 7", "DEL k", json!(-7)),
         ("HINCRBY k f 100", "HINCRBY k f 7", "HSET k f 0", json!(7)),
         ("INCRBY k 100", "INCRBY k 7", "SET k 0", Value::Null),
+        ("INCRBY k 100", "INCRBYFLOAT k 0.5", "", json!("0.5")),
+        ("HINCRBYFLOAT k f 1.5", "HINCRBYFLOAT k f 2", "HDEL k f", json!(2)),
+        ("ZINCRBY k 10 m", "ZINCRBY k -0.25 m", "", json!("-0.25")),
     ] {
         let mut regions = Regions::new(shared, cut_off);
         run(&mut regions.home, later);
         assert_eq!(regions.records()[0]["amount"], amount, "{shared}; {cut_off}; {later}");
+        let reported = regions.save().effective().find_map(Record::lost_amount);
+        assert_eq!(reported.map_or(Value::Null, amount_json), amount, "{cut_off}");
     }
 }
 
 #[test]
 fn random_writes_are_applied_exactly_once() {
     let families = [
-        "SET k #|SET k # KEEPTTL|SET k # PXAT 900#|INCRBY k #|APPEND k #",
+        "SET k #|SET k # KEEPTTL|SET k # PXAT 900#|INCRBY k #|INCRBYFLOAT k 0.#|APPEND k #",
         "HSET k # #|HSET k # # # #|HDEL k #|HINCRBY k # #|HPEXPIREAT k 900# FIELDS 1 #",
+        "HSET k # #|HDEL k #|HINCRBY k # #|HINCRBYFLOAT k # #.5",
         "SADD k # #|SREM k #",
         "ZADD k #.5 # -inf #|ZREM k #|ZINCRBY k 0.# #",
         "RPUSH k # # #|LPUSH k # #|LPOP k|RPOP k|LSET k # #|LREM k 1 #|LINSERT k AFTER # #",

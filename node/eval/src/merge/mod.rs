@@ -28,7 +28,9 @@ pub(crate) mod rewind;
 use crate::txn::strings::Chunk;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
-use flotilla_model::{Effect, Element, Floor, Head, Sum, Type, VersionVector, expiry_stamp, keys};
+use flotilla_model::{
+    Amount, Effect, Element, Floor, Head, Sum, Type, VersionVector, expiry_stamp, keys,
+};
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::io;
@@ -432,7 +434,7 @@ impl ConflictDetector<'_> {
 
 /// One cluster's counter total, as the value of a conflict.
 fn total_of(sum: &Sum) -> Bytes {
-    sum.sum.to_string().into()
+    Amount::unpack(sum.sum).to_string().into()
 }
 
 /// If the join replaced a key's last value write: the losing and winning timestamps, and the value.

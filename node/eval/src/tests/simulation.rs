@@ -59,7 +59,7 @@ impl Simulation {
         let field = FIELDS[self.rng.roll(FIELDS.len())];
         let value = self.rng.roll(40);
         let end = self.now + 1 + self.rng.roll(12) as u64;
-        let line = match self.rng.roll(22) {
+        let line = match self.rng.roll(26) {
             0 => format!("SET {key} {value}"),
             1 => format!("SET {key} {value} PXAT {end}"),
             2 => format!("SET {key} {value} KEEPTTL"),
@@ -74,6 +74,8 @@ impl Simulation {
             15 | 16 => format!("HINCRBY {key} {field} {}", value as i64 - 20),
             17..=19 => format!("PEXPIREAT {key} {end}"),
             20 => format!("PERSIST {key}"),
+            22 | 23 => format!("INCRBYFLOAT {key} {}", (value as f64 - 20.0) / 10.0),
+            24 | 25 => format!("HINCRBYFLOAT {key} {field} {}", (value as f64 - 20.0) / 10.0),
             _ => format!("GETDEL {key}"),
         };
         (key, line)

@@ -190,7 +190,7 @@ impl Txn<'_> {
         Ok(())
     }
 
-    fn put_element(
+    pub(super) fn put_element(
         &mut self,
         key: &mut Key,
         (ty, name): (Type, &[u8]),
@@ -260,7 +260,7 @@ impl Txn<'_> {
     }
 
     /// The type of a collection that is visible or was passed to [`Txn::claim`].
-    fn type_of(key: &Key) -> Type {
+    pub(super) fn type_of(key: &Key) -> Type {
         key.ty.filter(|ty| ty.has_elements()).expect("the key has a collection type")
     }
 
@@ -311,7 +311,9 @@ impl Txn<'_> {
         }
         let ty = Self::type_of(key);
         let before = self.element(key, ty, name)?;
-        if before.deadline(key.floor, self.context.now_ms) != 0 {
+        if before.deadline(key.floor, self.context.now_ms) != 0
+            || !before.can_add(self.context.origin, amount, key.floor)
+        {
             return self.set_field_with(key, name, shown, FieldExpiry::Keep).map(|_| ());
         }
         let mut element = before.clone();

@@ -13,12 +13,14 @@ mod clear;
 pub(crate) mod elements;
 mod expiry_index;
 pub(crate) mod field_expiry;
+mod float_totals;
 pub(crate) mod mix;
 pub(crate) mod order;
 pub(crate) mod ranks;
 pub(crate) mod sample_index;
 pub(crate) mod scan_cursors;
 pub(crate) mod secondary;
+mod split_scores;
 pub(crate) mod stream;
 pub(crate) mod strings;
 
@@ -594,8 +596,8 @@ impl<'a> Txn<'a> {
 
     /// Increments a string, whose value becomes `shown`. Call [`Txn::claim`] first.
     pub(crate) fn add_to_string(&mut self, key: &mut Key, amount: i64, shown: Bytes) {
-        if self.is_synced() {
-            let (origin, stamp) = (self.context.origin, self.stamp());
+        let (origin, stamp) = (self.context.origin, self.stamp());
+        if self.is_synced() && key.head.string.can_add(origin, amount, key.floor) {
             key.head.string.add(origin, stamp, amount, key.floor);
             key.parts |= Parts::SUM;
         } else {

@@ -3,10 +3,11 @@
 //!
 //! Each index row mirrors an element row, visible or not, and holds the timestamp of the write that
 //! set the value. A scan of the index can therefore skip what the key tombstone hides without a
-//! second read. A removed element has no value and no index row.
+//! second read. A removed element has no value and no index row. A score with counter totals has
+//! several timestamps: see `split_scores`.
 
 use super::stream::is_entry;
-use super::{Key, Txn, corrupt};
+use super::{Key, Txn, corrupt, split_scores};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::keys::order::{OrderOf, Span, ordered_score};
@@ -54,6 +55,10 @@ pub(crate) fn order_of(key: &Key, ty: Type) -> OrderOf<'_> {
 
 /// An element's index entry: its sort key, the timestamp of its value, and a member's score.
 fn indexed(ty: Type, name: &[u8], element: &Element) -> Option<(Bytes, Stamp, f64)> {
+    if ty == Type::SortedSet && !element.sums.is_empty() {
+        let score = score_of(&element.value(Floor::NONE)?)?;
+        return Some((place_of(score, name), element.earliest_visible(Floor::NONE)?, score));
+    }
     let (stamp, value) = element.last_value()?;
     if ty == Type::Stream && !is_entry(name) {
         return None;
@@ -83,7 +88,7 @@ fn decode(ty: Type, value: &[u8]) -> Result<(Stamp, f64), DecodeError> {
 }
 
 /// Whether a key tombstone hides an index row.
-fn is_hidden(value: &Bytes, floor: Floor, unstamped: Stamp) -> bool {
+pub(super) fn is_hidden(value: &Bytes, floor: Floor, unstamped: Stamp) -> bool {
     let stamp = Decoder::new(value).stamp();
     stamp.is_ok_and(|stamp| floor.hides(if stamp.is_zero() { unstamped } else { stamp }))
 }
@@ -97,6 +102,9 @@ impl<'a> Txn<'a> {
         before: &Element,
         after: &Element,
     ) -> io::Result<()> {
+        if ty == Type::SortedSet {
+            self.index_score_parts(key, name, before, after);
+        }
         let (old, new) = (indexed(ty, name, before), indexed(ty, name, after));
         if old == new {
             return Ok(());
@@ -127,10 +135,11 @@ impl<'a> Txn<'a> {
         span: &Span,
         reverse: bool,
     ) -> impl Iterator<Item = io::Result<Entry>> + use<'t, 'a> {
-        self.in_order_of(key, key.ty, span, reverse)
+        let split = self.split_scores(key, span);
+        split_scores::merged(self.in_order_of(key, key.ty, span, reverse), split, reverse)
     }
 
-    /// The same for a given type, whether or not the key is known to be visible.
+    /// The visible rows of the index of a given type, whether or not the key is known to be visible.
     pub(super) fn in_order_of<'t>(
         &'t self,
         key: &Key,

@@ -9,7 +9,7 @@
 //!
 //! Blocks count rows, including those of a deleted key that are not garbage-collected yet. While
 //! such rows exist, ranks are found by a linear scan. The sum of all blocks detects this case: it
-//! equals the number of visible elements only if no row is hidden.
+//! equals the number of visible elements only if no row is hidden, but for those of split scores.
 
 use super::mix::Mix;
 use super::order::{Entry, order_of};
@@ -179,7 +179,9 @@ impl Txn<'_> {
     /// hidden rows, or is so small that a linear scan is as fast.
     fn counted(&self, key: &Key, order: OrderOf<'_>) -> io::Result<Option<u64>> {
         let visible = self.count(key)?;
-        let all = visible > FEW && self.entries(order, LEVELS, &Span::ALL)? == visible;
+        let all = visible > FEW
+            && self.entries(order, LEVELS, &Span::ALL)? == visible
+            && self.split_scores(key, &Span::ALL)?.is_empty();
         Ok(all.then_some(visible))
     }
 

@@ -21,7 +21,9 @@ use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::tablet::TabletId;
 use flotilla_eval::{Loser, LoserKind, LoserRow};
 use flotilla_model::keys::{self, RowKey};
-use flotilla_model::{Effect, Type, decode_element, decode_head, encode_element, encode_head};
+use flotilla_model::{
+    Amount, Effect, Type, decode_element, decode_head, encode_element, encode_head,
+};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Limits, Reply, RequestReader};
 use flotilla_raft::fuzz::membership;
@@ -68,6 +70,10 @@ fn rows() -> Vec<Target> {
     vec![
         Target::new("head row", sample::heads(), decode_head, encode_head),
         Target::new("element row", sample::elements(), decode_element, encode_element),
+        Target::of_bytes("float base", vec!["-10.25".into(), "+.5E3".into()], |text| {
+            let invalid = DecodeError { expected: "a decimal number", offset: 0 };
+            Amount::of_value(Type::String, text).map(|_| text.clone()).ok_or(invalid)
+        }),
         Target::new("row key", row_keys(), |bytes| keys::decode(bytes), encode_row_key),
         Target::new("effect", sample::effects(), read_effect, effect),
         Target::new("loser row", losers(), LoserRow::decode, LoserRow::encode).sealed(),

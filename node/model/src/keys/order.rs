@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | 0x32 | slot, escaped key, type, place | timestamp of the element's value; a member's score |
 //! | 0x33 | slot, escaped key, type, level, place of the first entry | entries in the block |
+//! | 0x33 | slot, escaped key, type, [`SCORE_PARTS`], earliest timestamp, member | the latest one |
 //!
 //! A *place* is an element's sort key, compared bytewise: for a sorted set member, its
 //! order-preserving score followed by its name; for a list element, its position unchanged; for a
@@ -15,6 +16,9 @@ use crate::Type;
 use bytes::Bytes;
 use flotilla_topology::slot::Slot;
 use std::ops::Range;
+
+/// Stands for the level in the rows that list the scores with several parts. Format level 4.
+pub const SCORE_PARTS: u8 = 0x80;
 
 /// A range of sort keys.
 #[derive(Debug, Clone, PartialEq, Eq)]

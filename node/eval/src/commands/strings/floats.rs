@@ -1,12 +1,11 @@
-//! INCRBYFLOAT and HINCRBYFLOAT. Float addition depends on order, so, as in Redis, the sum is
-//! computed once and written as a plain value. Between clusters it is last-writer-wins.
+//! INCRBYFLOAT and HINCRBYFLOAT. As in Redis, each sum is rounded to a `long double` and then to
+//! its text.
 
 use super::value_of;
 use crate::commands::hashes;
 use crate::commands::shared::args::{CommandResult, Stop};
 use crate::commands::shared::long_double::LongDouble;
 use crate::txn::Txn;
-use crate::txn::field_expiry::FieldExpiry;
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
@@ -26,7 +25,7 @@ pub(crate) fn incrbyfloat(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let old = value_of(txn, &key)?.map_or(Ok(LongDouble::ZERO), |value| float(&value))?;
     let new = sum(old, float(&args[2])?)?;
     txn.claim(&mut key, Type::String);
-    txn.write_string(&mut key, new.clone());
+    txn.add_float_to_string(&mut key, new.clone());
     txn.save(key);
     Ok(Reply::Bulk(new))
 }
@@ -44,7 +43,7 @@ pub(crate) fn hincrbyfloat(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     };
     let new = sum(old, amount)?;
     txn.claim(&mut key, Type::Hash);
-    txn.set_field_with(&mut key, &args[2], new.clone(), FieldExpiry::Keep)?;
+    txn.add_float_to_field(&mut key, &args[2], new.clone())?;
     txn.save(key);
     Ok(Reply::Bulk(new))
 }

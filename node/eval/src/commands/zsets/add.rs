@@ -93,7 +93,11 @@ fn put(
             txn.claim(key, Type::SortedSet);
             done.wrote = true;
         }
-        txn.set_field(key, member, value_of(next))?;
+        if options.increment {
+            txn.add_float_to_field(key, member, value_of(next))?;
+        } else {
+            txn.set_field(key, member, value_of(next))?;
+        }
         done.added += i64::from(old.is_none());
         done.updated += i64::from(old.is_some_and(|old| old != next));
     }

@@ -95,8 +95,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Hash {
     HincrByFloat = 72 {
         name: "hincrbyfloat", arity: 4, flags: GROW_FAST,
         place: Group, split: No, keys: ONE, access: [MODIFIES], events: Written("hincrbyfloat"),
-        complexity: "O(1)", between_clusters: WHOLE,
-        summary: "Adds to a float in a field; the sum is written as a value.",
+        complexity: "O(1)", between_clusters: ADDS,
+        summary: "Adds to a float in a field.",
     }
     Hexpire = 73 {
         name: "hexpire", arity: -6, flags: FIELD_EXPIRE, origin: Redis(7, 4),

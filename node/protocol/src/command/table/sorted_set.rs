@@ -10,8 +10,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* SortedSet {
     ZincrBy = 145 {
         name: "zincrby", arity: 4, flags: GROW_FAST,
         place: Group, split: No, keys: ONE, access: [MODIFIES], events: Scores,
-        complexity: "O(log(N))", between_clusters: WHOLE_SCORE,
-        summary: "Adds to a member's score; the sum is written as its score.",
+        complexity: "O(log(N))", between_clusters: ADDS,
+        summary: "Adds to a member's score.",
     }
     Zrem = 146 {
         name: "zrem", arity: -3, flags: WRITE_FAST,

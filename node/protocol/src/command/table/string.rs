@@ -101,8 +101,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* String {
     IncrByFloat = 16 {
         name: "incrbyfloat", arity: 3, flags: GROW_FAST,
         place: Group, split: No, keys: ONE, access: [MODIFIES], events: Written("incrbyfloat"),
-        complexity: "O(1)", between_clusters: WHOLE,
-        summary: "Adds to a float; the sum is written as a value.",
+        complexity: "O(1)", between_clusters: ADDS,
+        summary: "Adds to a float.",
     }
     GetRange = 17 {
         name: "getrange", arity: 4, flags: READ,

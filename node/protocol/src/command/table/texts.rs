@@ -23,9 +23,7 @@ pub(super) const STORES_LIST: &str = "with STORE the result of this cluster's el
     what the key held, and of two results at once the later one stays; else it reads what this \
     cluster has merged so far";
 pub(super) const LATER_SCORE: &str = "member by member: the later score or removal wins, and \
-    giving a score again counts as later; conditions hold in this cluster only";
-pub(super) const WHOLE_SCORE: &str = "the later score wins as a whole, so one of two increments at \
-    once is lost";
+    giving a score again counts as later; increments add up; conditions hold in this cluster only";
 pub(super) const RANK: &str = "O(log(N)) of N members; O(N) while members that were deleted \
     elsewhere are not collected";
 pub(super) const RANGE: &str = "O(log(N)+M) of N members, M of them in the range";

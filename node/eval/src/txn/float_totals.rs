@@ -1,0 +1,53 @@
+//! Writes the result of a float increment, of a string, a hash field or a score.
+//!
+//! The command computes that result as Redis does. From format level 4 it is reached by changing
+//! this cluster's counter total, so that the increments of all clusters add up. Where no total
+//! gives exactly that result, and below level 4, it is written as a value.
+
+use super::field_expiry::FieldExpiry;
+use super::{Key, Txn};
+use bytes::Bytes;
+use flotilla_model::{Element, Parts, Sum, Type};
+use std::io;
+
+impl Txn<'_> {
+    /// Increments a string, whose value becomes `shown`. Call [`Txn::claim`] first.
+    pub(crate) fn add_float_to_string(&mut self, key: &mut Key, shown: Bytes) {
+        if self.merges_at_level_4()
+            && let Some(total) = self.own_total(key, &key.head.string, (Type::String, &shown))
+        {
+            key.head.string.put_total(total);
+            key.parts |= Parts::SUM;
+        } else {
+            self.write_string(key, shown);
+        }
+    }
+
+    /// The same for a field or a member. As in [`Txn::add_to_field`], a field with an expiry is
+    /// written as a value.
+    pub(crate) fn add_float_to_field(
+        &mut self,
+        key: &mut Key,
+        name: &Bytes,
+        shown: Bytes,
+    ) -> io::Result<()> {
+        if self.merges_at_level_4() {
+            let ty = Self::type_of(key);
+            let before = self.element(key, ty, name)?;
+            if before.deadline(key.floor, self.context.now_ms) == 0
+                && let Some(total) =
+                    self.own_total(key, &self.current(before.clone()), (ty, &shown))
+            {
+                let mut element = before.clone();
+                element.put_total(total);
+                Self::recount(key, &before, &element);
+                return self.put_element(key, (ty, name), &before, element, Parts::SUM);
+            }
+        }
+        self.set_field_with(key, name, shown, FieldExpiry::Keep).map(|_| ())
+    }
+
+    fn own_total(&self, key: &Key, element: &Element, shown: (Type, &Bytes)) -> Option<Sum> {
+        element.total_showing(self.context.origin, self.stamp(), shown, key.floor)
+    }
+}
