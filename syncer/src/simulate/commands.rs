@@ -2,6 +2,7 @@
 //! namespace, which other tests compare with a real Redis.
 
 use super::fields;
+use super::floats::Floats;
 use super::group::{MemoryRows, SimGroup};
 use super::rng::SimRng;
 use super::streams;
@@ -29,12 +30,20 @@ pub struct Mix {
     pub down: bool,
     /// The percentage of commands that are about hash field expiry.
     field_expiry: usize,
+    /// The values that half of the commands treat as floats.
+    floats: Option<Floats>,
 }
 
 impl Mix {
     /// A random mix.
     pub fn new(rng: &mut SimRng) -> Mix {
-        Mix { streams: 0, favours: rng.roll(15), down: rng.chance(30), field_expiry: 0 }
+        Mix {
+            streams: 0,
+            favours: rng.roll(15),
+            down: rng.chance(30),
+            field_expiry: 0,
+            floats: None,
+        }
     }
 
     /// A mix of a single command: HSET, HDEL or SADD.
@@ -45,12 +54,26 @@ impl Mix {
     /// Only SADD.
     pub const FILLS_SET: Mix = Mix { favours: 17, ..Mix::IDLE };
     /// Only PERSIST, which usually writes nothing.
-    pub const IDLE: Mix = Mix { streams: 0, favours: 18, down: false, field_expiry: 0 };
+    pub const IDLE: Mix =
+        Mix { streams: 0, favours: 18, down: false, field_expiry: 0, floats: None };
 
     /// Field expiry, among commands that meet it: on hashes, counters, key expiry and other types.
     pub fn with_field_expiry(self, rng: &mut SimRng) -> Mix {
         let favours = rng.pick(&[0, 1, 2, 2, 3, 4, 6, 12, 14]);
         Mix { favours, field_expiry: rng.pick(&[20, 40, 70]), ..self }
+    }
+
+    /// Float increments, among integer ones, overwrites and removals. APPEND is left out, because it
+    /// makes numbers whose sums are rounded.
+    pub fn with_floats(self, rng: &mut SimRng) -> Mix {
+        let (floats, favours) = rng.pick(&[
+            (Floats::Strings, 5),
+            (Floats::Fields, 2),
+            (Floats::Fields, 3),
+            (Floats::Scores, 10),
+            (Floats::Scores, 12),
+        ]);
+        Mix { favours, floats: Some(floats), down: true, ..self }
     }
 
     /// Streams, among deletes, expiries and other types.
@@ -66,6 +89,9 @@ impl Mix {
         }
         if self.streams > 0 && rng.chance(self.streams) {
             return streams::command(rng, key, now_ms);
+        }
+        if let Some(floats) = self.floats.filter(|_| rng.chance(50)) {
+            return floats.command(rng, key, now_ms);
         }
         let one = matches!(self.favours, 1..4 | 15..18);
         let field = FIELDS[if one { 0 } else { rng.roll(2) }];

@@ -4,7 +4,7 @@ use super::world::{Broken, Step, World};
 use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
 use flotilla_model::keys::{self, RowKey};
-use flotilla_model::{Effect, Element, Head, Type, decode_element, decode_head};
+use flotilla_model::{Amount, Effect, Element, Head, Type, decode_element, decode_head};
 use flotilla_topology::ids::Origin;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub struct Added {
 }
 
 impl Added {
-    /// Records the increments of an applied effect.
+    /// Records the integer increments of an applied effect.
     pub fn note(&mut self, effect: &Effect) {
         let (name, element): (Name, &Element) = match effect {
             Effect::Head { key, head, .. } => {
@@ -30,7 +30,7 @@ impl Added {
                 ((key.clone(), *ty, name.clone()), element)
             }
         };
-        for sum in &element.sums {
+        for sum in element.sums.iter().filter(|sum| !Amount::is_float(sum.sum)) {
             let before = self.sums.insert((name.clone(), sum.slot), (sum.start, sum.sum));
             let went_on = before.filter(|(start, _)| *start == sum.start);
             let added = sum.sum - went_on.map_or(0, |(_, sum)| sum);

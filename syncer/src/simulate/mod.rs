@@ -40,6 +40,8 @@ mod rng;
 
 mod fields;
 
+mod floats;
+
 mod group;
 
 pub mod homes;

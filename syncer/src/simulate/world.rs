@@ -5,6 +5,7 @@ use super::commands::{self, KEYS, Mix};
 use super::dead::Dead;
 use super::event_log::EventLog;
 use super::fields;
+use super::floats;
 use super::group::SimGroup;
 use super::homes::{self, Homes};
 use super::link::{Assignment, Call, Pending, Route};
@@ -148,6 +149,9 @@ impl World {
             _ => rng.pick(&[2, 3, 3, 3, 4]),
         };
         let mut profile = Profile::new(&mut rng, count, fences, seed.is_multiple_of(3));
+        if profile.dead.is_none() && floats::is_used_by(seed) {
+            profile.mixes = vec![profile.mixes[0].with_floats(&mut rng); count];
+        }
         if profile.dead.is_none() && fields::is_used_by(seed) {
             profile.mixes = vec![profile.mixes[0].with_field_expiry(&mut rng); count];
         }

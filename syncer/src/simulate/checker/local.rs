@@ -5,6 +5,7 @@
 //! changes: setting the same value again gives it a later timestamp. A failed condition writes
 //! nothing.
 
+use super::amounts::{self, Form};
 use super::plain::{
     Counter, CounterTotal, Element, Expiry, Key, KeyTombstone, Kind, ONLY, PERMANENT_REMOVAL,
     Register, Reset, Seen, Stamp, Text, TypeRegister, integer,
@@ -67,6 +68,10 @@ pub fn execute(before: &Key, words: &[&[u8]], place: ExecContext<'_>) -> Evaluat
         ("SET", 3..) => set(writer, words),
         ("INCRBY", 3) => increment(writer, Kind::Text, ONLY, number(2)),
         ("HINCRBY", 4) => increment(writer, Kind::Hash, words[2], number(3)),
+        ("INCRBYFLOAT", 3) => add_float(writer, Kind::Text, ONLY, words[2]),
+        ("HINCRBYFLOAT", 4) => add_float(writer, Kind::Hash, words[2], words[3]),
+        ("ZINCRBY", 4) => add_float(writer, Kind::Scores, words[3], words[2]),
+        ("ZADD", 5) if words[2] == b"INCR" => add_float(writer, Kind::Scores, words[4], words[3]),
         ("APPEND", 3) => append(writer, words[2]),
         ("GETDEL", 2) => get_and_delete(writer),
         ("GETEX", 4) if words[2] == b"PXAT" => get_and_expire(writer, number(3)),
@@ -172,15 +177,15 @@ impl Writer<'_> {
     }
 
     /// Adds to this cluster's counter total, or starts a new total if the old one no longer counts.
-    fn add(&mut self, kind: Kind, name: &[u8], amount: i64) {
+    fn add(&mut self, kind: Kind, name: &[u8], amount: i128) {
         let ExecContext { stamp, now, counter, .. } = self.place;
         let floor = self.before.with(&self.delta).floor_at(now);
         let name = (kind, name.to_vec());
         let old = self.before.elements.get(&name);
         let goes_on = old.filter(|element| element.adds(counter, floor).is_some());
         let sum = match goes_on.and_then(|element| element.sums.get(&counter)) {
-            Some(old) => CounterTotal { stamp, sum: old.sum + i128::from(amount), ..*old },
-            None => CounterTotal { start: stamp, stamp, sum: i128::from(amount) },
+            Some(old) => CounterTotal { stamp, sum: amounts::plus(old.sum, amount), ..*old },
+            None => CounterTotal { start: stamp, stamp, sum: amount },
         };
         let sums = BTreeMap::from([(counter, sum)]);
         self.delta.elements.insert(name, Element { sums, ..Element::default() });
@@ -257,9 +262,29 @@ fn increment(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: Option<i64>) ->
     w.claim(kind, creates);
     match w.seen.untils.get(name).copied() {
         Some(until) => w.register_until(kind, name, Some(new.to_string().into_bytes()), until),
-        None => w.add(kind, name, amount),
+        None => w.add(kind, name, amount.into()),
     }
     w.done(Answer::Int(new))
+}
+
+fn add_float(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: &[u8]) -> Evaluation {
+    if w.is_other_than(kind) {
+        return error("WRONGTYPE");
+    }
+    let form = if kind == Kind::Scores { Form::Score } else { Form::Decimal };
+    let old = w.value(name).map_or(Some(0.0), |value| form.read(value));
+    let (Some(old), Some(amount)) = (old, Form::Decimal.read(amount)) else { return error("ERR") };
+    let (new, creates, now) = (old + amount, !w.exists(), w.place.now);
+    w.claim(kind, creates);
+    let floor = w.before.with(&w.delta).floor_at(now);
+    let element = w.before.elements.get(&(kind, name.to_vec()));
+    let until = w.seen.untils.get(name).copied().unwrap_or(0);
+    if until != 0 || element.is_some_and(|element| element.ignores_totals(floor, now)) {
+        w.register_until(kind, name, Some(form.write(new)), until);
+    } else {
+        w.add(kind, name, form.store(amount));
+    }
+    w.done(Answer::Bulk(Form::Decimal.write(new)))
 }
 
 fn append(mut w: Writer<'_>, tail: &[u8]) -> Evaluation {

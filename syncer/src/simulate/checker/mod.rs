@@ -19,6 +19,8 @@
 //!
 //! It does not check that garbage is collected, nor cursors, losing writes or intermediate counts.
 
+mod amounts;
+
 mod border;
 
 mod fields;

@@ -6,7 +6,7 @@
 use super::local::{Answer, Evaluation, Writer, error, put, remove, reply_only};
 use super::plain::{Kind, Text, integer};
 
-/// Encodes a score as a member's value. The simulator uses only integer scores.
+/// Encodes a score as a member's value. The simulator sets only integer scores.
 fn score(number: i64) -> Text {
     (number as f64).to_bits().to_be_bytes().to_vec()
 }
@@ -26,7 +26,6 @@ pub fn execute(writer: Writer<'_>, name: &str, words: &[&[u8]]) -> Evaluation {
             let members = words[2..].chunks_exact(2).map(|pair| pair[1]);
             put(writer, Kind::Scores, members.zip(scores.iter().map(|score| &score[..])))
         }
-        ("ZINCRBY", 4) => add_to_score(writer, number(2), words[3]),
         ("ZREM", 3..) => remove(writer, Kind::Scores, &words[2..]),
         ("RPUSH", 3..) => push(writer, &words[2..], false),
         ("LPUSH", 3..) => push(writer, &words[2..], true),
@@ -37,17 +36,6 @@ pub fn execute(writer: Writer<'_>, name: &str, words: &[&[u8]]) -> Evaluation {
         ("LINSERT", 5) if words[2] == b"BEFORE" => insert_before(writer, words[3], words[4]),
         _ => reply_only(Answer::NoRule),
     }
-}
-
-fn add_to_score(mut w: Writer<'_>, amount: i64, member: &[u8]) -> Evaluation {
-    if w.is_other_than(Kind::Scores) {
-        return error("WRONGTYPE");
-    }
-    let sum = w.value(member).map_or(0.0, |value| shown(value)) as i64 + amount;
-    let creates = !w.exists();
-    w.claim(Kind::Scores, creates);
-    w.register(Kind::Scores, member, Some(score(sum)));
-    w.done(Answer::Bulk(sum.to_string().into_bytes()))
 }
 
 /// The positions of the visible elements, in order.

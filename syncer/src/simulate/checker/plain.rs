@@ -8,6 +8,7 @@
 //!   last-writer-wins, part by part.
 //! * The visible value is recomputed each time ([`Key::seen`]) and never stored.
 
+use super::amounts;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -199,7 +200,7 @@ impl Element {
         }
         match self.resets.get(&who) {
             Some(reset) if sum.stamp <= reset.stamp => None,
-            Some(reset) if sum.start <= reset.stamp => Some(sum.sum - reset.sum),
+            Some(reset) if sum.start <= reset.stamp => Some(amounts::minus(sum.sum, reset.sum)),
             _ => Some(sum.sum),
         }
     }
@@ -212,6 +213,9 @@ impl Element {
         let register = self.register.as_ref().filter(|register| !floor.hides(register.stamp));
         let base = register.and_then(|register| register.value.as_ref());
         let adds: Vec<i128> = self.sums.keys().filter_map(|who| self.adds(*who, floor)).collect();
+        if let Some(value) = amounts::float_value(base.map(Vec::as_slice), &adds) {
+            return Some(value);
+        }
         let shown = |number: i128| {
             let within = number.clamp(i128::from(i64::MIN), i128::from(i64::MAX));
             within.to_string().into_bytes()
@@ -225,6 +229,16 @@ impl Element {
             None if adds.is_empty() => None,
             None => Some(shown(adds.iter().sum())),
         }
+    }
+
+    /// Whether the value at a time leaves out integer totals, because its base is no integer.
+    pub fn ignores_totals(&self, floor: KeyTombstone, now: u64) -> bool {
+        let element = self.at(now);
+        let adds = element.sums.keys().filter_map(|who| element.adds(*who, floor));
+        let total = adds.fold(0, amounts::plus);
+        total != 0
+            && amounts::Form::of(total) == amounts::Form::Integer
+            && element.value(floor).is_some_and(|value| integer(&value).is_none())
     }
 
     /// The timestamps of the visible parts. A counter total is represented by its first increment,
