@@ -5,7 +5,7 @@ use super::key::{KeyRows, arguments};
 use super::record::{Base, amount_json, text};
 use bytes::Bytes;
 use flotilla_base::time::format_time;
-use flotilla_model::{Amount, Element, Sum, Type};
+use flotilla_model::{Amount, Element, Register, Sum, Type};
 use flotilla_topology::stamp::Stamp;
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -96,7 +96,9 @@ impl Comparison<'_> {
     fn element_parts(&self, ty: Type, name: &Bytes, element: &Element) -> Vec<(Stamp, Value)> {
         let mut parts = Vec::new();
         let Some(named) = named(ty, name) else { return parts };
-        if let Some(register) = &element.register {
+        let mut element = element.clone();
+        element.pass_expiry(self.now_ms);
+        if let Some(register) = self.renewal(&element).as_ref().or(element.register.as_ref()) {
             let mut record = named.clone();
             record["op"] = if register.value.is_some() { "put" } else { "remove" }.into();
             match &register.value.clone().map(|it| arguments(ty, it)).unwrap_or_default()[..] {
@@ -112,6 +114,10 @@ impl Comparison<'_> {
         for sum in &element.sums {
             let mut record = named.clone();
             record["op"] = "increment".into();
+            let at = element.deadline(self.returning.head.floor_at(self.now_ms), self.now_ms);
+            if at != 0 {
+                record["expires"] = format_time(at).into();
+            }
             let value = element.value(self.returning.head.floor_at(self.now_ms));
             let value = value.or_else(|| element.value(flotilla_model::Floor::NONE));
             let value = value.and_then(|value| arguments(ty, value).pop());
@@ -125,6 +131,17 @@ impl Comparison<'_> {
             parts.push((sum.stamp, record));
         }
         parts
+    }
+
+    /// A field's last change of expiry as a write of its value, unless it was overwritten since.
+    fn renewal(&self, element: &Element) -> Option<Register> {
+        let written = element.register.as_ref().map(|it| it.stamp);
+        let expiry = element.expiry().filter(|it| Some(it.stamp) >= written)?;
+        // An obsolete record shows its value too.
+        let floor = Some(self.returning.head.floor_at(self.now_ms));
+        let floor = floor.filter(|it| !it.hides(expiry.stamp)).unwrap_or_default();
+        let value = element.value(floor).filter(|_| !expiry.passed);
+        Some(Register { stamp: expiry.stamp, value, expires_ms: expiry.at })
     }
 
     /// The part of a counter total that never arrived. It is unknown if the survivor had another

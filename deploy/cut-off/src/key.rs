@@ -52,7 +52,9 @@ pub(super) fn head_stamps(head: &Head) -> impl Iterator<Item = Stamp> {
 }
 
 pub(super) fn element_stamps(element: &Element) -> impl Iterator<Item = Stamp> {
-    element.register.iter().map(|it| it.stamp).chain(element.sums.iter().map(|it| it.stamp))
+    let registers =
+        element.register.iter().map(|it| it.stamp).chain(element.expiry().map(|it| it.stamp));
+    registers.chain(element.sums.iter().map(|it| it.stamp))
 }
 
 impl KeyRows {
@@ -103,6 +105,10 @@ impl KeyRows {
         let floor = self.head.floor_at(now_ms);
         let expires = self.head.deadline(now_ms).unwrap_or(0).to_be_bytes();
         let each = self.visible(now_ms).map(|(ty, name, element)| {
+            let floor = element.floor_at(floor, now_ms);
+            let renewal = element.expiry().filter(|it| it.at > now_ms && !floor.hides(it.stamp));
+            let expires =
+                renewal.map_or(expires.to_vec(), |it| [expires, it.at.to_be_bytes()].concat());
             let Stamp { hlc, cluster } = element.visible_stamp(floor).unwrap_or_default();
             let value = element.value(floor).unwrap_or_default();
             digest([&name[..], &value, &hlc.0.to_be_bytes(), &[cluster.0, ty.number()], &expires])

@@ -5,6 +5,7 @@
 
 use crate::chunks::{self, Role, Version};
 use crate::element::Element;
+use crate::element::expiry::ElementExpiry;
 use crate::head::Head;
 use crate::keys::{self, RowKey};
 use crate::row::{decode_element, decode_head, encode_element, encode_head};
@@ -104,7 +105,10 @@ fn head_delta(head: Head, origin: Origin, parts: Parts) -> Head {
 fn element_delta(element: Element, origin: Origin, parts: Parts) -> Element {
     let Element { register, mut resets, mut sums } = element;
     let register = register.filter(|_| parts.contains(Parts::REGISTER));
-    resets.retain(|reset| register.as_ref().is_some_and(|register| register.stamp == reset.by));
+    resets.retain(|reset| match ElementExpiry::of(reset) {
+        Some(_) => parts.contains(Parts::EXPIRY),
+        None => register.as_ref().is_some_and(|register| register.stamp == reset.by),
+    });
     sums.retain(|sum| parts.contains(Parts::SUM) && sum.slot == origin);
     Element { register, resets, sums }
 }

@@ -1,14 +1,18 @@
 //! One element, such as the value of a string or hash field: a last-writer-wins register plus
 //! per-cluster counter totals.
 //!
-//! A hash field's expiry is part of its register. An expired register reads as a tombstone with the
-//! same timestamp, and each cluster replaces it by that tombstone on its own ([`Element::expire`]).
+//! A hash field's expiry is a register of its own (see [`expiry`]) or, without sync and below format
+//! level 4, part of the value's register. Such a value expires into a tombstone with the same
+//! timestamp, and each cluster replaces it by that tombstone on its own ([`Element::expire`]).
 //! Methods that take no time treat a stored value as present, whether or not it has expired.
+
+pub(crate) mod expiry;
 
 use crate::amount::Amount;
 use crate::floor::Floor;
 use crate::{Type, expiry_stamp};
 use bytes::Bytes;
+use expiry::ElementExpiry;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::policy::FormatLevel;
@@ -186,7 +190,7 @@ impl Element {
     /// The register, if it is not hidden.
     fn unhidden_register(&self, floor: Floor) -> Option<&Register> {
         let register = self.register.as_ref().filter(|_| self.permanent_removal().is_none());
-        register.filter(|register| !floor.hides(register.stamp))
+        register.filter(|register| !self.floor_at(floor, 0).hides(register.stamp))
     }
 
     /// Removes the element permanently: the removal wins against every write, even a later one. Use
@@ -207,7 +211,7 @@ impl Element {
 
     /// The amount that a total adds to the register; `None` if it is hidden or fully overwritten.
     fn contribution(&self, sum: &Sum, floor: Floor) -> Option<Amount> {
-        if floor.hides(sum.tombstone_stamp()) {
+        if self.floor_at(floor, 0).hides(sum.tombstone_stamp()) {
             return None;
         }
         let amount = Amount::unpack(sum.sum);
@@ -298,37 +302,51 @@ impl Element {
         }
     }
 
-    /// The expiry of the stored value, hidden or not; 0 if there is no value or it has no expiry.
-    pub fn expires_ms(&self) -> u64 {
+    /// The expiry that is part of the stored value, hidden or not.
+    pub fn value_expiry(&self) -> Option<u64> {
         let stored = self.register.as_ref().filter(|register| register.value.is_some());
-        stored.map_or(0, |register| register.expires_ms)
+        stored.map(|register| register.expires_ms).filter(|at| *at != 0)
     }
 
-    /// Whether it still stores a value that has expired by `ms`.
+    /// The next time at which [`Element::expire`] changes it, hidden or not; 0 for never.
+    pub fn expires_ms(&self) -> u64 {
+        let pending = self.expiry().and_then(ElementExpiry::pending);
+        self.value_expiry().into_iter().chain(pending).min().unwrap_or(0)
+    }
+
+    /// Whether it has expired by `ms`, and [`Element::expire`] has yet to record that.
     pub fn is_due(&self, ms: u64) -> bool {
         (1..=ms).contains(&self.expires_ms())
     }
 
-    /// Replaces a value that has expired by `ms` with its tombstone. The timestamp stays: a new one
-    /// would also delete a renewal that is still in flight from another cluster.
+    /// Records what has expired by `ms`: marks the expiry register, and replaces a value that has
+    /// its own expiry with its tombstone. Timestamps stay: a new one would also delete a renewal
+    /// that is still in flight from another cluster.
     pub fn expire(&mut self, ms: u64) {
-        if self.is_due(ms)
+        self.pass_expiry(ms);
+        if self.value_expiry().is_some_and(|at| at <= ms)
             && let Some(register) = &mut self.register
         {
             register.value = None;
         }
     }
 
-    /// Whether it has a value under `floor` at time `ms`. Counter totals that the register has not
-    /// overwritten outlive its expiry, as they outlive a removal.
+    /// Whether it has a value under `floor` at time `ms`. Counter totals that a value has not
+    /// overwritten outlive that value's own expiry, as they outlive a removal.
     pub fn exists_at(&self, floor: Floor, ms: u64) -> bool {
-        if self.is_due(ms) { self.contributions(floor).is_some() } else { self.exists(floor) }
+        if !self.is_due(ms) {
+            return self.exists(floor);
+        }
+        let mut expired = self.clone();
+        expired.expire(ms);
+        expired.exists(floor)
     }
 
     /// When the value that is visible under `floor` at time `ms` will expire; 0 for never.
     pub fn deadline(&self, floor: Floor, ms: u64) -> u64 {
-        let expires_ms = self.expires_ms();
-        if expires_ms > ms && self.unhidden_register(floor).is_some() { expires_ms } else { 0 }
+        let is_visible = || self.unhidden_register(self.floor_at(floor, ms)).is_some();
+        let own = self.value_expiry().filter(|at| *at > ms && is_visible());
+        own.into_iter().chain(self.expiry_after(floor, ms)).min().unwrap_or(0)
     }
 
     /// Adds to the counter total of the origin `slot`. A hidden or overwritten total restarts from
@@ -399,7 +417,7 @@ impl Element {
     ///   brought it back. The result then takes that state too.
     /// * A total that the survivor lacks entirely is tested by its start, because continuing a
     ///   deleted total would resurrect deleted increments.
-    /// * Element tombstones and resets are always kept.
+    /// * Element tombstones and resets are always kept, except an expiry that was revoked.
     pub fn next_to(&self, theirs: &Element, had: impl Fn(Stamp) -> bool) -> Element {
         let newest = theirs.register.as_ref().map_or(Stamp::ZERO, |register| register.stamp);
         let register = self.register.as_ref().filter(|register| {
@@ -412,11 +430,12 @@ impl Element {
                 None => !had(sum.start),
             }
         });
-        let kept = Element {
+        let mut kept = Element {
             register: register.cloned(),
             resets: self.resets.clone(),
             sums: sums.copied().collect(),
         };
+        kept.drop_revoked_expiry(theirs, had);
         if kept == *self { kept } else { kept.join(theirs.clone()) }
     }
 
@@ -434,6 +453,9 @@ impl Element {
     /// Whether no stored total needs the reset subtracted from it: the total is absent, is fully
     /// overwritten, or restarted after the reset.
     fn is_spent(&self, reset: &Reset) -> bool {
+        if ElementExpiry::of(reset).is_some() {
+            return false; // see `collect_expiry`
+        }
         let sum = self.sums.iter().find(|sum| sum.slot == reset.slot);
         sum.is_none_or(|sum| sum.stamp <= reset.stamp || sum.start > reset.stamp)
     }
@@ -442,17 +464,25 @@ impl Element {
         self.reset_of(sum.slot).is_some_and(|reset| sum.stamp <= reset.stamp)
     }
 
-    /// The timestamp of the element tombstone, unless increments still count on top of it.
+    /// The timestamp of the element tombstone, unless increments still count on top of it or it
+    /// must wait for the expiry register, which it may overrule.
     fn removal(&self) -> Option<Stamp> {
+        if self.expiry().is_some() {
+            return None;
+        }
         let gone = self.register.as_ref().filter(|register| register.value.is_none())?;
         self.sums.iter().all(|sum| self.is_overwritten(sum)).then_some(gone.stamp)
     }
 
-    /// The latest timestamp of the element's pending garbage, if any: its tombstone or overwritten
-    /// counter totals.
+    /// The latest timestamp of the element's pending garbage, if any: its tombstone, overwritten
+    /// counter totals, or a passed or removed expiry.
     pub fn garbage(&self) -> Option<Stamp> {
         let spent = self.resets.iter().filter(|reset| self.is_spent(reset));
-        self.removal().into_iter().chain(spent.map(|reset| reset.by)).max()
+        self.removal()
+            .into_iter()
+            .chain(spent.map(|reset| reset.by))
+            .chain(self.expiry_garbage())
+            .max()
     }
 
     /// Garbage-collects the parts that no cluster can still need. `stable` says whether all live
@@ -495,7 +525,8 @@ impl Element {
         });
         let sums = self.sums.iter().map(|sum| sum.stamp);
         let resets = self.resets.iter().map(|reset| reset.by.max(reset.stamp));
-        register.chain(sums).chain(resets).max().unwrap_or(Stamp::ZERO)
+        let expiry = self.expiry().map(ElementExpiry::reached);
+        register.chain(sums).chain(resets).chain(expiry).max().unwrap_or(Stamp::ZERO)
     }
 }
 

@@ -44,6 +44,7 @@ pub mod view;
 
 pub use amount::{Amount, WideFloat};
 pub use effect::{Effect, effect_of};
+pub use element::expiry::ElementExpiry;
 pub use element::{Element, Register, Reset, Sum};
 pub use floor::Floor;
 pub use head::{Count, ExpiringFields, Expiry, Head, TypeRegister};
@@ -132,7 +133,7 @@ impl Parts {
     pub const CLAIM: Parts = Parts(1);
     /// The key tombstone.
     pub const FLOOR: Parts = Parts(2);
-    /// The key's expiry register.
+    /// The expiry register of the key or, in an element row, of the hash field.
     pub const EXPIRY: Parts = Parts(4);
     /// An element's register, with the resets made by that write.
     pub const REGISTER: Parts = Parts(8);

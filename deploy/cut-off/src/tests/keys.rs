@@ -163,6 +163,7 @@ fn random_writes_are_applied_exactly_once() {
         "SET k #|SET k # KEEPTTL|SET k # PXAT 900#|INCRBY k #|INCRBYFLOAT k 0.#|APPEND k #",
         "HSET k # #|HSET k # # # #|HDEL k #|HINCRBY k # #|HPEXPIREAT k 900# FIELDS 1 #",
         "HSET k # #|HDEL k #|HINCRBY k # #|HINCRBYFLOAT k # #.5",
+        "HSETEX k PXAT 900# FIELDS 1 # #|HPERSIST k FIELDS 1 #|HDEL k #|HINCRBYFLOAT k # #.5",
         "SADD k # #|SREM k #",
         "ZADD k #.5 # -inf #|ZREM k #|ZINCRBY k 0.# #",
         "RPUSH k # # #|LPUSH k # #|LPOP k|RPOP k|LSET k # #|LREM k 1 #|LINSERT k AFTER # #",

@@ -1,9 +1,9 @@
 //! Active expiry of hash fields, through the log and in bounded steps.
 //!
-//! In an unsynced namespace an expired field is deleted. In a synced one its value is replaced by a
-//! tombstone with the same timestamp, which the garbage collector removes once it is stable. That
-//! tombstone still wins against older writes in flight, and loses against a renewal. It is what
-//! the expired value already read as, so the step changes nothing visible and is never shipped.
+//! In an unsynced namespace an expired field is deleted. In a synced one its expiry register is
+//! marked as passed, or a value that has its own expiry is replaced by a tombstone with the same
+//! timestamp. Both still hide older writes in flight and lose against a renewal, until the garbage
+//! collector removes them. The step changes nothing visible and is never shipped.
 //! Each cluster takes it on its own, and need not wait for its peers or for a full sync.
 
 use crate::limits::DueOutcome;
@@ -68,7 +68,7 @@ impl Work {
             let element = txn.element(&key, Type::Hash, &name)?;
             self.done.deleted += 1;
             self.bytes += element.last_value().map_or(0, |(_, value)| value.len());
-            was_visible |= element.expires_ms() == ms && element.exists(key.floor);
+            was_visible |= element.deadline(key.floor, 0) == ms;
             match element.expires_ms() == ms {
                 true => expire_field(txn, &mut key, &name, &element)?,
                 false => txn.drop_row(row),

@@ -266,7 +266,7 @@ impl Collector<'_, '_> {
 
     /// The element without its collectable parts. An expiry applies only to rows of its own type.
     fn collected(
-        &self,
+        &mut self,
         key: &Key,
         ty: Type,
         element: &Element,
@@ -277,6 +277,8 @@ impl Collector<'_, '_> {
         if let Some(expired) = expired.filter(|expired| applies_to(expired, ty)) {
             left.trim(Floor::below(Stamp::floor_at_ms(hidden_until(expired))));
         }
+        let forgotten_ms = left.collect_expiry(key.floor, self.rules.stability);
+        self.done.forgotten_ms = self.done.forgotten_ms.max(forgotten_ms);
         left.collect(|stamp| self.stable(stamp));
         debug_assert!(
             keeps_value(key, ty, element, &left),

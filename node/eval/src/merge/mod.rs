@@ -56,7 +56,7 @@ pub(crate) const NAME_REPORTED_BYTES: usize = 1024;
 pub enum LoserKind {
     /// An incoming write lost to a later write or removal of the same element.
     Register,
-    /// An incoming expiry lost to a later change of the key's expiry.
+    /// An incoming expiry lost to a later change of the key's or field's expiry.
     Expiry,
     /// An incoming write lost to a later write of another type.
     Type,
@@ -265,6 +265,7 @@ fn join_element(
     let (ours, joined) = txn.join_element(&mut key, (ty, name), theirs.clone())?;
     detector.element_arrived(&key, name, theirs, &joined);
     detector.element_replaced(&key, name, &ours, &joined);
+    detector.field_expiries_met(&key, name, (&ours, theirs), txn.context.now_ms);
     if (key.head.count, key.head.forgotten) != (count, forgotten) || key.expiring_changed(expiring)
     {
         txn.save(key);
@@ -419,6 +420,31 @@ impl ConflictDetector<'_> {
             report(&row[prefix..], &txn.current(txn.read_element(&value)?));
         }
         Ok(())
+    }
+
+    /// Reports an incoming renewal of a field that lost, or a value that was renewed here and is
+    /// hidden now because the winning expiry was set in a cluster where the field had expired.
+    fn field_expiries_met(
+        &mut self,
+        key: &Key,
+        name: &[u8],
+        (ours, theirs): (&Element, &Element),
+        now_ms: u64,
+    ) {
+        let (Some(old), Some(new)) = (ours.expiry(), theirs.expiry()) else { return };
+        if new.stamp < old.stamp {
+            // A write of both value and expiry is judged by its value.
+            if new.at != old.at && theirs.register.as_ref().is_none_or(|it| it.stamp != new.stamp) {
+                self.arrived(LoserKind::Expiry, key, name, (new.stamp, old.stamp), None);
+            }
+            return;
+        }
+        let floor = ours.floor_at(key.floor, now_ms);
+        if let Some(lost) = ours.earliest_visible(floor)
+            && lost.max(old.stamp) < expiry_stamp(new.low)
+        {
+            self.add(LoserKind::Replaced, key, name, (lost, new.stamp), ours.value(floor).as_ref());
+        }
     }
 
     /// Reports a stored value or element tombstone that the join replaced.

@@ -88,7 +88,7 @@ pub fn cover(
         }
         // A kept value may predate the survivor's GC horizon, which came with the key's metadata.
         let forgotten = key.head.forgotten;
-        key.lower_gc_horizon(ty, after.earliest_visible(key.floor));
+        key.lower_gc_horizon(ty, after.earliest_in_effect(key.floor));
         if after == before && key.head.forgotten == forgotten {
             last = Some(key);
             continue;

@@ -6,6 +6,8 @@ use crate::{end_of_key, expire_due, expire_fields};
 use bytes::Bytes;
 use flotilla_model::{Effect, Stability, VersionVector, keys};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::stamp::Stamp;
 
 /// An unsynced and a synced group at 100 ms, after these commands.
 fn both(lines: &[&str]) -> [World; 2] {
@@ -18,25 +20,29 @@ fn both(lines: &[&str]) -> [World; 2] {
 }
 
 #[track_caller]
-fn expect(world: &mut World, steps: &[(&str, &str)]) {
+pub(super) fn expect(world: &mut World, steps: &[(&str, &str)]) {
     for (line, reply) in steps {
         assert_eq!(world.cmd(line), *reply, "{line}, {:?}", world.synced);
     }
 }
 
-/// Runs active expiry and garbage collection to the end, as a cluster without peers does.
-fn maintain(world: &mut World) {
+/// Runs active expiry and garbage collection to the end, as if every write so far were stable.
+pub(super) fn maintain(world: &mut World) {
     if !world.synced.is_on() {
         while world.entry(|txn| expire_due(txn, 100).unwrap()).0.more {}
         return;
     }
     while world.entry(|txn| expire_fields(txn, 100).unwrap()).0.more {}
-    let stability =
-        Stability { own: world.origin.cluster, heard: VersionVector::new(), told: [].into() };
+    let now = world.context(0).stamp;
+    let later = Stamp { hlc: now.hlc.next(), ..now };
+    let heard: VersionVector = [(ClusterId(1), later), (ClusterId(2), later)].into();
+    let stability = Stability { own: world.origin.cluster, heard, told: [].into() };
     let rules = GcRules { stability: &stability, merges: 0, budget: 10_000 };
     for _ in 0..3 {
         world.at(world.clock.ms() + 1);
-        world.entry(|txn| crate::clean(txn, &mut GcCursor::default(), &rules).unwrap());
+        let (done, _) =
+            world.entry(|txn| crate::clean(txn, &mut GcCursor::default(), &rules).unwrap());
+        world.forgotten_ms = world.forgotten_ms.max(done.forgotten_ms);
     }
 }
 
@@ -216,17 +222,23 @@ fn renewing_large_values_is_limited_like_any_write() {
     assert_eq!(index_rows(&world), 0);
 }
 
-/// Two clusters in which `h.f` is 10 and expires at 200.
-fn linked() -> (World, World) {
+fn pair(level: FormatLevel) -> (World, World) {
     let (mut west, mut east) = (World::new(1, true), World::new(2, true));
+    (west.policy.shipped_level, east.policy.shipped_level) = (level, level);
+    (west, east)
+}
+
+/// Two clusters in which `h.f` is 10 and expires at 200.
+fn linked(level: FormatLevel) -> (World, World) {
+    let (mut west, mut east) = pair(level);
     east.take(&west.at(100).ship("HSETEX h PXAT 200 FIELDS 1 f 10").1);
     (west, east)
 }
 
 #[test]
-fn a_renewal_in_flight_survives_the_expiry_elsewhere() {
+fn below_level_4_a_renewal_in_flight_survives_the_expiry_elsewhere() {
     for collected in [false, true] {
-        let (mut west, mut east) = linked();
+        let (mut west, mut east) = linked(FormatLevel::THREE);
         let renewal = east.at(150).ship("HPEXPIREAT h 900 FIELDS 1 f").1;
         west.at(300).entry(|txn| expire_fields(txn, 10).unwrap());
         if collected {
@@ -241,20 +253,22 @@ fn a_renewal_in_flight_survives_the_expiry_elsewhere() {
 
 #[test]
 fn an_expired_field_still_wins_against_an_older_write() {
-    let (mut west, mut east) = (World::new(1, true), World::new(2, true));
-    let older = east.at(90).ship("HSET h f old").1;
-    let newer = west.at(100).ship("HSETEX h PXAT 200 FIELDS 1 f new").1;
-    west.at(300).entry(|txn| expire_fields(txn, 10).unwrap());
-    west.take(&older);
-    east.at(300).take(&newer);
-    for world in [&mut west, &mut east] {
-        expect(world, &[("EXISTS h", "0")]);
+    for level in [FormatLevel::THREE, FormatLevel::FOUR] {
+        let (mut west, mut east) = pair(level);
+        let older = east.at(90).ship("HSET h f old").1;
+        let newer = west.at(100).ship("HSETEX h PXAT 200 FIELDS 1 f new").1;
+        west.at(300).entry(|txn| expire_fields(txn, 10).unwrap());
+        west.take(&older);
+        east.at(300).take(&newer);
+        for world in [&mut west, &mut east] {
+            expect(world, &[("EXISTS h", "0")]);
+        }
     }
 }
 
 #[test]
-fn increments_that_did_not_see_the_expiry_outlive_it() {
-    let (mut west, mut east) = (World::new(1, true), World::new(2, true));
+fn below_level_4_increments_that_did_not_see_the_expiry_outlive_it() {
+    let (mut west, mut east) = pair(FormatLevel::THREE);
     let expiring = west.at(100).ship("HSETEX h PXAT 200 FIELDS 1 f 10").1;
     west.take(&east.at(110).ship("HINCRBY h f 5").1);
     east.take(&expiring);
@@ -268,17 +282,18 @@ fn increments_that_did_not_see_the_expiry_outlive_it() {
 
 #[test]
 fn a_full_sync_of_an_expired_field_is_no_conflict_and_advances_the_clock() {
-    let (mut west, mut east) = linked();
-    let unexpired = east.state();
-    west.at(300).entry(|txn| expire_fields(txn, 10).unwrap());
-    let rows = west.rows.clone();
-    assert_eq!(west.take(&unexpired).total(), 0);
-    assert_eq!(west.rows, rows, "the value does not come back");
-    assert_eq!(east.take(&west.state()).total(), 0);
-    assert_eq!((east.clock.ms(), index_rows(&east)), (200, 0));
-    let local =
-        |effect: &Effect| matches!(effect, Effect::Head { head, .. } if head.expiring.count > 0);
-    assert!(!unexpired.iter().any(local), "the summary stays in its cluster");
+    for level in [FormatLevel::THREE, FormatLevel::FOUR] {
+        let (mut west, mut east) = linked(level);
+        let unexpired = east.state();
+        west.at(300).entry(|txn| expire_fields(txn, 10).unwrap());
+        let rows = west.rows.clone();
+        assert_eq!(west.take(&unexpired).total(), 0);
+        assert_eq!(west.rows, rows, "the value does not come back");
+        assert_eq!(east.take(&west.state()).total(), 0);
+        assert_eq!((east.clock.ms(), index_rows(&east)), (200, 0));
+        let local = |effect: &Effect| matches!(effect, Effect::Head { head, .. } if head.expiring.count > 0);
+        assert!(!unexpired.iter().any(local), "the summary stays in its cluster");
+    }
 }
 
 #[test]

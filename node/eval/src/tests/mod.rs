@@ -11,6 +11,7 @@ mod crafted_payloads;
 mod dump;
 mod field_expiry;
 mod field_payloads;
+mod field_renewal;
 mod float_totals;
 mod geo;
 mod keyspace;

@@ -59,6 +59,15 @@ impl Simulation {
         let field = FIELDS[self.rng.roll(FIELDS.len())];
         let value = self.rng.roll(40);
         let end = self.now + 1 + self.rng.roll(12) as u64;
+        if self.rng.roll(6) == 0 {
+            let line = match self.rng.roll(5) {
+                0 => format!("HSETEX {key} PXAT {end} FIELDS 1 {field} {value}"),
+                1 => format!("HPERSIST {key} FIELDS 1 {field}"),
+                2 => format!("HPEXPIREAT {key} {end} NX FIELDS 1 {field}"),
+                _ => format!("HGETEX {key} PXAT {end} FIELDS 1 {field}"),
+            };
+            return (key, line);
+        }
         let line = match self.rng.roll(26) {
             0 => format!("SET {key} {value}"),
             1 => format!("SET {key} {value} PXAT {end}"),
@@ -222,12 +231,16 @@ impl Simulation {
     }
 }
 
-/// A key as clients see it: type, value or fields, number of fields, expiry.
+/// A key as clients see it: type, value or fields, number of fields, their expiries, expiry.
 fn observe(world: &mut World, key: &str) -> Vec<String> {
     let ty = world.read(&format!("TYPE {key}"));
     let mut seen = match ty.as_str() {
         "string" => vec![world.read(&format!("GET {key}"))],
-        "hash" => vec![world.read(&format!("HGETALL {key}")), world.read(&format!("HLEN {key}"))],
+        "hash" => vec![
+            world.read(&format!("HGETALL {key}")),
+            world.read(&format!("HLEN {key}")),
+            world.read(&format!("HPEXPIRETIME {key} FIELDS 2 {}", FIELDS.join(" "))),
+        ],
         _ => vec![],
     };
     seen.push(world.read(&format!("PEXPIRETIME {key}")));
@@ -238,7 +251,7 @@ fn observe(world: &mut World, key: &str) -> Vec<String> {
 /// Checks that HLEN equals the actual number of fields.
 fn check_counts(world: &mut World) {
     for key in KEYS {
-        if let [ty, fields, count, _] = &observe(world, key)[..] {
+        if let [ty, fields, count, _, _] = &observe(world, key)[..] {
             let fields = fields.matches('=').count();
             assert_eq!((ty.as_str(), fields.to_string()), ("hash", count.clone()), "{key}");
         }
@@ -255,6 +268,10 @@ fn unsynced(before: &[String], ms: u64, key: &str, line: &str) -> (String, Vec<S
         }
         "hash" => {
             world.cmd(&format!("HSET {key} {}", bare(&before[1]).replace('=', " ")));
+            let times = FIELDS.iter().zip(before[3].trim_matches(['[', ']']).split(' '));
+            for (field, at) in times.filter(|(_, at)| !at.starts_with('-')) {
+                world.cmd(&format!("HPEXPIREAT {key} {at} FIELDS 1 {field}"));
+            }
         }
         _ => {}
     }

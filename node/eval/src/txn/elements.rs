@@ -16,7 +16,7 @@ const RECOUNT_ROWS_MAX: usize = 1024;
 
 /// See [`HiddenRows::is_hidden`].
 fn is_hidden(row: &Bytes, floor: Floor, unstamped: Stamp) -> bool {
-    decode_element_since(row, unstamped).is_ok_and(|element| !element.exists(floor))
+    decode_element_since(row, unstamped).is_ok_and(|element| element.stays_hidden(floor))
 }
 
 impl Txn<'_> {
@@ -291,14 +291,14 @@ impl Txn<'_> {
             FieldExpiry::Keep => before.deadline(key.floor, now_ms),
         };
         let mut element = before.clone();
-        element.write_until(self.stamp(), value, expires_ms);
+        let parts = self.replace_expiry(key, &mut element, expires_ms);
+        element.write_until(self.stamp(), value, if parts.is_none() { expires_ms } else { 0 });
         Self::recount(key, &before, &element);
-        self.put_element(key, (ty, name), &before, element, Parts::REGISTER)?;
+        self.put_element(key, (ty, name), &before, element, parts | Parts::REGISTER)?;
         Ok(!self.is_visible(key, &before))
     }
 
-    /// Increments a field, whose value becomes `shown`. Call [`Txn::claim`] first. A field with an
-    /// expiry is written as a value, because a per-cluster total would outlive the expiry.
+    /// Increments a field, whose value becomes `shown`. Call [`Txn::claim`] first.
     pub(crate) fn add_to_field(
         &mut self,
         key: &mut Key,
@@ -311,15 +311,16 @@ impl Txn<'_> {
         }
         let ty = Self::type_of(key);
         let before = self.element(key, ty, name)?;
-        if before.deadline(key.floor, self.context.now_ms) != 0
+        if self.total_would_outlive(key, &before)
             || !before.can_add(self.context.origin, amount, key.floor)
         {
             return self.set_field_with(key, name, shown, FieldExpiry::Keep).map(|_| ());
         }
         let mut element = before.clone();
+        let parts = self.prepare_increment(key, &mut element);
         element.add(self.context.origin, self.stamp(), amount, key.floor);
         Self::recount(key, &before, &element);
-        self.put_element(key, (ty, name), &before, element, Parts::SUM)
+        self.put_element(key, (ty, name), &before, element, parts | Parts::SUM)
     }
 
     /// Removes a field or member of a visible key. Returns whether it existed.
@@ -330,13 +331,14 @@ impl Txn<'_> {
             return Ok(false);
         }
         let mut element = before.clone();
+        let parts = self.replace_expiry(key, &mut element, 0);
         match ty {
             Type::List => element.remove_for_good(self.stamp()),
             _ => element.write(self.stamp(), None),
         }
         Self::recount(key, &before, &element);
         if self.is_synced() {
-            self.put_element(key, (ty, name), &before, element, Parts::REGISTER)?;
+            self.put_element(key, (ty, name), &before, element, parts | Parts::REGISTER)?;
         } else {
             self.store(key, (ty, name), &before, &Element::default(), Parts::NONE)?;
         }
@@ -376,7 +378,7 @@ impl Txn<'_> {
         if key.head.ty() == Some(ty) {
             Self::recount(key, &ours, &joined);
         }
-        key.lower_gc_horizon(ty, joined.earliest_visible(key.floor));
+        key.lower_gc_horizon(ty, joined.earliest_in_effect(key.floor));
         self.store(key, (ty, name), &ours, &joined, Parts::NONE)?;
         self.queue_element(key, ty, name, &ours, &joined);
         Ok((ours, joined))

@@ -1,6 +1,6 @@
-//! Hash field expiry: how commands see expired fields, and the two indexes that find them.
+//! Hash field expiry: how commands see and change it, and the two indexes that find expired fields.
 //!
-//! An expired field is invisible at once, and stays stored until `gc::fields` removes it.
+//! An expired field is invisible at once, and stays stored until `gc` removes it.
 //! Invariants:
 //! * A stored field with an expiry has one row in its key's `FieldIndex`, also while a key
 //!   tombstone hides it. `Head::expiring` counts these rows and has a lower bound of their times.
@@ -55,7 +55,7 @@ impl Txn<'_> {
         }
     }
 
-    /// An element as of the command's time: an expired value is replaced by its tombstone.
+    /// An element as of the command's time: see [`Element::expire`].
     pub(crate) fn current(&self, mut element: Element) -> Element {
         if element.is_due(self.context.now_ms) {
             self.observe_expiry(element.expires_ms());
@@ -168,6 +168,72 @@ impl Txn<'_> {
             });
             field.transpose()
         })
+    }
+
+    /// Whether a change of the field's expiry can leave its value alone. A value that was stored
+    /// with its expiry must be written again once, because other clusters drop it at that time.
+    fn has_separate_expiry(&self, element: &Element) -> bool {
+        self.merges_at_level_4()
+            && element.value_expiry().is_none_or(|at| at <= self.context.now_ms)
+    }
+
+    /// Whether an increment must be written as a value, in order to expire with the field.
+    pub(super) fn total_would_outlive(&self, key: &Key, element: &Element) -> bool {
+        element.deadline(key.floor, self.context.now_ms) != 0 && !self.has_separate_expiry(element)
+    }
+
+    /// Sets the expiry register of an element that is being written to `at`, or cancels a pending
+    /// one if that is 0. Returns the part to ship, or none if the expiry belongs in the value.
+    pub(super) fn replace_expiry(&self, key: &Key, element: &mut Element, at: u64) -> Parts {
+        let now_ms = self.context.now_ms;
+        element.pass_expiry(now_ms);
+        let is_needed = match at {
+            0 => {
+                element.expiry().is_some_and(|it| it.at > now_ms && !key.head.floor.hides(it.stamp))
+            }
+            _ => at > now_ms,
+        };
+        if !is_needed || !self.merges_at_level_4() {
+            return Parts::NONE;
+        }
+        element.set_expiry(self.stamp(), at, key.floor, self.context.forgotten_ms);
+        Parts::EXPIRY
+    }
+
+    /// Makes an expired total restart, and keeps a new field from inheriting the expiry of a
+    /// removed one. Returns the part to ship besides the total.
+    pub(super) fn prepare_increment(&self, key: &Key, element: &mut Element) -> Parts {
+        element.pass_expiry(self.context.now_ms);
+        match element.expiry().is_some() && !self.is_visible(key, element) {
+            true => self.replace_expiry(key, element, 0),
+            false => Parts::NONE,
+        }
+    }
+
+    /// Changes the expiry of a visible field. Where that leaves the value alone it sets no type
+    /// register either, which would undo a concurrent write of another type.
+    pub(crate) fn renew_field(
+        &mut self,
+        key: &mut Key,
+        field: TimedField,
+        expiry: FieldExpiry,
+    ) -> io::Result<()> {
+        let at = match expiry {
+            FieldExpiry::Never => 0,
+            FieldExpiry::At(ms) => ms,
+            FieldExpiry::Keep => return Ok(()),
+        };
+        if self.merges_at_level_4() {
+            let before = self.element(key, Type::Hash, &field.name)?;
+            if self.has_separate_expiry(&before) {
+                let mut element = before.clone();
+                let parts = self.replace_expiry(key, &mut element, at);
+                Self::recount(key, &before, &element);
+                return self.put_element(key, (Type::Hash, &field.name), &before, element, parts);
+            }
+        }
+        self.claim(key, Type::Hash);
+        self.set_field_with(key, &field.name, field.value, expiry).map(|_| ())
     }
 
     /// Moves a field's index row from one expiry to another; 0 is no row.

@@ -23,8 +23,7 @@ impl Txn<'_> {
         }
     }
 
-    /// The same for a field or a member. As in [`Txn::add_to_field`], a field with an expiry is
-    /// written as a value.
+    /// The same for a field or a member.
     pub(crate) fn add_float_to_field(
         &mut self,
         key: &mut Key,
@@ -34,14 +33,15 @@ impl Txn<'_> {
         if self.merges_at_level_4() {
             let ty = Self::type_of(key);
             let before = self.element(key, ty, name)?;
-            if before.deadline(key.floor, self.context.now_ms) == 0
+            if !self.total_would_outlive(key, &before)
                 && let Some(total) =
                     self.own_total(key, &self.current(before.clone()), (ty, &shown))
             {
                 let mut element = before.clone();
+                let parts = self.prepare_increment(key, &mut element);
                 element.put_total(total);
                 Self::recount(key, &before, &element);
-                return self.put_element(key, (ty, name), &before, element, Parts::SUM);
+                return self.put_element(key, (ty, name), &before, element, parts | Parts::SUM);
             }
         }
         self.set_field_with(key, name, shown, FieldExpiry::Keep).map(|_| ())

@@ -252,7 +252,8 @@ impl Txn<'_> {
         let row = self.view.get(&keys::element(slot, name, Type::Hash, &attribute.field))?;
         let Some(row) = row else { return Ok(Vec::new()) };
         let (mut element, mut values) = (self.read_element(&row)?, Vec::new());
-        for field_ms in [0, u64::MAX] {
+        // The value and the expiry register may each have a time.
+        for field_ms in [0, element.expires_ms(), u64::MAX] {
             element.expire(field_ms);
             for key_ms in [0, u64::MAX] {
                 let value = element.value(head.floor_at(key_ms));

@@ -1,7 +1,6 @@
 //! The HEXPIRE and HTTL families, HPERSIST, HGETEX, HSETEX and HGETDEL.
 //!
-//! A field's expiry is stored with its value, so changing the expiry writes the visible value again
-//! with a new timestamp. An expiry that is not in the future removes the field, as HDEL does.
+//! An expiry that is not in the future removes the field, as HDEL does.
 
 use super::expiry_args::{Access, Form, access_options, expire_options, only_fields};
 use super::{load, load_to_write};
@@ -43,7 +42,7 @@ pub(super) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
 /// A hash whose existing fields one command changes.
 struct Edit {
     key: Key,
-    /// Values are written again, so the arguments do not bound the size of the write.
+    /// Whole rows are written, so the arguments do not bound the size of the write.
     budget: Budget,
     changed: bool,
 }
@@ -75,8 +74,7 @@ impl Edit {
             _ => {}
         }
         self.budget.take(field.name.len() + field.value.len())?;
-        txn.claim(&mut self.key, Type::Hash);
-        txn.set_field_with(&mut self.key, &field.name, field.value, expiry)?;
+        txn.renew_field(&mut self.key, field, expiry)?;
         self.changed = true;
         Ok(CHANGED)
     }

@@ -1,0 +1,160 @@
+//! Renewals and increments of expiring hash fields in several clusters.
+
+use super::field_expiry::{expect, maintain};
+use super::world::World;
+use crate::gc::{GcCursor, GcRules};
+use crate::{LoserKind, expire_fields};
+use flotilla_model::{Effect, Stability, VersionVector};
+use flotilla_topology::policy::FormatLevel;
+
+const EXPIRING: &str = "HSETEX h PXAT 200 FIELDS 1 f 10";
+const GET: &str = "HGET h f";
+const TIME: &str = "HPEXPIRETIME h FIELDS 1 f";
+
+fn ship(world: &mut World, lines: &str) -> Vec<Effect> {
+    lines.split("; ").flat_map(|line| world.ship(line).1).collect()
+}
+
+/// Two clusters that both have these writes from 100 ms.
+fn sharing(lines: &str) -> [World; 2] {
+    let (mut east, mut west) = (World::new(1, true), World::new(2, true));
+    west.take(&ship(east.at(100), lines));
+    [east, west]
+}
+
+/// East writes at `ms` and west 10 ms later. Then each gets the other's writes.
+fn concurrently([east, west]: &mut [World; 2], ms: u64, first: &str, second: &str) {
+    let (first, second) = (ship(east.at(ms), first), ship(west.at(ms + 10), second));
+    east.take(&second);
+    west.take(&first);
+}
+
+#[track_caller]
+fn show([east, west]: &mut [World; 2], ms: u64, steps: &[(&str, &str)]) {
+    expect(east.at(ms), steps);
+    expect(west.at(ms), steps);
+    assert_eq!(east.digest(ms), west.digest(ms));
+}
+
+#[track_caller]
+fn leave_no_row(pair: [World; 2], ms: u64) {
+    for mut world in pair {
+        maintain(world.at(ms));
+        assert!(world.rows.is_empty(), "{:?}", world.rows);
+    }
+}
+
+#[test]
+fn a_renewal_undoes_no_delete_and_no_update() {
+    for (renewal, time) in
+        [("HGETEX h PXAT 900", "[900]"), ("HPEXPIREAT h 900", "[900]"), ("HPERSIST h", "[-1]")]
+    {
+        let mut pair = sharing("HSETEX h PXAT 200 FIELDS 2 f old g old");
+        concurrently(&mut pair, 110, "HDEL h g; HSET h f new", &format!("{renewal} FIELDS 2 f g"));
+        show(&mut pair, 300, &[("HGETALL h", r#"{"f"="new"}"#), ("HLEN h", "1"), (TIME, time)]);
+        // A new field does not inherit the expiry of the deleted one.
+        concurrently(&mut pair, 310, "HINCRBY h g 1", "HDEL h f");
+        show(&mut pair, 900, &[("HGETALL h", r#"{"g"="1"}"#)]);
+    }
+}
+
+#[test]
+fn a_renewal_undoes_no_delete_or_overwrite_of_the_key() {
+    for (line, ty) in [("DEL h", "none"), ("HDEL h f", "none"), ("SET h v PXAT 500", "string")] {
+        let mut pair = sharing(EXPIRING);
+        concurrently(&mut pair, 110, line, "HPEXPIREAT h 900 FIELDS 1 f");
+        show(&mut pair, 130, &[("TYPE h", ty)]);
+        leave_no_row(pair, 900);
+    }
+}
+
+#[test]
+fn a_later_overwrite_removes_an_expiry_that_it_has_not_seen() {
+    let mut pair = sharing("HSET h f 1");
+    concurrently(&mut pair, 110, "HPEXPIREAT h 200 FIELDS 1 f", "HSET h f 10; HINCRBY h f 5");
+    show(&mut pair, 130, &[(TIME, "[-1]")]);
+    maintain(pair[0].at(200));
+    show(&mut pair, 300, &[(GET, r#""15""#), ("HLEN h", "1")]);
+}
+
+#[test]
+fn increments_add_up_and_expire_with_the_field() {
+    for (line, total) in [("HINCRBY h f 1", r#""410""#), ("HINCRBYFLOAT h f 0.5", r#""210""#)] {
+        let mut pair = sharing(EXPIRING);
+        (0..200).for_each(|_| concurrently(&mut pair, 110, line, line));
+        show(&mut pair, 199, &[(GET, total), (TIME, "[200]")]);
+        show(&mut pair, 200, &[("EXISTS h", "0")]);
+        leave_no_row(pair, 200);
+    }
+}
+
+#[test]
+fn a_rate_limiter_counts_both_clusters_in_every_window() {
+    for increment in ["HINCRBY", "HINCRBYFLOAT"] {
+        for condition in ["", " NX"] {
+            let mut pair = sharing("EXISTS h");
+            let request = format!("{increment} h f 1; HPEXPIRE h 50{condition} FIELDS 1 f");
+            for ms in [100, 200, 300] {
+                concurrently(&mut pair, ms, &request, &request);
+                concurrently(&mut pair, ms, &request, &request);
+                show(&mut pair, ms + 59, &[(GET, r#""4""#), ("HLEN h", "1")]);
+                show(&mut pair, ms + 60, &[("EXISTS h", "0")]);
+            }
+            leave_no_row(pair, 400);
+        }
+    }
+}
+
+#[test]
+fn an_expired_field_waits_for_a_renewal_in_flight() {
+    let [mut east, mut west] = sharing(EXPIRING);
+    let renewal = ship(west.at(150), "HPEXPIREAT h 900 FIELDS 1 f");
+    east.at(300).entry(|txn| expire_fields(txn, 10).unwrap());
+    let until = renewal[0].max_stamp();
+    let heard: VersionVector = [(east.origin.cluster, until), (west.origin.cluster, until)].into();
+    let told = [(west.origin.cluster, heard.clone())].into();
+    let stability = Stability { own: east.origin.cluster, heard, told };
+    let rules = GcRules { stability: &stability, merges: 0, budget: 100 };
+    east.entry(|txn| crate::clean(txn, &mut GcCursor::default(), &rules).unwrap());
+    expect(&mut east, &[("EXISTS h", "0")]);
+    west.take(&east.state());
+    east.take(&renewal);
+    show(&mut [east, west], 400, &[(GET, r#""10""#), (TIME, "[900]"), ("HLEN h", "1")]);
+}
+
+#[test]
+fn what_one_cluster_has_collected_does_not_come_back_in_another() {
+    for lines in ["HSET h f 1", "HINCRBY h f 1; HPEXPIREAT h 900 FIELDS 1 f"] {
+        let mut pair = sharing(EXPIRING);
+        concurrently(&mut pair, 110, GET, "HINCRBY h f 5");
+        maintain(pair[0].at(200));
+        assert!(pair[0].rows.is_empty());
+        concurrently(&mut pair, 300, lines, GET);
+        show(&mut pair, 400, &[(GET, r#""1""#)]);
+    }
+}
+
+#[test]
+fn a_renewal_that_loses_to_a_new_field_is_reported() {
+    let [mut east, mut west] = sharing(EXPIRING);
+    let renewal = ship(east.at(150), "HPEXPIREAT h 900 FIELDS 1 f");
+    let created = ship(west.at(300), "HINCRBY h f 1; HPEXPIREAT h 800 FIELDS 1 f");
+    assert_eq!(west.take(&renewal).told[0].kind, LoserKind::Expiry);
+    assert_eq!(east.take(&created).told[0].kind, LoserKind::Replaced);
+    show(&mut [east, west], 400, &[(GET, r#""1""#), (TIME, "[800]")]);
+}
+
+#[test]
+fn a_field_gets_an_expiry_register_only_once_every_peer_can_read_it() {
+    let level = |effects: Vec<Effect>| effects.iter().map(Effect::level).max();
+    let mut world = World::new(1, true);
+    world.policy.shipped_level = FormatLevel::THREE;
+    let lines = "HINCRBY h f 1; HPEXPIREAT h 200 FIELDS 1 f; HINCRBY h f 1";
+    assert_eq!(level(ship(world.at(100), lines)), Some(FormatLevel::TWO));
+    world.policy.shipped_level = FormatLevel::FOUR;
+    assert_eq!(level(ship(&mut world, "HPEXPIREAT h 300 FIELDS 1 f")), Some(FormatLevel::FOUR));
+    expect(world.at(250), &[("HINCRBY h f 1", "3"), (TIME, "[300]")]);
+    world.policy.shipped_level = FormatLevel::THREE;
+    assert_eq!(level(ship(&mut world, "HPERSIST h FIELDS 1 f")), Some(FormatLevel::ONE));
+    expect(world.at(300), &[(GET, r#""3""#)]);
+}

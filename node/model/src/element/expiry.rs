@@ -1,0 +1,203 @@
+//! The expiry register of a hash field, from format level 4.
+//!
+//! It merges by itself, so a renewal writes no value and increments stay per-cluster totals. It
+//! does to one element what a key's expiry does to the key: once passed, it hides the value and the
+//! totals that began before its time. They stay stored until no renewal can be in flight. Unlike a
+//! key's expiry, it is overruled by a later write or removal that precedes its time.
+//!
+//! It is stored as the [`Reset`] of a reserved origin, and so joined as a last-writer-wins register.
+//! Both timestamps are the command's, and the amount is `low << 65 | at << 1 | passed`.
+
+use super::{Element, Reset};
+use crate::expiry_stamp;
+use crate::floor::Floor;
+use crate::stability::Stability;
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
+use flotilla_topology::stamp::Stamp;
+
+#[cfg(test)]
+mod tests;
+
+const ORIGIN: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(1) };
+
+/// The last change of a hash field's expiry. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ElementExpiry {
+    /// When and where it was written. A key tombstone that hides this voids the expiry.
+    pub stamp: Stamp,
+    /// When the field expires; 0 for never.
+    pub at: u64,
+    /// Earlier expiries had hidden the writes before this time, which stay hidden.
+    pub low: u64,
+    /// Whether [`Element::expire`] has found `at` reached. A join keeps this mark.
+    pub passed: bool,
+}
+
+impl ElementExpiry {
+    /// The expiry register that a reset stores, if it stores one.
+    pub fn of(reset: &Reset) -> Option<ElementExpiry> {
+        (reset.slot == ORIGIN).then_some(ElementExpiry {
+            stamp: reset.stamp,
+            at: (reset.sum >> 1) as u64,
+            low: (reset.sum >> 65) as u64,
+            passed: reset.sum & 1 == 1,
+        })
+    }
+
+    /// The time at which it has yet to be marked as passed.
+    pub(super) fn pending(self) -> Option<u64> {
+        (self.at != 0 && !self.passed).then_some(self.at)
+    }
+
+    /// The time that a cluster's clock must reach before it may store the register.
+    pub(super) fn reached(self) -> Stamp {
+        let counts = self.passed && !flaws::has(Flaw::FieldExpiresEarly);
+        expiry_stamp(if counts { self.at } else { 0 })
+    }
+}
+
+fn before(ms: u64) -> Floor {
+    Floor::below(expiry_stamp(ms))
+}
+
+impl Element {
+    /// The expiry register, whether or not it applies. [`Element::deadline`] is what clients see.
+    #[inline]
+    pub fn expiry(&self) -> Option<ElementExpiry> {
+        self.resets.iter().find_map(ElementExpiry::of)
+    }
+
+    #[inline]
+    fn standing_expiry(&self, floor: Floor) -> Option<ElementExpiry> {
+        self.expiry().filter(|expiry| !floor.hides(expiry.stamp))
+    }
+
+    /// Whether the field was overwritten or removed after the expiry was set and before its time.
+    fn overrules(&self, expiry: ElementExpiry) -> bool {
+        let written = self.register.as_ref().map(|register| register.stamp);
+        written.is_some_and(|stamp| stamp > expiry.stamp && before(expiry.at).hides(stamp))
+    }
+
+    /// The time before which the expiry hides writes at time `ms`.
+    fn hidden_until(&self, expiry: ElementExpiry, ms: u64) -> u64 {
+        let applies = (expiry.passed || expiry.at <= ms) && !self.overrules(expiry);
+        expiry.low.max(if applies { expiry.at } else { 0 })
+    }
+
+    /// The key tombstone `floor`, raised by the expiry register at time `ms`. With an `ms` of 0,
+    /// only an expiry that is marked as passed counts.
+    #[inline]
+    pub fn floor_at(&self, floor: Floor, ms: u64) -> Floor {
+        match self.standing_expiry(floor) {
+            Some(expiry) => floor.max(before(self.hidden_until(expiry, ms))),
+            None => floor,
+        }
+    }
+
+    /// When the expiry register will hide a part of what is visible at time `ms`.
+    pub(super) fn expiry_after(&self, floor: Floor, ms: u64) -> Option<u64> {
+        let expiry = self.standing_expiry(floor).filter(|expiry| !self.overrules(*expiry))?;
+        let at = expiry.pending().filter(|at| *at > ms)?;
+        before(at).hides(self.earliest_visible(floor)?).then_some(at)
+    }
+
+    /// Marks the expiry register as passed if its time is at most `ms`.
+    pub fn pass_expiry(&mut self, ms: u64) {
+        for reset in &mut self.resets {
+            if ElementExpiry::of(reset).is_some_and(|expiry| (1..=ms).contains(&expiry.at)) {
+                reset.sum |= 1;
+            }
+        }
+    }
+
+    /// When the stored value and each stored total began, hidden or not.
+    fn starts(&self) -> impl Iterator<Item = Stamp> {
+        let value = self.register.iter().filter(|register| register.value.is_some());
+        value.map(|register| register.stamp).chain(self.sums.iter().map(|sum| sum.start))
+    }
+
+    /// Sets the expiry to `at`, or removes it if that is 0. What has expired stays hidden, so call
+    /// [`Element::pass_expiry`] first. That includes what the group has collected and other clusters
+    /// may still store: everything before its GC horizon, `forgotten_ms`, that is not stored here.
+    pub fn set_expiry(&mut self, stamp: Stamp, at: u64, floor: Floor, forgotten_ms: u64) {
+        let hidden = self.expiry().map_or(0, |old| match floor.hides(old.stamp) {
+            true => self.hidden_until(old, 0).min(floor.stamp.hlc.ms()),
+            false => self.hidden_until(old, 0),
+        });
+        let kept = self.starts().map(|start| start.hlc.ms()).filter(|ms| *ms >= hidden);
+        let low = kept.fold(forgotten_ms, u64::min).max(hidden).min(stamp.hlc.ms());
+        let sum = (i128::from(low) << 65) | (i128::from(at) << 1);
+        self.drop_expiry();
+        let place = self.resets.partition_point(|reset| reset.slot < ORIGIN);
+        self.resets.insert(place, Reset { slot: ORIGIN, stamp, sum, by: stamp });
+    }
+
+    fn drop_expiry(&mut self) {
+        self.resets.retain(|reset| reset.slot != ORIGIN);
+    }
+
+    /// Whether it is invisible under `floor` and every later key tombstone. A tombstone that voids
+    /// the expiry uncovers the totals that began after it.
+    pub fn stays_hidden(&self, floor: Floor) -> bool {
+        let voided = self.standing_expiry(floor).map(|expiry| Floor::through(expiry.stamp));
+        !self.exists(floor) && voided.is_none_or(|floor| !self.exists(floor))
+    }
+
+    /// As [`Element::earliest_visible`], but an expiry that a key tombstone would void counts too.
+    pub fn earliest_in_effect(&self, floor: Floor) -> Option<Stamp> {
+        let expiry = self.standing_expiry(floor).filter(|expiry| expiry.at != 0);
+        self.earliest_visible(floor).into_iter().chain(expiry.map(|expiry| expiry.stamp)).min()
+    }
+
+    /// Drops a rejoining cluster's expiry if the survivor has removed it and collected that removal:
+    /// it received the expiry, has none, and still stores something that the expiry would hide.
+    pub(super) fn drop_revoked_expiry(&mut self, theirs: &Element, had: impl Fn(Stamp) -> bool) {
+        if let Some(expiry) = self.expiry()
+            && had(expiry.stamp)
+            && theirs.expiry().is_none()
+            && theirs.starts().any(|start| before(expiry.at).hides(start))
+        {
+            self.drop_expiry();
+        }
+    }
+
+    /// Whether a stored total counts only while the expiry is overruled.
+    fn has_total_within(&self, expiry: ElementExpiry) -> bool {
+        self.sums.iter().any(|sum| (expiry.low..expiry.at).contains(&sum.start.hlc.ms()))
+    }
+
+    /// The expiry register, if it is garbage. An overruled one is not while it has totals to hide:
+    /// an overwrite after its time makes it apply again in the clusters that still store it.
+    fn spent_expiry(&self) -> Option<ElementExpiry> {
+        let expiry = self.expiry().filter(|expiry| expiry.pending().is_none())?;
+        (!self.overrules(expiry) || !self.has_total_within(expiry)).then_some(expiry)
+    }
+
+    /// The timestamp from which the expiry register can be collected.
+    pub(super) fn expiry_garbage(&self) -> Option<Stamp> {
+        self.spent_expiry().map(|expiry| expiry.stamp.max(expiry_stamp(expiry.at)))
+    }
+
+    /// Garbage-collects a passed or removed expiry with what it hides, once every live cluster has
+    /// all of that. `floor` is the key's effective tombstone. Returns the time to which the caller
+    /// must raise the group's GC horizon.
+    pub fn collect_expiry(&mut self, floor: Floor, stability: &Stability) -> u64 {
+        let Some(expiry) = self.spent_expiry() else { return 0 };
+        let hidden = self.hidden_until(expiry, 0);
+        // The key's expiry voids this one, but may itself be renewed.
+        let is_undecided = floor.hides(expiry.stamp) && floor < before(hidden);
+        // A cluster that lacks the last write may have an earlier one that overrules the expiry.
+        let decisive = self.register.as_ref().filter(|_| self.has_total_within(expiry));
+        let is_known = stability.stable(expiry.stamp)
+            && stability.passed(expiry.at.max(expiry.low))
+            && decisive.is_none_or(|register| stability.stable(register.stamp));
+        if is_undecided || !is_known {
+            return 0;
+        }
+        self.drop_expiry();
+        self.trim(before(hidden));
+        hidden
+    }
+}
