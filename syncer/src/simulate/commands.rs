@@ -73,7 +73,8 @@ impl Mix {
             (Floats::Scores, 10),
             (Floats::Scores, 12),
         ]);
-        Mix { favours, floats: Some(floats), down: true, ..self }
+        let field_expiry = if favours == 3 { 25 } else { 0 };
+        Mix { favours, field_expiry, floats: Some(floats), down: true, ..self }
     }
 
     /// Streams, among deletes, expiries and other types.

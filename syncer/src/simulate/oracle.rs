@@ -42,10 +42,20 @@ struct ExpiryHistory {
     first_ms: Option<u64>,
     /// The timestamps of the commands that set or removed an expiry, including key deletes.
     changes: Vec<Stamp>,
+    /// The earliest expiry time of a hash field.
+    first_field_ms: Option<u64>,
+    /// The timestamps of the commands that set or may have overruled the expiry of a field.
+    field_changes: Vec<Stamp>,
 }
 
 impl ExpiryHistory {
     fn note(&mut self, effect: &Effect) {
+        if let Effect::Element { ty: Type::Hash, element, .. } = effect {
+            let at = Some(element.expires_ms()).filter(|at| *at > 0);
+            self.first_field_ms = self.first_field_ms.into_iter().chain(at).min();
+            self.field_changes.extend(element.expiry().map(|expiry| expiry.stamp));
+            self.field_changes.extend(element.register.as_ref().map(|register| register.stamp));
+        }
         let Effect::Head { head, .. } = effect else { return };
         if let Some(expiry) = head.expiry {
             let at = Some(expiry.at).filter(|at| *at > 0);
@@ -163,18 +173,15 @@ fn registers(rows: &MemoryRows, ms: u64) -> BTreeMap<bytes::Bytes, (Floor, Optio
             _ => continue,
         };
         let head = heads.get(&key).cloned().unwrap_or_default();
+        let floor = element.floor_at(head.floor_at(ms), ms);
         let counts = |register: &Register| {
-            let hidden = head.floor_at(ms).hides(register.stamp) || has_expired(register, ms);
+            let hidden = floor.hides(register.stamp);
             ms == 0 || (head.ty() == Some(ty) && !hidden)
         };
         let register = element.register.filter(counts);
         found.insert(row.clone(), (head.floor, register));
     }
     found
-}
-
-fn has_expired(register: &Register, ms: u64) -> bool {
-    (1..=ms).contains(&register.expires_ms)
 }
 
 /// The slot of a row that [`registers`] found.
@@ -305,9 +312,9 @@ impl World {
         if self.mesh.has_fenced() { Ok(()) } else { self.check_not_back(now) }
     }
 
-    /// Whether the clusters differ, but only in expired keys whose expiry a fenced cluster changed
-    /// unseen. When it rejoins, some clusters may have collected the expired data and others not.
-    /// The audit reports this, and full syncs repair it.
+    /// Whether the clusters differ, but only in expired keys or fields whose expiry a fenced cluster
+    /// changed unseen. When it rejoins, some clusters may have collected the expired data and others
+    /// not. The audit reports this, and full syncs repair it.
     pub(super) fn differs_by_expiries(&self) -> bool {
         let live = self.mesh.live();
         let first = self.shown(live[0], self.now_ms);
@@ -323,8 +330,11 @@ impl World {
 
     fn has_unseen_expiry(&self, slot: Slot) -> bool {
         self.oracle.expiries.get(&slot).is_some_and(|expiries| {
-            let mut changes = expiries.changes.iter();
-            expiries.first_ms.is_some_and(|at| at <= self.now_ms)
+            let passed = |at: Option<u64>| at.is_some_and(|at| at <= self.now_ms);
+            let of_field = passed(expiries.first_field_ms);
+            let field_changes = expiries.field_changes.iter().filter(|_| of_field);
+            let mut changes = expiries.changes.iter().chain(field_changes);
+            (of_field || passed(expiries.first_ms))
                 && changes.any(|change| self.mesh.may_outlive_deletes(slot, *change))
         })
     }
@@ -353,8 +363,7 @@ impl World {
                     };
                     let stamp = stamp.stamp;
                     let (floor, last) = deleted.get(&row).cloned().unwrap_or_default();
-                    let is_removal = |r: &Register| r.value.is_none() || has_expired(r, now_ms);
-                    let gone = last.is_some_and(|r| is_removal(&r) && r.stamp > stamp);
+                    let gone = last.is_some_and(|r| r.value.is_none() && r.stamp > stamp);
                     let deleted = (floor.hides(stamp) || gone) && self.mesh.fences > 0;
                     if deleted && !self.mesh.may_outlive_deletes(slot_of(&row), stamp) {
                         let what = format!(

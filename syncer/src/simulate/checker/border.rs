@@ -1,6 +1,7 @@
 //! Converts the node's entries, effects and replies to the checker's own types, and does nothing
 //! else.
 
+use super::field_expiry::FieldExpiry;
 use super::history::{Entry as PlainEntry, KeyUpdate};
 use super::judge::Written;
 use super::local::Answer;
@@ -13,7 +14,7 @@ use flotilla_base::codec::Decoder;
 use flotilla_group::sync::cursor::Cursor;
 use flotilla_model::entry::{Entry, Header, RowOp};
 use flotilla_model::keys::{self, RowKey};
-use flotilla_model::{Effect, Parts, Type};
+use flotilla_model::{Effect, ElementExpiry, Parts, Type};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{GroupId, Origin};
@@ -52,11 +53,17 @@ fn element(from: &flotilla_model::Element) -> Element {
         let (start, stamp) = (plain_stamp(sum.start), plain_stamp(sum.stamp));
         (counter(sum.slot), CounterTotal { start, stamp, sum: sum.sum })
     });
-    let resets = from.resets.iter().map(|reset| {
-        let (stamp, by) = (plain_stamp(reset.stamp), plain_stamp(reset.by));
-        (counter(reset.slot), Reset { stamp, sum: reset.sum, by })
+    let resets =
+        from.resets.iter().filter(|reset| ElementExpiry::of(reset).is_none()).map(|reset| {
+            let (stamp, by) = (plain_stamp(reset.stamp), plain_stamp(reset.by));
+            (counter(reset.slot), Reset { stamp, sum: reset.sum, by })
+        });
+    let expiry = from.expiry().map(|it| FieldExpiry {
+        stamp: plain_stamp(it.stamp),
+        end: it.at,
+        low: it.low,
     });
-    Element { register, sums: sums.collect(), resets: resets.collect() }
+    Element { register, sums: sums.collect(), resets: resets.collect(), expiry }
 }
 
 fn head(from: &flotilla_model::Head) -> Key {
@@ -81,15 +88,17 @@ fn head(from: &flotilla_model::Head) -> Key {
 }
 
 fn update(effect: &Effect) -> KeyUpdate {
+    let mut expired_ms = 0;
     let delta = match effect {
         Effect::Head { head: from, .. } => head(from),
         Effect::Element { ty, name, element: from, .. } => {
+            expired_ms = from.expiry().filter(|it| it.passed).map_or(0, |it| it.at);
             let mut key = Key::default();
             key.elements.insert((kind(*ty), name.to_vec()), element(from));
             key
         }
     };
-    let written = Written { delta, ..Written::default() };
+    let written = Written { delta, expired_ms, ..Written::default() };
     KeyUpdate { key: effect.key().to_vec(), slot: effect.slot().0, written }
 }
 

@@ -1,6 +1,6 @@
 //! The reference semantics of the hash field expiry commands. A command names each field once.
 //!
-//! An expiry is part of the field's register, so changing it writes the visible value again. A time
+//! An expiry is a register of its own, so changing it writes neither the value nor the type. A time
 //! that is not in the future removes the field.
 
 use super::local::{Answer, Evaluation, Writer, error, reply_only};
@@ -18,16 +18,16 @@ pub fn execute(w: Writer<'_>, name: &str, words: &[&[u8]]) -> Evaluation {
     let has = |option: &str| options.contains(&option.as_bytes());
     let time = options.iter().find_map(|word| integer(word)).map(|ms| ms as u64);
     match (name, time) {
-        ("HPEXPIREAT", Some(ms)) => each(w, names, &Answer::Int(-2), |w, name, value| {
+        ("HPEXPIREAT", Some(ms)) => each(w, names, &Answer::Int(-2), |w, name, _| {
             let old = w.seen.untils.get(name).copied();
             let refused = has("NX") && old.is_some()
                 || has("XX") && old.is_none()
                 || has("GT") && ms <= old.unwrap_or(u64::MAX)
                 || has("LT") && ms >= old.unwrap_or(u64::MAX);
-            Answer::Int(if refused { 0 } else { expire(w, name, value, ms) })
+            Answer::Int(if refused { 0 } else { expire(w, name, ms) })
         }),
         ("HPERSIST", None) => {
-            each(w, names, &Answer::Int(-2), |w, name, value| Answer::Int(persist(w, name, value)))
+            each(w, names, &Answer::Int(-2), |w, name, _| Answer::Int(persist(w, name)))
         }
         ("HGETDEL", None) => each(w, names, &Answer::Null, |w, name, value| {
             w.register(Kind::Hash, name, None);
@@ -35,9 +35,9 @@ pub fn execute(w: Writer<'_>, name: &str, words: &[&[u8]]) -> Evaluation {
         }),
         ("HGETEX", _) => each(w, names, &Answer::Null, |w, name, value| {
             if let Some(ms) = time {
-                expire(w, name, value.clone(), ms);
+                expire(w, name, ms);
             } else if has("PERSIST") {
-                persist(w, name, value.clone());
+                persist(w, name);
             }
             Answer::Bulk(value)
         }),
@@ -67,22 +67,20 @@ fn each(
     w.done(Answer::List(answers))
 }
 
-fn expire(w: &mut Writer<'_>, name: &[u8], value: Text, ms: u64) -> i64 {
+fn expire(w: &mut Writer<'_>, name: &[u8], ms: u64) -> i64 {
     if ms <= w.place.now {
         w.register(Kind::Hash, name, None);
         return 2;
     }
-    w.claim(Kind::Hash, false);
-    w.register_until(Kind::Hash, name, Some(value), ms);
+    w.renew(name, ms);
     1
 }
 
-fn persist(w: &mut Writer<'_>, name: &[u8], value: Text) -> i64 {
+fn persist(w: &mut Writer<'_>, name: &[u8]) -> i64 {
     if !w.seen.untils.contains_key(name) {
         return -1;
     }
-    w.claim(Kind::Hash, false);
-    w.register(Kind::Hash, name, Some(value));
+    w.renew(name, 0);
     1
 }
 

@@ -306,12 +306,8 @@ impl History {
             let mut sources = self.groups.iter().filter(|((of, _), _)| *of == cluster);
             let source = sources.find(|(_, source)| source.owns(row.slot));
             let known = source.map(|(_, source)| source.key(&row.key)).unwrap_or_default();
-            let registers =
-                row.written.delta.elements.values().flat_map(|element| &element.register);
-            let expired = registers.filter(|register| register.value.is_none());
-            if let Some(ms) = expired.map(|register| register.until).max()
-                && ms > entry.clock >> 16
-            {
+            let ms = row.written.expired_ms;
+            if ms > entry.clock >> 16 {
                 return Err(format!("a full sync removes a field before its expiry at {ms}"));
             }
             let both = known.with(&row.written.delta);

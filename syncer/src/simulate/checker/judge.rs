@@ -11,6 +11,8 @@
 //! * `low` may be higher than the rule prescribes, provided that it hides nothing visible. It may
 //!   be missing if everything it would hide is below the key tombstone: an expiry is collected once
 //!   every cluster has everything that it hides.
+//! * The `low` of a field's expiry may be any that shows the same, and an expiry that the key's
+//!   tombstone or expiry has voided need not be removed.
 
 use super::plain::{Counter, Element, Key, KeyTombstone, Kind, Stamp, Text};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +23,8 @@ pub struct Written {
     pub delta: Key,
     /// The counters whose totals the written elements still hold.
     pub holds: BTreeMap<(Kind, Text), BTreeSet<Counter>>,
+    /// The time of a field's expiry that the row marks as passed, or 0.
+    pub expired_ms: u64,
 }
 
 /// The expected and the actual writes of one command to one key.
@@ -80,9 +84,24 @@ impl Case<'_> {
         Some(format!("low {} hides {hidden:?}, the rule says {}", delta.low, rule.low))
     }
 
+    fn has_right_expiry(&self, name: &(Kind, Text), rules: &Element, entry: &Element) -> bool {
+        let Some(rule) = rules.expiry else { return entry.expiry.is_none() };
+        let known = self.before.with(self.rules);
+        let Some(written) = entry.expiry else {
+            let old = self.before.elements.get(name).and_then(|element| element.expiry);
+            return rule.end == 0
+                && old.is_some_and(|old| known.floor_at(self.now).hides(old.stamp));
+        };
+        (rule.stamp, rule.end) == (written.stamp, written.end)
+            && known.seen(self.now) == self.before.with(&self.entry.delta).seen(self.now)
+    }
+
     fn element(&self, name: &(Kind, Text), rules: &Element, entry: &Element) -> Option<String> {
         if rules.register != entry.register {
             return Some(format!("{:?}, not {:?}", entry.register, rules.register));
+        }
+        if !self.has_right_expiry(name, rules, entry) {
+            return Some(format!("{:?}, not {:?}", entry.expiry, rules.expiry));
         }
         if rules.sums != entry.sums {
             return Some(format!("{:?}, not {:?}", entry.sums, rules.sums));
@@ -119,6 +138,9 @@ impl Case<'_> {
         let mut floored = self.before.clone();
         floored.floor = floored.floor.max(self.rules.floor);
         let floor = floored.floor_at(self.now);
-        self.before.elements.get(name).is_some_and(|element| element.adds(who, floor).is_some())
+        self.before
+            .elements
+            .get(name)
+            .is_some_and(|element| element.at(floor, self.now).adds(who, floor).is_some())
     }
 }

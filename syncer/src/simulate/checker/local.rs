@@ -6,6 +6,7 @@
 //! nothing.
 
 use super::amounts::{self, Form};
+use super::field_expiry::FieldExpiry;
 use super::plain::{
     Counter, CounterTotal, Element, Expiry, Key, KeyTombstone, Kind, ONLY, PERMANENT_REMOVAL,
     Register, Reset, Seen, Stamp, Text, TypeRegister, integer,
@@ -163,8 +164,29 @@ impl Writer<'_> {
             .flatten()
             .map(|(who, sum)| (*who, Reset { stamp: sum.stamp, sum: sum.sum, by: stamp }));
         let resets: BTreeMap<Counter, Reset> = resets.collect();
-        let register = Some(Register { stamp, value, until });
-        self.delta.elements.insert(name, Element { register, resets, ..Element::default() });
+        let register = Some(Register { stamp, value, until: 0 });
+        let expiry = self.field_expiry(&name, until);
+        self.delta
+            .elements
+            .insert(name, Element { register, resets, expiry, ..Element::default() });
+    }
+
+    /// Changes only the expiry of a field.
+    pub(super) fn renew(&mut self, name: &[u8], end: u64) {
+        let name = (Kind::Hash, name.to_vec());
+        let expiry = self.field_expiry(&name, end);
+        self.delta.elements.insert(name, Element { expiry, ..Element::default() });
+    }
+
+    /// The register that makes a field expire at `end`. For 0, only one that is pending is replaced.
+    fn field_expiry(&self, name: &(Kind, Text), end: u64) -> Option<FieldExpiry> {
+        let ExecContext { stamp, now, .. } = self.place;
+        let old = self.before.elements.get(name);
+        if end == 0 && old?.expiry?.end <= now {
+            return None;
+        }
+        let floor = self.before.with(&self.delta).floor_at(now);
+        Some(FieldExpiry { stamp, end, low: old.map_or(0, |old| old.expired_before(floor, now)) })
     }
 
     /// The removal of an element that no later value brings back.
@@ -181,14 +203,16 @@ impl Writer<'_> {
         let ExecContext { stamp, now, counter, .. } = self.place;
         let floor = self.before.with(&self.delta).floor_at(now);
         let name = (kind, name.to_vec());
-        let old = self.before.elements.get(&name);
-        let goes_on = old.filter(|element| element.adds(counter, floor).is_some());
+        // A new field must not inherit the expiry of a removed one.
+        let expiry = self.field_expiry(&name, 0).filter(|_| self.value(&name.1).is_none());
+        let old = self.before.elements.get(&name).map(|element| element.at(floor, now));
+        let goes_on = old.as_ref().filter(|element| element.adds(counter, floor).is_some());
         let sum = match goes_on.and_then(|element| element.sums.get(&counter)) {
             Some(old) => CounterTotal { stamp, sum: amounts::plus(old.sum, amount), ..*old },
             None => CounterTotal { start: stamp, stamp, sum: amount },
         };
         let sums = BTreeMap::from([(counter, sum)]);
-        self.delta.elements.insert(name, Element { sums, ..Element::default() });
+        self.delta.elements.insert(name, Element { sums, expiry, ..Element::default() });
     }
 
     /// Sets the key's expiry to `end`; 0 means never.
@@ -260,10 +284,7 @@ fn increment(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: Option<i64>) ->
     let Some(new) = old.checked_add(amount) else { return error("ERR") };
     let creates = !w.exists();
     w.claim(kind, creates);
-    match w.seen.untils.get(name).copied() {
-        Some(until) => w.register_until(kind, name, Some(new.to_string().into_bytes()), until),
-        None => w.add(kind, name, amount.into()),
-    }
+    w.add(kind, name, amount.into());
     w.done(Answer::Int(new))
 }
 
@@ -279,7 +300,7 @@ fn add_float(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: &[u8]) -> Evalu
     let floor = w.before.with(&w.delta).floor_at(now);
     let element = w.before.elements.get(&(kind, name.to_vec()));
     let until = w.seen.untils.get(name).copied().unwrap_or(0);
-    if until != 0 || element.is_some_and(|element| element.ignores_totals(floor, now)) {
+    if element.is_some_and(|element| element.ignores_totals(floor, now)) {
         w.register_until(kind, name, Some(form.write(new)), until);
     } else {
         w.add(kind, name, form.store(amount));

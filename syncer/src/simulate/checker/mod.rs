@@ -23,6 +23,8 @@ mod amounts;
 
 mod border;
 
+mod field_expiry;
+
 mod fields;
 
 mod history;

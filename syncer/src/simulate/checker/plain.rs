@@ -9,6 +9,7 @@
 //! * The visible value is recomputed each time ([`Key::seen`]) and never stored.
 
 use super::amounts;
+use super::field_expiry::FieldExpiry;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -106,7 +107,7 @@ pub struct Expiry {
 pub struct Register {
     pub stamp: Stamp,
     pub value: Option<Text>,
-    /// The millisecond from which the value counts as removed, or 0 for never.
+    /// An expiry that is stored with the value. From format level 4 the rules write none.
     pub until: u64,
 }
 
@@ -154,11 +155,14 @@ pub struct Element {
     pub sums: BTreeMap<Counter, CounterTotal>,
     /// The absorbed parts of those totals, which no longer count.
     pub resets: BTreeMap<Counter, Reset>,
+    /// The expiry of a hash field.
+    pub expiry: Option<FieldExpiry>,
 }
 
 impl Element {
     /// The CRDT join.
     pub fn join(&mut self, other: &Element) {
+        self.expiry = self.expiry.max(other.expiry);
         if other.register > self.register {
             self.register.clone_from(&other.register);
         }
@@ -174,22 +178,6 @@ impl Element {
                 *mine = *reset;
             }
         }
-    }
-
-    /// The element at a time: an expired value is a removal with the same timestamp.
-    fn at(&self, now: u64) -> Element {
-        let mut element = self.clone();
-        if let Some(register) = element.register.as_mut().filter(|r| r.until != 0 && r.until <= now)
-        {
-            register.value = None;
-        }
-        element
-    }
-
-    /// When the value that is visible will expire.
-    fn until(&self, floor: KeyTombstone) -> Option<u64> {
-        let register = self.register.as_ref().filter(|r| r.value.is_some() && r.until != 0)?;
-        (!floor.hides(register.stamp)).then_some(register.until)
     }
 
     /// A counter's contribution to the value; `None` if its total is hidden or fully absorbed.
@@ -233,7 +221,7 @@ impl Element {
 
     /// Whether the value at a time leaves out integer totals, because its base is no integer.
     pub fn ignores_totals(&self, floor: KeyTombstone, now: u64) -> bool {
-        let element = self.at(now);
+        let element = self.at(floor, now);
         let adds = element.sums.keys().filter_map(|who| element.adds(*who, floor));
         let total = adds.fold(0, amounts::plus);
         total != 0
@@ -257,7 +245,12 @@ impl Element {
         let register = self.register.iter().map(|register| register.stamp);
         let sums = self.sums.values().map(|sum| sum.stamp);
         let resets = self.resets.values().map(|reset| reset.stamp.max(reset.by));
-        register.chain(sums).chain(resets).max().unwrap_or_default()
+        register
+            .chain(sums)
+            .chain(resets)
+            .chain(self.expiry.map(|expiry| expiry.stamp))
+            .max()
+            .unwrap_or_default()
     }
 }
 
@@ -342,7 +335,7 @@ impl Key {
     fn present(&self, now: u64) -> impl Iterator<Item = (&Text, Element)> {
         let kind = self.claim.map(|claim| claim.kind);
         let elements = self.elements.iter().filter(move |((of, _), _)| Some(*of) == kind);
-        elements.map(move |((_, name), element)| (name, element.at(now)))
+        elements.map(move |((_, name), element)| (name, element.at(self.floor_at(now), now)))
     }
 
     /// The visible state at a time.
@@ -359,7 +352,7 @@ impl Key {
         let end = expiry.map(|expiry| expiry.end).filter(|end| *end > now);
         let untils = self.present(now);
         let untils =
-            untils.filter_map(|(name, element)| Some((name.clone(), element.until(floor)?)));
+            untils.filter_map(|(name, element)| Some((name.clone(), element.until(floor, now)?)));
         Seen { kind: self.claim.map(|claim| claim.kind), values, end, untils: untils.collect() }
     }
 

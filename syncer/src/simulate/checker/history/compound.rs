@@ -10,7 +10,7 @@
 
 use super::super::judge::{Case, Written};
 use super::super::local::{Answer, ExecContext};
-use super::super::plain::{Element, Key, KeyTombstone, Stamp, Text};
+use super::super::plain::{Element, Key, Stamp, Text};
 use super::{At, CheckResult, Command, Entry, Group, History, KeyUpdate};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -149,8 +149,11 @@ impl Group {
     }
 }
 
-/// The registers and counter totals that a key tombstone does not hide.
-fn unhidden(element: &Element, floor: KeyTombstone) -> Element {
+/// The registers and counter totals that the key's tombstone does not hide. A field with an expiry
+/// is also without what has expired, which the group may have collected.
+fn unhidden(element: &Element, key: &Key, now: u64) -> Element {
+    let floor = if element.expiry.is_some() { key.floor_at(now) } else { key.floor };
+    let element = element.at(floor, now);
     let register = element.register.clone().filter(|register| !floor.hides(register.stamp));
     let mut sums = element.sums.clone();
     sums.retain(|who, _| element.adds(*who, floor).is_some());
@@ -161,7 +164,7 @@ fn unhidden(element: &Element, floor: KeyTombstone) -> Element {
 fn difference(found: &Key, rules: &Key, now: u64) -> Option<String> {
     let essence = |key: &Key| {
         let elements =
-            key.elements.iter().map(|(name, one)| (name.clone(), unhidden(one, key.floor)));
+            key.elements.iter().map(|(name, one)| (name.clone(), unhidden(one, key, now)));
         let elements: Vec<_> = elements.filter(|(_, one)| *one != Element::default()).collect();
         let expiry = key.counting_expiry().map(|expiry| (expiry.stamp, expiry.end));
         (key.claim, key.floor, expiry, elements, LATER_MS.map(|ms| key.seen(now + ms)))

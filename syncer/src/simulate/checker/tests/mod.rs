@@ -14,6 +14,7 @@ mod full_sync;
 
 mod whole;
 
+use super::field_expiry::FieldExpiry;
 use super::history::{At, CheckResult, Command, Entry, GroupSpec, History, KeyUpdate};
 use super::judge::Written;
 use super::local::Answer;
@@ -197,13 +198,9 @@ fn set(element: &mut Element, stamp: Stamp, value: Option<Text>) {
 
 fn element_of(element: &mut Element, words: &[&str], at: Stamp) {
     match words {
-        ["is", value, "until", until] => {
-            let (value, until) = (Some((*value).into()), until.parse().unwrap());
-            element.register = Some(Register { stamp: at, value, until });
-        }
-        ["expired", until] => {
-            element.register =
-                Some(Register { stamp: at, value: None, until: until.parse().unwrap() });
+        ["until", end, rest @ ..] => {
+            let low = rest.get(1).map_or(0, |low| number(low));
+            element.expiry = Some(FieldExpiry { stamp: at, end: number(end), low });
         }
         ["gone"] => set(element, at, None),
         ["sum", sum, "since", start] => {
