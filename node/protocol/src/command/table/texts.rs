@@ -6,8 +6,8 @@ pub(super) const SCRIPTED: &str = "its writes arrive elsewhere as one unit, and 
 pub(super) const LOCAL: &str = "reads what this cluster has merged so far";
 pub(super) const LATER: &str = "the later write wins";
 pub(super) const LATER_FIELD: &str = "field by field, the later write wins";
-pub(super) const FIELD_EXPIRY: &str = "field by field, the later write wins with its value and its \
-    expiry; changing the expiry writes the value again";
+pub(super) const FIELD_EXPIRY: &str = "field by field, the later expiry wins; changing only the \
+    expiry undoes no concurrent write or removal";
 pub(super) const ADD_WINS: &str = "member by member: the later add or removal wins, and adding \
     again counts as an add";
 pub(super) const REMOVES_MEMBER: &str = "member by member: removes what was added before; an add \
