@@ -215,7 +215,9 @@ impl Txn<'_> {
         name: &Bytes,
         head: &Head,
     ) -> io::Result<Option<Document>> {
-        let count = head.known_count(0);
+        // The key's expiry voids those of its fields, which may uncover what was written after it.
+        let written_ms = head.claim.map_or(0, |claim| claim.stamp.hlc.ms());
+        let count = head.known_count(0).filter(|count| *count != 0 || !head.due(0, written_ms));
         if head.ty() != Some(Type::Hash) || count == Some(0) {
             return Ok(None);
         }
