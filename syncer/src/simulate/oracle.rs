@@ -184,6 +184,13 @@ fn registers(rows: &MemoryRows, ms: u64) -> BTreeMap<bytes::Bytes, (Floor, Optio
     found
 }
 
+/// Whether the value that was written to a row at `stamp` came with an expiry that `ms` has reached.
+fn has_expired(rows: &MemoryRows, row: &bytes::Bytes, stamp: Stamp, ms: u64) -> bool {
+    let value = rows.get(row).filter(|_| row[0] == keys::ELEMENT);
+    let expiry = value.and_then(|value| decode_element(value).ok()?.expiry());
+    expiry.is_some_and(|expiry| expiry.stamp == stamp && (1..=ms).contains(&expiry.at))
+}
+
 /// The slot of a row that [`registers`] found.
 fn slot_of(row: &bytes::Bytes) -> Slot {
     use flotilla_model::keys::RowKey;
@@ -363,7 +370,10 @@ impl World {
                     };
                     let stamp = stamp.stamp;
                     let (floor, last) = deleted.get(&row).cloned().unwrap_or_default();
-                    let gone = last.is_some_and(|r| r.value.is_none() && r.stamp > stamp);
+                    let is_removal = |r: &Register| {
+                        r.value.is_none() || has_expired(&self.oracle.rows, &row, r.stamp, now_ms)
+                    };
+                    let gone = last.is_some_and(|r| is_removal(&r) && r.stamp > stamp);
                     let deleted = (floor.hides(stamp) || gone) && self.mesh.fences > 0;
                     if deleted && !self.mesh.may_outlive_deletes(slot_of(&row), stamp) {
                         let what = format!(
