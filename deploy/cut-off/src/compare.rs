@@ -101,7 +101,16 @@ impl Comparison<'_> {
         if let Some(register) = self.renewal(&element).as_ref().or(element.register.as_ref()) {
             let mut record = named.clone();
             record["op"] = if register.value.is_some() { "put" } else { "remove" }.into();
-            match &register.value.clone().map(|it| arguments(ty, it)).unwrap_or_default()[..] {
+            let mut value = register.value.clone();
+            if let Some(all) = element.layers(flotilla_model::Floor::NONE) {
+                // A tombstone can hide a HyperLogLog whose last addition is later.
+                let visible = element.layers(self.returning.head.floor_at(self.now_ms));
+                if visible.is_none() {
+                    record["obsolete"] = true.into();
+                }
+                value = Some(visible.unwrap_or(all).union().into_bytes());
+            }
+            match &value.map(|it| arguments(ty, it)).unwrap_or_default()[..] {
                 [] => {}
                 [value] => record["value"] = text(value),
                 fields => record["value"] = fields.iter().map(|it| text(it)).collect(),

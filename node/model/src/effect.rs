@@ -110,7 +110,9 @@ fn element_delta(element: Element, origin: Origin, parts: Parts) -> Element {
         None => register.as_ref().is_some_and(|register| register.stamp == reset.by),
     });
     sums.retain(|sum| parts.contains(Parts::SUM) && sum.slot == origin);
-    Element { register, resets, sums }
+    let mut delta = Element { register, resets, sums };
+    delta.keep_written_layer();
+    delta
 }
 
 impl Effect {

@@ -7,6 +7,7 @@
 //! Methods that take no time treat a stored value as present, whether or not it has expired.
 
 pub(crate) mod expiry;
+mod layered;
 
 use crate::amount::Amount;
 use crate::floor::Floor;
@@ -175,6 +176,9 @@ impl Element {
 
     /// The CRDT join.
     pub fn join(self, other: Element) -> Element {
+        if self.has_layers() || other.has_layers() {
+            return self.join_layered(other);
+        }
         let resets = match flaws::has(Flaw::ResetWithRegister) {
             false => join_by_origin(self.resets, other.resets, |r| r.slot, |r| r.rank()),
             true if self.register >= other.register => self.resets,
@@ -187,9 +191,10 @@ impl Element {
         }
     }
 
-    /// The register, if it is not hidden.
+    /// The register, unless it is hidden or holds the layers of a HyperLogLog.
     fn unhidden_register(&self, floor: Floor) -> Option<&Register> {
         let register = self.register.as_ref().filter(|_| self.permanent_removal().is_none());
+        let register = register.filter(|_| !self.has_layers());
         register.filter(|register| !self.floor_at(floor, 0).hides(register.stamp))
     }
 
@@ -238,6 +243,9 @@ impl Element {
     /// register is not a number. If all are integers, the register must be one too, and the result
     /// saturates at the limits of `i64`.
     pub fn value(&self, floor: Floor) -> Option<Bytes> {
+        if let Some(layers) = self.layers(floor) {
+            return Some(layers.union().into_bytes());
+        }
         let value = self.unhidden_register(floor).and_then(|register| register.value.as_ref());
         match self.contributions(floor) {
             None => value.cloned(),
@@ -251,6 +259,7 @@ impl Element {
         let register = self.unhidden_register(floor).filter(|register| register.value.is_some());
         let sums = self.sums.iter().filter(move |sum| self.contribution(sum, floor).is_some());
         let register = register.map(|register| (register.stamp, register.stamp));
+        let register = register.or_else(|| self.visible_span(floor));
         register.into_iter().chain(sums.map(|sum| (sum.tombstone_stamp(), sum.stamp)))
     }
 
@@ -277,7 +286,8 @@ impl Element {
 
     /// The timestamp that a key tombstone would have to hide to leave nothing of the visible value.
     pub fn latest_start(&self, floor: Floor) -> Option<Stamp> {
-        self.visible(floor).map(|(judged_by, _)| judged_by).max()
+        let newest_layer = self.layers(floor).and_then(|layers| layers.spans().max());
+        self.visible(floor).chain(newest_layer).map(|(judged_by, _)| judged_by).max()
     }
 
     /// Writes `value`, or a tombstone for `None`, and overwrites all current counter totals.
@@ -291,6 +301,7 @@ impl Element {
         let seen: Vec<Reset> = seen.collect();
         let resets = std::mem::take(&mut self.resets);
         self.resets = join_by_origin(resets, seen, |r| r.slot, |r| r.rank());
+        self.clear_register();
         self.register = Some(Register::new(stamp, value));
     }
 
@@ -419,6 +430,9 @@ impl Element {
     ///   deleted total would resurrect deleted increments.
     /// * Element tombstones and resets are always kept, except an expiry that was revoked.
     pub fn next_to(&self, theirs: &Element, had: impl Fn(Stamp) -> bool) -> Element {
+        if self.has_layers() || theirs.has_layers() {
+            return self.next_to_layered(theirs, &had);
+        }
         let newest = theirs.register.as_ref().map_or(Stamp::ZERO, |register| register.stamp);
         let register = self.register.as_ref().filter(|register| {
             let removal = register.value.is_none() && !flaws::has(Flaw::CoverageOfAll);
@@ -443,6 +457,7 @@ impl Element {
     /// is dropped too: the totals that it affects are hidden, and one that starts later counts in
     /// full.
     pub fn trim(&mut self, floor: Floor) {
+        self.change_layers(|layers| layers.trim(floor));
         if self.register.as_ref().is_some_and(|register| floor.hides(register.stamp)) {
             self.register = None;
         }
@@ -453,8 +468,8 @@ impl Element {
     /// Whether no stored total needs the reset subtracted from it: the total is absent, is fully
     /// overwritten, or restarted after the reset.
     fn is_spent(&self, reset: &Reset) -> bool {
-        if ElementExpiry::of(reset).is_some() {
-            return false; // see `collect_expiry`
+        if ElementExpiry::of(reset).is_some() || reset.slot == layered::LAYERS {
+            return false; // see `collect_expiry` and `layered`
         }
         let sum = self.sums.iter().find(|sum| sum.slot == reset.slot);
         sum.is_none_or(|sum| sum.stamp <= reset.stamp || sum.start > reset.stamp)

@@ -30,6 +30,7 @@ pub mod entry;
 mod floor;
 pub mod full_state;
 mod head;
+pub mod hyperloglog;
 pub mod index;
 pub mod keys;
 pub mod local_expiry;

@@ -227,6 +227,9 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
         head.versions = version::take_versions(&mut input)?;
     }
     head.string = take_element(&mut input, base)?;
+    if !head.string.has_valid_layers() {
+        return Err(input.error("the layers of a HyperLogLog"));
+    }
     if first & VERSIONS != 0 && !version::link(&mut head.versions, &head.string) {
         return Err(input.error("the summary of a large string"));
     }
@@ -284,7 +287,11 @@ pub fn decode_element(row: &Bytes) -> Result<Element, DecodeError> {
 pub fn decode_element_since(row: &Bytes, since: Stamp) -> Result<Element, DecodeError> {
     let mut input = Decoder::shared(row);
     input.version(VERSION)?;
-    take_element(&mut input, since)
+    let element = take_element(&mut input, since)?;
+    if element.has_layers() {
+        return Err(input.error("an element without the layers of a HyperLogLog"));
+    }
+    Ok(element)
 }
 
 fn put_element(out: &mut Encoder, element: &Element, base: Stamp) {

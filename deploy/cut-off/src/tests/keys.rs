@@ -158,6 +158,15 @@ fn an_increment_has_its_lost_amount_if_that_can_be_known() {
 }
 
 #[test]
+fn a_hyperloglog_is_applied_as_the_string_that_clients_read() {
+    let mut regions = Regions::new("PFADD k a", "PFADD k b");
+    let replies = regions.old.exec(vec![command("GET k")]);
+    let [Reply::Bulk(value)] = &replies[..] else { panic!("{replies:?}") };
+    let Decision::Write(write) = regions.decide(&regions.save(), None) else { panic!("skipped") };
+    assert!(write.commands.iter().any(|words| words.contains(value)));
+}
+
+#[test]
 fn random_writes_are_applied_exactly_once() {
     let families = [
         "SET k #|SET k # KEEPTTL|SET k # PXAT 900#|INCRBY k #|INCRBYFLOAT k 0.#|APPEND k #",

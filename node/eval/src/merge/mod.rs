@@ -22,6 +22,7 @@
 
 pub(crate) mod digest;
 pub(crate) mod large;
+mod layers;
 pub(crate) mod rejoin;
 pub(crate) mod rewind;
 
@@ -347,7 +348,11 @@ impl ConflictDetector<'_> {
     /// Reports the parts of an incoming element that lost the join or that the key tombstone hides.
     fn element_arrived(&mut self, key: &Key, name: &[u8], theirs: &Element, joined: &Element) {
         let floor = key.head.floor;
-        if let Some(register) = &theirs.register {
+        if layers::are_involved(theirs, joined) {
+            if let Some((kind, stamps)) = layers::lost(theirs, joined, floor) {
+                self.arrived(kind, key, name, stamps, theirs.value(Floor::NONE).as_ref());
+            }
+        } else if let Some(register) = &theirs.register {
             let (lost, value) = (register.stamp, register.value.as_ref());
             if floor.hides(lost) {
                 self.arrived(LoserKind::Floor, key, name, (lost, floor.stamp), value);
@@ -466,8 +471,13 @@ fn total_of(sum: &Sum) -> Bytes {
 /// If the join replaced a key's last value write: the losing and winning timestamps, and the value.
 fn replaced_value(before: &Head, after: &Head) -> Option<(Stamps, Option<Bytes>)> {
     let claim = before.claim.filter(|claim| !before.floor.hides(claim.stamp))?;
-    let value = before.string.value(before.floor);
     let now = after.claim?;
+    if now.ty == claim.ty && layers::are_involved(&before.string, &after.string) {
+        let (_, stamps) = layers::lost(&before.string, &after.string, after.floor)?;
+        let value = before.string.value(before.floor);
+        return (value != after.string.value(after.floor)).then_some((stamps, value));
+    }
+    let value = before.string.value(before.floor);
     if now.ty != claim.ty {
         return Some(((claim.stamp, now.stamp), value));
     }

@@ -101,7 +101,7 @@ fn a_rename_merges_as_a_delete_and_an_overwrite() {
 }
 
 #[test]
-fn the_later_sketch_and_the_later_bits_win_as_a_whole() {
+fn sketches_merge_and_the_later_bits_win_as_a_whole() {
     let (mut a, mut b) = (World::new(1, true), World::new(2, true));
     let ours = a.at(100).ship("PFADD p x y").1;
     let theirs = b.at(200).ship("PFADD p z").1;
@@ -112,7 +112,7 @@ fn the_later_sketch_and_the_later_bits_win_as_a_whole() {
     b.take(&ours);
     b.take(&bits);
     for world in [&mut a, &mut b] {
-        assert_eq!(world.cmd("PFCOUNT p"), "1");
+        assert_eq!(world.cmd("PFCOUNT p"), "3");
         assert_eq!(world.cmd("BITCOUNT k"), "1");
     }
     assert_eq!(a.digest(1000), b.digest(1000));

@@ -7,7 +7,7 @@ use flotilla_topology::slot::SlotRange;
 
 /// Drops the rows that a peer has already deleted. The peer holds `effects` and has seen all writes
 /// up to `had_ms`. Returns the number of steps under this budget.
-fn covered(world: &mut World, effects: &[Effect], had_ms: u64, budget: usize) -> usize {
+pub(super) fn covered(world: &mut World, effects: &[Effect], had_ms: u64, budget: usize) -> usize {
     let mut heads = keys::of_slots(keys::HEAD, SlotRange::ALL);
     let mut elements = keys::of_slots(keys::ELEMENT, SlotRange::ALL);
     for step in 1.. {

@@ -4,6 +4,7 @@
 //! against Redis. Some groups start unsynced and enable sync midway; they then send their full
 //! state first.
 
+use super::hyperloglog_merges;
 use super::redis::Rng;
 use super::world::World;
 use flotilla_model::Effect;
@@ -30,6 +31,8 @@ struct Simulation {
     skew: Vec<u64>,
     now: u64,
     history: Vec<String>,
+    /// Whether the commands are about HyperLogLogs.
+    hyperloglogs: bool,
 }
 
 impl Simulation {
@@ -51,7 +54,7 @@ impl Simulation {
             clusters.push(indices.map(|index| group(cluster, index, rng.roll(3))).collect());
         }
         let skew = (0..count).map(|_| rng.roll(6) as u64).collect();
-        Simulation { rng, clusters, skew, now: 10, history: Vec::new() }
+        Simulation { rng, clusters, skew, now: 10, history: Vec::new(), hyperloglogs: false }
     }
 
     fn command(&mut self) -> (&'static str, String) {
@@ -100,6 +103,11 @@ impl Simulation {
             let (key, line) = self.command();
             let group = &mut self.clusters[cluster][index];
             if !group.slots.contains(Slot::of(key.as_bytes())) {
+                continue;
+            }
+            if self.hyperloglogs {
+                let line = hyperloglog_merges::random_command(&mut group.world, &mut self.rng, key);
+                self.history.push(format!("{cluster}.{index} @{ms} {line}"));
                 continue;
             }
             let before = observe(&mut group.world, key);
@@ -281,6 +289,13 @@ fn unsynced(before: &[String], ms: u64, key: &str, line: &str) -> (String, Vec<S
     let reply = world.at(ms).cmd(line);
     let after = observe(&mut world, key);
     (reply, after)
+}
+
+#[test]
+fn hyperloglogs_converge_and_behave_as_if_unsynced() {
+    for seed in 1..=SEEDS / 10 {
+        Simulation { hyperloglogs: true, ..Simulation::new(seed) }.run(seed);
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::{Key, Txn};
 use crate::limits::STEP_BYTES_MAX;
 use bytes::Bytes;
 use flotilla_model::chunks::{self, CHUNK_BYTES, INLINE_BYTES, PREFIX_BYTES, Role, Version};
+use flotilla_model::hyperloglog::Sketch;
 use flotilla_model::{Head, Parts, Type};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
@@ -66,12 +67,13 @@ pub(crate) fn split(
     (Version { origin, stamp, len: value.len() as u32, checksum, role }, all)
 }
 
-/// The register's timestamp and value, if the value belongs in chunks and is not there yet.
+/// The register's timestamp and value, if the value belongs in chunks and is not there yet. The
+/// layers of a HyperLogLog never do, because the join reads them.
 #[inline]
 pub(crate) fn large_inline<'h>(name: &[u8], head: &'h Head) -> Option<(Stamp, &'h Bytes)> {
     let register = head.string.register.as_ref()?;
     let value = register.value.as_ref().filter(|value| chunks::is_large(name, value.len()))?;
-    Some((register.stamp, value))
+    (!head.string.has_layers()).then_some((register.stamp, value))
 }
 
 /// Lists a version in place of the one of the same origin.
@@ -163,6 +165,13 @@ impl Txn<'_> {
         }
         self.save(key);
         Ok(())
+    }
+
+    /// Adds to the layers of a HyperLogLog. If the key is a plain string, `members` must include
+    /// its members. Call [`Txn::claim`] first.
+    pub(crate) fn add_to_layers(&self, key: &mut Key, members: Sketch) {
+        key.head.string.add_to_layers(self.stamp(), members, key.floor);
+        key.parts |= Parts::REGISTER;
     }
 
     /// Changes a version that this cluster wrote, in place.

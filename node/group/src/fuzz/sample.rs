@@ -9,6 +9,7 @@ use bytes::Bytes;
 use flotilla_model::chunks::{self, Role, Version};
 use flotilla_model::entry::SequenceGuard;
 use flotilla_model::full_state::{Resume, RowRange};
+use flotilla_model::hyperloglog::Sketch;
 use flotilla_model::{
     Count, Effect, Element, Expiry, Floor, Head, Register, Reset, Sum, Type, TypeRegister,
 };
@@ -148,7 +149,17 @@ pub fn heads() -> Vec<Head> {
         versions: vec![version, lost],
         ..Head::default()
     });
+    let string = hyperloglog(stamp(4, 2), b"a").join(hyperloglog(stamp(5, 1), b"b"));
+    heads.push(Head { claim: claim(Type::String), string, ..Head::default() });
     heads
+}
+
+/// A HyperLogLog with one layer and one member.
+fn hyperloglog(start: Stamp, member: &[u8]) -> Element {
+    let (mut element, mut sketch) = (Element::default(), Sketch::empty());
+    sketch.add(member);
+    element.add_to_layers(start, sketch, Floor::NONE);
+    element
 }
 
 /// Effects on key metadata and elements. Element counts are never shipped.

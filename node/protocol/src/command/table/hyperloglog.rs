@@ -4,7 +4,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* HyperLogLog
     PfAdd = 92 {
         name: "pfadd", arity: -2, flags: GROW_FAST,
         place: Group, split: No, keys: ONE, access: [INSERTS], events: WrittenIfCounted("pfadd"),
-        complexity: "O(1)", between_clusters: WHOLE,
+        complexity: "O(1)", between_clusters: BY_REGISTER,
         summary: "Adds elements to a HyperLogLog; one that changes nothing writes nothing.",
     }
     PfCount = 93 {
@@ -16,7 +16,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* HyperLogLog
     PfMerge = 94 {
         name: "pfmerge", arity: -2, flags: GROW,
         place: Group, split: No, keys: ALL, access: [MERGES, READS], events: WrittenAlways("pfadd"),
-        complexity: "O(N) of N keys, 256 MiB at most", between_clusters: WHOLE,
+        complexity: "O(N) of N keys, 256 MiB at most", between_clusters: BY_REGISTER,
         summary: "Adds HyperLogLogs to another one of their slot.",
     }
 }}}}

@@ -44,6 +44,7 @@ pub(super) const UNSYNCED_ONLY: &str = "needs a home in a synced namespace";
 pub(super) const WHOLE: &str = "the later result wins as a whole";
 pub(super) const ADDS: &str = "both sides' increments add up";
 pub(super) const CONDITION: &str = "the condition holds in this cluster only; the later write wins";
+pub(super) const BY_REGISTER: &str = "both sides' elements count: each register takes its maximum";
 pub(super) const ONE_UNIT: &str = "arrives elsewhere as one unit, and there each write is merged \
     as if it came alone; conditions and WATCH hold in this cluster only";
 pub(super) const REMOVES: &str = "removes what was written before it; a write that it has not seen \

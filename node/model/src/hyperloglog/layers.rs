@@ -1,0 +1,176 @@
+//! A HyperLogLog as a CRDT: a set of *layers*, whose union is the value.
+//!
+//! A layer is a sketch that is named by its *start*: the timestamp of the write that created the
+//! value. Every cluster adds to the newest layer, and two states of a layer join by the maximum of
+//! each register. A key therefore has one layer, unless clusters created it concurrently.
+//!
+//! No member of a layer was added before its start. A tombstone hides each layer whose start it
+//! hides, with all later additions, because a register does not say when it was raised.
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 1, or 11 | whether older layers were replaced; if so, a timestamp and whether it is included |
+//! | 1 | the number of layers |
+//! | rest | each layer, oldest first: start (9), last addition (9), length, packed registers |
+
+use super::packed::Packed;
+use super::sketch::{DENSE_BYTES, Sketch};
+use crate::floor::Floor;
+use bytes::Bytes;
+use flotilla_base::codec::{Decoder, Encoder};
+use flotilla_topology::stamp::Stamp;
+
+/// The most layers of a key. A join keeps the newest ones.
+pub const LAYERS_MAX: usize = 32;
+/// An encoded layer without members.
+const LAYER_BYTES_MIN: usize = 9 + 9 + 1 + 1;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Layer {
+    start: Stamp,
+    /// The timestamp of the last addition, by any cluster.
+    last: Stamp,
+    registers: Packed,
+}
+
+impl Layer {
+    fn join(&mut self, other: &Layer) {
+        self.last = self.last.max(other.last);
+        if self.registers != other.registers {
+            let mut union = Sketch::empty();
+            self.registers.add_to(&mut union);
+            other.registers.add_to(&mut union);
+            self.registers = Packed::of(&union);
+        }
+    }
+}
+
+/// The state of a HyperLogLog in a synced namespace: a sketch for each concurrent creation.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Layers {
+    /// Hides what a write without a key tombstone has replaced, such as `SET ... KEEPTTL`.
+    replaced: Floor,
+    /// Sorted by start. `replaced` hides none of them.
+    layers: Vec<Layer>,
+}
+
+impl Layers {
+    /// A string that was written at `stamp`. It replaces the older layers, and is a layer itself if
+    /// it is a sketch.
+    pub(crate) fn of_string(stamp: Stamp, sketch: Option<&Sketch>) -> Layers {
+        let layer = sketch.map(|it| Layer { start: stamp, last: stamp, registers: Packed::of(it) });
+        Layers { replaced: Floor::below(stamp), layers: layer.into_iter().collect() }
+    }
+
+    /// The timestamps of each layer's start and last addition, oldest layer first.
+    pub fn spans(&self) -> impl Iterator<Item = (Stamp, Stamp)> {
+        self.layers.iter().map(|layer| (layer.start, layer.last))
+    }
+
+    /// The timestamp of the last addition; `None` if there is no layer.
+    pub(crate) fn last_addition(&self) -> Option<Stamp> {
+        self.layers.iter().map(|layer| layer.last).max()
+    }
+
+    /// Whether adding an element would leave the value as it is.
+    pub fn covers(&self, element: &[u8]) -> bool {
+        let (index, count) = Sketch::register_of(element);
+        self.layers.iter().any(|layer| layer.registers.get(index) >= count)
+    }
+
+    /// The value: the maximum of each register.
+    pub fn union(&self) -> Sketch {
+        let mut union = Sketch::empty();
+        for layer in &self.layers {
+            layer.registers.add_to(&mut union);
+        }
+        union
+    }
+
+    /// Adds to the newest layer. If `floor` hides it, a new layer replaces all others, so that a
+    /// key that expires again and again does not grow.
+    pub(crate) fn add(&mut self, stamp: Stamp, mut members: Sketch, floor: Floor) {
+        let start = match self.layers.pop() {
+            Some(newest) if floor.hides(newest.start) => {
+                *self = Layers { replaced: Floor::through(newest.start), layers: Vec::new() };
+                stamp
+            }
+            Some(newest) => {
+                newest.registers.add_to(&mut members);
+                newest.start
+            }
+            None => stamp,
+        };
+        self.layers.push(Layer { start, last: stamp, registers: Packed::of(&members) });
+    }
+
+    /// The CRDT join.
+    pub(crate) fn join(mut self, other: Layers) -> Layers {
+        for layer in other.layers {
+            match self.layers.binary_search_by_key(&layer.start, |it| it.start) {
+                Ok(at) => self.layers[at].join(&layer),
+                Err(at) => self.layers.insert(at, layer),
+            }
+        }
+        let replaced = self.replaced.max(other.replaced);
+        self.replaced = replaced;
+        self.retain(|start, _| !replaced.hides(start));
+        self.keep_newest(LAYERS_MAX);
+        self
+    }
+
+    /// Keeps the layers whose start and last addition pass a test.
+    pub(crate) fn retain(&mut self, keeps: impl Fn(Stamp, Stamp) -> bool) {
+        self.layers.retain(|layer| keeps(layer.start, layer.last));
+    }
+
+    pub(crate) fn keep_newest(&mut self, count: usize) {
+        let excess = self.layers.len().saturating_sub(count);
+        self.layers.drain(..excess);
+    }
+
+    /// Drops what the key tombstone `floor` hides or makes redundant.
+    pub(crate) fn trim(&mut self, floor: Floor) {
+        self.retain(|start, _| !floor.hides(start));
+        if self.replaced <= floor {
+            self.replaced = Floor::NONE;
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let sizes = self.layers.iter().map(|it| LAYER_BYTES_MIN + it.registers.as_bytes().len());
+        let mut out = Encoder::with_capacity(12 + sizes.sum::<usize>());
+        out.put_bool(!self.replaced.is_none());
+        if !self.replaced.is_none() {
+            out.put_stamp(self.replaced.stamp);
+            out.put_bool(self.replaced.inclusive);
+        }
+        out.put_varint(self.layers.len() as u64);
+        for layer in &self.layers {
+            out.put_stamp(layer.start);
+            out.put_stamp(layer.last);
+            out.put_bytes(layer.registers.as_bytes());
+        }
+        out.into_bytes()
+    }
+
+    /// Reads what [`Layers::encode`] wrote, without unpacking any registers.
+    pub(crate) fn decode(bytes: &Bytes) -> Option<Layers> {
+        let mut input = Decoder::shared(bytes);
+        let replaced = match input.bool().ok()? {
+            true => Floor { stamp: input.stamp().ok()?, inclusive: input.bool().ok()? },
+            false => Floor::NONE,
+        };
+        let mut layers: Vec<Layer> = Vec::new();
+        for _ in 0..input.count(LAYERS_MAX, LAYER_BYTES_MIN).ok()? {
+            let (start, last) = (input.stamp().ok()?, input.stamp().ok()?);
+            let before = layers.last().map_or(replaced, |layer| Floor::through(layer.start));
+            if before.hides(start) || last < start {
+                return None;
+            }
+            let registers = Packed::parse(input.bytes(DENSE_BYTES).ok()?)?;
+            layers.push(Layer { start, last, registers });
+        }
+        input.is_empty().then_some(Layers { replaced, layers })
+    }
+}

@@ -1,0 +1,9 @@
+//! HyperLogLogs: the string that clients read ([`Sketch`]), and the CRDT that a synced namespace
+//! stores in its place from format level 4 ([`Layers`]).
+
+mod layers;
+mod packed;
+mod sketch;
+
+pub use layers::{LAYERS_MAX, Layers};
+pub use sketch::{DENSE_BYTES, Sketch};
