@@ -19,6 +19,8 @@
 //! * `field_index`: the indexes of hash field expiry match the stored fields.
 //! * `id_collision`, `entry_lost`, `entry_back`: no two clusters generate the same stream ID, and
 //!   an entry is visible until it is removed, and never afterwards.
+//! * `member_lost`, `member_back`: a HyperLogLog shows every member that any cluster added, until
+//!   its value is deleted, and never afterwards.
 //! * `collected`: eventually no garbage is left to collect.
 //!
 //! Histories of a namespace with a single writing cluster are in [`homes`].
@@ -45,6 +47,8 @@ mod floats;
 mod group;
 
 pub mod homes;
+
+mod hyperloglogs;
 
 mod link;
 
@@ -86,7 +90,24 @@ pub fn run_only(seed: u64, flaw: Option<Flaw>, only: Option<&str>) -> Result<(),
     if flaw.is_some_and(homes::exposes) {
         return homes::run(seed, flaw, only).map(drop);
     }
-    flaws::with(flaw, || history(&mut World::new(seed, false), only))
+    flaws::with(flaw, || histories(seed, flaw, only, false).1)
+}
+
+/// Runs the history of a seed and then, unless a bug is injected, its history of HyperLogLogs if it
+/// has one. Returns the last world and its result.
+fn histories(
+    seed: u64,
+    flaw: Option<Flaw>,
+    only: Option<&str>,
+    trace: bool,
+) -> (World, Result<(), Broken>) {
+    let mut world = World::new(seed, trace);
+    let mut end = history(&mut world, only);
+    if end.is_ok() && flaw.is_none() && hyperloglogs::is_used_by(seed) {
+        world = World::with_hyperloglogs(seed, trace);
+        end = history(&mut world, only);
+    }
+    (world, end)
 }
 
 /// Runs one history, and returns its event log and its result.
@@ -94,8 +115,7 @@ pub fn trace(seed: u64, flaw: Option<Flaw>) -> (Vec<String>, Result<(), Broken>)
     if flaw.is_some_and(homes::exposes) {
         return homes::trace(seed, flaw);
     }
-    let mut world = World::new(seed, true);
-    let end = flaws::with(flaw, || history(&mut world, None));
+    let (mut world, end) = flaws::with(flaw, || histories(seed, flaw, None, true));
     let event_log = world.event_log.take().map(|event_log| event_log.end(&world.clusters));
     (event_log.unwrap_or_default(), end)
 }
@@ -163,12 +183,14 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
     heed(world.converge(SETTLE_ROUNDS))?;
     heed(world.check_rules())?;
     heed(world.check_counters())?;
+    heed(world.check_members())?;
     heed(world.check_streams())?;
     world.now_ms += LATER_MS;
     heed(world.settle(COLLECT_ROUNDS))?;
     heed(world.converge(COLLECT_ROUNDS))?;
     heed(world.check_rules())?;
     heed(world.check_streams())?;
+    heed(world.check_members())?;
     heed(world.check_collected())?;
     heed(world.check_field_indexes())?;
     Ok(())

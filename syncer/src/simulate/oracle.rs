@@ -3,6 +3,7 @@
 
 use super::counters::Added;
 use super::group::{MemoryRows, SimGroup};
+use super::hyperloglogs::Members;
 use super::streams::Committed;
 use super::world::{Broken, Step, World};
 use flotilla_eval::{EvalContext, SlotDigest, Txn};
@@ -29,6 +30,7 @@ pub struct Oracle {
     /// For each log: the number of entries read, and the sequence guard after them.
     read: BTreeMap<(usize, usize), (usize, SequenceGuard)>,
     pub(super) added: Added,
+    pub(super) members: Members,
     pub(super) streams: Committed,
     expiries: BTreeMap<Slot, ExpiryHistory>,
     /// Entries of each group with effects, by slots that they touched.
@@ -117,6 +119,7 @@ impl Oracle {
         }
         for effect in &effects {
             self.added.note(effect);
+            self.members.note(effect);
             self.streams.note(effect);
             self.expiries.entry(effect.slot()).or_default().note(effect);
             let slots = SlotRange { first: effect.slot(), last: effect.slot() };

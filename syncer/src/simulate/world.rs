@@ -8,6 +8,7 @@ use super::fields;
 use super::floats;
 use super::group::SimGroup;
 use super::homes::{self, Homes};
+use super::hyperloglogs::Workload;
 use super::link::{Assignment, Call, Pending, Route};
 use super::merge::FullSync;
 use super::mesh::Mesh;
@@ -119,6 +120,8 @@ pub struct World {
     pub(super) checker: Checker,
     /// Set if the namespace has a home. The oracle and the checker are then not used.
     pub(super) homes: Option<Homes>,
+    /// Set in a history of HyperLogLogs. The checker is then not used.
+    pub(super) hyperloglogs: Option<Workload>,
     /// Wall time of a perfect clock, in milliseconds.
     pub(super) now_ms: u64,
     pub(super) instant: Instant,
@@ -197,6 +200,7 @@ impl World {
             oracle: Oracle::default(),
             checker: Checker::default(),
             homes: None,
+            hyperloglogs: None,
             now_ms: 10,
             instant: Instant::now(),
             faults: true,
@@ -356,10 +360,17 @@ impl World {
             return self.clusters[at.0][at.1].observed.clear();
         }
         self.oracle.witness(at, &self.clusters[at.0][at.1]);
+        if self.hyperloglogs.is_some() {
+            return self.clusters[at.0][at.1].observed.clear();
+        }
         self.checker.witness(at, &mut self.clusters[at.0][at.1]);
     }
 
     fn write(&mut self, cluster: usize) -> Step {
+        if self.hyperloglogs.is_some() {
+            self.write_hyperloglog(cluster);
+            return Ok(());
+        }
         if self.profile.scripts && self.rng.chance(45) {
             return self.write_several(cluster);
         }

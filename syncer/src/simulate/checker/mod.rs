@@ -365,7 +365,7 @@ impl World {
     /// times.
     pub fn check_rules(&mut self) -> Step {
         self.check_found()?;
-        if self.mesh.fences > 0 {
+        if self.mesh.fences > 0 || self.hyperloglogs.is_some() {
             return Ok(());
         }
         let clocks = self.clusters.iter().flatten().map(|group| group.state.meta.clock.ms());
