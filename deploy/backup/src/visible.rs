@@ -4,13 +4,14 @@
 use bytes::Bytes;
 use flotilla_base::text::printable;
 use flotilla_eval::load::{self, Item, Piece};
-use flotilla_eval::notify;
+use flotilla_eval::{STREAM_ENTRIES, notify, portable_stream_elements};
 use flotilla_group::messages::backup::{DEFINITIONS, Definitions};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Overlay, Row, Rows, View};
 use flotilla_model::{Floor, Head, Type, chunks, decode_element_since, decode_head_since, synced};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
+use std::collections::BTreeMap;
 use std::io;
 
 /// The [`weight`] of a piece, and of a batch of them, unless one item is heavier. A leader
@@ -158,6 +159,43 @@ impl<'r> Visible<'r> {
     }
 }
 
+/// The elements of a key as a restore or an RDB file takes them. They are the visible ones, except
+/// that a consumer group has one position instead of one for each cluster.
+pub struct Portable<'a> {
+    visible: &'a Visible<'a>,
+    key: &'a Key,
+    /// What replaces the elements before a stream's entries.
+    replaced: Option<BTreeMap<Bytes, Bytes>>,
+}
+
+impl<'a> Portable<'a> {
+    /// Prepares to read a key.
+    pub fn of(visible: &'a Visible<'a>, key: &'a Key) -> io::Result<Portable<'a>> {
+        let Key { slot, name, head, .. } = key;
+        let replaced = match key.ty == Type::Stream && !key.is_hidden() {
+            true => portable_stream_elements(visible.rows, (*slot, name, head), visible.at_ms)?,
+            false => None,
+        };
+        Ok(Portable { visible, key, replaced })
+    }
+
+    /// The elements whose names begin with `start`, in order.
+    pub fn under(&self, start: &[u8]) -> Box<dyn Iterator<Item = io::Result<Item>> + '_> {
+        let Some(replaced) = self.replaced.as_ref().filter(|_| !start.starts_with(STREAM_ENTRIES))
+        else {
+            return Box::new(self.visible.elements_under(self.key, start));
+        };
+        let entries =
+            start.is_empty().then(|| self.visible.elements_under(self.key, STREAM_ENTRIES));
+        let start = Bytes::copy_from_slice(start);
+        let others = replaced
+            .range(start.clone()..)
+            .take_while(move |(name, _)| name.starts_with(&start))
+            .map(|(name, value)| Item { name: name.clone(), value: value.clone(), expires_ms: 0 });
+        Box::new(others.map(io::Result::Ok).chain(entries.into_iter().flatten()))
+    }
+}
+
 /// Passes the keys that are visible at `at_ms` to `emit`, by slot and name, until it fails.
 pub fn keys(
     rows: &dyn Rows,
@@ -182,7 +220,8 @@ pub fn keys_where(
         let string = |value| Item { name: Bytes::new(), value, expires_ms: 0 };
         let mut items = Vec::from_iter(visible.string(&key)?.map(string));
         let (mut offset, mut piece_weight) = (0, 0);
-        for item in visible.elements(&key) {
+        let elements = Portable::of(&visible, &key)?;
+        for item in elements.under(&[]) {
             let mut item = item?;
             if *ty == Type::List {
                 item.name = Bytes::new();

@@ -31,9 +31,9 @@ pub struct NamespaceArgs {
 }
 
 /// PD cannot see a namespace's keys, so `sync` always prints this.
-const GROUPS_END: &str = "consumer groups of streams do not work in a synced namespace until it \
-                          has a home (`flotilla namespace home`): XREADGROUP, XACK, XCLAIM, \
-                          XAUTOCLAIM and XGROUP CREATE are refused there";
+const GROUPS_WARNING: &str = "without a home (`flotilla namespace home`), consumer groups of streams \
+                          need format level 4 in every linked cluster, and consumers in two \
+                          clusters may get the same entry";
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -224,7 +224,7 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
             for name in names {
                 change(&operator, PdRequest::SyncNamespace { name, dry_run: operator.dry_run })?;
             }
-            eprintln!("warning: {GROUPS_END}");
+            eprintln!("warning: {GROUPS_WARNING}");
             Ok(ExitCode::SUCCESS)
         }
         Command::Colocate(ColocateArgs { name, off, operator }) => {

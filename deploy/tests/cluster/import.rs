@@ -298,17 +298,13 @@ fn a_partitioned_cluster_loses_nodes_during_an_import_that_is_killed_too() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn consumer_groups_are_refused_for_a_synced_namespace_before_anything_is_written() {
+fn consumer_groups_are_imported_into_a_synced_namespace() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, demo) = (temp.path(), Demo::start_colocated(&["--datacenters", "east,west"]));
     let source = filled("redis-server", dir, &[]);
     let url = format!("redis://{}", demo.cluster("east")["nodes"][0]["resp"].as_str().unwrap());
     let args = ["--from", &source.url, "--to", &url];
-    refused(dir, &args, 1, "consumer groups are not supported in a synced namespace");
-    assert_eq!(demo.redis("east", 0).call(&["DBSIZE"]), "0");
-    let groups = ["events mailers", "idle nobody", "big:stream workers"];
-    pipe(&source.address, groups.map(|group| format!("XGROUP DESTROY {group}")));
     report(dir, &args, 0);
     demo.verify_equal();
     assert_same((&mut source.client(0), &mut demo.redis("west", 0)), "*", false);

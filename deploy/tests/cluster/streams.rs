@@ -45,8 +45,8 @@ fn streams_are_united_between_datacenters() {
     east.becomes(&["XLEN", "s"], "21");
     assert_eq!(east.call(&["XTRIM", "s", "MAXLEN", "5"]), "16");
     west.becomes(&["XRANGE", "s", "-", "+"], &east.call(&["XRANGE", "s", "-", "+"]));
-    let refused = west.try_call(&["XGROUP", "CREATE", "s", "g", "0"]).expect_err("it is synced");
-    assert!(refused.contains("not supported in a synced namespace"), "{refused}");
+    west.call(&["XGROUP", "CREATE", "s", "g", "0"]);
+    east.becomes(&["XINFO", "GROUPS", "s"], &west.call(&["XINFO", "GROUPS", "s"]));
     demo.verify_equal();
     demo.stop();
 }

@@ -9,6 +9,7 @@ use crate::element::expiry::ElementExpiry;
 use crate::head::Head;
 use crate::keys::{self, RowKey};
 use crate::row::{decode_element, decode_head, encode_element, encode_head};
+use crate::stream::is_of_shared_group;
 use crate::{Parts, Type};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -42,8 +43,11 @@ pub enum Effect {
 
 const KIND_HEAD: u8 = 1;
 const KIND_ELEMENT: u8 = 2;
-// Kind 3 is a `ShippedMessage`, and kind 4 a home statement (`sync::home` in the group crate).
+// Kind 3 is a `ShippedMessage`, and kinds 4 and 6 belong to `sync::home` in the group crate.
 const KIND_CHUNK: u8 = 5;
+/// An element of a shared consumer group. Releases below format level 4 would store it as any other
+/// element and misread it, but they refuse this kind.
+const KIND_GROUP_ELEMENT: u8 = 7;
 
 /// The effect of a row write in an entry of `origin`, or `None` for local maintenance. Parts or row
 /// kinds that this release cannot ship are an error: skipping them would lose the write.
@@ -146,6 +150,9 @@ impl Effect {
                     || head.expiry.is_some_and(|it| it.ty == Type::Stream);
                 (&head.string, is_stream || !head.versions.is_empty())
             }
+            Effect::Element { ty: Type::Stream, name, .. } if is_of_shared_group(name) => {
+                return FormatLevel::FOUR;
+            }
             Effect::Element { ty, element, .. } => {
                 (element, matches!(ty, Type::Stream | Type::String))
             }
@@ -179,7 +186,8 @@ impl Effect {
                 out.put_bytes(&encode_head(head));
             }
             Effect::Element { slot, key, ty, name, element } => {
-                out.put_u8(KIND_ELEMENT);
+                let is_shared = *ty == Type::Stream && is_of_shared_group(name);
+                out.put_u8(if is_shared { KIND_GROUP_ELEMENT } else { KIND_ELEMENT });
                 out.put_slot(*slot);
                 out.put_bytes(key);
                 out.put_u8(ty.number());
@@ -202,7 +210,7 @@ impl Effect {
                 head.expiring = Default::default();
                 Ok(Effect::Head { slot, key, head })
             }
-            KIND_ELEMENT => {
+            KIND_ELEMENT | KIND_GROUP_ELEMENT => {
                 let number = input.u8()?;
                 let ty = Type::from_number(number).ok_or(unknown)?;
                 let name = input.bytes(usize::MAX)?;

@@ -37,6 +37,7 @@ pub mod local_expiry;
 mod message;
 mod row;
 mod stability;
+pub mod stream;
 pub mod synced;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -3,7 +3,7 @@
 use crate::output::Activity;
 use bytes::Bytes;
 use flotilla_backup::replay::Replay;
-use flotilla_backup::visible::{self, Key, Visible};
+use flotilla_backup::visible::{self, Key, Portable, Visible};
 use flotilla_eval::load::Item;
 use flotilla_eval::{RdbElements, RdbWriter, StreamEncoding};
 use flotilla_group::leader::library_code;
@@ -81,7 +81,9 @@ impl Contents {
         let visible = Visible::at(&rows, at_ms)?;
         for key in visible.keys() {
             self.check_cancelled()?;
-            let source = KeySource { contents: self, visible: &visible, key: key? };
+            let key = key?;
+            let elements = Portable::of(&visible, &key)?;
+            let source = KeySource { contents: self, visible: &visible, key: &key, elements };
             let exists = source.write(out).map_err(|error| {
                 let key = String::from_utf8_lossy(&source.key.name);
                 let is_ambiguous = error.kind() == io::ErrorKind::InvalidInput;
@@ -122,15 +124,16 @@ fn shared_libraries(databases: &[(u8, Vec<Bytes>)]) -> io::Result<&[Bytes]> {
 struct KeySource<'a> {
     contents: &'a Contents,
     visible: &'a Visible<'a>,
-    key: Key,
+    key: &'a Key,
+    elements: Portable<'a>,
 }
 
 impl KeySource<'_> {
     /// Returns whether the key exists.
     fn write(&self, out: &mut RdbWriter<&File>) -> io::Result<bool> {
-        let Key { name, ty, head, .. } = &self.key;
+        let Key { name, ty, head, .. } = self.key;
         let expires_ms = head.deadline(self.visible.at_ms);
-        match self.visible.string(&self.key)? {
+        match self.visible.string(self.key)? {
             Some(value) => out.string(name, expires_ms, &value).map(|()| true),
             None if *ty == Type::String => Ok(false),
             None => out.collection(name, expires_ms, *ty, self),
@@ -140,7 +143,7 @@ impl KeySource<'_> {
 
 impl RdbElements for KeySource<'_> {
     fn under(&self, prefix: &[u8]) -> Box<dyn Iterator<Item = io::Result<Item>> + '_> {
-        Box::new(self.visible.elements_under(&self.key, prefix).map(|item| {
+        Box::new(self.elements.under(prefix).map(|item| {
             self.contents.check_cancelled()?;
             if self.contents.drop_field_expiry { Ok(Item { expires_ms: 0, ..item? }) } else { item }
         }))

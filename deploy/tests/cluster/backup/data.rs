@@ -20,7 +20,7 @@ pub fn send(redis: &mut Redis, line: &str) -> String {
     redis.call(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// Writes keys of every type. `groups` adds consumer groups, which need an unsynced namespace.
+/// Writes keys of every type. `groups` adds consumer groups.
 pub fn fill(redis: &mut Redis, elements: usize, groups: bool) {
     for first in (0..elements).step_by(500) {
         let words = |word: &dyn Fn(usize) -> String| {

@@ -26,6 +26,7 @@ mod layers;
 pub(crate) mod rejoin;
 pub(crate) mod rewind;
 
+use crate::txn::stream::is_group_activity;
 use crate::txn::strings::Chunk;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
@@ -264,8 +265,10 @@ fn join_element(
 ) -> io::Result<()> {
     let (count, forgotten, expiring) = (key.head.count, key.head.forgotten, key.head.expiring);
     let (ours, joined) = txn.join_element(&mut key, (ty, name), theirs.clone())?;
-    detector.element_arrived(&key, name, theirs, &joined);
-    detector.element_replaced(&key, name, &ours, &joined);
+    if !is_group_activity(ty, name) {
+        detector.element_arrived(&key, name, theirs, &joined);
+        detector.element_replaced(&key, name, &ours, &joined);
+    }
     detector.field_expiries_met(&key, name, (&ours, theirs), txn.context.now_ms);
     if (key.head.count, key.head.forgotten) != (count, forgotten) || key.expiring_changed(expiring)
     {

@@ -31,6 +31,7 @@ mod scans;
 mod search;
 mod search_histories;
 mod sets;
+mod shared_groups;
 mod simulation;
 mod sizes;
 mod sort;

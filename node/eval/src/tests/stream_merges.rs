@@ -5,6 +5,7 @@ use super::world::World;
 use crate::{GcCursor, GcRules};
 use flotilla_model::Effect;
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::policy::FormatLevel;
 
 fn pair() -> (World, World) {
     (World::new(1, true), World::new(2, true))
@@ -137,12 +138,13 @@ fn xsetid_cannot_lower_the_ids_of_another_cluster() {
 }
 
 #[test]
-fn enabling_sync_unites_existing_streams_and_freezes_their_groups() {
+fn enabling_sync_unites_existing_streams_and_freezes_their_groups_below_level_4() {
     let (mut east, mut west) = (World::new(1, false), World::new(2, false));
     let grouped = ["XADD s 1-0 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"];
     at(&mut east, 10, &grouped);
     at(&mut west, 10, &["XADD s 2-0 f v", "XADD s 3-0 f v", "XDEL s 3-0"]);
     let Reply::Bulk(payload) = east.ship("DUMP s").0 else { panic!("a payload") };
+    east.policy.shipped_level = FormatLevel::THREE;
     east.at(20).switch_on();
     west.at(20).switch_on();
     let from_east = east.state();

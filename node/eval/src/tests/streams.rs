@@ -276,6 +276,29 @@ fn consumer_groups_and_payloads_are_those_of_redis() {
     }
 }
 
+/// A group with a home runs the code that is compared with Redis, and has the same generated IDs.
+#[test]
+fn a_shared_group_with_one_writer_replies_as_one_with_a_home() {
+    for seed in 1..=4 {
+        let (mut rng, mut history) = (Rng::new(seed), Vec::new());
+        let (mut shared, mut with_home) = (World::new(1, true), World::new(1, true));
+        with_home.policy.has_home = true;
+        shared.flight_max = rng.roll(4);
+        for ms in 1..2000 {
+            let templates = if rng.roll(3) == 0 { PLAIN } else { GROUPED };
+            let template = rng.pick(templates);
+            // A shared group may deliver an entry that a lowered last ID lets in below its position.
+            if template.starts_with("XSETID") {
+                continue;
+            }
+            let line = fill(&mut rng, template).join(" ");
+            let (ours, theirs) = (shared.at(ms).cmd(&line), with_home.at(ms).cmd(&line));
+            history.push(line);
+            assert_eq!(ours, theirs, "{}", history.join("\n"));
+        }
+    }
+}
+
 #[test]
 fn long_streams_are_trimmed_and_dumped_as_in_redis() {
     let mut pair = Pair::new();

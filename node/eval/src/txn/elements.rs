@@ -225,6 +225,9 @@ impl Txn<'_> {
         if ty == Type::Hash && before.expires_ms() != after.expires_ms() {
             self.reindex_field(key, name, before.expires_ms(), after.expires_ms());
         }
+        if ty == Type::Stream && self.is_synced() {
+            self.index_by_origin(key, name, before, after)?;
+        }
         match ty.has_order() {
             true => self.reorder(key, (ty, name), before, after),
             false => Ok(()),

@@ -16,6 +16,7 @@ pub(crate) mod field_expiry;
 mod float_totals;
 pub(crate) mod mix;
 pub(crate) mod order;
+mod origin_index;
 pub(crate) mod ranks;
 pub(crate) mod sample_index;
 pub(crate) mod scan_cursors;

@@ -4,7 +4,8 @@
 use super::order::order_of;
 use super::{Key, Txn};
 use flotilla_model::keys::order::Span;
-use flotilla_model::{Count, Element, Type};
+use flotilla_model::stream::{CONSUMER, is_of_shared_group};
+use flotilla_model::{Count, Element, Parts, Type};
 use std::io;
 
 /// The first byte of an entry's name, and of its value.
@@ -25,7 +26,28 @@ pub(crate) fn is_uncounted(key: &Key, before: &Element, after: &Element) -> bool
     key.head.ty() == Some(Type::Stream) && (is_other(before) || is_other(after))
 }
 
+/// Whether clusters overwrite each other in this element as a matter of course, when they consume
+/// with one group. That is not reported as a conflict.
+pub(crate) fn is_group_activity(ty: Type, name: &[u8]) -> bool {
+    ty == Type::Stream && (name.first() == Some(&CONSUMER) || is_of_shared_group(name))
+}
+
 impl Txn<'_> {
+    /// Permanently removes an element of a synced stream that is not an entry, even an absent one.
+    pub(crate) fn remove_for_good(&mut self, key: &mut Key, name: &[u8]) -> io::Result<()> {
+        let before = self.element(key, Type::Stream, name)?;
+        let mut after = before.clone();
+        after.remove_for_good(self.stamp());
+        self.store(key, (Type::Stream, name), &before, &after, Parts::REGISTER)?;
+        self.queue_element(key, Type::Stream, name, &before, &after);
+        Ok(())
+    }
+
+    /// Whether an element of a stream has a permanent removal, the only reset that it can have.
+    pub(crate) fn is_removed_for_good(&self, key: &Key, name: &[u8]) -> io::Result<bool> {
+        Ok(!self.element(key, Type::Stream, name)?.resets.is_empty())
+    }
+
     /// Whether a stream is visible. The per-cluster `SHARE` elements sort first, so this reads
     /// few rows.
     pub(super) fn stream_exists(&self, key: &Key) -> io::Result<bool> {

@@ -9,7 +9,8 @@
 //!
 //! A *place* is an element's sort key, compared bytewise: for a sorted set member, its
 //! order-preserving score followed by its name; for a list element, its position unchanged; for a
-//! stream entry, its element name. A stream has no blocks, since nothing asks for its ranks.
+//! stream entry, its element name. A stream has no blocks, since nothing asks for its ranks: its
+//! rows 0x33 hold the origin index (`txn::origin_index` in the evaluator).
 
 use super::{BLOCK, ORDER, start};
 use crate::Type;

@@ -1,6 +1,6 @@
 //! XCLAIM and XAUTOCLAIM: move pending entries to another consumer.
 
-use super::group::{OpenGroup, require_one_writer};
+use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;
 use super::rows::Pending;
 use super::{ReplySize, entry_reply, error, error_with};
@@ -31,7 +31,8 @@ struct Claim<'a> {
 /// What became of one entry.
 enum Claimed {
     Taken(Reply),
-    NotIdle,
+    /// It is not idle for long enough, or has not arrived in this cluster yet.
+    Left,
     /// The stream no longer has the entry, so it is not pending any more.
     Deleted,
 }
@@ -56,6 +57,9 @@ impl<'a> Claim<'a> {
         before: Option<&Pending>,
     ) -> Result<Claimed, Stop> {
         let Some(fields) = group.stream.entry(txn, id)? else {
+            if group.awaits(txn, id)? {
+                return Ok(Claimed::Left);
+            }
             if let Some(before) = before {
                 group.release(txn, id, before)?;
             }
@@ -63,7 +67,7 @@ impl<'a> Claim<'a> {
         };
         let now = txn.context.now_ms;
         if before.is_some_and(|before| now.saturating_sub(before.delivered_ms) < self.min_idle_ms) {
-            return Ok(Claimed::NotIdle);
+            return Ok(Claimed::Left);
         }
         let so_far = before.map_or(1, |before| before.deliveries);
         let after = Pending {
@@ -78,7 +82,7 @@ impl<'a> Claim<'a> {
 }
 
 pub(super) fn xclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
-    require_one_writer(txn)?;
+    require_groups(txn)?;
     let mut group = OpenGroup::require(txn, &args[1], &args[2])?;
     let mut claim = Claim::parse(txn, args, "XCLAIM")?;
     let ids: Vec<StreamId> = args[5..].iter().map_while(|id| StreamId::parse(id).ok()).collect();
@@ -110,7 +114,12 @@ pub(super) fn xclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         }
     }
     group.see(txn, claim.consumer)?;
-    group.state.last_delivered = group.state.last_delivered.max(last_id);
+    if last_id > group.state.last_delivered {
+        group.state.last_delivered = last_id;
+        if let Some(positions) = &mut group.positions {
+            positions.skip_to(txn, last_id);
+        }
+    }
     let (mut claimed, mut size) = (Vec::new(), ReplySize::default());
     for id in ids {
         let before = group.pending(txn, id)?;
@@ -125,7 +134,7 @@ pub(super) fn xclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
 }
 
 pub(super) fn xautoclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
-    require_one_writer(txn)?;
+    require_groups(txn)?;
     let mut claim = Claim::parse(txn, args, "XAUTOCLAIM")?;
     let start = StreamId::parse_start(&args[5])?;
     let (mut count, mut options) = (DEFAULT_COUNT, args[6..].iter());
@@ -156,7 +165,7 @@ pub(super) fn xautoclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
             match claim.apply(txn, &mut group, id, Some(&before))? {
                 Claimed::Taken(reply) => claimed.push(size.add(reply)?),
                 Claimed::Deleted => deleted.push(size.add(id.reply())?),
-                Claimed::NotIdle => continue,
+                Claimed::Left => continue,
             }
             count -= 1;
         }

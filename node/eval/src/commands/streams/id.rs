@@ -41,7 +41,7 @@ impl StreamId {
         self.number().checked_add(1).map(StreamId::of_number)
     }
 
-    fn previous(self) -> Option<StreamId> {
+    pub(super) fn previous(self) -> Option<StreamId> {
         self.number().checked_sub(1).map(StreamId::of_number)
     }
 

@@ -1,9 +1,10 @@
 //! A whole stream in memory, for COPY, RENAME, DUMP and RESTORE.
 
 pub(crate) use super::group::check_name;
-use super::group::require_one_writer;
+use super::group::{Members, require_groups};
 use super::id::StreamId;
-use super::rows::{self, Consumer, CounterShare, Group, Owned, Pending};
+use super::positions::Positions;
+use super::rows::{self, Consumer, CounterShare, Group, Owned, Pending, Value};
 use super::stream::{ALL, Entry, Stream};
 pub(crate) use super::trim::{BLOCK_BYTES, BLOCK_ENTRIES_MAX};
 use crate::admission::require_level_2;
@@ -43,26 +44,56 @@ impl GroupImage {
         owned
     }
 
-    fn write(&self, txn: &mut Txn<'_>, stream: &mut Stream, name: &[u8]) -> io::Result<()> {
+    /// Reads a stored group. `count` is as in [`StreamImage::read`].
+    pub(super) fn read<E: From<io::Error>>(
+        txn: &Txn<'_>,
+        stream: &Stream,
+        (name, mut state): (&[u8], Group),
+        count: &mut impl FnMut(usize) -> Result<(), E>,
+    ) -> Result<GroupImage, E> {
+        count(name.len())?;
+        let positions = Positions::load(txn, stream, name, &mut state)?;
+        if let Some(positions) = &positions {
+            positions.flatten(txn, stream, &mut state)?;
+        }
+        let members = Members { stream, group: name, is_shared: positions.is_some() };
+        let Group { last_delivered, entries_read, .. } = state;
+        let mut group = GroupImage { last_delivered, entries_read, ..GroupImage::default() };
+        for consumer in members.consumers(txn)? {
+            let (consumer, state) = consumer?;
+            count(name.len() + consumer.len())?;
+            group.consumers.insert(consumer, Consumer { pending: 0, ..state });
+        }
+        for pending in members.pending(txn, None, ALL) {
+            let (id, pending) = pending?;
+            (0..2).try_for_each(|_| count(name.len() + pending.consumer.len()))?;
+            group.consumers.entry(pending.consumer.clone()).or_default();
+            group.pending.insert(id, pending);
+        }
+        Ok(group)
+    }
+
+    /// The names and values of its elements, as a group that is not shared.
+    pub(super) fn elements(&self, name: &[u8]) -> Vec<(Bytes, Bytes)> {
         let group = Group {
             last_delivered: self.last_delivered,
             entries_read: self.entries_read,
             consumers: self.consumers.len() as u64,
             pending: self.pending.len() as u64,
         };
-        stream.put(txn, &rows::name(rows::GROUPS, name), &group)?;
+        let mut all = vec![(rows::name(rows::GROUPS, name), group.encode())];
         let owned = self.owned();
         for (consumer, state) in &self.consumers {
             let pending = owned.get(consumer).map_or(0, |ids| ids.len() as u64);
             let element = rows::name(&rows::consumers_of(name), consumer);
-            stream.put(txn, &element, &Consumer { pending, ..*state })?;
+            all.push((element, Consumer { pending, ..*state }.encode()));
         }
         for (id, pending) in &self.pending {
             let id = id.to_bytes();
-            stream.put(txn, &rows::name(&rows::pending_of(name), &id), pending)?;
-            stream.put(txn, &rows::name(&rows::owned_by(name, &pending.consumer), &id), &Owned)?;
+            all.push((rows::name(&rows::pending_of(name), &id), pending.encode()));
+            all.push((rows::name(&rows::owned_by(name, &pending.consumer), &id), Owned.encode()));
         }
-        Ok(())
+        all
     }
 }
 
@@ -86,28 +117,16 @@ impl StreamImage {
         // includes.
         image.totals.entries_added = image.totals.entries_added.max(image.entries.len() as i64);
         for group in stream.named::<Group>(txn, rows::GROUPS) {
-            let (name, Group { last_delivered, entries_read, .. }) = group?;
-            count(name.len())?;
-            let mut group = GroupImage { last_delivered, entries_read, ..GroupImage::default() };
-            for consumer in stream.named::<Consumer>(txn, &rows::consumers_of(&name)) {
-                let (consumer, state) = consumer?;
-                count(name.len() + consumer.len())?;
-                group.consumers.insert(consumer, Consumer { pending: 0, ..state });
-            }
-            for pending in stream.by_id::<Pending>(txn, &rows::pending_of(&name), ALL, false) {
-                let (id, pending) = pending?;
-                (0..2).try_for_each(|_| count(name.len() + pending.consumer.len()))?;
-                group.consumers.entry(pending.consumer.clone()).or_default();
-                group.pending.insert(id, pending);
-            }
+            let (name, state) = group?;
+            let group = GroupImage::read(txn, &stream, (&name[..], state), &mut count)?;
             image.groups.insert(name, group);
         }
         Ok(image)
     }
 
-    /// Checks that RESTORE may write it: consumer groups need a single writing cluster.
+    /// Checks that RESTORE may write its consumer groups.
     pub(crate) fn check_restorable(&self, txn: &Txn<'_>) -> Result<(), Stop> {
-        if self.groups.is_empty() { Ok(()) } else { require_one_writer(txn) }
+        if self.groups.is_empty() { Ok(()) } else { require_groups(txn) }
     }
 
     /// Writes it to a key that was just emptied, and returns the key for the caller to save.
@@ -120,7 +139,9 @@ impl StreamImage {
             stream.put(txn, &rows::entry_name(*id), fields)?;
         }
         for (name, group) in &self.groups {
-            group.write(txn, &mut stream, name)?;
+            for (name, value) in group.elements(name) {
+                txn.set_field(&mut stream.key, &name, value)?;
+            }
         }
         Ok(stream.key)
     }

@@ -1,7 +1,8 @@
 //! XINFO.
 
-use super::group::{OpenGroup, no_such_group, pending_in};
+use super::group::{Members, OpenGroup, no_such_group};
 use super::id::StreamId;
+use super::positions::Positions;
 use super::progress::Counters;
 use super::rows::{self, Consumer, Group, Pending};
 use super::stream::{ALL, Stream};
@@ -13,6 +14,7 @@ use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_protocol::command::{Id, subcommand};
 use flotilla_protocol::resp::Reply;
+use std::io;
 
 /// The length of each list in XINFO STREAM FULL, unless COUNT is given.
 const DEFAULT_COUNT: usize = 10;
@@ -60,22 +62,40 @@ fn consumers(txn: &Txn<'_>, group: &OpenGroup) -> CommandResult {
             ("inactive", consumer.active_ms.map_or(NEVER, since)),
         ])
     };
-    let all = group.stream.named(txn, &rows::consumers_of(&group.name));
+    let all = group.members().consumers(txn)?;
     collection::array(all.map(|consumer| consumer.map(describe)))
 }
 
+/// A stored group as clients see it: its state, its lag and its members.
+fn inspect<'t>(
+    txn: &Txn<'_>,
+    stream: &'t Stream,
+    counters: &Counters,
+    group: &'t [u8],
+    mut state: Group,
+) -> io::Result<(Group, Option<i64>, Members<'t>)> {
+    let positions = Positions::load(txn, stream, group, &mut state)?;
+    let lag = match &positions {
+        Some(positions) => counters.shared_lag(txn, stream, positions, &mut state)?,
+        None => counters.lag(&state),
+    };
+    let members = Members { stream, group, is_shared: positions.is_some() };
+    Ok((members.counted(txn, state)?, lag, members))
+}
+
 fn groups(txn: &Txn<'_>, stream: &Stream, counters: &Counters) -> CommandResult {
-    let describe = |(name, group): (Bytes, Group)| {
-        map([
+    let describe = |(name, group): (Bytes, Group)| -> io::Result<Reply> {
+        let (group, lag, _) = inspect(txn, stream, counters, &name, group)?;
+        Ok(map([
             ("name", Reply::Bulk(name)),
             ("consumers", int(group.consumers)),
             ("pending", int(group.pending)),
             ("last-delivered-id", group.last_delivered.reply()),
             ("entries-read", int_or_null(group.entries_read)),
-            ("lag", int_or_null(counters.lag(&group))),
-        ])
+            ("lag", int_or_null(lag)),
+        ]))
     };
-    collection::array(stream.named(txn, rows::GROUPS).map(|group| group.map(describe)))
+    collection::array(stream.named(txn, rows::GROUPS).map(|group| group.and_then(describe)))
 }
 
 /// The fields that both forms of XINFO STREAM begin with.
@@ -111,14 +131,15 @@ fn full(txn: &Txn<'_>, stream: &Stream, counters: &Counters, count: usize) -> Co
     let mut groups = Vec::new();
     for group in stream.named::<Group>(txn, rows::GROUPS) {
         let (name, group) = group?;
-        let pending = pending_in(txn, stream, (&name, None), ALL).take(count);
+        let (group, lag, members) = inspect(txn, stream, counters, &name, group)?;
+        let pending = members.pending(txn, None, ALL).take(count);
         let pending = size.array(pending.map(|one| one.map(|one| pending_line(one, true))))?;
-        let consumers = full_consumers(txn, stream, (&name, count), &mut size)?;
+        let consumers = full_consumers(txn, members, count, &mut size)?;
         let described = map([
-            ("name", Reply::Bulk(name)),
+            ("name", Reply::Bulk(name.clone())),
             ("last-delivered-id", group.last_delivered.reply()),
             ("entries-read", int_or_null(group.entries_read)),
-            ("lag", int_or_null(counters.lag(&group))),
+            ("lag", int_or_null(lag)),
             ("pel-count", int(group.pending)),
         ]);
         let lists = [("pending", pending), ("consumers", consumers)];
@@ -130,14 +151,14 @@ fn full(txn: &Txn<'_>, stream: &Stream, counters: &Counters, count: usize) -> Co
 
 fn full_consumers(
     txn: &Txn<'_>,
-    stream: &Stream,
-    (group, count): (&[u8], usize),
+    members: Members<'_>,
+    count: usize,
     size: &mut ReplySize,
 ) -> CommandResult {
     let mut consumers = Vec::new();
-    for consumer in stream.named::<Consumer>(txn, &rows::consumers_of(group)) {
+    for consumer in members.consumers(txn)? {
         let (name, consumer) = consumer?;
-        let pending = pending_in(txn, stream, (group, Some(&name)), ALL).take(count);
+        let pending = members.pending(txn, Some(&name[..]), ALL).take(count);
         let pending = size.array(pending.map(|one| one.map(|one| pending_line(one, false))))?;
         let described = map([
             ("name", Reply::Bulk(name)),

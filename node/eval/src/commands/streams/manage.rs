@@ -1,7 +1,8 @@
 //! XGROUP: creates and removes consumer groups and consumers.
 
-use super::group::{OpenGroup, check_name, no_such_group, require_one_writer};
+use super::group::{OpenGroup, check_name, no_such_group, require_groups};
 use super::id::StreamId;
+use super::positions::{Positions, shares_groups};
 use super::rows::{self, CounterShare, Group};
 use super::stream::{ALL, Stream, span_under};
 use super::{error, int, subcommand_syntax};
@@ -54,7 +55,7 @@ pub(super) fn xgroup(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let [_, _, key, name, ..] = args else { return Err(subcommand_syntax("XGROUP", args)) };
     // DESTROY remains, so that groups from before sync was enabled can be removed.
     if action != "destroy" {
-        require_one_writer(txn)?;
+        require_groups(txn)?;
     }
     let options = Options::parse(args, action == "create")?;
     let stream = match Stream::load(txn, key)? {
@@ -72,12 +73,12 @@ pub(super) fn xgroup(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     }
     let mut group = match OpenGroup::of(txn, stream, name)? {
         Some(group) if action == "destroy" => return destroy(txn, group),
+        Some(group) if action == "setid" => return set_id(txn, group, args, &options),
         Some(group) => group,
         None if action == "destroy" => return Ok(Reply::Int(0)),
         None => return Err(no_such_group(key, name)),
     };
     let reply = match action {
-        "setid" => set_id(txn, &mut group, args, &options)?,
         "createconsumer" => create_consumer(txn, &mut group, &args[4])?,
         _ => delete_consumer(txn, &mut group, &args[4])?,
     };
@@ -113,14 +114,21 @@ fn create(
         return Err(error("BUSYGROUP Consumer Group name already exists"));
     }
     let group = Group { last_delivered, entries_read: options.entries_read, ..Group::default() };
+    if shares_groups(txn) {
+        // Existing parts stay: they may belong to a concurrent CREATE that has yet to arrive.
+        Positions::start(txn, &mut stream, &args[3], &group)?;
+    } else {
+        // A shared group leaves parts behind if it is used while another cluster destroys it.
+        remove_parts(txn, &mut stream, &args[3], false)?;
+    }
     stream.put(txn, &name, &group)?;
     stream.save(txn);
     Ok(Reply::Ok)
 }
 
 fn set_id(
-    txn: &Txn<'_>,
-    group: &mut OpenGroup,
+    txn: &mut Txn<'_>,
+    mut group: OpenGroup,
     args: &[Bytes],
     options: &Options,
 ) -> CommandResult {
@@ -132,6 +140,15 @@ fn set_id(
         id => StreamId::parse_bound(id, 0)?,
     };
     group.state.entries_read = options.entries_read;
+    if group.positions.is_none() {
+        group.save(txn)?;
+        return Ok(Reply::Ok);
+    }
+    let OpenGroup { mut stream, name, state, .. } = group;
+    Positions::clear(txn, &mut stream, &name)?;
+    Positions::start(txn, &mut stream, &name, &state)?;
+    stream.put(txn, &rows::name(rows::GROUPS, &name), &state)?;
+    stream.save(txn);
     Ok(Reply::Ok)
 }
 
@@ -144,7 +161,14 @@ fn create_consumer(txn: &Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> Comman
 }
 
 fn delete_consumer(txn: &mut Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> CommandResult {
-    let Some(consumer) = group.stored_consumer(txn, name)? else { return Ok(Reply::Int(0)) };
+    let pending = match group.stored_consumer(txn, name)? {
+        _ if group.positions.is_some() => {
+            let mut owned = group.pending_in(txn, Some(name), ALL);
+            owned.try_fold(0_u64, |count, one| one.map(|_| count + 1))?
+        }
+        Some(consumer) => consumer.pending,
+        None => return Ok(Reply::Int(0)),
+    };
     // Each pending entry has two rows. Checked first, so that the list below is bounded.
     let too_many = |_| {
         error(
@@ -153,20 +177,34 @@ fn delete_consumer(txn: &mut Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> Co
         )
     };
     let budget = Budget::write_under(group.stream.key.name.len() + group.name.len() + name.len());
-    budget.check_count(consumer.pending.saturating_mul(2)).map_err(too_many)?;
+    budget.check_count(pending.saturating_mul(2)).map_err(too_many)?;
     let owned = group.pending_in(txn, Some(name), ALL).collect::<Result<Vec<_>, _>>()?;
     for (id, pending) in &owned {
         group.release(txn, *id, pending)?;
     }
     group.remove_consumer(txn, name)?;
-    Ok(int(consumer.pending))
+    Ok(int(pending))
 }
 
 fn destroy(txn: &mut Txn<'_>, group: OpenGroup) -> CommandResult {
     let OpenGroup { mut stream, name, state, .. } = group;
     let is_large = state.consumers.saturating_add(state.pending) > DESTROYED_ROWS_MAX;
+    remove_parts(txn, &mut stream, &name, is_large)?;
+    stream.remove(txn, &rows::name(rows::GROUPS, &name))?;
+    stream.save(txn);
+    Ok(Reply::Int(1))
+}
+
+/// Removes all elements of a group but its own.
+fn remove_parts(
+    txn: &mut Txn<'_>,
+    stream: &mut Stream,
+    group: &[u8],
+    is_large: bool,
+) -> Result<(), Stop> {
     let mut budget = Budget::write(&stream.key);
-    for prefix in rows::parts_of(&name) {
+    let progress = txn.is_synced().then(|| rows::progress_of(group));
+    for prefix in rows::parts_of(group).into_iter().chain(progress) {
         if is_large && !txn.is_synced() {
             // These elements are neither counted nor indexed.
             let key = &stream.key;
@@ -183,7 +221,5 @@ fn destroy(txn: &mut Txn<'_>, group: OpenGroup) -> CommandResult {
             stream.remove(txn, name)?;
         }
     }
-    stream.remove(txn, &rows::name(rows::GROUPS, &name))?;
-    stream.save(txn);
-    Ok(Reply::Int(1))
+    Ok(())
 }

@@ -1,9 +1,8 @@
 //! Stream commands. A stream is a key with ordinary elements (see `rows`), so merging, expiry and
 //! garbage collection treat it like a hash.
 //!
-//! Between clusters the entries are united. Consumer groups need an unsynced namespace or a home:
-//! elsewhere an entry from another cluster can arrive below a group's last delivered ID, and would
-//! then never be delivered.
+//! Between clusters the entries are united. One can then arrive below a consumer group's last
+//! delivered ID, so a group without a home keeps a position for each cluster (see `positions`).
 
 mod add;
 mod claim;
@@ -14,11 +13,15 @@ mod info;
 pub(crate) mod load;
 mod manage;
 mod pending;
+pub(crate) mod portable;
+mod positions;
 mod progress;
 mod range;
 pub(crate) mod read;
 pub(crate) mod rows;
+mod runs;
 mod stream;
+mod tagged;
 mod trim;
 pub(crate) mod wait;
 

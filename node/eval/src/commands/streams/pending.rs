@@ -1,18 +1,17 @@
 //! XACK and XPENDING.
 
-use super::group::{OpenGroup, require_one_writer};
+use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;
 use super::int;
 use super::rows::{self, Consumer, Pending};
-use super::stream::ALL;
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection;
-use crate::txn::Txn;
+use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
 
 pub(super) fn xack(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
-    require_one_writer(txn)?;
+    require_groups(txn)?;
     let Some(mut group) = OpenGroup::load(txn, &args[1], &args[2])? else {
         return Ok(Reply::Int(0));
     };
@@ -52,18 +51,20 @@ pub(super) fn xpending(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
 }
 
 fn summary(txn: &Txn<'_>, group: &OpenGroup) -> CommandResult {
-    if group.state.pending == 0 {
+    let pending = group.members().counted(txn, group.state)?.pending;
+    if pending == 0 {
         return Ok(Reply::Array(vec![Reply::Int(0), Reply::Null, Reply::Null, Reply::NullArray]));
     }
     let prefix = rows::pending_of(&group.name);
     let edge = |last| -> CommandResult {
-        let found = group.stream.by_id::<Pending>(txn, &prefix, ALL, last).next().transpose()?;
-        Ok(found.map_or(Reply::Null, |(id, _)| id.reply()))
+        let found = txn.edge_under(&group.stream.key, &prefix, last)?;
+        let id = found.map(|(name, _)| rows::id_after(prefix.len(), &name)).transpose();
+        Ok(id.map_err(corrupt)?.map_or(Reply::Null, StreamId::reply))
     };
     let line = |(name, consumer): (Bytes, Consumer)| {
         (consumer.pending > 0).then(|| Reply::bulks([name, consumer.pending.to_string().into()]))
     };
-    let consumers = group.stream.named(txn, &rows::consumers_of(&group.name));
+    let consumers = group.members().consumers(txn)?;
     let consumers = collection::array(consumers.filter_map(|one| one.map(line).transpose()))?;
-    Ok(Reply::Array(vec![int(group.state.pending), edge(false)?, edge(true)?, consumers]))
+    Ok(Reply::Array(vec![int(pending), edge(false)?, edge(true)?, consumers]))
 }

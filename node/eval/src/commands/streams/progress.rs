@@ -1,13 +1,18 @@
 //! How far a consumer group has come: `entries-read` and `lag`.
 //!
 //! Both follow from counters, without a scan. They are unknown while a deleted entry may lie in the
-//! part of the stream that they describe.
+//! part of the stream that they describe. The lag of a shared group is counted instead, if the
+//! order of IDs does not tell which entries it has passed.
 
 use super::id::StreamId;
+use super::positions::Positions;
 use super::rows::{CounterShare, Group};
 use super::stream::Stream;
 use crate::txn::Txn;
 use std::io;
+
+/// The lag of a shared group is counted up to this, and estimated beyond.
+const COUNTED_LAG_MAX: usize = 10_000;
 
 /// The counters of a stream.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +57,31 @@ impl Counters {
             _ if self.totals.entries_added > 0 => group.entries_read = self.added_up_to(id),
             _ => {}
         }
-        group.last_delivered = id;
+        group.last_delivered = group.last_delivered.max(id);
+    }
+
+    /// The lag of a shared group. It also corrects the entries read, which miss what clusters have
+    /// delivered concurrently.
+    pub(super) fn shared_lag(
+        &self,
+        txn: &Txn<'_>,
+        stream: &Stream,
+        positions: &Positions,
+        group: &mut Group,
+    ) -> io::Result<Option<i64>> {
+        if !positions.has_several_producers() {
+            let next = positions.undelivered(txn, stream, 1)?.entries.pop();
+            if next.is_none_or(|(id, _)| id > group.last_delivered) {
+                return Ok(self.lag(group));
+            }
+        }
+        let found = positions.undelivered(txn, stream, COUNTED_LAG_MAX)?;
+        let counted = found.entries.len() as i64;
+        if found.stopped_at.is_some() || found.entries.len() == COUNTED_LAG_MAX {
+            return Ok(Some(self.lag(group).unwrap_or(0).min(self.length).max(counted)));
+        }
+        group.entries_read = Some((self.totals.entries_added - counted).max(0));
+        Ok(Some(counted))
     }
 
     /// The number of entries that a group has yet to deliver.

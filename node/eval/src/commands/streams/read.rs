@@ -1,7 +1,7 @@
 //! XREAD and XREADGROUP. Evaluation never blocks: it returns null if there is nothing to read, and
 //! the router waits (see `wait`).
 
-use super::group::{OpenGroup, require_one_writer};
+use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;
 use super::progress::Counters;
 use super::rows::Pending;
@@ -129,7 +129,7 @@ fn after(id: StreamId) -> RangeInclusive<StreamId> {
 pub(super) fn xread(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     let read = Read::parse(command)?;
     if read.group.is_some() {
-        require_one_writer(txn)?;
+        require_groups(txn)?;
     }
     let (mut found, mut resolved, mut size) = (Vec::new(), Vec::new(), ReplySize::default());
     // An error at a later key undoes what was delivered from earlier ones.
@@ -190,11 +190,22 @@ fn deliver(
     size: &mut ReplySize,
 ) -> Result<Vec<Reply>, Stop> {
     let (mut ids, mut replies) = (Vec::new(), Vec::new());
-    let entries = group.stream.entries(txn, after(group.state.last_delivered), false);
-    for entry in entries.take(unlimited_if_zero(read.count)) {
-        let entry = entry?;
-        ids.push(entry.0);
-        replies.push(size.add(entry_reply(entry))?);
+    let count = unlimited_if_zero(read.count);
+    if let Some(positions) = &mut group.positions {
+        let found = positions.undelivered(txn, &group.stream, count)?;
+        for &(id, producer) in &found.entries {
+            let Some(fields) = group.stream.entry(txn, id)? else { continue };
+            ids.push((id, producer));
+            replies.push(size.add(entry_reply((id, fields)))?);
+        }
+        positions.deliver(&found);
+    } else {
+        let entries = group.stream.entries(txn, after(group.state.last_delivered), false);
+        for entry in entries.take(count) {
+            let entry = entry?;
+            ids.push((entry.0, txn.context.origin.cluster));
+            replies.push(size.add(entry_reply(entry))?);
+        }
     }
     if ids.is_empty() {
         return Ok(replies);
@@ -205,12 +216,10 @@ fn deliver(
     let counters = Counters::of(txn, &mut group.stream)?;
     let delivered_ms = txn.context.now_ms;
     let pending = Pending { delivered_ms, deliveries: 1, consumer: consumer.clone() };
-    for id in ids {
+    for (id, producer) in ids {
         counters.advance(&mut group.state, id);
         if !read.no_ack {
-            // It is already pending if XGROUP SETID has moved the group back.
-            let before = group.pending(txn, id)?;
-            group.assign(txn, id, before.as_ref(), &pending)?;
+            group.assign_new(txn, (id, producer), &pending)?;
         }
     }
     Ok(replies)
@@ -229,11 +238,13 @@ fn redeliver(
         let wanted = (count - replies.len()).min(PAGE_ENTRIES);
         let page = group.pending_in(txn, Some(consumer), after(last)).take(wanted);
         let page = page.collect::<Result<Vec<_>, _>>()?;
-        let is_last_page = page.len() < PAGE_ENTRIES;
+        let is_last_page = page.len() < wanted;
         for (id, before) in page {
             last = id;
             let Some(fields) = group.stream.entry(txn, id)? else {
-                replies.push(size.add(Reply::Array(vec![id.reply(), Reply::NullArray]))?);
+                if !group.awaits(txn, id)? {
+                    replies.push(size.add(Reply::Array(vec![id.reply(), Reply::NullArray]))?);
+                }
                 continue;
             };
             replies.push(size.add(entry_reply((id, fields)))?);
@@ -242,7 +253,7 @@ fn redeliver(
             let again = Pending { delivered_ms, deliveries, consumer: consumer.clone() };
             group.assign(txn, id, Some(&before), &again)?;
         }
-        if is_last_page {
+        if is_last_page || replies.len() == count {
             return Ok(replies);
         }
     }

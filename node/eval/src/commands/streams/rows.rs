@@ -2,10 +2,11 @@
 //!
 //! | name | value, after the name's first byte |
 //! |---|---|
+//! | 0 `PROGRESS`, group, generation, origin unless it is a start | see [`Progress`] |
 //! | 1 `SHARE`, cluster (1), incarnation (4) | last ID, highest deleted ID, entries added |
 //! | 2 `GROUP`, group | last delivered ID, entries read, consumers, pending entries |
 //! | 3 `CONSUMER`, group, consumer | time last seen, time last active, pending entries |
-//! | 4 `PENDING`, group, ID | delivery time, deliveries, consumer |
+//! | 4 `PENDING`, group, ID, in a shared group a tag | delivery time, deliveries, consumer |
 //! | 5 `OWNED`, group, consumer, ID | nothing: it lists the pending entries of one consumer |
 //! | 6 `ENTRY`, ID | alternating fields and values, each with its length |
 //!
@@ -13,15 +14,16 @@
 //! length of two bytes before it. Numbers in values are varints.
 
 use super::id::StreamId;
+use super::runs::{Run, Runs};
 use crate::txn::stream::ENTRY;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_topology::ids::Origin;
+use flotilla_model::stream::{CONSUMER, ID_BYTES, PENDING, PROGRESS};
+use flotilla_topology::ids::{ClusterId, Origin};
+use flotilla_topology::stamp::Stamp;
 
 const SHARE: u8 = 1;
 const GROUP: u8 = 2;
-const CONSUMER: u8 = 3;
-const PENDING: u8 = 4;
 const OWNED: u8 = 5;
 
 /// The longest name of a group or consumer: each pending entry repeats both.
@@ -47,6 +49,22 @@ pub(crate) fn share_name(origin: Origin) -> Bytes {
     name(&[SHARE, origin.cluster.0], &origin.incarnation.0.to_be_bytes())
 }
 
+/// The prefix of a shared group's progress.
+pub(super) fn progress_of(group: &[u8]) -> Vec<u8> {
+    prefix(PROGRESS, &[group])
+}
+
+/// The name of a start, or of what an origin has delivered since.
+pub(super) fn progress_name(group: &[u8], generation: Stamp, origin: Option<Origin>) -> Bytes {
+    let mut rest = Encoder::new();
+    rest.put_stamp(generation);
+    if let Some(origin) = origin {
+        rest.put_u8(origin.cluster.0);
+        rest.put_raw(&origin.incarnation.0.to_be_bytes());
+    }
+    name(&progress_of(group), rest.as_slice())
+}
+
 /// The prefix of a group's consumers.
 pub(crate) fn consumers_of(group: &[u8]) -> Vec<u8> {
     prefix(CONSUMER, &[group])
@@ -62,7 +80,7 @@ pub(crate) fn owned_by(group: &[u8], consumer: &[u8]) -> Vec<u8> {
     prefix(OWNED, &[group, consumer])
 }
 
-/// The prefixes of all elements that belong to a group, except the group's own.
+/// The prefixes of all elements that belong to a group, except its own and its progress.
 pub(crate) fn parts_of(group: &[u8]) -> [Vec<u8>; 3] {
     [CONSUMER, PENDING, OWNED].map(|kind| prefix(kind, &[group]))
 }
@@ -81,6 +99,11 @@ fn prefix(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
 pub(crate) fn id_in(name: &[u8]) -> Result<StreamId, DecodeError> {
     let missing = DecodeError { expected: "a stream ID", offset: 0 };
     name.last_chunk().map(|bytes| StreamId::from_bytes(*bytes)).ok_or(missing)
+}
+
+/// The ID that follows a prefix of this length in an element name.
+pub(super) fn id_after(prefix: usize, name: &[u8]) -> Result<StreamId, DecodeError> {
+    id_in(name.get(prefix..prefix + ID_BYTES).unwrap_or_default())
 }
 
 /// The value of an element.
@@ -156,7 +179,7 @@ impl Value for CounterShare {
     }
 }
 
-/// A consumer group.
+/// A consumer group. In a shared one, only CREATE and SETID write it, and its counts are unused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Group {
     pub(crate) last_delivered: StreamId,
@@ -183,6 +206,58 @@ impl Value for Group {
             consumers: input.varint()?,
             pending: input.varint()?,
         })
+    }
+}
+
+/// What a start of a shared group skips, or what one origin has delivered: see `positions`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Progress {
+    pub(super) last_delivered: StreamId,
+    pub(super) entries_read: Option<i64>,
+    /// The group has passed all entries up to this ID that the writer's origin index lacks.
+    pub(super) searched: StreamId,
+    /// A checksum of the generations for which `searched` holds.
+    pub(super) searched_under: u64,
+    pub(super) runs: Runs,
+}
+
+impl Progress {
+    pub(super) fn start(state: &Group, runs: Runs) -> Progress {
+        let Group { last_delivered, entries_read, .. } = *state;
+        Progress { last_delivered, entries_read, runs, ..Progress::default() }
+    }
+
+    /// The position that XINFO shows.
+    pub(super) fn reached(&self) -> (StreamId, Option<i64>) {
+        (self.last_delivered, self.entries_read)
+    }
+}
+
+impl Value for Progress {
+    const KIND: u8 = PROGRESS;
+
+    fn put(&self, out: &mut Encoder) {
+        put_id(out, self.last_delivered);
+        out.put_option(self.entries_read, Encoder::put_signed);
+        put_id(out, self.searched);
+        out.put_varint(self.searched_under);
+        for run in self.runs.all() {
+            out.put_u8(run.cluster.0);
+            put_id(out, run.first);
+            put_id(out, run.last);
+        }
+    }
+
+    fn take(input: &mut Decoder<'_>) -> Result<Progress, DecodeError> {
+        let (last_delivered, entries_read) = (take_id(input)?, input.option(|it| it.signed())?);
+        let (searched, searched_under) = (take_id(input)?, input.varint()?);
+        let mut runs = Vec::new();
+        while !input.is_empty() {
+            let cluster = ClusterId(input.u8()?);
+            runs.push(Run { cluster, first: take_id(input)?, last: take_id(input)? });
+        }
+        let runs = runs.into_iter().collect();
+        Ok(Progress { last_delivered, entries_read, searched, searched_under, runs })
     }
 }
 
@@ -277,7 +352,8 @@ impl Value for Fields {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_topology::ids::{ClusterId, Incarnation};
+    use flotilla_topology::ids::Incarnation;
+    use flotilla_topology::stamp::Hlc;
     use std::fmt::Debug;
 
     const ID: StreamId = StreamId { ms: 300, seq: 2 };
@@ -285,7 +361,7 @@ mod tests {
     fn check<V: Value + PartialEq + Debug>(value: V, golden: &'static [u8]) {
         assert_eq!(value.encode(), golden);
         assert_eq!(V::decode(&Bytes::from_static(golden)).unwrap(), value);
-        assert!(V::decode(&name(&[0], &golden[1..])).is_err(), "another kind");
+        assert!(V::decode(&name(&[9], &golden[1..])).is_err(), "another kind");
         assert!(V::decode(&name(golden, &[1])).is_err(), "trailing bytes");
     }
 
@@ -301,8 +377,25 @@ mod tests {
             Pending { delivered_ms: 7, deliveries: 2, consumer: text(b"c") },
             b"\x04\x07\x02\x01c",
         );
+        let run = Run { cluster: ClusterId(7), first: StreamId::ZERO, last: ID };
+        let start = Progress::start(&group, [run].into_iter().collect());
+        check(
+            Progress { searched: ID, searched_under: 9, ..start },
+            b"\0\xAC\x02\x02\x01\x02\xAC\x02\x02\x09\x07\0\0\xAC\x02\x02",
+        );
         check(Owned, b"\x05");
         check(Fields(vec![text(b"f"), text(b"")]), b"\x06\x01f\0");
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_progress_that_decodes_survives_encoding(
+            bytes in proptest::collection::vec(0..3_u8, 0..24)
+        ) {
+            if let Ok(progress) = Progress::decode(&name(&[PROGRESS], &bytes)) {
+                assert_eq!(Progress::decode(&progress.encode()).unwrap(), progress);
+            }
+        }
     }
 
     #[test]
@@ -310,6 +403,11 @@ mod tests {
         let origin = Origin { cluster: ClusterId(7), incarnation: Incarnation(2) };
         assert_eq!(share_name(origin), b"\x01\x07\0\0\0\x02"[..]);
         assert_eq!(name(GROUPS, b"g"), b"\x02g"[..]);
+        let generation = Stamp { hlc: Hlc(5), cluster: ClusterId(3) };
+        assert_eq!(
+            progress_name(b"g", generation, Some(origin)),
+            b"\0\0\x01g\0\0\0\0\0\0\0\x05\x03\x07\0\0\0\x02"[..]
+        );
         assert_eq!(consumers_of(b"g"), b"\x03\0\x01g");
         assert_eq!(pending_of(b"g"), b"\x04\0\x01g");
         assert_eq!(owned_by(b"g", b"c"), b"\x05\0\x01g\0\x01c");

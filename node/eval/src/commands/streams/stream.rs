@@ -1,7 +1,7 @@
 //! One stream as a command sees it: typed access to its elements, entries and counters.
 //!
-//! Invariant: every command that writes a value also writes this cluster's counter share, or has no
-//! concurrent writer. So a key tombstone that leaves an entry visible leaves a share visible too.
+//! Invariant: every command that writes an entry also writes this cluster's counter share. So a
+//! key tombstone that leaves an entry visible leaves a share visible too.
 
 use super::id::StreamId;
 use super::rows::{self, CounterShare, Fields, Value};
@@ -12,6 +12,8 @@ use bytes::Bytes;
 use flotilla_model::keys::behind;
 use flotilla_model::keys::order::Span;
 use flotilla_model::{Count, Type};
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::stamp::Stamp;
 use std::io;
 use std::ops::RangeInclusive;
 
@@ -81,6 +83,12 @@ impl Stream {
         txn.field(&self.key, name)?.map(|value| V::decode(&value).map_err(corrupt)).transpose()
     }
 
+    /// The timestamp of a visible element.
+    pub(super) fn written(&self, txn: &Txn<'_>, name: &[u8]) -> io::Result<Stamp> {
+        let element = txn.element(&self.key, Type::Stream, name)?;
+        Ok(element.visible_stamp(self.key.floor).unwrap_or(Stamp::ZERO))
+    }
+
     pub(crate) fn put(
         &mut self,
         txn: &mut Txn<'_>,
@@ -145,6 +153,17 @@ impl Stream {
     ) -> impl Iterator<Item = io::Result<StreamId>> {
         let places = txn.in_order(&self.key, &span_of(rows::ENTRIES, &ids), reverse);
         places.map(|entry| rows::id_in(&entry?.place).map_err(corrupt))
+    }
+
+    /// See [`Txn::entry_origins`].
+    pub(super) fn origins(
+        &self,
+        txn: &Txn<'_>,
+        cluster: Option<ClusterId>,
+        (first, last): (StreamId, StreamId),
+    ) -> impl Iterator<Item = io::Result<(StreamId, ClusterId)>> {
+        let entries = txn.entry_origins(&self.key, cluster, (first.to_bytes(), last.to_bytes()));
+        entries.map(|entry| entry.map(|(id, cluster)| (StreamId::from_bytes(id), cluster)))
     }
 
     /// The ID of the first entry, or of the last one.

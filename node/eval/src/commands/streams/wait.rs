@@ -4,6 +4,7 @@
 //! no entry that is added between two polls or during a change of leader.
 
 use super::id::StreamId;
+use super::positions::Positions;
 use super::read::{Position, RESOLVE, Read};
 use super::rows::{self, Group};
 use super::stream::Stream;
@@ -139,11 +140,16 @@ impl StreamTail {
 
     /// Whether XREADGROUP would return entries or an error for this group.
     pub fn serves(&self, txn: &Txn<'_>, group: &[u8]) -> io::Result<bool> {
-        let Some(stream) = self.stream.as_ref().filter(|_| super::group::has_one_writer(txn))
-        else {
+        let Some(stream) = self.stream.as_ref().filter(|_| super::group::allows_groups(txn)) else {
             return Ok(true);
         };
-        let group = stream.get::<Group>(txn, &rows::name(rows::GROUPS, group))?;
-        Ok(group.is_none_or(|group| group.last_delivered < self.last_entry))
+        let state = stream.get::<Group>(txn, &rows::name(rows::GROUPS, group))?;
+        let Some(mut state) = state else { return Ok(true) };
+        let Some(positions) = Positions::load(txn, stream, group, &mut state)? else {
+            return Ok(state.last_delivered < self.last_entry);
+        };
+        // Only a command records how far a search has come, so an unfinished one needs it too.
+        let found = positions.undelivered(txn, stream, 1)?;
+        Ok(!found.entries.is_empty() || found.stopped_at.is_some())
     }
 }

@@ -140,6 +140,7 @@ fn blocked_writers_are_woken_when_the_home_moves_and_readers_keep_waiting() {
 #[test]
 fn consumer_groups_work_with_a_home_and_their_state_is_shipped() {
     let (mut first, mut second) = (Solo::linked(&[]), Solo::linked(&[]));
+    first.leader.policy.shipped_level = flotilla_topology::policy::FormatLevel::THREE;
     assert!(first.line("XGROUP CREATE s g 0 MKSTREAM").contains("namespace home"));
     first.assign(1, 1);
     let before = first.log.len();

@@ -58,7 +58,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
     XreadGroup = 178 {
         name: "xreadgroup", arity: -7, flags: WAIT_MOVABLE.and(Flags::LEVEL_2),
         place: Group, split: No, keys: STREAMS, access: [READS], events: NewConsumer,
-        complexity: "O(N) of N entries returned", between_clusters: UNSYNCED_ONLY,
+        complexity: "O(N) of N entries returned", between_clusters: AT_LEAST_ONCE,
         summary: "Delivers a group's new entries to a consumer, or its pending ones again; with \
             BLOCK it waits for one.",
     }
@@ -66,13 +66,13 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
         name: "xgroup", arity: -2, flags: GROW.and(Flags::SHIPS_LEVEL_2),
         place: Group, split: No, keys: SECOND, access: [INSERTS], events: ConsumerGroup,
         complexity: "O(1); DELCONSUMER O(N) of N pending entries",
-        between_clusters: "needs a home in a synced namespace, except DESTROY",
+        between_clusters: "concurrent CREATE and SETID skip only the entries that all of them skip",
         summary: "Creates and removes consumer groups and consumers.",
     }
     Xack = 180 {
         name: "xack", arity: -4, flags: WRITE_FAST.and(Flags::LEVEL_2),
         place: Group, split: No, keys: ONE, access: [UPDATES], events: Silent,
-        complexity: "O(1) for each ID", between_clusters: UNSYNCED_ONLY,
+        complexity: "O(1) for each ID", between_clusters: AT_LEAST_ONCE,
         summary: "Acknowledges pending entries of a consumer group.",
     }
     Xpending = 181 {
@@ -85,13 +85,13 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
     Xclaim = 182 {
         name: "xclaim", arity: -6, flags: WRITE_FAST.and(Flags::LEVEL_2),
         place: Group, split: No, keys: ONE, access: [MODIFIES], events: NewConsumer,
-        complexity: "O(1) for each ID", between_clusters: UNSYNCED_ONLY,
+        complexity: "O(1) for each ID", between_clusters: AT_LEAST_ONCE,
         summary: "Moves pending entries to a consumer, by ID.",
     }
     XautoClaim = 183 {
         name: "xautoclaim", arity: -6, flags: WRITE_FAST.and(Flags::LEVEL_2),
         place: Group, split: No, keys: ONE, access: [POPS], events: NewConsumer,
-        complexity: "O(COUNT)", between_clusters: UNSYNCED_ONLY,
+        complexity: "O(COUNT)", between_clusters: AT_LEAST_ONCE,
         summary: "Moves idle pending entries to a consumer, and returns a cursor.",
     }
     Xinfo = 184 {

@@ -40,7 +40,8 @@ pub(super) const REMOVES_ELEMENT: &str = "removes the elements that this cluster
     pushed elsewhere meanwhile stays";
 pub(super) const REMOVES_ENTRIES: &str = "removes the entries that this cluster has; what was \
     added elsewhere meanwhile stays";
-pub(super) const UNSYNCED_ONLY: &str = "needs a home in a synced namespace";
+pub(super) const AT_LEAST_ONCE: &str = "no entry is skipped, consumers in two clusters \
+    may get the same one, and an acknowledgement wins";
 pub(super) const WHOLE: &str = "the later result wins as a whole";
 pub(super) const ADDS: &str = "both sides' increments add up";
 pub(super) const CONDITION: &str = "the condition holds in this cluster only; the later write wins";

@@ -1,0 +1,370 @@
+//! Consumer groups in a synced namespace without a home.
+
+use super::merge_cases::known;
+use super::redis::Rng;
+use super::world::World;
+use crate::{GcCursor, GcRules, StreamTail, portable_stream_elements};
+use bytes::Bytes;
+use flotilla_base::codec::Decoder;
+use flotilla_model::full_state::encode_effect;
+use flotilla_model::{Effect, decode_head, keys};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::ids::Incarnation;
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::slot::Slot;
+use std::collections::BTreeSet;
+
+const EAST: usize = 0;
+const WEST: usize = 1;
+const NORTH: usize = 2;
+const CREATE: &str = "XGROUP CREATE s g 0 MKSTREAM";
+const READ: &str = "XREADGROUP GROUP g c STREAMS s >";
+const PENDING: &str = "XPENDING s g - + 999";
+
+fn ids(reply: &Reply) -> Vec<String> {
+    match reply {
+        Reply::Bulk(id) if id.contains(&b'-') => vec![String::from_utf8_lossy(id).into_owned()],
+        Reply::Array(items) => items.iter().flat_map(ids).collect(),
+        Reply::Keyed(streams) => streams.iter().flat_map(|(_, entries)| ids(entries)).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Three clusters whose links move data only on request. Each command is later than the last.
+struct Mesh {
+    worlds: [World; 3],
+    /// By sender and receiver.
+    unsent: [[Vec<Effect>; 3]; 3],
+    now_ms: u64,
+}
+
+impl Mesh {
+    /// All clusters have what east has written with `lines`.
+    fn with(lines: &[&str]) -> Mesh {
+        let worlds = [1, 2, 3].map(|cluster| World::new(cluster, true));
+        let mut mesh = Mesh { worlds, unsent: Default::default(), now_ms: 10 };
+        for line in lines {
+            mesh.run(EAST, line);
+        }
+        mesh.heal();
+        mesh
+    }
+
+    /// Runs a command, and returns the IDs in its reply.
+    fn run(&mut self, at: usize, line: &str) -> String {
+        self.now_ms += 1;
+        let (reply, effects) = self.worlds[at].at(self.now_ms).ship(line);
+        assert!(!reply.is_error(), "{line}: {reply:?}");
+        for to in (0..3).filter(|to| *to != at) {
+            self.unsent[at][to].extend_from_slice(&effects);
+        }
+        ids(&reply).join(" ")
+    }
+
+    fn add(&mut self, at: usize, times: impl IntoIterator<Item = u64>) {
+        for ms in times {
+            self.run(at, &format!("XADD s {ms} f v"));
+        }
+    }
+
+    /// Returns the number of conflicts.
+    fn send(&mut self, from: usize, to: usize) -> u64 {
+        let effects = std::mem::take(&mut self.unsent[from][to]);
+        self.worlds[to].take(&effects).total()
+    }
+
+    fn heal(&mut self) -> u64 {
+        let conflicts = (0..9).map(|link| self.send(link / 3, link % 3)).sum();
+        let now_ms = self.now_ms;
+        let [east, west, north] = self.worlds.each_mut().map(|world| world.digest(now_ms));
+        assert_eq!((&east, &east), (&west, &north));
+        conflicts
+    }
+
+    fn collect(&mut self, at: usize) {
+        self.now_ms += 10;
+        let world = self.worlds[at].at(self.now_ms);
+        let stability = known(world, self.now_ms);
+        let rules = GcRules { stability: &stability, merges: 0, budget: 512 };
+        for _ in 0..3 {
+            world.entry(|txn| crate::clean(txn, &mut GcCursor::default(), &rules).unwrap());
+        }
+    }
+
+    fn info(&mut self, at: usize) -> String {
+        self.worlds[at].cmd("XINFO GROUPS s").replace('"', "")
+    }
+
+    fn wakes(&mut self, at: usize) -> bool {
+        let key = Bytes::from_static(b"s");
+        self.worlds[at].entry(|txn| StreamTail::of(txn, &key).unwrap().serves(txn, b"g").unwrap()).0
+    }
+}
+
+/// East has delivered 1 and 5, and then got 3 from west.
+fn with_late_entry() -> Mesh {
+    let mut mesh = Mesh::with(&[CREATE]);
+    mesh.add(EAST, [1, 5]);
+    mesh.add(WEST, [3]);
+    assert_eq!(mesh.run(EAST, READ), "1-0 5-0");
+    assert!(!mesh.wakes(EAST));
+    mesh.heal();
+    mesh
+}
+
+#[test]
+fn an_entry_below_the_last_delivered_id_is_delivered_once_in_any_cluster() {
+    for (at, has_home) in [(EAST, false), (WEST, false), (NORTH, true)] {
+        let mut mesh = with_late_entry();
+        mesh.worlds[at].policy.has_home = has_home;
+        let info = "[{name=g consumers=1 pending=2 last-delivered-id=5-0 entries-read=2 lag=1}]";
+        assert_eq!(mesh.info(at), info);
+        assert!(mesh.wakes(at));
+        assert_eq!(mesh.run(at, "XREADGROUP GROUP g c NOACK STREAMS s >"), "3-0");
+        mesh.heal();
+        assert_eq!(mesh.run(EAST, READ), "");
+        assert_eq!(mesh.info(WEST), info.replace("2 lag=1", "3 lag=0"));
+    }
+}
+
+#[test]
+fn an_acknowledgement_wins_against_a_later_delivery_or_claim() {
+    let mut mesh = Mesh::with(&[CREATE, "XADD s 1 f v", READ, "XADD s 2 f v", "XADD s 3 f v"]);
+    mesh.run(EAST, READ);
+    mesh.run(EAST, "XACK s g 1 2");
+    assert_eq!(mesh.run(WEST, "XCLAIM s g d 0 1"), "1-0");
+    assert_eq!(mesh.run(WEST, "XREADGROUP GROUP g d STREAMS s >"), "2-0 3-0");
+    assert_eq!(mesh.heal(), 0, "none of it is a conflict");
+    assert_eq!(mesh.worlds[EAST].cmd("XPENDING s g"), r#"[1 "3-0" "3-0" [["d" "1"]]]"#);
+    // West still has the acknowledgements when the entries are delivered again.
+    mesh.collect(EAST);
+    mesh.run(EAST, "XGROUP SETID s g 0");
+    assert_eq!(mesh.run(EAST, READ), "1-0 2-0 3-0");
+    mesh.heal();
+    assert_eq!(mesh.run(WEST, PENDING), "1-0 2-0 3-0");
+}
+
+#[test]
+fn concurrent_starts_skip_only_what_all_of_them_skip() {
+    for (east, west, left) in [("$", "$", "2-0 3-0"), ("0", "$", "1-0 2-0 3-0")] {
+        for (action, shared) in [("CREATE", "XLEN s"), ("SETID", CREATE)] {
+            let mut mesh = Mesh::with(&["XADD s 1 f v", shared]);
+            mesh.run(EAST, &format!("XGROUP {action} s g {east}"));
+            mesh.add(EAST, [2]);
+            mesh.add(WEST, [3]);
+            mesh.run(WEST, &format!("XGROUP {action} s g {west}"));
+            assert_eq!(mesh.run(WEST, READ), "");
+            mesh.heal();
+            assert_eq!(mesh.run(WEST, READ), left, "{action} {east} {west}");
+        }
+    }
+}
+
+#[test]
+fn a_concurrent_read_undoes_neither_setid_nor_destroy() {
+    let after = |line: &str| {
+        let mut mesh = Mesh::with(&[CREATE, "XADD s 1 f v", READ, "XADD s 2 f v"]);
+        mesh.run(EAST, line);
+        mesh.run(WEST, READ);
+        mesh.heal();
+        mesh
+    };
+    assert_eq!(after("XGROUP SETID s g 0").run(WEST, READ), "1-0 2-0");
+    assert_eq!(after("XGROUP DELCONSUMER s g c").run(EAST, PENDING), "2-0");
+    assert_eq!(after("DEL s").info(WEST), "[]");
+    let mut mesh = after("XGROUP DESTROY s g");
+    assert_eq!(mesh.info(WEST), "[]");
+    mesh.run(WEST, CREATE);
+    assert_eq!(mesh.run(WEST, READ), "1-0 2-0");
+}
+
+#[test]
+fn a_pending_entry_that_has_yet_to_arrive_is_not_taken_for_deleted() {
+    let mut mesh = Mesh::with(&[CREATE]);
+    mesh.add(EAST, [1]);
+    mesh.send(EAST, WEST);
+    mesh.run(WEST, READ);
+    mesh.send(WEST, NORTH);
+    assert_eq!(mesh.run(NORTH, "XAUTOCLAIM s g d 0 0"), "0-0");
+    assert_eq!(mesh.run(NORTH, "XREADGROUP GROUP g c STREAMS s 0"), "");
+    mesh.heal();
+    assert_eq!(mesh.run(NORTH, "XCLAIM s g d 0 1"), "1-0");
+    mesh.run(NORTH, "XDEL s 1");
+    mesh.run(NORTH, "XAUTOCLAIM s g d 0 0");
+    assert_eq!(mesh.run(NORTH, PENDING), "");
+}
+
+#[test]
+fn a_restored_cluster_delivers_the_entries_of_its_lost_history() {
+    let mut mesh = Mesh::with(&[CREATE, "XADD s 1 f v"]);
+    let mut restored = World::new(1, true);
+    restored.origin.incarnation = Incarnation(2);
+    restored.take(&mesh.worlds[EAST].state());
+    mesh.add(EAST, [2, 3]);
+    mesh.heal();
+    mesh.worlds[EAST] = restored;
+    mesh.add(EAST, [4]);
+    let mut delivered = mesh.run(EAST, READ);
+    for row in mesh.worlds[WEST].state() {
+        mesh.worlds[EAST].take(&[row]);
+        delivered = format!("{} {}", delivered.trim_end(), mesh.run(EAST, READ));
+    }
+    assert_eq!(delivered, "1-0 4-0 2-0 3-0");
+}
+
+#[test]
+fn a_restored_cluster_does_not_continue_a_range_that_ends_in_its_lost_history() {
+    let mut mesh = Mesh::with(&[CREATE, "XADD s 1 f v"]);
+    let mut restored = World::new(1, true);
+    restored.origin.incarnation = Incarnation(2);
+    restored.take(&mesh.worlds[EAST].state());
+    mesh.add(EAST, [2, 3]);
+    mesh.heal();
+    mesh.worlds[EAST] = restored;
+    mesh.add(EAST, [4]);
+    mesh.run(WEST, "XREADGROUP GROUP g c COUNT 2 STREAMS s >");
+    mesh.send(WEST, EAST);
+    assert_eq!(mesh.run(EAST, READ), "4-0");
+    let rows = mesh.worlds[WEST].state();
+    mesh.worlds[EAST].take(&rows);
+    assert_eq!(mesh.run(EAST, READ), "3-0");
+}
+
+#[test]
+fn a_group_from_before_sync_goes_on_and_gets_the_entries_of_its_peer() {
+    let mut mesh = Mesh::with(&[]);
+    (mesh.worlds[EAST], mesh.worlds[WEST]) = (World::new(1, false), World::new(2, false));
+    for line in [CREATE, "XADD s 5 f v", READ, "XADD s 6 f v"] {
+        mesh.run(EAST, line);
+    }
+    mesh.add(WEST, [2]);
+    for at in [EAST, WEST] {
+        mesh.worlds[at].switch_on();
+        mesh.unsent[at].fill(mesh.worlds[at].state());
+    }
+    mesh.heal();
+    assert_eq!(mesh.run(WEST, READ), "2-0 6-0");
+    mesh.run(WEST, "XACK s g 5");
+    assert_eq!(mesh.run(EAST, "XCLAIM s g d 0 5"), "5-0");
+    mesh.heal();
+    assert_eq!(mesh.run(EAST, PENDING), "2-0 6-0");
+    assert_eq!(mesh.run(EAST, READ), "");
+}
+
+#[test]
+fn a_copy_with_one_position_skips_nothing() {
+    let mut mesh = with_late_entry();
+    let Reply::Bulk(payload) = mesh.worlds[EAST].ship("DUMP s").0 else { panic!("a payload") };
+    let mut copy = World::new(9, false);
+    assert_eq!(copy.run(&[b"RESTORE", b"s", b"0", &payload]).0, Reply::Ok);
+    assert_eq!(ids(&copy.ship(PENDING).0), ["1-0", "5-0"]);
+    assert_eq!(ids(&copy.ship(READ).0), ["3-0", "5-0"]);
+
+    // A backup has no indexes.
+    let mut rows = mesh.worlds[EAST].rows.clone();
+    rows.retain(|row, _| [keys::HEAD, keys::ELEMENT].contains(&row[0]));
+    let (slot, key) = (Slot::of(b"s"), Bytes::from_static(b"s"));
+    let head = decode_head(&rows[&keys::head(slot, &key)]).unwrap();
+    let elements = portable_stream_elements(&rows, (slot, &key, &head), 99).unwrap().unwrap();
+    let kinds: Vec<u8> = elements.keys().map(|name| name[0]).collect();
+    assert_eq!(kinds, [1, 1, 2, 3, 4, 4, 5, 5]);
+    let group = &elements[&Bytes::from_static(b"\x02g")];
+    assert!(group.starts_with(b"\x02\x02\xFF"), "just before 3-0: {group:?}");
+
+    assert_eq!(mesh.run(EAST, READ), "3-0");
+    mesh.run(EAST, "COPY s t");
+    assert_eq!(mesh.run(EAST, "XREADGROUP GROUP g c STREAMS t >"), "");
+}
+
+#[test]
+fn a_read_costs_little_when_a_cluster_was_idle_or_far_behind() {
+    let mut mesh = Mesh::with(&[CREATE]);
+    mesh.add(WEST, [1, 5000]);
+    mesh.add(EAST, 2..1000);
+    mesh.run(EAST, READ);
+    mesh.heal();
+    for at in [EAST, WEST] {
+        for delivered in ["1-0 5000-0", ""] {
+            assert_eq!(mesh.run(at, READ), delivered);
+            assert!(mesh.worlds[at].rows_read < 80, "{}", mesh.worlds[at].rows_read);
+        }
+    }
+}
+
+#[test]
+fn entries_that_are_older_than_the_index_are_searched_in_steps() {
+    let mut mesh = Mesh::with(&[]);
+    mesh.add(EAST, 1..=700);
+    mesh.run(EAST, CREATE);
+    mesh.run(EAST, "XREADGROUP GROUP g c COUNT 699 NOACK STREAMS s >");
+    mesh.add(EAST, [701]);
+    mesh.heal();
+    assert_eq!(mesh.run(EAST, READ), "700-0 701-0", "a reader does not search twice");
+    for delivered in ["", "700-0 701-0"] {
+        assert!(mesh.wakes(WEST));
+        assert_eq!(mesh.run(WEST, READ), delivered);
+    }
+    assert!(!mesh.wakes(WEST));
+}
+
+#[test]
+fn a_deleted_stream_leaves_no_index() {
+    let mut mesh = with_late_entry();
+    mesh.run(EAST, "XACK s g 1");
+    mesh.run(WEST, "DEL s");
+    mesh.heal();
+    mesh.collect(EAST);
+    assert!(mesh.worlds[EAST].rows.is_empty(), "{:?}", mesh.worlds[EAST].rows);
+}
+
+#[test]
+fn only_a_shared_group_needs_format_level_4() {
+    for (has_home, level) in [(false, FormatLevel::FOUR), (true, FormatLevel::TWO)] {
+        let mut world = World::new(1, true);
+        world.policy.has_home = has_home;
+        world.cmd("XADD s 1 f v");
+        for line in [CREATE, READ, "XACK s g 1"] {
+            let effects = world.ship(line).1;
+            assert_eq!(effects.iter().map(Effect::level).max(), Some(level), "{line}");
+            for effect in effects {
+                let wire = encode_effect(&effect);
+                assert_eq!(wire[0] == 7, effect.level() == FormatLevel::FOUR, "a new kind");
+                assert_eq!(Effect::from_wire(&mut Decoder::shared(&wire)).unwrap(), effect);
+            }
+        }
+    }
+}
+
+#[test]
+fn random_histories_with_interrupted_full_syncs_skip_nothing() {
+    for seed in 1..=150 {
+        let (mut rng, mut mesh) = (Rng::new(seed), Mesh::with(&[CREATE]));
+        let (consuming, mut added, mut delivered) = (1 + rng.roll(3), BTreeSet::new(), Vec::new());
+        for _ in 0..80 {
+            let (from, to) = (rng.roll(3), rng.roll(3));
+            match rng.roll(6) {
+                0 | 1 => assert!(added.insert(mesh.run(from, "XADD s * f v"))),
+                2 | 3 => {
+                    let line = "XREADGROUP GROUP g c COUNT 2 STREAMS s >";
+                    delivered.push(mesh.run(from % consuming, line));
+                }
+                4 => {
+                    mesh.send(from, to);
+                }
+                _ => {
+                    let rows = mesh.worlds[from].state();
+                    mesh.worlds[to].take(&rows[..=rng.roll(rows.len())]);
+                }
+            }
+        }
+        mesh.heal();
+        delivered.push(mesh.run(EAST, READ));
+        let mut delivered: Vec<&str> =
+            delivered.iter().flat_map(|ids| ids.split_whitespace()).collect();
+        delivered.sort_unstable();
+        if consuming > 1 {
+            delivered.dedup();
+        }
+        assert_eq!(delivered, added.iter().map(String::as_str).collect::<Vec<_>>(), "seed {seed}");
+    }
+}
