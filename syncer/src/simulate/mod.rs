@@ -23,7 +23,8 @@
 //!   its value is deleted, and never afterwards.
 //! * `collected`: eventually no garbage is left to collect.
 //!
-//! Histories of a namespace with a single writing cluster are in [`homes`].
+//! Histories of a namespace with a single writing cluster are in [`homes`]. A seed that uses
+//! streams also runs a history of a consumer group (`consumers`).
 //!
 //! `calibrate` shows that these checks work: it injects one bug at a time and counts the histories
 //! until it is detected.
@@ -33,6 +34,8 @@ pub mod calibrate;
 mod checker;
 
 mod commands;
+
+mod consumers;
 
 mod counters;
 
@@ -93,8 +96,8 @@ pub fn run_only(seed: u64, flaw: Option<Flaw>, only: Option<&str>) -> Result<(),
     flaws::with(flaw, || histories(seed, flaw, only, false).1)
 }
 
-/// Runs the history of a seed and then, unless a bug is injected, its history of HyperLogLogs if it
-/// has one. Returns the last world and its result.
+/// Runs the history of a seed and then, unless a bug is injected, its histories of HyperLogLogs and
+/// of a consumer group if it has them. Returns the result, with the world that failed if one did.
 fn histories(
     seed: u64,
     flaw: Option<Flaw>,
@@ -106,6 +109,12 @@ fn histories(
     if end.is_ok() && flaw.is_none() && hyperloglogs::is_used_by(seed) {
         world = World::with_hyperloglogs(seed, trace);
         end = history(&mut world, only);
+    }
+    if end.is_ok() && flaw.is_none() && only.is_none() && streams::is_used_by(seed) {
+        let mut consumed = World::new(seed, trace);
+        if let Err(broken) = consumers::history(&mut consumed, seed) {
+            return (consumed, Err(broken));
+        }
     }
     (world, end)
 }

@@ -122,6 +122,8 @@ pub struct World {
     pub(super) homes: Option<Homes>,
     /// Set in a history of HyperLogLogs. The checker is then not used.
     pub(super) hyperloglogs: Option<Workload>,
+    /// Whether it is a history of a consumer group, whose commands the checker does not know.
+    pub(super) has_consumers: bool,
     /// Wall time of a perfect clock, in milliseconds.
     pub(super) now_ms: u64,
     pub(super) instant: Instant,
@@ -201,6 +203,7 @@ impl World {
             checker: Checker::default(),
             homes: None,
             hyperloglogs: None,
+            has_consumers: false,
             now_ms: 10,
             instant: Instant::now(),
             faults: true,
@@ -360,7 +363,7 @@ impl World {
             return self.clusters[at.0][at.1].observed.clear();
         }
         self.oracle.witness(at, &self.clusters[at.0][at.1]);
-        if self.hyperloglogs.is_some() {
+        if self.hyperloglogs.is_some() || self.has_consumers {
             return self.clusters[at.0][at.1].observed.clear();
         }
         self.checker.witness(at, &mut self.clusters[at.0][at.1]);
