@@ -1,9 +1,9 @@
 //! `flotilla backup`, `restore` and `export`, with real processes.
 
-mod archive;
+pub mod archive;
 mod bad_input;
 mod data;
-mod export;
+pub mod export;
 mod history;
 mod in_place;
 mod s3;

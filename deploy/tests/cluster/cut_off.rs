@@ -5,12 +5,12 @@ use serde_json::{Value as Json, json};
 use std::path::Path;
 
 /// Runs commands that are separated by semicolons, and returns their replies in the same form.
-fn run(redis: &mut Redis, lines: &str) -> String {
+pub fn run(redis: &mut Redis, lines: &str) -> String {
     let replies = lines.split("; ").map(|line| redis.call(&line.split(' ').collect::<Vec<_>>()));
     replies.collect::<Vec<_>>().join("; ")
 }
 
-fn apply(demo: &Demo, file: &Path, flags: &[&str], code: i32) -> Json {
+pub fn apply(demo: &Demo, file: &Path, flags: &[&str], code: i32) -> Json {
     let output =
         demo.tool(&[&["cut-off", "apply", file.to_str().unwrap(), "--json"], flags].concat());
     assert_eq!(output.status.code(), Some(code), "{}", said(&output));

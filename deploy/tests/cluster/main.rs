@@ -1,6 +1,7 @@
 //! Tests with real processes: the `flotilla` binary as users run it. They use free ports and
 //! temporary directories, and wait for conditions. Only one busy cluster runs at a time.
 
+mod additions;
 mod admin_tools;
 mod audit;
 mod automatic;

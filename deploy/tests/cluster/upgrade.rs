@@ -22,17 +22,18 @@ const STREAM: &[&str] = &["XADD", "stream", "*", "field", "value"];
 const THIS_CLUSTER: &str = "upgrade every member of this cluster";
 const LINKED_CLUSTERS: &str = "upgrade every linked cluster";
 
-/// The binary of release 0.1.0.
-fn released_binary() -> PathBuf {
-    let output = Command::new("../.ci/released-binary").stderr(Stdio::inherit()).output();
+/// The binary of a release.
+pub fn released_binary(version: &str) -> PathBuf {
+    let output =
+        Command::new("../.ci/released-binary").arg(version).stderr(Stdio::inherit()).output();
     let output = output.expect("the script starts");
     assert!(output.status.success(), "{}", said(&output));
     PathBuf::from(String::from_utf8(output.stdout).expect("a path").trim_end())
 }
 
 /// A demo of the released binary, whose processes are restarted from a path that the test controls.
-struct Installation {
-    demo: Demo,
+pub struct Installation {
+    pub demo: Demo,
     program: PathBuf,
     data: PathBuf,
 }
@@ -48,11 +49,11 @@ fn install(binary: &Path, program: &Path) {
 }
 
 impl Installation {
-    fn start(released: &Path) -> Installation {
+    pub fn start(released: &Path, args: &[&str]) -> Installation {
         let dir = tempfile::tempdir().unwrap();
         let (program, data) = (dir.path().join("flotilla"), dir.path().join("demo/data"));
         install(released, &program);
-        let demo = Demo::start_program(&program, dir, &["--rtt", "10ms"]);
+        let demo = Demo::start_program(&program, dir, args);
         Installation { demo, program, data }
     }
 
@@ -79,12 +80,20 @@ impl Installation {
         self.demo.wait_healthy();
     }
 
+    /// Restarts every member of a cluster from the binary under test.
+    pub fn upgrade(&self, cluster: &str) {
+        install(Path::new(binary()), &self.program);
+        for kind in ["pd", "nodes", "syncers"] {
+            self.members(cluster, kind).iter().for_each(|name| self.restart(name));
+        }
+    }
+
     fn directory_format(&self, node: &str) -> u64 {
         let identity = std::fs::read(self.data.join(node).join("identity.json")).unwrap();
         serde_json::from_slice::<Json>(&identity).unwrap()["format"].as_u64().expect("a format")
     }
 
-    fn status_says(&self, words: &str) {
+    pub fn status_says(&self, words: &str) {
         eventually(&format!("the status says: {words}"), || {
             let status = said(&self.demo.tool(&["status"]));
             status.contains(words).then_some(()).ok_or(status)
@@ -219,9 +228,9 @@ fn upgrade_east(site: &Installation, released: &Path, restart: &impl Fn(&str)) {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
-    let released = released_binary();
+    let released = released_binary("0.1.0");
     let _machine = busy();
-    let site = Installation::start(&released);
+    let site = Installation::start(&released, &["--rtt", "10ms"]);
     let demo = &site.demo;
     let writer = |cluster, node| Writer { cluster, node, acknowledged: AtomicU64::new(0) };
     let writers = [writer("east", 0), writer("east", 1), writer("west", 1), writer("west", 2)];
@@ -281,7 +290,7 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
 #[test]
 #[ignore = "needs the released binary: run by make test-extra"]
 fn a_standalone_node_is_at_the_current_level_at_once() {
-    let released = released_binary();
+    let released = released_binary("0.1.0");
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, port) = (temp.path().join("data").display().to_string(), free_ports(3).to_string());

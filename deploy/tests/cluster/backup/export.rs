@@ -18,19 +18,19 @@ use tempfile::TempDir;
 const KILLS: usize = 5;
 
 /// An export's directory, and the process that follows into it.
-struct Export {
-    dir: String,
+pub struct Export {
+    pub dir: String,
     format: &'static str,
     process: Option<Process>,
 }
 
 impl Export {
     /// In a directory whose name is SQL, a pattern and a Hive partition.
-    fn new(parent: &TempDir, format: &'static str) -> Export {
+    pub fn new(parent: &TempDir, format: &'static str) -> Export {
         Export { dir: path(parent, &format!("op=it's [a] {format}*")), format, process: None }
     }
 
-    fn follow(&mut self, options: &[&str]) {
+    pub fn follow(&mut self, options: &[&str]) {
         self.kill();
         let args = [&["export", "--follow", "--out", &self.dir, "--format", self.format], options];
         self.process =
@@ -47,7 +47,7 @@ impl Export {
         std::fs::read_to_string(format!("{}.log", self.dir)).unwrap_or_default()
     }
 
-    fn stop(&mut self) {
+    pub fn stop(&mut self) {
         assert!(self.process.take().unwrap().terminate().success(), "{}", self.log());
     }
 
@@ -67,7 +67,7 @@ impl Export {
     }
 
     /// Calls `meanwhile` until there is a record after `seq`.
-    fn wait_past(&self, seq: u64, mut meanwhile: impl FnMut()) {
+    pub fn wait_past(&self, seq: u64, mut meanwhile: impl FnMut()) {
         eventually("the export has more records", || {
             meanwhile();
             (self.last_seq() > seq).then_some(()).ok_or_else(|| self.log())
@@ -87,7 +87,7 @@ impl Export {
     }
 
     /// Waits until the views equal `default` at a node. Returns the number of keys of each type.
-    fn equals(&self, address: &str) -> Json {
+    pub fn equals(&self, address: &str) -> Json {
         eventually("the views equal the store", || {
             let output = self.duckdb(&["compare", address, "0"]);
             if output.status.success() {
