@@ -2,8 +2,12 @@
 
 use crate::link::dial::{Link, LinkStatus as Connection};
 use crate::wire::{LEVEL_VERSION, Shape};
+use bytes::Bytes;
+use flotilla_base::codec::Decoder;
+use flotilla_model::Effect;
 use flotilla_topology::api::PeerCluster;
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
@@ -54,6 +58,31 @@ impl Route {
              that cluster, or run `flotilla namespace colocate {0} --off`",
             self.namespace, self.peer_name
         ))
+    }
+
+    /// Refuses effects of format level 4 unless the peer is known to be at that `level`. They may
+    /// have been written before an older peer was linked, or while it was fenced.
+    pub fn check_effects<'b>(
+        &self,
+        level: Option<FormatLevel>,
+        mut bodies: impl Iterator<Item = &'b Bytes>,
+    ) -> Result<(), String> {
+        // Published messages and home statements do not decode as effects.
+        let is_new = |body: &Bytes| {
+            let effect = Effect::from_wire(&mut Decoder::shared(body));
+            effect.is_ok_and(|effect| effect.level() >= FormatLevel::FOUR)
+        };
+        if level >= Some(FormatLevel::FOUR) || !bodies.any(is_new) {
+            return Ok(());
+        }
+        let (namespace, peer) = (&self.namespace, &self.peer_name);
+        Err(match level {
+            Some(level) => format!(
+                "namespace `{namespace}` has values that need format level 4, but cluster \
+                 `{peer}` is at level {level}: upgrade every member of that cluster"
+            ),
+            None => format!("cluster `{peer}` has not reported its format level yet"),
+        })
     }
 }
 

@@ -504,6 +504,10 @@ impl Sending<'_> {
 
     /// Sends rows once the window has space. Each chunk costs the peer a log entry and an fsync.
     async fn chunk(&mut self, rows: Vec<RangeRows>, whole: bool) -> Result<(), SendError> {
+        let level = self.link.known_level();
+        for range in &rows {
+            self.route.check_effects(level, range.effects.iter()).map_err(SendError::Remote)?;
+        }
         let effects = rows.iter().flat_map(|one| &one.effects);
         let (count, bytes) =
             effects.fold((0, 0), |(count, bytes), effect| (count + 1, bytes + effect.len() as u64));

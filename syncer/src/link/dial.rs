@@ -62,6 +62,14 @@ pub struct Link {
     pub served: Served,
 }
 
+impl Link {
+    /// The peer's format level, once it has answered a ping.
+    pub fn known_level(&self) -> Option<FormatLevel> {
+        let has_answered = self.knows.lock().is_some();
+        has_answered.then(|| *self.level.lock())
+    }
+}
+
 /// The state of the connection to a peer.
 #[derive(Clone)]
 pub enum LinkStatus {

@@ -297,6 +297,7 @@ impl Outbound {
         let Some(link) = self.up.clone().filter(|_| may && self.needs_full_sync()) else { return };
         let Some(permit) = self.full_sync.permit() else { return };
         self.close("a full sync is in progress".into());
+        self.awaits_upgrade = None; // the full sync checks its own rows
         self.step(Event::Detach);
         let (group, peer) = (self.route.group, &self.route.peer_name);
         let has = (self.shipper.cursor(), self.shipper.had_ms());

@@ -33,6 +33,7 @@ use flotilla_base::clock;
 use flotilla_base::ticks::next_tick;
 use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing, Transfer};
 use flotilla_topology::ids::{ClusterId, LogId};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Hlc;
 use merging::FullSyncScheduler;
 use parking_lot::Mutex;
@@ -122,6 +123,9 @@ pub struct Outbound {
     leaders: Option<Leaders>,
     /// Nothing is sent until a check passes again.
     diverged: Option<Diverged>,
+    /// The peer's format level, if it is too low for the next batch, and the status that says so. No
+    /// stream is opened meanwhile, so the peer is detached like an unreachable one.
+    awaits_upgrade: Option<(FormatLevel, String)>,
     /// The highest position that the peer has acknowledged.
     acknowledged: LogId,
     unsent: Unsent,
@@ -212,6 +216,7 @@ impl Outbound {
             opening: None,
             leaders: None,
             diverged: None,
+            awaits_upgrade: None,
             acknowledged,
             unsent,
             following: begin.following,
@@ -363,6 +368,7 @@ impl Outbound {
             self.close(detail);
             self.up = up;
             self.diverged = None; // the peer may be at another incarnation now
+            self.awaits_upgrade = None;
             self.reopen_at = Instant::now();
             self.reopen_backoff.reset();
         }
@@ -373,6 +379,11 @@ impl Outbound {
         let busy = self.wire.is_some() || self.opening.is_some();
         let busy = busy || self.waits_for_full_sync() || self.full_sync.is_active();
         if busy || self.held.is_some() || Instant::now() < self.reopen_at {
+            return;
+        }
+        self.awaits_upgrade.take_if(|(level, _)| link.known_level() != Some(*level));
+        if self.awaits_upgrade.is_some() {
+            self.reopen_at = Instant::now() + STATUS_INTERVAL;
             return;
         }
         let opening = open(Arc::clone(link), self.route.clone(), self.leaders.clone());

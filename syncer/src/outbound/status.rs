@@ -59,7 +59,10 @@ impl Outbound {
             _ if self.up.is_some() && self.needs_full_sync() => {
                 self.full_sync.delayed_by().unwrap_or(self.shipper.state())
             }
-            _ => self.shipper.state(),
+            _ => match &self.awaits_upgrade {
+                Some((_, detail)) => (LinkState::Refused, detail.as_str()),
+                None => self.shipper.state(),
+            },
         };
         if state == LinkState::Live && lag > IN_FLIGHT_MAX {
             return (LinkState::CatchingUp, None, detail.to_owned());

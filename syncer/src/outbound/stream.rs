@@ -100,7 +100,12 @@ impl Outbound {
     }
 
     pub(super) fn send(&mut self, mut outgoing: OutgoingBatch) {
-        let Some(wire) = &self.wire else { return };
+        let (Some(link), Some(wire)) = (&self.up, &self.wire) else { return };
+        let (level, bodies) = (link.known_level(), outgoing.effects.iter().map(|it| &it.body));
+        if let Err(reason) = self.route.check_effects(level, bodies) {
+            self.awaits_upgrade = level.map(|level| (level, reason.clone()));
+            return self.lost(reason);
+        }
         if let Some(Ok(dependency)) =
             outgoing.effects.first().map(|it| Dependency::decode(&it.body))
         {

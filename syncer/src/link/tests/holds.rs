@@ -8,6 +8,8 @@ use flotilla_topology::api::{LinkReason, Standing};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+mod older_peer;
+
 /// The sender of one group, with controls for operator actions.
 struct Rig {
     node: Arc<Node>,

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::local::mesh::Mesh;
+use flotilla_topology::policy::FormatLevel;
 
 /// A fake leader of all groups. It records cursors and merged effects, and sometimes refuses a
 /// batch.
@@ -15,6 +16,8 @@ pub struct Node {
     pub parks: AtomicBool,
     /// Simulates a lost quorum.
     pub leaderless: AtomicBool,
+    /// The format level that its syncer reports.
+    pub level: Mutex<FormatLevel>,
 }
 
 impl Node {
@@ -86,6 +89,10 @@ impl Host for West {
 
     fn knows(&self) -> Vec<(ClusterId, View)> {
         vec![(EAST, View::Counts)]
+    }
+
+    fn level(&self) -> FormatLevel {
+        *self.node.level.lock()
     }
 
     fn opened(&self, stream: Opened) {
