@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_model::Effect;
 use flotilla_model::chunks::INLINE_BYTES;
 use flotilla_model::full_state::encode_effect;
-use flotilla_model::hyperloglog::DENSE_BYTES;
+use flotilla_model::hyperloglog::{DENSE_BYTES, LAYERS_MAX};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::FormatLevel;
@@ -178,6 +178,26 @@ fn deleted_members_do_not_return_through_a_later_layer() {
     for world in [&mut east, &mut west] {
         assert_eq!(bulk(world, "GET p"), string_of("b c d"));
         assert_eq!(bulk(world, "GET {p}3"), string_of("a b c d"));
+    }
+}
+
+#[test]
+fn a_cluster_that_gets_deletes_late_drops_only_deleted_layers() {
+    let ((mut east, mut west), mut late) = (pair(), World::new(3, true));
+    let mut deletes = Vec::new();
+    for round in 1..=LAYERS_MAX as u64 + 2 {
+        let added = east.at(round * 100).ship(&format!("PFADD p {round}")).1;
+        west.take(&added);
+        late.take(&added);
+        let deleted = west.at(round * 100 + 50).ship("DEL p").1;
+        east.take(&deleted);
+        deletes.extend(deleted);
+    }
+    late.take(&east.ship("PFADD p a").1);
+    east.take(&late.ship("PFADD p b").1);
+    late.take(&deletes);
+    for world in [&mut east, &mut late] {
+        assert_eq!(bulk(world, "GET p"), string_of("a b"));
     }
 }
 
