@@ -119,6 +119,7 @@ fn a_merge_adds_once_and_keeps_what_the_home_wrote() {
         ("", "XADD k 1-1 f a; XADD k 2-1 f b", "XADD k 2-1 f c", "f c f a f b", 0),
         ("HSET k a 0 b 0", "HSET k a 1 b 1 c 1 d 1", "HDEL k b; HSET k c 2", "1 2 1", 2),
         ("ZADD k 0 b", "ZADD k 1 a 2 b", "ZADD k 3 c", "1 2 3", 0),
+        ("ZADD k 2 b", "ZADD k 1 a; ZINCRBY k 5 b", "ZADD k 3 c", "1 2 3", 1),
     ] {
         for commands_max in [1, 100] {
             let mut merge = Run::new(shared, cut_off, later);
