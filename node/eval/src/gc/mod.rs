@@ -215,6 +215,11 @@ impl Collector<'_, '_> {
             }
             self.left -= 1;
             let stays = match keys::decode(&row).map_err(corrupt)? {
+                // The note of a rival expiry: see `txn::rival_expiry`.
+                RowKey::Garbage { slot, key, element: Some((Type::String, _)), .. } => {
+                    let expiry = self.txn.load_metadata(slot, &key)?.head.expiry;
+                    expiry.is_some_and(|expiry| !self.stable(expiry.stamp))
+                }
                 RowKey::Garbage { at, slot, key, element: Some((ty, name)) } => {
                     self.element(at, slot, &key, ty, &name)?
                 }
@@ -251,7 +256,7 @@ impl Collector<'_, '_> {
         let row = keys::element(slot, name, ty, field);
         let Some(value) = self.txn.view.get(&row)? else { return Ok(false) };
         let before = self.txn.read_element(&value)?;
-        let after = self.collected(&key, ty, &before, None);
+        let after = self.collected(&key, ty, &before, None)?;
         let loaded = key.head.clone();
         let waits = after.garbage().is_some_and(|stamp| stamp.hlc <= at);
         let gone = after.is_empty();
@@ -271,14 +276,17 @@ impl Collector<'_, '_> {
         ty: Type,
         element: &Element,
         expired: Option<&Expiry>,
-    ) -> Element {
+    ) -> io::Result<Element> {
         let mut left = element.clone();
         left.trim(key.head.floor);
         if let Some(expired) = expired.filter(|expired| applies_to(expired, ty)) {
             left.trim(Floor::below(Stamp::floor_at_ms(hidden_until(expired))));
         }
-        let forgotten_ms = left.collect_expiry(key.floor, self.rules.stability);
-        self.done.forgotten_ms = self.done.forgotten_ms.max(forgotten_ms);
+        if left.expiry().is_some() {
+            let floor = key.floor.max(self.txn.rival_floor(key)?);
+            let forgotten_ms = left.collect_expiry(floor, self.rules.stability);
+            self.done.forgotten_ms = self.done.forgotten_ms.max(forgotten_ms);
+        }
         left.collect(|stamp| self.stable(stamp));
         debug_assert!(
             keeps_value(key, ty, element, &left),
@@ -288,7 +296,7 @@ impl Collector<'_, '_> {
             left.value(key.head.floor) == left.value(Floor::NONE),
             "removing the key tombstone uncovers nothing in a scanned element"
         );
-        left
+        Ok(left)
     }
 
     fn replace(
@@ -445,7 +453,7 @@ impl Collector<'_, '_> {
                 continue;
             };
             let before = self.txn.read_element(&value)?;
-            let after = self.collected(key, ty, &before, expired);
+            let after = self.collected(key, ty, &before, expired)?;
             self.replace(key, (ty, &name), &before, after)?;
         }
         Ok(next)

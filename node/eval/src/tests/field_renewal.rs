@@ -4,7 +4,7 @@ use super::field_expiry::{expect, maintain};
 use super::world::World;
 use crate::gc::{GcCursor, GcRules};
 use crate::{LoserKind, expire_fields};
-use flotilla_model::{Effect, Stability, VersionVector};
+use flotilla_model::{Effect, Stability, VersionVector, expiry_stamp, keys};
 use flotilla_topology::policy::FormatLevel;
 
 const EXPIRING: &str = "HSETEX h PXAT 200 FIELDS 1 f 10";
@@ -27,6 +27,17 @@ fn concurrently([east, west]: &mut [World; 2], ms: u64, first: &str, second: &st
     let (first, second) = (ship(east.at(ms), first), ship(west.at(ms + 10), second));
     east.take(&second);
     west.take(&first);
+}
+
+/// Runs active expiry and garbage collection, when both clusters have all writes before `ms`.
+fn collect(world: &mut World, peer: &World, ms: u64) {
+    world.entry(|txn| expire_fields(txn, 10).unwrap());
+    let (own, peer, until) = (world.origin.cluster, peer.origin.cluster, expiry_stamp(ms));
+    let heard: VersionVector = [(own, until), (peer, until)].into();
+    let told = [(peer, heard.clone())].into();
+    let stability = Stability { own, heard, told };
+    let rules = GcRules { stability: &stability, merges: 0, budget: 100 };
+    world.entry(|txn| crate::clean(txn, &mut GcCursor::default(), &rules).unwrap());
 }
 
 #[track_caller]
@@ -109,13 +120,7 @@ fn a_rate_limiter_counts_both_clusters_in_every_window() {
 fn an_expired_field_waits_for_a_renewal_in_flight() {
     let [mut east, mut west] = sharing(EXPIRING);
     let renewal = ship(west.at(150), "HPEXPIREAT h 900 FIELDS 1 f");
-    east.at(300).entry(|txn| expire_fields(txn, 10).unwrap());
-    let until = renewal[0].max_stamp();
-    let heard: VersionVector = [(east.origin.cluster, until), (west.origin.cluster, until)].into();
-    let told = [(west.origin.cluster, heard.clone())].into();
-    let stability = Stability { own: east.origin.cluster, heard, told };
-    let rules = GcRules { stability: &stability, merges: 0, budget: 100 };
-    east.entry(|txn| crate::clean(txn, &mut GcCursor::default(), &rules).unwrap());
+    collect(east.at(300), &west, 149);
     expect(&mut east, &[("EXISTS h", "0")]);
     west.take(&east.state());
     east.take(&renewal);
@@ -157,4 +162,32 @@ fn a_field_gets_an_expiry_register_only_once_every_peer_can_read_it() {
     world.policy.shipped_level = FormatLevel::THREE;
     assert_eq!(level(ship(&mut world, "HPERSIST h FIELDS 1 f")), Some(FormatLevel::ONE));
     expect(world.at(300), &[(GET, r#""3""#)]);
+}
+
+#[test]
+fn an_expired_field_waits_while_a_rival_expiry_of_the_key_may_void_its_own() {
+    let [mut east, mut west] = sharing(&format!("{EXPIRING}; HSET h g 1; PEXPIREAT h 150"));
+    let mut early = ship(east.at(140), "PEXPIREAT h 900");
+    early.extend(ship(east.at(160), "HINCRBY h f 5"));
+    // West has seen the key expire, and its expiries keep hiding what was written before.
+    let created = ship(west.at(210), "HSET h g 2; PEXPIREAT h 900");
+    let late = ship(east.at(220), "PEXPIREAT h 900");
+    east.take(&created);
+    west.take(&early);
+    collect(east.at(230), &west, 215);
+    east.take(&ship(west.at(240), "PEXPIREAT h 900"));
+    west.take(&late);
+    let mut pair = [east, west];
+    show(&mut pair, 300, &[(GET, r#""5""#), ("HLEN h", "2")]);
+    leave_no_row(pair, 900);
+}
+
+#[test]
+fn renewals_of_the_key_do_not_keep_an_expired_field() {
+    let mut pair = sharing(&format!("{EXPIRING}; HINCRBY h f 1; HSET h g 1"));
+    concurrently(&mut pair, 220, "PEXPIREAT h 800", "PEXPIREAT h 900");
+    let [mut east, west] = pair;
+    collect(east.at(240), &west, 215);
+    east.land(0);
+    assert_eq!(east.rows.keys().filter(|row| row[0] == keys::ELEMENT).count(), 1);
 }

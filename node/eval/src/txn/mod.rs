@@ -18,6 +18,7 @@ pub(crate) mod mix;
 pub(crate) mod order;
 mod origin_index;
 pub(crate) mod ranks;
+mod rival_expiry;
 pub(crate) mod sample_index;
 pub(crate) mod scan_cursors;
 pub(crate) mod secondary;
@@ -608,6 +609,7 @@ impl<'a> Txn<'a> {
 
     /// Joins key metadata from another cluster, and updates the cluster-local fields.
     pub(crate) fn join_head(&mut self, key: &mut Key, theirs: Head) -> io::Result<()> {
+        self.note_rival(key, theirs.expiry)?;
         let (claim_before, type_before) = (key.head.claim, key.head.ty());
         let known_before = key.head.known_count(self.context.now_ms).is_some();
         let (shown_before, forgotten) = (key.floor, self.gc_horizon_of(key));

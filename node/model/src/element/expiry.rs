@@ -181,13 +181,15 @@ impl Element {
     }
 
     /// Garbage-collects a passed or removed expiry with what it hides, once every live cluster has
-    /// all of that. `floor` is the key's effective tombstone. Returns the time to which the caller
-    /// must raise the group's GC horizon.
+    /// all of that. `floor` is the highest effective tombstone that the key may have in any of them.
+    /// Returns the time to which the caller must raise the group's GC horizon.
     pub fn collect_expiry(&mut self, floor: Floor, stability: &Stability) -> u64 {
         let Some(expiry) = self.spent_expiry() else { return 0 };
         let hidden = self.hidden_until(expiry, 0);
-        // The key's expiry voids this one, but may itself be renewed.
-        let is_undecided = floor.hides(expiry.stamp) && floor < before(hidden);
+        // The key's expiry voids this one, but may yet lose to one that hides less.
+        let is_later = |start: Stamp| start > expiry.stamp && before(hidden).hides(start);
+        let is_undecided =
+            floor.hides(expiry.stamp) && (floor < before(hidden) || self.starts().any(is_later));
         // A cluster that lacks the last write may have an earlier one that overrules the expiry.
         let decisive = self.register.as_ref().filter(|_| self.has_total_within(expiry));
         let is_known = stability.stable(expiry.stamp)
