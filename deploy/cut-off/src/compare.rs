@@ -115,7 +115,7 @@ impl Comparison<'_> {
                 [value] => record["value"] = text(value),
                 fields => record["value"] = fields.iter().map(|it| text(it)).collect(),
             }
-            if register.expires_ms != 0 {
+            if register.expires_ms != 0 && !register.has_moved_expiry() {
                 record["expires"] = format_time(register.expires_ms).into();
             }
             parts.push((register.stamp, record));

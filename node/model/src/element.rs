@@ -28,14 +28,23 @@ pub struct Register {
     /// The value, or `None` for an element tombstone.
     pub value: Option<Bytes>,
     /// When the value expires, in milliseconds since 1970; 0 for never. Only hash fields have an
-    /// expiry. The tombstone of an expired value keeps it.
+    /// expiry. The tombstone of an expired value keeps it. See also [`Register::has_moved_expiry`].
     pub expires_ms: u64,
 }
+
+/// The `expires_ms` of a value whose expiry has moved to the expiry register. It outranks the same
+/// write with its expiry, expired or not, and no later write.
+const EXPIRY_MOVED: u64 = u64::MAX;
 
 impl Register {
     /// A register without an expiry.
     pub fn new(stamp: Stamp, value: Option<Bytes>) -> Register {
         Register { stamp, value, expires_ms: 0 }
+    }
+
+    /// Whether `expires_ms` is no time, but the mark of [`Element::move_value_expiry`].
+    pub fn has_moved_expiry(&self) -> bool {
+        self.expires_ms == EXPIRY_MOVED
     }
 
     /// Whether this is the tombstone of an expired value.
@@ -46,7 +55,8 @@ impl Register {
     /// Whether both come from the same write, of which one may have expired since.
     pub fn is_same_write(&self, other: &Register) -> bool {
         let same_value = self.value == other.value || self.is_expired() || other.is_expired();
-        (self.stamp, self.expires_ms) == (other.stamp, other.expires_ms) && same_value
+        let moved = self.has_moved_expiry() || other.has_moved_expiry();
+        self.stamp == other.stamp && (moved || self.expires_ms == other.expires_ms) && same_value
     }
 
     /// The tombstone of an expired value ranks just above that value, so expiring is a step forward
@@ -168,10 +178,11 @@ impl Element {
         }
     }
 
-    /// Whether it has totals or resets that a release below format level 4 would misread.
+    /// Whether it has parts that a release below format level 4 would misread.
     pub(crate) fn has_level_4_parts(&self) -> bool {
         self.sums.iter().any(|sum| is_reserved(sum.slot) || Amount::is_float(sum.sum))
             || self.resets.iter().any(|it| is_reserved(it.slot) || Amount::is_float(it.sum))
+            || self.register.as_ref().is_some_and(Register::has_moved_expiry)
     }
 
     /// The CRDT join.
@@ -316,7 +327,7 @@ impl Element {
     /// The expiry that is part of the stored value, hidden or not.
     pub fn value_expiry(&self) -> Option<u64> {
         let stored = self.register.as_ref().filter(|register| register.value.is_some());
-        stored.map(|register| register.expires_ms).filter(|at| *at != 0)
+        stored.map(|register| register.expires_ms).filter(|at| !matches!(*at, 0 | EXPIRY_MOVED))
     }
 
     /// The next time at which [`Element::expire`] changes it, hidden or not; 0 for never.

@@ -56,8 +56,6 @@ fn a_peer_of_the_third_release_reads_every_write_and_its_values_add_up_after_its
         connect(demo, region);
     }
     assert_rounds(demo, 3);
-    // A field whose expiry is from level 3 merges by the new rules after one more write.
-    run(&mut east, "HEXPIRE h 9000 FIELDS 1 hits");
     write_concurrently(demo, &additions(4), &additions(5));
     assert_rounds(demo, 5);
     site.demo.stop();

@@ -287,7 +287,11 @@ impl Collector<'_, '_> {
             let forgotten_ms = left.collect_expiry(floor, self.rules.stability);
             self.done.forgotten_ms = self.done.forgotten_ms.max(forgotten_ms);
         }
-        left.collect(|stamp| self.stable(stamp));
+        // A renewal in flight brings an expired value back under its old timestamp.
+        let tombstone = element.register.as_ref().filter(|register| register.is_expired());
+        if tombstone.is_none_or(|register| self.rules.stability.passed(register.expires_ms)) {
+            left.collect(|stamp| self.stable(stamp));
+        }
         debug_assert!(
             keeps_value(key, ty, element, &left),
             "collection changes no visible element"

@@ -355,7 +355,10 @@ impl ConflictDetector<'_> {
             if let Some((kind, stamps)) = layers::lost(theirs, joined, floor) {
                 self.arrived(kind, key, name, stamps, theirs.value(Floor::NONE).as_ref());
             }
-        } else if let Some(register) = &theirs.register {
+        } else if let Some(register) = &theirs.register
+            // In a log, such a value is no new write: a renewal has shipped it again.
+            && (self.is_full_sync() || !register.has_moved_expiry())
+        {
             let (lost, value) = (register.stamp, register.value.as_ref());
             if floor.hides(lost) {
                 self.arrived(LoserKind::Floor, key, name, (lost, floor.stamp), value);
@@ -442,7 +445,8 @@ impl ConflictDetector<'_> {
         let (Some(old), Some(new)) = (ours.expiry(), theirs.expiry()) else { return };
         if new.stamp < old.stamp {
             // A write of both value and expiry is judged by its value.
-            if new.at != old.at && theirs.register.as_ref().is_none_or(|it| it.stamp != new.stamp) {
+            let mut values = theirs.register.iter().chain(&ours.register);
+            if new.at != old.at && values.all(|it| it.stamp != new.stamp) {
                 self.arrived(LoserKind::Expiry, key, name, (new.stamp, old.stamp), None);
             }
             return;

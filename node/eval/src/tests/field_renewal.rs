@@ -191,3 +191,53 @@ fn renewals_of_the_key_do_not_keep_an_expired_field() {
     east.land(0);
     assert_eq!(east.rows.keys().filter(|row| row[0] == keys::ELEMENT).count(), 1);
 }
+
+/// Clusters that share a value with its expiry in it: from before sync, and from format level 3.
+fn upgraded() -> [[World; 2]; 2] {
+    [false, true].map(|synced| {
+        let (mut east, mut west) = (World::new(1, synced), World::new(2, true));
+        east.policy.shipped_level = FormatLevel::THREE;
+        east.at(100).cmd(EXPIRING);
+        if !synced {
+            east.switch_on();
+        }
+        east.policy.shipped_level = FormatLevel::FOUR;
+        west.take(&east.state());
+        [east, west]
+    })
+}
+
+#[test]
+fn the_first_writes_to_an_older_field_merge_like_later_ones() {
+    let (add, renew) = ("HINCRBY h f 1", "HPEXPIREAT h 900 FIELDS 1 f");
+    for (first, second, all, time) in [
+        (add, "HINCRBYFLOAT h f 0.5", r#"{"f"="11.5"}"#, "[200]"),
+        (add, renew, r#"{"f"="11"}"#, "[900]"),
+        (renew, add, r#"{"f"="11"}"#, "[900]"),
+        ("HPERSIST h FIELDS 1 f", add, r#"{"f"="11"}"#, "[-1]"),
+        ("HSET h f 20", add, r#"{"f"="21"}"#, "[-1]"),
+        ("HSET h f 20", renew, r#"{"f"="20"}"#, "[900]"),
+        ("HDEL h f", renew, "{}", "[-2]"),
+    ] {
+        for mut pair in upgraded() {
+            concurrently(&mut pair, 110, first, second);
+            show(&mut pair, 130, &[("HGETALL h", all), (TIME, time)]);
+            maintain(pair[0].at(200));
+            show(&mut pair, 300, &[("HGETALL h", if time == "[200]" { "{}" } else { all })]);
+            if time != "[-1]" {
+                leave_no_row(pair, 900);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_late_renewal_brings_an_older_field_back() {
+    for [mut east, mut west] in upgraded() {
+        let renewal = ship(west.at(150), "HPEXPIREAT h 900 FIELDS 1 f");
+        collect(east.at(300), &west, 149);
+        west.take(&east.state());
+        east.take(&renewal);
+        show(&mut [east, west], 400, &[(GET, r#""10""#), (TIME, "[900]"), ("HLEN h", "1")]);
+    }
+}

@@ -170,16 +170,23 @@ impl Txn<'_> {
         })
     }
 
-    /// Whether a change of the field's expiry can leave its value alone. A value that was stored
-    /// with its expiry must be written again once, because other clusters drop it at that time.
-    fn has_separate_expiry(&self, element: &Element) -> bool {
-        self.merges_at_level_4()
-            && element.value_expiry().is_none_or(|at| at <= self.context.now_ms)
+    /// The expiry that is stored with the field's value, if that value is visible.
+    fn expiry_in_value(&self, key: &Key, element: &Element) -> Option<u64> {
+        let now_ms = self.context.now_ms;
+        let at = element.value_expiry().filter(|at| *at > now_ms)?;
+        let written = element.register.as_ref()?.stamp;
+        (!element.floor_at(key.floor, now_ms).hides(written)).then_some(at)
     }
 
-    /// Whether an increment must be written as a value, in order to expire with the field.
+    /// Whether an increment must be written as a value, in order to expire with the field. At level
+    /// 4 that takes a value from a lower level, whose expiry a concurrent register contradicts.
     pub(super) fn total_would_outlive(&self, key: &Key, element: &Element) -> bool {
-        element.deadline(key.floor, self.context.now_ms) != 0 && !self.has_separate_expiry(element)
+        if !self.merges_at_level_4() {
+            return element.deadline(key.floor, self.context.now_ms) != 0;
+        }
+        self.expiry_in_value(key, element).is_some_and(|at| {
+            !element.expires_by_value() && element.expiry().is_some_and(|it| it.at != at)
+        })
     }
 
     /// Sets the expiry register of an element that is being written to `at`, or cancels a pending
@@ -196,22 +203,27 @@ impl Txn<'_> {
         if !is_needed || !self.merges_at_level_4() {
             return Parts::NONE;
         }
+        element.expire(now_ms);
         element.set_expiry(self.stamp(), at, key.floor, self.context.forgotten_ms);
         Parts::EXPIRY
     }
 
-    /// Makes an expired total restart, and keeps a new field from inheriting the expiry of a
-    /// removed one. Returns the part to ship besides the total.
+    /// Makes an expired total restart and a new one expire with the value, and keeps a new field
+    /// from inheriting the expiry of a removed one. Returns the part to ship besides the total.
     pub(super) fn prepare_increment(&self, key: &Key, element: &mut Element) -> Parts {
         element.pass_expiry(self.context.now_ms);
+        if element.expires_by_value() && self.expiry_in_value(key, element).is_some() {
+            element.copy_value_expiry(key.floor, self.context.forgotten_ms);
+            return Parts::EXPIRY;
+        }
         match element.expiry().is_some() && !self.is_visible(key, element) {
             true => self.replace_expiry(key, element, 0),
             false => Parts::NONE,
         }
     }
 
-    /// Changes the expiry of a visible field. Where that leaves the value alone it sets no type
-    /// register either, which would undo a concurrent write of another type.
+    /// Changes the expiry of a visible field. From format level 4 it sets no type
+    /// register, which would undo a concurrent write of another type.
     pub(crate) fn renew_field(
         &mut self,
         key: &mut Key,
@@ -225,12 +237,14 @@ impl Txn<'_> {
         };
         if self.merges_at_level_4() {
             let before = self.element(key, Type::Hash, &field.name)?;
-            if self.has_separate_expiry(&before) {
-                let mut element = before.clone();
-                let parts = self.replace_expiry(key, &mut element, at);
-                Self::recount(key, &before, &element);
-                return self.put_element(key, (Type::Hash, &field.name), &before, element, parts);
+            let (mut element, mut parts) = (self.current(before.clone()), Parts::EXPIRY);
+            if self.expiry_in_value(key, &element).is_some() {
+                element.move_value_expiry();
+                parts |= Parts::REGISTER;
             }
+            element.set_expiry(self.stamp(), at, key.floor, self.context.forgotten_ms);
+            Self::recount(key, &before, &element);
+            return self.put_element(key, (Type::Hash, &field.name), &before, element, parts);
         }
         self.claim(key, Type::Hash);
         self.set_field_with(key, &field.name, field.value, expiry).map(|_| ())

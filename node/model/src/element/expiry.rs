@@ -8,7 +8,7 @@
 //! It is stored as the [`Reset`] of a reserved origin, and so joined as a last-writer-wins register.
 //! Both timestamps are the command's, and the amount is `low << 65 | at << 1 | passed`.
 
-use super::{Element, Reset};
+use super::{EXPIRY_MOVED, Element, Reset};
 use crate::expiry_stamp;
 use crate::floor::Floor;
 use crate::stability::Stability;
@@ -119,7 +119,7 @@ impl Element {
     }
 
     /// Sets the expiry to `at`, or removes it if that is 0. What has expired stays hidden, so call
-    /// [`Element::pass_expiry`] first. That includes what the group has collected and other clusters
+    /// [`Element::expire`] first. That includes what the group has collected and other clusters
     /// may still store: everything before its GC horizon, `forgotten_ms`, that is not stored here.
     pub fn set_expiry(&mut self, stamp: Stamp, at: u64, floor: Floor, forgotten_ms: u64) {
         let hidden = self.expiry().map_or(0, |old| match floor.hides(old.stamp) {
@@ -127,11 +127,36 @@ impl Element {
             false => self.hidden_until(old, 0),
         });
         let kept = self.starts().map(|start| start.hlc.ms()).filter(|ms| *ms >= hidden);
-        let low = kept.fold(forgotten_ms, u64::min).max(hidden).min(stamp.hlc.ms());
+        let expired = self.register.as_ref().filter(|register| register.is_expired());
+        let gone_ms = expired.map_or(0, |register| register.expires_ms).max(forgotten_ms);
+        let low = kept.fold(gone_ms, u64::min).max(hidden).min(stamp.hlc.ms());
         let sum = (i128::from(low) << 65) | (i128::from(at) << 1);
         self.drop_expiry();
         let place = self.resets.partition_point(|reset| reset.slot < ORIGIN);
         self.resets.insert(place, Reset { slot: ORIGIN, stamp, sum, by: stamp });
+    }
+
+    /// Whether the value has an expiry of its own, and no expiry register is as late as the value.
+    pub fn expires_by_value(&self) -> bool {
+        let written = self.register.as_ref().map(|register| register.stamp);
+        self.value_expiry().is_some() && self.expiry().map(|expiry| expiry.stamp) < written
+    }
+
+    /// Makes totals expire with such a value, by giving the expiry register its expiry. It gets the
+    /// value's timestamp too, and so loses against every concurrent renewal and overwrite.
+    pub fn copy_value_expiry(&mut self, floor: Floor, forgotten_ms: u64) {
+        let written = self.register.as_ref().map(|register| register.stamp);
+        if let Some((stamp, at)) = written.zip(self.value_expiry()) {
+            self.set_expiry(stamp, at, floor, forgotten_ms);
+        }
+    }
+
+    /// Leaves it to the expiry register when the value expires. The value keeps its timestamp, and
+    /// must be shipped again because other clusters drop it at its old expiry.
+    pub fn move_value_expiry(&mut self) {
+        if let Some(register) = &mut self.register {
+            register.expires_ms = EXPIRY_MOVED;
+        }
     }
 
     fn drop_expiry(&mut self) {
@@ -157,6 +182,8 @@ impl Element {
         if let Some(expiry) = self.expiry()
             && had(expiry.stamp)
             && theirs.expiry().is_none()
+            // The copy of a value's expiry is newer than its timestamp says.
+            && theirs.register.as_ref().is_none_or(|register| register.expires_ms != expiry.at)
             && theirs.starts().any(|start| before(expiry.at).hides(start))
         {
             self.drop_expiry();
@@ -172,6 +199,9 @@ impl Element {
     /// an overwrite after its time makes it apply again in the clusters that still store it.
     fn spent_expiry(&self) -> Option<ElementExpiry> {
         let expiry = self.expiry().filter(|expiry| expiry.pending().is_none())?;
+        if expiry.at == 0 && self.value_expiry().is_some() {
+            return None; // a copy of the value's expiry would lose where this is still stored
+        }
         (!self.overrules(expiry) || !self.has_total_within(expiry)).then_some(expiry)
     }
 

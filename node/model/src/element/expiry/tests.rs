@@ -68,3 +68,15 @@ fn a_rejoining_cluster_drops_an_expiry_that_the_survivor_has_removed() {
     assert_eq!(returning.next_to(&persisted, |_| true), persisted);
     assert_eq!(returning.next_to(&persisted, |it| it < stamp(2, 1)), returning);
 }
+
+#[test]
+fn a_value_whose_expiry_has_moved_outranks_its_tombstone_and_needs_level_4() {
+    let mut expired = Element::default();
+    expired.write_until(stamp(1, 1), "v".into(), 5);
+    let mut moved = expired.clone();
+    moved.move_value_expiry();
+    expired.expire(5);
+    assert_eq!(expired.join(moved.clone()), moved);
+    assert_eq!((moved.expires_ms(), moved.level()), (0, FormatLevel::FOUR));
+    assert_eq!(decode_element(&encode_element(&moved)).unwrap(), moved);
+}
