@@ -14,7 +14,7 @@ use flotilla_model::entry::RowOp;
 use flotilla_model::view::{Batch, RowWrite};
 use flotilla_raft::{Body, Committed, Outcome};
 use flotilla_topology::ids::{LogId, Origin, ReplicaId};
-use flotilla_topology::policy::NamespaceOptions;
+use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
@@ -199,6 +199,18 @@ impl SimGroup {
         let mut policy = self.leader.policy;
         policy.options = NamespaceOptions::COLOCATED;
         self.leader.set_policy(policy);
+    }
+
+    /// Sets the format level that it knows all its peers to have.
+    pub fn ship_at(&mut self, level: FormatLevel) {
+        let mut policy = self.leader.policy;
+        policy.shipped_level = level;
+        self.leader.set_policy(policy);
+    }
+
+    /// Whether it writes by the rules below format level 4.
+    pub fn has_older_peer(&self) -> bool {
+        self.leader.policy.shipped_level < FormatLevel::FOUR
     }
 
     /// Restarts all nodes at a new incarnation of their cluster.

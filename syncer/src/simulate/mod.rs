@@ -96,8 +96,9 @@ pub fn run_only(seed: u64, flaw: Option<Flaw>, only: Option<&str>) -> Result<(),
     flaws::with(flaw, || histories(seed, flaw, only, false).1)
 }
 
-/// Runs the history of a seed and then, unless a bug is injected, its histories of HyperLogLogs and
-/// of a consumer group if it has them. Returns the result, with the world that failed if one did.
+/// Runs the history of a seed, and again below format level 4 if it uses field expiry. Unless a bug
+/// is injected, its histories of HyperLogLogs and of a consumer group follow if it has them.
+/// Returns the result, with the world that failed if one did.
 fn histories(
     seed: u64,
     flaw: Option<Flaw>,
@@ -106,6 +107,10 @@ fn histories(
 ) -> (World, Result<(), Broken>) {
     let mut world = World::new(seed, trace);
     let mut end = history(&mut world, only);
+    if end.is_ok() && fields::is_used_by(seed) {
+        world = World::with_older_rules(seed, trace);
+        end = history(&mut world, only);
+    }
     if end.is_ok() && flaw.is_none() && hyperloglogs::is_used_by(seed) {
         world = World::with_hyperloglogs(seed, trace);
         end = history(&mut world, only);

@@ -12,8 +12,8 @@ use flotilla_group::sync::cursor;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_model::{
-    Effect, Floor, Head, Parts, Register, Synced, Type, decode_element, decode_head, effect_of,
-    keys,
+    Effect, ElementExpiry, Floor, Head, Parts, Register, Synced, Type, decode_element, decode_head,
+    effect_of, keys,
 };
 use flotilla_raft::Body;
 use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};
@@ -44,19 +44,46 @@ struct ExpiryHistory {
     first_ms: Option<u64>,
     /// The timestamps of the commands that set or removed an expiry, including key deletes.
     changes: Vec<Stamp>,
-    /// The earliest expiry time of a hash field.
-    first_field_ms: Option<u64>,
-    /// The timestamps of the commands that set or may have overruled the expiry of a field.
-    field_changes: Vec<Stamp>,
+    /// The hash fields, by key and name.
+    fields: BTreeMap<(bytes::Bytes, bytes::Bytes), FieldHistory>,
+}
+
+/// What was written to one hash field.
+#[derive(Default)]
+struct FieldHistory {
+    expiries: Vec<ElementExpiry>,
+    /// The timestamps of its values and removals.
+    writes: Vec<Stamp>,
+    /// When its counter totals began.
+    starts: Vec<Stamp>,
+}
+
+impl FieldHistory {
+    /// Whether an unseen write can uncover what an expiry register has hidden by `now_ms`. A later
+    /// register can. So can, for counter totals, an overwrite in time or a change of the key.
+    fn is_uncovered(
+        &self,
+        now_ms: u64,
+        key_changed: bool,
+        is_unseen: impl Fn(Stamp) -> bool,
+    ) -> bool {
+        self.expiries.iter().filter(|old| (1..=now_ms).contains(&old.at)).any(|old| {
+            let is_within = |it: Stamp| it > old.stamp && it.hlc.ms() < old.at;
+            let has_total = self.starts.iter().any(|start| start.hlc.ms() < old.at);
+            self.expiries.iter().any(|new| new.stamp > old.stamp && is_unseen(new.stamp))
+                || (has_total && self.writes.iter().any(|it| is_within(*it) && is_unseen(*it)))
+                || (key_changed && self.starts.iter().any(|it| is_within(*it)))
+        })
+    }
 }
 
 impl ExpiryHistory {
     fn note(&mut self, effect: &Effect) {
-        if let Effect::Element { ty: Type::Hash, element, .. } = effect {
-            let at = Some(element.expires_ms()).filter(|at| *at > 0);
-            self.first_field_ms = self.first_field_ms.into_iter().chain(at).min();
-            self.field_changes.extend(element.expiry().map(|expiry| expiry.stamp));
-            self.field_changes.extend(element.register.as_ref().map(|register| register.stamp));
+        if let Effect::Element { ty: Type::Hash, key, name, element, .. } = effect {
+            let field = self.fields.entry((key.clone(), name.clone())).or_default();
+            field.expiries.extend(element.expiry());
+            field.writes.extend(element.register.as_ref().map(|register| register.stamp));
+            field.starts.extend(element.sums.iter().map(|sum| sum.start));
         }
         let Effect::Head { head, .. } = effect else { return };
         if let Some(expiry) = head.expiry {
@@ -178,7 +205,7 @@ fn registers(rows: &MemoryRows, ms: u64) -> BTreeMap<bytes::Bytes, (Floor, Optio
         let head = heads.get(&key).cloned().unwrap_or_default();
         let floor = element.floor_at(head.floor_at(ms), ms);
         let counts = |register: &Register| {
-            let hidden = floor.hides(register.stamp);
+            let hidden = floor.hides(register.stamp) || (1..=ms).contains(&register.expires_ms);
             ms == 0 || (head.ty() == Some(ty) && !hidden)
         };
         let register = element.register.filter(counts);
@@ -340,12 +367,13 @@ impl World {
 
     fn has_unseen_expiry(&self, slot: Slot) -> bool {
         self.oracle.expiries.get(&slot).is_some_and(|expiries| {
-            let passed = |at: Option<u64>| at.is_some_and(|at| at <= self.now_ms);
-            let of_field = passed(expiries.first_field_ms);
-            let field_changes = expiries.field_changes.iter().filter(|_| of_field);
-            let mut changes = expiries.changes.iter().chain(field_changes);
-            (of_field || passed(expiries.first_ms))
-                && changes.any(|change| self.mesh.may_outlive_deletes(slot, *change))
+            let is_unseen = |stamp: Stamp| self.mesh.may_outlive_deletes(slot, stamp);
+            let changed = expiries.changes.iter().any(|change| is_unseen(*change));
+            (changed && expiries.first_ms.is_some_and(|at| at <= self.now_ms))
+                || expiries
+                    .fields
+                    .values()
+                    .any(|it| it.is_uncovered(self.now_ms, changed, is_unseen))
         })
     }
 
@@ -374,7 +402,9 @@ impl World {
                     let stamp = stamp.stamp;
                     let (floor, last) = deleted.get(&row).cloned().unwrap_or_default();
                     let is_removal = |r: &Register| {
-                        r.value.is_none() || has_expired(&self.oracle.rows, &row, r.stamp, now_ms)
+                        r.value.is_none()
+                            || (1..=now_ms).contains(&r.expires_ms)
+                            || has_expired(&self.oracle.rows, &row, r.stamp, now_ms)
                     };
                     let gone = last.is_some_and(|r| is_removal(&r) && r.stamp > stamp);
                     let deleted = (floor.hides(stamp) || gone) && self.mesh.fences > 0;

@@ -32,7 +32,10 @@ fn clusters_converge_after_a_fenced_cluster_changed_an_expiry() {
 fn wrong_rules_for_field_expiry_are_found() {
     for flaw in [Flaw::FieldExpiryRestamped, Flaw::FieldExpiryUntombed] {
         let mut seeds = (1..SEEDS).filter(|seed| fields::is_used_by(*seed));
-        assert!(seeds.any(|seed| run(seed, Some(flaw)).is_err()), "{flaw:?} is not found");
+        let older = |seed| history(&mut World::with_older_rules(seed, false), None).is_err();
+        assert!(flaws::with(Some(flaw), || seeds.clone().any(older)), "{flaw:?} below level 4");
+        let newer = |seed| history(&mut World::new(seed, false), None).is_err();
+        assert!(flaws::with(Some(flaw), || seeds.any(newer)), "{flaw:?} is not found");
     }
 }
 

@@ -124,6 +124,8 @@ pub struct World {
     pub(super) hyperloglogs: Option<Workload>,
     /// Whether it is a history of a consumer group, whose commands the checker does not know.
     pub(super) has_consumers: bool,
+    /// Whether the format level rises during the history. The checker is then not used.
+    pub(super) upgrades: bool,
     /// Wall time of a perfect clock, in milliseconds.
     pub(super) now_ms: u64,
     pub(super) instant: Instant,
@@ -204,6 +206,7 @@ impl World {
             homes: None,
             hyperloglogs: None,
             has_consumers: false,
+            upgrades: false,
             now_ms: 10,
             instant: Instant::now(),
             faults: true,
@@ -363,13 +366,14 @@ impl World {
             return self.clusters[at.0][at.1].observed.clear();
         }
         self.oracle.witness(at, &self.clusters[at.0][at.1]);
-        if self.hyperloglogs.is_some() || self.has_consumers {
+        if self.hyperloglogs.is_some() || self.has_consumers || self.upgrades {
             return self.clusters[at.0][at.1].observed.clear();
         }
         self.checker.witness(at, &mut self.clusters[at.0][at.1]);
     }
 
     fn write(&mut self, cluster: usize) -> Step {
+        self.maybe_upgrade(cluster);
         if self.hyperloglogs.is_some() {
             self.write_hyperloglog(cluster);
             return Ok(());

@@ -93,6 +93,8 @@ fn update(effect: &Effect) -> KeyUpdate {
         Effect::Head { head: from, .. } => head(from),
         Effect::Element { ty, name, element: from, .. } => {
             expired_ms = from.expiry().filter(|it| it.passed).map_or(0, |it| it.at);
+            let tombstone = from.register.as_ref().filter(|it| it.value.is_none());
+            expired_ms = expired_ms.max(tombstone.map_or(0, |it| it.expires_ms));
             let mut key = Key::default();
             key.elements.insert((kind(*ty), name.to_vec()), element(from));
             key

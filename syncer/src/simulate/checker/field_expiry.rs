@@ -1,4 +1,4 @@
-//! The reference rules for the expiry register of a hash field.
+//! The reference rules for the expiry of a hash field, in a register or stored with the value.
 
 use super::plain::{Element, KeyTombstone, Stamp};
 
@@ -30,6 +30,9 @@ impl Element {
     /// The element without the value and the totals that have expired.
     pub fn at(&self, floor: KeyTombstone, now: u64) -> Element {
         let (mut element, ms) = (self.clone(), self.expired_before(floor, now));
+        if let Some(register) = element.register.as_mut().filter(|r| (1..=now).contains(&r.until)) {
+            register.value = None;
+        }
         element.register.take_if(|register| register.value.is_some() && register.stamp.ms() < ms);
         element.sums.retain(|_, sum| sum.start.ms() >= ms);
         element
@@ -37,6 +40,10 @@ impl Element {
 
     /// When the value that is visible will expire.
     pub fn until(&self, floor: KeyTombstone, now: u64) -> Option<u64> {
+        if let Some(register) = self.register.as_ref().filter(|r| r.value.is_some() && r.until != 0)
+        {
+            return (!floor.hides(register.stamp)).then_some(register.until);
+        }
         let end = self.counting_expiry(floor)?.end;
         (end > now && self.value(floor).is_some()).then_some(end)
     }

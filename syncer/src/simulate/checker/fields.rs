@@ -1,7 +1,7 @@
 //! The reference semantics of the hash field expiry commands. A command names each field once.
 //!
-//! An expiry is a register of its own, so changing it writes neither the value nor the type. A time
-//! that is not in the future removes the field.
+//! From format level 4 an expiry is a register of its own, so changing it writes neither the value
+//! nor the type. A time that is not in the future removes the field.
 
 use super::local::{Answer, Evaluation, Writer, error, reply_only};
 use super::plain::{Kind, Text, integer};

@@ -61,6 +61,7 @@ pub struct Entry {
 
 /// The reference state of a group.
 struct Group {
+    older_rules: bool,
     is: GroupSpec,
     keys: BTreeMap<Text, Key>,
     clock: u64,
@@ -77,6 +78,8 @@ pub type CheckResult<T = ()> = Result<T, String>;
 /// The reference state of every group.
 #[derive(Default)]
 pub struct History {
+    /// Whether the groups that are added write by the rules below format level 4.
+    pub older_rules: bool,
     groups: BTreeMap<At, Group>,
     /// The join of all writes ever made.
     all: BTreeMap<Text, Key>,
@@ -194,6 +197,7 @@ impl History {
     /// Adds a group without entries.
     pub fn add(&mut self, at: At, is: GroupSpec) {
         let group = Group {
+            older_rules: self.older_rules,
             is,
             keys: BTreeMap::new(),
             clock: 0,
@@ -252,7 +256,7 @@ impl History {
         // Use a timestamp that the command could have had: a delete at zero would look like a
         // no-op.
         let stamp = Stamp { clock: group.clock.max(now << 16) + 1, cluster: counter.0 };
-        let place = ExecContext { stamp, now, counter, fresh: &[] };
+        let place = ExecContext { stamp, now, counter, fresh: &[], older_rules: group.older_rules };
         let (before, delta, answer) = group.execute(command, place)?;
         if delta != Key::default() {
             return Err(format!("{} wrote nothing, expected {delta:?}", command.line()));
@@ -367,7 +371,13 @@ impl Group {
     ) -> CheckResult<Answer> {
         let now = if updates.is_empty() { command.now } else { entry.last.ms() };
         let fresh = self.fresh(updates);
-        let place = ExecContext { stamp: entry.last, now, counter: self.is.counter, fresh: &fresh };
+        let place = ExecContext {
+            stamp: entry.last,
+            now,
+            counter: self.is.counter,
+            fresh: &fresh,
+            older_rules: self.older_rules,
+        };
         let (before, delta, answer) = self.execute(command, place)?;
         let name = &command.words[1];
         if let Some(other) = updates.iter().find(|update| update.key != *name) {

@@ -25,6 +25,8 @@ pub struct ExecContext<'a> {
     pub counter: Counter,
     /// The new list positions in the command's entry, in order.
     pub fresh: &'a [Text],
+    /// Whether the rules below format level 4 apply.
+    pub older_rules: bool,
 }
 
 /// A reply to a client.
@@ -164,15 +166,21 @@ impl Writer<'_> {
             .flatten()
             .map(|(who, sum)| (*who, Reset { stamp: sum.stamp, sum: sum.sum, by: stamp }));
         let resets: BTreeMap<Counter, Reset> = resets.collect();
-        let register = Some(Register { stamp, value, until: 0 });
-        let expiry = self.field_expiry(&name, until);
+        let (until, end) = if self.place.older_rules { (until, 0) } else { (0, until) };
+        let register = Some(Register { stamp, value, until });
+        let expiry = self.field_expiry(&name, end);
         self.delta
             .elements
             .insert(name, Element { register, resets, expiry, ..Element::default() });
     }
 
-    /// Changes only the expiry of a field.
+    /// Changes the expiry of a field. The older rules write its value again.
     pub(super) fn renew(&mut self, name: &[u8], end: u64) {
+        if self.place.older_rules {
+            let value = self.value(name).cloned();
+            self.claim(Kind::Hash, false);
+            return self.register_until(Kind::Hash, name, value, end);
+        }
         let name = (Kind::Hash, name.to_vec());
         let expiry = self.field_expiry(&name, end);
         self.delta.elements.insert(name, Element { expiry, ..Element::default() });
@@ -284,7 +292,10 @@ fn increment(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: Option<i64>) ->
     let Some(new) = old.checked_add(amount) else { return error("ERR") };
     let creates = !w.exists();
     w.claim(kind, creates);
-    w.add(kind, name, amount.into());
+    match w.seen.untils.get(name).copied().filter(|_| w.place.older_rules) {
+        Some(until) => w.register_until(kind, name, Some(new.to_string().into_bytes()), until),
+        None => w.add(kind, name, amount.into()),
+    }
     w.done(Answer::Int(new))
 }
 
@@ -300,7 +311,7 @@ fn add_float(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: &[u8]) -> Evalu
     let floor = w.before.with(&w.delta).floor_at(now);
     let element = w.before.elements.get(&(kind, name.to_vec()));
     let until = w.seen.untils.get(name).copied().unwrap_or(0);
-    if element.is_some_and(|element| element.ignores_totals(floor, now)) {
+    if w.place.older_rules || element.is_some_and(|element| element.ignores_totals(floor, now)) {
         w.register_until(kind, name, Some(form.write(new)), until);
     } else {
         w.add(kind, name, form.store(amount));

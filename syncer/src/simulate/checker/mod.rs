@@ -151,6 +151,7 @@ impl Checker {
         let mut checker = Checker::default();
         let mut all = clusters.iter().flatten();
         checker.history.colocated = all.all(|group| group.leader.policy.options.colocated);
+        checker.history.older_rules = clusters.iter().flatten().any(SimGroup::has_older_peer);
         for (cluster, groups) in clusters.iter().enumerate() {
             for (group, is) in groups.iter().map(|group| &group.context).enumerate() {
                 let slots = (is.slots.first.0, is.slots.last.0);
@@ -365,7 +366,7 @@ impl World {
     /// times.
     pub fn check_rules(&mut self) -> Step {
         self.check_found()?;
-        if self.mesh.fences > 0 || self.hyperloglogs.is_some() {
+        if self.mesh.fences > 0 || self.hyperloglogs.is_some() || self.upgrades {
             return Ok(());
         }
         let clocks = self.clusters.iter().flatten().map(|group| group.state.meta.clock.ms());

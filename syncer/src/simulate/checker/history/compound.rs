@@ -104,6 +104,7 @@ impl Group {
         colocated: bool,
     ) -> CheckResult<Answer> {
         let (now, counter) = (command.now, self.is.counter);
+        let older_rules = self.older_rules;
         let mut writes: BTreeMap<Text, Vec<Key>> = BTreeMap::new();
         let answer = interpret(self, command, colocated, |one| {
             let name = &one.words[1];
@@ -112,8 +113,8 @@ impl Group {
             let of_key: Vec<KeyUpdate> =
                 updates.iter().filter(|update| update.key == *name).cloned().collect();
             let fresh = self.fresh(&of_key);
-            let (delta, answer) =
-                one.apply(&before, ExecContext { stamp, now, counter, fresh: &fresh })?;
+            let (delta, answer) = one
+                .apply(&before, ExecContext { stamp, now, counter, fresh: &fresh, older_rules })?;
             if delta != Key::default() {
                 if !(entry.first..=entry.last).contains(&stamp) {
                     return Err(format!("{} writes outside the entry's timestamps", one.line()));
