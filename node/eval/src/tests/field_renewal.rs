@@ -241,3 +241,12 @@ fn a_late_renewal_brings_an_older_field_back() {
         show(&mut [east, west], 400, &[(GET, r#""10""#), (TIME, "[900]"), ("HLEN h", "1")]);
     }
 }
+
+#[test]
+fn a_new_field_inherits_no_expiry_below_level_4() {
+    let mut pair = sharing(EXPIRING);
+    concurrently(&mut pair, 110, "HDEL h f", "HPEXPIREAT h 900 FIELDS 1 f");
+    pair[0].policy.shipped_level = FormatLevel::THREE;
+    concurrently(&mut pair, 130, "HINCRBY h f 1", GET);
+    show(&mut pair, 900, &[(GET, r#""1""#), (TIME, "[-1]")]);
+}

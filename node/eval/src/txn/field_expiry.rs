@@ -182,7 +182,11 @@ impl Txn<'_> {
     /// 4 that takes a value from a lower level, whose expiry a concurrent register contradicts.
     pub(super) fn total_would_outlive(&self, key: &Key, element: &Element) -> bool {
         if !self.merges_at_level_4() {
-            return element.deadline(key.floor, self.context.now_ms) != 0;
+            // Only a value can keep a new field from inheriting the register of a removed one.
+            let now_ms = self.context.now_ms;
+            let is_pending = element.expiry().is_some_and(|it| it.at > now_ms);
+            return element.deadline(key.floor, now_ms) != 0
+                || (is_pending && !self.is_visible(key, element));
         }
         self.expiry_in_value(key, element).is_some_and(|at| {
             !element.expires_by_value() && element.expiry().is_some_and(|it| it.at != at)
