@@ -24,7 +24,7 @@ impl World {
         let mut world = World::new(seed, trace);
         world.clusters.iter_mut().flatten().for_each(|group| group.ship_at(FormatLevel::THREE));
         world.checker = Checker::new(&world.clusters);
-        world.upgrades = world.profile.fences == 0 && seed % 13 < 5;
+        world.upgrades = world.profile.fences == 0 && world.profile.dead.is_none() && seed % 13 < 5;
         world
     }
 
