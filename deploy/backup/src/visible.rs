@@ -160,7 +160,7 @@ impl<'r> Visible<'r> {
 }
 
 /// The elements of a key as a restore or an RDB file takes them. They are the visible ones, except
-/// that a consumer group has one position instead of one for each cluster.
+/// that a consumer group's progress does not depend on which cluster wrote an entry.
 pub struct Portable<'a> {
     visible: &'a Visible<'a>,
     key: &'a Key,

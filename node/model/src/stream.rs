@@ -11,6 +11,13 @@ pub const PENDING: u8 = 4;
 /// The length of an ID in a name.
 pub const ID_BYTES: usize = 16;
 
+/// Whether this is the progress that a group has carried into a copy. It has no generation, and an
+/// unsynced stream can have it too.
+pub fn is_carried_progress(name: &[u8]) -> bool {
+    matches!(name, [PROGRESS, high, low, group @ ..]
+        if group.len() == usize::from(u16::from_be_bytes([*high, *low])))
+}
+
 /// Whether only a consumer group that several clusters share has an element of this name: its
 /// progress, or a pending entry with a tag after its ID. Such elements need format level 4.
 pub fn is_of_shared_group(name: &[u8]) -> bool {

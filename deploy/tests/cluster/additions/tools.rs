@@ -86,15 +86,6 @@ fn assert_group_continues(redis: &mut Redis) {
     assert_eq!(consume(redis, "workers"), ["1-2", "2-2", "7-1", "8-1"]);
 }
 
-/// The same for a copy. Its group has one position, so it may repeat the entries after a late one.
-#[track_caller]
-fn assert_group_skips_nothing(redis: &mut Redis) {
-    assert_eq!(run(redis, "XPENDING jobs workers"), "1 6-1 6-1 ann 1");
-    let mut delivered = consume(redis, "workers");
-    delivered.retain(|id| id != "5-1" && id != "6-1");
-    assert_eq!(delivered, ["1-2", "2-2", "7-1", "8-1"]);
-}
-
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn merged_values_are_restored_from_a_backup_and_an_archive_and_in_place() {
@@ -118,7 +109,7 @@ fn merged_values_are_restored_from_a_backup_and_an_archive_and_in_place() {
         await_index(&mut redis);
         run(&mut redis, MORE);
         assert_values(&mut redis, &mut reference, AFTER_MORE);
-        assert_group_skips_nothing(&mut redis);
+        assert_group_continues(&mut redis);
     }
 
     // Nothing of these writes may remain, or come back with east's next ones.
@@ -133,7 +124,7 @@ fn merged_values_are_restored_from_a_backup_and_an_archive_and_in_place() {
     }
     run(&mut east, MORE);
     assert_regions(&demo, &mut reference, AFTER_MORE);
-    assert_group_skips_nothing(&mut east);
+    assert_group_continues(&mut east);
     demo.stop();
 }
 
@@ -170,7 +161,9 @@ fn merged_values_are_exported_in_every_format() {
     eventually("the file is loaded", || redis.try_call(&["DBSIZE"]));
     assert_values(&mut redis, &mut reference, MERGED);
     run(&mut redis, "XADD jobs 8-1 f v");
-    assert_group_skips_nothing(&mut redis);
+    // The file gives a group one position, so it repeats the entries after a late one.
+    assert_eq!(run(&mut redis, "XPENDING jobs workers"), "1 6-1 6-1 ann 1");
+    assert_eq!(consume(&mut redis, "workers"), ["1-2", "2-2", "5-1", "6-1", "7-1", "8-1"]);
     demo.stop();
 }
 

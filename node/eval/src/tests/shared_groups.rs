@@ -3,11 +3,12 @@
 use super::merge_cases::known;
 use super::redis::Rng;
 use super::world::World;
+use crate::load::{self, Item, Piece};
 use crate::{GcCursor, GcRules, StreamTail, portable_stream_elements};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_model::full_state::encode_effect;
-use flotilla_model::{Effect, decode_head, keys};
+use flotilla_model::{Effect, Type, decode_head, keys};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::Incarnation;
 use flotilla_topology::policy::FormatLevel;
@@ -259,21 +260,118 @@ fn a_copy_with_one_position_skips_nothing() {
     assert_eq!(copy.run(&[b"RESTORE", b"s", b"0", &payload]).0, Reply::Ok);
     assert_eq!(ids(&copy.ship(PENDING).0), ["1-0", "5-0"]);
     assert_eq!(ids(&copy.ship(READ).0), ["3-0", "5-0"]);
+}
 
-    // A backup has no indexes.
-    let mut rows = mesh.worlds[EAST].rows.clone();
+/// Restores the stream from a backup of `source`, which has no indexes.
+fn restore(source: &World, target: &mut World) {
+    let mut rows = source.rows.clone();
     rows.retain(|row, _| [keys::HEAD, keys::ELEMENT].contains(&row[0]));
     let (slot, key) = (Slot::of(b"s"), Bytes::from_static(b"s"));
     let head = decode_head(&rows[&keys::head(slot, &key)]).unwrap();
-    let elements = portable_stream_elements(&rows, (slot, &key, &head), 99).unwrap().unwrap();
-    let kinds: Vec<u8> = elements.keys().map(|name| name[0]).collect();
-    assert_eq!(kinds, [1, 1, 2, 3, 4, 4, 5, 5]);
-    let group = &elements[&Bytes::from_static(b"\x02g")];
-    assert!(group.starts_with(b"\x02\x02\xFF"), "just before 3-0: {group:?}");
+    let mut elements = portable_stream_elements(&rows, (slot, &key, &head), 99).unwrap().unwrap();
+    for (row, value) in
+        rows.range(keys::elements_under(slot, &key, Type::Stream, crate::STREAM_ENTRIES))
+    {
+        let value = flotilla_model::decode_element(value).unwrap().value(head.floor);
+        elements.extend(value.map(|value| (row.slice(row.len() - 17..), value)));
+    }
+    let items = elements.into_iter().map(|(name, value)| Item { name, value, expires_ms: 0 });
+    let piece = Piece { key, ty: Type::Stream, offset: 0, items: items.collect(), end: Some(0) };
+    target.entry(|txn| {
+        assert_eq!(load::refusal(txn, &piece), None);
+        load::write(txn, &piece).unwrap();
+    });
+}
 
-    assert_eq!(mesh.run(EAST, READ), "3-0");
-    mesh.run(EAST, "COPY s t");
-    assert_eq!(mesh.run(EAST, "XREADGROUP GROUP g c STREAMS t >"), "");
+/// The group has passed east's odd IDs, and none of west's `late` even ones between them.
+fn interleaved(late: u64) -> Mesh {
+    let mut mesh = Mesh::with(&[CREATE]);
+    mesh.add(EAST, (0..=late).map(|n| 2 * n + 1));
+    mesh.add(WEST, (1..=late).map(|n| 2 * n));
+    mesh.run(EAST, READ);
+    mesh.run(EAST, "XACK s g 3");
+    mesh.heal();
+    mesh
+}
+
+#[test]
+fn a_restored_or_renamed_group_continues_exactly() {
+    for (synced, has_home) in [(false, false), (true, false), (true, true)] {
+        let mut mesh = interleaved(2);
+        let [mut first, mut copy] = [8, 9].map(|cluster| World::new(cluster, synced));
+        copy.policy.has_home = has_home;
+        restore(&mesh.worlds[WEST], &mut first);
+        restore(&first, &mut copy);
+        for delivered in ["2-0", "4-0", ""] {
+            assert_eq!(copy.cmd("XINFO GROUPS s").replace('"', ""), mesh.info(EAST));
+            let line = "XREADGROUP GROUP g c COUNT 1 STREAMS s >";
+            assert_eq!(mesh.run(EAST, line), delivered);
+            assert_eq!(ids(&copy.ship(line).0).join(" "), delivered);
+            assert_eq!([copy.cmd("RENAME s t"), copy.cmd("RENAME t s")], ["OK", "OK"]);
+        }
+        assert_eq!(ids(&copy.ship(PENDING).0), ["1-0", "2-0", "4-0", "5-0"]);
+    }
+}
+
+#[test]
+fn setid_and_destroy_drop_what_a_group_carries() {
+    for synced in [false, true] {
+        for lines in [["XGROUP SETID s g 0", "XLEN s"], ["XGROUP DESTROY s g", CREATE]] {
+            let mut copy = World::new(9, synced);
+            restore(&interleaved(1).worlds[EAST], &mut copy);
+            assert!(lines.iter().all(|line| !copy.ship(line).0.is_error()));
+            assert_eq!(ids(&copy.ship(READ).0), ["1-0", "2-0", "3-0"]);
+        }
+    }
+}
+
+#[test]
+fn a_copy_repeats_what_it_cannot_carry() {
+    let [mut copy, mut older] = [8, 9].map(|cluster| World::new(cluster, false));
+    restore(&interleaved(9).worlds[EAST], &mut copy);
+    assert_eq!(ids(&copy.ship(READ).0).join(" "), "2-0 4-0 6-0 8-0 10-0 12-0 14-0 16-0 17-0 18-0");
+    older.policy.level = FormatLevel::THREE;
+    restore(&interleaved(1).worlds[EAST], &mut older);
+    assert_eq!(ids(&older.ship(READ).0), ["2-0", "3-0"]);
+}
+
+#[test]
+fn an_unused_copy_gets_late_entries_in_a_backup_and_with_a_home() {
+    let mut mesh = Mesh::with(&["XADD t 5 f v", "XGROUP CREATE t g $"]);
+    mesh.run(EAST, "COPY t s");
+    mesh.add(WEST, [2]);
+    mesh.heal();
+    let mut copy = World::new(9, false);
+    restore(&mesh.worlds[WEST], &mut copy);
+    assert_eq!(ids(&copy.ship(READ).0), ["2-0"]);
+    mesh.worlds[WEST].policy.has_home = true;
+    assert_eq!(mesh.run(WEST, READ), "2-0");
+}
+
+#[test]
+fn an_unused_group_from_before_sync_gets_late_entries_when_its_cluster_becomes_the_home() {
+    let [mut east, mut west] = [1, 2].map(|cluster| World::new(cluster, false));
+    east.cmd("XADD s 5 f v");
+    east.cmd("XGROUP CREATE s g $");
+    west.cmd("XADD s 2 f v");
+    east.switch_on();
+    west.switch_on();
+    east.take(&west.state());
+    east.policy.has_home = true;
+    assert_eq!(ids(&east.ship(READ).0), ["2-0"]);
+}
+
+#[test]
+fn lower_ids_are_skipped_after_xsetid_as_in_redis_but_not_after_del() {
+    let mut mesh = Mesh::with(&[CREATE, "XADD s 5 f v", READ, "XDEL s 5", "XSETID s 1"]);
+    mesh.add(EAST, [2, 6, 8]);
+    mesh.heal();
+    mesh.run(EAST, "DEL s");
+    assert_eq!(mesh.run(WEST, READ), "6-0 8-0");
+    mesh.run(EAST, CREATE);
+    mesh.add(EAST, [1, 7]);
+    mesh.heal();
+    assert_eq!(mesh.run(WEST, READ), "1-0 7-0");
 }
 
 #[test]

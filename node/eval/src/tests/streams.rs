@@ -287,10 +287,6 @@ fn a_shared_group_with_one_writer_replies_as_one_with_a_home() {
         for ms in 1..2000 {
             let templates = if rng.roll(3) == 0 { PLAIN } else { GROUPED };
             let template = rng.pick(templates);
-            // A shared group may deliver an entry that a lowered last ID lets in below its position.
-            if template.starts_with("XSETID") {
-                continue;
-            }
             let line = fill(&mut rng, template).join(" ");
             let (ours, theirs) = (shared.at(ms).cmd(&line), with_home.at(ms).cmd(&line));
             history.push(line);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::keys::behind;
 use flotilla_model::keys::order::Span;
-use flotilla_model::stream::{ID_BYTES, PROGRESS};
+use flotilla_model::stream::{ID_BYTES, PROGRESS, is_carried_progress};
 use flotilla_model::{Element, Parts, Type};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::Stamp;
@@ -65,7 +65,9 @@ impl Txn<'_> {
         before: &Element,
         after: &Element,
     ) -> io::Result<()> {
-        if name.first() == Some(&PROGRESS) && before.is_empty() != after.is_empty() {
+        // Carried progress may be older than sync, and would then be subtracted but never added.
+        let is_user = name.first() == Some(&PROGRESS) && !is_carried_progress(name);
+        if is_user && before.is_empty() != after.is_empty() {
             return self.count_index_user(key, before.is_empty());
         }
         let [old, new] = [before, after].map(|it| it.last_value().map(|(stamp, _)| stamp));

@@ -2,6 +2,7 @@
 
 use super::error;
 use super::id::{NewId, StreamId};
+use super::positions::Positions;
 use super::rows::{self, CounterShare, Fields};
 use super::stream::{CounterShares, Stream};
 use super::trim::TrimOptions;
@@ -135,6 +136,9 @@ pub(super) fn xsetid(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     }
     if set.last_id < shares.others.last_id || max_deleted_id < shares.others.max_deleted_id {
         return Err(error("ERR XSETID cannot lower an ID that another cluster has recorded"));
+    }
+    if txn.is_synced() && set.last_id < total.last_id {
+        Positions::before_lowering(txn, &mut stream, set.last_id)?;
     }
     let entries_added = set.entries_added.unwrap_or(total.entries_added);
     let entries_added = entries_added.saturating_sub(shares.others.entries_added);

@@ -3,7 +3,7 @@
 use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;
 use super::rows::Pending;
-use super::{ReplySize, entry_reply, error, error_with};
+use super::{ReplySize, carried, entry_reply, error, error_with};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::Txn;
 use bytes::Bytes;
@@ -114,7 +114,10 @@ pub(super) fn xclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         }
     }
     group.see(txn, claim.consumer)?;
-    if last_id > group.state.last_delivered {
+    if last_id > group.state.last_delivered
+        && carried::load(txn, &group.stream, &group.name, &group.state)?
+            .is_none_or(|it| last_id > it.last_delivered)
+    {
         group.state.last_delivered = last_id;
         if let Some(positions) = &mut group.positions {
             positions.skip_to(txn, last_id);

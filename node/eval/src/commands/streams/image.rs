@@ -4,9 +4,10 @@ pub(crate) use super::group::check_name;
 use super::group::{Members, require_groups};
 use super::id::StreamId;
 use super::positions::Positions;
-use super::rows::{self, Consumer, CounterShare, Group, Owned, Pending, Value};
+use super::rows::{self, Consumer, CounterShare, Group, Owned, Pending, Progress, Value};
 use super::stream::{ALL, Entry, Stream};
 pub(crate) use super::trim::{BLOCK_BYTES, BLOCK_ENTRIES_MAX};
+use super::{carried, load};
 use crate::admission::require_level_2;
 use crate::commands::shared::args::Stop;
 use crate::txn::{Key, Txn};
@@ -29,6 +30,8 @@ pub(crate) struct StreamImage {
 pub(crate) struct GroupImage {
     pub(crate) last_delivered: StreamId,
     pub(crate) entries_read: Option<i64>,
+    /// What it has passed beyond `last_delivered`. DUMP leaves it out.
+    pub(crate) carried: Option<Progress>,
     /// Their numbers of pending entries are zero here: they follow from `pending`.
     pub(crate) consumers: BTreeMap<Bytes, Consumer>,
     pub(crate) pending: BTreeMap<StreamId, Pending>,
@@ -53,12 +56,17 @@ impl GroupImage {
     ) -> Result<GroupImage, E> {
         count(name.len())?;
         let positions = Positions::load(txn, stream, name, &mut state)?;
-        if let Some(positions) = &positions {
-            positions.flatten(txn, stream, &mut state)?;
+        let carried = match &positions {
+            Some(positions) => positions.flatten(txn, stream, &mut state)?,
+            None => carried::load(txn, stream, name, &state)?,
+        };
+        if let Some(carried) = &carried {
+            count(name.len() + carried.encode().len())?;
         }
         let members = Members { stream, group: name, is_shared: positions.is_some() };
         let Group { last_delivered, entries_read, .. } = state;
-        let mut group = GroupImage { last_delivered, entries_read, ..GroupImage::default() };
+        let mut group =
+            GroupImage { last_delivered, entries_read, carried, ..GroupImage::default() };
         for consumer in members.consumers(txn)? {
             let (consumer, state) = consumer?;
             count(name.len() + consumer.len())?;
@@ -81,7 +89,9 @@ impl GroupImage {
             consumers: self.consumers.len() as u64,
             pending: self.pending.len() as u64,
         };
-        let mut all = vec![(rows::name(rows::GROUPS, name), group.encode())];
+        let mut all =
+            Vec::from_iter(self.carried.as_ref().map(|it| (carried::name(name), it.encode())));
+        all.push((rows::name(rows::GROUPS, name), group.encode()));
         let owned = self.owned();
         for (consumer, state) in &self.consumers {
             let pending = owned.get(consumer).map_or(0, |ids| ids.len() as u64);
@@ -140,7 +150,7 @@ impl StreamImage {
         }
         for (name, group) in &self.groups {
             for (name, value) in group.elements(name) {
-                txn.set_field(&mut stream.key, &name, value)?;
+                load::put(txn, &mut stream, &name, value)?;
             }
         }
         Ok(stream.key)

@@ -77,7 +77,7 @@ fn inspect<'t>(
     let positions = Positions::load(txn, stream, group, &mut state)?;
     let lag = match &positions {
         Some(positions) => counters.shared_lag(txn, stream, positions, &mut state)?,
-        None => counters.lag(&state),
+        None => counters.plain_lag(txn, stream, group, &mut state)?,
     };
     let members = Members { stream, group, is_shared: positions.is_some() };
     Ok((members.counted(txn, state)?, lag, members))

@@ -1,9 +1,13 @@
 //! Writes the elements of a restored stream.
 
-use super::rows::{self, Consumer, CounterShare, Fields, Group, Owned, Pending, Value};
+use super::carried::{self, GAPS_MAX};
+use super::positions::shares_groups;
+use super::rows::{self, Consumer, CounterShare, Fields, Group, Owned, Pending, Progress, Value};
 use super::stream::Stream;
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
+use flotilla_model::stream::is_carried_progress;
+use flotilla_topology::policy::FormatLevel;
 use std::io;
 
 /// The length of an entry's name: its kind and its ID.
@@ -13,6 +17,10 @@ const ENTRY_NAME_BYTES: usize = 17;
 pub(crate) fn is_valid(name: &[u8], value: &Bytes) -> bool {
     let has_id = name.len() >= ENTRY_NAME_BYTES;
     match name.first().copied() {
+        Some(Progress::KIND) => {
+            is_carried_progress(name)
+                && Progress::decode(value).is_ok_and(|it| it.runs.all().len() <= GAPS_MAX + 1)
+        }
         Some(CounterShare::KIND) => CounterShare::decode(value).is_ok(),
         Some(Group::KIND) => Group::decode(value).is_ok(),
         Some(Consumer::KIND) => Consumer::decode(value).is_ok(),
@@ -21,6 +29,28 @@ pub(crate) fn is_valid(name: &[u8], value: &Bytes) -> bool {
         Some(Fields::KIND) => name.len() == ENTRY_NAME_BYTES && Fields::decode(value).is_ok(),
         _ => false,
     }
+}
+
+/// Writes one element of a copy. What a group carries must come before the group.
+pub(super) fn put(
+    txn: &mut Txn<'_>,
+    stream: &mut Stream,
+    name: &Bytes,
+    value: Bytes,
+) -> io::Result<()> {
+    let can_carry =
+        txn.merges_at_level_4() || (!txn.is_synced() && txn.policy().level >= FormatLevel::FOUR);
+    if is_carried_progress(name) && !can_carry {
+        return Ok(());
+    }
+    if let Some(group) = name.strip_prefix(rows::GROUPS)
+        && shares_groups(txn)
+        && txn.field(&stream.key, &carried::name(group))?.is_none()
+    {
+        // Marks the group as shared, in case it gains a home or is backed up before its first use.
+        stream.put(txn, &carried::name(group), &Progress::default())?;
+    }
+    txn.set_field(&mut stream.key, name, value).map(drop)
 }
 
 /// Adds valid elements to a stream, and returns its key for the caller to save. The counter shares
@@ -37,7 +67,7 @@ pub(crate) fn write<'e>(
             share = share.and(CounterShare::decode(value).map_err(corrupt)?);
             continue;
         }
-        txn.set_field(&mut stream.key, name, value.clone())?;
+        put(txn, &mut stream, name, value.clone())?;
         // A synced stream can have entries that no counter includes: see `Stream::shares`.
         if name.starts_with(rows::ENTRIES) {
             share.last_id = share.last_id.max(rows::id_in(name).map_err(corrupt)?);

@@ -5,7 +5,7 @@ use super::id::StreamId;
 use super::positions::{Positions, shares_groups};
 use super::rows::{self, CounterShare, Group};
 use super::stream::{ALL, Stream, span_under};
-use super::{error, int, subcommand_syntax};
+use super::{carried, error, int, subcommand_syntax};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::Budget;
 use crate::txn::Txn;
@@ -140,6 +140,7 @@ fn set_id(
         id => StreamId::parse_bound(id, 0)?,
     };
     group.state.entries_read = options.entries_read;
+    group.stream.remove(txn, &carried::name(&group.name))?;
     if group.positions.is_none() {
         group.save(txn)?;
         return Ok(Reply::Ok);
@@ -190,6 +191,7 @@ fn destroy(txn: &mut Txn<'_>, group: OpenGroup) -> CommandResult {
     let OpenGroup { mut stream, name, state, .. } = group;
     let is_large = state.consumers.saturating_add(state.pending) > DESTROYED_ROWS_MAX;
     remove_parts(txn, &mut stream, &name, is_large)?;
+    stream.remove(txn, &carried::name(&name))?;
     stream.remove(txn, &rows::name(rows::GROUPS, &name))?;
     stream.save(txn);
     Ok(Reply::Int(1))

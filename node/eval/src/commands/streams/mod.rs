@@ -5,6 +5,7 @@
 //! delivered ID, so a group without a home keeps a position for each cluster (see `positions`).
 
 mod add;
+mod carried;
 mod claim;
 mod group;
 pub(crate) mod id;

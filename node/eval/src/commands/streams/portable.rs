@@ -1,5 +1,5 @@
 //! Shared consumer groups in a backup or an export. A copy does not say which cluster wrote an
-//! entry, so it gets each group with one position, as DUMP does.
+//! entry, so it gets each group with one position and what it carries (see `carried`).
 
 use super::image::GroupImage;
 use super::rows::{self, Group, Value};
@@ -39,8 +39,9 @@ pub fn portable_stream_elements(
         chance: 0,
     };
     let (mut with_home, mut overlay) = (Policy::UNRESTRICTED, Overlay::new());
+    // The rows do not say whether there is a home, whose groups must keep their position.
     with_home.has_home = true;
-    let mut txn = Txn::new(View::new(stored, &mut overlay), context);
+    let txn = Txn::new(View::new(stored, &mut overlay), context).with_policy(&with_home);
     let stream = Stream { key: txn.open(name.clone(), slot, Some(head.clone()))? };
     if stream.key.ty != Some(Type::Stream) {
         return Ok(None);
@@ -56,9 +57,8 @@ pub fn portable_stream_elements(
     for group in stream.named::<Group>(&txn, rows::GROUPS) {
         let (name, state) = group?;
         let written = stream.written(&txn, &rows::name(rows::GROUPS, &name))?;
-        let predates_sync = !since.is_zero() && written == since;
-        differs |= predates_sync;
-        groups.push((name, state, predates_sync));
+        differs |= !since.is_zero() && written == since;
+        groups.push((name, state));
     }
     if !differs {
         return Ok(None);
@@ -67,10 +67,7 @@ pub fn portable_stream_elements(
         // Only a share keeps an empty stream without groups in existence.
         elements.insert(rows::share_name(context.origin), rows::CounterShare::default().encode());
     }
-    for (name, state, predates_sync) in groups {
-        // A group that was not used since sync began has passed no entry of another cluster. Any
-        // other group that is not shared may belong to a home, and keeps its position.
-        txn.policy = if predates_sync { &Policy::UNRESTRICTED } else { &with_home };
+    for (name, state) in groups {
         let unlimited = &mut |_: usize| io::Result::Ok(());
         let image = GroupImage::read(&txn, &stream, (&name[..], state), unlimited)?;
         elements.extend(image.elements(&name));

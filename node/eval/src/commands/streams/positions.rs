@@ -11,6 +11,7 @@
 //! A cluster that was wiped or restored gets its lost entries back after it has written later ones.
 //! It writes those under another counter share, so a run never grows past a share's last ID.
 
+use super::carried::{self, ANY, GAPS_MAX};
 use super::id::StreamId;
 use super::rows::{self, CounterShare, Group, Progress};
 use super::runs::{Run, Runs};
@@ -71,7 +72,7 @@ impl ShareEnds {
     }
 }
 
-/// The progress elements of a group, each with its generation and whether it is the start.
+/// The starts and deliveries of a group, each with its generation and whether it is the start.
 fn stored(
     txn: &Txn<'_>,
     stream: &Stream,
@@ -80,11 +81,44 @@ fn stored(
     let (prefix, mut all) = (rows::progress_of(group), BTreeMap::new());
     for element in stream.named::<Progress>(txn, &prefix) {
         let (rest, progress) = element?;
+        if rest.is_empty() {
+            continue; // carried
+        }
         let mut input = Decoder::new(&rest);
         let generation = input.stamp().map_err(corrupt)?;
         all.insert(rows::name(&prefix, &rest), (generation, input.is_empty(), progress));
     }
     Ok(all)
+}
+
+/// The generation and the start of a group that has none, if it must be shared. A home is never
+/// removed, so such a group is a copy or older than sync. The entries that it has passed then count
+/// as written by the same cluster as the group.
+fn first_start(
+    txn: &Txn<'_>,
+    stream: &Stream,
+    group: &[u8],
+    state: &Group,
+) -> io::Result<Option<(Stamp, Progress)>> {
+    if !txn.merges_at_level_4() {
+        return Ok(None);
+    }
+    let carried = stream.get::<Progress>(txn, &carried::name(group))?;
+    let written = stream.written(txn, &rows::name(rows::GROUPS, group))?;
+    if txn.policy().has_home && carried.is_none() {
+        let predates_sync = !written.is_zero() && written == txn.context.synced.unstamped();
+        if !predates_sync
+            || ShareEnds::of(txn, stream)?.0.iter().all(|end| end.0 == written.cluster)
+        {
+            return Ok(None);
+        }
+    }
+    let mut start =
+        Progress::start(state, carried::passed(carried.as_ref(), state, written.cluster));
+    if let Some(carried) = carried.filter(|it| it.last_delivered > state.last_delivered) {
+        (start.last_delivered, start.entries_read) = carried.reached();
+    }
+    Ok(Some((written, start)))
 }
 
 /// The positions of a shared group.
@@ -118,13 +152,9 @@ impl Positions {
         let mut starts: BTreeMap<Stamp, Progress> =
             starts.map(|(generation, _, start)| (*generation, start.clone())).collect();
         let mut new_start = None;
-        if starts.is_empty() && shares_groups(txn) {
-            // A home is never removed, so the group was restored or is older than sync. The entries
-            // that it has passed then count as written by the same cluster as the group.
-            let written = stream.written(txn, &rows::name(rows::GROUPS, group))?;
-            let last = state.last_delivered;
-            let run = Run { cluster: written.cluster, first: StreamId::ZERO, last };
-            let start = Progress::start(state, [run].into_iter().collect());
+        if starts.is_empty()
+            && let Some((written, start)) = first_start(txn, stream, group, state)?
+        {
             starts.insert(written, start.clone());
             new_start = Some(start);
         }
@@ -176,6 +206,28 @@ impl Positions {
         Ok(())
     }
 
+    /// Prepares for an XSETID that lowers the last ID to `id`. As in Redis, groups will skip this
+    /// cluster's new entries up to their last delivered ID, also those between their runs.
+    pub(super) fn before_lowering(
+        txn: &mut Txn<'_>,
+        stream: &mut Stream,
+        id: StreamId,
+    ) -> io::Result<()> {
+        let Some(first) = id.next() else { return Ok(()) };
+        let groups = stream.named::<Group>(txn, rows::GROUPS).collect::<io::Result<Vec<_>>>()?;
+        for (group, mut state) in groups {
+            if let Some(mut positions) = Positions::load(txn, stream, &group, &mut state)?
+                && first <= state.last_delivered
+                && !positions.has_several_producers()
+            {
+                let cluster = txn.context.origin.cluster;
+                positions.record(&[Run { cluster, first, last: state.last_delivered }]);
+                positions.save(txn, stream, &group, &state)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes what has changed.
     pub(super) fn save(
         self,
@@ -186,6 +238,7 @@ impl Positions {
     ) -> io::Result<()> {
         if let Some(start) = &self.new_start {
             stream.put(txn, &rows::progress_name(group, self.generation, None), start)?;
+            stream.remove(txn, &carried::name(group))?;
         }
         if !self.has_changed {
             return Ok(());
@@ -296,27 +349,47 @@ impl Positions {
         self.has_changed = true;
     }
 
-    /// Moves `state` back to before the first entry that the group has not passed, for a format
-    /// that has only one position. It reads elements, because a backup has no indexes.
+    /// Moves `state` back to before the first entry that the group has not passed, and returns what
+    /// a copy must then carry. It reads elements, because a backup has no indexes.
     pub(super) fn flatten(
         &self,
         txn: &Txn<'_>,
         stream: &Stream,
         state: &mut Group,
-    ) -> io::Result<()> {
+    ) -> io::Result<Option<Progress>> {
         let (key, passed) = (&stream.key, self.passed());
-        let row = |id| keys::element(key.slot, &key.name, Type::Stream, &rows::entry_name(id));
-        let range = row(StreamId::ZERO)..keys::behind(&row(state.last_delivered));
+        let range = keys::elements_under(key.slot, &key.name, Type::Stream, rows::ENTRIES);
+        let (mut gaps, mut lag, mut passed_since_gap) = (Vec::<Run>::new(), 0_i64, 0_i64);
         for entry in txn.view.scan(range, false) {
             let (name, value) = entry?;
             let id = rows::id_in(&name).map_err(corrupt)?;
-            let written = txn.read_element(&value)?.visible_stamp(key.floor);
-            if written.is_some_and(|stamp| !passed.contains(stamp.cluster, id)) {
-                (state.last_delivered, state.entries_read) =
-                    (id.previous().unwrap_or_default(), None);
-                break;
+            let Some(stamp) = txn.read_element(&value)?.visible_stamp(key.floor) else { continue };
+            if id > state.last_delivered {
+                lag += 1;
+            } else if passed.contains(stamp.cluster, id) {
+                passed_since_gap += 1;
+            } else {
+                let joins = passed_since_gap == 0 || gaps.len() == GAPS_MAX;
+                match gaps.last_mut().filter(|_| joins) {
+                    Some(gap) => {
+                        gap.last = id;
+                        lag += passed_since_gap;
+                    }
+                    None => gaps.push(Run { cluster: ANY, first: id, last: id }),
+                }
+                lag += 1;
+                passed_since_gap = 0;
             }
         }
-        Ok(())
+        if !gaps.is_empty() || self.has_several_producers() {
+            // The stored number misses what clusters have delivered concurrently.
+            state.entries_read = Some((stream.shares(txn)?.total().entries_added - lag).max(0));
+        }
+        let Some(first) = gaps.first().map(|gap| gap.first) else { return Ok(None) };
+        let runs = gaps.into_iter().collect::<Runs>().gaps(ANY).into_iter();
+        let runs = runs.map(|run| Run { last: run.last.min(state.last_delivered), ..run });
+        let carried = Progress::start(state, runs.collect());
+        (state.last_delivered, state.entries_read) = (first.previous().unwrap_or_default(), None);
+        Ok(Some(carried))
     }
 }

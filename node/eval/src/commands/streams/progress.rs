@@ -4,6 +4,7 @@
 //! part of the stream that they describe. The lag of a shared group is counted instead, if the
 //! order of IDs does not tell which entries it has passed.
 
+use super::carried;
 use super::id::StreamId;
 use super::positions::Positions;
 use super::rows::{CounterShare, Group};
@@ -82,6 +83,25 @@ impl Counters {
         }
         group.entries_read = Some((self.totals.entries_added - counted).max(0));
         Ok(Some(counted))
+    }
+
+    /// The lag of a group that is not shared. It also updates `group` with what that carries.
+    pub(super) fn plain_lag(
+        &self,
+        txn: &Txn<'_>,
+        stream: &Stream,
+        name: &[u8],
+        group: &mut Group,
+    ) -> io::Result<Option<i64>> {
+        let Some(carried) = carried::load(txn, stream, name, group)? else {
+            return Ok(self.lag(group));
+        };
+        let counted =
+            carried::undelivered(txn, stream, (&carried, &*group), COUNTED_LAG_MAX)?.len();
+        let lag = (counted < COUNTED_LAG_MAX).then_some(counted as i64);
+        group.last_delivered = group.last_delivered.max(carried.last_delivered);
+        group.entries_read = lag.map(|lag| (self.totals.entries_added - lag).max(0));
+        Ok(lag)
     }
 
     /// The number of entries that a group has yet to deliver.

@@ -1,10 +1,11 @@
 //! XREAD and XREADGROUP. Evaluation never blocks: it returns null if there is nothing to read, and
 //! the router waits (see `wait`).
 
+use super::carried;
 use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;
 use super::progress::Counters;
-use super::rows::Pending;
+use super::rows::{Pending, Progress};
 use super::stream::Stream;
 use super::{ReplySize, entry_reply, error, error_with, unlimited_if_zero};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
@@ -191,6 +192,7 @@ fn deliver(
 ) -> Result<Vec<Reply>, Stop> {
     let (mut ids, mut replies) = (Vec::new(), Vec::new());
     let count = unlimited_if_zero(read.count);
+    let mut carried = None;
     if let Some(positions) = &mut group.positions {
         let found = positions.undelivered(txn, &group.stream, count)?;
         for &(id, producer) in &found.entries {
@@ -200,7 +202,10 @@ fn deliver(
         }
         positions.deliver(&found);
     } else {
-        let entries = group.stream.entries(txn, after(group.state.last_delivered), false);
+        carried = carried::load(txn, &group.stream, &group.name, &group.state)?;
+        let gaps = carried::unpassed(carried.as_ref(), &group.state).into_iter();
+        let (stream, txn) = (&group.stream, &*txn);
+        let entries = gaps.flat_map(|ids| stream.entries(txn, ids, false));
         for entry in entries.take(count) {
             let entry = entry?;
             ids.push((entry.0, txn.context.origin.cluster));
@@ -208,6 +213,7 @@ fn deliver(
         }
     }
     if ids.is_empty() {
+        settle_carried(txn, group, carried)?;
         return Ok(replies);
     }
     if !read.no_ack {
@@ -222,7 +228,25 @@ fn deliver(
             group.assign_new(txn, (id, producer), &pending)?;
         }
     }
+    settle_carried(txn, group, carried)?;
     Ok(replies)
+}
+
+/// Removes what a group carries, once one position describes all that it has passed.
+fn settle_carried(
+    txn: &mut Txn<'_>,
+    group: &mut OpenGroup,
+    carried: Option<Progress>,
+) -> Result<(), Stop> {
+    let Some(carried) = carried else { return Ok(()) };
+    group.state.entries_read = None;
+    let next = carried::undelivered(txn, &group.stream, (&carried, &group.state), 1)?.pop();
+    if next.is_none_or(|id| id > carried.last_delivered) {
+        let last = carried.last_delivered.max(group.state.last_delivered);
+        Counters::of(txn, &mut group.stream)?.advance(&mut group.state, last);
+        group.stream.remove(txn, &carried::name(&group.name))?;
+    }
+    Ok(())
 }
 
 /// Delivers a consumer's pending entries again, from above `last`.

@@ -3,6 +3,7 @@
 //! | name | value, after the name's first byte |
 //! |---|---|
 //! | 0 `PROGRESS`, group, generation, origin unless it is a start | see [`Progress`] |
+//! | 0 `PROGRESS`, group | the same: see `carried` |
 //! | 1 `SHARE`, cluster (1), incarnation (4) | last ID, highest deleted ID, entries added |
 //! | 2 `GROUP`, group | last delivered ID, entries read, consumers, pending entries |
 //! | 3 `CONSUMER`, group, consumer | time last seen, time last active, pending entries |
@@ -211,7 +212,7 @@ impl Value for Group {
 
 /// What a start of a shared group skips, or what one origin has delivered: see `positions`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     pub(super) last_delivered: StreamId,
     pub(super) entries_read: Option<i64>,
     /// The group has passed all entries up to this ID that the writer's origin index lacks.
@@ -259,6 +260,21 @@ impl Value for Progress {
         let runs = runs.into_iter().collect();
         Ok(Progress { last_delivered, entries_read, searched, searched_under, runs })
     }
+}
+
+/// The fuzz target for a consumer group's progress.
+#[cfg(feature = "lab")]
+pub fn progress_fuzz_target() -> flotilla_base::fuzz::Target {
+    let (first, last) = (StreamId { ms: 300, seq: 2 }, StreamId::MAX);
+    let runs = [1, 7].map(|cluster| Run { cluster: ClusterId(cluster), first, last });
+    let group = Group { last_delivered: first, entries_read: Some(5), ..Group::default() };
+    let values = vec![Progress::default(), Progress::start(&group, runs.into_iter().collect())];
+    flotilla_base::fuzz::Target::new(
+        "consumer group progress",
+        values,
+        Progress::decode,
+        Progress::encode,
+    )
 }
 
 /// A member of a consumer group.

@@ -42,7 +42,11 @@ impl Runs {
     pub(super) fn intersection(&self, other: &Runs) -> Runs {
         let mut common = Vec::new();
         for run in &self.0 {
-            common.extend(other.of(run.cluster).map(|it| Run {
+            let from =
+                other.0.partition_point(|it| (it.cluster, it.last) < (run.cluster, run.first));
+            let to =
+                other.0.partition_point(|it| (it.cluster, it.first) <= (run.cluster, run.last));
+            common.extend(other.0[from..to].iter().copied().map(|it| Run {
                 first: it.first.max(run.first),
                 last: it.last.min(run.last),
                 ..it
