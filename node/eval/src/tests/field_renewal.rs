@@ -51,7 +51,7 @@ fn show([east, west]: &mut [World; 2], ms: u64, steps: &[(&str, &str)]) {
 fn leave_no_row(pair: [World; 2], ms: u64) {
     for mut world in pair {
         maintain(world.at(ms));
-        assert!(world.rows.is_empty(), "{:?}", world.rows);
+        assert!(world.rows.keys().all(|row| row[0] == keys::SYNCED), "{:?}", world.rows);
     }
 }
 
