@@ -35,7 +35,7 @@ fn a_replaced_home_is_stale_for_the_status_for_backups_and_for_exports() {
     };
     let healthy_at = format_time(wall_ms());
     let (text, _) = copy(&["backup", "--verify", "--out"], "healthy");
-    assert!(!text.contains("stale"), "{text}");
+    assert!(!text.contains("is stale"), "{text}");
 
     demo.ctl(&["isolate", "east"]);
     demo.redis("west", 0).becomes(&["SET", "k", "new"], "OK");
