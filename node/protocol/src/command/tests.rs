@@ -151,7 +151,7 @@ fn the_documentation_states_each_cross_cluster_rule_once() {
         );
     }
     assert!(text.contains("\n* `FLOTILLA CLEAN`: a DEL of each key.\n"));
-    assert!(text.contains("\n* `HINCRBY`: as `INCR`.\n"));
+    assert!(text.contains("\n* `HINCRBY`, `HINCRBYFLOAT`: as `INCR`.\n"));
 }
 
 #[test]
