@@ -9,6 +9,7 @@ use super::plan::{Decision, Reason, SavedKey};
 use super::record::{Op, Record};
 use flotilla_model::Type;
 use flotilla_topology::stamp::Stamp;
+use std::collections::BTreeSet;
 
 pub(super) struct Merge<'a> {
     pub(super) saved: &'a SavedKey,
@@ -39,6 +40,9 @@ impl Merge<'_> {
         }
         let current = home.contents(now_ms);
         let ty = current.ty.or_else(|| saved.effective().find_map(|it| it.ty));
+        // A renewal is saved as a put whose value includes the increments, which are reported as lost.
+        let increments = saved.effective().filter(|it| it.op == Op::Increment);
+        let totals: BTreeSet<_> = increments.map(|it| (&it.name, &it.item.value)).collect();
         let (mut additions, mut left) = (Vec::new(), 0);
         for record in saved.effective() {
             match journal.state(record.id()) {
@@ -47,6 +51,7 @@ impl Merge<'_> {
                     return Decision::Skip(Reason::Uncertain);
                 }
                 _ if self.is_needless(record, &current) => {}
+                _ if totals.contains(&(&record.name, &record.item.value)) => left += 1,
                 _ if record.ty == ty && self.can_add(record) => additions.push(record),
                 _ => left += 1,
             }

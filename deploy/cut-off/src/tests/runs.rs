@@ -120,6 +120,13 @@ fn a_merge_adds_once_and_keeps_what_the_home_wrote() {
         ("HSET k a 0 b 0", "HSET k a 1 b 1 c 1 d 1", "HDEL k b; HSET k c 2", "1 2 1", 2),
         ("ZADD k 0 b", "ZADD k 1 a 2 b", "ZADD k 3 c", "1 2 3", 0),
         ("ZADD k 2 b", "ZADD k 1 a; ZINCRBY k 5 b", "ZADD k 3 c", "1 2 3", 1),
+        (
+            "HSET k a 1",
+            "HINCRBY k a 5; HEXPIRE k 900 FIELDS 1 a; HSET k b 2",
+            "HSET k c 3",
+            "1 2 3",
+            2,
+        ),
     ] {
         for commands_max in [1, 100] {
             let mut merge = Run::new(shared, cut_off, later);
