@@ -36,12 +36,12 @@ fn finds_new_expiries_that_revive_expired_elements() {
 #[test]
 fn finds_new_expiries_that_ignore_a_collected_expiry() {
     // Needs a collected expiry and a new one soon after: one history in several thousand.
-    finds_from(Flaw::LowForgotten, 2776, 10_000);
+    finds_from(Flaw::LowForgotten, 3784, 10_000);
 }
 
 #[test]
 fn finds_inherited_expiries() {
-    finds(Flaw::TtlInherited);
+    finds_from(Flaw::TtlInherited, 758, HISTORIES);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn finds_batches_accepted_after_a_gap() {
 
 #[test]
 fn finds_entries_evaluated_on_a_refused_entry() {
-    finds(Flaw::FenceByTerm);
+    finds_from(Flaw::FenceByTerm, 535, HISTORIES);
 }
 
 #[test]
