@@ -60,6 +60,8 @@ fn writes_that_were_cut_off_are_copied_again_after_a_failback() {
     demo.redis("east", 0).becomes(&["MGET", "k0", "gone"], "old 1");
 
     let mut importer = follower(dir, &args);
+    // The first mark can be copied with the lost keys, and ahead of some. The second follows them.
+    caught_up(&mut importer, &source, &east);
     caught_up(&mut importer, &source, &east);
     assert_same((&mut source.client(0), &mut demo.redis("east", 0)), "*", false);
     let exported: Json = serde_json::from_str(&demo.does_when_possible(&export)).unwrap();
