@@ -33,7 +33,10 @@
 {{- range $name, $port := omit .node.ports "sentinel" }}
 {{- if eq (int $port) (int $sentinel) }}
 {{- fail (printf "node.ports.sentinel and node.ports.%s are both %d" $name (int $port)) }}
-{{- else if eq (int $port) (int (add1 $sentinel)) }}
+{{- end }}
+{{- end }}
+{{- range $name, $port := omit .node.ports "sentinel" }}
+{{- if eq (int $port) (int (add1 $sentinel)) }}
 {{- fail (printf "node.ports.%s is the port after node.ports.sentinel, which serves reads from replicas" $name) }}
 {{- end }}
 {{- end }}
