@@ -8,9 +8,7 @@ const login = { username: "app", password: "a-long-random-password" };
 const connection = {
   sentinels,
   name: "mymaster",
-  failoverDetector: true,
   sentinelCommandTimeout: 1000,
-  sentinelReconnectStrategy: () => 2000,
   socketTimeout: 15000,
   ...login,
   sentinelUsername: login.username,
