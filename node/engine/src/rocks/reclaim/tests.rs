@@ -224,7 +224,8 @@ fn a_dropped_tablet_is_freed_after_its_last_snapshot_and_across_a_restart() {
         store.pass(1, DiskSpace { free_bytes: 0, is_full: true });
         assert!(store.bytes() < full / 2, "deleting files needs no free space");
         store.pass(15, ROOMY);
-        assert!(store.bytes() < full / 30, "{} of {full} bytes", store.bytes());
+        // Eleven rows cover the live ones and their file's index. Garbage below 256 KiB is ignored.
+        assert!(store.bytes() < 11 * 10_000 + (256 << 10), "{} of {full} bytes", store.bytes());
         assert_eq!(store.scan(HEAD).0, 10);
         assert!(TabletRows::new(&store.engine, dropped).get(&row(HEAD, 999)).unwrap().is_none());
     }
