@@ -2,7 +2,8 @@
 //! them. It would otherwise wait for the disk once per command.
 //!
 //! A prefetch is an ordinary read whose result is dropped, so it cannot change any result. It
-//! costs CPU time, and so happens only while reads are seen to wait for the disk.
+//! costs CPU time, and so happens only while reads are seen to be expensive. Many threads read
+//! while the disk is the cause, and one while it is the search of many cached files.
 
 use super::Engine;
 use parking_lot::Mutex;
@@ -17,7 +18,17 @@ use tokio::runtime::Handle;
 const SLOW_READ: Duration = Duration::from_micros(80);
 /// Rows are prefetched while this many of the last 64 reads from RocksDB were slow.
 const SLOW_READS_MIN: u32 = 8;
-/// Rows that wait to be prefetched. Further ones are left to their evaluator.
+/// A read that takes this long costs several times as much as handing it to another thread.
+const COSTLY_READ: Duration = Duration::from_micros(5);
+/// Rows are also prefetched while this many of the last 64 reads were costly.
+const COSTLY_READS_MIN: u32 = 32;
+/// Queued rows for which a thread is woken, when reads are slow and when they are only costly.
+const ROWS_PER_SLOW_READER: usize = 4;
+const ROWS_PER_COSTLY_READER: usize = 64;
+/// Prefetching ends after this many calls in a row found all their rows cached. RocksDB is then no
+/// longer read, so nothing else would end it.
+const NEEDLESS_CALLS_MAX: u64 = 1024;
+/// Rows that wait to be prefetched. Beyond this, the oldest are left to their evaluator.
 const QUEUE_MAX: usize = 4096;
 /// Longer keys are not prefetched, which limits the queue's memory.
 const KEY_BYTES_MAX: usize = 1024;
@@ -26,31 +37,69 @@ const READERS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Prefetcher {
-    /// One bit for each of the last reads from RocksDB, set if it was slow.
-    slow_reads: AtomicU64,
+    slow_reads: History,
+    costly_reads: History,
+    needless_calls: AtomicU64,
     queue: Mutex<Queue>,
+}
+
+/// One bit for each of the last 64 reads. Concurrent updates may lose one of their bits.
+#[derive(Default)]
+struct History(AtomicU64);
+
+impl History {
+    fn push(&self, bit: bool) {
+        let before = self.0.load(Ordering::Relaxed);
+        let after = before << 1 | u64::from(bit);
+        if after != before {
+            self.0.store(after, Ordering::Relaxed);
+        }
+    }
+
+    fn count(&self) -> u32 {
+        self.0.load(Ordering::Relaxed).count_ones()
+    }
 }
 
 #[derive(Default)]
 struct Queue {
+    /// Readers take the newest key and the evaluator needs the oldest, so they do not race for the
+    /// same rows.
     keys: VecDeque<Vec<u8>>,
     readers: usize,
 }
 
 impl Prefetcher {
-    /// Records the duration of a read from RocksDB. Concurrent calls may lose one of their bits.
+    /// Records the duration of a read from RocksDB.
     pub(super) fn note_read(&self, took: Duration) {
-        let before = self.slow_reads.load(Ordering::Relaxed);
-        let after = before << 1 | u64::from(took >= SLOW_READ);
-        if after != before {
-            self.slow_reads.store(after, Ordering::Relaxed);
+        self.slow_reads.push(took >= SLOW_READ);
+        self.costly_reads.push(took >= COSTLY_READ);
+    }
+
+    fn note_needless_call(&self) {
+        if self.needless_calls.fetch_add(1, Ordering::Relaxed) >= NEEDLESS_CALLS_MAX {
+            for count in [&self.slow_reads.0, &self.costly_reads.0, &self.needless_calls] {
+                count.store(0, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn waits_for_disk(&self) -> bool {
+        self.slow_reads.count() >= SLOW_READS_MIN
+    }
+
+    /// How many threads should read this many queued rows.
+    fn readers_for(&self, rows: usize) -> usize {
+        match self.waits_for_disk() {
+            true => rows.div_ceil(ROWS_PER_SLOW_READER).min(READERS_MAX),
+            false => usize::from(rows >= ROWS_PER_COSTLY_READER),
         }
     }
 
     /// The next key for a reader. After `None` that reader must stop.
     fn next(&self) -> Option<Vec<u8>> {
         let mut queue = self.queue.lock();
-        let key = queue.keys.pop_front();
+        let key = queue.keys.pop_back();
         queue.readers -= usize::from(key.is_none());
         key
     }
@@ -59,18 +108,29 @@ impl Prefetcher {
 impl Engine {
     /// Whether reads have recently waited for the disk, so that [`Engine::prefetch`] pays.
     pub fn is_cold(&self) -> bool {
-        self.prefetcher.slow_reads.load(Ordering::Relaxed).count_ones() >= SLOW_READS_MIN
+        self.prefetcher.waits_for_disk()
+    }
+
+    /// Whether [`Engine::prefetch`] pays for work that waits in a queue before it reads its rows.
+    pub fn has_costly_reads(&self) -> bool {
+        self.is_cold() || self.prefetcher.costly_reads.count() >= COSTLY_READS_MIN
     }
 
     /// Starts reading the rows with these full keys into the caches. Never waits.
     pub fn prefetch(self: &Arc<Engine>, keys: impl Iterator<Item = Vec<u8>>) {
         let Ok(runtime) = Handle::try_current() else { return };
         let keys = keys.take(QUEUE_MAX).filter(|key| key.len() <= KEY_BYTES_MAX);
-        let mut keys: Vec<_> = keys.filter(|key| !self.rows.has(key)).collect();
+        let keys: Vec<_> = keys.filter(|key| !self.rows.has(key)).collect();
+        if keys.is_empty() {
+            return self.prefetcher.note_needless_call();
+        }
+        self.prefetcher.needless_calls.store(0, Ordering::Relaxed);
         let mut queue = self.prefetcher.queue.lock();
-        keys.truncate(QUEUE_MAX - queue.keys.len());
-        let (count, readers) = (keys.len(), keys.len().min(READERS_MAX - queue.readers));
+        let excess = (queue.keys.len() + keys.len()).saturating_sub(QUEUE_MAX);
+        queue.keys.drain(..excess);
+        let count = keys.len();
         queue.keys.extend(keys);
+        let readers = self.prefetcher.readers_for(queue.keys.len()).saturating_sub(queue.readers);
         queue.readers += readers;
         drop(queue);
         metrics::counter!("flotilla_storage_prefetched_rows_total").increment(count as u64);
@@ -102,7 +162,9 @@ mod tests {
         };
         assert!(!after(SLOW_READS_MIN - 1, SLOW_READ), "a preempted thread is no cold disk");
         assert!(after(1, SLOW_READ) && after(50, SLOW_READ / 5));
-        assert!(!after(14, SLOW_READ / 5));
+        assert_eq!([1, 16, 999].map(|rows| engine.prefetcher.readers_for(rows)), [1, 4, 16]);
+        assert!(!after(14, SLOW_READ / 5) && engine.has_costly_reads());
+        assert_eq!([1, 16, 999].map(|rows| engine.prefetcher.readers_for(rows)), [0, 0, 1]);
     }
 
     #[test]
@@ -121,5 +183,10 @@ mod tests {
         }
         let cached = keys().filter(|key| engine.rows.get(key) == Some(Some(key.clone().into())));
         assert_eq!(cached.count(), QUEUE_MAX);
+        (0..64).for_each(|_| engine.prefetcher.note_read(SLOW_READ));
+        runtime.block_on(async {
+            (0..=NEEDLESS_CALLS_MAX).for_each(|_| engine.prefetch(keys().take(1)));
+        });
+        assert!(!engine.has_costly_reads(), "prefetching ends when it finds nothing to do");
     }
 }

@@ -1,5 +1,5 @@
 //! Names the rows that queued work will read, so that the engine can load them in parallel while
-//! its reads wait for the disk.
+//! its reads are expensive.
 
 use crate::leader::Work;
 use crate::replica::Group;
@@ -33,7 +33,7 @@ impl Group {
     /// Prepares work for the evaluator's queue, and starts loading its rows if that pays.
     pub(super) fn queued(&self, work: Work) -> Queued {
         match &work {
-            _ if !self.engine.is_cold() => {}
+            _ if !self.engine.has_costly_reads() => {}
             Work::Exec { commands, .. } => self.prefetch(rows_of_commands(commands)),
             Work::Remote { batch, .. } => {
                 self.prefetch(batch.effects.iter().flat_map(|it| rows_of_effect(&it.body)));
@@ -49,7 +49,7 @@ impl Group {
 
     /// Starts loading the rows of a pipeline of reads, except the first, which is read at once.
     pub(super) fn prefetch_reads(&self, commands: &[Command]) {
-        if self.engine.is_cold() {
+        if commands.len() > 1 && self.engine.is_cold() {
             self.prefetch(rows_of_commands(commands).skip(1));
         }
     }
