@@ -114,10 +114,26 @@ const CRC16_TABLE: [u16; 256] = {
     table
 };
 
+/// Table `n` has the checksum of each byte when `n` zeros follow it ("slicing-by-4").
+static CRC16_SLICES: [[u16; 256]; 4] = {
+    let mut tables = [CRC16_TABLE; 4];
+    let mut i = 256;
+    while i < 4 * 256 {
+        let crc = tables[i / 256 - 1][i % 256];
+        tables[i / 256][i % 256] = (crc << 8) ^ CRC16_TABLE[(crc >> 8) as usize];
+        i += 1;
+    }
+    tables
+};
+
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes
-        .iter()
-        .fold(0, |crc, &byte| (crc << 8) ^ CRC16_TABLE[usize::from((crc >> 8) as u8 ^ byte)])
+    let of = |byte: u8, zeros: usize| CRC16_SLICES[zeros][usize::from(byte)];
+    let (words, rest) = bytes.as_chunks();
+    let crc = words.iter().fold(0u16, |crc, &[a, b, c, d]| {
+        let [high, low] = crc.to_be_bytes();
+        of(a ^ high, 3) ^ of(b ^ low, 2) ^ of(c, 1) ^ of(d, 0)
+    });
+    rest.iter().fold(crc, |crc, &byte| (crc << 8) ^ of((crc >> 8) as u8 ^ byte, 0))
 }
 
 #[cfg(test)]

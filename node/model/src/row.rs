@@ -33,7 +33,7 @@ use crate::element::{Element, Register, Reset, Sum};
 use crate::floor::Floor;
 use crate::head::{Count, ExpiringFields, Expiry, Head, TypeRegister};
 use crate::version;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_topology::stamp::Stamp;
 
@@ -245,6 +245,34 @@ pub(crate) fn plain_string_expiry(row: &[u8]) -> Option<u64> {
     (input.u8().ok()? == element_flag::REGISTER | element_flag::AT_BASE).then_some(at)
 }
 
+/// The value in a metadata row as one `SET` writes it, unless it has expired at `now_ms`. `None`
+/// for any other row, including one with a flag that is not known here.
+pub fn plain_string(mut row: Bytes, now_ms: u64) -> Option<Bytes> {
+    const FLOOR: u8 = head_flag::FLOOR | head_flag::FLOOR_AT_BASE;
+    const EXPIRY: u8 = head_flag::EXPIRY | head_flag::EXPIRY_AT_BASE;
+    let &[VERSION, first, flags, ref rest @ ..] = &row[..] else { return None };
+    let is_plain = first & !GC_HORIZON == Type::String.number()
+        && [0, FLOOR, EXPIRY, FLOOR | EXPIRY].contains(&(flags & !head_flag::STAMPED));
+    let mut input = is_plain.then(|| Decoder::new(rest))?;
+    if flags & head_flag::STAMPED != 0 {
+        input.stamp().ok()?;
+    }
+    if flags & EXPIRY != 0 {
+        let (at, low) = (input.varint().ok()?, input.varint().ok()?);
+        if low != 0 || (1..=now_ms).contains(&at) {
+            return None;
+        }
+    }
+    if first & GC_HORIZON != 0 {
+        input.varint().ok()?;
+    }
+    if input.u8().ok()? != element_flag::REGISTER | element_flag::AT_BASE {
+        return None;
+    }
+    row.advance(row.len() - input.remaining());
+    Some(row)
+}
+
 /// Reads a varint that a flag announced. Zero is encoded by leaving the flag unset.
 fn positive(input: &mut Decoder<'_>, expected: &'static str) -> Result<u64, DecodeError> {
     let zero = input.error(expected);
@@ -405,4 +433,40 @@ fn take_resets(input: &mut Decoder<'_>) -> Result<Vec<Reset>, DecodeError> {
         resets.push(Reset { slot, stamp, sum: input.signed128()?, by: input.stamp()? });
     }
     Ok(resets)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::ids::ClusterId;
+    use flotilla_topology::stamp::Hlc;
+
+    #[test]
+    fn a_plain_string_is_what_the_decoded_row_shows_whichever_byte_differs() {
+        let stamped = Stamp { hlc: Hlc(40 << 16), cluster: ClusterId(1) };
+        let value = Some(Bytes::from_static(b"a value that is longer than a timestamp"));
+        for (stamp, expires, forgotten) in [
+            (Stamp::ZERO, false, 0),
+            (Stamp::ZERO, true, 0),
+            (stamped, false, 0),
+            (stamped, true, 9),
+        ] {
+            let mut head = Head { floor: Floor::below(stamp), forgotten, ..Head::default() };
+            head.claim = Some(TypeRegister { stamp, ty: Type::String });
+            head.expiry = expires.then_some(Expiry { stamp, ty: Type::String, at: 51, low: 0 });
+            head.string.register = Some(Register { stamp, value: value.clone(), expires_ms: 0 });
+            let row = encode_head(&head);
+            assert_eq!(plain_string(row.clone(), 50), value);
+            for (at, byte) in (0..20).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+                let row = Bytes::from([&row[..at], &[byte], &row[at + 1..]].concat());
+                let Some(plain) = plain_string(row.clone(), 50) else { continue };
+                for since in [Stamp::ZERO, stamped] {
+                    let head = decode_head_since(&row, since).unwrap();
+                    assert!(head.ty() == Some(Type::String) && head.versions.is_empty());
+                    assert!(!head.due(0, 50) && head.expiring == ExpiringFields::default());
+                    assert_eq!(head.string.value(head.floor_at(50)).as_ref(), Some(&plain));
+                }
+            }
+        }
+    }
 }

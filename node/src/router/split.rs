@@ -141,9 +141,9 @@ impl Plan {
         command: &Command,
     ) -> Result<Option<GroupId>, Reply> {
         let routing = map.routing(session.namespace);
-        let slots: Vec<Slot> = command.keys().map(|key| routing.slot(key)).collect();
-        let first = slots.first().copied().unwrap_or(KEYLESS_SLOT);
-        if slots.iter().all(|slot| *slot == first) {
+        let mut slots = command.keys().map(|key| routing.slot(key));
+        let first = slots.next().unwrap_or(KEYLESS_SLOT);
+        if slots.all(|slot| slot == first) {
             return group_of(map, session.namespace, first).map(Some);
         }
         if command.spec.split == Split::No {
@@ -157,6 +157,7 @@ impl Plan {
         if let Some(refused) = flotilla_eval::too_large(command) {
             return Err(refused);
         }
+        let slots: Vec<Slot> = command.keys().map(|key| routing.slot(key)).collect();
         let mut keys: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         for (position, slot) in slots.iter().enumerate() {
             keys.entry(group_of(map, session.namespace, *slot)?).or_default().push(position);

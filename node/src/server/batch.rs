@@ -145,6 +145,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     pub(super) async fn execute(mut self, requests: Vec<Vec<Bytes>>) -> Done {
         let last_subscription = requests.iter().rposition(|words| pushes::subscribes(words));
         let count = requests.len();
+        self.slots = Vec::with_capacity(count);
+        self.sub_batch = Vec::with_capacity(count);
+        self.answers = Vec::with_capacity(count);
         for (at, request) in requests.into_iter().enumerate() {
             self.has_more = at + 1 < count;
             self.subscribes_later = last_subscription.is_some_and(|last| at < last);
@@ -609,8 +612,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let mut sub_batch = VecDeque::from(std::mem::take(&mut self.sub_batch));
         let mut slots = std::mem::take(&mut self.slots).into_iter();
         while slots.len() > 0 && self.end.is_none() {
-            let part: Vec<Command> =
-                sub_batch.drain(..self.session.sub_batch_size.0.min(sub_batch.len())).collect();
+            let part: Vec<Command> = match self.session.sub_batch_size.0 {
+                size if size < sub_batch.len() => sub_batch.drain(..size).collect(),
+                _ => std::mem::take(&mut sub_batch).into(),
+            };
             let Executed { mut replies, postponed, commands: executed } =
                 self.execute_sub_batch(part).await;
             if !postponed.is_empty() {

@@ -144,6 +144,14 @@ impl<'a> Decoder<'a> {
     /// A canonical varint of 64 bits.
     #[inline]
     pub fn varint(&mut self) -> Decoded<u64> {
+        if let Some(&byte @ ..0x80) = self.all.get(self.at) {
+            self.at += 1;
+            return Ok(byte.into());
+        }
+        self.long_varint()
+    }
+
+    fn long_varint(&mut self) -> Decoded<u64> {
         let error = self.error("a varint of 64 bits");
         let wide = self.varint_of(10, error)?;
         u64::try_from(wide).map_err(|_| error)

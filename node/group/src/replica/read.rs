@@ -53,7 +53,7 @@ fn stale_age_max(lease: Duration) -> Duration {
 fn is_of_one_row(command: &Command) -> bool {
     let family = command.spec.family;
     matches!(family, Family::String | Family::Bitmap | Family::HyperLogLog)
-        && command.keys().count() == 1
+        && (command.spec.id == Id::Get || command.keys().count() == 1)
 }
 
 /// Rows for commands that are expected to read one row each. It refuses chunks, which must be of
@@ -177,7 +177,7 @@ impl Group {
         applied: AppliedState,
         now_ms: u64,
     ) -> Result<Vec<Reply>, ReadError> {
-        let mut overlay = Overlay::new();
+        let mut overlay = None;
         let mut replies = Vec::with_capacity(commands.len());
         let mut bytes = 0;
         let policy = self.policy.get();
@@ -185,11 +185,19 @@ impl Group {
             if bytes > REPLY_BYTES_MAX {
                 break;
             }
+            // A failed attempt costs a second read, so a batch makes none after the first.
+            if overlay.is_none()
+                && let Some(reply) = flotilla_eval::plain_get(rows, &policy, command, now_ms)?
+            {
+                bytes += reply.size();
+                replies.push(reply);
+                continue;
+            }
             let applied_ms = applied.clock.ms();
             let mut context = eval_context(&self.context, synced, Stamp::ZERO, now_ms, applied_ms);
             context.chance = rand::random();
             let rows = MeteredRows::new(rows);
-            let view = View::new(&rows, &mut overlay);
+            let view = View::new(&rows, overlay.get_or_insert_with(Overlay::new));
             let mut txn = Txn::new(view, context).with_marks(&self.scans).with_policy(&policy);
             let mut reply = flotilla_eval::command(&mut txn, command)?;
             rows.detach(&mut reply);

@@ -109,8 +109,18 @@ impl Options {
 
 impl Command {
     /// The command's keys, in the order sent, including duplicates.
+    #[inline]
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.spec.keys.positions(&self.args).map(|position| &self.args[position])
+        // Most commands have one fixed key, and each is asked for it several times.
+        let spec = &self.spec.keys;
+        let is_single =
+            (spec.first, spec.last, spec.counted) == (1, 1, 0) && spec.options.is_none();
+        let mut single = self.args.get(1);
+        let mut positions = (!is_single).then(|| spec.positions(&self.args));
+        std::iter::from_fn(move || match &mut positions {
+            None => single.take(),
+            Some(positions) => positions.next().map(|position| &self.args[position]),
+        })
     }
 
     /// Whether it is a COPY with the option DB.

@@ -6,6 +6,7 @@ pub(crate) mod compare;
 pub(crate) mod floats;
 pub(crate) mod hyperloglog;
 pub(crate) mod lcs;
+pub(crate) mod plain;
 pub(crate) mod ranges;
 pub(crate) mod set;
 
