@@ -41,3 +41,4 @@ pub use compat::*;
 pub use process::Syncer;
 pub use process::config::Config;
 pub use process::ports::StartError;
+pub use process::settings::{Options, Settings};

@@ -103,7 +103,7 @@ impl Overrides {
         let (flag, problem) = match role {
             _ if self.of(role).is_empty() => return Ok(()),
             Role::Syncer => {
-                ("--set-syncer", flotilla_syncer::Config::load(file).err().map(|e| e.to_string()))
+                ("--set-syncer", flotilla_syncer::Settings::load(file).err().map(|e| e.to_string()))
             }
             _ => {
                 let loaded = flotilla_node::Settings::load(file);

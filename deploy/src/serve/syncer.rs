@@ -4,7 +4,7 @@ use crate::exit::Exit;
 use crate::serve::reload::Reloader;
 use crate::serve::{self, Stop, report};
 use clap::Args;
-use flotilla_syncer::{Config, StartError, Syncer};
+use flotilla_syncer::{Settings, StartError, Syncer};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -18,16 +18,16 @@ pub struct SyncerArgs {
 
 /// Serves until it is told to end.
 pub fn run(args: SyncerArgs) -> anyhow::Result<ExitCode> {
-    let config = Config::load(&args.config).map_err(Exit::usage)?;
+    let settings = Settings::load(&args.config).map_err(Exit::usage)?;
     serve::keep_files_private();
     serve::metric_help::install();
     let reloader = Reloader::new(Some(&args.config))?;
-    report::syncer(&config).log(Some(&args.config));
+    report::syncer(&settings).log(Some(&args.config));
     let runtime = serve::runtime(None)?;
     runtime.block_on(async {
         let mut stop = Stop::listen()?;
         reloader.spawn()?;
-        let syncer = Syncer::start(config).await.map_err(explain)?;
+        let syncer = Syncer::start_with(settings).await.map_err(explain)?;
         let signal = stop.asked().await;
         tracing::info!(signal, "stopping");
         stop.leave(syncer.shutdown()).await;

@@ -40,7 +40,7 @@ fn the_configuration_page_lists_every_key() {
             // `listen` has one more key than the type that it is read into.
             types.keys("ListenApi", "", &mut keys);
         }
-        if matches!(*folder, "node" | "pd") {
+        if matches!(*folder, "node" | "pd" | "syncer") {
             types.keys("Options", "", &mut keys);
         }
         assert_same(file, &keys, &listed);

@@ -207,7 +207,9 @@ async fn open(link: &Link, route: &Route) -> Result<Wire, String> {
     let (send, receive) = link.connection.open_bi().await.map_err(|error| error.to_string())?;
     let peer = route.peer_name.clone();
     let sent = metrics::counter!("flotilla_merge_sent_bytes_total", "peer" => peer);
-    Ok(Wire::start(send, receive, move |bytes| sent.increment(bytes as u64)))
+    let wire = Wire::start(send, receive, move |bytes| sent.increment(bytes as u64));
+    wire.limit(link.limiter.clone());
+    Ok(wire)
 }
 
 enum SendError {

@@ -2,6 +2,7 @@
 //! estimates the clock offset, and redials when the connection is lost.
 
 use super::addresses::{endpoint_for, first_to_answer};
+use super::bandwidth::Limiter;
 use super::congestion::Meter;
 use super::served::{KEPT_FOR, Served};
 use super::stream::Wire;
@@ -60,6 +61,8 @@ pub struct Link {
     pub meter: Arc<Meter>,
     /// Tracks whether the peer's nodes answer over this connection.
     pub served: Served,
+    /// The peer's bandwidth cap.
+    pub limiter: Option<Arc<Limiter>>,
 }
 
 impl Link {
@@ -89,6 +92,8 @@ pub struct Dialer {
     pub hello: Box<dyn Fn() -> Hello + Send + Sync>,
     /// Takes the peer's assignments.
     pub homes: HomesListener,
+    /// The peer's bandwidth cap.
+    pub limiter: Option<Arc<Limiter>>,
     /// The peer's record in the current map. Its cluster id never changes.
     pub peer: watch::Receiver<PeerCluster>,
 }
@@ -198,6 +203,7 @@ impl Dialer {
                 version,
                 meter,
                 served,
+                limiter: self.limiter.clone(),
             }),
             control,
         ))

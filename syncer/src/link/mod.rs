@@ -14,6 +14,7 @@
 
 pub mod accept;
 mod addresses;
+pub mod bandwidth;
 pub mod congestion;
 pub mod dial;
 mod handshake_limit;

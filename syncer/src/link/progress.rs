@@ -31,10 +31,10 @@ impl Progress {
         Progress { read: wire.bytes_read(), saturated, turn_began: saturated }
     }
 
-    /// Whether the stream has moved since the last call.
+    /// Whether the stream has moved since the last call, or only waits for the bandwidth cap.
     pub fn moved(&mut self, link: &Link, wire: &Wire) -> bool {
         let (before, now) = (*self, Progress::start(link, wire));
-        if now.read != before.read {
+        if now.read != before.read || wire.is_throttled() {
             *self = now;
             return true;
         }

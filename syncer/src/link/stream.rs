@@ -4,6 +4,7 @@
 //! queues. The write queue is bounded by the shipper's in-flight window. The read queue holds one
 //! message, and beyond that QUIC flow control applies backpressure to the sender.
 
+use super::bandwidth::{Limiter, Share};
 use super::reassembly::OrderedStream;
 use super::{AUDIT_PRIORITY, LinkError};
 use crate::wire::packed::{Packer, Unpacker};
@@ -11,8 +12,8 @@ use crate::wire::{FRAME_BYTES_MAX, Message};
 use bytes::BytesMut;
 use flotilla_base::clock;
 use quinn::{RecvStream, SendStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -30,11 +31,12 @@ pub struct Wire {
     /// The received messages. The last item is the error that ended the stream.
     pub incoming: mpsc::Receiver<Result<Message, LinkError>>,
     bytes_read: Arc<AtomicU64>,
+    share: Arc<OnceLock<Share>>,
     tasks: [AbortHandle; 2],
 }
 
 impl Wire {
-    /// Starts the two tasks. `sent` is called with the size of each frame.
+    /// Starts the two tasks. `sent` is called with the size of each write.
     pub fn start(
         send: SendStream,
         receive: RecvStream,
@@ -68,12 +70,26 @@ impl Wire {
     ) -> Wire {
         let (queue, outgoing) = mpsc::unbounded_channel();
         let (came, incoming) = mpsc::channel(READ_QUEUE);
-        let writer = tokio::spawn(write_all(send, outgoing, sent, packer)).abort_handle();
+        let share = Arc::<OnceLock<Share>>::default();
+        let writer = tokio::spawn(write_all(send, outgoing, sent, packer, Arc::clone(&share)))
+            .abort_handle();
         let (bytes_read, reports) = (Arc::<AtomicU64>::default(), reports.then(|| queue.clone()));
         let (stream, unpacker) = (OrderedStream::new(stream), Unpacker::default());
         let reader = Reader { stream, bytes_read: Arc::clone(&bytes_read), reports, unpacker };
         let reader = tokio::spawn(reader.run(came)).abort_handle();
-        Wire { queue, incoming, bytes_read, tasks: [writer, reader] }
+        Wire { queue, incoming, bytes_read, share, tasks: [writer, reader] }
+    }
+
+    /// Subjects the stream's data to the peer's bandwidth cap, if there is one.
+    pub fn limit(&self, limiter: Option<Arc<Limiter>>) {
+        if let Some(limiter) = limiter {
+            self.share.get_or_init(|| Share::new(limiter));
+        }
+    }
+
+    /// Whether data is waiting for the bandwidth cap.
+    pub fn is_throttled(&self) -> bool {
+        self.share.get().is_some_and(Share::is_waiting)
     }
 
     /// Bytes that have arrived, including parts of frames and progress reports.
@@ -126,7 +142,9 @@ async fn write_all(
     mut outgoing: mpsc::UnboundedReceiver<Message>,
     sent: impl Fn(usize),
     mut packer: Option<Packer>,
+    share: Arc<OnceLock<Share>>,
 ) {
+    let mut credit = 0; // bytes left of the last turn
     while let Some(mut message) = outgoing.recv().await {
         let mut packed = None;
         if let Message::Batch(batch) = &mut message {
@@ -136,10 +154,22 @@ async fn write_all(
         if matches!(message, Message::Audit(_)) {
             let _ = send.set_priority(AUDIT_PRIORITY); // fails only once the stream is gone
         }
-        let frame = packed.unwrap_or_else(|| message.encode());
-        sent(frame.len());
-        if send.write_chunk(frame).await.is_err() {
-            return; // the reader reports the error
+        let mut frame = packed.unwrap_or_else(|| message.encode());
+        let cap = share.get().and_then(|it| Some((it, it.turn_bytes(&message, frame.len())?)));
+        while !frame.is_empty() {
+            let mut len = frame.len();
+            if let Some((share, turn_bytes)) = cap {
+                if credit == 0 {
+                    share.take_turn(turn_bytes).await;
+                    credit = turn_bytes;
+                }
+                len = len.min(credit);
+                credit -= len;
+            }
+            sent(len);
+            if send.write_chunk(frame.split_to(len)).await.is_err() {
+                return; // the reader reports the error
+            }
         }
     }
     // The stream was closed on purpose; what was written still arrives.

@@ -224,6 +224,7 @@ fn dial_all(tls: &Tls, to: &[SocketAddr], rtt_ms: f64) -> watch::Receiver<LinkSt
     };
     let cluster = tls.identity().cluster;
     let dialer = Dialer {
+        limiter: None,
         homes: Box::new(|| Box::new(drop)),
         endpoint: transport::endpoint("127.0.0.1:0".parse().unwrap(), tls, MEMORY_DEFAULT).unwrap(),
         tls: tls.clone(),

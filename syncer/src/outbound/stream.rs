@@ -54,6 +54,7 @@ async fn ask_for_cursor(link: &Link, route: &Route) -> Result<(Wire, Message), B
         metrics::counter!("flotilla_link_sent_bytes_total", "peer" => route.peer_name.clone());
     let packs = link.version >= PACKED_VERSION;
     let mut wire = Wire::for_batches(stream, move |sent| bytes.increment(sent as u64), packs);
+    wire.limit(link.limiter.clone());
     let Route { namespace, group, slots, shape, .. } = route.clone();
     wire.send(Message::Open { namespace, group, slots, shape });
     let first = wire.next().await?;

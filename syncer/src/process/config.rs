@@ -103,11 +103,17 @@ fn partial<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Addresses>, D::E
 }
 
 impl Config {
-    /// Reads and checks a file.
+    /// Reads and checks a file with only these keys. [`Settings`](crate::Settings) reads any file.
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
-        let mut source = Source::read(path)?;
+        Config::from_source(Source::read(path)?, &[])
+    }
+
+    pub(super) fn from_source(
+        mut source: Source,
+        other_keys: &[&str],
+    ) -> Result<Config, ConfigError> {
         source.resolve_percent("memory", || Ok(available_memory_bytes()))?;
-        let mut config: Config = source.parse_server()?;
+        let mut config: Config = source.parse_server_without(other_keys)?;
         let listen = &config.listen;
         config.advertise = config.advertise.as_ref().map(|typed| Addresses {
             rpc: completed_address(&typed.rpc, &listen.rpc),

@@ -69,6 +69,9 @@ impl Host for Shared {
     }
 
     fn audits(&self, opened: OpenedAudit) {
+        let known = self.map.borrow().clone();
+        let peer = known.iter().flat_map(|map| &map.peers).find(|it| it.id == opened.from.cluster);
+        opened.wire.limit(peer.and_then(|peer| self.limiter(&peer.name)));
         let (leaders, map) = (self.leaders.clone(), self.map.clone());
         tokio::spawn(audit::serve::run(opened, self.audits.clone(), leaders, map));
     }

@@ -15,10 +15,12 @@ mod peers;
 mod poll;
 pub mod ports;
 mod ready;
+pub mod settings;
 
 use crate::audit::Audits;
 use crate::inbound::Budget;
 use crate::link::accept::{self, Host};
+use crate::link::bandwidth::Limiter;
 use crate::link::dial::Dialer;
 use crate::local::leaders::{Leaders, MapWatch};
 use crate::process::assignment::{Context, LinkViews, Task};
@@ -27,6 +29,7 @@ use crate::process::peers::{PeerSet, Peers};
 use crate::process::ports::{
     AppendThrottles, RaftService, StartError, bind_link_within, bind_rpc, check_identity, with_port,
 };
+use crate::process::settings::{Options, Settings};
 use crate::route::Peer;
 use crate::wire::Shape;
 use flotilla_base::threads::RaftThreads;
@@ -84,6 +87,9 @@ struct Shared {
     audits: Audits,
     endpoint: Endpoint,
     config: Config,
+    options: Options,
+    /// The bandwidth caps, by the name of the peer.
+    limiters: Mutex<BTreeMap<String, Arc<Limiter>>>,
     peers: Arc<Peers>,
     peer_reports: peer_nodes::PeerReports,
     streams: peer_nodes::Streams,
@@ -103,15 +109,20 @@ struct RunningAssignment {
 impl Syncer {
     /// Starts the syncer. It serves once PD has registered it, and retries until then.
     pub async fn start(config: Config) -> Result<Syncer, StartError> {
-        Syncer::open_boxed(config).await
+        Syncer::start_with(config.into()).await
+    }
+
+    /// As [`Syncer::start`], with all settings.
+    pub async fn start_with(settings: Settings) -> Result<Syncer, StartError> {
+        Syncer::open_boxed(settings).await
     }
 
     /// Boxed, so that the future is compiled here and not again in every crate that awaits it.
-    fn open_boxed(config: Config) -> BoxFuture<'static, Result<Syncer, StartError>> {
-        Box::pin(Syncer::open(config))
+    fn open_boxed(settings: Settings) -> BoxFuture<'static, Result<Syncer, StartError>> {
+        Box::pin(Syncer::open(settings))
     }
 
-    async fn open(config: Config) -> Result<Syncer, StartError> {
+    async fn open(Settings { config, options }: Settings) -> Result<Syncer, StartError> {
         let tls = Tls::load(&config.tls)?;
         check_identity(&config, tls.identity())?;
         flotilla_net::http::install_metrics();
@@ -151,6 +162,8 @@ impl Syncer {
             audits: Audits::new(config.audit_every),
             endpoint,
             config,
+            options,
+            limiters: Mutex::default(),
             peers: Arc::default(),
             peer_reports: Default::default(),
             streams: Default::default(),
@@ -269,15 +282,27 @@ impl Shared {
     /// Keeps a dialer for each peer of the map.
     async fn follow_map(self: Arc<Self>) {
         let mut map = self.map.clone();
+        let mut unchecked: Vec<String> = self.options.bandwidth_to.keys().cloned().collect();
         loop {
             let now = map.borrow_and_update().clone();
             if let Some(now) = now {
                 self.update_peers(&now);
+                for name in std::mem::take(&mut unchecked) {
+                    if now.peers.iter().all(|peer| peer.name != name) {
+                        tracing::warn!(%name, "`bandwidth_to` names a cluster that is not a peer");
+                    }
+                }
             }
             if map.changed().await.is_err() {
                 return;
             }
         }
+    }
+
+    fn limiter(&self, peer: &str) -> Option<Arc<Limiter>> {
+        let cap = self.options.cap(peer)?;
+        let mut limiters = self.limiters.lock();
+        Some(limiters.entry(peer.to_owned()).or_insert_with(|| Limiter::new(peer, cap)).clone())
     }
 
     fn update_peers(self: &Arc<Self>, map: &ClusterMap) {
@@ -287,7 +312,8 @@ impl Shared {
             let (endpoint, tls) = (self.endpoint.clone(), self.tls.clone());
             let homes = homes::listener(self.leaders.clone(), peer.borrow().id);
             let homes = self.peer_reports.record(peer.borrow().id, homes);
-            Dialer { endpoint, tls, hello: Box::new(hello), homes, peer }
+            let limiter = self.limiter(&peer.borrow().name);
+            Dialer { endpoint, tls, hello: Box::new(hello), homes, limiter, peer }
         });
     }
 

@@ -175,6 +175,7 @@ mod tests {
         let endpoint =
             transport::endpoint("127.0.0.1:0".parse().unwrap(), &tls, MEMORY_DEFAULT).unwrap();
         let dialer = |peer| Dialer {
+            limiter: None,
             homes: Box::new(|| Box::new(drop)),
             endpoint: endpoint.clone(),
             tls: tls.clone(),

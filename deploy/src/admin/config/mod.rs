@@ -100,8 +100,8 @@ fn check(kind: Kind, file: &Path, text: &str) -> Result<Report, ConfigError> {
             pd(&settings).with(|report| certificates::pd(report, &settings.config))
         }
         Kind::Syncer => {
-            let config = flotilla_syncer::Config::load(file)?;
-            syncer(&config).with(|report| certificates::syncer(report, &config))
+            let settings = flotilla_syncer::Settings::load(file)?;
+            syncer(&settings).with(|report| certificates::syncer(report, &settings.config))
         }
         Kind::Witness => {
             let config = WitnessConfig::load(file)?;

@@ -135,7 +135,7 @@ pub fn problems(deployment: &Deployment) -> Vec<Problem> {
             let load = |path: &Path| match process.role {
                 Role::Pd => flotilla_pd::Settings::load(path)
                     .map(|settings| pds.push((host, settings.config))),
-                Role::Syncer => flotilla_syncer::Config::load(path).map(drop),
+                Role::Syncer => flotilla_syncer::Settings::load(path).map(drop),
                 Role::Node | Role::Client => flotilla_node::Settings::load(path).map(drop),
             };
             let causes = match text(deployment, host, process).and_then(|it| in_memory(&it, load)) {

@@ -54,6 +54,11 @@ const SENDING: &[Metric] = &[
         "`peer`",
         "Bytes sent on the log streams, after compression.",
     ),
+    counter(
+        "flotilla_link_throttled_milliseconds_total",
+        "`peer`",
+        "Time during which data for the peer waited for the bandwidth cap.",
+    ),
     counter("flotilla_merge_sent_bytes_total", "`peer`", "Bytes sent for full syncs."),
 ];
 

@@ -199,7 +199,8 @@ pub fn pd(settings: &flotilla_pd::Settings) -> Report {
 }
 
 /// The report on a syncer's configuration.
-pub fn syncer(config: &flotilla_syncer::Config) -> Report {
+pub fn syncer(settings: &flotilla_syncer::Settings) -> Report {
+    let (config, options) = (&settings.config, &settings.options);
     let mut report = Report::default();
     report.name("name", &config.name);
     report.set("cluster", config.cluster);
@@ -215,6 +216,14 @@ pub fn syncer(config: &flotilla_syncer::Config) -> Report {
     report.tls(&config.tls);
     report.size("memory", config.memory);
     report.set("audit_every", format!("{:?}", config.audit_every));
+    let rate = |bytes: u64| match bytes {
+        0 => "none".to_owned(),
+        _ => format!("{}mbit", bytes as f64 * 8.0 / 1e6),
+    };
+    report.set("bandwidth", rate(options.bandwidth));
+    for (peer, bytes) in &options.bandwidth_to {
+        report.set(&format!("bandwidth_to.{peer}"), rate(*bytes));
+    }
     report
 }
 

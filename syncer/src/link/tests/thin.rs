@@ -1,6 +1,7 @@
 //! Links over paths that are slow rather than broken, and over both address families.
 
 use super::*;
+use crate::link::bandwidth::Limiter;
 use crate::outbound::LinkView;
 
 /// As a router does, the bottleneck drops what would wait longer than this.
@@ -100,12 +101,21 @@ struct Rig {
 
 impl Rig {
     async fn start(bits_per_second: u64, groups: u32, version: u8) -> Rig {
+        Rig::capped(bits_per_second, groups, version, None).await
+    }
+
+    async fn capped(
+        bits_per_second: u64,
+        groups: u32,
+        version: u8,
+        limiter: Option<Arc<Limiter>>,
+    ) -> Rig {
         let ca = authority();
         let tls = |cluster| ca.tls(identity(cluster, Role::Syncer, "s1")).unwrap();
         let acker = Arc::new(Acker { version, ..Acker::default() });
         let west = listen(&tls(WEST), acker.clone());
         let path = Path::shaped(west, Duration::from_millis(30), 0.0, Some(bits_per_second)).await;
-        let mut status = dial_from(&tls(EAST), "127.0.0.1:0", path.address, version);
+        let mut status = dial_from(&tls(EAST), "127.0.0.1:0", path.address, version, limiter);
         let link = up(&mut status).await;
         let sender = |group| {
             let (queues, counter) = (PeerQueues::default(), BacklogCounter::default());
@@ -155,9 +165,16 @@ impl Rig {
     }
 }
 
-fn dial_from(tls: &Tls, listen: &str, to: SocketAddr, newest: u8) -> watch::Receiver<LinkStatus> {
+fn dial_from(
+    tls: &Tls,
+    listen: &str,
+    to: SocketAddr,
+    newest: u8,
+    limiter: Option<Arc<Limiter>>,
+) -> watch::Receiver<LinkStatus> {
     let peer = PeerCluster { id: WEST, syncers: vec![to.to_string()], ..PeerCluster::default() };
     let dialer = Dialer {
+        limiter,
         homes: Box::new(|| Box::new(drop)),
         endpoint: transport::endpoint(listen.parse().unwrap(), tls, MEMORY_DEFAULT).unwrap(),
         tls: tls.clone(),
@@ -186,6 +203,19 @@ async fn a_backlog_of_many_groups_is_sent_once() {
     let mut rig = Rig::start(10_000_000, 8, LINK_VERSION).await;
     rig.senders.iter_mut().for_each(|sender| sender.write(1 << 20));
     rig.delivers(8 << 20).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_capped_link_is_shared_between_groups_and_does_not_stall() {
+    // Version 2 sends no progress reports, and the large entry outlasts the stall timeout.
+    let mut rig = Rig::capped(100_000_000, 2, 2, Some(Limiter::new("west", 250_000))).await;
+    let began = Instant::now();
+    rig.senders[0].write(1_500_000);
+    (0..10).for_each(|_| rig.senders[1].write(10_000));
+    rig.until("the small entries arrive", |sender| sender.written == 1 || sender.is_done()).await;
+    assert!(!rig.senders[0].is_done());
+    rig.delivers(1_600_000).await;
+    assert!(began.elapsed() > Duration::from_secs(6), "{:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -227,6 +257,6 @@ async fn a_peer_of_the_other_address_family_is_dialed() {
             transport::endpoint(theirs.parse().unwrap(), &tls(WEST), MEMORY_DEFAULT).unwrap();
         let west = endpoint.local_addr().unwrap();
         tokio::spawn(accept::run(endpoint, Arc::new(Sink { knows: EAST, ..Sink::default() })));
-        up(&mut dial_from(&tls(EAST), ours, west, LINK_VERSION)).await;
+        up(&mut dial_from(&tls(EAST), ours, west, LINK_VERSION, None)).await;
     }
 }
