@@ -1,6 +1,9 @@
 //! Sends the same commands to redis-server and to a node, in both protocols, and compares each
 //! reply. The commands are in the files in `oracle/`, whose format `steps` describes.
 
+// Redis converts numbers that are out of range as its processor does.
+#[cfg(target_arch = "x86_64")]
+mod lua_libraries;
 mod redis8;
 pub mod servers;
 mod steps;

@@ -206,6 +206,6 @@ fn below(depth: usize) -> Result<usize, Stop> {
 }
 
 /// Drops the fraction. A number out of range becomes the lowest integer, as in Redis on x86-64.
-fn truncate(number: f64) -> i64 {
+pub(crate) fn truncate(number: f64) -> i64 {
     if number.abs() < i64::MAX as f64 { number as i64 } else { i64::MIN }
 }

@@ -10,7 +10,7 @@ use mlua::{
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 /// The chunk name of the prelude.
 pub(crate) const PRELUDE_NAME: &str = "=sandbox";
@@ -33,13 +33,21 @@ pub(crate) struct Shared {
     pub(crate) call: AtomicU64,
     /// The state of `math.random`.
     pub(crate) random: AtomicU64,
+    /// Whether this call has used `math.randomseed`.
+    pub(crate) is_seeded_by_script: AtomicBool,
     hook_interval: AtomicU32,
 }
 
 impl Shared {
     pub(crate) fn new() -> Arc<Shared> {
         let budget = Budget::new(TIME_MAX);
-        Arc::new(Shared { budget, call: 0.into(), random: 0.into(), hook_interval: 0.into() })
+        Arc::new(Shared {
+            budget,
+            call: 0.into(),
+            random: 0.into(),
+            is_seeded_by_script: false.into(),
+            hook_interval: 0.into(),
+        })
     }
 
     /// Adapts the hook's interval to the size of the heap. It must be called whenever the heap may

@@ -376,6 +376,7 @@ globals.string, globals.table = freeze(strings), freeze(tables)
 for name, library in pairs(copy(libraries, "bit cjson cmsgpack redis struct")) do
   globals[name] = freeze(library)
 end
+globals.server = globals.redis -- Valkey's name
 globals._G = freeze(globals, environment)
 
 setmetatable(globals, {

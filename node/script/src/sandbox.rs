@@ -211,7 +211,7 @@ impl Sandbox {
         let result = self.chunk(library).and_then(|chunk| {
             let registered = self.register(&chunk)?.0.remove(&name.to_ascii_lowercase());
             let (_, function) = registered.ok_or_else(|| Failure::reply("Function not found"))?;
-            self.shared.random.store(invocation.seed, Relaxed);
+            libs::random::seed(&self.shared, invocation.seed);
             self.invoke(&self.enter_function, &function, invocation, host)
         });
         self.finish(result, &name)
@@ -225,7 +225,7 @@ impl Sandbox {
     fn begin(&self, seed: u64, time_max: Duration) {
         self.shared.budget.restart(time_max);
         self.shared.call.fetch_add(1, Relaxed);
-        self.shared.random.store(seed, Relaxed);
+        libs::random::seed(&self.shared, seed);
         self.session.lock().protocol = Protocol::Resp2;
         *self.uncaught.lock() = None;
     }

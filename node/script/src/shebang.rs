@@ -2,6 +2,11 @@
 //!
 //! The code that is returned starts with that line's line break, so line numbers stay right.
 
+use bytes::Bytes;
+use flotilla_protocol::resp::split_words;
+
+/// The longest first line that may contain quotes.
+const LINE_BYTES_MAX: usize = 64 << 10;
 /// The longest name of a library or a function.
 const NAME_BYTES_MAX: usize = 1024;
 /// How much of a client's word an error quotes.
@@ -46,13 +51,13 @@ pub(crate) fn script(body: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), String
     }
     let (mut words, code) = first_line(body).ok_or("Invalid script shebang")?;
     let engine = words.next().unwrap_or_default();
-    if engine != b"#!lua" {
-        return Err(format!("Unexpected engine in script shebang: {}", quoted(engine)));
+    if engine != "#!lua" {
+        return Err(format!("Unexpected engine in script shebang: {}", quoted(&engine)));
     }
     let mut flags = ScriptFlags::default();
     for word in words {
         let Some(names) = word.strip_prefix(b"flags=") else {
-            return Err(format!("Unknown lua shebang option: {}", quoted(word)));
+            return Err(format!("Unknown lua shebang option: {}", quoted(&word)));
         };
         for name in names.split(|byte| *byte == b',').filter(|_| !names.is_empty()) {
             let unknown = || format!("Unexpected flag in script shebang: {}", quoted(name));
@@ -68,20 +73,22 @@ pub(crate) fn library(text: &[u8]) -> Result<(String, &[u8]), String> {
         return Err("Missing library metadata".into());
     }
     let (mut words, code) = first_line(text).ok_or("Invalid library metadata")?;
-    let engine = words.next().and_then(|word| word.get(2..)).unwrap_or_default();
+    let first = words.next().unwrap_or_default();
+    let engine = first.get(2..).unwrap_or_default();
     let mut given = None;
     for word in words {
         match word.split_at_checked(5) {
             Some((key, name)) if key.eq_ignore_ascii_case(b"name=") => {
-                if given.replace(name).is_some() {
+                if given.replace(name.to_vec()).is_some() {
                     let line = "Invalid metadata value, name argument was given multiple times";
                     return Err(line.into());
                 }
             }
-            _ => return Err(format!("Invalid metadata value given: {}", quoted(word))),
+            _ => return Err(format!("Invalid metadata value given: {}", quoted(&word))),
         }
     }
-    let name = name(given.ok_or("Library name was not given")?)?;
+    let given: Vec<u8> = given.ok_or("Library name was not given")?;
+    let name = name(&given)?;
     if !engine.eq_ignore_ascii_case(b"lua") {
         return Err(format!("Engine '{}' not found", quoted(engine)));
     }
@@ -101,9 +108,15 @@ pub(crate) fn name(name: &[u8]) -> Result<String, String> {
     Ok(String::from_utf8_lossy(name).into_owned())
 }
 
-fn first_line(text: &[u8]) -> Option<(impl Iterator<Item = &[u8]>, &[u8])> {
+fn first_line(text: &[u8]) -> Option<(impl Iterator<Item = Bytes>, &[u8])> {
     let (line, rest) = text.split_at(text.iter().position(|byte| *byte == b'\n')?);
-    Some((line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()), rest))
+    let (plain, unquoted) = match line.iter().any(|byte| matches!(byte, b'"' | b'\'')) {
+        true if line.len() > LINE_BYTES_MAX => return None,
+        true => (&line[..0], split_words(line)?),
+        false => (line, Vec::new()),
+    };
+    let plain = plain.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    Some((plain.map(Bytes::copy_from_slice).chain(unquoted), rest))
 }
 
 fn quoted(word: &[u8]) -> String {

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 /// Splits a line without its line break. `None`: the quotes are not balanced.
-pub(super) fn split(line: &[u8]) -> Option<Vec<Bytes>> {
+pub fn split(line: &[u8]) -> Option<Vec<Bytes>> {
     let mut words = Vec::new();
     let mut rest = line;
     loop {

@@ -17,5 +17,6 @@ mod tests;
 
 pub use double::format_double;
 pub use encode::{encode_array_header, encode_map_header};
+pub use inline::split as split_words;
 pub use reader::{Limits, ProtocolError, RequestReader, UNAUTHENTICATED_REQUEST_MAX};
 pub use reply::{COMMAND_REPLY_BYTES_MAX, Protocol, Reply};

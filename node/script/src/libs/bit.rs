@@ -41,7 +41,9 @@ pub(super) fn open(lua: &Lua, shared: &Arc<Shared>) -> mlua::Result<Table> {
     Ok(module.table)
 }
 
-/// An argument, rounded and reduced modulo 2^32.
+/// An argument as in Redis: the low bits of the float that results from adding 2^52 + 2^51. Up to
+/// 2^51 that rounds and reduces modulo 2^32. Beyond it does not, and stored hashes depend on that.
 fn bits(call: &Call<'_>, index: usize) -> Native<u32> {
-    Ok(call.number(index)?.round_ties_even().rem_euclid(4_294_967_296.0) as u32)
+    const BIAS: f64 = (3u64 << 51) as f64;
+    Ok((call.number(index)? + BIAS).to_bits() as u32)
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The deepest nesting, whatever the settings say. Each level takes two of `mlua`'s 8000 handles.
+/// The deepest nesting, whatever the settings say. Each level takes two of `mlua`'s 8500 handles.
 const DEPTH_MAX: i64 = 2000;
 const INT_MAX: i64 = i32::MAX as i64;
 
@@ -252,7 +252,9 @@ impl Encoder<'_> {
         for pair in table.pairs::<Value, Value>() {
             self.call.budget().spend(VALUE_WORK)?;
             match pair?.0 {
-                Value::Integer(index @ 1..) => (highest, count) = (highest.max(index), count + 1),
+                Value::Integer(index @ 1..=INT_MAX) => {
+                    (highest, count) = (highest.max(index), count + 1)
+                }
                 _ => return Ok(0),
             }
         }

@@ -138,7 +138,11 @@ impl Reader<'_> {
             _ if rest.starts_with(b"null") => (4, Token::Null),
             Some(first) => match number(rest, self.is_strict) {
                 Some((length, number)) => (length, Token::Number(number)),
-                None if matches!(first, b'-' | b'0'..=b'9') => {
+                None if matches!(
+                    (*first, self.is_strict),
+                    (b'-' | b'0'..=b'9', _) | (b'+', false)
+                ) =>
+                {
                     (0, Token::Invalid("invalid number"))
                 }
                 None => (0, Token::Invalid("invalid token")),
@@ -211,23 +215,57 @@ fn number(text: &[u8], is_strict: bool) -> Option<(usize, f64)> {
     }
     for (word, value) in [("infinity", f64::INFINITY), ("inf", f64::INFINITY), ("nan", f64::NAN)] {
         if unsigned.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes())) {
-            return Some((sign + word.len(), signed(value)));
+            let end = sign + word.len();
+            let close = run(end + 1, |byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+            let has_payload =
+                value.is_nan() && text.get(end) == Some(&b'(') && text.get(close) == Some(&b')');
+            return Some((if has_payload { close + 1 } else { end }, signed(value)));
         }
     }
-    if matches!(unsigned, [b'0', b'x' | b'X', digit, ..] if digit.is_ascii_hexdigit()) {
-        let end = run(sign + 2, u8::is_ascii_hexdigit);
-        let digits = text[sign + 2..end].iter().filter_map(|byte| char::from(*byte).to_digit(16));
-        return Some((end, signed(digits.fold(0.0, |sum, digit| sum * 16.0 + f64::from(digit)))));
-    }
-    let mut end = run(sign, u8::is_ascii_digit);
-    if end > 0 && text.get(end) == Some(&b'.') {
-        end = run(end + 1, u8::is_ascii_digit);
-    }
-    if matches!(text.get(end), Some(b'e' | b'E')) {
+    // Where the digits and their fraction end, and where the exponent after them does.
+    let ends = |from: usize, is_digit: fn(&u8) -> bool, marker: u8| {
+        let mut end = run(from, is_digit);
+        if end > 0 && text.get(end) == Some(&b'.') {
+            end = run(end + 1, is_digit);
+        }
+        if text.get(end).map(u8::to_ascii_lowercase) != Some(marker) {
+            return (end, end);
+        }
         let digits = end + 1 + usize::from(matches!(text.get(end + 1), Some(b'-' | b'+')));
-        end = Some(run(digits, u8::is_ascii_digit)).filter(|last| *last > digits).unwrap_or(end);
+        let last = run(digits, u8::is_ascii_digit);
+        (end, if last > digits { last } else { end })
+    };
+    let decimal = |from: usize, to: usize| -> Option<f64> {
+        std::str::from_utf8(text.get(from..to)?).ok()?.parse().ok()
+    };
+    if let [b'0', b'x' | b'X', rest @ ..] = unsigned
+        && rest.strip_prefix(b".").unwrap_or(rest).first().is_some_and(u8::is_ascii_hexdigit)
+    {
+        let (digits_end, end) = ends(sign + 2, u8::is_ascii_hexdigit, b'p');
+        let exponent = decimal(digits_end + 1, end).unwrap_or(0.0);
+        return Some((end, signed(hexadecimal(&text[sign + 2..digits_end], exponent))));
     }
-    Some((end, std::str::from_utf8(&text[..end]).ok()?.parse().ok()?))
+    let (_, end) = ends(sign, u8::is_ascii_digit, b'e');
+    Some((end, decimal(0, end)?))
+}
+
+/// The value of hexadecimal digits with an optional point, times two to the power of `exponent`.
+fn hexadecimal(digits: &[u8], mut exponent: f64) -> f64 {
+    let fraction = digits.iter().rev().position(|byte| *byte == b'.').unwrap_or(0);
+    exponent -= 4.0 * fraction as f64;
+    let mut bits = 0u64;
+    for digit in digits.iter().filter_map(|byte| char::from(*byte).to_digit(16)) {
+        if bits >> 60 == 0 {
+            bits = (bits << 4) | u64::from(digit);
+        } else {
+            // Further digits only break a tie in rounding.
+            bits |= u64::from(digit != 0);
+            exponent += 4.0;
+        }
+    }
+    // In two steps, because the power alone can be out of range.
+    let exponent = exponent.clamp(-2000.0, 2000.0) as i32;
+    bits as f64 * 2f64.powi(exponent / 2) * 2f64.powi(exponent - exponent / 2)
 }
 
 /// Appends a string in quotes.

@@ -6,7 +6,7 @@ mod cmsgpack;
 pub(crate) mod json;
 pub(crate) mod msgpack;
 pub(crate) mod pattern;
-mod random;
+pub(crate) mod random;
 pub(crate) mod redis;
 mod strings;
 pub(crate) mod structs;
@@ -19,8 +19,8 @@ use mlua::{Lua, Table};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The most values that a function returns. Lua's stack holds 8000.
-const RESULTS_MAX: usize = 7000;
+/// The most values that a function returns. It is about Redis' limit.
+const RESULTS_MAX: usize = 8000;
 
 /// All libraries by name, for the prelude.
 pub(crate) fn open(

@@ -48,11 +48,11 @@ fn element<'a>(input: &mut &'a [u8]) -> Native<(Event<'a>, Option<u64>)> {
         Marker::U8 => number(unsigned(input, 1)? as f64),
         Marker::U16 => number(unsigned(input, 2)? as f64),
         Marker::U32 => number(unsigned(input, 4)? as f64),
-        Marker::U64 => number(unsigned(input, 8)? as f64),
         Marker::I8 => number((unsigned(input, 1)? as i8).into()),
         Marker::I16 => number((unsigned(input, 2)? as i16).into()),
         Marker::I32 => number((unsigned(input, 4)? as i32).into()),
-        Marker::I64 => number(unsigned(input, 8)? as i64 as f64),
+        // Redis reads both as signed.
+        Marker::I64 | Marker::U64 => number(unsigned(input, 8)? as i64 as f64),
         Marker::F32 => number(f32::from_bits(unsigned(input, 4)? as u32).into()),
         Marker::F64 => number(f64::from_bits(unsigned(input, 8)?)),
         Marker::FixStr(length) => (Event::String(take(input, length.into())?), None),

@@ -1,5 +1,8 @@
 //! `math.random` and `math.randomseed`. The host seeds each call, so a simulation is repeatable.
+//!
+//! The generator is POSIX's `lrand48`, so a script's own seed gives the same numbers as in Redis.
 
+use crate::convert::truncate;
 use crate::native::{Module, Shared};
 use mlua::{Lua, Table};
 use std::sync::Arc;
@@ -21,17 +24,32 @@ pub(super) fn open(lua: &Lua, shared: &Arc<Shared>) -> mlua::Result<Table> {
         Ok((fraction * (high - low + 1.0)).floor() + low)
     })?;
     module.define("randomseed", |call| {
-        call.shared.random.store(call.number(0)? as i64 as u64, Relaxed);
+        let seed = truncate(call.number(0)?) as u32;
+        call.shared.random.store(u64::from(seed) << 16 | 0x330E, Relaxed);
+        call.shared.is_seeded_by_script.store(true, Relaxed);
         Ok(())
     })?;
     Ok(module.table)
 }
 
-/// A number from 0 up to but excluding 1, by SplitMix64.
-fn next_fraction(shared: &Shared) -> f64 {
-    const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
-    let mut bits = shared.random.fetch_add(STEP, Relaxed).wrapping_add(STEP);
+/// Seeds a call. The host's seeds are close to each other, so SplitMix64 spreads them.
+pub(crate) fn seed(shared: &Shared, seed: u64) {
+    let mut bits = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
     bits = (bits ^ bits >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     bits = (bits ^ bits >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);
-    ((bits ^ bits >> 31) >> 11) as f64 / (1u64 << 53) as f64
+    shared.random.store(bits ^ bits >> 31, Relaxed);
+    shared.is_seeded_by_script.store(false, Relaxed);
+}
+
+/// A number from 0 up to but excluding 1.
+fn next_fraction(shared: &Shared) -> f64 {
+    const STATES: u64 = 1 << 48;
+    const REDIS_VALUES: u64 = i32::MAX as u64;
+    let state = shared.random.load(Relaxed).wrapping_mul(0x5_DEEC_E66D).wrapping_add(11) % STATES;
+    shared.random.store(state, Relaxed);
+    match shared.is_seeded_by_script.load(Relaxed) {
+        true => ((state >> 17) % REDIS_VALUES) as f64 / REDIS_VALUES as f64,
+        // Random ids would soon collide with Redis' 31 bits.
+        false => state as f64 / STATES as f64,
+    }
 }

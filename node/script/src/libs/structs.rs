@@ -2,7 +2,7 @@
 
 use super::RESULTS_MAX;
 use crate::limits::append;
-use crate::native::{Call, Failure, Module, Native, Shared, number_of};
+use crate::native::{Call, Failure, Module, Native, Shared};
 use mlua::{Lua, MultiValue, Table, Value};
 use std::sync::Arc;
 
@@ -123,7 +123,7 @@ impl Iterator for Format<'_> {
     type Item = Result<Field, FormatError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let option = *self.rest.split_off_first()?;
+        let option = *self.rest.split_off_first().filter(|option| **option != 0)?;
         Some(self.field(option))
     }
 }
@@ -159,9 +159,7 @@ fn pack(call: &Call<'_>) -> Native<Value> {
         match field.kind {
             Kind::Nothing | Kind::Padding => {}
             Kind::Signed | Kind::Unsigned => {
-                let number = call.number(index)?;
-                let bits = if number < 0.0 { number as i64 as u64 } else { number as u64 };
-                bytes[..8].copy_from_slice(&bits.to_le_bytes());
+                bytes[..8].copy_from_slice(&integer_bits(call.number(index)?).to_le_bytes());
             }
             Kind::Float if field.size == 4 => {
                 bytes[..4].copy_from_slice(&(call.number(index)? as f32).to_le_bytes());
@@ -183,6 +181,16 @@ fn pack(call: &Call<'_>) -> Native<Value> {
     call.string(out)
 }
 
+/// A number as 64 bits. Those out of range give what they do in Redis on x86-64.
+fn integer_bits(number: f64) -> u64 {
+    match number {
+        _ if number.is_nan() => 1 << 63,
+        _ if number < 0.0 => number as i64 as u64,
+        _ if number < u64::MAX as f64 => number as u64,
+        _ => 0,
+    }
+}
+
 fn unpack(call: &Call<'_>) -> Native<MultiValue> {
     let (data, position) = (call.bytes(1)?, call.integer_or(2, 1)?);
     if position < 1 {
@@ -195,9 +203,9 @@ fn unpack(call: &Call<'_>) -> Native<MultiValue> {
         let rest = data.get(offset..).ok_or_else(too_short)?;
         let size = match field.kind {
             Kind::Chars if field.size == 0 => {
-                let previous = values.pop_back().as_ref().and_then(number_of);
+                let previous = call.lua.coerce_number(values.pop_back().unwrap_or_default())?;
                 let size = previous.ok_or("format 'c0' needs a previous size")?;
-                if size < 0.0 { usize::MAX } else { size as usize }
+                if size <= -1.0 { usize::MAX } else { size as usize }
             }
             Kind::Terminated => {
                 rest.iter().position(|byte| *byte == 0).ok_or("unfinished string in data")?

@@ -1,6 +1,7 @@
 //! Tests of the sandbox, with a host that keeps a few strings.
 
 mod api;
+mod compatibility;
 mod limits;
 mod parsers;
 
