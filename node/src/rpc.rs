@@ -489,7 +489,7 @@ impl NodeService {
             }
             kinds::SCRIPTS => {
                 let request = CacheRequest::decode(payload).map_err(|e| bad_payload(&e));
-                request.map(|request| self.places.scripts.serve(&request))
+                request.map(|request| self.places.serve_scripts(&request))
             }
             _ => return None,
         })

@@ -1,7 +1,8 @@
 //! Scripts and functions in a cluster: the cache across nodes, changes of leader, and the limits.
 
+mod long;
+
 use crate::harness::{Demo, Redis, eventually, light};
-use std::time::{Duration, Instant};
 
 /// Keys in all four groups.
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
@@ -38,6 +39,26 @@ fn scripts_and_functions_work_through_every_node_and_outlive_a_leader() {
         assert!(denied.contains("can't access at least one of the keys"), "{denied}");
     }
 
+    let reader = "#!lua flags=no-writes\nreturn redis.call('get', KEYS[1])";
+    let reader_digest = nodes[1].call(&["SCRIPT", "LOAD", reader]);
+    let readers = "#!lua name='r'\nredis.register_function{function_name='one', \
+                   flags={'no-writes'}, callback=function() return 1 end}";
+    assert_eq!(nodes[1].call(&["FUNCTION", "LOAD", readers]), "r");
+    nodes[0].call(&["CLIENT", "PAUSE", "600000", "WRITE"]);
+    let mut held = demo.redis("east", 0);
+    let held = std::thread::spawn(move || held.call(&["FCALL", "get", "1", "a"]));
+    assert_eq!(nodes[0].call(&["EVALSHA", &reader_digest, "1", "a"]), "3");
+    nodes[0].call(&["MULTI"]);
+    nodes[0].call(&["EVAL", reader, "1", "a"]);
+    nodes[0].call(&["FCALL", "ONE", "1", "a"]);
+    assert_eq!(nodes[0].call(&["EXEC"]), "3 1");
+    eventually("a function without the flag is paused", || {
+        let clients = nodes[0].call(&["INFO", "clients"]);
+        clients.contains("blocked_clients:1").then_some(()).ok_or(clients)
+    });
+    nodes[0].call(&["CLIENT", "UNPAUSE"]);
+    assert_eq!(held.join().unwrap(), "3");
+
     let mut waiting = demo.redis("east", 1);
     let popped = std::thread::spawn(move || waiting.call(&["BLPOP", "{a}jobs", "0"]));
     eventually("a client is blocked", || {
@@ -47,6 +68,7 @@ fn scripts_and_functions_work_through_every_node_and_outlive_a_leader() {
     nodes[2].call(&["EVAL", "redis.call('rpush', '{a}jobs', 'job')", "1", "a"]);
     assert_eq!(popped.join().unwrap(), "{a}jobs job");
 
+    nodes[2].becomes(&["CONFIG", "SET", "lua-time-limit", "200"], "OK");
     // The node that loaded the script goes, and the new leaders have not compiled it.
     demo.ctl(&["kill", "east-n1"]);
     for key in KEYS {
@@ -64,11 +86,9 @@ fn scripts_and_functions_work_through_every_node_and_outlive_a_leader() {
         assert!(deleted.contains("Function not found"), "{deleted}");
     }
 
-    let began = Instant::now();
     let endless = "redis.call('del', KEYS[1]) while true do end";
     let stopped = nodes[1].try_call(&["EVAL", endless, "1", "a"]).unwrap_err();
-    assert!(stopped.contains("time limit of 1000 ms"), "{stopped}");
+    assert!(stopped.contains("time limit of 200 ms"), "{stopped}");
     assert_eq!(nodes[2].call(&["INCR", "a"]), "6");
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
     demo.stop();
 }

@@ -202,7 +202,7 @@ fn key_of(field: &syn::Field) -> Option<String> {
         match name.trim() {
             "skip" => return None,
             "rename" => key = value.trim().trim_matches('"').to_owned(),
-            "" | "default" | "deserialize_with" | "skip_serializing_if" => {}
+            "" | "alias" | "default" | "deserialize_with" | "skip_serializing_if" => {}
             other => panic!("{key}: this test does not know #[serde({other})]"),
         }
     }

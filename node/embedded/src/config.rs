@@ -77,6 +77,11 @@ pub struct Config {
     /// start sets their number. Default: half of `threads`, from 2 to 16.
     #[serde(default, deserialize_with = "lenient::number")]
     pub compaction_threads: Option<usize>,
+    /// Milliseconds of CPU time after which a script is stopped. Default: 5000.
+    #[serde(default, deserialize_with = "lenient::millis")]
+    #[serde(alias = "lua-time-limit")]
+    #[serde(alias = "busy_reply_threshold", alias = "busy-reply-threshold")]
+    pub lua_time_limit: Option<u64>,
     /// A port on the host of `listen.resp` that answers as a Redis Sentinel.
     #[serde(default, deserialize_with = "lenient::number")]
     pub sentinel_port: Option<u16>,
@@ -307,6 +312,7 @@ impl Config {
             cluster_port_keys: None,
             raft_threads: None,
             compaction_threads: None,
+            lua_time_limit: None,
             sentinel_port: None,
             sentinel_replica_port: None,
             cluster_follows_home: false,
@@ -380,6 +386,7 @@ impl Config {
         settings.options.cluster_port_keys = self.cluster_port_keys;
         settings.options.raft_threads = self.raft_threads;
         settings.options.compaction_threads = self.compaction_threads;
+        settings.options.lua_time_limit = self.lua_time_limit;
         settings.options.sentinel_port = self.sentinel_port;
         settings.options.sentinel_replica_port = self.sentinel_replica_port;
         settings.options.cluster_follows_home = self.cluster_follows_home;
@@ -489,6 +496,8 @@ mod tests {
             cluster_port_keys = 'All'
             raft_threads = 3
             compaction_threads = '5'
+            # The same as lua_time_limit, lua-time-limit and busy_reply_threshold.
+            busy-reply-threshold = '9s'
             sentinel_port = 26379
             sentinel_replica_port = 26380
             cluster_follows_home = true

@@ -1,7 +1,7 @@
 //! The Lua sandbox in which scripts and functions run.
 //!
 //! The sandbox knows nothing of rows or groups: a script's commands go to a [`Host`]. Invariants:
-//! * A call ends within its time limit, plus the duration of one Lua instruction or host command.
+//! * A call ends within its limit of CPU time, plus that of one Lua instruction or host command.
 //! * A broken limit is a [`Stop`], which no script can catch. The host discards the call's effects.
 //! * A call leaves nothing behind that a later call can read. Globals and libraries are read-only,
 //!   and a function's library is executed again for every call.
@@ -10,6 +10,7 @@
 //!
 //! This crate is internal to Flotilla: its API may change in any release.
 
+mod control;
 mod digest;
 mod limits;
 mod shebang;
@@ -30,9 +31,10 @@ pub mod fuzz;
 mod tests;
 
 pub use compile::check_script;
+pub use control::{CallKind, Control, TimeLimit};
 pub use digest::Digest;
 pub use library::{FunctionInfo, Library};
 pub use libs::REDIS_VERSION;
-pub use limits::{Stop, TIME_MAX};
+pub use limits::Stop;
 pub use sandbox::{Host, Invocation, Sandbox};
-pub use shebang::ScriptFlags;
+pub use shebang::{ScriptFlags, is_read_only_script};

@@ -1,12 +1,14 @@
 //! The limits of a call, and the budget that enforces its time limit.
 
+use crate::control::{CallKind, Control};
+use flotilla_base::threads::{LongWork, cpu_time};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
-/// How long a script may run. Its group serves no other write meanwhile.
-pub const TIME_MAX: Duration = Duration::from_secs(1);
 /// How long compiling a script, or compiling and executing a library, may take.
 pub(crate) const LOAD_TIME_MAX: Duration = Duration::from_millis(500);
 /// The size of a Lua heap, including garbage and compiled scripts.
@@ -15,6 +17,11 @@ pub(crate) const MEMORY_BYTES_MAX: usize = 128 << 20;
 pub(crate) const BUFFER_BYTES_MAX: usize = MEMORY_BYTES_MAX / 2;
 /// The nesting of a script's reply. Nodes exchange 16 levels, of which a transaction uses two.
 pub(crate) const REPLY_DEPTH_MAX: usize = 14;
+
+/// How often a call reads its CPU time, which takes a system call.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A call can be killed once it has run for this long, so that a kill spares ordinary scripts.
+const KILLABLE_AFTER: Duration = Duration::from_millis(100);
 
 /// Library functions read the clock after this much work. One unit is about one byte or one step.
 const WORK_PER_CHECK: usize = 16 << 10;
@@ -36,15 +43,29 @@ pub enum Stop {
     ReplyDepth,
     /// The host ended the call, and knows why.
     Host,
+    /// SCRIPT KILL or FUNCTION KILL.
+    Killed,
 }
 
 impl Stop {
-    const ALL: [Stop; 6] =
-        [Stop::Time, Stop::Memory, Stop::Recursion, Stop::ReplySize, Stop::ReplyDepth, Stop::Host];
+    const ALL: [Stop; 7] = [
+        Stop::Time,
+        Stop::Memory,
+        Stop::Recursion,
+        Stop::ReplySize,
+        Stop::ReplyDepth,
+        Stop::Host,
+        Stop::Killed,
+    ];
 
-    /// The error for the client.
-    pub fn reply(self) -> Reply {
-        Reply::error(format!("ERR script stopped without effect: {}", self.reason(TIME_MAX)))
+    /// The error for the client, under this time limit.
+    pub fn reply(self, time_max: Duration) -> Reply {
+        let reason = self.reason(time_max);
+        Reply::error(match self {
+            Stop::Killed => format!("ERR {reason}"),
+            Stop::Time => format!("ERR script stopped without effect: {reason} (lua-time-limit)"),
+            _ => format!("ERR script stopped without effect: {reason}"),
+        })
     }
 
     pub(crate) fn reason(self, time_max: Duration) -> String {
@@ -60,6 +81,7 @@ impl Stop {
                 format!("its reply is larger than {} MiB", COMMAND_REPLY_BYTES_MAX >> 20)
             }
             Stop::ReplyDepth => format!("its reply is nested more than {REPLY_DEPTH_MAX} deep"),
+            Stop::Killed => "Script killed by user with SCRIPT KILL...".to_owned(),
             Stop::Host => "one of its commands could not be executed".to_owned(),
         }
     }
@@ -71,23 +93,76 @@ impl Stop {
 /// a finalizer may run one of them in the middle of another.
 pub(crate) struct Budget {
     epoch: Instant,
-    /// Nanoseconds since `epoch`.
+    /// When to call [`Budget::poll`], in nanoseconds since `epoch`.
+    poll_ns: AtomicU64,
+    /// In nanoseconds of the CPU time of the call's thread.
     deadline_ns: AtomicU64,
     work: AtomicUsize,
     stop: AtomicU8,
+    supervised: Mutex<Option<Supervised>>,
+}
+
+/// A call of a script or a function, which unlike loading one can take long.
+struct Supervised {
+    control: Arc<Control>,
+    kind: CallKind,
+    began: Instant,
+    thread: LongWork,
 }
 
 impl Budget {
-    /// A budget that ends after `time`.
+    /// A budget that ends when this thread has computed for `time`.
     pub(crate) fn new(time: Duration) -> Budget {
-        let deadline_ns = AtomicU64::new(time.as_nanos() as u64);
-        Budget { epoch: Instant::now(), deadline_ns, work: 0.into(), stop: 0.into() }
+        let budget = Budget {
+            epoch: Instant::now(),
+            poll_ns: 0.into(),
+            deadline_ns: 0.into(),
+            work: 0.into(),
+            stop: 0.into(),
+            supervised: Mutex::default(),
+        };
+        budget.restart(time);
+        budget
     }
 
-    /// Starts the next call.
+    /// Starts the next call, on this thread.
     pub(crate) fn restart(&self, time: Duration) {
-        self.deadline_ns.store((self.epoch.elapsed() + time).as_nanos() as u64, Relaxed);
+        self.deadline_ns.store((cpu_time() + time).as_nanos() as u64, Relaxed);
+        self.poll_within(time);
         self.stop.store(0, Relaxed);
+    }
+
+    /// From now on, the call can be killed, and does not hold up its thread's other tasks.
+    pub(crate) fn supervise(&self, control: Arc<Control>, kind: CallKind) {
+        let (began, thread) = (Instant::now(), LongWork::default());
+        *self.supervised.lock() = Some(Supervised { control, kind, began, thread });
+    }
+
+    /// Ends [`Budget::supervise`]. A kill since the last poll still stops the call.
+    pub(crate) fn end_supervision(&self) {
+        if self.supervised.lock().take().is_some_and(|call| call.control.end()) {
+            self.stop(Stop::Killed);
+        }
+    }
+
+    fn poll_within(&self, time: Duration) {
+        let next = self.epoch.elapsed() + time.min(POLL_INTERVAL);
+        self.poll_ns.store(next.as_nanos() as u64, Relaxed);
+    }
+
+    /// Stops the call if it was killed or its time is up.
+    #[cold]
+    fn poll(&self) {
+        if let Some(call) = &mut *self.supervised.lock() {
+            call.thread.hand_over_tasks();
+            if call.began.elapsed() >= KILLABLE_AFTER && call.control.allow_kill(call.kind) {
+                self.stop(Stop::Killed);
+            }
+        }
+        match Duration::from_nanos(self.deadline_ns.load(Relaxed)).checked_sub(cpu_time()) {
+            Some(left) => self.poll_within(left),
+            None => _ = self.stop(Stop::Time),
+        }
     }
 
     /// Moves the deadline.
@@ -110,8 +185,9 @@ impl Budget {
 
     /// Fails if the call was ended or its time is up.
     pub(crate) fn check(&self) -> Result<(), Stop> {
-        if self.epoch.elapsed().as_nanos() as u64 > self.deadline_ns.load(Relaxed) {
-            return Err(self.stop(Stop::Time));
+        let is_due = self.epoch.elapsed().as_nanos() as u64 > self.poll_ns.load(Relaxed);
+        if is_due && self.stopped().is_none() {
+            self.poll();
         }
         self.stopped().map_or(Ok(()), Err)
     }

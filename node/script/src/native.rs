@@ -3,7 +3,7 @@
 //! `mlua` raises a Rust error as a userdata. The prelude passes every caught error through
 //! [`caught`], so a script sees a string or an `{err = ...}` table, as in Redis.
 
-use crate::limits::{Budget, Stop, TIME_MAX};
+use crate::limits::{Budget, LOAD_TIME_MAX, Stop};
 use mlua::{
     BorrowedBytes, Error, HookTriggers, IntoLuaMulti, Lua, MultiValue, Table, Value, VmState,
 };
@@ -40,7 +40,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new() -> Arc<Shared> {
-        let budget = Budget::new(TIME_MAX);
+        let budget = Budget::new(LOAD_TIME_MAX);
         Arc::new(Shared {
             budget,
             call: 0.into(),

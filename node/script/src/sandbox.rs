@@ -1,6 +1,7 @@
 //! One Lua state with its compiled scripts, and the calls into it.
 
 use crate::compile::{Compiler, load_error};
+use crate::control::{CallKind, Control};
 use crate::convert::{ToReply, strings};
 use crate::digest::Digest;
 use crate::library::{Library, Registry};
@@ -52,7 +53,7 @@ pub struct Invocation<'a> {
     pub args: &'a [Bytes],
     /// The seed of `math.random`.
     pub seed: u64,
-    /// How long the call may take, not counting its slowest command.
+    /// The CPU time that the call may take, not counting its slowest command.
     pub time_max: Duration,
 }
 
@@ -71,6 +72,7 @@ struct Uncaught {
 /// A Lua state. After a [`Stop`] it should be dropped, which frees its memory at once.
 pub struct Sandbox {
     lua: Lua,
+    control: Arc<Control>,
     shared: Arc<Shared>,
     session: Arc<Mutex<Session>>,
     uncaught: Arc<Mutex<Option<Uncaught>>>,
@@ -86,11 +88,11 @@ pub struct Sandbox {
 
 impl Sandbox {
     /// Starts a Lua state. The error is the reply.
-    pub fn new() -> Result<Sandbox, Reply> {
-        Sandbox::start().map_err(|error| load_error("cannot start Lua", error.into()))
+    pub fn new(control: Arc<Control>) -> Result<Sandbox, Reply> {
+        Sandbox::start(control).map_err(|error| load_error("cannot start Lua", error.into()))
     }
 
-    fn start() -> mlua::Result<Sandbox> {
+    fn start(control: Arc<Control>) -> mlua::Result<Sandbox> {
         let standard = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(standard, LuaOptions::default())?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
@@ -103,6 +105,7 @@ impl Sandbox {
         let (enter_script, enter_function) = prelude.call((&environment, libraries, support))?;
         Ok(Sandbox {
             lua,
+            control,
             shared,
             session,
             uncaught,
@@ -192,6 +195,7 @@ impl Sandbox {
         host: &mut dyn Host,
     ) -> Result<Reply, Stop> {
         self.begin(invocation.seed, invocation.time_max);
+        self.shared.budget.supervise(self.control.clone(), CallKind::Script);
         let result = self
             .chunk(digest)
             .and_then(|script| self.invoke(&self.enter_script, &script, invocation, host));
@@ -208,6 +212,7 @@ impl Sandbox {
     ) -> Result<Reply, Stop> {
         // With the seed that it was loaded with, the library registers the same functions.
         self.begin(0, invocation.time_max);
+        self.shared.budget.supervise(self.control.clone(), CallKind::Function);
         let result = self.chunk(library).and_then(|chunk| {
             let registered = self.register(&chunk)?.0.remove(&name.to_ascii_lowercase());
             let (_, function) = registered.ok_or_else(|| Failure::reply("Function not found"))?;
@@ -253,7 +258,7 @@ impl Sandbox {
             let serve = scope.create_function_mut(|_, ()| {
                 let began = Instant::now();
                 self.serve(host);
-                // A stalled disk holds up one command as a rule, which is not the script's fault.
+                // One large command would take as long outside a script.
                 let excess = began.elapsed().saturating_sub(slowest);
                 budget.extend(excess);
                 slowest += excess;
@@ -300,6 +305,7 @@ impl Sandbox {
     }
 
     fn finish(&self, result: Native<Reply>, name: &dyn Display) -> Result<Reply, Stop> {
+        self.shared.budget.end_supervision();
         if let Some(stop) = self.shared.budget.stopped() {
             return Err(stop);
         }

@@ -67,6 +67,11 @@ pub(crate) fn script(body: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), String
     Ok((Some(flags), code))
 }
 
+/// Whether a script has the flag `no-writes`.
+pub fn is_read_only_script(body: &[u8]) -> bool {
+    matches!(script(body), Ok((Some(flags), _)) if flags.has(ScriptFlags::NO_WRITES))
+}
+
 /// Splits a library into its name and its code.
 pub(crate) fn library(text: &[u8]) -> Result<(String, &[u8]), String> {
     if !text.starts_with(b"#!") {

@@ -162,6 +162,20 @@ mod tests {
     }
 
     #[test]
+    fn the_time_limit_of_scripts_has_both_of_its_redis_names() {
+        for (line, ms) in [
+            ("", 5000),
+            ("lua_time_limit = '30s'", 30_000),
+            ("lua-time-limit = 0", 0),
+            ("busy-reply-threshold = 70", 70),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), format!("{TYPED}{line}")).unwrap();
+            assert_eq!(Settings::load(file.path()).unwrap().lua_time_limit(), ms);
+        }
+    }
+
+    #[test]
     fn the_api_is_off_unless_it_has_an_address() {
         assert_eq!(load(TYPED).unwrap().api.listen, None);
         let with = |address: &str, table: &str| {

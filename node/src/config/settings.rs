@@ -49,6 +49,11 @@ impl Settings {
             .unwrap_or_else(|| default_compactions(self.config.command_threads()))
     }
 
+    /// `lua_time_limit` or its default, in milliseconds.
+    pub fn lua_time_limit(&self) -> u64 {
+        self.options.lua_time_limit.unwrap_or_else(|| flotilla_script::TimeLimit::default().ms())
+    }
+
     /// See [`Options::warning_without_password`].
     pub fn warning_without_password(&self) -> Option<String> {
         self.options.warning_without_password(&self.config)
@@ -74,6 +79,11 @@ pub struct Options {
     /// Threads that compact RocksDB's files. Default: see [`Settings::compaction_threads`].
     #[serde(deserialize_with = "lenient::number")]
     pub compaction_threads: Option<usize>,
+    /// Milliseconds of CPU time after which a script is stopped. Default: 5000.
+    #[serde(deserialize_with = "lenient::millis")]
+    #[serde(alias = "lua-time-limit")]
+    #[serde(alias = "busy_reply_threshold", alias = "busy-reply-threshold")]
+    pub lua_time_limit: Option<u64>,
     /// A port on the host of `listen.resp` that answers as a Redis Sentinel; 0 picks a free one.
     /// With it, the node closes all clients of a namespace whose home leaves.
     #[serde(deserialize_with = "lenient::number")]

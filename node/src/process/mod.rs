@@ -376,6 +376,7 @@ fn new_places(settings: &Settings, tls: Option<Tls>, threads: &NodeThreads) -> A
         threads.workers(),
         Pace::new(config.raft.catch_up_bytes_per_second),
     );
+    places.set_script_time_limit(settings.lua_time_limit());
     if let Some(keys) = settings.options.cluster_port_keys {
         places.cluster_port.configured.get_or_init(|| keys);
     }

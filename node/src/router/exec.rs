@@ -76,6 +76,7 @@ impl Router {
                 replies.resize(commands.len(), refusal);
                 return replies;
             }
+            let is_first = matches!(next, Attempt::First);
             let tried = match limits.deadline() {
                 None => Some(self.try_in_group(session, map, group, left, next).await),
                 Some(deadline) => {
@@ -108,7 +109,10 @@ impl Router {
             }
             // Blocking commands wait for a leader in `wait`, which notices a client disconnect.
             let waits = hint.is_none() && left.iter().any(Command::may_block);
-            if waits || Instant::now() >= deadline {
+            // A first attempt can spend all that time behind a script, and then be refused only for
+            // what it was batched with, or for a missing body.
+            let is_owed_retry = is_first && left.iter().any(|one| one.spec.is_write());
+            if waits || (Instant::now() >= deadline && !is_owed_retry) {
                 if !waits {
                     crate::server::failures::count();
                 }

@@ -5,7 +5,8 @@ use crate::router::{Places, Target};
 use flotilla_group::messages::exec::{ExecRequest, Outcome, decode_outcomes};
 use flotilla_group::replica::{WORKING_WAIT_MAX, WRITE_WAIT_MAX};
 use flotilla_net::transport::{Class, RpcError, kinds};
-use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::command::{Command, Family, Id};
+use flotilla_script::TimeLimit;
 use flotilla_topology::ids::{GroupId, Role};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,16 @@ pub(super) fn forward_deadline(request_bytes: usize) -> Duration {
     }
 }
 
+/// What scripts add to [`forward_deadline`]. Their limit counts CPU time, of which a busy leader
+/// gets little. Other commands may wait behind a script, which matters once its limit is raised.
+pub(super) fn script_allowance(places: &Places, commands: &[Command]) -> Duration {
+    let limit = places.script_time_limit.duration();
+    match commands.iter().any(|one| one.spec.family == Family::Scripting) {
+        true => limit + WORKING_WAIT_MAX,
+        false => limit.saturating_sub(TimeLimit::DEFAULT),
+    }
+}
+
 /// Sends commands to group leaders.
 #[derive(Clone)]
 pub struct Leaders {
@@ -55,7 +66,7 @@ impl Leaders {
         self.forwarded.increment(commands.len() as u64);
         let deadline = match commands {
             [one] if one.spec.id == Id::DbSize => KEY_COUNT_DEADLINE,
-            _ => forward_deadline(payload.len()),
+            _ => forward_deadline(payload.len()) + script_allowance(&self.places, commands),
         };
         let only_reads = || commands.iter().all(|one| !one.spec.is_write());
         match client.call(Class::Forward, kinds::EXEC, payload, deadline).await {

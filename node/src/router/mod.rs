@@ -53,7 +53,7 @@ use crate::server::discovery::{Directory, Writability};
 use crate::server::{
     Backend, BatchLimits, BlockedClient, Budget, ClientPort, Deadline, Executed, SessionView,
 };
-use crate::server::{Space, space_of};
+use crate::server::{SCRIPT_TIME_LIMIT_NAMES, Space, space_of};
 use bytes::Bytes;
 use flotilla_eval::admission;
 use flotilla_group::messages::marks::Peers;
@@ -422,6 +422,18 @@ impl Backend for Router {
         Box::pin(self.prepare(session, command, rights))
     }
 
+    fn is_read_only_call(
+        self: Arc<Self>,
+        session: SessionView,
+        command: Command,
+    ) -> BoxFuture<'static, bool> {
+        Box::pin(async move { self.has_no_writes_flag(session, command).await.unwrap_or(false) })
+    }
+
+    fn set_script_time_limit(self: Arc<Self>, ms: u64) -> BoxFuture<'static, Result<(), Reply>> {
+        Box::pin(async move { self.broadcast_time_limit(ms).await })
+    }
+
     fn search(
         self: Arc<Self>,
         session: SessionView,
@@ -494,7 +506,9 @@ impl Backend for Router {
 
     fn settings(&self) -> Vec<(String, String)> {
         let from_cluster = [self.databases_setting(), self.places.cluster_port.shown()];
-        self.settings.iter().cloned().chain(from_cluster).collect()
+        let ms = self.places.script_time_limit.ms();
+        let time_limit = SCRIPT_TIME_LIMIT_NAMES.map(|name| (name.to_owned(), ms.to_string()));
+        self.settings.iter().cloned().chain(from_cluster).chain(time_limit).collect()
     }
 }
 

@@ -19,6 +19,7 @@ use flotilla_group::replica::skew::Clocks;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect};
 use flotilla_raft::{LeaseWaits, Member, Network, Pace, Peer};
+use flotilla_script::TimeLimit;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId, Role};
 use parking_lot::{Mutex, RwLock};
@@ -55,6 +56,8 @@ pub struct Places {
     pub hub: Hub,
     /// The bodies of scripts.
     pub(crate) scripts: ScriptCache,
+    /// Every local group has a copy, which the lock of `groups` keeps equal.
+    pub(super) script_time_limit: TimeLimit,
     /// Rate limit for the log entries sent to replicas that are catching up after an outage.
     catch_up: Pace,
     lease_waits: LeaseWaits,
@@ -99,6 +102,7 @@ impl Places {
             workers,
             hub: Hub::default(),
             scripts: ScriptCache::default(),
+            script_time_limit: TimeLimit::default(),
             catch_up,
             lease_waits: LeaseWaits::default(),
             map: ArcSwapOption::empty(),
@@ -161,8 +165,19 @@ impl Places {
 
     /// Registers a replica that was started on this node.
     pub fn add_group(&self, group: Arc<Group>) {
-        self.groups.write().insert(group.context.group, group.clone());
+        let mut groups = self.groups.write();
+        group.scripts.time_limit.set_ms(self.script_time_limit.ms());
+        groups.insert(group.context.group, group.clone());
+        drop(groups);
         self.update_policy_of(&group);
+    }
+
+    /// Sets `lua-time-limit` on this node.
+    pub(crate) fn set_script_time_limit(&self, ms: u64) {
+        // Unlike a plain read lock, this also excludes a concurrent change of the limit.
+        let groups = self.groups.upgradable_read();
+        self.script_time_limit.set_ms(ms);
+        groups.values().for_each(|group| group.scripts.time_limit.set_ms(ms));
     }
 
     /// Unregisters a local replica.

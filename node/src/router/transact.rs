@@ -3,7 +3,7 @@
 
 use crate::router::commands::transfer::drop_own_database;
 use crate::router::exec::{moved_to, try_again, unknown};
-use crate::router::leaders::{FORWARD_DEADLINE, forward_deadline};
+use crate::router::leaders::{FORWARD_DEADLINE, forward_deadline, script_allowance};
 use crate::router::split::place;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{ClientPort, Deadline, SessionView};
@@ -182,9 +182,14 @@ impl Router {
     ) -> (Outcome, Option<Release>) {
         let not_applied = Outcome::NotApplied { leader: None };
         let Some(client) = self.places.client(Role::Node, node) else { return (not_applied, None) };
+        let allowance = |commands: &[Command]| script_allowance(&self.places, commands);
+        let for_scripts = match &ask {
+            Ask::Transact(it) => allowance(&it.then).max(allowance(&it.otherwise)),
+            _ => allowance(&[]),
+        };
         let payload = AskRequest { group, ask }.encode();
         metrics::counter!("flotilla_forwarded_total").increment(1);
-        let deadline = forward_deadline(payload.len());
+        let deadline = forward_deadline(payload.len()) + for_scripts;
         let (outcome, ticket) = match client.call(Class::Forward, kind, payload, deadline).await {
             Ok(answer) => Ticket::detach(&decode_outcomes(&answer).unwrap_or_default()),
             Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => (not_applied, None),

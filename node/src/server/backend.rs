@@ -20,6 +20,9 @@ use futures::stream::BoxStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Redis' two names for the time limit of scripts.
+pub(crate) const SCRIPT_TIME_LIMIT_NAMES: [&str; 2] = ["busy-reply-threshold", "lua-time-limit"];
+
 /// The port that a client connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientPort {
@@ -238,6 +241,16 @@ pub trait Backend: Send + Sync + 'static {
         _command: Command,
         _rights: Bytes,
     ) -> BoxFuture<'static, Result<Command, Reply>> {
+        Box::pin(async { Err(Reply::error("ERR this server does not run scripts")) })
+    }
+
+    /// Whether a command calls a script or a function that has the flag `no-writes`.
+    fn is_read_only_call(self: Arc<Self>, _: SessionView, _: Command) -> BoxFuture<'static, bool> {
+        Box::pin(async { false })
+    }
+
+    /// Sets `lua-time-limit`, which [`Backend::settings`] shows. The error is the reply.
+    fn set_script_time_limit(self: Arc<Self>, _ms: u64) -> BoxFuture<'static, Result<(), Reply>> {
         Box::pin(async { Err(Reply::error("ERR this server does not run scripts")) })
     }
 

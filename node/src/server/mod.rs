@@ -55,6 +55,7 @@ mod tls;
 mod transaction;
 mod written;
 
+pub(crate) use backend::SCRIPT_TIME_LIMIT_NAMES;
 pub use backend::{Backend, ClientPort, SessionView};
 pub use batch::{BATCH_BYTES_MAX, COMMANDS_MAX};
 pub use batch_limits::{BatchLimits, Executed};

@@ -61,10 +61,14 @@ impl Pending {
         )
     }
 
-    /// Whether a queued command meets a condition.
-    pub(super) fn any_queued(&self, condition: impl Fn(&Command) -> bool) -> bool {
-        let mut queued = self.queue.iter().flat_map(|queue| &queue.commands);
-        queued.any(|queued| matches!(queued, Queued::Group(command) if condition(command)))
+    /// The queued commands for a group that meet a condition.
+    pub(super) fn queued_where(&self, condition: impl Fn(&Command) -> bool) -> Vec<&Command> {
+        let queued = self.queue.iter().flat_map(|queue| &queue.commands);
+        let found = queued.filter_map(|queued| match queued {
+            Queued::Group(command) if condition(command) => Some(command),
+            _ => None,
+        });
+        found.collect()
     }
 
     /// The approximate memory of the queued commands and watches.

@@ -83,6 +83,7 @@ pub fn node(settings: &flotilla_node::Settings) -> Report {
     report.set("protected_mode", options.protected_mode);
     report.set("raft_threads", Some(settings.raft_threads()).filter(|count| *count > 0));
     report.set("compaction_threads", settings.compaction_threads());
+    report.set("lua_time_limit", settings.lua_time_limit());
     report.set("replica_port", config.replica_port);
     report.set("sentinel_port", options.sentinel_port);
     report.set("sentinel_replica_port", options.sentinel_replica_port);

@@ -40,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Helpers while the main thread is stuck in a command. They keep further long commands from
 /// delaying short ones.
 const HELPERS_MAX: usize = 4;
-/// Additional helpers that replace threads waiting for the disk: half of Tokio's blocking pool.
+/// Additional helpers that replace [`Occupied`] threads: half of Tokio's blocking pool.
 const BLOCKED_MAX: usize = 256;
 /// Tasks that the runtime polls before it checks its sockets and resumes yielded tasks. It exceeds
 /// the usual number of ready tasks, so that their messages are sent together.
@@ -93,7 +93,7 @@ struct Queue {
     /// The main thread's waker, while it waits for a task.
     main: Option<Waker>,
     helpers: usize,
-    /// Threads in [`blocking`].
+    /// Threads that are [`Occupied`].
     blocked: usize,
     /// Whether a long command occupies the main thread.
     stuck: bool,
@@ -143,11 +143,26 @@ thread_local! {
 /// Runs work that may wait for the disk. One more helper is allowed meanwhile, so that other
 /// commands continue.
 pub(super) fn blocking<T>(what: impl FnOnce() -> T) -> T {
-    let Some(executor) = CURRENT.with_borrow(Weak::upgrade) else { return what() };
-    executor.queue.lock().blocked += 1;
-    let done = what();
-    executor.queue.lock().blocked -= 1;
-    done
+    let _occupied = Occupied::begin();
+    what()
+}
+
+/// Allows one more helper for as long as it exists.
+pub(super) struct Occupied(Arc<Executor>);
+
+impl Occupied {
+    /// `None` if this thread belongs to no executor.
+    pub(super) fn begin() -> Option<Occupied> {
+        let executor = CURRENT.with_borrow(Weak::upgrade)?;
+        executor.queue.lock().blocked += 1;
+        Some(Occupied(executor))
+    }
+}
+
+impl Drop for Occupied {
+    fn drop(&mut self) {
+        self.0.queue.lock().blocked -= 1;
+    }
 }
 
 impl Executor {

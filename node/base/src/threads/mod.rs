@@ -1,6 +1,9 @@
 //! The process's threads: their scheduling, and how blocking work is kept from stalling a runtime.
 
 mod executor;
+mod long_work;
+
+pub use long_work::{LongWork, cpu_time};
 
 use executor::Executor;
 use parking_lot::{Mutex, MutexGuard};

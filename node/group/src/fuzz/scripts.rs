@@ -4,7 +4,8 @@ use crate::leader::script::libraries::{StoredFunction, StoredLibrary};
 use crate::messages::script::{CacheRequest, Caller, Seal};
 use bytes::Bytes;
 use flotilla_base::fuzz::Target;
-use flotilla_script::{Digest, FunctionInfo, Library, ScriptFlags};
+use flotilla_script::{CallKind, Digest, FunctionInfo, Library, ScriptFlags};
+use flotilla_topology::ids::NamespaceId;
 
 pub(super) fn targets() -> Vec<Target> {
     let (code, flags) = (Bytes::from_static(b"#!lua name=a\n"), ScriptFlags::NO_WRITES);
@@ -15,6 +16,8 @@ pub(super) fn targets() -> Vec<Target> {
         CacheRequest::Fetch(digest),
         CacheRequest::Exists(vec![digest; 2]),
         CacheRequest::Flush,
+        CacheRequest::Kill(CallKind::Function, Some(NamespaceId(7))),
+        CacheRequest::TimeLimit(5000),
     ];
     let function = |description| FunctionInfo { name: "f".into(), description, flags };
     let functions = vec![function(None), function(Some(code.clone()))];

@@ -50,7 +50,7 @@ use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_protocol::command::{Command, Family};
-use flotilla_script::Sandbox;
+use flotilla_script::{Control, Sandbox};
 use flotilla_topology::api::NamespaceHome;
 use flotilla_topology::policy::Policy;
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -212,6 +212,8 @@ pub struct Leader {
     gate: WriteGate,
     /// The Lua state, once a script has needed it, and when it was last used.
     sandbox: Option<(Box<Sandbox>, Instant)>,
+    /// The time limit and the kill switch of its scripts.
+    pub(crate) scripts: Arc<Control>,
     /// Makes SPOP uniform, and lets scans in scripts and transactions resume without a search.
     marks: ScanCache,
     /// A restore is loading, so client commands are refused.
@@ -232,9 +234,15 @@ impl Leader {
             history: Default::default(),
             gate: WriteGate::default(),
             sandbox: None,
+            scripts: Arc::default(),
             marks: ScanCache::default(),
             loading: false,
         }
+    }
+
+    /// Whether closed entries wait to be proposed.
+    pub(crate) fn has_proposals(&self) -> bool {
+        !self.proposals.is_empty()
     }
 
     /// Takes the entries that were closed since the last call. They must be proposed in this order.

@@ -13,12 +13,13 @@ use crate::leader::transaction::Draft;
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::script::ScriptCall;
 use crate::proposer::JobId;
+use flotilla_base::threads::cpu_time;
 use flotilla_eval::admission::admit;
 use flotilla_model::view::{Rows, View};
 use flotilla_protocol::acl::Rights;
 use flotilla_protocol::command::{Command, Flags, Id};
 use flotilla_protocol::resp::Reply;
-use flotilla_script::{Digest, Invocation, Sandbox, ScriptFlags, TIME_MAX};
+use flotilla_script::{Digest, Invocation, Sandbox, ScriptFlags};
 use host::Commands;
 use std::io;
 use std::time::{Duration, Instant};
@@ -76,7 +77,7 @@ impl Leader {
     ) -> io::Result<Ended> {
         let started = admit(&self.policy, command).and_then(|()| match self.sandbox.take() {
             Some((sandbox, _)) => Ok(sandbox),
-            None => Sandbox::new().map(Box::new),
+            None => Sandbox::new(self.scripts.clone()).map(Box::new),
         });
         let mut sandbox = match started {
             Ok(sandbox) => sandbox,
@@ -107,7 +108,7 @@ impl Leader {
         draft: &mut Draft,
         sandbox: &mut Sandbox,
     ) -> io::Result<Ended> {
-        let began = self.run.now();
+        let (began, time_limit) = (cpu_time(), self.scripts.time_limit.duration());
         let call = match ScriptCall::of(command) {
             Ok(call) => call,
             Err(reply) => return Ok(Ended::Replied(reply)),
@@ -133,7 +134,7 @@ impl Leader {
             args: call.args,
             // No two calls in a group get the same timestamp.
             seed: self.run.next_stamp(clock.wall_ms).hlc.0 ^ u64::from(self.context.group.0) << 48,
-            time_max: TIME_MAX.saturating_sub(draft.script_time + (self.run.now() - began)),
+            time_max: time_limit.saturating_sub(draft.script_time),
         };
         let caller = &call.seal.caller;
         let rights = (!caller.rights.is_empty()).then(|| Rights::from_wire(&caller.rights));
@@ -150,9 +151,9 @@ impl Leader {
         let ended = match (host.end, result) {
             (Some(end), _) => Ended::Stopped(end?),
             (None, Ok(reply)) => Ended::Replied(reply),
-            (None, Err(stop)) => Ended::Stopped(stop.reply()),
+            (None, Err(stop)) => Ended::Stopped(stop.reply(time_limit)),
         };
-        draft.script_time += self.run.now() - began;
+        draft.script_time += cpu_time().saturating_sub(began);
         Ok(ended)
     }
 }

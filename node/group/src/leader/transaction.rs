@@ -51,7 +51,7 @@ pub(super) struct Draft {
     ticks: bool,
     /// The slot of its first key, which in a synced namespace may be the only one.
     pub(super) slot: Option<Slot>,
-    /// How long its scripts have run. They share one time limit.
+    /// The CPU time of its scripts. They share one time limit.
     pub(super) script_time: Duration,
 }
 
@@ -283,7 +283,10 @@ impl Leader {
             };
             draft.reply_bytes += reply.size();
             draft.replies.push(reply);
-            draft.count(self.run.now() - began);
+            // Scripts have a limit of their own.
+            if command.spec.family != Family::Scripting {
+                draft.count(self.run.now() - began);
+            }
             if let Some(reply) = draft.refusal(left.len() == 0) {
                 return Ok(refused(draft, reply));
             }

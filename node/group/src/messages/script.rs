@@ -13,7 +13,8 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_base::integer::parse_integer;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
-use flotilla_script::Digest;
+use flotilla_script::{CallKind, Digest};
+use flotilla_topology::ids::NamespaceId;
 
 const VERSION: u8 = 1;
 /// A body up to this size is always sent, which costs less than a retry now and then.
@@ -156,7 +157,7 @@ pub fn without_bodies(commands: &[Command]) -> Option<Vec<Command>> {
 /// The most digests of one [`CacheRequest::Exists`].
 pub const DIGESTS_MAX: usize = 4096;
 
-/// A request to another node's script cache: RPC kind 55. The answer is a [`Reply`] in its wire
+/// A request about another node's scripts: RPC kind 55. The answer is a [`Reply`] in its wire
 /// form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CacheRequest {
@@ -166,11 +167,17 @@ pub enum CacheRequest {
     Exists(Vec<Digest>),
     /// Empties the cache.
     Flush,
+    /// Kills the long calls in a namespace, or in all. Answered by their number. Format level 4.
+    Kill(CallKind, Option<NamespaceId>),
+    /// Sets `lua-time-limit`. Format level 4.
+    TimeLimit(u64),
 }
 
 const FETCH: u8 = 0;
 const EXISTS: u8 = 1;
 const FLUSH: u8 = 2;
+const KILL: u8 = 3;
+const TIME_LIMIT: u8 = 4;
 
 impl CacheRequest {
     /// The payload of the RPC.
@@ -188,6 +195,15 @@ impl CacheRequest {
                 digests.iter().for_each(|digest| out.put_raw(&digest.0));
             }
             CacheRequest::Flush => out.put_u8(FLUSH),
+            CacheRequest::Kill(kind, namespace) => {
+                out.put_u8(KILL);
+                out.put_bool(*kind == CallKind::Function);
+                out.put_option(*namespace, Encoder::put_namespace);
+            }
+            CacheRequest::TimeLimit(ms) => {
+                out.put_u8(TIME_LIMIT);
+                out.put_varint(*ms);
+            }
         }
         out.into_bytes()
     }
@@ -196,7 +212,7 @@ impl CacheRequest {
     pub fn decode(payload: &Bytes) -> Result<CacheRequest, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;
-        let unknown = input.error("fetch (0), exists (1) or flush (2)");
+        let unknown = input.error("fetch (0), exists (1), flush (2), kill (3) or time limit (4)");
         let request = match input.u8()? {
             FETCH => CacheRequest::Fetch(take_digest(&mut input)?),
             EXISTS => {
@@ -205,6 +221,11 @@ impl CacheRequest {
                 CacheRequest::Exists(digests.collect::<Result<_, _>>()?)
             }
             FLUSH => CacheRequest::Flush,
+            KILL => {
+                let kind = if input.bool()? { CallKind::Function } else { CallKind::Script };
+                CacheRequest::Kill(kind, input.option(Decoder::namespace)?)
+            }
+            TIME_LIMIT => CacheRequest::TimeLimit(input.varint()?),
             _ => return Err(unknown),
         };
         input.finish()?;
@@ -227,6 +248,9 @@ mod tests {
             (CacheRequest::Fetch(digest), [&[1, 0][..], &digest.0].concat()),
             (CacheRequest::Exists(vec![digest]), [&[1, 1, 1][..], &digest.0].concat()),
             (CacheRequest::Flush, vec![1, 2]),
+            (CacheRequest::Kill(CallKind::Script, None), vec![1, 3, 0, 0]),
+            (CacheRequest::Kill(CallKind::Function, Some(NamespaceId(7))), vec![1, 3, 1, 1, 7]),
+            (CacheRequest::TimeLimit(100), vec![1, 4, 100]),
         ] {
             assert_eq!(request.encode(), bytes);
             assert_eq!(CacheRequest::decode(&bytes.into()), Ok(request));

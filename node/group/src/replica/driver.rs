@@ -22,6 +22,7 @@ use flotilla_base::clock;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::TabletRows;
 use flotilla_raft::{ChangeError, Completion, Completions, RaftGroup, RaftRole, RaftStatus};
+use flotilla_script::Control;
 use flotilla_topology::api::NamespaceHome;
 use flotilla_topology::policy::{FormatLevel, SharedPolicy};
 use futures::future::OptionFuture;
@@ -39,6 +40,9 @@ const HOUSEKEEPING_INTERVAL_IDLE: Duration = Duration::from_secs(2);
 const HOUSEKEEPING_INTERVAL_PRESSED: Duration = pacing::PAUSE_MAX;
 /// A leader is idle after this long without work or entries, other than those of idle links.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
+/// Entries are proposed only after the evaluation that closed them. If that took this long, as
+/// with a script, the wait for them starts afresh.
+const LONG_EVALUATION: Duration = Duration::from_secs(1);
 /// The capacity of the channel that returns leadership confirmations to this task.
 const CONFIRMATIONS_MAX: usize = 64;
 /// How long work waits for the next leader to become known after a leadership transfer. This covers
@@ -69,7 +73,7 @@ pub(crate) struct Evaluator {
     active: Instant,
     /// The work that is being evaluated is more than the traffic of idle links.
     has_client_work: bool,
-    /// When the last entry completed.
+    /// When the last entry completed, or the last [`LONG_EVALUATION`] ended.
     completed_at: Instant,
     /// Until when work waits for the next leader to become known, after a leadership transfer.
     successor_by: Option<Instant>,
@@ -82,6 +86,7 @@ pub(crate) struct Evaluator {
     pub(super) messaging: Arc<Messaging>,
     pub(super) home: Arc<Mutex<Option<NamespaceHome>>>,
     pub(super) lease: Arc<LeaseSlot>,
+    pub(super) scripts: Arc<Control>,
 }
 
 impl Evaluator {
@@ -126,6 +131,7 @@ impl Evaluator {
             messaging: Arc::default(),
             home: Arc::default(),
             lease: Arc::default(),
+            scripts: Arc::default(),
         }
     }
 
@@ -222,6 +228,7 @@ impl Evaluator {
             let proposer =
                 Proposer::start_with_timer(term, state.fence, state.clock, origin, Instant::now);
             let leader = self.leader.insert(Leader::new(self.context.clone(), proposer));
+            leader.scripts = self.scripts.clone();
             let loaded =
                 leader.load_home(&self.rows).and_then(|()| leader.load_settings(&self.rows));
             self.stop_on_error(loaded);
@@ -452,6 +459,9 @@ impl Evaluator {
             self.lease.admit(leader, &mut work, provisional, &self.applied);
         }
         let evaluated = leader.evaluate(&self.rows, clock, work);
+        if leader.has_proposals() && clock.now.elapsed() >= LONG_EVALUATION {
+            self.completed_at = Instant::now();
+        }
         self.stop_on_error(evaluated);
         self.propose().await;
     }

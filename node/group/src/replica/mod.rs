@@ -113,6 +113,8 @@ pub struct Group {
     home: Arc<Mutex<Option<NamespaceHome>>>,
     /// The lease of an automatic home, which the node keeps current.
     pub lease: Arc<lease::LeaseSlot>,
+    /// The time limit and the kill switch of its scripts.
+    pub scripts: Arc<flotilla_script::Control>,
     scans: ScanCache,
     /// Until this time reads do not wait for this replica to catch up, because one has timed out.
     lags_until: Mutex<Option<Instant>>,
@@ -162,6 +164,7 @@ impl Group {
         );
         let messaging = evaluator.messaging.clone();
         let (home, lease) = (evaluator.home.clone(), evaluator.lease.clone());
+        let scripts = evaluator.scripts.clone();
         workers.spawn(evaluator.drive());
         let status = raft.watch();
         let scans = ScanCache::default();
@@ -178,6 +181,7 @@ impl Group {
             transfers,
             home,
             lease,
+            scripts,
             scans,
             lags_until: Mutex::default(),
             readers: Mutex::default(),

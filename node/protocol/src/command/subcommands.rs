@@ -203,14 +203,14 @@ subcommands! {
     Script "script|exists" -3 Flags::NOSCRIPT, "Whether a node of this cluster has cached the scripts with these digests.";
     Script "script|flush" -2 Flags::NOSCRIPT, "Empties the script cache of every node that can be reached.";
     Script "script|help" 2 ANY_TIME, LIST_NAMES;
-    Script "script|kill" 2 KILLS, "Answers NOTBUSY: a script is stopped by its time limit.";
+    Script "script|kill" 2 KILLS, "Stops long-running scripts, and discards their writes.";
     Script "script|load" 3 Flags::NOSCRIPT.and(Flags::STALE), "Compiles and caches a script, and returns its digest.";
 
     Function "function|delete" 3 UNLOADS, "Deletes a library.";
     Function "function|dump" 2 Flags::NOSCRIPT, "All libraries as one payload, in the format of Redis.";
     Function "function|flush" -2 UNLOADS, "Deletes all libraries.";
     Function "function|help" 2 ANY_TIME, LIST_NAMES;
-    Function "function|kill" 2 KILLS, "Answers NOTBUSY: a function is stopped by its time limit.";
+    Function "function|kill" 2 KILLS, "Stops long-running functions, and discards their writes.";
     Function "function|list" -2 Flags::NOSCRIPT, "The libraries and their functions, with LIBRARYNAME and WITHCODE.";
     Function "function|load" -3 LOADS, "Stores a library, with REPLACE.";
     Function "function|restore" -3 LOADS, "Stores the libraries of a payload, with APPEND, REPLACE or FLUSH.";

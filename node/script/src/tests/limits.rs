@@ -1,8 +1,9 @@
 //! Scripts that must be stopped.
 
 use super::{Fixture, show};
-use crate::{Stop, check_script};
-use std::time::{Duration, Instant};
+use crate::{CallKind, Stop, TimeLimit, check_script};
+use flotilla_base::threads::cpu_time;
+use std::time::Duration;
 
 /// Each of these would run for minutes or for ever.
 #[test]
@@ -33,10 +34,45 @@ fn slow_scripts_are_stopped_at_the_time_limit() {
     ] {
         let mut fixture = Fixture::new();
         fixture.time_max = Duration::from_millis(50);
-        let began = Instant::now();
+        let began = cpu_time();
         assert_eq!(fixture.run(body, &[]), Err(Stop::Time), "{body}");
-        assert!(began.elapsed() < Duration::from_secs(5), "{body}: {:?}", began.elapsed());
+        let took = cpu_time() - began;
+        assert!(took < Duration::from_secs(5), "{body}: {took:?}");
     }
+}
+
+#[test]
+fn only_cpu_time_counts() {
+    let mut fixture = Fixture::new();
+    fixture.time_max = Duration::from_millis(100);
+    assert_eq!(fixture.show("for i = 1, 15 do redis.call('sleep') end return 1"), ":1");
+}
+
+#[test]
+fn no_time_limit_exceeds_an_hour() {
+    let limit = TimeLimit::default();
+    for (ms, seconds) in [(7000, 7), (0, 3600), (u64::MAX, 3600)] {
+        limit.set_ms(ms);
+        assert_eq!((limit.ms(), limit.duration().as_secs()), (ms, seconds));
+    }
+}
+
+#[test]
+fn a_kill_cannot_be_caught_and_spares_the_next_call() {
+    let mut fixture = Fixture::new();
+    let control = fixture.control.clone();
+    assert!(!control.kill(CallKind::Script));
+    let killer = std::thread::spawn(move || {
+        while !control.kill(CallKind::Script) {
+            std::thread::sleep(Duration::from_millis(5));
+            assert!(!control.kill(CallKind::Function));
+        }
+    });
+    let endless = "while true do pcall(function() while true do end end) end";
+    assert_eq!(fixture.run(endless, &[]), Err(Stop::Killed));
+    killer.join().unwrap();
+    assert!(!fixture.control.kill(CallKind::Script));
+    assert_eq!(fixture.show("return 1"), ":1");
 }
 
 #[test]

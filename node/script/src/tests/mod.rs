@@ -5,10 +5,11 @@ mod compatibility;
 mod limits;
 mod parsers;
 
-use crate::{Digest, Host, Invocation, Sandbox, Stop, TIME_MAX};
+use crate::{Control, Digest, Host, Invocation, Sandbox, Stop};
 use bytes::{Bytes, BytesMut};
 use flotilla_protocol::resp::{Protocol, Reply};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Default)]
@@ -28,6 +29,10 @@ impl Host for Strings {
             b"map" => Reply::Map(pair()),
             b"pairs" => Reply::Pairs(pair()),
             b"members" => Reply::Set(vec![Reply::bulk("a")]),
+            b"sleep" => {
+                std::thread::sleep(Duration::from_millis(20));
+                Reply::Ok
+            }
             b"abort" => return None,
             _ => Reply::error("WRONG command"),
         })
@@ -40,6 +45,7 @@ impl Host for Strings {
 
 struct Fixture {
     sandbox: Sandbox,
+    control: Arc<Control>,
     host: Strings,
     seed: u64,
     time_max: Duration,
@@ -47,9 +53,9 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Fixture {
-        // Generous, so that only the tests of the time limit depend on the machine's load.
-        let time_max = 60 * TIME_MAX;
-        Fixture { sandbox: Sandbox::new().unwrap(), host: Strings::default(), seed: 1, time_max }
+        let (control, time_max) = (Arc::<Control>::default(), Duration::from_secs(60));
+        let sandbox = Sandbox::new(control.clone()).unwrap();
+        Fixture { sandbox, control, host: Strings::default(), seed: 1, time_max }
     }
 
     fn run(&mut self, body: &str, args: &[Bytes]) -> Result<Reply, Stop> {

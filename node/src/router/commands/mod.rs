@@ -15,6 +15,7 @@ mod migrate;
 mod range;
 pub(super) mod replicas;
 pub(super) mod script_cache;
+mod script_control;
 mod scripts;
 mod search;
 pub(super) mod shard_keys;

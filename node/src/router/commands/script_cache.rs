@@ -1,9 +1,6 @@
 //! A node's cache of script bodies, by digest. It is shared by all namespaces and is not stored.
 
 use bytes::Bytes;
-use flotilla_base::codec::Encoder;
-use flotilla_group::messages::script::CacheRequest;
-use flotilla_protocol::resp::Reply;
 use flotilla_script::Digest;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -67,24 +64,6 @@ impl ScriptCache {
 
     pub(super) fn flush(&self) {
         *self.entries.lock() = Entries::default();
-    }
-
-    /// Answers another node.
-    pub fn serve(&self, request: &CacheRequest) -> Bytes {
-        let reply = match request {
-            CacheRequest::Fetch(digest) => Reply::bulk_or_null(self.get(digest)),
-            CacheRequest::Exists(digests) => {
-                let exists = |digest| Reply::Int(i64::from(self.get(digest).is_some()));
-                Reply::Array(digests.iter().map(exists).collect())
-            }
-            CacheRequest::Flush => {
-                self.flush();
-                Reply::Ok
-            }
-        };
-        let mut out = Encoder::new();
-        reply.to_wire(&mut out);
-        out.into_bytes()
     }
 }
 

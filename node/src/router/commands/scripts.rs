@@ -17,7 +17,7 @@ use flotilla_group::messages::script::{
 use flotilla_net::transport::{Class, kinds};
 use flotilla_protocol::command::{Command, Flags, Id, subcommand};
 use flotilla_protocol::resp::Reply;
-use flotilla_script::{Digest, check_script};
+use flotilla_script::{CallKind, Digest, check_script, is_read_only_script};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, Role};
 use futures::future::join_all;
@@ -36,7 +36,6 @@ const CALL_ARGS_MAX: usize = (1 << 20) - 1;
 const COPIES_MAX: usize = 8;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 
 impl Router {
     /// See [`Backend::prepare_script`](crate::server::Backend::prepare_script).
@@ -50,12 +49,19 @@ impl Router {
         let (id, args) = (command.spec.id, &command.args);
         if id == Id::Script {
             self.check_level(session, &command)?;
+        }
+        if matches!(id, Id::Script | Id::Function) && args[1].eq_ignore_ascii_case(b"kill") {
+            let kind = if id == Id::Script { CallKind::Script } else { CallKind::Function };
+            // A restricted user must not stop the scripts of another tenant.
+            let namespace = (!rights.is_empty()).then_some(session.namespace);
+            return Err(Box::pin(self.kill_calls(kind, namespace)).await);
+        }
+        if id == Id::Script {
             let (Ok(reply) | Err(reply)) = Box::pin(self.script(args)).await;
             return Err(reply);
         }
         if id == Id::Function {
-            let kills = args[1].eq_ignore_ascii_case(b"kill");
-            return if kills { Err(Reply::error(NOT_BUSY)) } else { Ok(command) };
+            return Ok(command);
         }
         let is_by_digest = matches!(id, Id::EvalSha | Id::EvalShaRo);
         let digest = match is_by_digest {
@@ -81,6 +87,34 @@ impl Router {
         };
         let caller = Caller { rights, is_cluster_client: session.door == ClientPort::Cluster };
         Ok(seal(command, script, caller))
+    }
+
+    /// Whether a command calls a script or a function with the flag `no-writes`. `None` if there
+    /// is no such script or function.
+    pub(in crate::router) async fn has_no_writes_flag(
+        self: Arc<Self>,
+        session: SessionView,
+        command: Command,
+    ) -> Option<bool> {
+        let target = command.args.get(1)?;
+        match command.spec.id {
+            Id::Eval => Some(is_read_only_script(target)),
+            Id::EvalSha => {
+                let digest = Digest::parse(target)?;
+                let body = match self.places.scripts.get(&digest) {
+                    Some(body) => body,
+                    None => self.fetch(digest).await.ok()?,
+                };
+                Some(is_read_only_script(&body))
+            }
+            Id::Fcall => {
+                let list = Command::parse(vec!["FUNCTION".into(), "LIST".into()]).ok()?;
+                let limits = BatchLimits::new(&[], usize::MAX, None, self.deadline());
+                let map = self.places.map()?;
+                is_read_only_function(&self.function(session, &map, &list, &limits).await, target)
+            }
+            _ => None,
+        }
     }
 
     fn check_level(&self, session: SessionView, command: &Command) -> Result<(), Reply> {
@@ -110,8 +144,7 @@ impl Router {
                 self.places.scripts.flush();
                 Ok(Reply::Ok)
             }
-            // KILL. A script ends by itself at its time limit.
-            _ => Err(Reply::error(NOT_BUSY)),
+            _ => Err(Reply::error("ERR syntax error")),
         }
     }
 
@@ -167,7 +200,7 @@ impl Router {
     }
 
     /// The answers of the other nodes as they arrive. `None` for a node that gave none.
-    fn ask_other_nodes(
+    pub(super) fn ask_other_nodes(
         &self,
         request: &CacheRequest,
     ) -> impl Stream<Item = Option<Reply>> + Unpin + use<> {
@@ -274,6 +307,26 @@ impl Router {
             self.execute_in_group(session, map, group, from_ref(command), limits).await;
         replies.pop().unwrap_or_else(|| Reply::error("ERR FUNCTION was not answered"))
     }
+}
+
+/// Looks a function up in the reply to FUNCTION LIST.
+fn is_read_only_function(libraries: &Reply, name: &[u8]) -> Option<bool> {
+    fn is(reply: &Reply, word: &[u8]) -> bool {
+        matches!(reply, Reply::Bulk(text) | Reply::Simple(text) if text.eq_ignore_ascii_case(word))
+    }
+    fn field<'a>(reply: &'a Reply, name: &[u8]) -> Option<&'a Reply> {
+        let Reply::Map(fields) = reply else { return None };
+        fields.iter().find(|(key, _)| is(key, name)).map(|(_, value)| value)
+    }
+    fn items(reply: &Reply) -> &[Reply] {
+        match reply {
+            Reply::Array(all) | Reply::Set(all) => all,
+            _ => &[],
+        }
+    }
+    let mut all = items(libraries).iter().filter_map(|it| field(it, b"functions")).flat_map(items);
+    let function = all.find(|it| field(it, b"name").is_some_and(|known| is(known, name)))?;
+    Some(items(field(function, b"flags")?).iter().any(|flag| is(flag, b"no-writes")))
 }
 
 /// The library that a successful FUNCTION has loaded or deleted; `None` if it may have changed any.

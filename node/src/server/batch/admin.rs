@@ -23,7 +23,7 @@ pub(super) fn is_admin(command: &Command) -> bool {
     }
 }
 
-/// Whether CLIENT PAUSE WRITE holds a command back.
+/// Whether CLIENT PAUSE WRITE holds a command back, unless its script has the flag `no-writes`.
 fn may_write(command: &Command) -> bool {
     let spec = command.spec;
     match subcommand(spec.id, &command.args) {
@@ -48,14 +48,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
+    /// Whether CLIENT PAUSE WRITE holds back a command, or for EXEC one of its transaction.
+    async fn counts_as_write(&mut self, command: &Command) -> bool {
+        let candidates = match command.spec.id {
+            Id::Exec => self.session.transaction.queued_where(may_write),
+            _ if may_write(command) => vec![command],
+            _ => return false,
+        };
+        for candidate in candidates {
+            let Ok(view) = self.session.view() else { return true };
+            let backend = self.session.shared.backend.clone();
+            if !backend.is_read_only_call(view, candidate.clone()).await {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Waits while a pause holds this command back. False if the connection ends instead, or if
     /// the command is refused because its user has lost a right meanwhile.
     pub(super) async fn wait_while_paused(&mut self, command: &Command) -> bool {
         let shared = self.session.shared.clone();
-        let writes = match command.spec.id {
-            Id::Exec => self.session.transaction.any_queued(may_write),
-            _ => may_write(command),
-        };
+        let writes = self.counts_as_write(command).await;
         // Otherwise a pause of all commands that was set too long would need a restart.
         let lifts = local::display_name(command) == "client|unpause";
         if lifts || shared.pause.holds(writes).is_none() {

@@ -1,6 +1,6 @@
 //! CONFIG: this node's settings, under their Redis names where those exist.
 
-use super::super::backend::ClientPort;
+use super::super::backend::{ClientPort, SCRIPT_TIME_LIMIT_NAMES};
 use super::super::session::Session;
 use super::super::settings::Values;
 use super::{error_about, integer, kill, syntax_error};
@@ -35,12 +35,20 @@ fn names_events(name: &Bytes) -> bool {
     name.eq_ignore_ascii_case(notify::SETTING_NAME.as_bytes())
 }
 
-/// Whether a CONFIG command reads or sets `notify-keyspace-events`, which groups store.
+fn names_time_limit(name: &[u8]) -> bool {
+    SCRIPT_TIME_LIMIT_NAMES.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+}
+
+/// Whether a CONFIG command reads or sets `notify-keyspace-events`, which groups store, or sets the
+/// time limit of their scripts.
 pub(in crate::server) fn involves_groups(command: &Command) -> bool {
     let mut args = command.args.iter().skip(2);
     match super::display_name(command) {
         "config|get" => args.any(|it| glob_matches(it, notify::SETTING_NAME.as_bytes(), true)),
-        "config|set" => command.args.len() >= 4 && args.step_by(2).any(names_events),
+        "config|set" => {
+            command.args.len() >= 4
+                && args.step_by(2).any(|it| names_events(it) || names_time_limit(it))
+        }
         _ => false,
     }
 }
@@ -55,7 +63,13 @@ pub(in crate::server) async fn with_groups(
         check(session, args)?;
         let value = args.chunks(2).find(|pair| names_events(&pair[0])).map(|pair| &pair[1]);
         let flags = value.and_then(|value| parse_flags(value).ok());
-        backend.keyspace_events(session.view()?, flags).await?;
+        if flags.is_some() {
+            backend.clone().keyspace_events(session.view()?, flags).await?;
+        }
+        let limit = args.chunks(2).rfind(|pair| names_time_limit(&pair[0]));
+        if let Some(ms) = limit.and_then(|pair| integer(&pair[1])) {
+            backend.set_script_time_limit(ms as u64).await?;
+        }
         return Ok(apply(session, args));
     }
     let read = session.view().map(|view| backend.keyspace_events(view, None));
@@ -210,6 +224,8 @@ fn assign(session: &Session, values: &mut Values, name: &str, text: &[u8]) -> Re
         notify::SETTING_NAME => _ = parse_flags(text)?,
         "slowlog-max-len" => values.slowlog_entries_max = number(text, 0..=i64::MAX)? as usize,
         "timeout" => values.idle_max_seconds = number(text, 0..=i64::from(i32::MAX))? as u64,
+        // Every node gets it: see `with_groups`.
+        _ if names_time_limit(name.as_bytes()) => _ = number(text, 0..=i64::MAX)?,
         _ => return Ok(false),
     }
     Ok(true)

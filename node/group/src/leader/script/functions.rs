@@ -16,12 +16,15 @@ use flotilla_eval::{LIBRARIES_MAX, dump_libraries, read_libraries, versions};
 use flotilla_model::view::{Rows, View};
 use flotilla_protocol::command::{Command, Id, glob_matches, subcommand};
 use flotilla_protocol::resp::Reply;
-use flotilla_script::{FunctionInfo, Sandbox, TIME_MAX};
+use flotilla_script::{FunctionInfo, Sandbox};
 use std::collections::HashSet;
 use std::io;
+use std::time::Duration;
 
 /// The size of all libraries of a namespace. Their dump must fit into one argument.
 const LIBRARY_BYTES_MAX: usize = 4 << 20;
+/// A command that has loaded libraries for this long loads no further one.
+const RESTORE_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl Leader {
     /// Evaluates a FUNCTION command into a draft.
@@ -208,7 +211,7 @@ impl Catalog<'_> {
     fn insert_all(&mut self, codes: &[Bytes], replaces: bool) -> Result<(), Reply> {
         let began = (self.timer)();
         for code in codes {
-            if (self.timer)() - began > TIME_MAX {
+            if (self.timer)() - began > RESTORE_TIME_MAX {
                 return Err(Reply::error(
                     "ERR not restored: these libraries take more than a second to load; load them \
                      one by one",

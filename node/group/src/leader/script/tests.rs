@@ -56,6 +56,7 @@ fn a_script_is_one_entry_and_reads_its_own_writes() {
 #[test]
 fn an_error_keeps_earlier_writes_and_a_broken_limit_does_not() {
     let mut solo = Solo::new(false);
+    solo.leader.scripts.time_limit.set_ms(1000);
     assert!(eval(&mut solo, "redis.call('set', 'a', 1) error('x')", "0").starts_with("-ERR user"));
     for (rest, wanted) in [
         ("while true do end", "time limit"),
@@ -73,6 +74,7 @@ fn an_error_keeps_earlier_writes_and_a_broken_limit_does_not() {
 #[test]
 fn a_pipeline_of_slow_scripts_lets_other_clients_in() {
     let mut solo = Solo::new(false);
+    solo.leader.scripts.time_limit.set_ms(600);
     let endless = with_text("EVAL", "while true do end", "0");
     let outcomes = outcomes(&mut solo, vec![endless.clone(), endless]);
     assert!(matches!(outcomes[..], [Outcome::Done(Reply::Error(_)), Outcome::NotApplied { .. }]));
@@ -88,6 +90,15 @@ fn a_script_in_a_transaction_shares_its_fate() {
     assert_eq!(exec("return redis.call('incr', 'a')"), "*3 :1 :2 :3");
     assert!(exec("string.rep('x', 2^30)").starts_with("-ERR script stopped without effect"));
     assert_eq!(exec("return redis.error_reply('MY fault')"), "*3 :4 -MY fault :5");
+}
+
+#[test]
+fn the_scripts_of_a_transaction_share_the_time_limit() {
+    let mut solo = Solo::new(false);
+    solo.leader.scripts.time_limit.set_ms(50);
+    let then = vec![with_text("EVAL", "for i = 1, 2e5 do end", "0"); 2000];
+    let reply = show(&solo.ask(Ask::Transact(Transaction { then, ..Transaction::default() })));
+    assert!(reply.contains("time limit of 50 ms (lua-time-limit)"), "{reply}");
 }
 
 #[test]

@@ -1,0 +1,83 @@
+//! Kills scripts and sets their time limit. A script runs at whichever node leads its group, so
+//! both go to every node.
+
+use crate::router::{Places, Router};
+use bytes::Bytes;
+use flotilla_base::codec::Encoder;
+use flotilla_group::messages::script::CacheRequest;
+use flotilla_protocol::resp::Reply;
+use flotilla_script::CallKind;
+use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::policy::FormatLevel;
+use futures::StreamExt;
+
+impl Places {
+    /// Answers another node's request about scripts.
+    pub(crate) fn serve_scripts(&self, request: &CacheRequest) -> Bytes {
+        let mut out = Encoder::new();
+        self.script_reply(request).to_wire(&mut out);
+        out.into_bytes()
+    }
+
+    fn script_reply(&self, request: &CacheRequest) -> Reply {
+        match request {
+            CacheRequest::Fetch(digest) => Reply::bulk_or_null(self.scripts.get(digest)),
+            CacheRequest::Exists(digests) => {
+                let exists = |digest| Reply::Int(i64::from(self.scripts.get(digest).is_some()));
+                Reply::Array(digests.iter().map(exists).collect())
+            }
+            CacheRequest::Flush => {
+                self.scripts.flush();
+                Reply::Ok
+            }
+            CacheRequest::Kill(kind, namespace) => {
+                let Some(map) = self.map() else { return Reply::Int(0) };
+                let meant =
+                    map.groups.iter().filter(|it| namespace.is_none_or(|id| id == it.namespace));
+                let local = meant.filter_map(|it| self.group(it.id));
+                Reply::Int(local.map(|group| i64::from(group.scripts.kill(*kind))).sum())
+            }
+            CacheRequest::TimeLimit(ms) => {
+                self.set_script_time_limit(*ms);
+                Reply::Ok
+            }
+        }
+    }
+}
+
+impl Router {
+    /// SCRIPT KILL or FUNCTION KILL, in one namespace or in all.
+    pub(super) async fn kill_calls(&self, kind: CallKind, namespace: Option<NamespaceId>) -> Reply {
+        let replies = self.ask_every_node(CacheRequest::Kill(kind, namespace)).await;
+        match replies.iter().any(|reply| matches!(reply, Reply::Int(1..))) {
+            true => Reply::Ok,
+            false => Reply::error("NOTBUSY No scripts in execution right now."),
+        }
+    }
+
+    /// Sets `lua-time-limit` on every node. The error is the reply.
+    pub(in crate::router) async fn broadcast_time_limit(&self, ms: u64) -> Result<(), Reply> {
+        let set = self.ask_every_node(CacheRequest::TimeLimit(ms)).await.len();
+        let live =
+            self.places.map().map_or(1, |map| map.nodes.iter().filter(|it| it.alive).count());
+        if set >= live {
+            return Ok(());
+        }
+        Err(Reply::error(format!(
+            "ERR lua-time-limit was set on only {set} of {live} nodes: repeat the command when all \
+             answer and the cluster is at format level 4"
+        )))
+    }
+
+    /// The replies of this node and, from format level 4, of the others that answer.
+    async fn ask_every_node(&self, request: CacheRequest) -> Vec<Reply> {
+        let mut replies = vec![self.places.script_reply(&request)];
+        if self.places.map().is_some_and(|map| map.level >= FormatLevel::FOUR) {
+            let mut answers = self.ask_other_nodes(&request);
+            while let Some(answer) = answers.next().await {
+                replies.extend(answer);
+            }
+        }
+        replies
+    }
+}
