@@ -24,9 +24,11 @@ use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{GroupId, Role};
 use flotilla_topology::slot::Slot;
+use futures::FutureExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 /// How late a poll's response may be before the poll is resent, to the same or another leader.
@@ -57,6 +59,7 @@ struct Waiting {
     began: Instant,
     /// A poll was accepted before, so a full wait queue no longer fails the command.
     admitted: bool,
+    has_polled: bool,
     hint: Option<String>,
     backoff: Backoff,
 }
@@ -69,12 +72,15 @@ impl Waiting {
     }
 
     /// The next poll. Its duration is rounded up, to avoid busy polling in the last millisecond.
-    fn poll(&self, left: Duration) -> Wait {
+    fn poll(&mut self, left: Duration) -> Wait {
         let max = left.saturating_add(Duration::from_micros(999)).min(WAIT_MAX);
         let Awaited { keys, ty, .. } = &self.awaited;
         let conditions = Awaited::stream_waits(&self.command);
         let keys = keys.iter().cloned().chain(conditions.iter().map(StreamWait::encode)).collect();
-        Wait { keys, ty: *ty, waited: self.began.elapsed(), max }
+        // First polls keep their order of arrival, even if the leader takes several at once.
+        let is_repeated = std::mem::replace(&mut self.has_polled, true);
+        let waited = if is_repeated { self.began.elapsed() } else { Duration::ZERO };
+        Wait { keys, ty: *ty, waited, max }
     }
 
     /// Records the leader hint of a rejected poll, and returns the pause before the next one.
@@ -101,7 +107,15 @@ impl Router {
             Err(reply) => return Some(reply),
         };
         let (began, backoff) = (Instant::now(), Backoff::new(RETRY_PAUSE_MIN, POLL_PAUSE_MAX));
-        let mut waiting = Waiting { command, awaited, began, admitted: false, hint: None, backoff };
+        let mut waiting = Waiting {
+            command,
+            awaited,
+            began,
+            admitted: false,
+            has_polled: false,
+            hint: None,
+            backoff,
+        };
         while let Some(left) = waiting.left() {
             if let Some(resolving) = StreamWait::resolving(&waiting.command) {
                 // The first attempt found no leader. This one is a read, so it can be abandoned.
@@ -121,11 +135,17 @@ impl Router {
             let hint = waiting.hint.take();
             let wait = waiting.poll(left);
             let poll_timeout = left.min(wait.max + POLL_GRACE);
+            // The poll enters a local leader's queue before `ended` counts the client as blocked,
+            // so it precedes the writes of whoever has seen that count.
+            let poll = unconstrained(self.poll(session, wait, hint));
             let polled = tokio::select! {
                 biased;
+                polled = tokio::time::timeout(poll_timeout, poll) => polled,
                 ended = blocked.ended() => return ended.reply(),
-                polled = tokio::time::timeout(poll_timeout, self.poll(session, wait, hint)) => polled,
             };
+            if let Some(ended) = unconstrained(blocked.ended()).now_or_never() {
+                return ended.reply();
+            }
             let pause = match polled.unwrap_or(PollResult::NoLeader(None)) {
                 PollResult::Answer(reply) => return Some(reply),
                 PollResult::Full(reply) if !waiting.admitted => return Some(reply),

@@ -1,8 +1,8 @@
 //! A blocked client: what unblocks it, and its blocked status as other clients see it.
 //!
 //! Invariants: a wait is ended exactly once, by its connection or by CLIENT UNBLOCK, whichever
-//! comes first. The client counts as blocked for as long as the value that represents its wait is
-//! alive.
+//! comes first. The client counts as blocked from the first poll of [`BlockedClient::ended`] until
+//! that value is dropped, so a backend can register the wait before other clients see it.
 
 use super::clients::ClientRecord;
 use super::listener::Shared;
@@ -38,17 +38,20 @@ pub struct BlockedClient {
     record: Arc<ClientRecord>,
     interrupted: oneshot::Receiver<Ended>,
     ended: Option<Ended>,
+    is_counted: bool,
 }
 
 impl BlockedClient {
     pub(super) fn begin(shared: Arc<Shared>, record: Arc<ClientRecord>) -> BlockedClient {
-        shared.stats.waits(true);
         let interrupted = record.begin_wait();
-        BlockedClient { shared, record, interrupted, ended: None }
+        BlockedClient { shared, record, interrupted, ended: None, is_counted: false }
     }
 
     /// Completes when the wait is interrupted. Cancel-safe, and may be called repeatedly.
     pub async fn ended(&mut self) -> Ended {
+        if !std::mem::replace(&mut self.is_counted, true) {
+            self.shared.stats.waits(true);
+        }
         match self.ended {
             Some(ended) => ended,
             None => {
@@ -62,6 +65,8 @@ impl BlockedClient {
 impl Drop for BlockedClient {
     fn drop(&mut self) {
         self.record.leave_wait();
-        self.shared.stats.waits(false);
+        if self.is_counted {
+            self.shared.stats.waits(false);
+        }
     }
 }

@@ -119,7 +119,7 @@ const KEYS_IN_TURN: &[&str] = &[
     "a> BLPOP k j 0",
     "b> BLPOP k j 0",
     "c MULTI",
-    "c RPUSH k k1 k2",
+    "c RPUSH k same same", // a woken client that is slow may be overtaken
     "c RPUSH j j1",
     "c EXEC",
     "a<",
@@ -454,4 +454,21 @@ async fn a_blocking_command_waits_for_its_timeout() {
     assert_eq!(refused, "-ERR a command may wait for at most 1024 keys: name fewer\r\n");
     let crossed = client.ask("BLPOP a b 0").await;
     assert!(crossed.starts_with("-CROSSSLOT"), "{crossed}");
+}
+
+#[tokio::test]
+async fn a_client_counts_as_blocked_only_once_its_backend_waits() {
+    let shared =
+        Arc::new(crate::server::listener::Shared::new(Fake::new(), ServerConfig::default()));
+    let client = shared.clients.enter(ClientPort::Plain, String::new(), String::new());
+    let count = || shared.stats.waiting.load(std::sync::atomic::Ordering::Relaxed);
+    for polls in 0..3 {
+        let mut blocked = BlockedClient::begin(shared.clone(), client.record.clone());
+        for _ in 0..polls {
+            assert_eq!(blocked.ended().now_or_never(), None);
+        }
+        assert_eq!(count(), usize::from(polls > 0));
+        drop(blocked);
+        assert_eq!(count(), 0);
+    }
 }
