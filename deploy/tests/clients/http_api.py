@@ -265,7 +265,7 @@ def bad_input(url):
     first, no_value = put("safe", "changed"), {"op": "set", "key": "x"}
     api.refuses(400, "operations[1]", "/batch_write", {"operations": [first, no_value]})
     api.refuses(413, "key_bytes_max", "/batch_write", {"operations": [first, remove("k" * 70000)]})
-    api.refuses(413, "8192", "/batch_write", {"operations": [first] * 9000})
+    api.refuses(413, "16777216", "/batch_write", {"operations": [first] * 125_000})
     for status, words, conditions in [
         (400, "unknown variant", [{"key": "safe", "op": "like"}]),
         (400, "conditions[0]", [{"key": "safe", "op": "less"}]),

@@ -4,6 +4,8 @@
 //! also be in one group of every other cluster, which may be partitioned differently. Only a shared
 //! slot guarantees that, unless the namespace is colocated: then every cluster has one group.
 
+use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::Policy;
 use flotilla_topology::slot::{Slot, SlotRange};
 
@@ -19,6 +21,34 @@ pub fn may_use_together(
     let needs_one_slot = synced && !policy.options.colocated;
     group.contains(first)
         && slots.all(|slot| slot == first || (!needs_one_slot && group.contains(slot)))
+}
+
+/// Whether a command works on all keys of one namespace, and on nothing else.
+#[inline]
+pub fn uses_all_keys(command: &Command) -> bool {
+    matches!(command.spec.id, Id::DbSize | Id::Keys | Id::Scan | Id::RandomKey | Id::FlushDb)
+}
+
+/// Checks that the group with the slots `group` can execute a command that [`uses_all_keys`] inside
+/// a transaction or script. The error is the reply.
+pub fn check_all_keys(
+    policy: &Policy,
+    synced: bool,
+    group: SlotRange,
+    command: &Command,
+) -> Result<(), Reply> {
+    let ends = [group.first, group.last];
+    let place = if group != SlotRange::ALL {
+        "a namespace with several partitions"
+    } else if command.spec.is_write() && !may_use_together(policy, synced, group, ends) {
+        "a synced namespace that is not colocated"
+    } else {
+        return Ok(());
+    };
+    Err(Reply::error(format!(
+        "ERR '{}' cannot be part of a transaction or script in {place}: call it outside",
+        command.spec.name
+    )))
 }
 
 #[cfg(test)]

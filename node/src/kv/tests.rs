@@ -49,7 +49,8 @@ async fn transactions_are_atomic_under_contention_and_without_scripts() {
     assert_eq!(kv.scan_prefix(Scan::prefix("k")).await.unwrap(), Page::default());
     kv.in_namespace("1").batch_write(spread).await.unwrap();
     assert_eq!(kv.in_namespace("1").scan_prefix(Scan::prefix("k")).await.unwrap().items.len(), 20);
-    assert_eq!(reason(kv.batch_write(vec![Write::delete("k"); 9000]).await), Reason::TooLarge);
+    kv.batch_write(vec![Write::delete("k"); 9000]).await.unwrap();
+    assert_eq!(reason(kv.batch_write(vec![Write::delete("k"); 300_000]).await), Reason::TooLarge);
     node.shutdown().await;
 }
 

@@ -3,7 +3,7 @@
 use crate::router::cross_slot;
 use crate::server::{ClientPort, SessionView, unknown_outcome};
 use bytes::Bytes;
-use flotilla_eval::colocation::may_use_together;
+use flotilla_eval::colocation::{check_all_keys, may_use_together, uses_all_keys};
 use flotilla_protocol::command::{Command, Split};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
@@ -316,6 +316,19 @@ pub fn place<'k>(
         }
     }
     Ok((group.id, first))
+}
+
+/// Refuses a transaction's command on all keys, unless one group can execute it.
+pub(super) fn check_keyless(
+    map: &ClusterMap,
+    namespace: NamespaceId,
+    command: &Command,
+) -> Result<(), Reply> {
+    if !uses_all_keys(command) {
+        return Ok(());
+    }
+    let slots = owner(map, namespace, KEYLESS_SLOT)?.slots;
+    check_all_keys(&map.policy(namespace), is_synced(map, namespace), slots, command)
 }
 
 fn cross_prefix() -> Reply {

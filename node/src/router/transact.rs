@@ -4,7 +4,7 @@
 use crate::router::commands::transfer::drop_own_database;
 use crate::router::exec::{moved_to, try_again, unknown};
 use crate::router::leaders::{FORWARD_DEADLINE, forward_deadline, script_allowance};
-use crate::router::split::place;
+use crate::router::split::{check_keyless, place};
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{ClientPort, Deadline, SessionView};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use flotilla_group::messages::exec::{Outcome, decode_outcomes};
 use flotilla_group::messages::ticket::Ticket;
 use flotilla_group::messages::transaction::{Ask, AskRequest, Transaction, Watch, watched};
 use flotilla_group::replica::provisional::Release;
-use flotilla_net::transport::{Class, RpcError, kinds};
+use flotilla_net::transport::{Class, PAYLOAD_BYTES_MAX, RpcError, kinds};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
@@ -37,10 +37,11 @@ impl Router {
     /// reply.
     pub(super) fn may_queue(&self, session: SessionView, command: &Command) -> Result<(), Reply> {
         self.admit(session.namespace, command)?;
-        if command.first_key().is_none() {
-            return Ok(()); // the other commands decide the group
-        }
         let map = self.places.map().ok_or_else(no_map)?;
+        if command.first_key().is_none() {
+            // The other commands decide the group.
+            return check_keyless(&map, session.namespace, command);
+        }
         let (group, slot) = place(&map, session, command.keys())?;
         match (session.door, self.places.leader(&map, group, None)) {
             // As in Redis Cluster, redirect the client before it has sent the other commands.
@@ -80,7 +81,9 @@ impl Router {
     ) -> Result<(Reply, Option<Release>), Reply> {
         let map = self.places.map().ok_or_else(no_map)?;
         transaction.commands().try_for_each(|command| self.admit(session.namespace, command))?;
+        transaction.check_level(self.places.level())?;
         for command in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
+            check_keyless(&map, session.namespace, command)?;
             if command.copies_to_database() {
                 drop_own_database(&map, session, command);
             }
@@ -180,6 +183,9 @@ impl Router {
         node: &str,
         ask: Ask,
     ) -> (Outcome, Option<Release>) {
+        if let Some(refusal) = too_large_to_forward(&ask) {
+            return (Outcome::Done(refusal), None);
+        }
         let not_applied = Outcome::NotApplied { leader: None };
         let Some(client) = self.places.client(Role::Node, node) else { return (not_applied, None) };
         let allowance = |commands: &[Command]| script_allowance(&self.places, commands);
@@ -208,10 +214,38 @@ impl Router {
     }
 }
 
+/// The calls of a script share its body in memory, but each carries a copy on the wire.
+fn too_large_to_forward(ask: &Ask) -> Option<Reply> {
+    let Ask::Transact(transaction) = ask else { return None };
+    let args = transaction.commands().flat_map(|command| &command.args);
+    (args.map(Bytes::len).sum::<usize>() > PAYLOAD_BYTES_MAX).then(|| {
+        Reply::error(format!(
+            "ERR a transaction may hold at most {PAYLOAD_BYTES_MAX} bytes, counting the body of \
+             each script that it calls: use several"
+        ))
+    })
+}
+
 fn moved(slot: Slot, to: &str) -> Reply {
     Reply::error(format!("MOVED {slot} {to}"))
 }
 
 pub(super) fn no_map() -> Reply {
     Reply::error("TRYAGAIN this node has no partition map yet: is PD reachable?")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_copy_of_a_script_counts_towards_a_forwarded_transaction() {
+        let mut call = flotilla_group::testing::command("EVAL body 0");
+        call.args[1] = Bytes::from(vec![b' '; PAYLOAD_BYTES_MAX / 100]);
+        for (calls, is_refused) in [(99, false), (101, true)] {
+            let transaction =
+                Transaction { then: vec![call.clone(); calls], ..Transaction::default() };
+            assert_eq!(too_large_to_forward(&Ask::Transact(transaction)).is_some(), is_refused);
+        }
+    }
 }

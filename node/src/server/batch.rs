@@ -22,6 +22,7 @@ use super::memory::FREE_BYTES;
 use super::scripting;
 use super::session::{Session, Silence};
 use super::socket::{ClientSocket, End};
+use super::transaction::is_report;
 use bytes::Bytes;
 use flotilla_eval::StreamWait;
 use flotilla_group::messages::transaction::Transaction;
@@ -453,10 +454,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
 
     async fn exec(&mut self) -> Reply {
         // These commands take effect only if the final reply is a success.
-        let changes_session = self
-            .session
-            .transaction
-            .has_local(|id| id == Id::Select || pushes::changes_subscriptions(id));
+        let changes_session = self.session.transaction.has_local(|id| {
+            matches!(id, Id::Select | Id::Client) || pushes::changes_subscriptions(id)
+        });
         let mut closed = match self.session.transaction.close() {
             Ok(closed) => closed,
             Err(reply) => return reply,
@@ -488,15 +488,26 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             self.session.written.leave(&self.session.namespace);
             self.session.namespace = selected; // the queued SELECTs are executed below
         }
-        let local = |command: &Command| local::execute(self.session, command);
-        closed.answer(reply, local, |command, reply| {
-            shared.stats.answered(command.spec, reply, took);
-            shared.timed(&record, std::slice::from_ref(command), own);
+        let Reply::Array(of_group) = reply else { return reply };
+        let (mut replies, mut bytes) = (Vec::with_capacity(of_group.len()), 0);
+        for (command, reply) in closed.with_replies(of_group) {
+            let reply = match reply {
+                Some(reply) => reply,
+                None if bytes > COMMAND_REPLY_BYTES_MAX && is_report(&command) => {
+                    Reply::too_large()
+                }
+                None => Box::pin(self.queued_local(&command)).await.unwrap_or_else(|error| error),
+            };
+            shared.stats.answered(command.spec, &reply, took);
+            shared.timed(&record, std::slice::from_ref(&command), own);
             if let Some((namespace, record)) = &shown {
-                let sent = flotilla_group::messages::script::unsealed(command);
-                shared.monitors.show(namespace, &record.peer, sent.as_ref().unwrap_or(command));
+                let sent = flotilla_group::messages::script::unsealed(&command);
+                shared.monitors.show(namespace, &record.peer, sent.as_ref().unwrap_or(&command));
             }
-        })
+            bytes += reply.size();
+            replies.push(reply);
+        }
+        Reply::Array(replies)
     }
 
     async fn txn(&mut self, args: &[Bytes]) -> Reply {
@@ -524,6 +535,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         transaction: Transaction,
         needs_final: bool,
     ) -> Reply {
+        let flush = transaction.commands().find(|it| it.spec.id == Id::FlushDb).cloned();
+        if let Some(flush) = flush {
+            Box::pin(self.note_deletion(&flush)).await;
+        }
         self.session.written.note_changes(transaction.commands());
         self.note_write();
         if let Some(pushes) = &mut self.session.pushes {

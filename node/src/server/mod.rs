@@ -10,7 +10,7 @@
 //!   client that sends too fast gets TCP backpressure.
 //! * A blocking command (`blocked`) runs alone: earlier replies are flushed, up to
 //!   `BATCH_BYTES_MAX` bytes of further input are buffered, and a disconnect cancels the wait.
-//! * After MULTI, commands are only queued (`TRANSACTION_COMMANDS_MAX`); EXEC submits them as a
+//! * After MULTI, commands are only queued (`TRANSACTION_BYTES_MAX`); EXEC submits them as a
 //!   unit.
 //! * Replies are sent in request order, with one write per batch unless they are large.
 //! * Input from a client that is not reading its replies is buffered up to a limit, because many

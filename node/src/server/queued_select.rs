@@ -6,6 +6,7 @@
 
 use super::login::selected_by;
 use super::session::Session;
+use flotilla_eval::colocation::uses_all_keys;
 use flotilla_protocol::command::{Command, Family, Id, Place};
 use flotilla_protocol::resp::Reply;
 
@@ -34,7 +35,9 @@ impl Session {
                 })?;
             } else if (spec.family, spec.place) == (Family::PubSub, Place::Connection) {
                 return Err(abort("SELECT and subscriptions cannot be in one transaction"));
-            } else if spec.place == Place::Group && *used.get_or_insert(selected) != selected {
+            } else if (spec.place == Place::Group || uses_all_keys(command))
+                && *used.get_or_insert(selected) != selected
+            {
                 return Err(abort("a transaction can use the keys of only one database"));
             }
         }

@@ -3,6 +3,7 @@
 //! Pure state, like the session that holds it. Error texts and the order of checks match Redis.
 //! Invariant: after a failure to queue a command or to watch a key, EXEC executes nothing.
 
+use super::local::display_name;
 use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, WATCHES_MAX, Watch, refusal, too_large};
 use flotilla_protocol::command::{Command, Family, Id, Place};
@@ -13,10 +14,39 @@ use flotilla_topology::ids::NamespaceId;
 enum Queued {
     /// Executed by the group.
     Group(Command),
-    /// Answered by the connection, like PING, ECHO, TIME and UNWATCH.
+    /// Answered by the connection, after the group has executed its part.
     Local(Command),
     /// A scripting command that the node answered when EXEC began.
     Answered(Command, Reply),
+}
+
+/// Whether a command only describes the server or the connection, and can be queued.
+pub(super) fn is_report(command: &Command) -> bool {
+    match command.spec.id {
+        Id::Info | Id::Role | Id::LastSave | Id::Lolwut | Id::Command | Id::PubSub => true,
+        Id::Acl | Id::Client | Id::Config => matches!(
+            display_name(command),
+            "acl|whoami"
+                | "client|getname"
+                | "client|id"
+                | "client|info"
+                | "client|list"
+                | "config|get"
+        ),
+        _ => false,
+    }
+}
+
+/// Whether the connection answers a command of a transaction itself.
+fn is_local(command: &Command) -> bool {
+    let spec = command.spec;
+    is_report(command)
+        || match spec.id {
+            Id::Ping | Id::Echo | Id::Time | Id::Unwatch | Id::Select => true,
+            Id::Wait | Id::WaitAof => true,
+            Id::Client => matches!(display_name(command), "client|setname" | "client|setinfo"),
+            _ => (spec.family, spec.place) == (Family::PubSub, Place::Connection),
+        }
 }
 
 /// The commands queued since MULTI.
@@ -132,11 +162,8 @@ impl Pending {
         may: impl FnOnce(&Command) -> Result<(), Reply>,
     ) -> Reply {
         let Some(queue) = &mut self.queue else { return Reply::error("ERR there is no MULTI") };
-        let local = matches!(command.spec.id, Id::Ping | Id::Echo | Id::Time | Id::Unwatch);
+        let local = is_local(&command);
         queue.selects |= command.spec.id == Id::Select;
-        let local = local
-            || command.spec.id == Id::Select
-            || (command.spec.family, command.spec.place) == (Family::PubSub, Place::Connection);
         let refused = match (local, refusal(&command)) {
             (true, _) => None,
             _ if command.spec.id == Id::Script => None, // answered by `Closed::prepared`
@@ -266,27 +293,15 @@ impl Closed {
         (!nothing).then(|| Transaction { watches, then, ..Transaction::default() })
     }
 
-    /// Merges the group's replies with the local ones into the reply to EXEC. Calls `each` for
-    /// every command.
-    pub(super) fn answer(
-        self,
-        reply: Reply,
-        mut local: impl FnMut(&Command) -> Reply,
-        mut each: impl FnMut(&Command, &Reply),
-    ) -> Reply {
-        let Reply::Array(replies) = reply else { return reply };
-        let mut replies = replies.into_iter();
-        let mut all = Vec::with_capacity(self.commands.len());
-        for queued in &self.commands {
-            let (command, reply) = match queued {
-                Queued::Local(command) => (command, Some(local(command))),
-                Queued::Group(command) => (command, replies.next()),
-                Queued::Answered(command, reply) => (command, Some(reply.clone())),
-            };
-            let reply = reply.unwrap_or_else(|| Reply::error("ERR the group returned no reply"));
-            each(command, &reply);
-            all.push(reply);
-        }
-        Reply::Array(all)
+    /// Pairs each command with its reply, given those of the group. A local command has none yet.
+    pub(super) fn with_replies(self, of_group: Vec<Reply>) -> Vec<(Command, Option<Reply>)> {
+        let mut of_group = of_group.into_iter();
+        let missing = || Reply::error("ERR the group returned no reply");
+        let paired = self.commands.into_iter().map(|queued| match queued {
+            Queued::Local(command) => (command, None),
+            Queued::Group(command) => (command, Some(of_group.next().unwrap_or_else(missing))),
+            Queued::Answered(command, reply) => (command, Some(reply)),
+        });
+        paired.collect()
     }
 }

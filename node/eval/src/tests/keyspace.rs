@@ -61,7 +61,7 @@ fn a_synced_flush_reaches_the_peer_but_spares_keys_that_were_on_their_way() {
 fn a_group_refuses_the_form_of_flushdb_that_clients_send() {
     let mut world = World::new(1, false);
     world.cmd("SET k v");
-    assert!(world.cmd("FLUSHDB").contains("cannot be part of a transaction or script"));
+    assert!(world.cmd("FLUSHDB").contains("syntax error"));
     assert_eq!(world.cmd("DBSIZE"), "1");
 }
 

@@ -29,6 +29,16 @@ fn the_timer_limits_a_transaction() {
 }
 
 #[test]
+fn quick_commands_may_add_up_to_seconds_in_a_transaction() {
+    let mut solo = Solo::new(false);
+    solo.leader.run.timer = || {
+        NOW.set(NOW.get() + Duration::from_micros(400));
+        NOW.get()
+    };
+    assert!(solo.transact(Vec::new(), &["INCR n"; 5000]).ends_with(" :5000"));
+}
+
+#[test]
 fn the_timer_limits_a_pipeline_of_scripts() {
     let mut solo = with_fast_timer();
     let commands = vec![seal_unrestricted(command("EVAL return 0")); 2];

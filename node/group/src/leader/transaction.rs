@@ -10,6 +10,8 @@
 //! only after everything evaluated before it has taken effect, so the client's next read is at
 //! least as new.
 
+mod flush;
+
 use crate::leader::home::Admission;
 use crate::leader::script::Ended;
 use crate::leader::{Leader, LeaderClock};
@@ -20,7 +22,7 @@ use crate::proposer::{JobId, Proposer};
 use bytes::Bytes;
 use flotilla_eval::{EvalContext, MeteredRows, Txn, WRITE_BYTES_MAX};
 use flotilla_model::view::{Overlay, Rows, View};
-use flotilla_protocol::command::{Command, Family};
+use flotilla_protocol::command::{Command, Family, Id};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
@@ -37,6 +39,10 @@ const DRAFT_BYTES_MAX: usize = 64 << 20;
 /// disk stall usually delays only one command.
 const DRAFT_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// Each executed command extends that time by this much, so that quick commands are limited only by
+/// their bytes.
+const TIME_PER_COMMAND: Duration = Duration::from_micros(500);
+
 /// The writes and replies of a transaction or a script so far.
 pub(super) struct Draft {
     /// The total time of its commands, and the time of the slowest one.
@@ -44,6 +50,8 @@ pub(super) struct Draft {
     pub(super) overlay: Overlay,
     replies: Vec<Reply>,
     reply_bytes: usize,
+    /// The error of a flush that stopped half way. The draft must be discarded.
+    failed_flush: Option<Reply>,
     /// The timestamps of the first and the last command with effects.
     stamps: Option<(Stamp, Stamp)>,
     /// A command saw a key expire that is still live by the applied clock, so the entry must
@@ -64,6 +72,7 @@ impl Draft {
             overlay,
             replies: Vec::new(),
             reply_bytes: 0,
+            failed_flush: None,
             stamps: None,
             ticks: false,
             slot: None,
@@ -76,9 +85,10 @@ impl Draft {
         !self.overlay.entry_is_empty()
     }
 
-    /// An error if the draft exceeds its memory limit.
+    /// An error if the draft exceeds its memory limit, or cannot hold a whole flush.
     pub(super) fn too_large(&self) -> Option<Reply> {
-        (self.overlay.entry_bytes() > DRAFT_BYTES_MAX).then(too_much)
+        let is_full = self.overlay.entry_bytes() > DRAFT_BYTES_MAX;
+        self.failed_flush.clone().or_else(|| is_full.then(too_much))
     }
 
     /// Discards the draft's writes, and returns `error`. Keys that it saw expire stay expired.
@@ -98,11 +108,12 @@ impl Draft {
     /// An error if the draft has exceeded a limit. `done` is true if no command is left.
     fn refusal(&self, done: bool) -> Option<Reply> {
         let (all, longest) = self.took;
+        let time_max = DRAFT_TIME_MAX + TIME_PER_COMMAND * self.replies.len() as u32;
         let line = if self.reply_bytes > COMMAND_REPLY_BYTES_MAX {
             "ERR not executed: the replies of this transaction are larger than 48 MiB".to_owned()
-        } else if !done && all - longest > DRAFT_TIME_MAX {
+        } else if !done && all - longest > time_max {
             "ERR not executed: this transaction takes more than a second, excluding its longest \
-             command: split it, or try again if the disk was slow"
+             command and 0.5 ms per command: split it, or try again if the disk was slow"
                 .to_owned()
         } else {
             return self.too_large();
@@ -326,6 +337,20 @@ impl Leader {
 
     /// Evaluates one command into the draft, and returns its reply.
     pub(super) fn draft(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        command: &Command,
+        draft: &mut Draft,
+    ) -> io::Result<Reply> {
+        match command.spec.id {
+            Id::FlushDb => self.draft_flush(rows, clock, command, draft),
+            _ => self.draft_step(rows, clock, command, draft),
+        }
+    }
+
+    /// Evaluates a command, or one step of a flush, under one timestamp.
+    fn draft_step(
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,

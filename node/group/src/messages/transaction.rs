@@ -8,15 +8,19 @@ use super::backup::{DeletionNote, Step};
 use super::events;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_eval::colocation::uses_all_keys;
 use flotilla_eval::{Comparison, Condition};
 use flotilla_protocol::command::{Command, CommandError, Place};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::policy::{KeyspaceEvents, TransferStep};
+use flotilla_topology::policy::{FormatLevel, KeyspaceEvents, TransferStep};
 
 const VERSION: u8 = 1;
-/// Maximum number of commands in a transaction.
-pub const TRANSACTION_COMMANDS_MAX: usize = 8192;
+/// No more commands fit into [`TRANSACTION_BYTES_MAX`], however short they are.
+pub const TRANSACTION_COMMANDS_MAX: usize =
+    TRANSACTION_BYTES_MAX / (size_of::<Command>() + size_of::<Bytes>());
+/// Nodes below format level 4 decode no more commands.
+const LEVEL_3_COMMANDS_MAX: usize = 8192;
 /// Approximate limit on the total size of a transaction's commands.
 pub const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of keys that a connection watches.
@@ -103,11 +107,12 @@ pub struct AskRequest {
     pub ask: Ask,
 }
 
-/// Why a command cannot be part of a transaction, whatever its keys.
+/// Why a command cannot be part of a transaction, whatever its keys and its namespace.
 pub fn refusal(command: &Command) -> Option<Reply> {
     let name = command.spec.name;
     let remedy = match command.spec.place {
         Place::Group => return None,
+        Place::EveryGroup if uses_all_keys(command) => return None,
         Place::Connection => "works on the connection, not on keys: call it outside",
         Place::EveryGroup if command.spec.keys.has_keys() => {
             "works beyond one group: call it outside"
@@ -124,8 +129,7 @@ pub fn too_large(commands: usize, bytes: usize) -> Option<Reply> {
     let fits = commands <= TRANSACTION_COMMANDS_MAX && bytes <= TRANSACTION_BYTES_MAX;
     (!fits).then(|| {
         let line = format!(
-            "ERR a transaction may hold at most {TRANSACTION_COMMANDS_MAX} commands and \
-             {TRANSACTION_BYTES_MAX} bytes: use several"
+            "ERR a transaction may hold at most {TRANSACTION_BYTES_MAX} bytes: use several"
         );
         Reply::error(line)
     })
@@ -142,6 +146,24 @@ impl Transaction {
         let watched = self.watches.iter().map(|watch| &watch.key);
         let conditions = self.conditions.iter().map(|condition| &condition.key);
         watched.chain(conditions).chain(self.commands().flat_map(Command::keys))
+    }
+
+    /// Refuses a transaction that a leader at this format level may be unable to decode.
+    pub fn check_level(&self, level: FormatLevel) -> Result<(), Reply> {
+        if level >= FormatLevel::FOUR {
+            return Ok(());
+        }
+        let limit = if self.then.len() + self.otherwise.len() > LEVEL_3_COMMANDS_MAX {
+            format!("a transaction may hold at most {LEVEL_3_COMMANDS_MAX} commands")
+        } else if let Some(command) = self.commands().find(|command| uses_all_keys(command)) {
+            format!("'{}' cannot be part of a transaction", command.spec.name)
+        } else {
+            return Ok(());
+        };
+        Err(Reply::error(format!(
+            "ERR {limit} below format level 4: upgrade every member of this cluster first (see \
+             flotilla status)"
+        )))
     }
 
     /// Parses the arguments of TXN. The error is the reply to the client.
@@ -432,14 +454,27 @@ mod tests {
         assert_eq!(error("1 GET"), "ERR wrong number of arguments for 'get' command");
         assert_eq!(error("1 FOO"), "ERR unknown command 'FOO', with args beginning with: ");
         for (command, why) in
-            [("2 SELECT x", "connection"), ("1 DBSIZE", "every"), ("1 EXEC", "nest")]
+            [("2 SELECT x", "connection"), ("1 FLUSHALL", "every"), ("1 EXEC", "nest")]
         {
             let error = error(command);
             assert!(error.contains("cannot be part of a transaction") && error.contains(why));
         }
         let many = "2 GET a ".repeat(TRANSACTION_COMMANDS_MAX);
-        assert!(parse(&format!("TXN IF a EXISTS THEN {}", many.trim_end())).is_ok());
-        assert!(error(&format!("{many}2 GET a")).contains("may hold at most 8192 commands"));
+        assert!(error(many.trim_end()).contains("may hold at most 16777216 bytes"));
+    }
+
+    #[test]
+    fn long_and_keyless_transactions_are_forwarded_from_level_4() {
+        let gets = |count| " 2 GET a".repeat(count);
+        for (commands, is_old) in
+            [(gets(8192), true), (gets(8193), false), (" 1 DBSIZE".to_owned(), false)]
+        {
+            let transaction = parse(&format!("TXN IF a EXISTS THEN{commands}")).unwrap();
+            assert_eq!(transaction.check_level(FormatLevel::THREE).is_ok(), is_old);
+            assert_eq!(transaction.check_level(FormatLevel::FOUR), Ok(()));
+            let request = AskRequest { group: GroupId(1), ask: Ask::Transact(transaction) };
+            assert_eq!(AskRequest::decode(&request.encode()), Ok(request));
+        }
     }
 
     #[test]

@@ -34,11 +34,7 @@ impl Router {
         command: &Command,
         deadline: Option<Deadline>,
     ) -> Result<Reply, Reply> {
-        let is_mode =
-            |word: &[u8]| word.eq_ignore_ascii_case(b"SYNC") || word.eq_ignore_ascii_case(b"ASYNC");
-        if command.args.len() > 2 || !command.args[1..].iter().all(|word| is_mode(word)) {
-            return Err(Reply::error("ERR syntax error"));
-        }
+        FlushStep::first(command)?;
         let namespaces: Vec<NamespaceId> = if command.spec.id == Id::FlushAll {
             // A client of a named namespace means its own keys, which FLUSHALL would not delete.
             database_of(map, session, "flushall")?;

@@ -8,6 +8,7 @@ use super::{Batch, within_deadline};
 use flotilla_protocol::command::{Command, Flags, Id, subcommand};
 use flotilla_protocol::resp::Reply;
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -146,6 +147,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         Some(local::execute(self.session, command))
     }
 
+    /// Answers a local command of a transaction. As in Redis, WAIT does not block there.
+    pub(super) async fn queued_local(&mut self, command: &Command) -> Result<Reply, Reply> {
+        match command.spec.id {
+            Id::Config if local::config::involves_groups(command) => {
+                local::config::with_groups(self.session, command).await
+            }
+            Id::Wait | Id::WaitAof => {
+                let wait = Wait::parse(command)?;
+                let mut counts = self.replica_counts(self.session.view()?);
+                Ok(wait.reply(counts.next().await.unwrap_or(0)))
+            }
+            _ => Ok(local::execute(self.session, command)),
+        }
+    }
+
+    /// The rising number of replicas that have the connection's writes. The first needs no wait.
+    fn replica_counts(&self, view: SessionView) -> BoxStream<'static, usize> {
+        let backend = &self.session.shared.backend;
+        let mut namespaces = vec![view.namespace];
+        let earlier = self.session.earlier_namespaces.iter();
+        namespaces.extend(earlier.filter_map(|name| backend.namespace(name)));
+        backend.clone().replicas_with_writes(namespaces)
+    }
+
     /// WAIT and WAITAOF.
     async fn wait_for_replicas(&mut self, command: &Command) -> Option<Reply> {
         let parsed = Wait::parse(command).and_then(|wait| Ok((wait, self.session.view()?)));
@@ -154,10 +179,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             Err(reply) => return Some(reply),
         };
         let (shared, record) = (self.session.shared.clone(), self.session.record.clone());
-        let mut namespaces = vec![view.namespace];
-        let earlier = self.session.earlier_namespaces.iter();
-        namespaces.extend(earlier.filter_map(|name| shared.backend.namespace(name)));
-        let mut counts = shared.backend.clone().replicas_with_writes(namespaces);
+        let mut counts = self.replica_counts(view);
         let mut reached = counts.next().await.unwrap_or(0);
         if wait.is_met(reached) {
             return Some(wait.reply(reached));

@@ -6,14 +6,14 @@ use super::*;
 
 impl Client {
     /// Checks the replies to commands, each written on one line with spaces for line ends.
-    async fn answers(&mut self, steps: &[(&str, &str)]) {
+    pub(super) async fn answers(&mut self, steps: &[(&str, &str)]) {
         for (line, expected) in steps {
             let reply = self.ask(line).await.trim_end().replace("\r\n", " ");
             assert!(reply.starts_with(expected), "{line}: {reply}");
         }
     }
 
-    async fn in_database(address: SocketAddr, number: u8) -> Client {
+    pub(super) async fn in_database(address: SocketAddr, number: u8) -> Client {
         let mut client = Client::connect(address).await;
         client.answers(&[(&format!("SELECT {number}"), "+OK"), ("DEL ready", ":0")]).await;
         client

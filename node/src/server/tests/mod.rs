@@ -5,6 +5,7 @@ mod admin;
 mod against_redis;
 mod blocking;
 mod databases;
+mod keyless;
 mod limits;
 mod pipelines;
 mod protocol;

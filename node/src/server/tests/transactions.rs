@@ -3,7 +3,7 @@
 
 use super::against_redis::Redis;
 use super::*;
-use flotilla_group::messages::transaction::{Ask, TRANSACTION_COMMANDS_MAX, WATCHES_MAX};
+use flotilla_group::messages::transaction::{Ask, WATCHES_MAX};
 use flotilla_group::testing::Solo;
 
 /// A backend with one in-memory group that follows the wall clock.
@@ -288,10 +288,8 @@ async fn a_transaction_is_one_entry_and_commands_beside_it_are_not_in_it() {
 async fn a_command_that_cannot_be_queued_aborts_the_transaction() {
     let (_server, plain, _) = start(Real::new(true), ServerConfig::default()).await;
     for (line, why) in [
-        ("SCAN 0", "every group"),
-        ("DBSIZE", "every group"),
-        ("INFO", "connection"),
-        ("HELLO 3", "connection"),
+        ("FLUSHALL", "every group"),
+        ("CLIENT REPLY OFF", "connection"),
         ("HELLO 3", "connection"),
         ("TXN IF k EXISTS THEN", "nest"),
         ("SET full 1", "disk"),
@@ -329,23 +327,21 @@ async fn a_failed_watch_aborts_the_next_exec() {
 }
 
 #[tokio::test]
-async fn queued_commands_are_limited_in_number_and_size() {
+async fn queued_commands_are_limited_only_in_size() {
     let config = ServerConfig { clients_memory_max: 600 << 20, ..ServerConfig::default() };
     let (_server, plain, _) = start(Real::new(true), config).await;
-    let many = "GET k\r\n".repeat(TRANSACTION_COMMANDS_MAX);
-    let text = talk(plain, format!("MULTI\r\n{many}GET k\r\nEXEC\r\n").as_bytes()).await;
-    let end = "-ERR a transaction may hold at most 8192 commands and 16777216 bytes: \
-        use several\r\n\
-        -EXECABORT Transaction discarded because of previous errors.\r\n";
-    assert!(text.ends_with(end), "{}", &text[text.len() - 300..]);
-    let text = talk(plain, format!("MULTI\r\n{many}EXEC\r\n").as_bytes()).await;
-    assert!(text.ends_with(&format!("*8192\r\n{}", "$-1\r\n".repeat(8192))));
+    let many: String = (0..10_000).map(|key| format!("SET k{key} v\r\n")).collect();
+    let text = talk(plain, format!("MULTI\r\n{many}EXEC\r\nDBSIZE\r\n").as_bytes()).await;
+    assert!(text.ends_with(&format!("*10000\r\n{}:10000\r\n", "+OK\r\n".repeat(10_000))));
 
     let value = "v".repeat(6 << 20);
     let set = request(&["SET", "k", &value]);
-    let input = [b"MULTI\r\n".to_vec(), set.repeat(3), b"EXEC\r\n".to_vec()].concat();
+    let input = [b"MULTI\r\n".to_vec(), set.repeat(3), b"EXEC\r\nEXISTS k\r\n".to_vec()].concat();
     let text = talk(plain, &input).await;
-    assert!(text.contains("+QUEUED\r\n+QUEUED\r\n-ERR a transaction may hold"), "{text}");
+    let expected = "+OK\r\n+QUEUED\r\n+QUEUED\r\n\
+        -ERR a transaction may hold at most 16777216 bytes: use several\r\n\
+        -EXECABORT Transaction discarded because of previous errors.\r\n:0\r\n";
+    assert_eq!(text, expected);
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! One group's part of FLUSHDB, as a series of steps.
 //!
 //! A step is the command `FLUSHDB FROM position`. Its reply is the position of the next step, or OK
-//! after the last one. Clients cannot send this form: the router checks their arguments.
+//! after the last one. Clients cannot send this form: [`FlushStep::first`] refuses it.
 //!
 //! An unsynced group is emptied by its first step. In a synced group, a step deletes some keys as
 //! DEL does. Each step has its own timestamp: peers count an earlier one as received, and could
@@ -29,6 +29,15 @@ pub struct FlushStep {
 }
 
 impl FlushStep {
+    /// The first step of a client's FLUSHDB or FLUSHALL. The error is the reply to bad arguments.
+    pub fn first(command: &Command) -> Result<FlushStep, Reply> {
+        match &command.args[1..] {
+            [] => Ok(FlushStep::default()),
+            [mode] if is(mode, "SYNC") || is(mode, "ASYNC") => Ok(FlushStep::default()),
+            _ => Err(Reply::error("ERR syntax error")),
+        }
+    }
+
     /// The command that executes this step.
     pub fn command(&self) -> Command {
         let spec = &TABLE[Id::FlushDb as usize];
@@ -54,10 +63,7 @@ pub(crate) fn flush_step(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         [_, word, ..] if is(word, "CLEAN") => {
             return super::bulk_clean::clean_step(txn, args, true);
         }
-        _ => {
-            let line = "ERR 'flushdb' cannot be part of a transaction or script: call it outside";
-            return Err(Stop::error(line.to_owned()));
-        }
+        _ => return Err(Stop::syntax()),
     };
     if !txn.is_synced() {
         txn.clear()?;
