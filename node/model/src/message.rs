@@ -36,6 +36,11 @@ pub struct Message {
 pub trait Audience: Debug + Send + Sync {
     /// The subscriptions, on all nodes of this cluster, that match a message on `channel`.
     fn receivers(&self, kind: MessageKind, channel: &[u8]) -> usize;
+
+    /// Those of them that name the channel itself. The default suits an audience without patterns.
+    fn direct_receivers(&self, kind: MessageKind, channel: &[u8]) -> usize {
+        self.receivers(kind, channel)
+    }
 }
 
 impl Message {

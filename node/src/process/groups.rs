@@ -295,6 +295,7 @@ impl GroupKeeper {
         let group = Group::start_under(context, engine, replica.id, raft, applied, clocks, workers);
         group.set_home(map.home_of(info.namespace));
         if let Some(namespace) = map.namespaces.iter().find(|known| known.id == info.namespace) {
+            group.namespace.get_or_init(|| namespace.spec.name.clone());
             let space = self.places.hub.space(crate::server::space_of(namespace));
             group.attach_feed(feed, space.clone(), space.readers.clone());
         }

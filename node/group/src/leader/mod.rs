@@ -55,7 +55,7 @@ use flotilla_topology::api::NamespaceHome;
 use flotilla_topology::policy::Policy;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -200,6 +200,8 @@ pub struct LeaderClock {
 /// The sans-I/O state of a group's leader.
 pub struct Leader {
     context: Arc<GroupContext>,
+    /// The name of the group's namespace, if the node has set it.
+    pub(crate) namespace: Arc<OnceLock<String>>,
     /// The current proposer.
     pub run: Proposer,
     /// What commands may do.
@@ -226,6 +228,7 @@ impl Leader {
         let (maintenance, wait_queue) = (Maintenance::default(), WaitQueue::default());
         Leader {
             context,
+            namespace: Arc::default(),
             run: proposer,
             policy: Policy::UNRESTRICTED,
             proposals: Vec::new(),

@@ -28,7 +28,7 @@ use flotilla_topology::policy::{FormatLevel, SharedPolicy};
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 
@@ -83,6 +83,7 @@ pub(crate) struct Evaluator {
     /// No work is evaluated before this time, because the storage engine is throttled.
     paused_until: Option<Instant>,
     opened: Opened,
+    pub(super) namespace: Arc<OnceLock<String>>,
     pub(super) messaging: Arc<Messaging>,
     pub(super) home: Arc<Mutex<Option<NamespaceHome>>>,
     pub(super) lease: Arc<LeaseSlot>,
@@ -128,6 +129,7 @@ impl Evaluator {
             transfer: None,
             paused_until: None,
             opened,
+            namespace: Arc::default(),
             messaging: Arc::default(),
             home: Arc::default(),
             lease: Arc::default(),
@@ -238,6 +240,7 @@ impl Evaluator {
             self.learn_clocks();
             tracing::info!(group = %self.context.group, term, "serving as leader");
             if let Some(leader) = &mut self.leader {
+                leader.namespace = self.namespace.clone();
                 leader.run.overlay.audience = Some(self.messaging.clone());
             }
         }

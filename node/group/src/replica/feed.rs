@@ -231,6 +231,10 @@ impl Audience for Messaging {
     fn receivers(&self, kind: MessageKind, channel: &[u8]) -> usize {
         self.0.get().map_or(0, |(_, audience)| audience.receivers(kind, channel))
     }
+
+    fn direct_receivers(&self, kind: MessageKind, channel: &[u8]) -> usize {
+        self.0.get().map_or(0, |(_, audience)| audience.direct_receivers(kind, channel))
+    }
 }
 
 impl Group {

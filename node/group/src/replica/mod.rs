@@ -78,7 +78,7 @@ use flotilla_topology::ids::{ClusterId, ReplicaId};
 use flotilla_topology::policy::{Policy, SharedPolicy};
 use parking_lot::Mutex;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -97,6 +97,8 @@ pub struct QueueFull;
 pub struct Group {
     /// The group's identity and settings.
     pub context: Arc<GroupContext>,
+    /// The name of its namespace, for SELECT in scripts. The node sets it.
+    pub namespace: Arc<OnceLock<String>>,
     /// The id of this node's replica.
     pub replica: ReplicaId,
     /// The group's Raft replica.
@@ -162,6 +164,7 @@ impl Group {
             completions,
             (clocks, skew.clone()),
         );
+        let namespace = evaluator.namespace.clone();
         let messaging = evaluator.messaging.clone();
         let (home, lease) = (evaluator.home.clone(), evaluator.lease.clone());
         let scripts = evaluator.scripts.clone();
@@ -186,6 +189,7 @@ impl Group {
             lags_until: Mutex::default(),
             readers: Mutex::default(),
             announced: Mutex::default(),
+            namespace,
             messaging,
         })
     }

@@ -412,6 +412,12 @@ impl Space {
 }
 
 impl Audience for Space {
+    fn direct_receivers(&self, kind: MessageKind, channel: &[u8]) -> usize {
+        let is_shard = kind == MessageKind::Shard;
+        let kind = if is_shard { SubscriptionKind::Shard } else { SubscriptionKind::Channel };
+        self.count(kind, channel, true)
+    }
+
     fn receivers(&self, kind: MessageKind, channel: &[u8]) -> usize {
         if kind == MessageKind::Shard {
             return self.count(SubscriptionKind::Shard, channel, true);

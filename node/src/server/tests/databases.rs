@@ -155,7 +155,7 @@ async fn streams_and_field_expiries_move_and_a_large_flush_ends_a_group_read() {
         ("SELECT 0", "+OK"),
         ("XLEN s", ":1"),
         ("HPEXPIRETIME h FIELDS 1 f", "*1 :9999999999999"),
-        ("EVAL \"return redis.call('flushdb', 'FROM', '')\" 0", "-ERR This Redis command is not"),
+        ("EVAL \"return redis.call('flushdb', 'FROM', '')\" 0", "-ERR syntax error"),
         (&format!("MSET{pairs}"), "+OK"),
     ];
     client.answers(&steps).await;

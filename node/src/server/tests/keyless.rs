@@ -59,3 +59,29 @@ async fn reports_in_a_transaction_stop_at_the_reply_limit() {
     let refusal = flotilla_group::testing::show(&Reply::too_large());
     assert!(talk(plain, input.as_bytes()).await.ends_with(&format!("{refusal}\r\n+OK\r\n")));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_script_selects_its_database_counts_subscribers_and_flushes() {
+    let standalone = TestNode::with_partitions(None).await;
+    let mut subscriber = Client::in_database(standalone.plain, 0).await;
+    subscriber.answers(&[("SUBSCRIBE a", "*3"), ("PSUBSCRIBE *", "*3")]).await;
+    for number in [0, 3] {
+        let mut client = Client::in_database(standalone.plain, number).await;
+        let select = format!("SELECT {number}");
+        for (eval, words, expected) in [
+            ("EVAL", select.as_str(), "+OK"),
+            ("EVAL", "SELECT 1", "-ERR SELECT of another database"),
+            ("EVAL", "PUBSUB NUMSUB a b", "*4 $1 a :1 $1 b :0"),
+            ("EVAL", "PUBSUB SHARDNUMSUB a", "*2 $1 a :0"),
+            ("EVAL", "SET k v", "+OK"),
+            ("EVAL_RO", "FLUSHDB", "-ERR Write commands are not allowed"),
+            ("EVAL", "DBSIZE", ":1"),
+            ("EVAL", "FLUSHDB", "+OK"),
+            ("EVAL", "DBSIZE", ":0"),
+        ] {
+            let line = format!("{eval} \"return redis.call(unpack(ARGV))\" 0 {words}");
+            client.answers(&[(line.as_str(), expected)]).await;
+        }
+    }
+    standalone.node.shutdown().await;
+}

@@ -6,11 +6,12 @@ use crate::leader::{Leader, LeaderClock};
 use crate::messages::script::Caller;
 use bytes::Bytes;
 use flotilla_eval::admission::admit;
-use flotilla_eval::colocation::may_use_together;
+use flotilla_eval::colocation::{may_use_together, uses_all_keys};
+use flotilla_model::MessageKind;
 use flotilla_model::view::Rows;
-use flotilla_protocol::acl::Rights;
+use flotilla_protocol::acl::{Rights, namespace_named};
 use flotilla_protocol::command::{
-    Command, CommandError, Family, Flags, Id, Place, is_container, lookup, refusal_of, subcommand,
+    Command, CommandError, Flags, Id, Place, is_container, lookup, refusal_of, subcommand,
 };
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{Host, REDIS_VERSION};
@@ -100,11 +101,14 @@ impl Commands<'_> {
     fn check_kind(&self, command: &Command) -> Result<(), Reply> {
         let spec = command.spec;
         let is_allowed = match spec.place {
-            Place::Connection => matches!(spec.id, Id::Ping | Id::Echo | Id::Time | Id::Info),
+            Place::Connection if spec.id == Id::PubSub => counted_kind(command).is_some(),
+            Place::Connection => {
+                matches!(spec.id, Id::Ping | Id::Echo | Id::Time | Id::Info | Id::Select)
+            }
             Place::Group if command.spans_groups() => false,
             // A blocking command is evaluated once, and does not wait.
             Place::Group => spec.is_blocking() || !spec.flags.has(Flags::NOSCRIPT),
-            Place::EveryGroup => spec.family == Family::Keyspace && !spec.is_write(),
+            Place::EveryGroup => uses_all_keys(command),
             Place::Transaction => false,
         };
         if !is_allowed {
@@ -172,10 +176,31 @@ impl Commands<'_> {
                      # Replication\r\nrole:master\r\n"
                 )))
             }
+            (Id::Select, [given]) => match self.leader.namespace.get() {
+                Some(own) if own.as_bytes() == namespace_named(given) => Reply::Ok,
+                _ => Reply::error("ERR SELECT of another database is not allowed from script"),
+            },
+            (Id::PubSub, [_, channels @ ..]) => {
+                let audience = self.leader.run.overlay.audience.as_ref().zip(counted_kind(command));
+                let pairs = channels.iter().flat_map(|name| {
+                    let count = audience.map_or(0, |(all, kind)| all.direct_receivers(kind, name));
+                    [Reply::Bulk(name.clone()), Reply::Int(count as i64)]
+                });
+                Reply::Array(pairs.collect())
+            }
             (_, []) => Reply::status("PONG"),
             (_, [text]) => Reply::Bulk(text.clone()),
             _ => CommandError::arity(command.spec.name).reply(),
         }
+    }
+}
+
+/// The kind of channel whose subscribers a PUBSUB command counts, if it does that.
+fn counted_kind(command: &Command) -> Option<MessageKind> {
+    match subcommand(Id::PubSub, &command.args).ok()?.name() {
+        "numsub" => Some(MessageKind::Plain),
+        "shardnumsub" => Some(MessageKind::Shard),
+        _ => None,
     }
 }
 

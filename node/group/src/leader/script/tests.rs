@@ -140,7 +140,7 @@ fn inner_commands_obey_the_policy_and_the_flags() {
         "'select', 1",
         "'eval', 'return 1', 0",
         "'function', 'flush'",
-        "'flushdb'",
+        "'flushall'",
         "'move', 'a', 1",
         "'copy', 'a', 'b', 'db', 1",
         "'subscribe', 'a'",
