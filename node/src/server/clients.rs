@@ -35,6 +35,8 @@ pub(super) struct ClientRecord {
     pub(super) mailbox: Mailbox,
     /// The home of some namespace has left since it connected: see `discovery`.
     pub(super) outlived_home: AtomicBool,
+    /// The connection takes no more pushes, although its socket may still be open.
+    pub(super) has_ended: AtomicBool,
     connected_at: Instant,
     /// Makes the connection end once its current batch is answered.
     stop: OnceLock<CancellationToken>,
@@ -238,6 +240,7 @@ impl Clients {
             client_port,
             mailbox: Mailbox::default(),
             outlived_home: AtomicBool::new(false),
+            has_ended: AtomicBool::new(false),
             connected_at: now,
             stop: OnceLock::new(),
             closed_for: OnceLock::new(),

@@ -6,6 +6,7 @@ use super::session::Session;
 use super::socket::{ClientSocket, End, UNREAD_BYTES_MAX};
 use bytes::Bytes;
 use flotilla_protocol::resp::{ProtocolError, Reply, RequestReader};
+use std::sync::atomic::Ordering;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
@@ -27,6 +28,7 @@ where
     let mut connection = Connection { socket, session, reader };
     connection.publish_session_state();
     let end = connection.run(&stop).await;
+    connection.session.record.has_ended.store(true, Ordering::Relaxed);
     if let End::Because(reason) = end {
         let session = &connection.session;
         let reason = session.record.closed_for().unwrap_or(reason);

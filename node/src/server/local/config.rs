@@ -179,7 +179,12 @@ fn check(session: &Session, pairs: &[Bytes]) -> Result<(), Reply> {
         let (name, value) = (lower(&pair[0]), &pair[1]);
         let known = assign(session, &mut scratch, &name, value);
         if !known.map_err(|why| refused(&pair[0], &why))? && settings[&name] != *value {
-            let why = "can't set immutable config; set it in the node's config file";
+            let why = match name.as_str() {
+                "maxmemory" | "maxmemory-policy" => {
+                    "keys are stored on disk and nothing is evicted; give cached keys an expiry"
+                }
+                _ => "can't set immutable config; set it in the node's config file",
+            };
             return Err(refused(&pair[0], why));
         }
     }

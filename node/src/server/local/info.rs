@@ -260,6 +260,8 @@ fn memory(session: &Session) -> Fields {
         ("mem_allocator", "jemalloc".into()),
         ("active_defrag_running", "0".into()),
         ("lazyfree_pending_objects", "0".into()),
+        ("lazyfreed_objects", "0".into()),
+        ("mem_not_counted_for_evict", "0".into()),
     ])
 }
 

@@ -8,6 +8,7 @@ use crate::server::clients::ClientRecord;
 use bytes::Bytes;
 use flotilla_protocol::resp::{Protocol, Reply};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 /// Bytes of the table of one channel space on one node: about 400,000 short keys.
@@ -32,7 +33,7 @@ impl Tracker {
         let Some((id, target)) = &self.redirect else {
             return mailbox.push(Push::Invalidate { keys, redirected: false });
         };
-        if let Some(target) = target.upgrade() {
+        if let Some(target) = target.upgrade().filter(|it| !it.has_ended.load(Ordering::Relaxed)) {
             return target.mailbox.push(Push::Invalidate { keys, redirected: true });
         }
         mailbox.update_summary(|summary| summary.broken_redirect = true);

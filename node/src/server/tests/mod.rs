@@ -4,6 +4,7 @@ mod acl;
 mod admin;
 mod against_redis;
 mod blocking;
+mod compatibility;
 mod databases;
 mod keyless;
 mod limits;
