@@ -58,6 +58,27 @@ fn client_libraries_work_on_both_ports_and_over_both_protocols() {
     demo.stop();
 }
 
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_cache_of_redis_py_works_with_a_configured_version() {
+    let _machine = light();
+    let demo = Demo::start(&["--datacenters", "east", "--nodes", "1"]);
+    let file = demo.config("east-n1");
+    let config = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, format!("redis_version = '7.4.0'\n{config}")).unwrap();
+    demo.ctl(&["kill", "east-n1"]);
+    demo.ctl(&["restart", "east-n1"]);
+    demo.route_answers("east", "/available", 200, "");
+    let output = Command::new("python3")
+        .arg("tests/clients/redis_py_cache.py")
+        .arg(port(&demo.cluster("east")["nodes"][0]["resp"]))
+        .env("PYTHONPATH", libraries().join("python"))
+        .output()
+        .expect("python3 is installed");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    demo.stop();
+}
+
 fn redis_cli(port: &str, protocol: &str, more: Option<&str>) {
     let call = |args: &[&str]| {
         let mut command = Command::new("redis-cli");

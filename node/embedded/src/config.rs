@@ -67,6 +67,9 @@ pub struct Config {
     /// Whether the lag check of `/v1/bdbs` also passes in a standby, as in a node's file.
     #[serde(default, deserialize_with = "lenient::flag")]
     pub bdbs_ignore_home: bool,
+    /// The Redis version that HELLO and INFO report, as in a node's file.
+    #[serde(default)]
+    pub redis_version: Option<String>,
     /// What `listen.cluster_resp` answers for, as in a node's file.
     #[serde(default, deserialize_with = "some_word")]
     pub cluster_port_keys: Option<ClusterPortKeys>,
@@ -309,6 +312,7 @@ impl Config {
             storage: Storage::default(),
             protected_mode: false,
             bdbs_ignore_home: false,
+            redis_version: None,
             cluster_port_keys: None,
             raft_threads: None,
             compaction_threads: None,
@@ -383,6 +387,7 @@ impl Config {
         let mut settings = Settings::from(self.node_config(own_pd));
         settings.options.protected_mode = self.protected_mode;
         settings.options.bdbs_ignore_home = self.bdbs_ignore_home;
+        settings.options.redis_version = self.redis_version.clone();
         settings.options.cluster_port_keys = self.cluster_port_keys;
         settings.options.raft_threads = self.raft_threads;
         settings.options.compaction_threads = self.compaction_threads;
@@ -493,6 +498,7 @@ mod tests {
             dir = 'data'
             protected_mode = 'yes'
             bdbs_ignore_home = true
+            redis_version = '7.4.0'
             cluster_port_keys = 'All'
             raft_threads = 3
             compaction_threads = '5'

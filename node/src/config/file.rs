@@ -153,6 +153,11 @@ mod tests {
         assert_eq!(options("cluster_port_keys = 'All'"), Ok(Some("all")));
         assert!(options("cluster_port_keys = 'some'").unwrap_err().contains("`shard` or `all`"));
         assert_eq!(options("sentinel_port = '26379'\ncluster_follows_home = 'yes'"), Ok(None));
+        assert_eq!(options("redis_version = '7.4.0'"), Ok(None));
+        for bad in ["", "7.4", "7.4.x", "7.+4.0", "7.4.0.1"] {
+            let error = options(&format!("redis_version = '{bad}'")).unwrap_err();
+            assert!(error.contains("must be three numbers"), "{error}");
+        }
         assert!(options("sentinel_port = 65536").is_err());
         assert!(options("sentinel_replica_port = 0").unwrap_err().contains("needs sentinel_port"));
         assert!(options("cluster_port_key = 'all'").unwrap_err().contains("`cluster_port_keys`"));

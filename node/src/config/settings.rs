@@ -98,6 +98,8 @@ pub struct Options {
     /// up, as in release 0.2.0.
     #[serde(deserialize_with = "lenient::flag")]
     pub bdbs_ignore_home: bool,
+    /// The Redis version that HELLO and INFO report, for clients that insist on one.
+    pub redis_version: Option<String>,
 }
 
 /// The upper limit of `raft_threads` and `compaction_threads`.
@@ -114,6 +116,9 @@ impl Options {
         let mut problems: Vec<_> = problems.collect();
         if self.sentinel_replica_port.is_some() && self.sentinel_port.is_none() {
             problems.push("sentinel_replica_port needs sentinel_port".to_owned());
+        }
+        if let Some(version) = self.redis_version.as_deref().filter(|it| !is_version(it)) {
+            problems.push(format!("redis_version ({version:?}) must be three numbers, like 7.4.0"));
         }
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
     }
@@ -134,6 +139,11 @@ impl Options {
             )
         })
     }
+}
+
+fn is_version(text: &str) -> bool {
+    let is_number = |part: &str| part.parse::<u16>().is_ok_and(|number| number.to_string() == part);
+    text.split('.').count() == 3 && text.split('.').all(is_number)
 }
 
 fn some_word<'de, D: serde::Deserializer<'de>>(

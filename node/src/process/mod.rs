@@ -202,6 +202,9 @@ impl Node {
         let server = Server::with_users(router.clone(), server_config(config), users.clone())?;
         let api_port = ApiPort::bind(config, client_tls.clone()).await?;
         let server = server.with_tls(client_tls).on(threads.workers());
+        if let Some(version) = &settings.options.redis_version {
+            server.report_version(version);
+        }
         let extra_ports = start_discovery(&server, &settings).await?;
         let (resp, cluster_resp) = listen_for_clients(&server, config, &places).await?;
         let rpc = match &tls {

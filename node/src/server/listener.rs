@@ -54,6 +54,7 @@ pub(super) struct Shared {
     pub(super) departures: Departures,
     pub(super) sentinel: Monitor,
     following: OnceLock<Following>,
+    redis_version: OnceLock<String>,
     pub(super) users: Arc<Users>,
     pub(super) acl_log: AclLog,
     pub(super) monitors: Monitors,
@@ -71,6 +72,11 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    /// The Redis version that HELLO and INFO report.
+    pub(super) fn redis_version(&self) -> &str {
+        self.redis_version.get().map_or(flotilla_script::REDIS_VERSION, String::as_str)
+    }
+
     pub(super) fn following(&self) -> Following {
         self.following.get().copied().unwrap_or_default()
     }
@@ -98,6 +104,7 @@ impl Shared {
             departures: Departures::default(),
             sentinel: Monitor::default(),
             following: OnceLock::new(),
+            redis_version: OnceLock::new(),
             users,
             acl_log: AclLog::default(),
             monitors: Monitors::default(),
@@ -155,6 +162,11 @@ impl Server {
     pub fn on(mut self, workers: Workers) -> Server {
         self.workers = Some(workers);
         self
+    }
+
+    /// Reports this Redis version instead of the default. Only the first call counts.
+    pub(crate) fn report_version(&self, version: &str) {
+        self.shared.redis_version.get_or_init(|| version.to_owned());
     }
 
     /// A sampler of the rate and latency of commands.

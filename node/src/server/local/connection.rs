@@ -8,8 +8,6 @@ use bytes::Bytes;
 use flotilla_protocol::command::CommandError;
 use flotilla_protocol::resp::{Protocol, Reply};
 
-/// The Redis version reported to clients.
-pub(super) const REDIS_VERSION: &str = "7.2.4";
 /// The length limit of a client name or library name.
 const NAME_BYTES_MAX: usize = 256;
 
@@ -135,7 +133,7 @@ fn about(session: &Session) -> Reply {
     let role = if replication::is_replica(session) { "replica" } else { "master" };
     let fields = [
         ("server", Reply::bulk("redis")),
-        ("version", Reply::bulk(REDIS_VERSION)),
+        ("version", Reply::bulk(session.shared.redis_version().to_owned())),
         ("proto", Reply::Int(version)),
         ("id", Reply::Int(session.record.id as i64)),
         ("mode", Reply::bulk(mode)),

@@ -5,7 +5,6 @@ use super::super::discovery::Persona;
 use super::super::session::Session;
 use super::super::stats::CommandCounts;
 use super::cluster::split_address;
-use super::connection::REDIS_VERSION;
 use super::process::{Usage, human, os};
 use super::{replication, sentinel_replies};
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use flotilla_eval::counters::{EXPIRED_KEYS, KEYSPACE_HITS, KEYSPACE_MISSES};
 use flotilla_protocol::acl::namespace_named;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
+use flotilla_script::REDIS_VERSION;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
@@ -172,7 +172,7 @@ fn server(session: &Session) -> Fields {
     };
     let executable = std::env::current_exe().map(|path| path.display().to_string());
     fields([
-        ("redis_version", REDIS_VERSION.into()),
+        ("redis_version", session.shared.redis_version().into()),
         ("flotilla_version", env!("CARGO_PKG_VERSION").into()),
         ("redis_git_sha1", "00000000".into()),
         ("redis_git_dirty", "0".into()),

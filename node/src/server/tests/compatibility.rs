@@ -54,3 +54,11 @@ async fn a_redirect_breaks_when_its_target_quits_and_keeps_its_socket() {
     drop(target);
     standalone.node.shutdown().await;
 }
+
+#[tokio::test]
+async fn hello_and_info_report_the_configured_version() {
+    let (server, plain, _) = start(Fake::new(), ServerConfig::default()).await;
+    server.report_version("7.4.0");
+    assert!(talk(plain, b"HELLO 3\r\n").await.contains("version\r\n$5\r\n7.4.0\r\n"));
+    assert!(talk(plain, b"INFO server\r\n").await.contains("redis_version:7.4.0\r\n"));
+}
