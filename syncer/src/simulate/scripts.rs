@@ -82,7 +82,7 @@ impl World {
             lines.iter().map(|(_, line)| format!("pcall {line}")).collect();
         if self.rng.chance(30) {
             let bad_time = format!("call PEXPIREAT {declared} soon");
-            let failing = self.rng.pick(&["error", "call FLUSHDB", bad_time.as_str()]);
+            let failing = self.rng.pick(&["error", "call FLUSHALL", bad_time.as_str()]);
             lines.truncate(self.rng.roll(lines.len() + 1));
             steps.insert(lines.len(), failing.to_owned());
         }
