@@ -13,6 +13,14 @@ pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
     if policy.loading {
         return Err(Reply::error("LOADING this namespace is being copied from another cluster"));
     }
+    // An older node could not decode the batch that such a command is forwarded in.
+    if spec.flags.has(Flags::LEVEL_4) && policy.level < FormatLevel::FOUR {
+        return Err(Reply::error(format!(
+            "ERR '{}' needs format level 4: upgrade every member of this cluster first (see \
+             flotilla status)",
+            spec.name
+        )));
+    }
     if spec.flags.has(Flags::LEVEL_2) {
         require_level_2(policy, spec.name, spec.flags.has(Flags::SHIPS_LEVEL_2))?;
         if spec.family == Family::Scripting {

@@ -58,9 +58,9 @@ pub use commands::keys::too_many_keys;
 pub use commands::search;
 pub use commands::shared::blocking::Awaited;
 pub use commands::streams::portable::{STREAM_ENTRIES, portable_stream_elements};
-#[cfg(feature = "lab")]
-pub use commands::streams::rows::progress_fuzz_target;
 pub use commands::streams::wait::{StreamTail, StreamWait};
+#[cfg(feature = "lab")]
+pub use commands::streams::{delete::delete_fuzz_target, rows::progress_fuzz_target};
 pub use commands::streams::{stream_entry_fields, stream_entry_id};
 pub use commands::strings::compare::{Comparison, Condition, end_of_key, is_met, type_of_key};
 pub use commands::strings::plain::plain_get;

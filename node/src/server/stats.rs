@@ -163,7 +163,7 @@ impl Stats {
 
     /// Records a command that was answered `took` after its batch was read.
     pub(super) fn answered(&self, spec: &Spec, reply: &Reply, took: Duration) {
-        let command = &self.commands[spec.id as usize];
+        let command = &self.commands[spec.position()];
         command.calls.fetch_add(1, Ordering::Relaxed);
         let nanos = took.as_nanos() as u64;
         command.nanos.fetch_add(nanos, Ordering::Relaxed);
@@ -191,7 +191,7 @@ impl Stats {
             None => client.state().command.as_bytes(),
         };
         if let Some(spec) = name.split(|byte| b"'|".contains(byte)).next().and_then(lookup) {
-            self.commands[spec.id as usize].rejected.fetch_add(1, Ordering::Relaxed);
+            self.commands[spec.position()].rejected.fetch_add(1, Ordering::Relaxed);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Publishes the [`Events`] of a command's table row, with the names, classes and order of Redis.
 
 use crate::commands::shared::args::{CommandResult, is};
-use crate::commands::streams::rows;
+use crate::commands::streams::{delete, rows};
 use crate::notify::{Class, KeyState, expired};
 use crate::txn::Txn;
 use bytes::Bytes;
@@ -47,7 +47,7 @@ fn probe(txn: &Txn<'_>, command: &Command) -> io::Result<Vec<Option<Bytes>>> {
         // Counted from the end, so that options need no parsing.
         args[first..].iter().rev().step_by(step).map(|name| txn.field(&key, name)).collect()
     };
-    match events_of(command.spec.id) {
+    match events_of(command.spec) {
         Events::Bits => Ok(vec![txn.load(&args[1])?.string_or_summary()]),
         Events::Scores if command.spec.family == Family::Geo => members(&args[1], 4, 3),
         Events::Scores => members(&args[1], 3, 2),
@@ -58,6 +58,7 @@ fn probe(txn: &Txn<'_>, command: &Command) -> io::Result<Vec<Option<Bytes>>> {
             // Only their presence matters, and values can be large.
             names.map(|name| Ok(txn.field(&key, name)?.map(|_| Bytes::new()))).collect()
         }
+        Events::StreamDelete => delete::named_entries(txn, &txn.load(&args[1])?, args),
         Events::NewConsumer => {
             let at = match command.spec.id {
                 Id::XreadGroup => {
@@ -113,7 +114,7 @@ impl Report<'_, '_> {
     fn all(&mut self, reply: &Reply) {
         let counted = matches!(reply, Reply::Int(1..));
         let (class, last) = (class_of(self.command.spec.family), self.keys.len().saturating_sub(1));
-        match events_of(self.command.spec.id) {
+        match events_of(self.command.spec) {
             Events::Silent => {}
             // Redis reports these even if they had nothing to do.
             Events::ListTrim | Events::ListMove if !self.existed(0) => {}
@@ -125,7 +126,7 @@ impl Report<'_, '_> {
             _ if !self.wrote => {}
             // A synced group may write these even if they change nothing.
             Events::WrittenIfCounted(_) | Events::ChangedIfCounted(_) if !counted => {}
-            Events::Bits | Events::Scores if !self.changed() => {}
+            Events::Bits | Events::Scores | Events::StreamDelete if !self.changed() => {}
 
             Events::Changed(event) | Events::ChangedIfCounted(event) => self.event(0, class, event),
             Events::Written(event) | Events::WrittenIfCounted(event) => {
@@ -142,6 +143,7 @@ impl Report<'_, '_> {
             Events::Sort => self.stored(last, Class::LIST, "sortstore"),
             Events::StringSet => self.set(),
             Events::StringSetEach => (0..=last).for_each(|at| self.written(at, class, "set")),
+            Events::StringSetEachEx => self.set_each_with_expiry(),
             Events::Bits => self.written(0, class, "setbit"),
             Events::FieldExpiry => match reply {
                 Reply::Array(all) if all.contains(&Reply::Int(2)) => self.removed(0, class, "hdel"),
@@ -161,6 +163,7 @@ impl Report<'_, '_> {
             Events::ScoreMultiPop => self.popped(class, "zpopmax"),
             Events::GeoRadius => self.stored(last, class, "georadiusstore"),
             Events::StreamAdd => self.stream_add(),
+            Events::StreamDelete => self.event(0, class, "xdel"),
             Events::NewConsumer => self.new_consumers(),
         }
     }
@@ -256,6 +259,19 @@ impl Report<'_, '_> {
         let may_keep = keeps || self.command.spec.id == Id::Cas;
         if after.deadline.is_some() && !(may_keep && before.deadline == after.deadline) {
             self.event(0, Class::GENERIC, "expire");
+        }
+    }
+
+    fn set_each_with_expiry(&mut self) {
+        let options = &self.command.args[2 + 2 * self.keys.len()..];
+        let keeps = options.iter().any(|arg| is(arg, "KEEPTTL"));
+        for at in 0..self.keys.len() {
+            let after = self.after[self.keys[at]];
+            self.became(at, true, Class::NEW, "new");
+            if after.exists() && after.deadline.is_some() && !keeps {
+                self.event(at, Class::GENERIC, "expire");
+            }
+            self.stored(at, Class::STRING, "set");
         }
     }
 

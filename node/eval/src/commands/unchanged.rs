@@ -6,6 +6,7 @@
 //! part of a stream's value for WATCH, as in Redis.
 
 use super::shared::args::CommandResult;
+use super::streams::delete::named_entries;
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -17,6 +18,8 @@ use std::io;
 enum Reach {
     /// The members that are among its arguments, and their scores.
     Members,
+    /// The stream entries that are among its arguments.
+    Entries,
     String,
     Nothing,
 }
@@ -25,6 +28,7 @@ fn reach(id: Id) -> Option<Reach> {
     match id {
         Id::Sadd | Id::Smove | Id::Zadd | Id::ZincrBy | Id::GeoAdd => Some(Reach::Members),
         Id::SetBit | Id::BitField | Id::PfAdd => Some(Reach::String),
+        Id::Xdel => Some(Reach::Entries),
         Id::Xgroup | Id::XreadGroup | Id::Xack | Id::Xclaim | Id::XautoClaim => {
             Some(Reach::Nothing)
         }
@@ -46,6 +50,7 @@ fn probe(txn: &Txn<'_>, command: &Command, reach: Reach, name: &Bytes) -> io::Re
             let members = command.args[2..].iter();
             members.map(|member| txn.field(&key, member)).collect::<io::Result<_>>()?
         }
+        (Reach::Entries, _) => named_entries(txn, &key, &command.args)?,
         (Reach::String, _) => vec![key.string_or_summary()],
         _ => Vec::new(),
     };

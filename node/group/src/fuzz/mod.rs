@@ -35,6 +35,7 @@ use flotilla_topology::stamp::Hlc;
 pub fn targets() -> Vec<Target> {
     let mut all = rows();
     all.extend([commands(), replies(), requests(), flotilla_eval::fuzz_target()]);
+    all.push(flotilla_eval::delete_fuzz_target());
     all.push(flotilla_eval::progress_fuzz_target());
     all.extend(flotilla_eval::search::fuzz::targets());
     all.extend(crate::fuzz::messages::targets());

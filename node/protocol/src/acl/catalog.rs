@@ -84,5 +84,5 @@ pub(super) fn entry_of(command: &Command) -> (Entry, Option<&'static Subcommand>
             sub.container == id && given.eq_ignore_ascii_case(sub.name().as_bytes())
         })
     });
-    found.map_or((id as usize, None), |(index, sub)| (TABLE.len() + index, Some(sub)))
+    found.map_or((command.spec.position(), None), |(index, sub)| (TABLE.len() + index, Some(sub)))
 }

@@ -12,7 +12,7 @@ pub fn key_accesses(command: &Command) -> impl Iterator<Item = (&Bytes, KeyAcces
         Some(sub) => (sub.keys(), SUBCOMMAND_DETAILS[entry - ROWS.len()].access),
         None => (command.spec.keys, by_options(command)),
     };
-    let listed = ROWS[command.spec.id as usize].access;
+    let listed = ROWS[command.spec.position()].access;
     let accesses = listed.iter().chain(listed.last().into_iter().cycle());
     keys.positions(&command.args)
         .zip(accesses)

@@ -335,7 +335,7 @@ fn first_argument(allow: bool, name: &str) -> Result<Option<(Entry, String)>, Fa
     match spec {
         _ if argument.is_empty() => Err(Fault::Syntax),
         Some(spec) if is_container(spec.id) => Err(Fault::UnknownCommand),
-        spec => Ok(spec.map(|spec| (spec.id as usize, argument.to_owned()))),
+        spec => Ok(spec.map(|spec| (spec.position(), argument.to_owned()))),
     }
 }
 

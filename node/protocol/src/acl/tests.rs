@@ -88,6 +88,15 @@ fn rights_cover_the_keys_of_streams_scripts_and_containers() {
 }
 
 #[test]
+fn commands_that_share_an_id_have_rights_of_their_own() {
+    let (first, later) = ("xdel s 1, msetnx a 1", "xdelex s ids 1 1, msetex 1 a 1");
+    assert_rights("~* +xdel +msetnx", first, later);
+    assert_rights("~* +xdelex +msetex", later, first);
+    assert_rights("~* +@stream -xdelex", "xackdel s g ids 1 1", later);
+    assert_rights("+@string %W~a*", "msetex 2 a1 x a2 y ex 1", "msetex 2 a1 a2 b a3");
+}
+
+#[test]
 fn channels_are_checked_but_unsubscribing_is_free() {
     assert_rights(
         "+@all &a*",

@@ -38,6 +38,8 @@ impl KeyAccess {
     pub(crate) const MODIFIES: KeyAccess = KeyAccess(RW | ACCESS | UPDATE);
     /// Removes elements without returning them.
     pub(crate) const REMOVES: KeyAccess = KeyAccess(RW | DELETE);
+    /// Changes some elements and removes others, without returning them.
+    pub(crate) const UPDATES_AND_REMOVES: KeyAccess = KeyAccess(RW | UPDATE | DELETE);
     /// Removes data and returns it.
     pub(crate) const POPS: KeyAccess = KeyAccess(RW | ACCESS | DELETE);
     /// Deletes the key without reading it.

@@ -41,6 +41,8 @@ pub enum Events {
     StringSet,
     /// `set` for each key.
     StringSetEach,
+    /// For each key, `expire` if the command set an expiry, then `set`.
+    StringSetEachEx,
     /// `setbit`, if the value changed.
     Bits,
     /// `hexpire`, or `hdel` if the time has passed.
@@ -65,6 +67,8 @@ pub enum Events {
     GeoRadius,
     /// `xadd`, then `xtrim` if entries were trimmed.
     StreamAdd,
+    /// `xdel`, if an entry was removed.
+    StreamDelete,
     /// The `xgroup-*` event of the subcommand.
     ConsumerGroup,
     /// `xgroup-createconsumer` for each stream in which the consumer is new.

@@ -11,7 +11,11 @@ impl KeySpec {
     /// Positions of the keys in a request.
     pub fn positions(self, args: &[Bytes]) -> impl Iterator<Item = usize> {
         let fixed = self.fixed(if self.is_migrated() { 0 } else { args.len() });
-        fixed.chain(self.counted(args)).chain(self.named(args))
+        fixed.chain(self.counted(args).step_by(self.stride())).chain(self.named(args))
+    }
+
+    fn stride(self) -> usize {
+        usize::from(self.step).max(1)
     }
 
     /// Whether an option replaces the fixed key, as in [`KeySpec::MIGRATED`].
@@ -27,7 +31,7 @@ impl KeySpec {
         let last = last.min(args.saturating_sub(1));
         let first = usize::from(self.first);
         let end = if first == 0 { 0 } else { last + 1 };
-        (first..end).step_by(usize::from(self.step).max(1))
+        (first..end).step_by(self.stride())
     }
 
     /// The keys after `numkeys`. If that number is invalid, the group of the preceding key reports
@@ -39,14 +43,14 @@ impl KeySpec {
         }
         let number =
             self.number(args).unwrap_or(usize::from(self.first == 0 && !self.may_count_none));
-        first..args.len().min(first + number)
+        first..args.len().min(first + number * self.stride())
     }
 
-    /// The value of `numkeys`, if that many arguments follow it.
+    /// The value of `numkeys`, if that many keys follow it.
     fn number(self, args: &[Bytes]) -> Option<usize> {
         let at = usize::from(self.counted);
         let number = usize::try_from(parse_integer(args.get(at)?)?).ok()?;
-        (1..args.len() - at).contains(&number).then_some(number)
+        (1..args.len() - at).contains(&number.checked_mul(self.stride())?).then_some(number)
     }
 
     /// Whether the arguments state a valid number of keys, in a command where that varies.

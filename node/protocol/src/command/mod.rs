@@ -34,4 +34,4 @@ pub use subcommands::{
     SUBCOMMANDS, Subcommand, is_container, named_subcommand, subcommand, subcommands_of,
 };
 pub(crate) use table::ROWS;
-pub use table::{Id, TABLE, events_of, lookup};
+pub use table::{Id, LaterId, TABLE, events_of, later_id, lookup};

@@ -1,12 +1,12 @@
 //! Static metadata of a command: arity, flags, key positions and where it executes.
 
-use super::table::Id;
+use super::table::{Id, later_id};
 use std::ops::BitOr;
 
 /// One command of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spec {
-    /// The identifier that dispatch code matches on.
+    /// The identifier that dispatch code matches on. Similar commands may share it.
     pub id: Id,
     /// The command name, in lower case.
     pub name: &'static str,
@@ -31,6 +31,12 @@ pub struct Spec {
 }
 
 impl Spec {
+    /// The command's index in the table.
+    #[inline]
+    pub fn position(&self) -> usize {
+        later_id(self).map_or(self.id as usize, |id| id as usize)
+    }
+
     /// Whether a request of `args` arguments, the name included, has the right number.
     pub fn takes(&self, args: usize) -> bool {
         arity_fits(self.arity, args)
@@ -162,6 +168,8 @@ impl Flags {
     pub const ASKING: Flags = Flags(1 << 24);
     /// Not allowed while a replica loads data in the background.
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 25);
+    /// Needs format level 4 in this cluster. COMMAND does not report it.
+    pub const LEVEL_4: Flags = Flags(1 << 29);
     /// Needs format level 2 in this cluster. COMMAND does not report it.
     pub const LEVEL_2: Flags = Flags(1 << 30);
     /// Writes rows that peer clusters can read only at format level 2. Implies [`Flags::LEVEL_2`].
@@ -271,6 +279,8 @@ impl KeySpec {
     pub const ONE_AND_COUNTED: KeySpec = KeySpec { counted: 2, ..KeySpec::ONE };
     /// As many as the first argument says.
     pub const COUNTED: KeySpec = KeySpec { counted: 1, ..KeySpec::NONE };
+    /// As many as the first argument says, each followed by its value.
+    pub const COUNTED_PAIRS: KeySpec = KeySpec { step: 2, ..KeySpec::COUNTED };
     /// As many as the second argument says.
     pub const COUNTED_SECOND: KeySpec = KeySpec { counted: 2, ..KeySpec::NONE };
     /// As many as the second argument says, which may be none.

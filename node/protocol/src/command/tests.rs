@@ -20,7 +20,7 @@ fn error(words: &[&str]) -> String {
 #[test]
 fn names_are_found_in_any_case() {
     for (index, spec) in TABLE.iter().enumerate() {
-        assert_eq!(spec.id as usize, index);
+        assert_eq!(spec.position(), index);
         assert_eq!(lookup(spec.name.as_bytes()), Some(spec));
         assert_eq!(lookup(spec.name.to_ascii_uppercase().as_bytes()), Some(spec));
         assert_eq!(TABLE.iter().filter(|other| other.name == spec.name).count(), 1);
@@ -66,6 +66,8 @@ fn key_positions_follow_the_table() {
     assert_eq!(keys(&["set", "a", "b", "ex", "1"]), ["a"]);
     assert_eq!(keys(&["mget", "a", "b", "a"]), ["a", "b", "a"]);
     assert_eq!(keys(&["mset", "a", "1", "b", "2"]), ["a", "b"]);
+    assert_eq!(keys(&["msetex", "2", "a", "1", "b", "2", "ex", "1"]), ["a", "b"]);
+    assert_eq!(keys(&["msetex", "2", "a", "1", "b"]), ["a"]);
     assert_eq!(keys(&["hset", "h", "f", "v"]), ["h"]);
     assert_eq!(keys(&["smove", "a", "b", "m"]), ["a", "b"]);
     assert_eq!(keys(&["sintercard", "2", "a", "b", "limit", "1"]), ["a", "b"]);

@@ -82,7 +82,7 @@ fn elements(spec: &Spec, categories: Vec<&'static str>, subs: Vec<Reply>) -> Rep
         Reply::words(spec.flags.names()),
         Reply::Int(i64::from(spec.keys.first)),
         Reply::Int(i64::from(spec.keys.last)),
-        Reply::Int(i64::from(spec.keys.step)),
+        Reply::Int(if spec.keys.first == 0 { 0 } else { i64::from(spec.keys.step) }),
         Reply::words(categories),
         Reply::Set(vec![]),
         Reply::Set(key_specs(spec)),
@@ -189,9 +189,10 @@ fn named_specs(spec: &Spec) -> Vec<Reply> {
 /// The key specification for keys that follow a `numkeys` argument.
 fn counted_spec(spec: &Spec) -> Reply {
     let at = i64::from(spec.keys.counted);
-    let number = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
+    let number = [("keynumidx", 0), ("firstkey", 1), ("keystep", i64::from(spec.keys.step.max(1)))];
     let number = map(number.map(|(name, value)| (name, Reply::Int(value))));
-    let update = spec.keys.may_count_none && !spec.flags.has(Flags::READONLY);
+    let has_values = spec.keys == KeySpec::COUNTED_PAIRS;
+    let update = (has_values || spec.keys.may_count_none) && !spec.flags.has(Flags::READONLY);
     key_spec(update, "index", map([("index", Reply::Int(at))]), ("keynum", number))
 }
 

@@ -7,6 +7,7 @@
 mod add;
 mod carried;
 mod claim;
+pub(crate) mod delete;
 mod group;
 pub(crate) mod id;
 pub(crate) mod image;
@@ -29,7 +30,7 @@ pub(crate) mod wait;
 use crate::commands::shared::args::{CommandResult, Stop, no_handler};
 use crate::txn::Txn;
 use bytes::Bytes;
-use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::command::{Command, Id, LaterId, later_id};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use id::StreamId;
 use rows::Fields;
@@ -44,7 +45,11 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     match command.spec.id {
         Id::Xadd => add::xadd(txn, args),
         Id::XsetId => add::xsetid(txn, args),
-        Id::Xdel => trim::xdel(txn, args),
+        Id::Xdel => match later_id(command.spec) {
+            Some(LaterId::XdelEx) => delete::xdelex(txn, args),
+            Some(LaterId::XackDel) => delete::xackdel(txn, args),
+            _ => trim::xdel(txn, args),
+        },
         Id::Xtrim => trim::xtrim(txn, args),
         Id::Xlen => range::xlen(txn, args),
         Id::Xrange => range::xrange(txn, args, false),

@@ -248,7 +248,8 @@ impl Positions {
         stream.put(txn, &name, &Progress { last_delivered, entries_read, ..self.own })
     }
 
-    fn passed(&self) -> Runs {
+    /// The entries that the group has delivered or skipped.
+    pub(super) fn passed(&self) -> Runs {
         self.skipped.union(self.delivered.all())
     }
 

@@ -18,7 +18,7 @@ use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_base::integer::{format_integer, parse_integer};
 use flotilla_model::Type;
-use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::command::{Command, Id, LaterId, later_id};
 use flotilla_protocol::resp::Reply;
 
 /// Executes a string command.
@@ -49,6 +49,7 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
         Id::GetRange | Id::Substr => ranges::getrange(txn, args),
         Id::SetRange => ranges::setrange(txn, args),
         Id::Lcs => lcs::lcs(txn, args),
+        Id::MsetNx if later_id(command.spec) == Some(LaterId::MsetEx) => set::msetex(txn, args),
         Id::MsetNx => msetnx(txn, args),
         _ => Err(no_handler(command)),
     }

@@ -1,4 +1,4 @@
-//! SET and GETEX with their options, SETEX and PSETEX.
+//! SET, MSETEX and GETEX with their options, SETEX and PSETEX.
 
 use super::{replace, value_of};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
@@ -186,6 +186,37 @@ pub(crate) fn setex(txn: &mut Txn<'_>, args: &[Bytes], unit: Unit, name: &str) -
     let key = txn.load(&args[1])?;
     set_with_expiry(txn, key, &args[3], end);
     Ok(Reply::Ok)
+}
+
+/// Sets all keys, or none if NX or XX does not hold for one of them.
+pub(crate) fn msetex(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
+    let count = integer(&args[1]).ok().filter(|count| (1..=i64::from(i32::MAX)).contains(count));
+    let count = count.ok_or_else(|| Stop::error("ERR invalid numkeys value".to_owned()))?;
+    let Some((pairs, rest)) = args[2..].split_at_checked(2 * count as usize) else {
+        return Err(Stop::error("ERR wrong number of key-value pairs".to_owned()));
+    };
+    let options = options(rest, Which::Set)?;
+    if options.get || options.compare.is_some() {
+        return Err(Stop::syntax());
+    }
+    let end = expiry_of(options.deadline, txn.context.now_ms, "msetex")?;
+    if options.has_condition() {
+        for name in pairs.iter().step_by(2) {
+            if txn.load(name)?.ty.is_some() != options.xx {
+                return Ok(Reply::Int(0));
+            }
+        }
+    }
+    for pair in pairs.chunks_exact(2) {
+        let mut key = txn.load(&pair[0])?;
+        if options.deadline == Deadline::Keep {
+            replace_keeping_expiry(txn, &mut key, &pair[1]);
+            txn.save(key);
+        } else {
+            set_with_expiry(txn, key, &pair[1], end);
+        }
+    }
+    Ok(Reply::Int(1))
 }
 
 pub(crate) fn getex(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {

@@ -19,6 +19,7 @@ pub(super) const FIELD_READ: Flags = READ_FAST.and(Flags::LEVEL_2);
 pub(super) const FIELD_WRITE: Flags = WRITE_FAST.and(Flags::LEVEL_2);
 pub(super) const FIELD_EXPIRE: Flags = WRITE_FAST.and(Flags::SHIPS_LEVEL_2);
 pub(super) const FIELD_GROW: Flags = GROW_FAST.and(Flags::SHIPS_LEVEL_2);
+pub(super) const STREAM_DELETE: Flags = WRITE_FAST.and(Flags::SHIPS_LEVEL_2).and(Flags::LEVEL_4);
 pub(super) const ALWAYS: Flags = Flags::LOADING.and(Flags::STALE);
 pub(super) const ALWAYS_FAST: Flags = ALWAYS.and(Flags::FAST);
 pub(super) const PUBLISHES: Flags =

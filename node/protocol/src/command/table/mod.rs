@@ -4,7 +4,10 @@
 //!
 //! A row begins with its [`Id`] and its position in [`TABLE`], which is the order of `COMMAND`. A
 //! new row takes the next unused number (the reply to `COMMAND COUNT`), so existing ones never
-//! change. A duplicate or a gap does not compile. The fields are those of [`Spec`], and:
+//! change. A duplicate or a gap does not compile. [`Id`] is released and exhaustive, so a new row
+//! begins with `Relative as New`: the `Id` of the most similar command, and its own [`LaterId`].
+//!
+//! The fields are those of [`Spec`], and:
 //!
 //! | field | meaning | required |
 //! |---|---|---|
@@ -48,6 +51,7 @@ const NAME_BYTES_MAX: usize = 20;
 #[derive(Clone, Copy)]
 pub(crate) struct Row {
     pub(super) spec: Spec,
+    position: usize,
     pub(super) origin: Option<Origin>,
     /// Empty if the command has no keys, or if they are shard channels.
     pub(crate) access: &'static [KeyAccess],
@@ -81,7 +85,8 @@ macro_rules! table {
     ([$next:ident $($modules:ident)*] $($collected:tt)*) => {
         $next::rows! { [$($modules)*] $($collected)* }
     };
-    ([] $($family:ident { $($id:ident = $number:literal {
+    ([] $($family:ident { $($id:ident
+        $(= $number:literal)? $(as $later:ident = $position:literal)? {
         name: $name:literal, arity: $arity:literal, flags: $flags:expr,
         $(origin: $origin:ident $(($major:literal, $minor:literal))?,)?
         place: $place:ident, split: $split:ident, keys: $keys:ident,
@@ -90,13 +95,29 @@ macro_rules! table {
         complexity: $complexity:expr, between_clusters: $between:expr,
         summary: $summary:literal,
     })* })*) => {
-        /// Names a command in code.
+        /// Names a command in code. A command with a [`LaterId`] shares that of a similar one.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Id {
-            $($(#[doc = concat!("`", $name, "`: ", $summary)] $id = $number,)*)*
+            $($($(#[doc = concat!("`", $name, "`: ", $summary)] $id = $number,)?)*)*
         }
 
-        /// All rows, indexed by [`Id`].
+        /// Names a command that has no [`Id`] of its own.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum LaterId {
+            $($($(#[doc = concat!("`", $name, "`: ", $summary)] $later = $position,)?)*)*
+        }
+
+        /// What tells a command from the others with its [`Id`], unless it is the first of them.
+        #[inline]
+        pub fn later_id(spec: &Spec) -> Option<LaterId> {
+            match (spec.id, spec.name) {
+                $($($((Id::$id, $name) => Some(LaterId::$later),)?)*)*
+                _ => None,
+            }
+        }
+
+        /// All rows, indexed by [`Spec::position`].
         pub(crate) static ROWS: &[Row] = &ordered_by_id([$($(Row {
             spec: Spec {
                 id: Id::$id,
@@ -111,13 +132,14 @@ macro_rules! table {
                 between_clusters: $between,
                 summary: $summary,
             },
+            position: $($number)? $($position)?,
             origin: optional!($(Origin::$origin $(($major, $minor))?)?),
             access: &[$($(KeyAccess::$access),+)?],
             events: optional!($(Events::$events $(($event))?)?),
         },)*)*]);
 
         const _: () = {$($(
-            let row = &ROWS[$number];
+            let row = &ROWS[$($number)? $($position)?];
             assert!(row.has_valid_access(), concat!($name, ": give `access` exactly if it has keys"));
             assert!(row.has_valid_events(), concat!($name, ": give `events` exactly if it writes"));
         )*)*};
@@ -131,16 +153,19 @@ table! {[
 
 const fn ordered_by_id<const N: usize>(rows: [Row; N]) -> [Row; N] {
     let (mut ordered, mut at) = (rows, 0);
+    let mut is_taken = [false; N];
     while at < N {
-        let number = rows[at].spec.id as usize;
+        let number = rows[at].position;
         assert!(number < N, "the numbers of the commands have a gap");
+        assert!(!is_taken[number], "two commands have the same number");
+        is_taken[number] = true;
         ordered[number] = rows[at];
         at += 1;
     }
     ordered
 }
 
-/// All commands, indexed by [`Id`].
+/// All commands, indexed by [`Spec::position`].
 pub static TABLE: &[Spec] = &{
     let (mut specs, mut at) = ([ROWS[0].spec; ROWS.len()], 0);
     while at < specs.len() {
@@ -163,8 +188,8 @@ pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// The keyspace notifications of a command.
-pub fn events_of(id: Id) -> Events {
-    ROWS[id as usize].events.unwrap_or(Events::Silent)
+pub fn events_of(spec: &Spec) -> Events {
+    ROWS[spec.position()].events.unwrap_or(Events::Silent)
 }
 
 /// Whether a `between_clusters` text only says that no other cluster is involved.

@@ -100,6 +100,20 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
         complexity: "O(N) of N groups, consumers and entries listed", between_clusters: LOCAL,
         summary: "Describes a stream, its groups or a group's consumers.",
     }
+    Xdel as XdelEx = 255 {
+        name: "xdelex", arity: -5, flags: STREAM_DELETE, origin: Redis(8, 2),
+        place: Group, split: No, keys: ONE, access: [REMOVES], events: StreamDelete,
+        complexity: "O(1) for each ID; with DELREF or ACKED O(N) of N groups",
+        between_clusters: REMOVES_ENTRIES,
+        summary: "Removes entries by ID, with KEEPREF, DELREF or ACKED for consumer groups.",
+    }
+    Xdel as XackDel = 256 {
+        name: "xackdel", arity: -6, flags: STREAM_DELETE, origin: Redis(8, 2),
+        place: Group, split: No, keys: ONE, access: [UPDATES_AND_REMOVES], events: StreamDelete,
+        complexity: "O(1) for each ID; with DELREF or ACKED O(N) of N groups",
+        between_clusters: REMOVES_ENTRIES,
+        summary: "Acknowledges pending entries, and removes them as XDELEX does.",
+    }
 }}}}
 
 pub(super) use rows;

@@ -165,6 +165,12 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* String {
         summary: "DELEX key [IFEQ or IFNE value]: deletes a key if its value is, or is not, this \
             one; 1 done, else 0.",
     }
+    MsetNx as MsetEx = 254 {
+        name: "msetex", arity: -4, flags: GROW_MOVABLE.and(Flags::LEVEL_4), origin: Redis(8, 4),
+        place: Group, split: No, keys: COUNTED_PAIRS, access: [REPLACES], events: StringSetEachEx,
+        complexity: "O(N) of N keys", between_clusters: CONDITION,
+        summary: "Sets several keys of one slot with one expiry, all or none, with NX, XX, KEEPTTL.",
+    }
 }}}}
 
 pub(super) use rows;
