@@ -58,7 +58,7 @@ pub use commands::keys::too_many_keys;
 pub use commands::search;
 pub use commands::shared::blocking::Awaited;
 pub use commands::streams::portable::{STREAM_ENTRIES, portable_stream_elements};
-pub use commands::streams::wait::{StreamTail, StreamWait};
+pub use commands::streams::wait::{ClaimCheck, StreamTail, StreamWait};
 #[cfg(feature = "lab")]
 pub use commands::streams::{delete::delete_fuzz_target, rows::progress_fuzz_target};
 pub use commands::streams::{stream_entry_fields, stream_entry_id};

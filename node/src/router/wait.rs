@@ -7,6 +7,7 @@
 //!   blocked client does not notice a leader failure.
 //! * The command is retried on the ready key alone, as if it named no other.
 //! * XREAD polls only once its `$` is resolved, which its first attempt normally does.
+//! * XREADGROUP with CLAIM looks for idle entries after each poll that times out.
 
 use crate::router::exec::moved_to;
 use crate::router::split::group_of;
@@ -14,7 +15,7 @@ use crate::router::{RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{BlockedClient, ClientPort, SessionView};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
-use flotilla_eval::{Awaited, StreamWait};
+use flotilla_eval::{Awaited, ClaimCheck, StreamWait};
 use flotilla_group::leader::blocking::{
     WAIT_KEYS_MAX, WAIT_MAX, WAIT_QUEUE_BYTES_MAX, WAITERS_MAX, Wait, WaitRequest, WaitResult,
 };
@@ -56,6 +57,7 @@ enum PollResult {
 struct Waiting {
     command: Command,
     awaited: Awaited,
+    claims: Option<ClaimCheck>,
     began: Instant,
     /// A poll was accepted before, so a full wait queue no longer fails the command.
     admitted: bool,
@@ -74,6 +76,7 @@ impl Waiting {
     /// The next poll. Its duration is rounded up, to avoid busy polling in the last millisecond.
     fn poll(&mut self, left: Duration) -> Wait {
         let max = left.saturating_add(Duration::from_micros(999)).min(WAIT_MAX);
+        let max = self.claims.as_ref().map_or(max, |claims| claims.period.min(max));
         let Awaited { keys, ty, .. } = &self.awaited;
         let conditions = Awaited::stream_waits(&self.command);
         let keys = keys.iter().cloned().chain(conditions.iter().map(StreamWait::encode)).collect();
@@ -107,9 +110,11 @@ impl Router {
             Err(reply) => return Some(reply),
         };
         let (began, backoff) = (Instant::now(), Backoff::new(RETRY_PAUSE_MIN, POLL_PAUSE_MAX));
+        let (claims, mut claimable) = (ClaimCheck::of(&command), Vec::new().into_iter());
         let mut waiting = Waiting {
             command,
             awaited,
+            claims,
             began,
             admitted: false,
             has_polled: false,
@@ -135,9 +140,15 @@ impl Router {
             let hint = waiting.hint.take();
             let wait = waiting.poll(left);
             let poll_timeout = left.min(wait.max + POLL_GRACE);
+            let ready = claimable.next();
             // The poll enters a local leader's queue before `ended` counts the client as blocked,
             // so it precedes the writes of whoever has seen that count.
-            let poll = unconstrained(self.poll(session, wait, hint));
+            let poll = unconstrained(async {
+                match ready {
+                    Some(key) => PollResult::Ready(key),
+                    None => self.poll(session, wait, hint).await,
+                }
+            });
             let polled = tokio::select! {
                 biased;
                 polled = tokio::time::timeout(poll_timeout, poll) => polled,
@@ -154,6 +165,16 @@ impl Router {
                 PollResult::Nothing => {
                     waiting.admitted = true;
                     waiting.backoff.reset();
+                    if let Some((claims, left)) = waiting.claims.as_ref().zip(waiting.left()) {
+                        let check = self.claimable(session, claims, &waiting.awaited.keys);
+                        claimable = tokio::select! {
+                            biased;
+                            ended = blocked.ended() => return ended.reply(),
+                            keys = tokio::time::timeout(left, check) => {
+                                keys.unwrap_or_default().into_iter()
+                            }
+                        };
+                    }
                     continue;
                 }
                 PollResult::Ready(key) => {
@@ -175,6 +196,20 @@ impl Router {
             }
         }
         Some(Reply::NullArray)
+    }
+
+    /// The streams that have an idle pending entry. Errors are left to the next poll.
+    async fn claimable(
+        self: &Arc<Self>,
+        session: SessionView,
+        claims: &ClaimCheck,
+        keys: &[Bytes],
+    ) -> Vec<Bytes> {
+        let reads: Vec<Command> = keys.iter().map(|key| claims.command(key)).collect();
+        let replies = self.clone().run_uncharged(session, reads).await;
+        let has_idle = |reply: &Reply| matches!(reply, Reply::Array(idle) if !idle.is_empty());
+        let found = keys.iter().zip(replies).filter(|(_, reply)| has_idle(reply));
+        found.map(|(key, _)| key.clone()).collect()
     }
 
     /// Polls the leader of the keys' group.

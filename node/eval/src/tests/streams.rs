@@ -53,7 +53,9 @@ fn fill(rng: &mut Rng, template: &str) -> Vec<String> {
             "<id>" | "<new>" | "<from>" | "<to>" if rng.roll(25) == 0 => {
                 // `3-*` differs on purpose in a synced namespace.
                 let odd = rng.pick(ODD_IDS);
-                if word.contains("new") && odd == "3-*" { id } else { odd.to_owned() }
+                // Redis 7.0 cannot read from `+`.
+                let is_newer = template.starts_with("XREAD") && odd == "+";
+                if is_newer || (word.contains("new") && odd == "3-*") { id } else { odd.to_owned() }
             }
             "<id>" | "<new>" => id,
             "<from>" => rng.pick(&["-", "-", "3", &id, &format!("({id}")]).to_owned(),

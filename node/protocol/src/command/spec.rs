@@ -306,7 +306,7 @@ impl KeySpec {
         options: Some(Options {
             from: 1,
             key_words: &["STREAMS"],
-            other_words: &[("COUNT", 1), ("BLOCK", 1), ("GROUP", 2)],
+            other_words: &[("COUNT", 1), ("BLOCK", 1), ("CLAIM", 1), ("GROUP", 2)],
         }),
         ..KeySpec::NONE
     };

@@ -129,6 +129,11 @@ impl Budget {
         Budget { left, each, beyond: write_too_large }
     }
 
+    /// The same budget with another error.
+    pub(crate) fn failing_with(self, beyond: fn() -> Stop) -> Budget {
+        Budget { beyond, ..self }
+    }
+
     /// Fails unless this many elements fit when they are empty.
     pub(crate) fn check_count(&self, count: u64) -> Result<(), Stop> {
         if count <= (self.left / self.each) as u64 { Ok(()) } else { Err((self.beyond)()) }

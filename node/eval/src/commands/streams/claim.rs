@@ -1,9 +1,10 @@
-//! XCLAIM and XAUTOCLAIM: move pending entries to another consumer.
+//! XCLAIM, XAUTOCLAIM and the CLAIM of XREADGROUP: move pending entries to another consumer.
 
 use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;
 use super::rows::Pending;
-use super::{ReplySize, carried, entry_reply, error, error_with};
+use super::stream::ALL;
+use super::{ReplySize, carried, entry_reply, error, error_with, int};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::Txn;
 use bytes::Bytes;
@@ -17,6 +18,8 @@ const COUNT_MAX: i64 = i64::MAX / 16;
 const ATTEMPTS_PER_CLAIM: usize = 10;
 /// It never looks at more than this many. Its cursor lets the client continue.
 const ATTEMPTS_MAX: usize = 100_000;
+/// The pending entries that XREADGROUP examines for CLAIM. No index orders them by idle time.
+const EXAMINED_MAX: usize = 100_000;
 
 /// How entries are claimed.
 struct Claim<'a> {
@@ -176,4 +179,45 @@ pub(super) fn xautoclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     group.save(txn)?;
     let cursor = cursor.unwrap_or_default().reply();
     Ok(Reply::Array(vec![cursor, Reply::Array(claimed), Reply::Array(deleted)]))
+}
+
+/// Claims up to `count` entries for XREADGROUP, the longest idle first. Deleted ones stay pending.
+pub(super) fn claim_idle(
+    txn: &mut Txn<'_>,
+    group: &mut OpenGroup,
+    consumer: &Bytes,
+    (min_idle_ms, count): (u64, usize),
+    size: &mut ReplySize,
+) -> Result<Vec<Reply>, Stop> {
+    let (now, mut idle) = (txn.context.now_ms, Vec::new());
+    for pending in group.pending_in(txn, None, ALL).take(EXAMINED_MAX) {
+        let (id, Pending { delivered_ms, .. }) = pending?;
+        if now.saturating_sub(delivered_ms) >= min_idle_ms {
+            idle.push((delivered_ms, id));
+        }
+    }
+    idle.sort_unstable();
+    let mut claimed = Vec::new();
+    for (delivered_ms, id) in idle {
+        if claimed.len() == count {
+            break;
+        }
+        let Some(fields) = group.stream.entry(txn, id)? else { continue };
+        let Some(before) = group.pending(txn, id)? else { continue };
+        let (entry, idle_ms) = (entry_reply((id, fields)), now.saturating_sub(delivered_ms));
+        claimed.push(size.add(with_history(entry, idle_ms, before.deliveries))?);
+        let deliveries = before.deliveries.saturating_add(1);
+        let after = Pending { delivered_ms: now, deliveries, consumer: consumer.clone() };
+        group.activate(txn, consumer)?;
+        group.assign(txn, id, Some(&before), &after)?;
+    }
+    Ok(claimed)
+}
+
+/// An entry as XREADGROUP returns it with CLAIM.
+pub(super) fn with_history(mut entry: Reply, idle_ms: u64, earlier_deliveries: u64) -> Reply {
+    if let Reply::Array(parts) = &mut entry {
+        parts.extend([int(idle_ms), int(earlier_deliveries)]);
+    }
+    entry
 }

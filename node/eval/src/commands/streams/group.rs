@@ -11,12 +11,14 @@ use super::id::StreamId;
 use super::positions::{Positions, shares_groups};
 use super::rows::{self, Consumer, Group, NAME_BYTES_MAX, Owned, Pending, Value};
 use super::stream::{ALL, Stream, span_under};
-use super::tagged::Tagged;
+use super::tagged::{TAG_BYTES, Tagged};
 use super::{error, error_with};
 use crate::commands::shared::args::Stop;
 use crate::commands::shared::collection::Budget;
+use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
+use flotilla_model::keys::escaped_len;
 use flotilla_model::keys::order::Span;
 use flotilla_model::stream::is_of_shared_group;
 use flotilla_topology::ids::ClusterId;
@@ -66,7 +68,7 @@ pub(super) struct OpenGroup {
     pub(super) positions: Option<Positions>,
     /// The consumers that the command has changed.
     consumers: BTreeMap<Bytes, Consumer>,
-    budget: Budget,
+    pub(super) budget: Budget,
 }
 
 impl OpenGroup {
@@ -193,6 +195,19 @@ impl OpenGroup {
         ids: RangeInclusive<StreamId>,
     ) -> Box<dyn Iterator<Item = io::Result<(StreamId, Pending)>> + 't> {
         self.members().pending(txn, consumer, ids)
+    }
+
+    /// The number of deliveries to a consumer beyond which a command is certain to be too large.
+    pub(super) fn deliveries_max(&self, consumer: &[u8]) -> usize {
+        let row = escaped_len(&self.stream.key.name) + ROW_OVERHEAD_BYTES;
+        let pending = row + self.pending_name(StreamId::ZERO).len() + consumer.len();
+        if self.positions.is_some() {
+            return WRITE_BYTES_MAX / (pending + TAG_BYTES);
+        }
+        let owned = row + self.owned_name(consumer, StreamId::ZERO).len();
+        // After XGROUP SETID, an entry may be in the consumer's list already.
+        let listed = self.state.pending.min((WRITE_BYTES_MAX / pending) as u64) as usize;
+        (WRITE_BYTES_MAX + listed * owned) / (pending + owned)
     }
 
     /// Makes a newly delivered entry pending. `producer` is the cluster that wrote it.

@@ -2,17 +2,19 @@
 //! the router waits (see `wait`).
 
 use super::carried;
+use super::claim::{claim_idle, with_history};
 use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;
 use super::progress::Counters;
 use super::rows::{Pending, Progress};
-use super::stream::Stream;
+use super::stream::{ALL, Entry, Stream};
 use super::{ReplySize, entry_reply, error, error_with, unlimited_if_zero};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
+use crate::limits::WRITE_BYTES_MAX;
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_protocol::command::{Command, Id};
-use flotilla_protocol::resp::Reply;
+use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use std::ops::RangeInclusive;
 
 /// An option that the server adds to a blocking XREAD with `$`. If there is nothing to read, the
@@ -31,6 +33,8 @@ pub(super) struct Read<'a> {
     pub(super) block_ms: Option<u64>,
     /// The group and the consumer.
     pub(super) group: Option<(&'a Bytes, &'a Bytes)>,
+    /// With CLAIM, how long a pending entry must have been idle.
+    pub(super) min_idle_ms: Option<u64>,
     no_ack: bool,
     resolves: bool,
     pub(super) keys: &'a [Bytes],
@@ -43,6 +47,8 @@ pub(super) enum Position {
     After(StreamId),
     /// `$`.
     End,
+    /// `+`: only the last entry.
+    Last,
     /// `>`.
     Undelivered,
 }
@@ -74,6 +80,11 @@ impl<'a> Read<'a> {
                     read.group = Some((group, consumer));
                     after
                 }
+                [word, value, after @ ..] if is(word, "CLAIM") => {
+                    in_group.then_some(()).ok_or_else(|| only_in_group("CLAIM"))?;
+                    read.min_idle_ms = Some(min_idle(value)?);
+                    after
+                }
                 [word, after @ ..] if is(word, "NOACK") => {
                     in_group.then_some(()).ok_or_else(|| only_in_group("NOACK"))?;
                     read.no_ack = true;
@@ -102,12 +113,14 @@ impl<'a> Read<'a> {
     pub(super) fn position(&self, id: &[u8]) -> Result<Position, Stop> {
         match (id, self.group) {
             (b"$", None) => Ok(Position::End),
+            (b"+", None) => Ok(Position::Last),
             (b">", Some(_)) => Ok(Position::Undelivered),
-            (b"$", Some(_)) => Err(error(
-                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the \
+            (b"$" | b"+", Some(_)) => Err(Stop::error(format!(
+                "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the \
                  history of this consumer by specifying a proper ID, or use the > ID to get new \
-                 messages. The $ ID would just return an empty result set.",
-            )),
+                 messages. The {0} ID would just return an empty result set.",
+                char::from(id[0])
+            ))),
             (b">", None) => Err(error(
                 "ERR The > ID can be specified only when calling XREADGROUP using the GROUP \
                  <group> <consumer> option.",
@@ -120,6 +133,19 @@ impl<'a> Read<'a> {
 fn timeout(arg: &[u8]) -> Result<u64, Stop> {
     let ms = integer(arg).map_err(|_| error("ERR timeout is not an integer or out of range"))?;
     u64::try_from(ms).map_err(|_| error("ERR timeout is negative"))
+}
+
+fn min_idle(arg: &[u8]) -> Result<u64, Stop> {
+    let ms =
+        integer(arg).map_err(|_| error("ERR min-idle-time is not an integer or out of range"))?;
+    u64::try_from(ms).map_err(|_| error("ERR min-idle-time must be a positive integer"))
+}
+
+fn too_many_entries() -> Stop {
+    Stop::error(format!(
+        "ERR one XREADGROUP may write at most {WRITE_BYTES_MAX} bytes of pending entries and return \
+         at most {COMMAND_REPLY_BYTES_MAX} bytes: read fewer entries with COUNT"
+    ))
 }
 
 /// The IDs above one.
@@ -140,14 +166,19 @@ pub(super) fn xread(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
             None => {
                 let stream = Stream::load(txn, key)?;
                 let last = match (read.position(id)?, &stream) {
-                    (Position::After(id), _) => id,
-                    (_, Some(stream)) => stream.shares(txn)?.total().last_id,
-                    (_, None) => StreamId::ZERO,
+                    (Position::After(id), _) => Some(id),
+                    (Position::Last, _) => None,
+                    (_, Some(stream)) => Some(stream.shares(txn)?.total().last_id),
+                    (_, None) => Some(StreamId::ZERO),
                 };
-                resolved.extend(read.resolves.then(|| last.reply()));
+                resolved.extend(read.resolves.then(|| last.map_or(Reply::Null, StreamId::reply)));
                 let Some(stream) = stream else { continue };
-                let entries = stream.entries(txn, after(last), false);
-                let entries = entries.take(unlimited_if_zero(read.count));
+                let entries = match last {
+                    Some(last) => {
+                        stream.entries(txn, after(last), false).take(unlimited_if_zero(read.count))
+                    }
+                    None => stream.entries(txn, ALL, true).take(1),
+                };
                 let entries = size.array(entries.map(|entry| entry.map(entry_reply)))?;
                 Some(entries).filter(|entries| *entries != Reply::Array(Vec::new()))
             }
@@ -174,31 +205,54 @@ fn read_in_group(
     let line = "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option";
     let group = OpenGroup::load(txn, key, name)?;
     let mut group = group.ok_or_else(|| error_with(line, &[key, name]))?;
+    group.budget = group.budget.failing_with(too_many_entries);
     let entries = match read.position(id)? {
         Position::After(id) => Some(redeliver(txn, &mut group, (read, consumer), id, size)?),
-        _ => Some(deliver(txn, &mut group, (read, consumer), size)?).filter(|new| !new.is_empty()),
+        _ => {
+            let count = unlimited_if_zero(read.count);
+            let mut entries = match read.min_idle_ms {
+                Some(ms) => claim_idle(txn, &mut group, consumer, (ms, count), size)?,
+                None => Vec::new(),
+            };
+            let left = count - entries.len();
+            if left > 0 {
+                entries.extend(deliver(txn, &mut group, (read, consumer), left, size)?);
+            }
+            (!entries.is_empty()).then_some(entries)
+        }
     };
     group.see(txn, consumer)?;
     group.save(txn)?;
     Ok(entries.map(Reply::Array))
 }
 
-/// Delivers the entries that the group has not delivered yet.
+/// Delivers up to `count` entries that the group has not delivered yet. Too many are refused while
+/// they are read, which costs far less than writing them.
 fn deliver(
     txn: &mut Txn<'_>,
     group: &mut OpenGroup,
     (read, consumer): (&Read<'_>, &Bytes),
+    count: usize,
     size: &mut ReplySize,
 ) -> Result<Vec<Reply>, Stop> {
     let (mut ids, mut replies) = (Vec::new(), Vec::new());
-    let count = unlimited_if_zero(read.count);
+    let most = if read.no_ack { usize::MAX } else { group.deliveries_max(consumer) };
+    let count = count.min(most.saturating_add(1));
+    let mut reply_of = |entry: Entry| {
+        let entry = entry_reply(entry);
+        let entry = if read.min_idle_ms.is_some() { with_history(entry, 0, 0) } else { entry };
+        size.add(entry).map_err(|_| too_many_entries())
+    };
     let mut carried = None;
     if let Some(positions) = &mut group.positions {
         let found = positions.undelivered(txn, &group.stream, count)?;
+        if found.entries.len() > most {
+            return Err(too_many_entries());
+        }
         for &(id, producer) in &found.entries {
             let Some(fields) = group.stream.entry(txn, id)? else { continue };
             ids.push((id, producer));
-            replies.push(size.add(entry_reply((id, fields)))?);
+            replies.push(reply_of((id, fields))?);
         }
         positions.deliver(&found);
     } else {
@@ -209,7 +263,10 @@ fn deliver(
         for entry in entries.take(count) {
             let entry = entry?;
             ids.push((entry.0, txn.context.origin.cluster));
-            replies.push(size.add(entry_reply(entry))?);
+            replies.push(reply_of(entry)?);
+        }
+        if ids.len() > most {
+            return Err(too_many_entries());
         }
     }
     if ids.is_empty() {

@@ -24,6 +24,9 @@ use std::io;
 /// The cluster in a tag that no delivery has made.
 const UNKNOWN: ClusterId = ClusterId(0);
 
+/// The length of a tag: a timestamp and a cluster.
+pub(super) const TAG_BYTES: usize = 10;
+
 /// The elements of one pending entry.
 pub(super) struct Tagged<'g> {
     group: &'g [u8],

@@ -12,13 +12,18 @@ use crate::commands::shared::args::Stop;
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_model::Type;
-use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::command::{Command, Id, TABLE};
 use flotilla_protocol::resp::Reply;
 use std::collections::HashSet;
 use std::io;
+use std::time::Duration;
 
 /// The COUNT of a woken command that has none, as in Redis 7.0.
 const WOKEN_COUNT: &[u8] = b"1000";
+
+/// Bounds of the time between two checks for entries that a blocked command can claim.
+const CLAIM_PERIOD_MS_MIN: u64 = 100;
+const CLAIM_PERIOD_MS_MAX: u64 = 1000;
 
 const AFTER: u8 = 0;
 const UNDELIVERED: u8 = 1;
@@ -74,6 +79,33 @@ impl StreamWait {
     }
 }
 
+/// How a blocked XREADGROUP with CLAIM finds entries that have become idle, which no write signals.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClaimCheck {
+    /// The time between two checks.
+    pub period: Duration,
+    group: Bytes,
+    min_idle_ms: u64,
+}
+
+impl ClaimCheck {
+    /// `None` for any other command.
+    pub fn of(command: &Command) -> Option<ClaimCheck> {
+        let read = (command.spec.id == Id::XreadGroup).then(|| Read::parse(command).ok())??;
+        let (min_idle_ms, (group, _)) = read.min_idle_ms.zip(read.group)?;
+        let ms = (min_idle_ms / 4).clamp(CLAIM_PERIOD_MS_MIN, CLAIM_PERIOD_MS_MAX);
+        Some(ClaimCheck { period: Duration::from_millis(ms), group: group.clone(), min_idle_ms })
+    }
+
+    /// A read that returns a non-empty array if the stream has an idle pending entry.
+    pub fn command(&self, key: &Bytes) -> Command {
+        let mut args = vec![Bytes::from("XPENDING"), key.clone(), self.group.clone()];
+        args.extend([Bytes::from("IDLE"), Bytes::from(self.min_idle_ms.to_string())]);
+        args.extend(["-", "+", "1"].map(Bytes::from));
+        Command { spec: &TABLE[Id::Xpending as usize], args }
+    }
+}
+
 /// The streams that a command waits for.
 pub(crate) struct Waits {
     /// Each key once.
@@ -96,6 +128,7 @@ pub(crate) fn waits(command: &Command) -> Result<Waits, Stop> {
                 StreamWait::Undelivered(group.clone())
             }
             (Position::After(id), None) => StreamWait::After(id.to_bytes()),
+            (Position::Last, None) => StreamWait::After(StreamId::ZERO.to_bytes()),
             (_, None) => StreamWait::After(StreamId::MAX.to_bytes()),
         };
         if seen.insert(key) {
