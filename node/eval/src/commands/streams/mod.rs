@@ -17,7 +17,7 @@ mod manage;
 mod pending;
 pub(crate) mod portable;
 mod positions;
-mod progress;
+pub(crate) mod progress;
 mod range;
 pub(crate) mod read;
 pub(crate) mod rows;

@@ -17,11 +17,11 @@ const COUNTED_LAG_MAX: usize = 10_000;
 
 /// The counters of a stream.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Counters {
-    pub(super) totals: CounterShare,
-    pub(super) length: i64,
+pub(crate) struct Counters {
+    pub(crate) totals: CounterShare,
+    pub(crate) length: i64,
     /// Zero if the stream is empty.
-    pub(super) first_id: StreamId,
+    pub(crate) first_id: StreamId,
 }
 
 impl Counters {
@@ -40,7 +40,7 @@ impl Counters {
     }
 
     /// How many entries were ever added up to `id`. It is known only at the ends of the stream.
-    fn added_up_to(&self, id: StreamId) -> Option<i64> {
+    pub(crate) fn added_up_to(&self, id: StreamId) -> Option<i64> {
         let CounterShare { last_id, entries_added, .. } = self.totals;
         if entries_added == 0 || id == last_id || (self.length == 0 && id < last_id) {
             return Some(entries_added);

@@ -15,6 +15,7 @@ use crate::commands::streams::id::StreamId;
 use crate::commands::streams::image::{
     BLOCK_BYTES, BLOCK_ENTRIES_MAX, GroupImage, StreamImage, check_name,
 };
+use crate::commands::streams::progress::Counters;
 use crate::commands::streams::rows::{Consumer, CounterShare, Fields, Pending};
 use crate::limits::{VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 use bytes::Bytes;
@@ -152,7 +153,16 @@ pub(super) fn decode_with(
     each: Option<EachEntry<'_>>,
 ) -> Result<StreamImage, Stop> {
     let (image, last_entry) = (StreamImage::default(), StreamId::ZERO);
-    let mut decoder = StreamDecoder { reader, form, budget, image, each, last_entry, length: 0 };
+    let mut decoder = StreamDecoder {
+        reader,
+        form,
+        budget,
+        image,
+        each,
+        first_entry: None,
+        last_entry,
+        length: 0,
+    };
     for _ in 0..decoder.reader.count()? {
         decoder.node()?;
     }
@@ -192,6 +202,7 @@ struct StreamDecoder<'r, 'e> {
     budget: Budget,
     image: StreamImage,
     each: Option<EachEntry<'e>>,
+    first_entry: Option<StreamId>,
     last_entry: StreamId,
     length: u64,
 }
@@ -249,6 +260,7 @@ impl StreamDecoder<'_, '_> {
             if fields.bytes() > VALUE_BYTES_MAX {
                 return Err(too_large());
             }
+            self.first_entry.get_or_insert(id);
             (self.last_entry, self.length) = (id, self.length + 1);
             if let Some(each) = &mut self.each {
                 each(id, fields)?;
@@ -279,9 +291,13 @@ impl StreamDecoder<'_, '_> {
         check_name(&name)?;
         self.count_row(name.len())?;
         let mut group = GroupImage { last_delivered: self.id()?, ..GroupImage::default() };
-        if self.form != form::STREAM {
-            group.entries_read = i64::try_from(self.reader.count()?).ok();
-        }
+        group.entries_read = if self.form == form::STREAM {
+            let (totals, first_id) = (self.image.totals, self.first_entry.unwrap_or_default());
+            let counters = Counters { totals, length: self.length as i64, first_id };
+            counters.added_up_to(group.last_delivered)
+        } else {
+            i64::try_from(self.reader.count()?).ok()
+        };
         let mut unowned = BTreeMap::new();
         for _ in 0..self.reader.count()? {
             let (id, delivered_ms, deliveries) =
