@@ -3,12 +3,19 @@
 use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;
 use super::int;
-use super::rows::{self, Consumer, Pending};
+use super::rows::{self, Pending};
+use super::stream::{ALL, span_under};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection;
 use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
+use flotilla_model::keys::order::Span;
 use flotilla_protocol::resp::Reply;
+use std::collections::BTreeMap;
+use std::io;
+
+/// Up to this many consumers, reading all of them is cheaper than seeking those with entries.
+const SCANNED_CONSUMERS_MAX: u64 = 64;
 
 pub(super) fn xack(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     require_groups(txn)?;
@@ -51,7 +58,9 @@ pub(super) fn xpending(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
 }
 
 fn summary(txn: &Txn<'_>, group: &OpenGroup) -> CommandResult {
-    let pending = group.members().counted(txn, group.state)?.pending;
+    let owners = owners(txn, group)?;
+    let is_shared = group.positions.is_some();
+    let pending = if is_shared { owners.values().sum::<u64>() } else { group.state.pending };
     if pending == 0 {
         return Ok(Reply::Array(vec![Reply::Int(0), Reply::Null, Reply::Null, Reply::NullArray]));
     }
@@ -61,10 +70,39 @@ fn summary(txn: &Txn<'_>, group: &OpenGroup) -> CommandResult {
         let id = found.map(|(name, _)| rows::id_after(prefix.len(), &name)).transpose();
         Ok(id.map_err(corrupt)?.map_or(Reply::Null, StreamId::reply))
     };
-    let line = |(name, consumer): (Bytes, Consumer)| {
-        (consumer.pending > 0).then(|| Reply::bulks([name, consumer.pending.to_string().into()]))
-    };
-    let consumers = group.members().consumers(txn)?;
-    let consumers = collection::array(consumers.filter_map(|one| one.map(line).transpose()))?;
+    let line = |(name, count): (Bytes, u64)| Reply::bulks([name, count.to_string().into()]);
+    let consumers = collection::array(owners.into_iter().map(line).map(Ok))?;
     Ok(Reply::Array(vec![int(pending), edge(false)?, edge(true)?, consumers]))
+}
+
+/// The consumers that have pending entries, and how many. Idle consumers add no cost.
+fn owners(txn: &Txn<'_>, group: &OpenGroup) -> io::Result<BTreeMap<Bytes, u64>> {
+    let mut owners = BTreeMap::<Bytes, u64>::new();
+    if group.positions.is_some() {
+        for pending in group.pending_in(txn, None, ALL) {
+            *owners.entry(pending?.1.consumer).or_default() += 1;
+        }
+    } else if group.state.pending == 0 {
+        return Ok(owners);
+    } else if group.state.consumers <= SCANNED_CONSUMERS_MAX {
+        for consumer in group.members().consumers(txn)? {
+            let (name, consumer) = consumer?;
+            owners.insert(name, consumer.pending);
+        }
+    } else {
+        // Seeks from each consumer's list of IDs to the next one.
+        let prefix = rows::owned_in(&group.name);
+        let Span { start, end } = span_under(&prefix);
+        let mut next = Some(start);
+        while let Some(start) = next {
+            let first = txn.fields_in(&group.stream.key, Span { start, end: end.clone() }).next();
+            let Some((element, _)) = first.transpose()? else { break };
+            let name = rows::owner_after(prefix.len(), &element).map_err(corrupt)?;
+            let consumer = group.stored_consumer(txn, name)?.unwrap_or_default();
+            owners.insert(Bytes::copy_from_slice(name), consumer.pending);
+            next = span_under(&rows::owned_by(&group.name, name)).end;
+        }
+    }
+    owners.retain(|_, count| *count > 0);
+    Ok(owners)
 }

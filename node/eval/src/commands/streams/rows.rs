@@ -81,6 +81,20 @@ pub(crate) fn owned_by(group: &[u8], consumer: &[u8]) -> Vec<u8> {
     prefix(OWNED, &[group, consumer])
 }
 
+/// The prefix of the IDs that are pending with any consumer of a group.
+pub(super) fn owned_in(group: &[u8]) -> Vec<u8> {
+    prefix(OWNED, &[group])
+}
+
+/// The consumer in a name under [`owned_in`], given the length of that prefix.
+pub(super) fn owner_after(prefix: usize, name: &[u8]) -> Result<&[u8], DecodeError> {
+    let owner = name.get(prefix..).and_then(|rest| {
+        let (length, rest) = rest.split_first_chunk::<2>()?;
+        rest.get(..usize::from(u16::from_be_bytes(*length)))
+    });
+    owner.ok_or(DecodeError { expected: "the name of a consumer", offset: 0 })
+}
+
 /// The prefixes of all elements that belong to a group, except its own and its progress.
 pub(crate) fn parts_of(group: &[u8]) -> [Vec<u8>; 3] {
     [CONSUMER, PENDING, OWNED].map(|kind| prefix(kind, &[group]))
