@@ -66,9 +66,7 @@ pub(super) fn pubsub(session: &mut Session, name: &str, args: &[Bytes]) -> Reply
     let is_shard = name.starts_with("shard");
     let kind = if is_shard { SubscriptionKind::Shard } else { SubscriptionKind::Channel };
     match (name, &args[2..]) {
-        ("numpat", _) => {
-            Reply::Int(space.names(SubscriptionKind::Pattern, everywhere).len() as i64)
-        }
+        ("numpat", _) => Reply::Int(space.pattern_count(everywhere) as i64),
         ("numsub" | "shardnumsub", channels) => {
             let count = |name: &Bytes| Reply::Int(space.count(kind, name, everywhere) as i64);
             let pairs = channels.iter().map(|name| [Reply::Bulk(name.clone()), count(name)]);

@@ -2,7 +2,7 @@
 //! delivery of messages does not depend on them.
 
 use bytes::Bytes;
-use flotilla_group::messages::feed::{POLL_WAIT_MAX, Poll};
+use flotilla_group::messages::feed::{POLL_WAIT_MAX, Poll, SubscriptionKind};
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
@@ -22,8 +22,47 @@ struct Node {
     counts: Option<Counts>,
 }
 
+/// The distinct patterns, each with the number of nodes that have subscribers to it.
+#[derive(Debug, Default)]
+pub(super) struct Patterns(HashMap<Bytes, u32>);
+
+impl Patterns {
+    /// Records a node's first subscriber to a name. Only patterns count.
+    pub(super) fn add(&mut self, kind: SubscriptionKind, name: &Bytes) {
+        if kind == SubscriptionKind::Pattern {
+            *self.0.entry(name.clone()).or_default() += 1;
+        }
+    }
+
+    /// Records that a node's last subscriber to a name has left.
+    pub(super) fn remove(&mut self, kind: SubscriptionKind, name: &Bytes) {
+        if kind == SubscriptionKind::Pattern
+            && let Some(nodes) = self.0.get_mut(name)
+        {
+            *nodes -= 1;
+            if *nodes == 0 {
+                self.0.remove(name);
+            }
+        }
+    }
+
+    fn remove_all(&mut self, counts: Option<Counts>) {
+        let kind = SubscriptionKind::Pattern;
+        let Some(counts) = counts else { return };
+        for name in counts[kind as usize].keys() {
+            self.remove(kind, name);
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Directory {
+    /// Of all nodes. The space adds this node's own.
+    pub(super) patterns: Patterns,
     nodes: BTreeMap<String, Node>,
 }
 
@@ -32,18 +71,24 @@ impl Directory {
     pub(super) fn update(&mut self, name: &str, poll: &mut Poll, now: Instant) -> bool {
         let new = || Node { poll: (poll.instance, 0), heard: now, counts: None };
         if self.nodes.get(name).is_none_or(|node| node.poll.0 != poll.instance) {
-            self.nodes.insert(name.to_owned(), new());
+            let old = self.nodes.insert(name.to_owned(), new());
+            self.patterns.remove_all(old.and_then(|node| node.counts));
         }
         let Some(node) = self.nodes.get_mut(name).filter(|node| node.poll.1 < poll.serial) else {
             return false; // a later poll has overtaken it
         };
         (node.poll.1, node.heard) = (poll.serial, now);
         if poll.replaces {
-            node.counts = Some(Counts::default());
+            self.patterns.remove_all(node.counts.replace(Counts::default()));
         }
         let Some(counts) = &mut node.counts else { return false };
         for change in std::mem::take(&mut poll.subscriptions) {
             let names = &mut counts[change.kind as usize];
+            match (names.contains_key(&change.name), change.clients > 0) {
+                (false, true) => self.patterns.add(change.kind, &change.name),
+                (true, false) => self.patterns.remove(change.kind, &change.name),
+                _ => {}
+            }
             match change.clients {
                 0 => names.remove(&change.name),
                 clients => names.insert(change.name, clients),
@@ -64,10 +109,56 @@ impl Directory {
 
     /// Removes the nodes that have stopped polling.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.nodes.retain(|_, node| now < node.heard + LEASE);
+        self.nodes.retain(|_, node| {
+            let stays = now < node.heard + LEASE;
+            self.patterns.remove_all(node.counts.take_if(|_| !stays));
+            stays
+        });
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.nodes.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_group::messages::feed::{SpaceId, SubscriptionCount};
+    use std::collections::HashSet;
+
+    #[test]
+    fn the_running_count_of_patterns_equals_a_recount() {
+        let (mut directory, mut now, mut seed) = (Directory::default(), Instant::now(), 1_u64);
+        let mut roll = |sides: u64| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (seed >> 33) % sides
+        };
+        let mut most = 0;
+        for serial in 1..3000 {
+            let change = SubscriptionCount {
+                kind: SubscriptionKind::ALL[roll(3) as usize],
+                name: roll(4).to_string().into(),
+                clients: roll(3) as u32,
+            };
+            let mut poll = Poll {
+                space: SpaceId::Databases,
+                instance: serial / 200,
+                serial,
+                replaces: roll(8) == 0,
+                subscriptions: vec![change],
+                wait: Duration::ZERO,
+                keys: false,
+                cursors: Vec::new(),
+            };
+            directory.update(&roll(3).to_string(), &mut poll, now);
+            now += LEASE / 10;
+            directory.expire(now);
+            let all =
+                directory.counts().flat_map(|it| it[SubscriptionKind::Pattern as usize].keys());
+            assert_eq!(directory.patterns.count(), all.collect::<HashSet<_>>().len());
+            most = most.max(directory.patterns.count());
+        }
+        assert!(most > 2);
     }
 }

@@ -239,6 +239,7 @@ impl Space {
                 )));
             }
             state.names_bytes = bytes;
+            state.directory.patterns.add(kind, name);
         }
         let clients = state.names[kind as usize].entry(name.clone()).or_default();
         clients.insert(client.id, client.clone());
@@ -252,6 +253,7 @@ impl Space {
         clients.remove(&client);
         if clients.is_empty() {
             state.names[kind as usize].remove(name);
+            state.directory.patterns.remove(kind, name);
             state.names_bytes -= name.len() + NAME_OVERHEAD_BYTES;
         }
         state.note_change(kind, name);
@@ -274,6 +276,15 @@ impl Space {
         let others = others.flat_map(|counts| counts[kind as usize].keys());
         let names: BTreeSet<&Bytes> = state.names[kind as usize].keys().chain(others).collect();
         names.into_iter().cloned().collect()
+    }
+
+    /// The number of distinct patterns of this node, and of the others if `everywhere`.
+    pub(in crate::server) fn pattern_count(&self, everywhere: bool) -> usize {
+        let state = self.state.lock();
+        match everywhere {
+            true => state.directory.patterns.count(),
+            false => state.names[SubscriptionKind::Pattern as usize].len(),
+        }
     }
 
     /// This node's connections that have subscribed to a channel by its name.
