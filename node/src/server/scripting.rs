@@ -19,7 +19,7 @@ pub(super) async fn prepare(session: &mut Session, command: Command) -> Result<C
             return Err(local::help(&command));
         }
     }
-    let (view, rights) = (session.view()?, session.login.account().user.rights().to_wire());
+    let (view, rights) = (session.view()?, session.login.account().wire_rights.clone());
     session.shared.backend.clone().prepare_script(view, command, rights).await
 }
 

@@ -1,5 +1,6 @@
 //! One version of the users, parsed and ready for checks.
 
+use bytes::Bytes;
 use flotilla_protocol::acl::{DEFAULT_USER, PasswordHash, User};
 use flotilla_topology::api::UserTable;
 use std::collections::BTreeMap;
@@ -14,6 +15,8 @@ pub struct Account {
     pub created: u64,
     /// Its passwords and rights.
     pub user: User,
+    /// Its rights as they are sent with each script call.
+    pub(crate) wire_rights: Bytes,
 }
 
 /// All users of a node, always including `default`.
@@ -43,7 +46,9 @@ impl Accounts {
         let initial = (DEFAULT_USER, 0, User::initial(DEFAULT_USER));
         let mut by_name = BTreeMap::new();
         for (name, created, user) in [initial].into_iter().chain(stored) {
-            let account = Account { name: name.into(), created, user: user.on_node(configured) };
+            let user = user.on_node(configured);
+            let wire_rights = user.rights().to_wire();
+            let account = Account { name: name.into(), created, user, wire_rights };
             by_name.insert(account.name.clone(), Arc::new(account));
         }
         Accounts { table, by_name, known }

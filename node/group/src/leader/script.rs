@@ -137,7 +137,7 @@ impl Leader {
             time_max: time_limit.saturating_sub(draft.script_time),
         };
         let caller = &call.seal.caller;
-        let rights = (!caller.rights.is_empty()).then(|| Rights::from_wire(&caller.rights));
+        let rights = (!caller.rights.is_empty()).then(|| Rights::from_wire_cached(&caller.rights));
         let Ok(rights) = rights.transpose() else {
             return Ok(Ended::Replied(Reply::error("ERR the caller's rights cannot be read")));
         };

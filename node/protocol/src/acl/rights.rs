@@ -11,6 +11,8 @@ use super::selector::{Selector, common_globs};
 use crate::command::{Command, Flags, glob_matches};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use quick_cache::sync::Cache;
+use std::sync::{Arc, LazyLock};
 
 const VERSION: u8 = 1;
 /// Selectors of a user, including the one that its plain rules form.
@@ -21,6 +23,8 @@ const NAMESPACES_MAX: usize = 256;
 pub(super) const RULES_MAX: usize = 4096;
 /// Bytes of all rules of a user.
 pub(super) const USER_BYTES_MAX: usize = 64 * 1024;
+/// Decoded rights that a process keeps.
+const DECODED_MAX: usize = 256;
 
 /// The commands, keys, channels and namespaces that a user may use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -178,6 +182,19 @@ impl Rights {
         out.put_varint(rules.len() as u64);
         rules.iter().for_each(|rule| out.put_text(rule));
         out.into_bytes()
+    }
+
+    /// As [`Rights::from_wire`], from a cache: every script call carries its caller's rights. The
+    /// key is the whole encoding, so an entry is never stale.
+    pub fn from_wire_cached(bytes: &[u8]) -> Result<Arc<Rights>, DecodeError> {
+        static DECODED: LazyLock<Cache<Vec<u8>, Arc<Rights>>> =
+            LazyLock::new(|| Cache::new(DECODED_MAX));
+        if let Some(rights) = DECODED.get(bytes) {
+            return Ok(rights);
+        }
+        let rights = Arc::new(Rights::from_wire(bytes)?);
+        DECODED.insert(bytes.to_vec(), rights.clone());
+        Ok(rights)
     }
 
     /// Reads what [`Rights::to_wire`] wrote.

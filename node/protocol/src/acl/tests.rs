@@ -149,6 +149,19 @@ fn commands_that_read_unnamed_keys_need_the_right_to_read_all() {
 }
 
 #[test]
+fn the_rights_of_a_script_caller_are_decoded_once() {
+    let patterns: Vec<String> = (0..500).map(|number| format!("~{number}:*")).collect();
+    let decode = |patterns: &[String]| {
+        let wire = user(&format!("+@all {}", patterns.join(" "))).rights().to_wire();
+        Rights::from_wire_cached(&wire).unwrap()
+    };
+    let first = decode(&patterns);
+    assert!(std::sync::Arc::ptr_eq(&first, &decode(&patterns)));
+    assert!(first.check(&command("get 499:a")).is_ok());
+    assert!(decode(&patterns[..499]).check(&command("get 499:a")).is_err());
+}
+
+#[test]
 fn one_selector_must_allow_the_whole_command() {
     assert_rights("+mget ~a (+mget +set ~b)", "mget a, mget b, set b 1", "mget a b, set a 1");
     let denied = user("+get ~a (+set ~b)").rights().check(&command("set c 1"));

@@ -18,6 +18,7 @@ use flotilla_script::{Host, REDIS_VERSION};
 use flotilla_topology::policy::{DiskRoom, Policy};
 use flotilla_topology::slot::SlotRange;
 use std::io;
+use std::sync::Arc;
 
 /// The host of one call.
 pub(super) struct Commands<'a> {
@@ -27,7 +28,7 @@ pub(super) struct Commands<'a> {
     pub(super) draft: &'a mut Draft,
     pub(super) caller: &'a Caller,
     /// `None` if the caller may do anything.
-    pub(super) rights: Option<Rights>,
+    pub(super) rights: Option<Arc<Rights>>,
     pub(super) may_write: bool,
     /// Why the host aborted the call: an error for the client, or a failed read.
     pub(super) end: Option<io::Result<Reply>>,
