@@ -1,17 +1,28 @@
 //! Glob patterns for SCAN MATCH, CONFIG GET and COMMAND LIST: `*`, `?`, `[a-z]`, `[^a]`, `\x`.
 //!
 //! The matcher backtracks only to the most recent star: a later star fixes what an earlier one
-//! matched. The cost is therefore O(pattern length * text length) for any input.
+//! matched. If backtracking gets expensive, `segment` finds the next match without it.
+
+mod segment;
+
+/// The pattern bytes that backtracking to one star may compare in vain: at first, and for each byte
+/// of the text that it passes.
+const FREE_STEPS: usize = 1024;
+const STEPS_PER_BYTE: usize = 4;
 
 /// Whether all of `text` matches `pattern`, ignoring case if `any_case`.
 pub fn glob_matches(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
     let (mut p, mut t) = (0, 0);
     // The backtracking point: after a mismatch, the last star consumes one more byte.
     let mut retry: Option<(usize, usize)> = None;
+    let mut steps_left = FREE_STEPS;
     loop {
         if p < pattern.len() && pattern[p] == b'*' {
             p += 1;
-            retry = Some((p, t));
+            if p == pattern.len() {
+                return true;
+            }
+            (retry, steps_left) = (Some((p, t)), FREE_STEPS);
             continue;
         }
         if t == text.len() && p == pattern.len() {
@@ -19,19 +30,36 @@ pub fn glob_matches(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
         }
         if t < text.len() && p < pattern.len() {
             let (matches, next) = one(pattern, p, text[t], any_case);
+            p = next;
             if matches {
-                (p, t) = (next, t + 1);
+                t += 1;
                 continue;
             }
         }
         match retry {
             Some((star, at)) if at < text.len() => {
-                retry = Some((star, at + 1));
+                steps_left = (steps_left + STEPS_PER_BYTE).saturating_sub(p - star);
                 (p, t) = (star, at + 1);
+                if steps_left == 0 {
+                    let Some(skipped) = segment::find(&pattern[p..], &text[t..], any_case) else {
+                        return false;
+                    };
+                    t += skipped;
+                }
+                retry = Some((p, t));
             }
             _ => return false,
         }
     }
+}
+
+/// About the most steps that [`glob_matches`] takes for a text of this length.
+pub fn glob_steps(pattern: &[u8], text_bytes: usize) -> usize {
+    let star = pattern.iter().position(|byte| *byte == b'*').unwrap_or(pattern.len());
+    let rest = pattern.len() - star;
+    let searching =
+        rest * FREE_STEPS + (STEPS_PER_BYTE + segment::steps_per_byte(rest)) * text_bytes;
+    star + searching.min(rest * text_bytes)
 }
 
 /// The literal bytes that every match of `pattern` starts with.
@@ -60,6 +88,8 @@ pub fn glob_covers(pattern: &[u8], prefix: &[u8]) -> bool {
 
 /// Whether the pattern's element at `p` matches `byte`, and where the next one begins.
 fn one(pattern: &[u8], p: usize, byte: u8, any_case: bool) -> (bool, usize) {
+    #[cfg(test)]
+    segment::tests::COMPARISONS.with(|count| count.set(count.get() + 1));
     let fold = |b: u8| if any_case { b.to_ascii_lowercase() } else { b };
     let byte = fold(byte);
     match pattern[p] {

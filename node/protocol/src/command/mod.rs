@@ -23,7 +23,7 @@ mod tests;
 
 pub use access::KeyAccess;
 pub use events::Events;
-pub use glob::{glob_covers, glob_matches, glob_prefix};
+pub use glob::{glob_covers, glob_matches, glob_prefix, glob_steps};
 pub use markdown::markdown;
 pub use origin::BEYOND_REDIS;
 pub use parse::{Command, CommandError};

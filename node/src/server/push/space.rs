@@ -12,7 +12,7 @@ use crate::server::clients::ClientRecord;
 use bytes::Bytes;
 use flotilla_group::messages::feed::{Poll, SpaceId, SubscriptionCount, SubscriptionKind};
 use flotilla_model::{Audience, Message, MessageKind};
-use flotilla_protocol::command::glob_matches;
+use flotilla_protocol::command::{glob_matches, glob_steps};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::NamespaceInfo;
 use flotilla_topology::database::database_number;
@@ -440,16 +440,10 @@ impl Audience for Space {
         let all = own.chain(others.map(|(name, clients)| (name, *clients as usize)));
         let mut steps_left = COUNT_STEPS_MAX;
         let matching = all.filter(|(pattern, _)| {
-            let left = steps_left.checked_sub(steps_to_match(pattern, channel));
+            let left = steps_left.checked_sub(glob_steps(pattern, channel.len()));
             steps_left = left.unwrap_or(steps_left);
             left.is_some() && glob_matches(pattern, channel, false)
         });
         direct + matching.map(|(_, clients)| clients).sum::<usize>()
     }
-}
-
-/// The most steps that matching takes: what follows a star is tried at every byte of the channel.
-fn steps_to_match(pattern: &[u8], channel: &[u8]) -> usize {
-    let star = pattern.iter().position(|byte| *byte == b'*').unwrap_or(pattern.len());
-    star + (pattern.len() - star) * channel.len()
 }
