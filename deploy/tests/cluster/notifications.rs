@@ -50,6 +50,13 @@ HGETEX h PERSIST FIELDS 1 a; HGETEX h FIELDS 1 a; HGETEX h EX 0 FIELDS 1 a; HEXP
 HSETEX h EX 0 FIELDS 1 c 1; HGETDEL h FIELDS 1 d
 ";
 
+/// The same for the commands of Redis 8.2 and 8.4.
+const LATER_COMMANDS: &str = "
+MSETEX 2 a 1 b 2 EX 100; MSETEX 2 a 1 a 2 KEEPTTL; MSETEX 2 a 1 c 2 NX; MSETEX 1 c 1
+XADD s 1 f v; XADD s 2 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g c CLAIM 0 STREAMS s >
+XDELEX s ACKED IDS 1 1; XDELEX s IDS 1 1; XACKDEL s g IDS 1 1; XACKDEL s g IDS 1 2
+";
+
 /// Each command with its events, and last the events of a key that expires.
 fn transcript(address: &str, commands: &str) -> Vec<String> {
     Redis::new(address).becomes(&["CONFIG", "SET", "notify-keyspace-events", "KEAn"], "OK");
@@ -97,6 +104,12 @@ fn keyspace_events_are_those_of_redis() {
 #[ignore = "needs Redis 8: run by make test-extra"]
 fn events_of_field_expiry_are_those_of_redis_8() {
     events_match(&Release::redis8(), FIELD_COMMANDS);
+}
+
+#[test]
+#[ignore = "needs Redis 8: run by make test-extra"]
+fn events_of_later_commands_are_those_of_redis_8() {
+    events_match(&Release::redis8(), LATER_COMMANDS);
 }
 
 #[test]

@@ -21,6 +21,23 @@ fn blocked_stream_readers_outlive_their_leader() {
     for reader in readers {
         assert_eq!(reader.join().expect("it is served"), "s 2-1 f new");
     }
+    // No write wakes a client that waits for an entry to become idle.
+    writer.call(&["XGROUP", "CREATE", "s", "g", "1-1"]);
+    writer.call(&["XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">"]);
+    let claimed = writer.call(&[
+        "XREADGROUP",
+        "GROUP",
+        "g",
+        "d",
+        "BLOCK",
+        "0",
+        "CLAIM",
+        "200",
+        "STREAMS",
+        "s",
+        ">",
+    ]);
+    assert!(claimed.starts_with("s 2-1 f new "), "{claimed}");
     demo.ctl(&["restart", &name]);
     demo.redis("east", leader).becomes(&["XLEN", "s"], "2");
     demo.stop();

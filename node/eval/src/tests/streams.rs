@@ -1,5 +1,6 @@
 //! Streams in one cluster: differential tests against Redis, payloads, limits and costs.
 
+use super::dump::{restore, with_footer};
 use super::redis::{Redis, Rng, Value, replies_are_the_same, value_of, wall_ms};
 use super::world::{World, show};
 use crate::{Awaited, StreamWait};
@@ -440,6 +441,23 @@ fn oversized_writes_are_refused_whole() {
     let trimmed: Vec<String> =
         (0..5).map(|_| world.cmd(&format!("XTRIM {key} MAXLEN ~ 0"))).collect();
     assert_eq!(trimmed, ["100", "100", "100", "100", "0"]);
+}
+
+#[test]
+fn a_group_from_redis_5_gets_the_entries_read_that_redis_estimates() {
+    let mut pair = Pair::new();
+    for id in [2, 4, 6] {
+        pair.same(&words(&format!("XADD s {id} f v")));
+    }
+    let Value::Bulk(Some(dump)) = pair.ours(&words("DUMP s")) else { panic!("no payload") };
+    // Without the footer, the number of groups, and the counters that Redis 7.0 added.
+    let entries = &dump[1..dump.len() - 16];
+    for last_delivered in [0, 2, 4, 6, 9] {
+        let body = [&[15][..], entries, &[1, 1, b'g', last_delivered, 0, 0, 0][..]].concat();
+        pair.same(&restore("t", "0", &with_footer(&body), "REPLACE"));
+        assert_eq!(pair.world.cmd("XLEN t"), "3");
+        pair.same(&words("XINFO GROUPS t"));
+    }
 }
 
 #[test]
