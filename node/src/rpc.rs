@@ -415,6 +415,9 @@ async fn read_here(
                 Ok(after_tick) => barrier = after_tick,
                 Err(leader) => return not_applied(leader),
             },
+            Err(error) if error.is_postponed() => {
+                return vec![Outcome::postponed(); commands.len()];
+            }
             Err(error) => {
                 tracing::warn!(%error, "a forwarded read was not answered");
                 return not_applied(None);

@@ -122,6 +122,11 @@ pub fn too_many_snapshots(limit: usize) -> String {
     format!("{limit} sync snapshots are already being read here: {}", Busy.marker())
 }
 
+/// The line for [`RefusalKind::Busy`] from a group that has applied only a part of a large command.
+pub fn installing() -> String {
+    format!("the group is finishing a large command: {}", Busy.marker())
+}
+
 /// The line for [`RefusalKind::Unfinished`]. `what` names the work that is filling the group.
 pub fn unfinished(what: &str, remedy: &str) -> String {
     format!("{what}{}{remedy}", Unfinished.marker())

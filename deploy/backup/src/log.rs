@@ -188,7 +188,7 @@ fn leaves_restoring(op: &RowOp) -> Option<bool> {
     }
 }
 
-fn is_saved(op: &RowOp) -> bool {
+pub(crate) fn is_saved(op: &RowOp) -> bool {
     match op {
         RowOp::Put { key, .. } | RowOp::Delete { key } => {
             key.first().is_some_and(|kind| SAVED_KINDS.contains(kind))

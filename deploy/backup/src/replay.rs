@@ -9,7 +9,10 @@ use crate::inspect::READS_AT_ONCE;
 use crate::point::{Log, Point};
 use crate::progress::{Phase, Report};
 use bytes::Bytes;
+use flotilla_eval::large;
+use flotilla_group::messages::backup::SAVED_KINDS;
 use flotilla_model::entry::RowOp;
+use flotilla_model::keys;
 use flotilla_model::view::{RowIter, Rows};
 use flotilla_topology::ids::GroupId;
 use futures::{StreamExt, stream};
@@ -103,6 +106,12 @@ impl Replay {
             let report = |phase, done, _| report(phase, files + done, None);
             replay.apply_log(point, log, &report).await?;
         }
+        for namespace in &point.namespaces {
+            for snapshot in &namespace.groups {
+                let (replay, group) = (replay.clone(), snapshot.group);
+                blocking(move || replay.finish_large_writes(group)).await?;
+            }
+        }
         Ok(replay)
     }
 
@@ -166,6 +175,49 @@ impl Replay {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.0.db.write_opt(batch, &options).map_err(|error| self.failed(&error))
+    }
+
+    /// Installs the rest of the large writes that a group had committed, which unlocks their keys.
+    /// No later entry of the group may be applied afterwards. Blocks on the disk.
+    pub fn finish_large_writes(&self, group: GroupId) -> Result<()> {
+        let rows = self.rows(group);
+        while let Some(batch) =
+            large::install_in_copy(&rows).map_err(|error| self.failed(&error))?
+        {
+            let ranges = batch.range_deletes.into_iter();
+            let ranges = ranges.map(|it| RowOp::DeleteRange { from: it.start, to: it.end });
+            let saved = batch.rows.into_iter().filter(|row| SAVED_KINDS.contains(&row.key[0]));
+            let saved = saved.map(|row| match row.value {
+                Some(value) => RowOp::Put { key: row.key, value, parts: 0 },
+                None => RowOp::Delete { key: row.key },
+            });
+            self.apply(group, ranges.chain(saved))?;
+        }
+        Ok(())
+    }
+
+    /// A temporary store with a group's locked keys, as their large writes will leave them. `None`
+    /// if it has no such key. Blocks on the disk.
+    pub fn finished_copy(&self, group: GroupId) -> Result<Option<Replay>> {
+        let (rows, mut ranges) = (self.rows(group), Vec::new());
+        for install in large::installs(&rows) {
+            let install = install.map_err(|error| self.failed(&error))?;
+            let (id, key) = (install.staged.id, install.key);
+            let head = keys::head(id.slot, &key);
+            ranges.push(head.clone()..keys::behind(&head));
+            ranges.extend([keys::elements(id.slot, &key), id.pieces()]);
+        }
+        if ranges.is_empty() {
+            return Ok(None);
+        }
+        ranges.extend([keys::SYNCED, keys::INSTALL].map(keys::of_kind));
+        let copy = Replay::new(&self.0.dir)?;
+        for row in ranges.into_iter().flat_map(|range| rows.scan(range, false)) {
+            let (key, value) = row.map_err(|error| self.failed(&error))?;
+            copy.apply(group, [RowOp::Put { key, value, parts: 0 }])?;
+        }
+        copy.finish_large_writes(group)?;
+        Ok(Some(copy))
     }
 
     /// Makes what was applied durable. Blocks on the disk.

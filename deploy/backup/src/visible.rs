@@ -266,6 +266,38 @@ mod tests {
     use flotilla_group::testing::{GROUP, Solo};
     use proptest::prelude::*;
 
+    #[test]
+    fn a_copy_after_any_step_of_a_large_command_has_the_old_keys_or_the_new_ones() {
+        let sizes = |replay: &Replay| {
+            let mut found = Vec::new();
+            let mut note = |piece: Piece| {
+                found.push(format!("{} {}", piece.key.escape_ascii(), piece.items.len()));
+                Ok(())
+            };
+            keys(&replay.rows(GROUP), 1_000, &mut note).unwrap();
+            found.join(",")
+        };
+        for (synced, line, new) in [(false, "RENAME a b", "b 7"), (true, "LTRIM a 0 0", "a 1")] {
+            let (mut source, mut reply, mut locked) = (Solo::new(synced), None, 0);
+            source.line("RPUSH a 1 2 3 4 5 6 7");
+            for _ in 0..8 {
+                source.step();
+                reply = reply.or_else(|| source.attempt(line));
+                let dir = tempfile::tempdir().unwrap();
+                let replay = Replay::new(dir.path()).unwrap();
+                let ops = source.log.iter().flat_map(|entry| entry.ops.clone());
+                replay.apply(GROUP, ops.filter(crate::log::is_saved)).unwrap();
+                if let Some(copy) = replay.finished_copy(GROUP).unwrap() {
+                    assert_eq!(sizes(&copy), new);
+                    locked += 1;
+                }
+                replay.finish_large_writes(GROUP).unwrap();
+                assert_eq!(sizes(&replay), if reply.is_some() { new } else { "a 7" });
+            }
+            assert!(locked > 1);
+        }
+    }
+
     /// Replays the log of `source`, and restores it into a new group.
     fn restored(source: &Solo) -> Solo {
         let dir = tempfile::tempdir().unwrap();

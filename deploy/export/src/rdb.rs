@@ -97,6 +97,12 @@ pub async fn export(cluster: &Cluster, request: &Request, report: Report<'_>) ->
     let stale_ms = snapshots::current_through_ms(cluster, &namespaces).await?;
     let databases = copy(cluster, (&map, &namespaces), &rows, report).await?;
     crate::run::check_incarnation(cluster, &map).await?;
+    for database in &databases {
+        for &(group, _) in &database.groups {
+            let rows = rows.clone();
+            blocking(move || rows.finish_large_writes(group)).await?;
+        }
+    }
     // The cluster may have lost the home meanwhile.
     let stale_ms = stale_ms.or(snapshots::current_through_ms(cluster, &namespaces).await?);
     let times_ms = databases.iter().flat_map(|it| &it.groups).map(|(_, time_ms)| *time_ms);

@@ -23,6 +23,7 @@ pub mod colocation;
 mod commands;
 pub mod counters;
 mod gc;
+pub mod large;
 mod limits;
 mod merge;
 mod metered;
@@ -50,6 +51,7 @@ pub use commands::keys::dump::rdb::{
 pub use commands::keys::flush::{FLUSH_STEP_KEYS, FlushStep};
 pub use commands::keys::key_range::slot_of_pattern;
 pub use commands::keys::load;
+pub use commands::keys::load_staged::StagedKey;
 #[cfg(feature = "lab")]
 pub use commands::keys::range::fuzz::range_fuzz_target;
 pub use commands::keys::range::{RANGE_COUNT_MAX, RangeOptions, RangePage};

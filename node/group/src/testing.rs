@@ -9,6 +9,7 @@ use crate::messages::transaction::{Ask, Transaction, Watch, watched};
 use crate::proposer::{EntryOutcome, Proposer};
 use bytes::Bytes;
 use bytes::BytesMut;
+use flotilla_eval::large::StepLimits;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::full_state::encode_effect;
 use flotilla_model::{Effect, Parts, effect_of};
@@ -154,6 +155,33 @@ impl Solo {
 
     pub fn line(&mut self, line: &str) -> String {
         show(&self.exec(vec![command(line)])[0])
+    }
+
+    /// Sends a command once, with steps of a few elements from now on. `None` if it is postponed.
+    pub fn attempt(&mut self, line: &str) -> Option<String> {
+        self.leader.large.limits = Some(StepLimits { inline_elements: 4, piece_elements: 3 });
+        let (answer, mut outcomes) = oneshot::channel();
+        self.submit(Work::Exec { commands: vec![command(line)], answer });
+        self.land();
+        let outcome = outcomes.try_recv().unwrap().remove(0);
+        (!outcome.is_postponed()).then(|| show(&done(outcome)))
+    }
+
+    /// Takes one step of the large commands.
+    pub fn step(&mut self) {
+        self.leader.large_step(&self.rows, self.clock()).unwrap();
+        self.land();
+    }
+
+    /// Takes steps until none is left.
+    pub fn finish_steps(&mut self) {
+        for _ in 0..1000 {
+            if self.leader.large_step_due(self.waited).is_none() {
+                return;
+            }
+            self.step();
+        }
+        panic!("a large command does not end");
     }
 
     pub fn watches(&mut self, keys: &str) -> Vec<Watch> {

@@ -9,6 +9,7 @@ use crate::element::expiry::ElementExpiry;
 use crate::head::Head;
 use crate::keys::{self, RowKey};
 use crate::row::{decode_element, decode_head, encode_element, encode_head};
+use crate::staged::{Install, WriteId, decode_piece};
 use crate::stream::is_of_shared_group;
 use crate::{Parts, Type};
 use bytes::Bytes;
@@ -28,7 +29,8 @@ pub enum Effect {
         /// The parts that were written, the rest empty.
         head: Head,
     },
-    /// On an element or, with the type string, on a [chunk](Effect::chunk) of a large string.
+    /// On an element or, with the type string, on a [chunk](Effect::chunk) of a large string or a
+    /// [row of a large write](Effect::staged).
     Element {
         slot: Slot,
         key: Bytes,
@@ -48,6 +50,8 @@ const KIND_CHUNK: u8 = 5;
 /// An element of a shared consumer group. Releases below format level 4 would store it as any other
 /// element and misread it, but they refuse this kind.
 const KIND_GROUP_ELEMENT: u8 = 7;
+/// A piece or the commit of a large write: its row key and value. Format level 4.
+const KIND_STAGED: u8 = 8;
 
 /// The effect of a row write in an entry of `origin`, or `None` for local maintenance. Parts or row
 /// kinds that this release cannot ship are an error: skipping them would lose the write.
@@ -77,6 +81,9 @@ pub fn effect_of(
             let (slot, key, name) = chunks::decode_row(row_key)?;
             Some(chunk_effect(slot, key, name, row_value.clone()))
         }
+        RowKey::Other { kind: keys::PIECE | keys::INSTALL } => {
+            Some(staged_effect(Bytes::copy_from_slice(row_key), row_value.clone())?)
+        }
         _ => return unknown("a kind of row that this release can ship"),
     })
 }
@@ -84,6 +91,23 @@ pub fn effect_of(
 /// A chunk has no timestamp of its own: it counts only with the metadata effect before it.
 fn chunk_effect(slot: Slot, key: Bytes, name: Bytes, chunk: Bytes) -> Effect {
     Effect::Element { slot, key, ty: Type::String, name, element: Element::of(Stamp::ZERO, chunk) }
+}
+
+/// A piece has no key and no timestamp: it counts only with its commit.
+fn staged_effect(row: Bytes, value: Bytes) -> Result<Effect, DecodeError> {
+    let (slot, key, stamp) = if row.first() == Some(&keys::INSTALL) {
+        let install = Install::decode(&value)?;
+        if install.row() != row || install.next != 0 {
+            return Err(DecodeError { expected: "the commit of a large write", offset: 0 });
+        }
+        (install.staged.id.slot, install.key, install.stamp)
+    } else {
+        let (id, _) = WriteId::of_piece(&row)?;
+        decode_piece(&value)?;
+        (id.slot, Bytes::new(), Stamp::ZERO)
+    };
+    let element = Element::of(stamp, value);
+    Ok(Effect::Element { slot, key, ty: Type::String, name: row, element })
 }
 
 fn head_delta(head: Head, origin: Origin, parts: Parts) -> Head {
@@ -142,6 +166,18 @@ impl Effect {
         (*element == Element::of(Stamp::ZERO, chunk.clone())).then_some((origin, index, chunk))
     }
 
+    /// The row key and value of a piece or commit of a large write, if the effect is one.
+    pub fn staged(&self) -> Option<(&Bytes, &Bytes)> {
+        let Effect::Element { ty: Type::String, name, element, .. } = self else { return None };
+        let value = element.register.as_ref()?.value.as_ref()?;
+        (staged_effect(name.clone(), value.clone()).ok()? == *self).then_some((name, value))
+    }
+
+    /// Whether an encoded effect is [staged](Effect::staged).
+    pub fn is_staged(wire: &[u8]) -> bool {
+        wire.first() == Some(&KIND_STAGED)
+    }
+
     /// The format level that a cluster needs in order to store it.
     pub fn level(&self) -> FormatLevel {
         let (element, needs_two) = match self {
@@ -153,6 +189,7 @@ impl Effect {
             Effect::Element { ty: Type::Stream, name, .. } if is_of_shared_group(name) => {
                 return FormatLevel::FOUR;
             }
+            Effect::Element { .. } if self.staged().is_some() => return FormatLevel::FOUR,
             Effect::Element { ty, element, .. } => {
                 (element, matches!(ty, Type::Stream | Type::String))
             }
@@ -178,6 +215,11 @@ impl Effect {
             out.put_raw(&chunks::name(origin, index));
             return out.put_bytes(chunk);
         }
+        if let Some((row, value)) = self.staged() {
+            out.put_u8(KIND_STAGED);
+            out.put_bytes(row);
+            return out.put_bytes(value);
+        }
         match self {
             Effect::Head { slot, key, head } => {
                 out.put_u8(KIND_HEAD);
@@ -201,6 +243,9 @@ impl Effect {
     pub fn from_wire(input: &mut Decoder<'_>) -> Result<Effect, DecodeError> {
         let unknown = input.error("a kind of effect that this release knows");
         let kind = input.u8()?;
+        if kind == KIND_STAGED {
+            return staged_effect(input.bytes(usize::MAX)?, input.bytes(usize::MAX)?);
+        }
         let slot = input.slot()?;
         let key = input.bytes(usize::MAX)?;
         match kind {

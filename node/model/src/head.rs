@@ -48,6 +48,9 @@ pub struct ExpiringFields {
     pub count: u64,
     /// None of them expires before this time, in milliseconds since 1970; 0 if there are none.
     pub earliest_ms: u64,
+    /// See [`Head::is_locked`]. It is as local as the rest, and is kept here because the fields of
+    /// `Head` are public API.
+    pub locked: bool,
 }
 
 impl ExpiringFields {
@@ -103,6 +106,17 @@ impl Head {
     #[inline]
     pub fn chunked_under(&self, floor: Floor) -> Option<&Version> {
         self.chunked().filter(|version| !floor.hides(version.stamp))
+    }
+
+    /// Whether a [large write](crate::staged) has yet to reach all of the key's elements.
+    #[inline]
+    pub fn is_locked(&self) -> bool {
+        self.expiring.locked
+    }
+
+    /// Sets what [`Head::is_locked`] returns.
+    pub fn set_locked(&mut self, locked: bool) {
+        self.expiring.locked = locked;
     }
 
     /// The type of the key, visible or not.

@@ -37,6 +37,7 @@ pub mod local_expiry;
 mod message;
 mod row;
 mod stability;
+pub mod staged;
 pub mod stream;
 pub mod synced;
 #[cfg(test)]

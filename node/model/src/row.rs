@@ -5,7 +5,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 1 | version |
-//! | 1 | type number, 0 for none; plus 128 with a GC horizon, 64 with expiring fields, 32 with versions |
+//! | 1 | type number, 0 for none; plus 128 with a GC horizon, 64 with expiring fields, 32 with versions, 16 if locked |
 //! | 1 | flags for the parts that follow, see [`head_flag`] |
 //! | 9 | type register's timestamp, if any: the *base*, which other timestamps may refer to |
 //! | 9 | key tombstone's timestamp, if there is one and it is not the base |
@@ -46,6 +46,8 @@ const GC_HORIZON: u8 = 128;
 const EXPIRING: u8 = 64;
 /// Set in the type byte of a metadata row: the versions of a large string follow.
 const VERSIONS: u8 = 32;
+/// Set in the type byte of a metadata row: the key is locked. Format level 4.
+const LOCKED: u8 = 16;
 
 /// The limit on an element's counter totals, and on its resets: one per cluster incarnation.
 const ORIGINS_MAX: usize = 4096;
@@ -111,7 +113,8 @@ pub fn encode_head(head: &Head) -> Bytes {
     let forgotten = if head.forgotten == 0 { 0 } else { GC_HORIZON };
     let expiring = if head.expiring.count == 0 { 0 } else { EXPIRING };
     let versions = if head.versions.is_empty() { 0 } else { VERSIONS };
-    out.put_u8(head.ty().map_or(0, Type::number) | forgotten | expiring | versions);
+    let locked = u8::from(head.is_locked()) * LOCKED;
+    out.put_u8(head.ty().map_or(0, Type::number) | forgotten | expiring | versions | locked);
     out.put_u8(head_flags(head, base));
     if !base.is_zero() {
         out.put_stamp(base);
@@ -186,7 +189,7 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
     let mut input = Decoder::shared(row);
     input.version(VERSION)?;
     let first = input.u8()?;
-    let ty = match first & !(GC_HORIZON | EXPIRING | VERSIONS) {
+    let ty = match first & !(GC_HORIZON | EXPIRING | VERSIONS | LOCKED) {
         0 => None,
         number => Some(type_of(&input, number)?),
     };
@@ -218,8 +221,9 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
     }
     if first & EXPIRING != 0 {
         let count = positive(&mut input, "a positive number of expiring fields")?;
-        head.expiring = ExpiringFields { count, earliest_ms: input.varint()? };
+        head.expiring = ExpiringFields { count, earliest_ms: input.varint()?, locked: false };
     }
+    head.set_locked(first & LOCKED != 0);
     if has(head_flag::COUNT) {
         head.count = Some(take_count(&mut input, head.floor)?);
     }

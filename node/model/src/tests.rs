@@ -198,7 +198,7 @@ proptest! {
     fn row_values_round_trip(mut head in heads(), live in 0u64..300, under in floors()) {
         prop_assert_eq!(decode_head(&encode_head(&head)).unwrap(), head.clone());
         head.count = Some(Count { live, under });
-        head.expiring = ExpiringFields { count: live, earliest_ms: 1000 * live };
+        head.expiring = ExpiringFields { count: live, earliest_ms: 1000 * live, locked: false };
         prop_assert_eq!(decode_head(&encode_head(&head)).unwrap(), head.clone());
         let element = head.string;
         prop_assert_eq!(decode_element(&encode_element(&element)).unwrap(), element);
@@ -264,7 +264,7 @@ fn an_unsynced_string_costs_four_bytes() {
 #[test]
 fn golden_rows_with_field_expiry() {
     let claim = Some(TypeRegister { stamp: Stamp::ZERO, ty: Type::Hash });
-    let expiring = ExpiringFields { count: 2, earliest_ms: 300 };
+    let expiring = ExpiringFields { count: 2, earliest_ms: 300, locked: false };
     let head = Head { claim, expiring, ..Head::default() };
     assert_eq!(&encode_head(&head)[..], b"\x01\x42\x00\x02\xAC\x02\x00");
 

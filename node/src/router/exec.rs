@@ -8,7 +8,9 @@ use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::split::Part;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
+use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
+use flotilla_eval::large::KeyLocked;
 use flotilla_group::messages::exec::{Barrier, Outcome};
 use flotilla_group::messages::script::without_bodies;
 use flotilla_group::replica::{Group, ReadError};
@@ -18,11 +20,13 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 /// How many ticks (entries that advance the group's clock) one attempt at a read may request.
 const TICKS_MAX: usize = 8;
+/// How long a command waits for a large one, or a large one for its own steps.
+const POSTPONED_MAX: Duration = Duration::from_secs(3600);
 
 /// Only the first attempt is batched with other clients' writes, so a command that was refused
 /// because of theirs is not refused for that reason again.
@@ -69,6 +73,7 @@ impl Router {
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let mut next = Attempt::First;
         let mut redirected = false;
+        let mut postponed_since: Option<Instant> = None;
         let mut replies = Vec::with_capacity(commands.len());
         loop {
             let left = &commands[replies.len()..];
@@ -84,6 +89,7 @@ impl Router {
                     Box::pin(deadline.limit(attempt)).await
                 }
             };
+            let mut is_postponed = false;
             let hint = match tried {
                 None => {
                     replies.extend(left.iter().map(|one| Deadline::missed(one.spec.is_write())));
@@ -95,7 +101,18 @@ impl Router {
                 }
                 Some(AttemptResult::NotApplied(leader)) => leader,
                 Some(AttemptResult::Outcomes(outcomes)) => {
-                    take(outcomes, left, parts, limits, &mut replies)
+                    let stopped = take(outcomes, left, parts, limits, &mut replies);
+                    if postponed_since
+                        .take_if(|_| commands.len() - replies.len() < left.len())
+                        .is_some()
+                    {
+                        Box::pin(self.await_unlock(session, map, group, &left[0], limits)).await;
+                    }
+                    is_postponed = stopped.as_ref().is_some_and(Outcome::is_postponed);
+                    match stopped {
+                        Some(Outcome::NotApplied { leader }) if !is_postponed => leader,
+                        _ => None,
+                    }
                 }
             };
             let (asked, left) = (left.len(), &commands[replies.len()..]);
@@ -107,8 +124,18 @@ impl Router {
                 backoff.reset();
                 deadline = Instant::now() + RETRY_DEADLINE;
             }
+            if is_postponed {
+                if left[0].may_block() || !may_wait_on(&mut postponed_since) {
+                    // A blocked client comes back at once, so this paces its attempts.
+                    Box::pin(tokio::time::sleep(RETRY_PAUSE_MAX)).await;
+                    replies.extend(left.iter().map(|_| key_locked()));
+                    return replies;
+                }
+                deadline = Instant::now() + RETRY_DEADLINE;
+                redirected = false;
+            }
             // Blocking commands wait for a leader in `wait`, which notices a client disconnect.
-            let waits = hint.is_none() && left.iter().any(Command::may_block);
+            let waits = hint.is_none() && !is_postponed && left.iter().any(Command::may_block);
             // A first attempt can spend all that time behind a script, and then be refused only for
             // what it was batched with, or for a missing body.
             let is_owed_retry = is_first && left.iter().any(|one| one.spec.is_write());
@@ -127,6 +154,31 @@ impl Router {
                 Box::pin(tokio::time::sleep(RETRY_PAUSE_MIN)).await;
             }
             next = Attempt::Retry(hint.or_else(|| self.any_replica(session, group)));
+        }
+    }
+
+    /// Delays the reply to a write that was postponed until its keys can be read. A large command
+    /// is durable before that, but its client's next command would have to wait instead.
+    async fn await_unlock(
+        self: &Arc<Self>,
+        session: SessionView,
+        map: &ClusterMap,
+        group: GroupId,
+        write: &Command,
+        limits: &BatchLimits,
+    ) {
+        let mut args = vec![Bytes::from_static(b"EXISTS")];
+        args.extend(write.keys().cloned());
+        let (true, Ok(exists)) = (write.spec.is_write(), Command::parse(args)) else { return };
+        let (probe, mut since) = ([exists], None);
+        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+        while limits.refusal().is_none() && may_wait_on(&mut since) {
+            let attempt = self.try_in_group(session, map, group, &probe, Attempt::Retry(None));
+            match timeout(BARRIER_DEADLINE, attempt).await {
+                Ok(AttemptResult::Outcomes(all)) if all.iter().any(Outcome::is_postponed) => {}
+                _ => return,
+            }
+            tokio::time::sleep(backoff.next_pause()).await;
         }
     }
 
@@ -165,6 +217,7 @@ impl Router {
                 Ok(replies) => {
                     AttemptResult::Outcomes(replies.into_iter().map(Outcome::Done).collect())
                 }
+                Err(error) if error.is_postponed() => failed(commands, error),
                 Err(_) => AttemptResult::NotApplied(None),
             };
         }
@@ -289,15 +342,14 @@ fn are_keyless_scripts(commands: &[Command]) -> bool {
     commands.iter().all(|one| one.spec.family == Family::Scripting && one.first_key().is_none())
 }
 
-/// Appends the replies up to the first command that was not applied, and returns the leader that
-/// its outcome names.
+/// Appends the replies up to the first command that was not applied, and returns its outcome.
 fn take(
     outcomes: Vec<Outcome>,
     commands: &[Command],
     parts: &[Part<()>],
     limits: &BatchLimits,
     replies: &mut Vec<Reply>,
-) -> Option<String> {
+) -> Option<Outcome> {
     for (outcome, command) in outcomes.into_iter().zip(commands) {
         replies.push(match outcome {
             Outcome::Done(mut reply) => {
@@ -307,7 +359,7 @@ fn take(
                 limits.admit(reply, command.spec.is_write())
             }
             Outcome::Unknown => lost(command),
-            Outcome::NotApplied { leader } => return leader,
+            stopped @ Outcome::NotApplied { .. } => return Some(stopped),
         });
     }
     None
@@ -326,6 +378,7 @@ fn done(replies: Vec<Reply>) -> AttemptResult {
 
 fn failed(commands: &[Command], error: ReadError) -> AttemptResult {
     match error {
+        _ if error.is_postponed() => AttemptResult::Outcomes(vec![Outcome::postponed()]),
         // The node is about to stop its replicas, and the retry then goes to another node.
         ReadError::Io(error) if flotilla_engine::rocks::is_damage(&error.to_string()) => {
             AttemptResult::NotApplied(None)
@@ -369,4 +422,13 @@ pub(super) fn try_again() -> Reply {
          writes arrive faster than its store can absorb them (see flotilla_storage_pressure), or \
          the namespace's new home is not open yet (see flotilla status)",
     )
+}
+
+/// Whether a postponed request may be sent again. `since` keeps when it was first postponed.
+pub(super) fn may_wait_on(since: &mut Option<Instant>) -> bool {
+    since.get_or_insert_with(Instant::now).elapsed() < POSTPONED_MAX
+}
+
+pub(super) fn key_locked() -> Reply {
+    Reply::error(KeyLocked.to_string())
 }

@@ -2,7 +2,7 @@
 //! was definitely not applied.
 
 use crate::router::commands::transfer::drop_own_database;
-use crate::router::exec::{moved_to, try_again, unknown};
+use crate::router::exec::{key_locked, may_wait_on, moved_to, try_again, unknown};
 use crate::router::leaders::{FORWARD_DEADLINE, forward_deadline, script_allowance};
 use crate::router::split::{check_keyless, place};
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
@@ -130,7 +130,8 @@ impl Router {
             true => kinds::ASK_PROVISIONALLY,
             false => kinds::ASK,
         };
-        let deadline = Instant::now() + RETRY_DEADLINE;
+        let mut deadline = Instant::now() + RETRY_DEADLINE;
+        let mut postponed_since = None;
         let reply_deadline = self.deadline();
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let mut hint: Option<String> = None;
@@ -153,6 +154,12 @@ impl Router {
                 // Watching or reading twice does no harm.
                 Outcome::Unknown if !ask.writes() => {}
                 Outcome::Unknown => return (unknown(), None),
+                _ if outcome.is_postponed() => {
+                    if !may_wait_on(&mut postponed_since) {
+                        return (key_locked(), None);
+                    }
+                    deadline = Instant::now() + RETRY_DEADLINE;
+                }
                 Outcome::NotApplied { leader } => hint = leader,
             }
             if Instant::now() >= deadline {

@@ -86,7 +86,7 @@ fn indexes_match(rows: &MemoryRows) -> bool {
                 let ms = decode_element(value).expect(READABLE).expires_ms();
                 if ms != 0 {
                     wanted.insert(FieldIndex::of(slot, &key).row(ms, &name));
-                    let first = ExpiringFields { count: 0, earliest_ms: ms };
+                    let first = ExpiringFields { count: 0, earliest_ms: ms, locked: false };
                     let summary = derived.entry((slot, key)).or_insert(first);
                     summary.count += 1;
                     summary.earliest_ms = summary.earliest_ms.min(ms);

@@ -27,10 +27,15 @@ pub(crate) type Emit<'a> = &'a mut dyn FnMut(Record) -> io::Result<()>;
 /// The records that replace a group's keys by those that its rows show at a time.
 pub(crate) fn snapshot(rows: &dyn Rows, at_ms: u64, emit: Emit<'_>) -> io::Result<()> {
     emit(Record::CLEAR)?;
+    unlocked_keys(rows, at_ms, emit)
+}
+
+/// The records of all keys but those that a large write has only partly changed.
+pub(crate) fn unlocked_keys(rows: &dyn Rows, at_ms: u64, emit: Emit<'_>) -> io::Result<()> {
     let visible = Visible::at(rows, at_ms)?;
     for key in visible.keys() {
         let key = key?;
-        if exists(&visible, &key)? {
+        if !key.head.is_locked() && exists(&visible, &key)? {
             whole_key(&visible, &key, emit)?;
         }
     }
@@ -110,6 +115,16 @@ impl Step<'_> {
         rows: &KeyRows,
         emit: Emit<'_>,
     ) -> io::Result<()> {
+        // A key keeps its records during a large write, and gets all of them again afterwards.
+        if new.is_some_and(|new| new.head.is_locked()) {
+            return Ok(());
+        }
+        if let Some(old) = old.filter(|old| old.head.is_locked()) {
+            return match new {
+                Some(new) if exists(&self.after, new)? => whole_key(&self.after, new, emit),
+                _ => emit(Record::of(Op::Delete, old)),
+            };
+        }
         let was_partial = old.is_some_and(Key::is_partial);
         if let Some(new) = new.filter(|new| new.is_partial() && !was_partial) {
             warn_of_partial(&new.name);

@@ -106,9 +106,29 @@ fn a_restored_key_has_no_record_before_its_last_piece() {
                 pieces,
             }));
         }
+        solo.step();
+        assert!(follower.follow(&solo).is_empty());
+        solo.finish_steps();
         let keys = read(follower.follow(&solo), solo.wall_ms);
         let (_, expiry, _, elements) = &keys[&Bytes::from("k")];
         assert_eq!((*expiry, elements.len()), (None, 3));
+    }
+}
+
+#[test]
+fn a_key_keeps_its_records_until_a_large_command_has_finished() {
+    for synced in [false, true] {
+        let (mut solo, mut follower) = (Solo::new(synced), Follower::default());
+        solo.line("RPUSH k 0 1 2 3 4 5 6 7 8 9");
+        let (mut reply, mut lengths) = (None, Vec::new());
+        for _ in 0..12 {
+            reply = reply.or_else(|| solo.attempt("LTRIM k 0 1"));
+            solo.step();
+            follower.follow(&solo);
+            lengths.push(read(&follower.records, solo.wall_ms)[&Bytes::from("k")].3.len());
+        }
+        lengths.dedup();
+        assert_eq!(lengths, [10, 2]);
     }
 }
 

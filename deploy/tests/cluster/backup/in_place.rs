@@ -207,15 +207,19 @@ fn an_in_place_restore_selects_counts_and_resumes() {
     refused(other.tool(&words[..3]), "it is not empty");
 }
 
-/// Writes a list that a restore sends in 30 pieces.
+/// Writes a list that a restore sends in 30 pieces, and the key `b`, which it sends before them.
 fn fill_queue(redis: &mut Redis) {
+    send(redis, "SET b 1");
     for _ in 0..60 {
         send(redis, &format!("RPUSH queue{}", " job".repeat(1000)));
     }
 }
 
-fn is_loading(redis: &mut Redis, key: &str) -> bool {
-    redis.try_call(&["EXISTS", key]).is_err_and(|error| error.starts_with("LOADING"))
+/// The list's length, which an interrupted restore must leave missing or whole.
+fn queue_length(redis: &mut Redis) -> String {
+    let length = redis.call(&["LLEN", "queue"]);
+    assert!(length == "0" || length == "60000", "{length}");
+    length
 }
 
 fn status_names_an_unfinished_restore(demo: &Demo) {
@@ -237,20 +241,17 @@ fn a_large_key_is_made_whole_after_a_failover_during_its_restore() {
     let (mut paris, mut virginia) = (demo.redis("paris", 0), demo.redis("virginia", 0));
     fill_queue(&mut paris);
     demo.does(&["backup", "--cluster", "paris", "--namespace", "0", "--out", &backup]);
-    send(&mut paris, "DEL queue");
+    send(&mut paris, "DEL b queue");
     demo.verify_equal();
     let words = ["restore", "--from", &backup, "--in-place", "--only-missing", "--cluster"];
     kill_once_it_writes(&[&words[..], &["paris", "--state", &demo.state]].concat(), &mut paris);
     status_names_an_unfinished_restore(&demo);
     demo.verify_equal();
-    assert!(is_loading(&mut paris, "queue") && is_loading(&mut virginia, "queue"));
+    let length = queue_length(&mut paris);
 
     demo.ctl(&["kill", "paris"]);
     demo.moves_home(&["failover", "--to", "virginia", "--force"]);
-    eventually("the new home names the key", || {
-        let status = said(&demo.tool(&["status"]));
-        if status.contains("only a part of the key \"queue\"") { Ok(()) } else { Err(status) }
-    });
+    assert_eq!(queue_length(&mut virginia), length);
     demo.does(&[&words[..], &["virginia"]].concat());
     virginia.becomes(&["LLEN", "queue"], "60000");
     demo.ctl(&["restart", "paris"]);
@@ -261,12 +262,12 @@ fn a_large_key_is_made_whole_after_a_failover_during_its_restore() {
     demo.redis("paris", 0).becomes(&["LLEN", "queue"], "60000");
 
     let mut paris = demo.redis("paris", 0);
-    send(&mut paris, "DEL queue");
+    send(&mut paris, "DEL b queue");
     kill_once_it_writes(&[&words[..], &["paris", "--state", &demo.state]].concat(), &mut paris);
     status_names_an_unfinished_restore(&demo);
     demo.does(&["restore", "--rollback", "--cluster", "paris"]);
     demo.does(&["status", "--wait"]);
-    demo.redis("virginia", 0).becomes(&["EXISTS", "queue"], "0");
+    demo.redis("virginia", 0).becomes(&["LLEN", "queue"], &queue_length(&mut paris));
 
     demo.ctl(&["cut", "paris", "virginia"]);
     refused(demo.tool(&[&words[..], &["paris"]].concat()), "would not survive a takeover");
@@ -274,7 +275,7 @@ fn a_large_key_is_made_whole_after_a_failover_during_its_restore() {
 }
 
 #[test]
-fn a_resumed_restore_names_a_large_key_that_lost_its_start_and_skips_no_namespace() {
+fn an_interrupted_restore_shows_no_part_of_a_large_key_and_skips_no_namespace() {
     let _machine = light();
     let node = Node::ready();
     let (backup, mut redis) = (path(&node.dir, "backup"), node.database("0"));
@@ -288,22 +289,16 @@ fn a_resumed_restore_names_a_large_key_that_lost_its_start_and_skips_no_namespac
     interrupt(&node, &words);
     // A batch that was on its way may still arrive, and the dry run is answered after it.
     node.tool(&[&words[..], &["--dry-run"]].concat());
-    assert!(is_loading(&mut redis, "queue"));
+    let length = queue_length(&mut redis);
     let (during, other) = (path(&node.dir, "during"), Node::ready());
-    for output in
-        [node.tool(&["backup", "--out", &during]), other.tool(&["restore", "--from", &during])]
-    {
-        assert!(said(&output).contains("\"queue\" is left out"), "{}", said(&output));
-        json(output);
-    }
-    assert_eq!(send(&mut other.database("0"), "EXISTS queue"), "0");
-    send(&mut redis, "DEL queue");
-    refused(node.tool(&words), "\"queue\" was deleted or changed");
+    json(node.tool(&["backup", "--out", &during]));
+    json(other.tool(&["restore", "--from", &during]));
+    assert_eq!(queue_length(&mut other.database("0")), length);
+    json(node.tool(&words));
     assert_eq!(send(&mut node.database("1"), "GET one"), "1");
-    json(node.tool(&[&words[..4], &["--prefix", "queue"]].concat()));
     assert_eq!(send(&mut redis, "LLEN queue"), "60000");
     send(&mut redis, "RPUSH queue later");
-    assert_eq!(json(node.tool(&words[..4]))["namespaces"][0]["replaced"], 1);
+    assert_eq!(json(node.tool(&words[..4]))["namespaces"][0]["replaced"], 2);
     assert_eq!(send(&mut redis, "LLEN queue"), "60000");
 }
 

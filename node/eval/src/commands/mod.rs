@@ -15,6 +15,7 @@ pub(crate) mod strings;
 mod unchanged;
 pub(crate) mod zsets;
 
+use crate::large::KeyLocked;
 use crate::limits::{COMMAND_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::metered::HoldsTooMuch;
 use crate::txn::Txn;
@@ -27,6 +28,7 @@ use std::io;
 /// Evaluates one command whose keys all belong to this group. Errors of the client are replies;
 /// an `Err` means that stored rows could not be read.
 pub fn command(txn: &mut Txn<'_>, command: &Command) -> io::Result<Reply> {
+    txn.obeys_locks = true;
     let outcome = match command.spec.is_write() {
         true => check_size(command).and_then(|()| write(txn, command)),
         false => read(txn, command),
@@ -54,6 +56,7 @@ fn within_limits(outcome: CommandResult) -> CommandResult {
         Err(Stop::Io(error)) if HoldsTooMuch::caused(&error) => {
             Err(Stop::error(format!("ERR {error}: ask for fewer keys or elements at once")))
         }
+        Err(Stop::Io(error)) if KeyLocked::caused(&error) => Err(Stop::error(error.to_string())),
         outcome => outcome,
     }
 }

@@ -6,6 +6,7 @@ use super::shared::args::{CommandResult, Stop, integer, is};
 use super::shared::collection::{self, Budget, load, load_to_write, positive};
 use super::shared::sample::Sample;
 use super::shared::set_algebra::{Algebra, Streams};
+use super::shared::stepwise;
 use crate::commands::keys::element_scan;
 use crate::commands::shared::args::no_handler;
 use crate::txn::{Key, Txn};
@@ -156,13 +157,29 @@ pub(crate) fn sort_if_integers(members: &mut [Bytes]) {
 pub(crate) fn store(txn: &mut Txn<'_>, args: &[Bytes], algebra: Algebra) -> CommandResult {
     let keys = load_all(txn, &args[2..])?;
     let target = txn.load(&args[1])?;
-    let (mut members, mut budget) = (Vec::new(), Budget::write(&target));
-    for member in Streams::new(txn, &keys, algebra)? {
+    if !stepwise::reads_much(txn, &keys, algebra) {
+        match elements(txn, &keys, algebra, Budget::inline(txn, &target)) {
+            Err(Stop::Reply(_)) if txn.takes_steps() => {}
+            members => return collection::store(txn, target, Type::Set, members?),
+        }
+    }
+    stepwise::store(txn, (target, Type::Set), &keys, stepwise::combining(algebra, |_| Bytes::new()))
+}
+
+/// The elements of the result of a set operation.
+fn elements(
+    txn: &Txn<'_>,
+    keys: &[Key],
+    algebra: Algebra,
+    mut budget: Budget,
+) -> Result<Vec<(Bytes, Bytes)>, Stop> {
+    let mut members = Vec::new();
+    for member in Streams::new(txn, keys, algebra)? {
         let member = member?;
         budget.take(member.len())?;
         members.push((member, Bytes::new()));
     }
-    collection::store(txn, target, Type::Set, members)
+    Ok(members)
 }
 
 pub(crate) fn sintercard(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {

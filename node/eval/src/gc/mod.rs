@@ -253,6 +253,9 @@ impl Collector<'_, '_> {
         field: &Bytes,
     ) -> io::Result<bool> {
         let mut key = self.txn.load_metadata(slot, name)?;
+        if key.head.is_locked() {
+            return Ok(true); // older changes have yet to be installed
+        }
         let row = keys::element(slot, name, ty, field);
         let Some(value) = self.txn.view.get(&row)? else { return Ok(false) };
         let before = self.txn.read_element(&value)?;
@@ -335,6 +338,9 @@ impl Collector<'_, '_> {
         value: &Bytes,
     ) -> io::Result<bool> {
         let mut key = self.txn.load_metadata(slot, name)?;
+        if key.head.is_locked() {
+            return Ok(true); // older changes have yet to be installed
+        }
         let loaded = key.head.clone();
         let expired = self.collectable_expiry(&key);
         if at.is_none() && expired.is_none() {

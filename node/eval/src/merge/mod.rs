@@ -167,10 +167,10 @@ pub fn remote_state<'e>(
     Ok(losers)
 }
 
-/// Joins all effects, or none if a patch lacks its base.
+/// Joins all effects, or none if a patch lacks its base or a large write its pieces.
 fn join_all(txn: &mut Txn<'_>, effects: &[&Effect], seen: &VersionVector) -> io::Result<Losers> {
     let chunks = large::chunks_by_head(effects);
-    if chunks.is_empty() {
+    if chunks.is_empty() && effects.iter().all(|effect| effect.staged().is_none()) {
         return join_each(txn, effects, chunks, seen);
     }
     txn.view.begin_command();
@@ -191,6 +191,12 @@ fn join_each(
     let shipped_before = cfg!(debug_assertions).then(|| txn.view.shipped_rows());
     let mut detector = ConflictDetector { seen, losers: Losers::default() };
     for (at, effect) in effects.iter().enumerate() {
+        if let Some((row, value)) = effect.staged() {
+            if !crate::large::receive(txn, row, value)? {
+                return Err(io::Error::other(large::MissingBase));
+            }
+            continue;
+        }
         match effect {
             Effect::Head { slot, key, head } => {
                 let key = txn.load_metadata(*slot, key)?;

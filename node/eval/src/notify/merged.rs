@@ -46,7 +46,7 @@ fn visible(txn: &Txn<'_>, key: &Key, elements: &[(Type, &Bytes)]) -> io::Result<
 }
 
 /// The class of a type's events, and the events for a value that was written or removed.
-fn plain_events(ty: Type) -> (Class, &'static str, &'static str) {
+pub(crate) fn plain_events(ty: Type) -> (Class, &'static str, &'static str) {
     match ty {
         Type::String => (Class::STRING, "set", "del"),
         Type::Hash => (Class::HASH, "hset", "hdel"),

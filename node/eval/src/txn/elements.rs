@@ -350,7 +350,7 @@ impl Txn<'_> {
 
     /// Saves a key after elements were removed. In an unsynced namespace, an empty key is deleted.
     pub(crate) fn save_or_drop(&mut self, mut key: Key) -> io::Result<()> {
-        if !self.is_synced() && !self.has_elements(&key)? {
+        if !self.is_synced() && !key.head.is_locked() && !self.has_elements(&key)? {
             if key.head.expiring.count != 0 {
                 self.erase(&mut key); // only expired fields are left
             }

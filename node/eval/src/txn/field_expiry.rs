@@ -266,11 +266,14 @@ impl Txn<'_> {
         if to_ms != 0 {
             self.put_row(index.row(to_ms, name), Bytes::new(), Parts::NONE);
             let earliest_ms = if expiring.count == 0 { to_ms } else { expiring.earliest_ms };
-            *expiring =
-                ExpiringFields { count: expiring.count + 1, earliest_ms: earliest_ms.min(to_ms) };
+            *expiring = ExpiringFields {
+                count: expiring.count + 1,
+                earliest_ms: earliest_ms.min(to_ms),
+                ..*expiring
+            };
         }
         if expiring.count == 0 {
-            *expiring = ExpiringFields::default();
+            expiring.earliest_ms = 0;
         }
     }
 
@@ -281,7 +284,7 @@ impl Txn<'_> {
             let first = self.expiring_fields(key, 0..=u64::MAX, false).next();
             match first {
                 Some(Ok((ms, _))) => key.head.expiring.earliest_ms = ms,
-                None => key.head.expiring = ExpiringFields::default(),
+                None => (key.head.expiring.count, key.head.expiring.earliest_ms) = (0, 0),
                 // The old time is still a lower bound. The next scan reports the error.
                 Some(Err(_)) => {}
             }

@@ -17,6 +17,7 @@ mod float_totals;
 pub(crate) mod mix;
 pub(crate) mod order;
 mod origin_index;
+pub(crate) mod plan;
 pub(crate) mod ranks;
 mod rival_expiry;
 pub(crate) mod sample_index;
@@ -93,6 +94,11 @@ pub struct Txn<'a> {
     pub(crate) lookups: Cell<[u64; 2]>,
     /// Whether [`Txn::load`] has found a partial key.
     pub(crate) found_partial: Cell<bool>,
+    /// Whether [`Txn::load`] fails on a locked key, as it does for a client's command.
+    pub(crate) obeys_locks: bool,
+    postponed: Cell<bool>,
+    steps: Option<plan::StepLimits>,
+    plan: Option<Box<plan::Plan>>,
 }
 
 /// A key as a command sees it.
@@ -159,6 +165,10 @@ impl<'a> Txn<'a> {
             touched: Vec::new(),
             lookups: Cell::default(),
             found_partial: Cell::new(false),
+            obeys_locks: false,
+            postponed: Cell::new(false),
+            steps: None,
+            plan: None,
         }
     }
 
@@ -249,6 +259,9 @@ impl<'a> Txn<'a> {
         let row = self.view.get(&keys::head(slot, name))?;
         let head = row.as_ref().map(|row| self.read_head(row)).transpose()?;
         let key = self.open(name.clone(), slot, head)?;
+        if key.head.is_locked() && self.obeys_locks {
+            return Err(self.postpone());
+        }
         let mut lookups = self.lookups.get();
         lookups[usize::from(key.ty.is_some())] += 1;
         self.lookups.set(lookups);

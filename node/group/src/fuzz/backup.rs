@@ -5,6 +5,7 @@ use crate::messages::backup::{
     DeletionNote, InPlaceRun, InPlaceStep, decode_staged, encode_staged,
 };
 use flotilla_base::fuzz::Target;
+use flotilla_eval::StagedKey;
 use flotilla_eval::load::{Item, Piece};
 use flotilla_model::Type;
 use flotilla_raft::log::{Record, RecordKind};
@@ -69,12 +70,13 @@ pub(super) fn targets() -> Vec<Target> {
         Answer::Retry { leader: Some("n1".into()) },
         Answer::Refused("it is synced".into()),
     ];
+    let staged = StagedKey { staged: super::large::staged(), rest: pieces[0].clone() };
     vec![
         Target::new("backup-call", calls, Call::decode, Call::encode),
         Target::new("backup-answer", answers, Answer::decode, Answer::encode),
         Target::new("backup-holds", vec![vec![hold]], Hold::decode_all, |it| Hold::encode_all(it)),
         Target::new("deletion-note", vec![note], DeletionNote::decode, DeletionNote::encode),
         Target::new("restore-progress", vec![progress], Progress::decode, Progress::encode),
-        Target::new("restore-staged", pieces, decode_staged, encode_staged),
+        Target::new("restore-staged", vec![staged], decode_staged, encode_staged),
     ]
 }

@@ -6,6 +6,7 @@ mod expiry;
 mod feed;
 mod history;
 mod home;
+mod large;
 mod marks;
 mod messages;
 pub mod sample;
@@ -40,6 +41,7 @@ pub fn targets() -> Vec<Target> {
     all.extend(flotilla_eval::search::fuzz::targets());
     all.extend(crate::fuzz::messages::targets());
     all.extend(expiry::targets());
+    all.extend(large::targets());
     all.extend(history::targets());
     all.extend(marks::targets());
     all.extend(home::targets());

@@ -6,7 +6,7 @@
 //! * A step that is refused has written nothing.
 
 mod in_place;
-mod staged;
+pub(super) mod staged;
 
 use super::script::libraries::StoredLibrary;
 use super::{Leader, LeaderClock, Work};
@@ -65,8 +65,12 @@ impl Leader {
         step: &Step,
         job: JobId,
     ) -> io::Result<()> {
+        // A restore installs each large key before it sends more, and before it ends.
+        let installed = matches!(step, Step::InPlace(step) if step.may_install())
+            && self.install_piece(rows, clock)?;
         let at = self.next_context(rows, clock, true)?;
         let answer = match step {
+            _ if installed => Answer::Done,
             Step::Hold(hold) => self.hold(rows, hold.archive, Some(hold))?,
             Step::Release { archive, dry_run } => {
                 let holds = Hold::read(&View::new(rows, &mut self.run.overlay))?;

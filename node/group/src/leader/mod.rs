@@ -15,6 +15,7 @@ pub mod blocking;
 mod history;
 pub(crate) mod home;
 mod indexes;
+pub(crate) mod large;
 #[cfg(test)]
 mod local_expiry_tests;
 pub mod maintenance;
@@ -47,7 +48,7 @@ use crate::sync::live_set::LiveSet;
 use crate::sync::{cursor, enable, incarnation, reconcile};
 use flotilla_eval::{EvalContext, MeteredRows, ScanCache, Txn};
 use flotilla_model::view::{Rows, View};
-use flotilla_model::{Parts, keys};
+use flotilla_model::{Effect, Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_protocol::command::{Command, Family};
 use flotilla_script::{Control, Sandbox};
@@ -68,6 +69,9 @@ const _: () = assert!(flotilla_eval::COMMAND_BYTES_MAX + ENTRY_BYTES_SOFT_MAX < 
 /// A request that has run scripts for this long starts no further one. The rest is not applied, and
 /// is sent again after the requests of other clients.
 const SCRIPTS_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// What a postponed command counts as the size of its reply, so that no command overtakes it.
+const POSTPONED_BYTES: usize = REPLY_BYTES_MAX + 1;
 
 /// A request to a group's evaluator.
 pub enum Work {
@@ -220,6 +224,7 @@ pub struct Leader {
     marks: ScanCache,
     /// A restore is loading, so client commands are refused.
     loading: bool,
+    pub(crate) large: large::LargeCommands,
 }
 
 impl Leader {
@@ -240,6 +245,7 @@ impl Leader {
             scripts: Arc::default(),
             marks: ScanCache::default(),
             loading: false,
+            large: Default::default(),
         }
     }
 
@@ -278,12 +284,20 @@ impl Leader {
                 self.close(); // an entry has one origin
                 self.remote(rows, clock, &batch, answer)?;
                 self.close();
+                if batch.effects.iter().any(|effect| Effect::is_staged(&effect.body)) {
+                    self.large.expect_install();
+                }
                 if batch.effects.iter().any(|effect| Statement::is_one(&effect.body)) {
                     self.reload_home(rows, clock)?;
                 }
                 Ok(())
             }
             Work::State { request, answer } => {
+                if !self.may_merge_state(rows)? {
+                    let reason = flotilla_topology::refusal::installing();
+                    let _ = answer.send(Answer::Refused { reason });
+                    return Ok(());
+                }
                 self.close();
                 self.state(rows, clock, &request, answer)?;
                 self.close();
@@ -320,6 +334,10 @@ impl Leader {
                 self.reload_home(rows, clock)
             }
             Work::SwitchOn { answer } => {
+                if !self.may_enable_sync(rows)? {
+                    let _ = answer.send(EntryOutcome::NotApplied); // the node asks again
+                    return Ok(());
+                }
                 self.close(); // earlier writes have no timestamps
                 let context = Arc::clone(&self.context);
                 self.entry(clock, answer, |proposer, stamp| {
@@ -401,12 +419,28 @@ impl Leader {
         (job, index): (JobId, usize),
         command: &Command,
     ) -> io::Result<usize> {
+        let mut ready = None;
+        if self.large.holds(command) {
+            ready = self.large.resume(command, clock.now);
+            if ready.is_none() {
+                self.run.postpone(job, index);
+                return Ok(POSTPONED_BYTES);
+            }
+        }
         let at = self.next_context(rows, clock, command.spec.is_write())?;
         let (proposer, stamp) = (&mut self.run, at.stamp);
         let rows = MeteredRows::new(rows);
         let txn = Txn::new(View::new(&rows, &mut proposer.overlay), at).with_policy(&self.policy);
         let mut txn = txn.with_marks(&self.marks);
+        txn.allow_steps(self.large.limits, ready);
         let mut reply = flotilla_eval::command(&mut txn, command)?;
+        if txn.is_postponed() {
+            if let Some(plan) = txn.take_plan() {
+                self.large.begin(command, plan, clock.now);
+            }
+            proposer.postpone(job, index);
+            return Ok(POSTPONED_BYTES);
+        }
         rows.detach(&mut reply);
         let (tick, wrote) = (txn.needs_tick(), txn.wrote());
         if tick {
@@ -525,6 +559,7 @@ impl Leader {
         done?;
         self.close();
         self.maintain_indexes(rows, clock)?;
+        self.sweep_pieces(rows, clock.now)?;
         let took = self.run.now().saturating_duration_since(began);
         self.maintenance.pacing.stepped(clock.now, took, written, self.maintenance.pressing);
         self.run.rows_written = 0;

@@ -48,7 +48,7 @@ struct Program {
 
 impl Leader {
     /// Evaluates a scripting command of a job into the open entry, and returns the size of its
-    /// reply. `None` if it was not applied, and must be sent again with the script's body.
+    /// reply. `None` if it was not applied, because it is postponed or lacks the script's body.
     pub(super) fn script_command(
         &mut self,
         rows: &dyn Rows,
@@ -64,7 +64,7 @@ impl Leader {
         };
         let bytes = reply.size();
         self.record_draft((job, index), &draft, reply);
-        Ok(Some(bytes))
+        Ok((!draft.is_postponed).then_some(bytes))
     }
 
     /// Evaluates a scripting command into a draft.
@@ -89,6 +89,7 @@ impl Leader {
         };
         match ended {
             // Dropping the sandbox frees whatever the script had allocated.
+            Ended::Stopped(_) if draft.is_postponed => {}
             Ended::Stopped(_) => metrics::counter!("flotilla_scripts_stopped_total").increment(1),
             _ => self.sandbox = Some((sandbox, clock.now)),
         }

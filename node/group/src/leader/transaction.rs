@@ -20,6 +20,7 @@ use crate::messages::transaction::{Ask, Transaction, Watch, WatchStart, watch_re
 use crate::proposer::jobs::ExecJob;
 use crate::proposer::{JobId, Proposer};
 use bytes::Bytes;
+use flotilla_eval::large::KeyLocked;
 use flotilla_eval::{EvalContext, MeteredRows, Txn, WRITE_BYTES_MAX};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_protocol::command::{Command, Family, Id};
@@ -48,6 +49,8 @@ pub(super) struct Draft {
     /// The total time of its commands, and the time of the slowest one.
     took: (Duration, Duration),
     pub(super) overlay: Overlay,
+    /// A command has to wait for a large one, so the draft is dropped and its request sent again.
+    pub(super) is_postponed: bool,
     replies: Vec<Reply>,
     reply_bytes: usize,
     /// The error of a flush that stopped half way. The draft must be discarded.
@@ -70,6 +73,7 @@ impl Draft {
         Draft {
             took: Default::default(),
             overlay,
+            is_postponed: false,
             replies: Vec::new(),
             reply_bytes: 0,
             failed_flush: None,
@@ -85,8 +89,11 @@ impl Draft {
         !self.overlay.entry_is_empty()
     }
 
-    /// An error if the draft exceeds its memory limit, or cannot hold a whole flush.
+    /// An error if the draft exceeds its memory limit, cannot hold a whole flush, or is postponed.
     pub(super) fn too_large(&self) -> Option<Reply> {
+        if self.is_postponed {
+            return Some(key_locked());
+        }
         let is_full = self.overlay.entry_bytes() > DRAFT_BYTES_MAX;
         self.failed_flush.clone().or_else(|| is_full.then(too_much))
     }
@@ -120,6 +127,10 @@ impl Draft {
         };
         Some(Reply::error(line))
     }
+}
+
+fn key_locked() -> Reply {
+    Reply::error(KeyLocked.to_string())
 }
 
 fn too_much() -> Reply {
@@ -243,6 +254,9 @@ impl Leader {
         reply: Reply,
     ) {
         let proposer = &mut self.run;
+        if draft.is_postponed {
+            return proposer.postpone(job, index);
+        }
         proposer.record(job, index, reply);
         let (first, last) = draft.stamps.unzip();
         proposer.add(job, index, first, draft.ticks);
@@ -253,6 +267,9 @@ impl Leader {
 
     /// Moves a draft's writes into the open entry. If they are too large, it discards them.
     pub(super) fn adopt(&mut self, rows: &dyn Rows, draft: &mut Draft) -> Result<(), Reply> {
+        if draft.is_postponed {
+            return Err(key_locked());
+        }
         let batch = draft.overlay.finish();
         if batch.bytes() > WRITE_BYTES_MAX {
             return Err(draft.discard(too_much()));
@@ -343,6 +360,10 @@ impl Leader {
         command: &Command,
         draft: &mut Draft,
     ) -> io::Result<Reply> {
+        if self.large.holds(command) {
+            draft.is_postponed = true;
+            return Ok(key_locked());
+        }
         match command.spec.id {
             Id::FlushDb => self.draft_flush(rows, clock, command, draft),
             _ => self.draft_step(rows, clock, command, draft),
@@ -364,6 +385,7 @@ impl Leader {
         let mut txn = txn.with_marks(&self.marks);
         let mut reply = flotilla_eval::command(&mut txn, command)?;
         below.detach(&mut reply);
+        draft.is_postponed |= txn.is_postponed();
         let (wrote, ticks) = (txn.wrote(), txn.needs_tick());
         self.note(at, draft, wrote, ticks);
         if wrote {
@@ -389,7 +411,9 @@ impl Leader {
 
 /// Discards the draft of a transaction that broke a limit.
 fn refused(draft: &mut Draft, reply: Reply) -> Reply {
-    metrics::counter!("flotilla_transactions_total", "outcome" => "refused").increment(1);
+    if !draft.is_postponed {
+        metrics::counter!("flotilla_transactions_total", "outcome" => "refused").increment(1);
+    }
     draft.discard(reply)
 }
 

@@ -31,8 +31,8 @@ const REASON_BYTES_MAX: usize = 4096;
 pub const DEFINITIONS: u8 = 0x71;
 /// The row kinds that a backup holds, in order. Indexes are derived again by a restore, and the
 /// state of links belongs to the cluster.
-pub const SAVED_KINDS: [u8; 5] =
-    [keys::HEAD, keys::ELEMENT, keys::CHUNK, keys::SYNCED, DEFINITIONS];
+pub const SAVED_KINDS: [u8; 7] =
+    [keys::HEAD, keys::ELEMENT, keys::CHUNK, keys::SYNCED, DEFINITIONS, keys::PIECE, keys::INSTALL];
 
 /// A place in a group's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -35,6 +35,19 @@ pub enum Outcome {
     Unknown,
 }
 
+impl Outcome {
+    /// The command was not applied, because it is large or a large one holds its key. Retry it at
+    /// the same leader, however long that takes. No node has the empty name. Format level 4.
+    pub fn postponed() -> Outcome {
+        Outcome::NotApplied { leader: Some(String::new()) }
+    }
+
+    /// Whether this is [`Outcome::postponed`].
+    pub fn is_postponed(&self) -> bool {
+        matches!(self, Outcome::NotApplied { leader: Some(name) } if name.is_empty())
+    }
+}
+
 /// Commands for one group, to be evaluated in this order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecRequest {

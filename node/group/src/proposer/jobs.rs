@@ -26,6 +26,10 @@ impl Job for ExecJob {
         self.replies[index] = Some(reply);
     }
 
+    fn postpone(&mut self, index: usize) {
+        self.outcomes[index] = Outcome::postponed();
+    }
+
     fn settle(&mut self, from: usize, to: usize, verdict: EntryOutcome) {
         for index in from..to {
             match (verdict, self.replies[index].take()) {

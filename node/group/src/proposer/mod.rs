@@ -63,6 +63,8 @@ pub trait Job: Send {
     /// Stores the reply to command `index`. The reply is valid only once its entry has taken
     /// effect.
     fn record(&mut self, index: usize, reply: Reply);
+    /// Records that command `index` was not evaluated, and has to wait for a large command.
+    fn postpone(&mut self, _index: usize) {}
     /// Records the outcome of the entry that carried commands `from..to` of this job.
     fn settle(&mut self, from: usize, to: usize, verdict: EntryOutcome);
     /// Sends the answer, after all entries of the job have completed or the job has timed out.
@@ -317,6 +319,11 @@ impl Proposer {
         let waiting = self.waiting(job);
         waiting.reply_bytes += bytes;
         waiting.job.record(index, reply);
+    }
+
+    /// Leaves command `index` of `job` not applied, because it has to wait for a large command.
+    pub(crate) fn postpone(&mut self, job: JobId, index: usize) {
+        self.waiting(job).job.postpone(index);
     }
 
     /// Adds the evaluated command `index` of `job` to the open entry. `stamp` is its timestamp if

@@ -21,6 +21,7 @@ use crate::replica::transfer::{LeaderTransfer, RECHECK_INTERVAL};
 use flotilla_base::clock;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::TabletRows;
+use flotilla_eval::large::StepLimits;
 use flotilla_raft::{ChangeError, Completion, Completions, RaftGroup, RaftRole, RaftStatus};
 use flotilla_script::Control;
 use flotilla_topology::api::NamespaceHome;
@@ -153,6 +154,12 @@ impl Evaluator {
             let recheck = (!is_serving).then(|| tokio::time::sleep(RECHECK_INTERVAL));
             let due = self.leader.as_ref().filter(|_| is_serving).and_then(Leader::wait_due);
             let due = due.map(|due| tokio::time::sleep_until(due.into()));
+            let step = self
+                .leader
+                .as_ref()
+                .filter(|leader| takes && leader.run.can_take())
+                .and_then(|leader| leader.large_step_due(self.busy));
+            let step = step.map(|due| tokio::time::sleep_until(due.into()));
             let resume = self.waits_for_successor().or(self.paused_until);
             let resume = resume.map(|until| tokio::time::sleep_until(until.into()));
             tokio::select! {
@@ -173,6 +180,7 @@ impl Evaluator {
                     }
                     tokio::task::yield_now().await;
                 }
+                Some(()) = OptionFuture::from(step) => self.large_step().await,
                 work = self.work.recv(), if takes => match work {
                     Some(work) => {
                         if self.is_idle() && !work.work.is_background() {
@@ -231,6 +239,7 @@ impl Evaluator {
                 Proposer::start_with_timer(term, state.fence, state.clock, origin, Instant::now);
             let leader = self.leader.insert(Leader::new(self.context.clone(), proposer));
             leader.scripts = self.scripts.clone();
+            leader.large.limits = Some(StepLimits::DEFAULT);
             let loaded =
                 leader.load_home(&self.rows).and_then(|()| leader.load_settings(&self.rows));
             self.stop_on_error(loaded);
@@ -519,6 +528,21 @@ impl Evaluator {
             });
         }
         self.propose().await;
+    }
+
+    /// Advances the group's large commands. Queued work follows at once, because the pause between
+    /// two steps may pass before this task runs again.
+    async fn large_step(&mut self) {
+        self.follow_policy();
+        let clock = self.clock();
+        let Some(leader) = &mut self.leader else { return };
+        let stepped = leader.large_step(&self.rows, clock);
+        self.stop_on_error(stepped);
+        self.propose().await;
+        if let Ok(work) = self.work.try_recv() {
+            self.take(work).await;
+            self.busy = Instant::now();
+        }
     }
 
     /// Handles the deadlines of blocked clients.

@@ -105,6 +105,10 @@ impl SyncSnapshots {
         if !keep {
             return Ok(SourceAnswer::Cut { cut: 0, state });
         }
+        // The watermarks cover a committed large write, so the rows must have all of it.
+        if flotilla_eval::large::is_installing(&rows).map_err(|error| unreadable(&error))? {
+            return Err(flotilla_topology::refusal::installing());
+        }
         self.drop_idle();
         let mut kept = self.kept.lock();
         if kept.len() >= SNAPSHOTS_MAX {

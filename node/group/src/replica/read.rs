@@ -12,6 +12,7 @@ use crate::replica::{AppliedState, Group};
 use bytes::Bytes;
 use flotilla_base::threads::may_block;
 use flotilla_engine::rows::{FrozenRows, TabletRows, read_consistently};
+use flotilla_eval::large::KeyLocked;
 use flotilla_eval::{MeteredRows, Txn};
 use flotilla_model::view::{Overlay, RowIter, Rows, View};
 use flotilla_model::{Synced, keys};
@@ -33,9 +34,16 @@ pub enum ReadError {
     /// This replica did not reach the barrier in time: read elsewhere.
     #[error("this replica is behind")]
     Behind,
-    /// The disk failed.
+    /// The disk failed, or the read [is postponed](ReadError::is_postponed).
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl ReadError {
+    /// Whether the first read has to wait for a large command on its key.
+    pub fn is_postponed(&self) -> bool {
+        matches!(self, ReadError::Io(error) if KeyLocked::caused(error))
+    }
 }
 
 /// A replica whose state may be older than this serves no stale reads: it is partitioned, or lags
@@ -200,6 +208,12 @@ impl Group {
             let view = View::new(&rows, overlay.get_or_insert_with(Overlay::new));
             let mut txn = Txn::new(view, context).with_marks(&self.scans).with_policy(&policy);
             let mut reply = flotilla_eval::command(&mut txn, command)?;
+            if txn.is_postponed() {
+                if replies.is_empty() {
+                    return Err(io::Error::other(KeyLocked).into());
+                }
+                break;
+            }
             rows.detach(&mut reply);
             bytes += reply.size();
             replies.push(reply);

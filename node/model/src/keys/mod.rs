@@ -33,7 +33,8 @@
 //! | 0x71, 5 | 0 or 1 | the versions of the function libraries, or of the indexes |
 //! | 0x72 | | the first expiry index row without an `expired` event |
 //! | 0x77 `DEPENDENCY` | | writes of another group that peers must get first |
-//! | 0x7A `STAGED` | number (8) | a piece of a key that is being restored |
+//! | 0x7A `STAGED` | | the large key that a restore is staging |
+//! | 0x7B `PIECE`, 0x7C `INSTALL` | see `staged` | |
 //!
 //! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
 //! so rows sort by (slot, key, element) and the row ranges of different keys never overlap. The
@@ -109,8 +110,12 @@ pub const RECEIPTS: u8 = 0x6F;
 pub const LOSER: u8 = 0x70;
 /// The last dependency on another group. Format level 3.
 pub const DEPENDENCY: u8 = 0x77;
-/// The pieces of a restored key that has yet to replace the live one. Format level 4.
+/// The large key that a restore is staging, one row. Format level 4.
 pub const STAGED: u8 = 0x7A;
+/// The staged changes of large writes. Format level 4.
+pub const PIECE: u8 = 0x7B;
+/// The large writes that are committed and not wholly applied. Format level 4.
+pub const INSTALL: u8 = 0x7C;
 
 const ESCAPE: u8 = 0x00;
 const ESCAPED_ZERO: u8 = 0xFF;

@@ -29,6 +29,13 @@ impl RangeDeletes {
         last.is_some_and(|(_, (end, _))| key < &end[..])
     }
 
+    /// Whether one of the ranges includes all of `range`.
+    pub(super) fn covers_all(&self, range: &Range<Bytes>) -> bool {
+        let up_to = (Bound::Unbounded, Bound::Included(&range.start[..]));
+        let last = self.ranges.range::<[u8], _>(up_to).next_back();
+        last.is_some_and(|(_, (end, _))| range.end <= *end)
+    }
+
     /// Adds a non-empty range, and returns those that it replaced. `entry` must not decrease.
     pub(super) fn add(&mut self, range: Range<Bytes>, entry: u64) -> Vec<Replaced> {
         assert!(!range.is_empty(), "empty range deletes are filtered out by the view");

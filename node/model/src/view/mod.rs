@@ -371,7 +371,11 @@ impl<'a> View<'a> {
         if range.start >= range.end {
             return Box::new(std::iter::empty());
         }
-        let stored = scan(range.clone());
+        // Writes to a key that was just replaced must not step over all of its old rows.
+        let stored: RowIter<'s> = match self.overlay.range_deletes.covers_all(&range) {
+            true => Box::new(std::iter::empty()),
+            false => scan(range.clone()),
+        };
         if self.overlay.rows.is_empty() && self.overlay.range_deletes.is_empty() {
             return stored;
         }

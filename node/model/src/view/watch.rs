@@ -199,6 +199,9 @@ impl Watches {
         if matches!(range.start.first(), Some(&(keys::INDEX_ENTRY | keys::INDEX_DOCUMENT))) {
             return; // dropping an index changes no key
         }
+        if range.start.first() == Some(&keys::PIECE) {
+            return; // nor does dropping staged pieces
+        }
         let own = keys::owner(&range.start).map(|name| 1 + name.len());
         let of_one_key = own.is_some_and(|len| {
             // The upper bound of a key's rows is their common prefix with its last byte

@@ -52,6 +52,10 @@ pub(crate) fn read(
         }
         Ok(())
     };
+    let known = key.head.known_count(txn.context.now_ms).unwrap_or(0) as usize;
+    if known > WRITE_BYTES_MAX / each {
+        count(WRITE_BYTES_MAX)?; // refuses the key without reading it
+    }
     if ty == Type::Stream {
         return StreamImage::read(txn, key, count).map(Contents::Stream);
     }

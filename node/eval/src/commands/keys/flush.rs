@@ -75,7 +75,7 @@ pub(crate) fn flush_step(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     for (row, value) in rows {
         let RowKey::Head { slot, key } = keys::decode(&row).map_err(corrupt)? else { continue };
         let key = txn.open(key, slot, Some(txn.read_head(&value)?))?;
-        if key.ty.is_some() {
+        if key.ty.is_some() || key.head.is_locked() {
             txn.delete(key);
         }
     }

@@ -1,9 +1,10 @@
 //! Writes the keys of a restore into a locked or a live group. A large key arrives in several
 //! pieces, so no limit on the size of a command applies.
 //!
-//! In a live group such a key is *partial* until its last piece: it has the expiry
-//! [`PARTIAL_KEY_EXPIRY_MS`], and clients can only delete it. So it holds no write that a client
-//! has made since, and any later restore, in any cluster, may replace it.
+//! Below format level 4, such a key is *partial* in a live group until its last piece: it has the
+//! expiry [`PARTIAL_KEY_EXPIRY_MS`], and clients can only delete it. So it holds no write that a
+//! client has made since, and any later restore, in any cluster, may replace it. From level 4 it is
+//! staged instead: see `load_staged`.
 
 use crate::commands::lists;
 use crate::commands::streams::load as stream;
@@ -157,7 +158,7 @@ pub fn write_live(
     only_missing: bool,
     tally: &mut Tally,
 ) -> io::Result<()> {
-    let (mut key, partial) = (txn.load(&piece.key)?, tally.partial.take());
+    let (key, partial) = (txn.load(&piece.key)?, tally.partial.take());
     let marked = tally.marked.take();
     let now_ms = txn.context.now_ms;
     let has_expired = |ms: u64| (1..=now_ms).contains(&ms);
@@ -170,28 +171,9 @@ pub fn write_live(
             tally.cut_short = partial;
             return Ok(());
         }
-    } else if piece.end.is_some_and(is_over) {
+    } else if piece.end.is_some_and(is_over) || !make_way(txn, key, piece.ty, only_missing, tally)?
+    {
         return Ok(());
-    } else if key.is_partial() {
-        tally.missing += 1;
-        txn.delete(key);
-    } else if key.ty.is_some() {
-        tally.existing += 1;
-        if only_missing {
-            return Ok(());
-        }
-        txn.delete(key);
-    } else {
-        tally.missing += 1;
-        if txn.notifies() && KeyState::of(txn, &key)?.expired {
-            txn.notify(Class::EXPIRED, "expired", &piece.key);
-        }
-        // Without a key tombstone, restores in two clusters at once would each add a list's items.
-        // Other types merge harmlessly, and so keep what a client has just written elsewhere.
-        if txn.is_synced() && (!only_missing || piece.ty == Type::List) {
-            txn.overwrite(&mut key);
-            txn.save(key);
-        }
     }
     write(txn, piece)?;
     if piece.offset > 0 || piece.end.is_none() {
@@ -202,6 +184,38 @@ pub fn write_live(
         None => tally.partial = Some(piece.key.clone()),
     }
     Ok(())
+}
+
+/// Counts a key, and empties it for a restored value of type `ty`. Returns false if it is kept.
+pub(super) fn make_way(
+    txn: &mut Txn<'_>,
+    mut key: Key,
+    ty: Type,
+    only_missing: bool,
+    tally: &mut Tally,
+) -> io::Result<bool> {
+    if key.is_partial() {
+        tally.missing += 1;
+        txn.delete(key);
+    } else if key.ty.is_some() {
+        tally.existing += 1;
+        if only_missing {
+            return Ok(false);
+        }
+        txn.delete(key);
+    } else {
+        tally.missing += 1;
+        if txn.notifies() && KeyState::of(txn, &key)?.expired {
+            txn.notify(Class::EXPIRED, "expired", &key.name);
+        }
+        // Without a key tombstone, restores in two clusters at once would each add a list's items.
+        // Other types merge harmlessly, and so keep what a client has just written elsewhere.
+        if txn.is_synced() && (!only_missing || ty == Type::List) {
+            txn.overwrite(&mut key);
+            txn.save(key);
+        }
+    }
+    Ok(true)
 }
 
 /// Whether a key is as the piece that got the mark `marked` has left it.

@@ -11,6 +11,7 @@ mod expiring_hash;
 pub(crate) mod flush;
 pub(crate) mod key_range;
 pub mod load;
+pub(crate) mod load_staged;
 mod ordered_scan;
 pub(crate) mod page;
 pub(crate) mod range;

@@ -1,22 +1,103 @@
 //! COPY, RENAME and RENAMENX.
 //!
-//! Row keys contain the key name, so one command reads and rewrites the whole value, which must fit
-//! in `WRITE_BYTES_MAX`. The target is overwritten as by SET, a rename deletes the source as by
+//! Row keys contain the key name, so these commands rewrite the whole value, a large one in
+//! steps.
+//!
+//! The target is overwritten as by SET, a rename deletes the source as by
 //! DEL, and the expiry carries over. Other clusters see only those writes: a concurrent write to
 //! the source in another cluster stays on the source if it is later, and does not follow the
 //! rename. Counters are copied as their current local value.
 
 use super::contents;
+use crate::commands::lists;
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
+use crate::commands::shared::collection::Budget;
+use crate::commands::shared::stepwise;
+use crate::commands::streams::image::StreamImage;
+use crate::commands::streams::rows::ENTRIES;
+use crate::large;
+use crate::txn::plan::{PieceBuilder, Producer};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
+use flotilla_model::Type;
+use flotilla_model::keys::behind;
+use flotilla_model::keys::order::Span;
+use flotilla_model::staged::Change;
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::stamp::Stamp;
 
 /// Overwrites `target` with a copy of a visible key.
 fn copy_over(txn: &mut Txn<'_>, source: &Key, target: Key, command: &str) -> Result<(), Stop> {
-    let contents = contents::read(txn, source, &target.name, command)?;
     let end = source.head.deadline(txn.context.now_ms);
-    contents::write_over(txn, target, contents, end)
+    let steps = source.ty.filter(|ty| ty.has_elements()).zip(txn.step_limits());
+    if let Some((ty, limits)) = steps
+        && stepwise::size_up_to(txn, source, limits.inline_elements) > limits.inline_elements
+    {
+        return copy_in_steps(txn, (source, ty), target, end);
+    }
+    match (contents::read(txn, source, &target.name, command), steps) {
+        (Err(Stop::Reply(_)), Some((ty, _))) => copy_in_steps(txn, (source, ty), target, end),
+        (contents, _) => contents::write_over(txn, target, contents?, end),
+    }
+}
+
+/// Copies a collection as a large write. A stream's counters and groups are part of the commit.
+fn copy_in_steps(
+    txn: &mut Txn<'_>,
+    (source, ty): (&Key, Type),
+    mut target: Key,
+    end: Option<u64>,
+) -> Result<(), Stop> {
+    let mut budget = Budget::write(&target);
+    let stream = match ty {
+        Type::Stream => {
+            Some(StreamImage::without_entries(txn, source, |bytes| budget.take(bytes))?)
+        }
+        _ => None,
+    };
+    let producer = copying(ty, txn.own_stamp());
+    let staged = txn.staged((&target, ty), std::slice::from_ref(source), producer)?;
+    txn.overwrite(&mut target);
+    txn.claim(&mut target, ty);
+    if let Some(mut stream) = stream {
+        stream.count_entries(staged.count);
+        target = stream.write(txn, target)?;
+    }
+    if let Some(end) = end {
+        txn.set_expiry(&mut target, end);
+    }
+    large::commit(txn, &mut target, staged)?;
+    txn.save(target);
+    Ok(())
+}
+
+/// Writes the elements of the only source. Those of a list get new positions, made with `stamp`.
+fn copying(ty: Type, stamp: Stamp) -> Producer {
+    let mut start = if ty == Type::Stream { Bytes::from_static(ENTRIES) } else { Bytes::new() };
+    let mut copied = 0;
+    Box::new(move |txn: &Txn<'_>, keys: &[Key], piece: &mut PieceBuilder| {
+        let source = &keys[0];
+        for row in txn.element_rows(source, Span { start: start.clone(), end: None }, false) {
+            if piece.is_full() {
+                break;
+            }
+            let (mut name, value) = row?;
+            start = behind(&name);
+            let Some(value) = value else {
+                piece.pass(name.len());
+                continue;
+            };
+            let mut expires_ms = None;
+            if ty == Type::List {
+                name = lists::position_of_index(copied, stamp);
+                copied += 1;
+            } else if ty == Type::Hash && source.head.expiring.count != 0 {
+                expires_ms = txn.timed_field(source, &name)?.and_then(|field| field.expires_ms);
+            }
+            piece.push(Change::write(name, value, expires_ms.unwrap_or(0)));
+        }
+        Ok(())
+    })
 }
 
 /// The error for COPY's option DB. The router executes that form, so a group sees it only in a

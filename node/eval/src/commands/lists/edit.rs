@@ -3,10 +3,12 @@
 use super::{elements, from_index, load_to_write, position, position_at};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
+use crate::commands::shared::stepwise::{self, Walk};
 use crate::commands::zsets::places;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
+use flotilla_model::staged::Change;
 use flotilla_model::{Type, keys};
 use flotilla_protocol::resp::Reply;
 
@@ -66,15 +68,39 @@ fn find(txn: &Txn<'_>, key: &Key, value: &Bytes) -> Result<Option<Bytes>, Stop> 
 
 pub(crate) fn lrem(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let count = integer(&args[2])?;
-    let key = load_to_write(txn, &args[1])?;
+    let mut key = load_to_write(txn, &args[1])?;
     if key.ty.is_none() {
         return Ok(Reply::Int(0));
     }
     let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
-    let (mut positions, mut budget) = (Vec::new(), Budget::write(&key));
-    for element in elements(txn, &key, Span::ALL, count < 0) {
+    match matching(txn, &key, &args[3], most, count < 0) {
+        Err(Stop::Reply(_)) if txn.takes_steps() => {}
+        positions => return Ok(Reply::Int(collection::remove(txn, key, &positions?)?)),
+    }
+    let wanted = args[3].clone();
+    let walk = Walk { reverse: count < 0, most, ..Walk::over(vec![Span::ALL]) };
+    let producer = walk.producing(move |txn, key, entry, piece| {
+        let value = txn.field(key, &entry.place)?;
+        piece.pass(value.as_ref().map_or(0, Bytes::len));
+        Ok((value.as_ref() == Some(&wanted)).then(|| Change::removal(entry.place, Vec::new())))
+    });
+    let removed = stepwise::remove(txn, &mut key, Type::List, producer)?;
+    txn.save(key);
+    Ok(Reply::Int(removed as i64))
+}
+
+/// The positions of the first or last `most` elements with a value, if one entry can remove them.
+fn matching(
+    txn: &Txn<'_>,
+    key: &Key,
+    wanted: &Bytes,
+    most: u64,
+    reverse: bool,
+) -> Result<Vec<Bytes>, Stop> {
+    let (mut positions, mut budget) = (Vec::new(), Budget::inline(txn, key));
+    for element in elements(txn, key, Span::ALL, reverse) {
         let (position, value) = element?;
-        if value == args[3] {
+        if value == *wanted {
             budget.take(position.len())?;
             positions.push(position);
         }
@@ -82,20 +108,29 @@ pub(crate) fn lrem(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
             break;
         }
     }
-    Ok(Reply::Int(collection::remove(txn, key, &positions)?))
+    Ok(positions)
 }
 
 pub(crate) fn ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (start, stop) = (integer(&args[2])?, integer(&args[3])?);
-    let key = load_to_write(txn, &args[1])?;
+    let mut key = load_to_write(txn, &args[1])?;
     if key.ty.is_none() {
         return Ok(Reply::Ok);
     }
     let count = txn.count(&key)?;
     let kept = places(start, stop, count);
+    let fits = Budget::inline(txn, &key).check_count(count - (kept.end - kept.start));
+    if fits.is_err() && txn.takes_steps() && (txn.is_synced() || !kept.is_empty()) {
+        let before = stepwise::span_of_ranks(txn, &key, 0..kept.start)?;
+        let after = stepwise::span_of_ranks(txn, &key, kept.end..count)?;
+        stepwise::remove(txn, &mut key, Type::List, Walk::over(vec![before, after]).removing())?;
+        txn.save(key);
+        return Ok(Reply::Ok);
+    }
     if kept.is_empty() {
         return trim_to_nothing(txn, key, count);
     }
+    fits?;
     let (mut positions, mut budget) = (Vec::new(), Budget::write(&key));
     for (from, many) in [(0, kept.start), (kept.end, count - kept.end)] {
         if many == 0 {

@@ -10,6 +10,9 @@ use flotilla_model::keys::escaped_len;
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use std::io;
 
+/// A command that could proceed in steps does so if it would write more than this.
+const INLINE_BYTES_MAX: usize = 4 << 20;
+
 /// Loads a key that has type `ty` or does not exist.
 pub(crate) fn load(txn: &mut Txn<'_>, name: &Bytes, ty: Type) -> Result<Key, Stop> {
     let key = txn.load(name)?;
@@ -121,6 +124,14 @@ impl Budget {
     /// The size budget of one write. Each element's row repeats the key name.
     pub(crate) fn write(key: &Key) -> Budget {
         Budget::write_under(escaped_len(&key.name))
+    }
+
+    /// The budget of a write that has a stepwise form: a small one if it may use that form.
+    pub(crate) fn inline(txn: &Txn<'_>, key: &Key) -> Budget {
+        let whole = Budget::write(key);
+        let Some(limits) = txn.step_limits() else { return whole };
+        let each = whole.each.max(INLINE_BYTES_MAX / limits.inline_elements);
+        Budget { left: INLINE_BYTES_MAX, each, ..whole }
     }
 
     /// As [`Budget::write`], given the length of the key name.

@@ -10,3 +10,4 @@ pub(crate) mod randfield;
 pub(crate) mod random;
 pub(crate) mod sample;
 pub(crate) mod set_algebra;
+pub(crate) mod stepwise;

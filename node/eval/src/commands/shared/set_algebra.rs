@@ -4,6 +4,7 @@
 
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
+use flotilla_model::keys::order::Span;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io;
@@ -47,6 +48,16 @@ impl<'a> Streams<'a> {
         keys: &'a [Key],
         algebra: Algebra,
     ) -> io::Result<Streams<'a>> {
+        Streams::starting_at(txn, keys, algebra, Bytes::new())
+    }
+
+    /// As [`Streams::new`], without the members below `start`.
+    pub(crate) fn starting_at(
+        txn: &'a Txn<'a>,
+        keys: &'a [Key],
+        algebra: Algebra,
+        start: Bytes,
+    ) -> io::Result<Streams<'a>> {
         let sizes: Vec<u64> = keys.iter().map(|key| size(txn, key)).collect();
         let few = match algebra {
             Algebra::Inter => sizes.iter().min(),
@@ -55,7 +66,12 @@ impl<'a> Streams<'a> {
         };
         let most = few.map_or(u64::MAX, |few| few.saturating_mul(READS_PER_LOOKUP));
         let probed: Vec<usize> = (0..keys.len()).filter(|place| sizes[*place] > most).collect();
-        let members = |key: &'a Key| -> Members<'a> { Box::new(txn.fields(key)) };
+        let members = |key: &'a Key| -> Members<'a> {
+            match key.ty {
+                Some(_) => Box::new(txn.fields_in(key, Span { start: start.clone(), end: None })),
+                None => Box::new(std::iter::empty()),
+            }
+        };
         let sets = keys.iter().map(members).collect();
         let (next, found) = (BinaryHeap::new(), Vec::new());
         let mut streams = Streams { txn, keys, algebra, sets, probed, next, is_over: false, found };
@@ -120,12 +136,20 @@ impl<'a> Streams<'a> {
         Ok(true)
     }
 
+    /// The next member of the scanned keys, and whether it is in the result.
+    pub(crate) fn candidate(&mut self) -> io::Result<Option<(Bytes, bool)>> {
+        if self.is_over {
+            return Ok(None);
+        }
+        let Some(name) = self.take()? else { return Ok(None) };
+        let is_in = self.is_in(&name)?;
+        Ok(Some((name, is_in)))
+    }
+
     /// The next member of the result.
     pub(crate) fn step(&mut self) -> io::Result<Option<Bytes>> {
-        while !self.is_over
-            && let Some(name) = self.take()?
-        {
-            if self.is_in(&name)? {
+        while let Some((name, is_in)) = self.candidate()? {
+            if is_in {
                 return Ok(Some(name));
             }
         }

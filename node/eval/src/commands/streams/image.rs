@@ -116,16 +116,32 @@ impl StreamImage {
         mut count: impl FnMut(usize) -> Result<(), Stop>,
     ) -> Result<StreamImage, Stop> {
         let stream = Stream { key: txn.load(&key.name)? };
-        let mut image =
-            StreamImage { totals: stream.shares(txn)?.total(), ..StreamImage::default() };
+        let mut entries = Vec::new();
         for entry in stream.entries(txn, ALL, false) {
             let entry = entry?;
             count(entry.1.bytes() + entry.1.0.len() * size_of::<Bytes>())?;
-            image.entries.push(entry);
+            entries.push(entry);
         }
-        // An expiry that is extended in another cluster can bring back entries that no counter
-        // includes.
-        image.totals.entries_added = image.totals.entries_added.max(image.entries.len() as i64);
+        let mut image = StreamImage::without_entries(txn, key, count)?;
+        image.count_entries(entries.len() as u64);
+        Ok(StreamImage { entries, ..image })
+    }
+
+    /// Makes the counters include so many entries. An expiry that is extended in another cluster
+    /// can bring back entries that no counter includes.
+    pub(crate) fn count_entries(&mut self, entries: u64) {
+        self.totals.entries_added = self.totals.entries_added.max(entries as i64);
+    }
+
+    /// As [`StreamImage::read`], for the counters and groups alone.
+    pub(crate) fn without_entries(
+        txn: &Txn<'_>,
+        key: &Key,
+        mut count: impl FnMut(usize) -> Result<(), Stop>,
+    ) -> Result<StreamImage, Stop> {
+        let stream = Stream { key: txn.open(key.name.clone(), key.slot, Some(key.head.clone()))? };
+        let mut image =
+            StreamImage { totals: stream.shares(txn)?.total(), ..StreamImage::default() };
         for group in stream.named::<Group>(txn, rows::GROUPS) {
             let (name, state) = group?;
             let group = GroupImage::read(txn, &stream, (&name[..], state), &mut count)?;

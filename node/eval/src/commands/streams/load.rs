@@ -80,3 +80,25 @@ pub(crate) fn write<'e>(
     stream.put_share(txn, share)?;
     Ok(stream.key)
 }
+
+/// Whether [`write()`] adapts an element to this cluster, rather than storing it as it is.
+pub(crate) fn is_adapted(name: &[u8]) -> bool {
+    matches!(name.first().copied(), Some(Progress::KIND | CounterShare::KIND | Group::KIND))
+}
+
+/// Makes a stream's counters include `count` staged entries, of which `last` names the newest.
+pub(crate) fn count_entries(
+    txn: &mut Txn<'_>,
+    key: Key,
+    count: u64,
+    last: &Bytes,
+) -> io::Result<Key> {
+    let mut stream = Stream { key };
+    if last.starts_with(rows::ENTRIES) {
+        let mut share = stream.shares(txn)?.own;
+        share.last_id = share.last_id.max(rows::id_in(last).map_err(corrupt)?);
+        share.entries_added = share.entries_added.max(count as i64);
+        stream.put_share(txn, share)?;
+    }
+    Ok(stream.key)
+}

@@ -11,10 +11,14 @@ use super::rows::{self, CounterShare};
 use super::stream::{ALL, Stream};
 use super::{error, int};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
+use crate::commands::shared::stepwise::{self, Walk};
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::Txn;
+use crate::txn::plan::READS_PER_WRITE;
 use bytes::Bytes;
+use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
+use flotilla_model::keys::order::Span;
 use flotilla_protocol::resp::Reply;
 
 /// The most entries in a block: Redis' default `stream-node-max-entries`.
@@ -110,11 +114,37 @@ pub(super) struct Trim {
 impl Trim {
     /// Removes the oldest entries, and returns how many.
     pub(super) fn apply(self, txn: &mut Txn<'_>, stream: &mut Stream) -> Result<usize, Stop> {
-        let ids = self.select(txn, stream)?;
+        let ids = match self.select(txn, stream) {
+            Err(Stop::Reply(_)) if txn.takes_steps() => return self.apply_in_steps(txn, stream),
+            ids => ids?,
+        };
         for id in &ids {
             stream.remove(txn, &rows::entry_name(*id))?;
         }
         Ok(ids.len())
+    }
+
+    /// An exact trim as a large write. The newest entry is not staged, because that of XADD does
+    /// not exist before the commit.
+    fn apply_in_steps(self, txn: &mut Txn<'_>, stream: &mut Stream) -> Result<usize, Stop> {
+        let Some(newest) = stream.edge(txn, true)? else { return Ok(0) };
+        let below = |id: StreamId| Walk::over(vec![Span::before(rows::entry_name(id))]);
+        let (walk, takes_newest) = match self.keep {
+            Keep::From(id) => (below(id.min(newest)), newest < id),
+            Keep::Newest(0) => (below(newest), true),
+            Keep::Newest(kept) => {
+                // A stream has no ranks. The first entry to keep is looked up if it is near, and
+                // otherwise the steps count back to it.
+                let excess = stream.length(txn)?.saturating_sub(kept) as usize;
+                let near = txn.step_limits().map_or(0, |it| it.inline_elements * READS_PER_WRITE);
+                let first = stream.ids(txn, ALL, false).take(near).nth(excess).transpose()?;
+                let from_end = Walk { reverse: true, skipped: kept - 1, ..below(newest) };
+                (first.map_or(from_end, below), false)
+            }
+        };
+        let staged = stepwise::remove(txn, &mut stream.key, Type::Stream, walk.removing())?;
+        let took_newest = takes_newest && stream.remove(txn, &rows::entry_name(newest))?;
+        Ok(staged as usize + usize::from(took_newest))
     }
 
     fn select(self, txn: &Txn<'_>, stream: &mut Stream) -> Result<Vec<StreamId>, Stop> {
@@ -130,6 +160,8 @@ impl Trim {
         }
         let row_bytes = escaped_len(&stream.key.name) + ROW_OVERHEAD_BYTES;
         let fitting = WRITE_BYTES_MAX / (ROWS_PER_REMOVAL * row_bytes);
+        let steps = txn.step_limits().filter(|_| self.limit.is_none());
+        let fitting = steps.map_or(fitting, |steps| fitting.min(steps.inline_elements));
         let block = match self.limit {
             Some(_) => block_entries(txn, stream)?.min(fitting.max(1)),
             None => 1,

@@ -6,7 +6,8 @@ use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::Budget;
 use crate::commands::shared::doubles;
 use crate::commands::shared::set_algebra::{Algebra, Streams};
-use crate::txn::order::{Entry, place_of, score_of};
+use crate::commands::shared::stepwise;
+use crate::txn::order::{Entry, place_of, score_of, value_of};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -21,6 +22,15 @@ enum Aggregate {
 }
 
 impl Aggregate {
+    /// The score of a member, given [`Streams::found`].
+    fn score(self, found: &[(usize, Bytes)], weights: &[f64]) -> f64 {
+        let scores = found.iter().map(|(place, value)| {
+            let score = score_of(value).unwrap_or(1.0) * weights[*place];
+            if score.is_nan() { 0.0 } else { score }
+        });
+        scores.reduce(|a, b| self.of(a, b)).unwrap_or(0.0)
+    }
+
     fn of(self, a: f64, b: f64) -> f64 {
         match self {
             // As in Redis, the sum of opposite infinities is 0.
@@ -123,11 +133,7 @@ impl Query {
         let mut members = Vec::new();
         while let Some(name) = streams.step()? {
             budget.take(name.len() + size_of::<Reply>())?;
-            let scores = streams.found().iter().map(|(place, value)| {
-                let score = score_of(value).unwrap_or(1.0) * self.weights[*place];
-                if score.is_nan() { 0.0 } else { score }
-            });
-            let score = scores.reduce(|a, b| self.aggregate.of(a, b)).unwrap_or(0.0);
+            let score = self.aggregate.score(streams.found(), &self.weights);
             members.push((name, score));
         }
         Ok(members)
@@ -167,8 +173,16 @@ pub(crate) fn combine_store(
 ) -> CommandResult {
     let query = Query::parse(txn, &args[2..], algebra, Takes::Nothing, name)?;
     let target = txn.load(&args[1])?;
-    let members = query.members(txn, algebra, Budget::write(&target))?;
-    store(txn, target, members)
+    if !stepwise::reads_much(txn, &query.keys, algebra) {
+        match query.members(txn, algebra, Budget::inline(txn, &target)) {
+            Err(Stop::Reply(_)) if txn.takes_steps() => {}
+            members => return store(txn, target, members?),
+        }
+    }
+    let Query { keys, weights, aggregate, .. } = query;
+    let producer =
+        stepwise::combining(algebra, move |found| value_of(aggregate.score(found, &weights)));
+    stepwise::store(txn, (target, Type::SortedSet), &keys, producer)
 }
 
 pub(crate) fn zintercard(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> CommandResult {

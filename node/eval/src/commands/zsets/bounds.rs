@@ -151,6 +151,16 @@ impl Section {
         Section { span: scores.span(), names: None }
     }
 
+    /// Members in a part of the order index.
+    pub(super) fn of_span(span: Span) -> Section {
+        Section { span, names: None }
+    }
+
+    /// Whether a member within the span is in the section.
+    pub(super) fn has(&self, member: &[u8]) -> bool {
+        self.names.as_ref().is_none_or(|names| names.has(member))
+    }
+
     /// Members between two names.
     pub(super) fn of_names(txn: &Txn<'_>, key: &Key, names: Names) -> io::Result<Section> {
         let edge = |reverse| txn.in_order(key, &Span::ALL, reverse).next().transpose();

@@ -4,10 +4,13 @@ use super::bounds::{Names, Scores, Section, places, ranks};
 use super::{answer, load, load_to_write};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
+use crate::commands::shared::stepwise::{self, Walk};
 use crate::txn::order::{Entry, value_of};
+use crate::txn::plan::Producer;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
+use flotilla_model::staged::Change;
 use flotilla_protocol::resp::Reply;
 use std::io;
 
@@ -111,6 +114,32 @@ impl Range {
         Ok(Range { ends, reverse, limit: limit.unwrap_or((0, -1)), with_scores })
     }
 
+    /// Makes a change for each member in the range, in steps.
+    fn producer(
+        &self,
+        txn: &Txn<'_>,
+        key: &Key,
+        change: impl Fn(&Txn<'_>, &Key, &Entry) -> io::Result<Change> + Send + 'static,
+    ) -> io::Result<Producer> {
+        let (section, (offset, count)) = match &self.ends {
+            Ends::Ranks(start, stop) => {
+                let count = txn.count(key)?;
+                let mut ranks = places(*start, *stop, count);
+                if self.reverse {
+                    ranks = count - ranks.end..count - ranks.start;
+                }
+                (Section::of_span(stepwise::span_of_ranks(txn, key, ranks)?), (0, -1))
+            }
+            Ends::Scores(scores) => (Section::of_scores(*scores), self.limit),
+            Ends::Names(names) => (Section::of_names(txn, key, names.clone())?, self.limit),
+        };
+        let [skipped, most] = [offset, count].map(|it: i64| u64::try_from(it).unwrap_or(u64::MAX));
+        let walk = Walk { spans: vec![section.span.clone()], reverse: self.reverse, skipped, most };
+        Ok(walk.producing(move |txn, key, entry, _| {
+            section.has(&entry.member()).then(|| change(txn, key, &entry)).transpose()
+        }))
+    }
+
     /// The members in the range.
     fn members(&self, txn: &Txn<'_>, key: &Key, mut budget: Budget) -> Result<Vec<Entry>, Stop> {
         if key.ty.is_none() {
@@ -160,7 +189,15 @@ pub(crate) fn zrange_store(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let range = Range::parse(&args[3..], Source::Any, true)?;
     let source = load(txn, &args[2])?;
     let target = txn.load(&args[1])?;
-    let members = range.members(txn, &source, Budget::write(&target))?;
+    let members = match range.members(txn, &source, Budget::inline(txn, &target)) {
+        Err(Stop::Reply(_)) if txn.takes_steps() => {
+            let producer = range.producer(txn, &source, |_, _, entry| {
+                Ok(Change::write(entry.member(), value_of(entry.score), 0))
+            })?;
+            return stepwise::store(txn, (target, Type::SortedSet), &[source], producer);
+        }
+        members => members?,
+    };
     store(txn, target, members.into_iter().map(|entry| (entry.member(), entry.score)).collect())
 }
 
@@ -186,8 +223,25 @@ pub(crate) fn zlexcount(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
 pub(crate) fn rem_range(txn: &mut Txn<'_>, args: &[Bytes], by: By) -> CommandResult {
     let ends = Ends::parse(by, &args[2], &args[3])?;
     let range = Range { ends, reverse: false, limit: (0, -1), with_scores: false };
-    let key = load_to_write(txn, &args[1])?;
-    let members = range.members(txn, &key, Budget::write(&key))?;
+    let mut key = load_to_write(txn, &args[1])?;
+    let members = match range.members(txn, &key, Budget::inline(txn, &key)) {
+        Err(Stop::Reply(_)) if txn.takes_steps() => {
+            let producer = range.producer(txn, &key, removal)?;
+            let removed = stepwise::remove(txn, &mut key, Type::SortedSet, producer)?;
+            txn.save(key);
+            return Ok(Reply::Int(removed as i64));
+        }
+        members => members?,
+    };
     let members: Vec<Bytes> = members.iter().map(Entry::member).collect();
     Ok(Reply::Int(collection::remove(txn, key, &members)?))
+}
+
+fn removal(txn: &Txn<'_>, key: &Key, entry: &Entry) -> io::Result<Change> {
+    let member = entry.member();
+    let totals = match txn.is_synced() {
+        true => txn.element(key, Type::SortedSet, &member)?.sums,
+        false => Vec::new(),
+    };
+    Ok(Change::removal(member, totals))
 }

@@ -3,8 +3,7 @@
 //! The keys are new writes of this cluster, so they pass the home's gate and are shipped like any
 //! others. Each batch is written once and in order: its rows and the count share an entry.
 //!
-//! A key of several pieces that replaces a live one is staged first. Once its installation has
-//! begun, every step that would continue or end the restore finishes that first.
+//! From format level 4, a key of several pieces is a large write, which its last piece commits.
 
 use super::{refused, staged};
 use crate::leader::Leader;
@@ -12,8 +11,8 @@ use crate::leader::script::libraries::StoredLibrary;
 use crate::messages::backup::{Answer, Definitions, InPlaceRun, InPlaceStep};
 use crate::sync::incarnation;
 use bytes::Bytes;
-use flotilla_eval::EvalContext;
 use flotilla_eval::load::{self, Piece};
+use flotilla_eval::{EvalContext, StagedKey};
 use flotilla_model::Parts;
 use flotilla_model::view::{Rows, View};
 use flotilla_topology::policy::FormatLevel;
@@ -41,16 +40,6 @@ impl Leader {
             return Ok(answer);
         }
         let (mut run, incarnation) = (before.clone(), self.context.origin.incarnation);
-        if step.may_install()
-            && run.incarnation == incarnation
-            && staged::is_installing(&View::new(rows, &mut self.run.overlay))?
-        {
-            match self.closed_to_restore(rows)? {
-                None if self.install_staged(rows, at, &mut run)? => return Ok(Answer::Done),
-                Some(retry @ Answer::Retry { .. }) => return Ok(retry),
-                _ => {}
-            }
-        }
         match step {
             InPlaceStep::Count(keys) => {
                 return load::count_existing(&self.txn(rows, at), keys).map(Answer::Count);
@@ -89,9 +78,11 @@ impl Leader {
                     return refused(reason);
                 } else if pieces.iter().skip(1).any(|piece| piece.offset > 0) {
                     return refused("only the first piece of a batch may continue a key");
-                } else if !self.write_batch(rows, at, pieces, &mut run)? {
-                    return Ok(Answer::Done);
                 }
+                for piece in pieces {
+                    self.write_piece(rows, at, piece, &mut run)?;
+                }
+                self.maintenance.moved = true;
                 (run.progress.batches, run.progress.checksum) = (*batch, *checksum);
             }
             InPlaceStep::Finish { .. } => run.progress.loading = false,
@@ -108,53 +99,51 @@ impl Leader {
         View::new(rows, &mut self.run.overlay).put(row, run.encode(), Parts::NONE);
     }
 
-    /// Returns false if it has only advanced the staged key that the batch completes.
-    fn write_batch(
+    fn write_piece(
         &mut self,
         rows: &dyn Rows,
         at: EvalContext,
-        pieces: &[Piece],
+        piece: &Piece,
         run: &mut InPlaceRun,
-    ) -> io::Result<bool> {
-        if self.install_staged(rows, at, run)? {
-            return Ok(false);
+    ) -> io::Result<()> {
+        self.large.restart_on(&piece.key);
+        let Some(mut key) = self.staged_key(rows, at, piece, run.only_missing)? else {
+            // This skips the later pieces of a key that is kept.
+            let mut txn = self.txn(rows, at);
+            return load::write_live(&mut txn, piece, run.only_missing, &mut run.tally);
+        };
+        key.append(&mut self.txn(rows, at), piece);
+        if piece.end.is_none() {
+            staged::write(&mut View::new(rows, &mut self.run.overlay), &key);
+            return Ok(());
         }
-        let stages = !run.only_missing && self.policy.level >= FormatLevel::FOUR;
-        for piece in pieces {
-            if piece.offset > 0
-                && staged::append(&mut View::new(rows, &mut self.run.overlay), piece)?
-            {
-                if piece.end.is_some() {
-                    return Ok(false);
-                }
-            } else if stages
-                && piece.offset == 0
-                && piece.end.is_none()
-                && load::count_existing(&self.txn(rows, at), std::slice::from_ref(&piece.key))? > 0
-            {
-                staged::start(&mut View::new(rows, &mut self.run.overlay), piece)?;
-            } else {
-                // This skips the last piece of a key that has been installed.
-                load::write_live(&mut self.txn(rows, at), piece, run.only_missing, &mut run.tally)?;
-            }
-        }
-        self.maintenance.moved = true;
-        Ok(true)
+        staged::end(&mut View::new(rows, &mut self.run.overlay));
+        self.large.expect_install();
+        key.commit(&mut self.txn(rows, at), piece, run.only_missing, &mut run.tally)
     }
 
-    /// Writes the next pieces of a key that is staged as a whole. Returns whether there were any.
-    fn install_staged(
+    /// The staged key that a piece starts or continues, if it does.
+    fn staged_key(
         &mut self,
         rows: &dyn Rows,
         at: EvalContext,
-        run: &mut InPlaceRun,
-    ) -> io::Result<bool> {
-        let taken = staged::take(&mut View::new(rows, &mut self.run.overlay), at.now_ms)?;
-        let Some(piece) = taken else { return Ok(false) };
-        load::write_live(&mut self.txn(rows, at), &piece, false, &mut run.tally)?;
-        self.maintenance.moved = true;
-        self.save_in_place_run(rows, run);
-        Ok(true)
+        piece: &Piece,
+        only_missing: bool,
+    ) -> io::Result<Option<StagedKey>> {
+        if piece.offset > 0 {
+            let key = staged::read(&View::new(rows, &mut self.run.overlay))?;
+            return Ok(key.filter(|key| key.expects(piece)));
+        }
+        let (txn, name) = (self.txn(rows, at), std::slice::from_ref(&piece.key));
+        if piece.end.is_some()
+            || !txn.can_stage()
+            || (only_missing && load::count_existing(&txn, name)? > 0)
+        {
+            return Ok(None);
+        }
+        let key = StagedKey::new(&txn, piece);
+        staged::discard(&mut View::new(rows, &mut self.run.overlay))?;
+        Ok(Some(key))
     }
 
     fn closed_to_restore(&mut self, rows: &dyn Rows) -> io::Result<Option<Answer>> {

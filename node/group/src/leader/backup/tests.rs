@@ -134,6 +134,7 @@ fn write(solo: &mut Solo, (attempt, batch): (u64, u64), piece: Piece) -> Answer 
 }
 
 fn assert_list(solo: &mut Solo, items: &str) {
+    solo.finish_steps();
     let mut expected = Solo::new(false);
     expected.line(&format!("RPUSH k {items}"));
     for line in ["LRANGE k 0 -1", "LLEN k", "TTL k"] {
@@ -196,6 +197,7 @@ fn a_list_is_restored_in_place_once_and_is_locked_between_its_pieces() {
 fn a_partial_key_is_not_continued_after_a_delete_and_goes_with_an_abandoned_restore() {
     for synced in [false, true] {
         let solo = &mut Solo::new(synced);
+        solo.leader.policy.level = FormatLevel::THREE;
         begin_in_place(solo, 1, false);
         write(solo, (1, 1), first_piece());
         assert_eq!(solo.line("DEL k"), ":1");
@@ -214,6 +216,7 @@ fn a_partial_key_is_not_continued_after_a_delete_and_goes_with_an_abandoned_rest
 #[test]
 fn another_cluster_knows_a_partial_key_and_replaces_it_with_only_missing() {
     let (home, peer) = (&mut Solo::new(true), &mut Solo::new(true));
+    home.leader.policy.level = FormatLevel::THREE;
     begin_in_place(home, 1, true);
     write(home, (1, 1), first_piece());
     peer.merge(0, &home.shipped(home.log.last().unwrap()));
@@ -255,6 +258,17 @@ fn consumers_get_no_entry_of_a_stream_before_its_last_piece() {
     let of_stream =
         |offset, items, end| Piece { key: "k".into(), ty: Type::Stream, offset, items, end };
     let solo = &mut Solo::new(false);
+    let staging = &mut Solo::new(false);
+    begin_in_place(staging, 1, false);
+    write(staging, (1, 1), of_stream(0, vec![group.clone(), entry(1)], None));
+    assert_eq!(staging.line("EXISTS k"), ":0");
+    write(staging, (1, 2), of_stream(2, vec![entry(2)], Some(0)));
+    assert_eq!(staging.attempt("XLEN k"), None);
+    staging.finish_steps();
+    assert!(staging.line("XADD k 2-0 f v").contains("equal or smaller"));
+    assert!(staging.line("XREADGROUP GROUP g c STREAMS k >").contains("2-0"));
+
+    solo.leader.policy.level = FormatLevel::THREE;
     let keys = vec!["k".into(), StreamWait::After([0; 16]).encode()];
     let mut blocked =
         solo.wait(Wait { keys, ty: Type::Stream, waited: Duration::ZERO, max: WAIT_MAX });
@@ -284,7 +298,7 @@ fn stage(solo: &mut Solo, count: u64, end: u64) -> Piece {
 }
 
 fn has_staged_rows(solo: &Solo) -> bool {
-    solo.rows.keys().any(|row| row[0] == keys::STAGED)
+    solo.rows.keys().any(|row| matches!(row[0], keys::STAGED | keys::PIECE | keys::INSTALL))
 }
 
 #[test]
@@ -298,25 +312,24 @@ fn a_rollback_at_any_point_leaves_the_old_value_or_the_whole_new_one() {
         }
         solo.restart();
         let abandon = Step::InPlace(InPlaceStep::Begin(InPlaceRun::default()));
-        let ended = (0..3).map(|_| step(solo, abandon.clone())).find(|it| *it != Answer::Done);
-        assert!(!run_of(ended.unwrap()).progress.loading);
-        assert_list(solo, if rounds < 2 { "old" } else { &new });
+        assert!(!run_of(step(solo, abandon)).progress.loading);
+        assert_list(solo, if rounds == 0 { "old" } else { &new });
         assert!(!has_staged_rows(solo));
     }
 }
 
 #[test]
-fn a_staged_key_replaces_the_live_one_in_one_entry_which_is_all_that_peers_get() {
-    let solo = &mut Solo::new(true);
-    let last = stage(solo, 3, 0);
-    for _ in 0..2 {
-        assert_eq!(write(solo, (1, 3), last.clone()), Answer::Done);
-    }
-    let run = run_of(write(solo, (1, 3), last));
+fn a_peer_has_the_old_value_of_a_staged_key_until_it_can_finish_the_new_one() {
+    let (home, peer) = (&mut Solo::new(true), &mut Solo::new(true));
+    let last = stage(home, 3, 0);
+    peer.merge(0, &Vec::from_iter(home.log.iter().flat_map(|entry| home.shipped(entry))));
+    assert_list(peer, "old");
+    home.restart();
+    let run = run_of(write(home, (1, 3), last));
     assert_eq!(run.tally, load::Tally { existing: 1, ..Default::default() });
-    assert_list(solo, "new new last");
-    let shipped = solo.log.iter().filter(|entry| !solo.shipped(entry).is_empty());
-    assert_eq!(shipped.count(), 2, "the old value and the new one");
+    peer.merge(1, &home.shipped(home.log.last().unwrap()));
+    assert_list(peer, "new new last");
+    assert_list(home, "new new last");
 }
 
 #[test]

@@ -4,7 +4,9 @@ use super::state::Progress;
 use super::step::{Definitions, put_piece, put_pieces, take_piece, take_pieces};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_eval::StagedKey;
 use flotilla_eval::load::{Piece, Tally};
+use flotilla_model::staged::Staged;
 use flotilla_model::view::Rows;
 use flotilla_topology::ids::Incarnation;
 use std::io;
@@ -39,7 +41,7 @@ pub enum InPlaceStep {
     /// Counts how many of these keys exist.
     Count(Vec<Bytes>),
     /// Starts a restore in place of any other one, unless it has started already. The other one's
-    /// partial key is completed if it was staged, and otherwise deleted. The default run only
+    /// partial key or uncommitted pieces are deleted. The default run only
     /// abandons the other one, also outside the home.
     Begin(InPlaceRun),
     /// Writes the batch with this number, unless the group has it. With `catches_up`, the node
@@ -106,27 +108,28 @@ impl InPlaceRun {
     }
 }
 
-/// The value of the row of a staged piece.
-pub(crate) fn encode_staged(piece: &Piece) -> Bytes {
+/// The value of the row of a staged key.
+pub(crate) fn encode_staged(key: &StagedKey) -> Bytes {
     let mut out = Encoder::new();
     out.put_u8(VERSION);
-    put_piece(&mut out, piece);
+    key.staged.put(&mut out);
+    put_piece(&mut out, &key.rest);
     out.into_bytes()
 }
 
-pub(crate) fn decode_staged(value: &Bytes) -> Result<Piece, DecodeError> {
+pub(crate) fn decode_staged(value: &Bytes) -> Result<StagedKey, DecodeError> {
     let mut input = Decoder::shared(value);
     input.version(VERSION)?;
-    let piece = take_piece(&mut input)?;
+    let key = StagedKey { staged: Staged::take(&mut input)?, rest: take_piece(&mut input)? };
     input.finish()?;
-    Ok(piece)
+    Ok(key)
 }
 
 impl InPlaceStep {
     /// Whether it may first have to install a staged key, which takes several entries. The leader
     /// answers each of those with `Done`, and its node then asks again.
     pub fn may_install(&self) -> bool {
-        matches!(self, InPlaceStep::Begin(_) | InPlaceStep::Write { .. })
+        matches!(self, InPlaceStep::Write { .. } | InPlaceStep::Finish { .. })
     }
 
     pub(super) fn put(&self, out: &mut Encoder) {
@@ -186,14 +189,18 @@ mod tests {
     use super::*;
     use flotilla_eval::load::Item;
     use flotilla_model::Type;
+    use flotilla_topology::slot::Slot;
+    use flotilla_topology::stamp::Stamp;
 
     #[test]
-    fn a_staged_piece_has_its_golden_bytes() {
+    fn a_staged_key_has_its_golden_bytes() {
         let items = vec![Item { name: "f".into(), value: "v".into(), expires_ms: 7 }];
         let piece = Piece { key: "k".into(), ty: Type::Hash, offset: 4, items, end: Some(9) };
-        let golden = vec![1, 1, b'k', Type::Hash.number(), 4, 1, 9, 1, 1, b'f', 1, b'v', 7];
-        assert_eq!(encode_staged(&piece), golden);
-        assert_eq!(decode_staged(&golden.into()), Ok(piece));
+        let key = StagedKey { staged: Staged::new(Slot(5), Stamp::ZERO, Type::Hash), rest: piece };
+        let mut golden: Vec<u8> = vec![1, 0, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0];
+        golden.extend([1, b'k', Type::Hash.number(), 4, 1, 9, 1, 1, b'f', 1, b'v', 7]);
+        assert_eq!(encode_staged(&key), golden);
+        assert_eq!(decode_staged(&golden.into()), Ok(key));
     }
 
     #[test]

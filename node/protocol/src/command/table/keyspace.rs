@@ -130,14 +130,14 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Keyspace {
         complexity: "O(N) of N elements",
         between_clusters: "the target is overwritten: the later write wins; counters arrive as \
             numbers",
-        summary: "Copies a key, with REPLACE and DB; at most 20 MiB, or 16 MiB to another \
+        summary: "Copies a key, with REPLACE and DB; at most 16 MiB to another \
             database.",
     }
     Rename = 47 {
         name: "rename", arity: 3, flags: WRITE,
         place: Group, split: No, keys: TWO, access: [POPS, REPLACES], events: Rename,
         complexity: "O(N) of N elements", between_clusters: MOVES,
-        summary: "Gives a key another name; at most 20 MiB, since its rows are rewritten.",
+        summary: "Gives a key another name, which rewrites its rows.",
     }
     RenameNx = 48 {
         name: "renamenx", arity: 3, flags: WRITE_FAST,

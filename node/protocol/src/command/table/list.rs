@@ -136,7 +136,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* List {
         place: Group, split: No, keys: ONE, access: [REMOVES], events: ListTrim,
         complexity: "O(log(N)+M) of N elements, M of them removed",
         between_clusters: REMOVES_ELEMENT,
-        summary: "Removes all elements but those between two indexes; 20 MiB of positions at most.",
+        summary: "Removes all elements but those between two indexes.",
     }
 }}}}
 

@@ -1,0 +1,188 @@
+//! Commits and installs writes that are too large for one entry. Format level 4.
+//!
+//! Such a write first stages its changes (see [`Plan`]). One entry then commits it: it has the
+//! write's timestamp and its changes to key metadata, and locks the key. Every cluster installs the
+//! pieces for itself, as effects with that timestamp, so the result is that of a single entry.
+//!
+//! Invariants:
+//! * A cluster that has a commit has all of its pieces, applied or stored.
+//! * Nothing of a locked key is garbage-collected, or sent in a full sync: the watermarks already
+//!   cover changes that its rows lack.
+//! * A row that is to be shipped is not deleted in the entry that wrote it. Callers therefore start
+//!   a new entry for [`install_step`].
+
+use crate::notify::{Class, merged};
+pub use crate::txn::plan::{KeyLocked, Plan, StepLimits};
+use crate::txn::{EvalContext, Key, Txn, corrupt};
+use bytes::Bytes;
+use flotilla_model::staged::{Change, Install, Staged, WriteId, decode_piece};
+use flotilla_model::view::{Batch, Overlay, Rows, View};
+use flotilla_model::{Element, Parts, Synced, keys, synced};
+use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
+use flotilla_topology::slot::SlotRange;
+use std::io;
+use std::ops::Range;
+
+fn installs_in(rows: &dyn Rows, range: Range<Bytes>) -> impl Iterator<Item = io::Result<Install>> {
+    rows.scan(range, false).map(|row| Install::decode(&row?.1).map_err(corrupt))
+}
+
+/// The committed writes of a group that are not wholly installed.
+pub fn installs(rows: &dyn Rows) -> impl Iterator<Item = io::Result<Install>> {
+    installs_in(rows, keys::of_kind(keys::INSTALL))
+}
+
+/// Whether a group has such a write.
+pub fn is_installing(rows: &dyn Rows) -> io::Result<bool> {
+    Ok(installs(rows).next().transpose()?.is_some())
+}
+
+fn installs_of(txn: &Txn<'_>, key: &Key) -> io::Result<Vec<Install>> {
+    installs_in(&txn.view, Install::rows_of(key.slot, &key.name)).collect()
+}
+
+/// Commits staged changes under the command's timestamp. Save the key afterwards.
+pub(crate) fn commit(txn: &mut Txn<'_>, key: &mut Key, staged: Staged) -> io::Result<()> {
+    if staged.pieces == 0 {
+        return Ok(());
+    }
+    // The command's notifications still read the key.
+    txn.obeys_locks = false;
+    let install = Install { key: key.name.clone(), staged, stamp: txn.stamp(), next: 0 };
+    lock(txn, key, &install, Parts::REGISTER)
+}
+
+fn lock(txn: &mut Txn<'_>, key: &mut Key, install: &Install, parts: Parts) -> io::Result<()> {
+    if !key.head.is_locked() {
+        // They belong to a deleted key of this name, and must not take the new lock for theirs.
+        for void in installs_of(txn, key)? {
+            cancel(txn, &void);
+        }
+    }
+    key.head.set_locked(true);
+    txn.put_row(install.row(), install.encode(), parts);
+    // With one element, a new key exists for SCAN and DBSIZE, which do not wait for locks.
+    let changes = next_piece(txn, install)?;
+    changes.first().map_or(Ok(()), |change| apply(txn, key, install, change))
+}
+
+fn cancel(txn: &mut Txn<'_>, install: &Install) {
+    txn.view.delete_range(install.staged.id.pieces());
+    txn.drop_row(install.row());
+}
+
+/// Only the repair of a damaged store can lose a piece. That must not lock its key for ever.
+fn next_piece(txn: &Txn<'_>, install: &Install) -> io::Result<Vec<Change>> {
+    let piece = txn.view.get(&install.staged.id.piece(install.next))?;
+    piece.map_or(Ok(Vec::new()), |piece| decode_piece(&piece).map_err(corrupt))
+}
+
+/// Applies one change. Doing so twice changes nothing.
+fn apply(txn: &mut Txn<'_>, key: &mut Key, install: &Install, change: &Change) -> io::Result<()> {
+    let ty = install.staged.ty;
+    let effect = change.effect(ty, install.stamp);
+    if txn.is_synced() {
+        return txn.join_element(key, (ty, &change.name), effect).map(drop);
+    }
+    let before = txn.element(key, ty, &change.name)?;
+    let after = if change.value().is_some() { effect } else { Element::default() };
+    Txn::recount(key, &before, &after);
+    txn.store(key, (ty, &change.name[..]), &before, &after, Parts::NONE)
+}
+
+/// Stores a piece or a commit from another cluster. Returns false if a commit lacks its pieces.
+pub(crate) fn receive(txn: &mut Txn<'_>, row: &Bytes, value: &Bytes) -> io::Result<bool> {
+    if let Ok((id, number)) = WriteId::of_piece(row) {
+        // Pieces after a gap are left out, so the last one proves that all are here.
+        if number == 0 || txn.view.get(&id.piece(number - 1))?.is_some() {
+            txn.put_row(row.clone(), value.clone(), Parts::NONE);
+        }
+        return Ok(true);
+    }
+    let install = Install::decode(value).map_err(corrupt)?;
+    let Staged { id, pieces, .. } = install.staged;
+    if txn.view.get(&id.piece(pieces - 1))?.is_none() {
+        return Ok(false);
+    }
+    let mut key = txn.load_metadata(id.slot, &install.key)?;
+    lock(txn, &mut key, &install, Parts::NONE)?;
+    txn.save(key);
+    Ok(true)
+}
+
+/// Installs one piece. Writes take turns: `turn` is the row of the previous one, and starts empty.
+/// Returns false if there was nothing to install.
+pub fn install_step(txn: &mut Txn<'_>, turn: &mut Bytes) -> io::Result<bool> {
+    let all = keys::of_kind(keys::INSTALL);
+    let later = keys::behind(turn).max(all.start)..all.end;
+    let found = installs_in(&txn.view, later).chain(installs(&txn.view)).next().transpose()?;
+    let Some(install) = found else { return Ok(false) };
+    *turn = install.row();
+    advance(txn, install)?;
+    txn.update_indexes()?;
+    Ok(true)
+}
+
+fn advance(txn: &mut Txn<'_>, mut install: Install) -> io::Result<()> {
+    let Staged { id, ty, pieces, .. } = install.staged;
+    let mut key = txn.load_metadata(id.slot, &install.key)?;
+    if !key.head.is_locked() {
+        // The key has expired or was flushed, in an unsynced namespace.
+        cancel(txn, &install);
+        return Ok(());
+    }
+    if key.head.floor.hides(install.stamp) {
+        cancel(txn, &install);
+        return unlock(txn, key);
+    }
+    let changes = next_piece(txn, &install)?;
+    changes.iter().try_for_each(|change| apply(txn, &mut key, &install, change))?;
+    txn.drop_row(id.piece(install.next));
+    install.next += 1;
+    if install.next < pieces {
+        txn.put_row(install.row(), install.encode(), Parts::NONE);
+        txn.save(key);
+        return Ok(());
+    }
+    txn.drop_row(install.row());
+    unlock(txn, key)?;
+    if txn.notifies() {
+        // These events could not be told from the commit.
+        let removes = changes.iter().any(|change| change.value().is_none());
+        if removes && txn.load(&install.key)?.ty.is_none() {
+            txn.notify(Class::GENERIC, "del", &install.key);
+        } else if id.began.cluster != txn.context.origin.cluster {
+            let (class, written, removed) = merged::plain_events(ty);
+            txn.notify(class, if removes { removed } else { written }, &install.key);
+        }
+    }
+    Ok(())
+}
+
+/// Saves a key after one of its writes has ended. It stays locked if there are others.
+fn unlock(txn: &mut Txn<'_>, mut key: Key) -> io::Result<()> {
+    let has_others = !installs_of(txn, &key)?.is_empty();
+    key.head.set_locked(has_others);
+    txn.save_or_drop(key)
+}
+
+/// The writes that install one more piece in a copy of a group's rows, such as a backup; `None` if
+/// none is left. The copy needs no index rows, and those among the writes are meaningless.
+pub fn install_in_copy(rows: &dyn Rows) -> io::Result<Option<Batch>> {
+    let Some(install) = installs(rows).next().transpose()? else { return Ok(None) };
+    let since = synced::unstamped(rows)?;
+    let context = EvalContext {
+        origin: Origin { cluster: ClusterId(0), incarnation: Incarnation(0) },
+        slots: SlotRange::ALL,
+        synced: if install.stamp.is_zero() { Synced::No } else { Synced::Since(since) },
+        stamp: install.stamp,
+        now_ms: 0,
+        applied_clock_ms: 0,
+        forgotten_ms: 0,
+        chance: 0,
+    };
+    let mut overlay = Overlay::new();
+    overlay.begin(1);
+    advance(&mut Txn::new(View::new(rows, &mut overlay), context), install)?;
+    Ok(Some(overlay.finish()))
+}

@@ -1,0 +1,218 @@
+//! The plan of a command that is too large for one entry: it stages the command's changes, a piece
+//! at a time. A plan lives in the leader's memory, and changes no key. See `large` for the rest.
+
+use super::stream::is_entry;
+use super::{Key, Txn};
+use bytes::Bytes;
+use flotilla_model::keys::escaped_len;
+use flotilla_model::staged::{Change, Staged, WriteId, encode_piece};
+use flotilla_model::{Floor, Parts, Type};
+use flotilla_topology::policy::FormatLevel;
+use std::{fmt, io};
+
+/// A piece is full at this size, in which each change counts with the name of its key.
+const PIECE_BYTES_MAX: usize = 512 << 10;
+/// Writing an element costs about as much as reading this many in order.
+pub(crate) const READS_PER_WRITE: usize = 16;
+
+/// Which commands proceed in steps, and how large those are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StepLimits {
+    /// About the most elements that a command changes in one entry.
+    pub inline_elements: usize,
+    /// The most elements in a piece.
+    pub piece_elements: usize,
+}
+
+impl StepLimits {
+    /// The limits of a node.
+    pub const DEFAULT: StepLimits = StepLimits { inline_elements: 4096, piece_elements: 512 };
+}
+
+/// The error of a command that has to wait for a large one. It has written nothing.
+#[derive(Debug)]
+pub struct KeyLocked;
+
+impl KeyLocked {
+    /// Whether this is the cause of an error.
+    pub fn caused(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|cause| cause.is::<KeyLocked>())
+    }
+}
+
+impl fmt::Display for KeyLocked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TRYAGAIN not applied: a large command on one of its keys has not finished")
+    }
+}
+
+impl std::error::Error for KeyLocked {}
+
+/// Collects the changes of one step.
+pub(crate) struct PieceBuilder {
+    changes: Vec<Change>,
+    name_bytes: usize,
+    reads_left: usize,
+    bytes_left: usize,
+}
+
+impl PieceBuilder {
+    /// Counts an element of this size that was read and causes no change.
+    pub(crate) fn pass(&mut self, bytes: usize) {
+        self.charge(1, (self.name_bytes + bytes) / READS_PER_WRITE);
+    }
+
+    pub(crate) fn push(&mut self, change: Change) {
+        let bytes = change.name.len() + change.value().map_or(0, Bytes::len);
+        self.charge(READS_PER_WRITE, self.name_bytes + bytes);
+        self.changes.push(change);
+    }
+
+    fn charge(&mut self, reads: usize, bytes: usize) {
+        self.reads_left = self.reads_left.saturating_sub(reads);
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.reads_left == 0 || self.bytes_left == 0
+    }
+}
+
+/// Adds a command's next changes to a piece, given its source keys. It has finished when it leaves
+/// a piece that is not full.
+pub(crate) type Producer =
+    Box<dyn FnMut(&Txn<'_>, &[Key], &mut PieceBuilder) -> io::Result<()> + Send>;
+
+/// A large command before its commit.
+pub struct Plan {
+    /// The keys that it reads, with their types and key tombstones when it began.
+    sources: Vec<(Bytes, Option<Type>, Floor)>,
+    name_bytes: usize,
+    staged: Staged,
+    /// `None` once all changes are staged.
+    producer: Option<Producer>,
+}
+
+impl Plan {
+    pub fn id(&self) -> WriteId {
+        self.staged.id
+    }
+
+    /// Whether the command commits when it is evaluated again with this plan.
+    pub fn is_ready(&self) -> bool {
+        self.producer.is_none()
+    }
+
+    /// Stages the next piece. Returns false if the plan is out of date, and must be dropped.
+    pub fn step(&mut self, txn: &mut Txn<'_>) -> io::Result<bool> {
+        let (Some(limits), Some(sources)) = (txn.step_limits(), self.load_sources(txn)?) else {
+            return Ok(false);
+        };
+        let Some(producer) = &mut self.producer else { return Ok(true) };
+        let mut piece = PieceBuilder {
+            changes: Vec::new(),
+            name_bytes: self.name_bytes,
+            reads_left: limits.piece_elements * READS_PER_WRITE,
+            bytes_left: PIECE_BYTES_MAX,
+        };
+        producer(txn, &sources, &mut piece)?;
+        if !piece.is_full() {
+            self.producer = None;
+        }
+        txn.stage(&mut self.staged, &piece.changes);
+        Ok(true)
+    }
+
+    /// `None` if a source has expired, or a flush or another cluster has changed it as a whole.
+    fn load_sources(&self, txn: &Txn<'_>) -> io::Result<Option<Vec<Key>>> {
+        let mut keys = Vec::with_capacity(self.sources.len());
+        for (name, ty, floor) in &self.sources {
+            let key = txn.load(name)?;
+            if key.ty != *ty || key.floor > *floor || key.head.is_locked() {
+                return Ok(None);
+            }
+            keys.push(key);
+        }
+        Ok(Some(keys))
+    }
+}
+
+impl Txn<'_> {
+    /// Lets a large command proceed in steps. `ready` is the plan that it has left before, if any.
+    #[inline]
+    pub fn allow_steps(&mut self, limits: Option<StepLimits>, ready: Option<Box<Plan>>) {
+        self.steps = limits;
+        self.plan = ready;
+    }
+
+    /// Whether the command was not executed, because it is large or has met a locked key. Its
+    /// reply is void, and it must be evaluated again later.
+    #[inline]
+    pub fn is_postponed(&self) -> bool {
+        self.postponed.get()
+    }
+
+    /// The plan of a command that was postponed, if it is large.
+    pub fn take_plan(&mut self) -> Option<Box<Plan>> {
+        self.plan.take()
+    }
+
+    /// Whether this cluster and its peers can read staged pieces.
+    pub fn can_stage(&self) -> bool {
+        self.merges_at_level_4() || (!self.is_synced() && self.policy.level >= FormatLevel::FOUR)
+    }
+
+    /// `None` if the command must fit one entry.
+    pub(crate) fn step_limits(&self) -> Option<StepLimits> {
+        self.steps.filter(|_| self.can_stage())
+    }
+
+    /// Whether the command may proceed in steps.
+    pub(crate) fn takes_steps(&self) -> bool {
+        self.step_limits().is_some()
+    }
+
+    #[cold]
+    pub(super) fn postpone(&self) -> io::Error {
+        self.postponed.set(true);
+        io::Error::other(KeyLocked)
+    }
+
+    /// The command's changes to `target`, if they are staged. Otherwise this leaves a plan to stage
+    /// them, and fails with [`KeyLocked`].
+    pub(crate) fn staged(
+        &mut self,
+        (target, ty): (&Key, Type),
+        sources: &[Key],
+        producer: Producer,
+    ) -> io::Result<Staged> {
+        if self.found_partial.get() {
+            // The command is about to be refused.
+            return Ok(Staged::new(target.slot, self.context.stamp, ty));
+        }
+        if let Some(plan) = self.plan.take()
+            && plan.is_ready()
+            && plan.load_sources(self)?.is_some()
+        {
+            return Ok(plan.staged);
+        }
+        self.plan = Some(Box::new(Plan {
+            sources: sources.iter().map(|key| (key.name.clone(), key.ty, key.floor)).collect(),
+            name_bytes: escaped_len(&target.name),
+            staged: Staged::new(target.slot, self.context.stamp, ty),
+            producer: Some(producer),
+        }));
+        Err(self.postpone())
+    }
+
+    /// Stores the next piece of a write, unless it is empty.
+    pub(crate) fn stage(&mut self, staged: &mut Staged, changes: &[Change]) {
+        if changes.is_empty() {
+            return;
+        }
+        self.put_row(staged.id.piece(staged.pieces), encode_piece(changes), Parts::REGISTER);
+        let counts_all = staged.ty != Type::Stream;
+        staged.count += changes.iter().filter(|it| counts_all || is_entry(&it.name)).count() as u64;
+        staged.pieces += 1;
+    }
+}

@@ -1,0 +1,216 @@
+//! Schedules the steps of commands that are too large for one entry (see `flotilla_eval::large`).
+//!
+//! No job waits for these steps. A large command is answered as not applied, and its router keeps
+//! asking while the leader stages its changes. The first attempt after that commits them, and is
+//! an ordinary write to the home's gate, to WATCH and to the client. Other writes to the command's
+//! keys are postponed meanwhile. A new leader stages again, but continues what is committed.
+
+use super::backup::staged;
+use super::{Leader, LeaderClock};
+use crate::proposer::jobs::EntryJob;
+use crate::sync::incarnation;
+use bytes::Bytes;
+use flotilla_eval::Txn;
+use flotilla_eval::large::{self, Plan, StepLimits};
+use flotilla_model::keys;
+use flotilla_model::staged::WriteId;
+use flotilla_model::view::{Rows, View};
+use flotilla_protocol::command::Command;
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// The most commands that a group stages at once. Further ones wait.
+const STAGING_MAX: usize = 8;
+/// A command that has not been sent again for this long is dropped, which frees its keys.
+const ABANDONED_AFTER: Duration = Duration::from_secs(5);
+/// Uncommitted pieces are deleted when their write has not grown between two sweeps.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
+/// The most writes that one sweep examines.
+const SWEPT_WRITES_MAX: usize = 256;
+
+/// A command whose changes are being staged.
+struct Staging {
+    command: Command,
+    keys: BTreeSet<Bytes>,
+    plan: Box<Plan>,
+    asked: Instant,
+}
+
+/// A leader's large commands.
+#[derive(Default)]
+pub(crate) struct LargeCommands {
+    /// Set by an owner that calls [`Leader::large_step`]. Without it, commands must fit one entry.
+    pub(crate) limits: Option<StepLimits>,
+    staging: VecDeque<Staging>,
+    /// Whether the group is known to have nothing to install.
+    is_installed: bool,
+    turn: Bytes,
+    paused_until: Option<Instant>,
+    swept_at: Option<Instant>,
+    /// The last pieces of the uncommitted writes that the last sweep found.
+    suspects: Vec<Bytes>,
+}
+
+impl LargeCommands {
+    /// Whether a command must wait because it writes, and shares a key with one that is staged.
+    #[inline]
+    pub(super) fn holds(&self, command: &Command) -> bool {
+        let is_held = |key: &Bytes| self.staging.iter().any(|it| it.keys.contains(key));
+        !self.staging.is_empty() && command.spec.is_write() && command.keys().any(is_held)
+    }
+
+    /// Notes that a command was sent again. Returns its plan if that is ready to commit.
+    #[cold]
+    pub(super) fn resume(&mut self, command: &Command, now: Instant) -> Option<Box<Plan>> {
+        let at = self.staging.iter().position(|it| it.command == *command)?;
+        self.staging[at].asked = now;
+        if !self.staging[at].plan.is_ready() {
+            return None;
+        }
+        self.expect_install();
+        self.staging.remove(at).map(|it| it.plan)
+    }
+
+    /// Starts to stage a command, if there is room.
+    #[cold]
+    pub(super) fn begin(&mut self, command: &Command, plan: Box<Plan>, asked: Instant) {
+        if self.staging.len() < STAGING_MAX {
+            let keys = command.keys().cloned().collect();
+            self.staging.push_back(Staging { command: command.clone(), keys, plan, asked });
+        }
+    }
+
+    /// Makes the commands on a key start again, because a restore replaces it.
+    pub(super) fn restart_on(&mut self, key: &Bytes) {
+        self.staging.retain(|it| !it.keys.contains(key));
+    }
+
+    /// Call it when a large write may have been committed.
+    pub(super) fn expect_install(&mut self) {
+        self.is_installed = false;
+    }
+}
+
+impl Leader {
+    /// When [`Leader::large_step`] has work, if it has any. `past` is any time that has passed.
+    pub(crate) fn large_step_due(&self, past: Instant) -> Option<Instant> {
+        let LargeCommands { staging, is_installed, paused_until, .. } = &self.large;
+        if *is_installed && staging.iter().all(|it| it.plan.is_ready()) {
+            return staging.iter().map(|it| it.asked + ABANDONED_AFTER).min();
+        }
+        Some(paused_until.unwrap_or(past))
+    }
+
+    /// Stages one piece and installs one. The pause after it leaves a third of the time to others.
+    pub(crate) fn large_step(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
+        let began = self.run.now();
+        self.install_piece(rows, clock)?;
+        self.stage_piece(rows, clock)?;
+        self.close();
+        let ended = self.run.now();
+        self.large.paused_until = Some(ended + (ended - began) / 2);
+        self.wake(rows, clock, false)
+    }
+
+    /// Installs a piece in a new entry, and returns whether there was one. Nothing of it is
+    /// shipped, so the group need not be open.
+    pub(super) fn install_piece(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+    ) -> io::Result<bool> {
+        if self.large.is_installed {
+            return Ok(false);
+        }
+        self.close();
+        let at = self.next_context(rows, clock, false)?;
+        // For WATCH, the key has changed with the commit.
+        self.run.overlay.watches.mute(true);
+        let mut txn =
+            Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
+        let stepped = large::install_step(&mut txn, &mut self.large.turn);
+        if txn.needs_tick() {
+            self.run.observe(at.stamp);
+        }
+        self.run.overlay.watches.mute(false);
+        self.large.is_installed = !stepped?;
+        Ok(!self.large.is_installed)
+    }
+
+    fn stage_piece(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
+        let Some(mut next) = self.large.staging.pop_front() else { return Ok(()) };
+        // A closed group ships nothing.
+        let is_wanted = clock.now < next.asked + ABANDONED_AFTER && !self.gate.is_closed();
+        let at = self.next_context(rows, clock, true)?;
+        let mut txn =
+            Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
+        txn.allow_steps(self.large.limits, None);
+        if !is_wanted || !next.plan.step(&mut txn)? {
+            View::new(rows, &mut self.run.overlay).delete_range(next.plan.id().pieces());
+            return Ok(());
+        }
+        if txn.wrote() {
+            let job = self.run.begin_job(Box::new(EntryJob::new(oneshot::channel().0)), clock.now);
+            self.run.add(job, 0, Some(at.stamp), true);
+            self.run.end_job(job);
+            self.maintenance.moved = true;
+        }
+        self.large.staging.push_back(next);
+        Ok(())
+    }
+
+    fn is_installing(&mut self, rows: &dyn Rows) -> io::Result<bool> {
+        Ok(!self.large.is_installed
+            && large::is_installing(&View::new(rows, &mut self.run.overlay))?)
+    }
+
+    /// Whether sync may be enabled now. The changes of an unsynced write have no timestamp.
+    pub(super) fn may_enable_sync(&mut self, rows: &dyn Rows) -> io::Result<bool> {
+        if self.run.synced(&self.context, rows)?.is_on() {
+            return Ok(true);
+        }
+        self.large.staging.clear();
+        Ok(!self.is_installing(rows)?)
+    }
+
+    /// Whether a full sync may be merged now. A plain merge commutes with an installation, but a
+    /// rejoin removes rows, and must see all of them.
+    pub(super) fn may_merge_state(&mut self, rows: &dyn Rows) -> io::Result<bool> {
+        Ok(!self.is_installing(rows)?
+            || incarnation::has_rejoined(&View::new(rows, &mut self.run.overlay))?)
+    }
+
+    /// Deletes the pieces that a former leader or another cluster has abandoned. If that cluster
+    /// commits them after all, this group asks for a full sync.
+    pub(super) fn sweep_pieces(&mut self, rows: &dyn Rows, now: Instant) -> io::Result<()> {
+        if now < *self.large.swept_at.get_or_insert(now) + SWEEP_INTERVAL {
+            return Ok(());
+        }
+        self.large.swept_at = Some(now);
+        let mut view = View::new(rows, &mut self.run.overlay);
+        let mut used: Vec<WriteId> = self.large.staging.iter().map(|it| it.plan.id()).collect();
+        used.extend(staged::read(&view)?.map(|key| key.staged.id));
+        for install in large::installs(&view) {
+            used.push(install?.staged.id);
+        }
+        let suspects = std::mem::take(&mut self.large.suspects);
+        let mut rest = keys::of_kind(keys::PIECE);
+        for _ in 0..SWEPT_WRITES_MAX {
+            let Some((last, _)) = view.scan(rest.clone(), true).next().transpose()? else { break };
+            let (id, _) = WriteId::of_piece(&last).map_err(io::Error::other)?;
+            rest.end = id.piece(0);
+            match (used.contains(&id), suspects.contains(&last)) {
+                (true, _) => {}
+                (false, true) => view.delete_range(id.pieces()),
+                (false, false) => self.large.suspects.push(Bytes::copy_from_slice(&last)),
+            }
+        }
+        self.close();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,262 @@
+use super::{ABANDONED_AFTER, SWEEP_INTERVAL};
+use crate::leader::Work;
+use crate::messages::exec::Outcome;
+use crate::messages::script::seal_unrestricted;
+use crate::messages::transaction::Ask;
+use crate::testing::{Solo, command, multi, remote_batch};
+use flotilla_model::{Effect, keys};
+use flotilla_topology::policy::FormatLevel;
+use tokio::sync::oneshot;
+
+const LIST: &[&str] = &["RPUSH a # x"];
+const SETS: &[&str] = &["SADD a # a#", "SADD b # b#"];
+const SCORES: &[&str] = &["ZADD a # m#", "ZINCRBY a 0.5 m#", "ZADD b 1 m# 1 n#"];
+const STREAM: &[&str] = &["XADD a #-1 f #", "XGROUP CREATE a g 0"];
+
+/// The commands that fill the keys, and a large command on them.
+const CASES: &[(&[&str], &str)] = &[
+    (LIST, "LTRIM a 5 -7"),
+    (LIST, "LREM a -7 x"),
+    (LIST, "RENAME a d"),
+    (SETS, "SUNIONSTORE a a b missing"),
+    (SETS, "SINTERSTORE d a b"),
+    (SETS, "SDIFFSTORE d a b"),
+    (SETS, "SDIFFSTORE d a a a a"),
+    (SETS, "ZUNIONSTORE a 2 a b"),
+    (SCORES, "ZREMRANGEBYSCORE a -inf +inf"),
+    (SCORES, "ZREMRANGEBYRANK a 1 -2"),
+    (SCORES, "ZREMRANGEBYLEX b [m5 (n5"),
+    (SCORES, "ZINTERSTORE d 2 a b WEIGHTS 2 3 AGGREGATE MAX"),
+    (SCORES, "ZRANGESTORE d a 1 7 REV"),
+    (SCORES, "ZRANGESTORE a a +inf 0 BYSCORE REV LIMIT 2 6"),
+    (SCORES, "RENAME a b"),
+    (&["HSET a f# # g# #", "HPEXPIREAT a 9000# FIELDS 1 f#"], "COPY a d REPLACE"),
+    (STREAM, "XTRIM a MINID 8"),
+    (STREAM, "XADD a MAXLEN 2 99-1 f v"),
+    (STREAM, "XADD a MAXLEN 0 99-1 f v"),
+    (STREAM, "RENAME a d"),
+];
+
+fn filled(synced: bool, lines: &[&str]) -> Solo {
+    let mut solo = Solo::new(synced);
+    for number in 1..=10 {
+        for line in lines {
+            solo.line(&line.replace('#', &number.to_string()));
+        }
+    }
+    solo.line("PEXPIREAT a 500000");
+    solo.line("SET d old PXAT 600000");
+    solo
+}
+
+/// The replies to all reads; `None` for one that has to wait.
+fn contents(solo: &mut Solo) -> Vec<Option<String>> {
+    let reads = "PEXPIRETIME @,GET @,LRANGE @ 0 -1,LLEN @,SMEMBERS @,SCARD @,ZCARD @,\
+        ZRANGE @ 0 -1 WITHSCORES,HGETALL @,HPEXPIRETIME @ FIELDS 2 f7 g7,XRANGE @ - +,XLEN @,\
+        XPENDING @ g";
+    let reads = ["a", "b", "d"].map(|key| reads.replace('@', key)).join(",");
+    reads.split(',').map(|line| solo.attempt(line)).collect()
+}
+
+/// The effects of each entry that has any.
+fn shipped(solo: &Solo) -> Vec<Vec<Effect>> {
+    solo.log.iter().map(|entry| solo.shipped(entry)).filter(|it| !it.is_empty()).collect()
+}
+
+/// Another cluster, which has got everything that `home` has written so far.
+fn peer_of(home: &Solo) -> Solo {
+    let mut peer = Solo::new(true);
+    peer.merge(0, &shipped(home).concat());
+    peer
+}
+
+fn has_pieces(solo: &Solo) -> bool {
+    solo.rows.keys().any(|row| matches!(row[0], keys::PIECE | keys::INSTALL))
+}
+
+/// Sends a command until it is committed.
+fn commit(solo: &mut Solo, line: &str) -> String {
+    let reply = (0..100).find_map(|_| {
+        solo.step();
+        solo.attempt(line)
+    });
+    reply.expect(line)
+}
+
+#[test]
+fn clients_and_a_region_that_takes_over_after_any_step_see_the_old_value_or_the_new_one() {
+    for synced in [false, true] {
+        for (lines, line) in CASES {
+            let (whole, solo) = (&mut filled(synced, lines), &mut filled(synced, lines));
+            let (old, expected, new) = (contents(whole), whole.line(line), contents(whole));
+            assert_eq!(solo.attempt(line), None, "{line} is large");
+            let mut reply = None;
+            for _ in 0..40 {
+                let wanted = if reply.is_some() { &new } else { &old };
+                for (found, wanted) in contents(solo).iter().zip(wanted) {
+                    assert!(found == wanted || (found.is_none() && reply.is_some()), "{line}");
+                }
+                assert_eq!(solo.line("SET other v"), "+OK");
+                if synced {
+                    let peer = &mut peer_of(solo);
+                    peer.finish_steps();
+                    assert_eq!(contents(peer), *wanted, "{line}");
+                }
+                if reply.is_some() && !has_pieces(solo) {
+                    break;
+                }
+                solo.step();
+                reply = reply.or_else(|| solo.attempt(line));
+            }
+            assert_eq!((reply, contents(solo)), (Some(expected), new), "{line}");
+            assert!(!has_pieces(solo), "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_command_takes_effect_once_whichever_step_its_leader_fails_after() {
+    for synced in [false, true] {
+        for (lines, line) in CASES {
+            let whole = &mut filled(synced, lines);
+            let expected = (whole.line(line), contents(whole));
+            for steps in 1..40 {
+                let (solo, mut reply) = (&mut filled(synced, lines), None);
+                for _ in 0..steps {
+                    solo.step();
+                    reply = reply.or_else(|| solo.attempt(line));
+                }
+                let had_finished = reply.is_some() && !has_pieces(solo);
+                solo.restart();
+                let reply = reply.unwrap_or_else(|| commit(solo, line));
+                solo.finish_steps();
+                assert_eq!((reply, contents(solo)), expected, "{line}, step {steps}");
+                if had_finished {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_long_stream_is_trimmed_in_small_entries() {
+    let solo = &mut Solo::new(true);
+    for number in 1..=100 {
+        solo.line(&format!("XADD s {number}-1 f v"));
+    }
+    commit(solo, "XADD s MAXLEN 3 101-1 f v");
+    solo.finish_steps();
+    assert_eq!(solo.line("XLEN s"), ":3");
+    assert!(solo.line("XRANGE s - + COUNT 1").contains("99-1"));
+    assert!(solo.log.iter().all(|entry| entry.ops.len() <= 16));
+}
+
+#[test]
+fn pipelines_transactions_and_scripts_wait_without_any_effect() {
+    let solo = &mut filled(false, LIST);
+    solo.attempt("LTRIM a 0 0");
+    for is_committed in [false, true] {
+        if is_committed {
+            commit(solo, "LTRIM a 0 0");
+        }
+        let script = command("EVAL redis.call('incr','n');redis.pcall('lpop','a') 0");
+        for first in [command("LPOP a"), seal_unrestricted(script)] {
+            let (answer, mut outcomes) = oneshot::channel();
+            solo.submit(Work::Exec { commands: vec![first, command("INCR n")], answer });
+            solo.land();
+            let expected = [Outcome::postponed(), Outcome::NotApplied { leader: None }];
+            assert_eq!(outcomes.try_recv().unwrap(), expected);
+        }
+        let mut outcomes = solo.begin(Ask::Transact(multi(Vec::new(), &["INCR n", "LPOP a"])));
+        solo.land();
+        assert_eq!(outcomes.try_recv().unwrap(), [Outcome::postponed()]);
+        assert_eq!(solo.line("EXISTS n"), ":0");
+    }
+}
+
+#[test]
+fn what_cannot_proceed_in_steps_is_refused_and_names_the_limit() {
+    let (solo, target) = (&mut Solo::new(true), "t".repeat(60_000));
+    solo.line(&format!("RPUSH a{}", " x".repeat(400)));
+    let (rename, before) = (format!("RENAME a {target}"), solo.rows.clone());
+    solo.leader.policy.shipped_level = FormatLevel::THREE;
+    assert!(solo.attempt(&rename).unwrap().contains("20971520 bytes"));
+    solo.leader.policy.shipped_level = FormatLevel::FOUR;
+    assert!(solo.transact(Vec::new(), &[rename.as_str()]).contains("20971520 bytes"));
+    assert_eq!(solo.rows, before);
+}
+
+#[test]
+fn a_key_that_expires_meanwhile_is_gone_as_a_whole() {
+    for (synced, is_committed) in [(false, false), (false, true), (true, false), (true, true)] {
+        let solo = &mut filled(synced, LIST);
+        solo.attempt("COPY a b");
+        solo.step();
+        if is_committed {
+            commit(solo, "COPY a b");
+        }
+        solo.wall_ms = 500_000;
+        solo.leader.housekeep(&solo.rows, solo.clock()).unwrap();
+        solo.finish_steps();
+        assert_eq!(solo.line("COPY a b"), ":0");
+        assert_eq!(solo.line("RPUSH b new"), ":1");
+        assert!(!has_pieces(solo));
+    }
+}
+
+#[test]
+fn an_abandoned_command_frees_its_keys_and_its_pieces_in_all_clusters() {
+    let home = &mut filled(true, LIST);
+    home.attempt("RENAME a b");
+    home.step();
+    let peer = &mut peer_of(home);
+    home.pass(ABANDONED_AFTER);
+    home.step();
+    assert_eq!(home.line("RPUSH a x"), ":21");
+    for _ in 0..3 {
+        assert!(has_pieces(peer));
+        peer.pass(SWEEP_INTERVAL);
+        peer.leader.sweep_pieces(&peer.rows, peer.waited).unwrap();
+        peer.land();
+    }
+    assert!(!has_pieces(home) && !has_pieces(peer));
+}
+
+#[test]
+fn a_peer_that_lacks_a_piece_merges_nothing_and_asks_for_a_full_sync() {
+    let home = &mut filled(true, LIST);
+    let (peer, known) = (&mut peer_of(home), shipped(home).len());
+    commit(home, "RENAME a b");
+    let (answer, mut result) = oneshot::channel();
+    let before = peer.rows.clone();
+    let batch = remote_batch(1, &shipped(home)[known + 1..].concat());
+    peer.submit(Work::Remote { batch, answer });
+    peer.land();
+    assert!(format!("{:?}", result.try_recv()).contains("needs a full sync"));
+    assert_eq!(peer.rows, before);
+}
+
+#[test]
+fn concurrent_writes_merge_as_with_a_command_of_one_entry() {
+    for line in ["ZREMRANGEBYRANK a 0 7", "RENAME b a"] {
+        for other in ["ZADD a 7 m5", "ZREM a m9", "DEL a", "SET a v", "ZREMRANGEBYRANK a 3 -1"] {
+            let [whole, stepwise] = [false, true].map(|in_steps| {
+                let east = &mut filled(true, SCORES);
+                let (west, known) = (&mut peer_of(east), shipped(east).len());
+                west.wall_ms += 100;
+                for (solo, line) in [(&mut *east, line), (&mut *west, other)] {
+                    let reply = if in_steps { commit(solo, line) } else { solo.line(line) };
+                    assert!(!reply.starts_with('-'), "{reply}");
+                }
+                west.merge(1, &shipped(east)[known..].concat());
+                east.merge(0, &shipped(west).concat());
+                east.finish_steps();
+                west.finish_steps();
+                assert_eq!(contents(east), contents(west), "{line}, {other}");
+                contents(east)
+            });
+            assert_eq!(whole, stepwise, "{line}, {other}");
+        }
+    }
+}
