@@ -61,7 +61,7 @@ fn proc_number(pid: u64, file: &str, name: &str) -> usize {
     rest.split_whitespace().next().and_then(|number| number.parse().ok()).expect("a number")
 }
 
-fn peak_mib(pid: u64) -> usize {
+pub fn peak_mib(pid: u64) -> usize {
     proc_number(pid, "status", "VmHWM:") >> 10
 }
 

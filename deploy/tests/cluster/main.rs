@@ -42,6 +42,7 @@ mod http_api;
 mod import;
 mod indexes;
 mod internal_ports;
+mod large_commands;
 mod large_strings;
 mod library;
 mod limits;
