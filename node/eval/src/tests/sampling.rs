@@ -1,10 +1,14 @@
 //! Random draws from large sets and hashes, and the order of small sets of integers.
 
 use super::world::World;
-use crate::ScanCache;
+use crate::{ScanCache, Txn};
+use bytes::Bytes;
+use flotilla_model::view::{Overlay, RowIter, Rows, View};
+use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::io;
+use std::ops::{Range, RangeInclusive};
 
 fn caching() -> World {
     let mut world = World::new(1, false);
@@ -103,4 +107,38 @@ fn a_small_set_of_integers_is_returned_in_numeric_order() {
     assert_eq!(world.cmd("SSCAN s 0"), r#"["0" ["-3" "9" "10" "100"]]"#);
     world.cmd("SADD s 007");
     assert_eq!(world.ship("SMEMBERS s").0, set(&["-3", "007", "10", "100", "9"]));
+}
+
+/// Refuses scans, as a replica's first attempt at a read does.
+struct PointReads<'r>(&'r BTreeMap<Bytes, Bytes>);
+
+impl Rows for PointReads<'_> {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        Rows::get(self.0, key)
+    }
+
+    fn scan<'a>(&'a self, _range: Range<Bytes>, _reverse: bool) -> RowIter<'a> {
+        Box::new(std::iter::once(Err(io::Error::from(io::ErrorKind::Interrupted))))
+    }
+}
+
+#[test]
+fn reads_that_are_repeated_on_a_snapshot_finish_the_index() {
+    let mut world = caching();
+    add(&mut world, "SADD s", 1..=30_000, |number| number.to_string());
+    add(&mut world, "HSET h", 1..=30_000, |number| format!("{number} v"));
+    for line in ["SRANDMEMBER s", "HRANDFIELD h"] {
+        let command = Command::parse(line.split(' ').map(Bytes::from).collect()).unwrap();
+        let mut read = Vec::new();
+        for _ in 0..202 {
+            let (rows, mut overlay) = (PointReads(&world.rows), Overlay::new());
+            let txn = Txn::new(View::new(&rows, &mut overlay), world.context(1));
+            let marks = world.marks.as_ref().unwrap();
+            assert!(crate::command(&mut txn.with_marks(marks), &command).is_err());
+            draw(&mut world, line, 1);
+            read.push(world.rows_read);
+        }
+        let mean = read[2..].iter().sum::<usize>() / 200;
+        assert!(mean < 100, "{line} reads {mean} rows");
+    }
 }

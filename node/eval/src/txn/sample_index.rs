@@ -124,11 +124,11 @@ impl SampleIndex {
                 self.scan(txn, key)?;
             }
             let Some(ready) = &self.ready else { return Ok(None) };
-            self.draws += 1;
-            match ready.draw(txn, key, below)? {
-                None => self.ready = None,
-                drawn => return Ok(drawn),
+            if let Some(drawn) = ready.draw(txn, key, below)? {
+                self.draws += 1;
+                return Ok(Some(drawn));
             }
+            self.ready = None;
         }
     }
 
@@ -137,6 +137,8 @@ impl SampleIndex {
         self.ready.as_ref().is_some_and(fits) && self.draws <= count / ELEMENTS_PER_DRAW
     }
 
+    /// A failed read keeps the progress. It is routine: a replica first tries each read without a
+    /// snapshot, where every scan fails.
     fn scan(&mut self, txn: &Txn<'_>, key: &Key) -> io::Result<()> {
         let (mut buckets, mut last, start) = match self.building.take() {
             Some((buckets, last)) => (buckets, last.clone(), behind(&last)),
@@ -144,10 +146,11 @@ impl SampleIndex {
         };
         let mut bytes = 0;
         for (seen, field) in txn.fields_in(key, Span { start, end: None }).enumerate() {
-            if seen == STEP_ELEMENTS_MAX || bytes >= STEP_BYTES_MAX {
+            if seen == STEP_ELEMENTS_MAX || bytes >= STEP_BYTES_MAX || field.is_err() {
                 // A copy, because the name shares its buffer with stored rows.
-                self.building = Some((buckets, Bytes::copy_from_slice(&last)));
-                return Ok(());
+                let last = Bytes::copy_from_slice(&last);
+                self.building = (buckets.elements > 0).then_some((buckets, last));
+                return field.map(drop);
             }
             let (name, value) = field?;
             bytes += name.len() + value.len();
