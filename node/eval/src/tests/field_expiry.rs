@@ -326,3 +326,22 @@ fn enabling_sync_keeps_expiries_and_leaves_no_tombstone_of_an_expired_field() {
         expect(world, &[("HGETALL h", r#"{"a"="east"}"#)]);
     }
 }
+
+#[test]
+fn hlen_counts_the_fewer_of_the_expired_and_the_expiring_fields() {
+    for (expired, later) in [(3000, 0), (3000, 7), (7, 3000), (32, 1), (33, 1), (100, 100)] {
+        let mut world = World::new(1, false);
+        world.at(100).cmd("HSET h kept v");
+        for number in 0..expired + later {
+            let ms = if number < expired { 200 } else { 900 };
+            world.cmd(&format!("HSETEX h PXAT {ms} FIELDS 1 f{number} v"));
+        }
+        world.cmd("HSETEX h PXAT 300 FIELDS 1 last v");
+        for (ms, others) in [(200, 2), (300, 1)] {
+            assert_eq!(world.at(ms).cmd("HLEN h"), (later + others).to_string());
+            assert!(world.needs_tick, "the reply depends on the expiry at {ms}");
+            let most = 40 + 2 * usize::min(expired, later);
+            assert!(world.rows_read <= most, "{} rows", world.rows_read);
+        }
+    }
+}

@@ -16,6 +16,9 @@ use flotilla_model::{Element, ExpiringFields, Parts, Type, keys};
 use std::io;
 use std::ops::RangeInclusive;
 
+/// Reading this many index rows costs about as much as opening another scan.
+const FEW_DUE_ROWS: u64 = 32;
+
 /// The expiry that a write gives a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FieldExpiry {
@@ -119,19 +122,38 @@ impl Txn<'_> {
 
     /// How many of the fields in the key's element count have expired.
     pub(super) fn count_expired_fields(&self, key: &Key) -> io::Result<u64> {
+        if !self.is_synced() {
+            return self.count_due_rows(key);
+        }
         let mut expired = 0;
         for row in self.expiring_fields(key, 0..=self.context.now_ms, false) {
-            let (ms, name) = row?;
-            if self.is_synced() {
-                // A key tombstone may hide it, or another cluster's increments may keep it visible.
-                let element = self.element(key, Type::Hash, &name)?;
-                expired += u64::from(element.exists(key.floor) && !self.is_visible(key, &element));
-            } else {
-                self.observe_expiry(ms);
-                expired += 1;
-            }
+            // A key tombstone may hide it, or another cluster's increments may keep it visible.
+            let element = self.element(key, Type::Hash, &row?.1)?;
+            expired += u64::from(element.exists(key.floor) && !self.is_visible(key, &element));
         }
         Ok(expired)
+    }
+
+    /// How many rows of the key's index are due. The total is stored, so this reads due and later
+    /// rows in turn, until either run out.
+    fn count_due_rows(&self, key: &Key) -> io::Result<u64> {
+        let now_ms = self.context.now_ms;
+        let open_later = || self.expiring_fields(key, now_ms.saturating_add(1)..=u64::MAX, false);
+        let (mut due, mut later, mut later_rows) = (0, 0, None);
+        for row in self.expiring_fields(key, 0..=now_ms, false) {
+            self.observe_expiry(row?.0);
+            due += 1;
+            if due <= FEW_DUE_ROWS {
+                continue;
+            }
+            if later_rows.get_or_insert_with(open_later).next().transpose()?.is_none() {
+                let last_due = self.expiring_fields(key, 0..=now_ms, true).next().transpose()?;
+                self.observe_expiry(last_due.map_or(0, |(ms, _)| ms));
+                return Ok(key.head.expiring.count.saturating_sub(later));
+            }
+            later += 1;
+        }
+        Ok(due)
     }
 
     /// When the next field of a hash will expire. It may be one that a key tombstone hides.
