@@ -4,6 +4,7 @@ use super::field_expiry::FieldExpiry;
 use super::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
+use flotilla_model::view::RowIter;
 use flotilla_model::view::hidden::HiddenRows;
 use flotilla_model::{Count, Element, Floor, Parts, Type};
 use flotilla_model::{decode_element_since, encode_element, keys};
@@ -30,6 +31,12 @@ impl Txn<'_> {
         let unstamped = self.context.synced.unstamped();
         let head = self.is_synced().then(|| keys::head(key.slot, &key.name))?;
         Some(HiddenRows { head, unstamped, is_hidden })
+    }
+
+    /// A range of a key's element rows, which may leave out those of deleted elements.
+    pub(crate) fn scan_elements(&self, key: &Key, range: Range<Bytes>) -> RowIter<'_> {
+        let all = keys::elements(key.slot, &key.name);
+        self.view.scan_collection(all, range, false, self.hidden_rows(key, is_hidden))
     }
 
     /// The state of an element, empty if there is none.
@@ -122,8 +129,18 @@ impl Txn<'_> {
         key: &Key,
         span: Span,
     ) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> {
+        self.scan_fields(key, span, false)
+    }
+
+    /// As [`Txn::fields_in`], in either direction.
+    pub(crate) fn scan_fields(
+        &self,
+        key: &Key,
+        span: Span,
+        reverse: bool,
+    ) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> {
         let (ty, range) = Self::range_of(key, span);
-        self.visible(key, ty, range, false)
+        self.visible(key, ty, range, reverse)
     }
 
     /// The first visible element whose name is not below this one.

@@ -183,8 +183,8 @@ impl Txn<'_> {
     /// All visible fields of a visible hash with their expiries, in order.
     pub(crate) fn timed_fields(&self, key: &Key) -> impl Iterator<Item = io::Result<TimedField>> {
         let range = keys::elements_of_type(key.slot, &key.name, Type::Hash);
-        let (all, prefix) = (keys::elements(key.slot, &key.name), range.start.len());
-        self.view.scan_collection(all, range, false, None).filter_map(move |row| {
+        let prefix = range.start.len();
+        self.scan_elements(key, range).filter_map(move |row| {
             let field = row.and_then(|(row, value)| {
                 Ok(self.timed(key, row.slice(prefix..), self.read_element(&value)?))
             });

@@ -361,7 +361,7 @@ impl Positions {
         let (key, passed) = (&stream.key, self.passed());
         let range = keys::elements_under(key.slot, &key.name, Type::Stream, rows::ENTRIES);
         let (mut gaps, mut lag, mut passed_since_gap) = (Vec::<Run>::new(), 0_i64, 0_i64);
-        for entry in txn.view.scan(range, false) {
+        for entry in txn.scan_elements(key, range) {
             let (name, value) = entry?;
             let id = rows::id_in(&name).map_err(corrupt)?;
             let Some(stamp) = txn.read_element(&value)?.visible_stamp(key.floor) else { continue };

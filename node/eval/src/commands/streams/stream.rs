@@ -111,10 +111,7 @@ impl Stream {
         span: Span,
         reverse: bool,
     ) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> {
-        txn.element_rows(&self.key, span, reverse).filter_map(|row| match row {
-            Ok((name, value)) => Some(Ok((name, value?))),
-            Err(error) => Some(Err(error)),
-        })
+        txn.scan_fields(&self.key, span, reverse)
     }
 
     /// The elements under a prefix, each with the rest of its name.
