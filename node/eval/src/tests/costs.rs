@@ -150,3 +150,15 @@ fn a_small_set_is_looked_up_in_large_ones() {
     costs(&mut world, 20, "ZINTER 2 {t}b {t}z WEIGHTS 10 1", "[\"m5\"]");
     costs(&mut world, 20, "SINTERSTORE {t}c {t}b {t}a", "1");
 }
+
+#[test]
+fn ranks_in_a_rebuilt_key_are_found_from_the_nearer_end() {
+    let [mut west, _] = two([0, 0]);
+    west.cmd("ZADD z 0 old");
+    west.cmd("DEL z");
+    west.cmd(&many("ZADD z", |number| format!("{number} m{number}")));
+    costs(&mut west, 500, "ZRANGE z -2 -1", r#"["m2998" "m2999"]"#);
+    costs(&mut west, 500, "ZREVRANGE z -2 -1", r#"["m1" "m0"]"#);
+    costs(&mut west, 500, "ZREVRANK z m2998", "1");
+    costs(&mut west, 500, "SORT z BY nosort LIMIT 3000 1", "[]");
+}

@@ -220,6 +220,19 @@ impl Txn<'_> {
             } else {
                 (span.start, over) = self.walk_to(order, rank)?;
             }
+        } else if let Some(count) = key.head.known_count(self.context.now_ms)
+            && rank > FEW.max(count / 2)
+        {
+            // Without block counts, walk from the nearer end.
+            let steps = usize::try_from(count.saturating_sub(rank)).unwrap_or(usize::MAX);
+            let mut walk = self.in_order(key, &Span::ALL, !reverse).take(steps);
+            let there: Option<Entry> = walk.try_fold(None, |_, entry| entry.map(Some))?;
+            span = match there {
+                None => Span::before(Bytes::new()),
+                Some(entry) if reverse => Span::before(keys::behind(&entry.place)),
+                Some(entry) => Span { start: entry.place, end: None },
+            };
+            over = 0;
         }
         let over = usize::try_from(over).unwrap_or(usize::MAX);
         Ok(self.in_order(key, &span, reverse).skip(over))

@@ -133,10 +133,11 @@ pub(crate) fn zrank(txn: &mut Txn<'_>, args: &[Bytes], from: End, name: &str) ->
     let Some(score) = txn.score(&key, &args[2])? else {
         return Ok(if with_score { Reply::NullArray } else { Reply::Null });
     };
-    let rank = txn.count_in(&key, &Span::before(place_of(score, &args[2])))?;
-    let rank = Reply::Int(match from {
-        End::Min => rank as i64,
-        End::Max => txn.count(&key)? as i64 - 1 - rank as i64,
-    });
+    let place = place_of(score, &args[2]);
+    let ahead = match from {
+        End::Min => Span::before(place),
+        End::Max => Span { start: flotilla_model::keys::behind(&place), end: None },
+    };
+    let rank = Reply::Int(txn.count_in(&key, &ahead)? as i64);
     Ok(if with_score { Reply::Array(vec![rank, Reply::Double(score)]) } else { rank })
 }
