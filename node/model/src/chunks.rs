@@ -34,7 +34,7 @@ use std::ops::Range;
 pub const CHUNK_BYTES: usize = 4096;
 /// A value of up to this many chunks stays in the metadata row. A dense HyperLogLog fits.
 const INLINE_CHUNKS: usize = 8;
-/// No value of up to this size is stored in chunks.
+/// A value of up to this size is stored in chunks only so that a synced namespace can patch it.
 pub const INLINE_BYTES: usize = INLINE_CHUNKS * CHUNK_BYTES;
 
 /// Up to this many chunks are read one by one, which needs no RocksDB snapshot.

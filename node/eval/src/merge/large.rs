@@ -1,12 +1,13 @@
 //! Merges large strings. The join itself works on summaries; this module turns an incoming value
 //! into one, and afterwards stores the version if it has won or may still be patched.
 
-use crate::txn::strings::{Chunk, chunk_hash, large_inline, list, split};
+use crate::txn::strings::{Chunk, chunk_hash, chunkable, is_large_inline, list, split};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::chunks::{self, Role, Version};
 use flotilla_model::{Effect, Head, Parts};
 use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
@@ -68,9 +69,22 @@ fn stores_chunks(txn: &Txn<'_>) -> bool {
 
 /// Moves a large local value into chunks. Save the key afterwards.
 pub(super) fn convert(txn: &mut Txn<'_>, key: &mut Key) {
-    if stores_chunks(txn) {
+    if stores_chunks(txn) && is_large_inline(&key.name, &key.head) {
         txn.move_to_chunks(key, Parts::NONE);
     }
+}
+
+/// Whether a medium or large value that arrives whole, with this timestamp, is stored in chunks.
+fn needs_chunks(txn: &Txn<'_>, key: &Key, theirs: &Head, stamp: Stamp) -> bool {
+    if is_large_inline(&key.name, theirs) {
+        return stores_chunks(txn);
+    }
+    // The join must see both copies of one write in the same form.
+    if key.head.string.register.as_ref().is_some_and(|ours| ours.stamp == stamp) {
+        return key.head.chunked().is_some();
+    }
+    // Its origin may patch it, unless its key tombstone shows that it is an overwrite.
+    txn.policy.level >= FormatLevel::FOUR && theirs.floor.stamp != stamp
 }
 
 impl Arrival {
@@ -85,8 +99,8 @@ impl Arrival {
         let (head, version, chunks) = match theirs.chunked() {
             Some(version) => (theirs.clone(), *version, shipped),
             None => {
-                let (stamp, value) =
-                    large_inline(&key.name, theirs).filter(|_| stores_chunks(txn))?;
+                let (stamp, value) = chunkable(&key.name, theirs)
+                    .filter(|it| needs_chunks(txn, key, theirs, it.0))?;
                 let (version, chunks) =
                     split(&key.name, value, (stamp.cluster, stamp), Role::Whole);
                 let mut head = theirs.clone();
@@ -95,10 +109,10 @@ impl Arrival {
             }
         };
         // A value of the same origin may be the base of this patch, or this very write.
-        let converted = large_inline(&key.name, &key.head)
+        let converted = chunkable(&key.name, &key.head)
             .is_some_and(|(stamp, _)| stamp.cluster == version.origin && stamp <= version.stamp);
-        if converted {
-            convert(txn, key);
+        if converted && stores_chunks(txn) {
+            txn.move_to_chunks(key, Parts::NONE);
         }
         Some(Arrival { head, version, chunks, converted })
     }

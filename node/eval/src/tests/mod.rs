@@ -19,6 +19,7 @@ mod keyspace;
 mod large_string_merges;
 mod large_strings;
 mod lists;
+mod medium_strings;
 mod merge_cases;
 mod part_cases;
 mod parts;

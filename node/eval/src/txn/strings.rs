@@ -3,6 +3,9 @@
 //!
 //! A command puts a whole value into the register, and [`Txn::save`] moves a large one into chunks.
 //! Saving also removes or retires the version that the register no longer holds.
+//!
+//! A medium value is fastest to read and write in one row, but then every change ships all of it. In
+//! a synced namespace at format level 4 it therefore moves into chunks when it is edited in place.
 
 use super::mix::Mix;
 use super::{Key, Txn};
@@ -22,6 +25,11 @@ use std::ops::Range;
 /// Chunks are deleted row by row while the entry stays below this size. A range delete would clear
 /// the node's row cache on every overwrite.
 const POINT_DELETES_BYTES_MAX: usize = 2 * STEP_BYTES_MAX;
+
+/// An edited value of up to this many chunks stays in the metadata row.
+const EDITED_INLINE_CHUNKS: usize = 2;
+/// What a HyperLogLog starts with. The join reads one of medium size, so that is never in chunks.
+const SKETCH_MAGIC: &[u8] = b"HYLL";
 
 /// A chunk's index, and its bytes without trailing zeros.
 pub(crate) type Chunk = (u32, Bytes);
@@ -67,13 +75,22 @@ pub(crate) fn split(
     (Version { origin, stamp, len: value.len() as u32, checksum, role }, all)
 }
 
-/// The register's timestamp and value, if the value belongs in chunks and is not there yet. The
-/// layers of a HyperLogLog never do, because the join reads them.
+/// The register's timestamp and value, if the value is medium or large and not in chunks yet. The
+/// layers of a HyperLogLog never go there, because the join reads them.
 #[inline]
-pub(crate) fn large_inline<'h>(name: &[u8], head: &'h Head) -> Option<(Stamp, &'h Bytes)> {
+pub(crate) fn chunkable<'h>(name: &[u8], head: &'h Head) -> Option<(Stamp, &'h Bytes)> {
     let register = head.string.register.as_ref()?;
-    let value = register.value.as_ref().filter(|value| chunks::is_large(name, value.len()))?;
-    (!head.string.has_layers()).then_some((register.stamp, value))
+    let value = register.value.as_ref().filter(|value| value.len() > CHUNK_BYTES)?;
+    let is_medium = value.len() > EDITED_INLINE_CHUNKS * chunks::chunk_bytes(name)
+        && !value.starts_with(SKETCH_MAGIC);
+    let qualifies = is_medium || chunks::is_large(name, value.len());
+    (qualifies && !head.string.has_layers()).then_some((register.stamp, value))
+}
+
+/// Whether the register holds a value that belongs in chunks, however it was written.
+#[inline]
+pub(crate) fn is_large_inline(name: &[u8], head: &Head) -> bool {
+    chunkable(name, head).is_some_and(|(_, value)| chunks::is_large(name, value.len()))
 }
 
 /// Lists a version in place of the one of the same origin.
@@ -148,8 +165,10 @@ impl Txn<'_> {
         len: usize,
         parts: impl IntoIterator<Item = (usize, &'p [u8])>,
     ) -> io::Result<()> {
-        match key.chunked().copied() {
-            Some(version) if version.role == Role::Written && self.ships_chunks() => {
+        let parts: Vec<(usize, &[u8])> = parts.into_iter().collect();
+        let version = key.chunked().copied();
+        match version {
+            Some(version) if self.may_patch(&key, &version, &parts) => {
                 self.patch(&mut key, version, len, parts)?;
             }
             _ => {
@@ -159,12 +178,33 @@ impl Txn<'_> {
                 for (offset, part) in parts {
                     value[offset..offset + part.len()].copy_from_slice(part);
                 }
+                // An unchanged value keeps its form, by which WATCH and notifications compare it.
+                let may_move = self.merges_at_level_4() && (version.is_some() || old != value);
                 self.claim(&mut key, Type::String);
                 self.write_string(&mut key, value.into());
+                if may_move {
+                    self.move_to_chunks(&mut key, Parts::REGISTER);
+                }
             }
         }
         self.save(key);
         Ok(())
+    }
+
+    /// Whether these parts may be written into the key's version in place.
+    fn may_patch(&self, key: &Key, version: &Version, parts: &[(usize, &[u8])]) -> bool {
+        if version.role != Role::Written {
+            return false;
+        }
+        if chunks::is_large(&key.name, version.len as usize) {
+            return self.ships_chunks();
+        }
+        // The summary begins with the value's first bytes.
+        let mut start = key.string_or_summary().unwrap_or_default().to_vec();
+        for &(offset, part) in parts {
+            start.iter_mut().skip(offset).zip(part).for_each(|(old, new)| *old = *new);
+        }
+        self.merges_at_level_4() && !start.starts_with(SKETCH_MAGIC)
     }
 
     /// Adds to the layers of a HyperLogLog. If the key is a plain string, `members` must include
@@ -244,7 +284,7 @@ impl Txn<'_> {
     #[cold]
     pub(super) fn save_chunks(&mut self, key: &mut Key) {
         // Only a client's write converts a value: background work may run without the policy.
-        if !key.parts.is_none() && self.ships_chunks() {
+        if !key.parts.is_none() && self.ships_chunks() && is_large_inline(&key.name, &key.head) {
             // The chunks are shipped even if the command changed only the expiry, because an
             // earlier command of this entry may have written the value.
             self.move_to_chunks(key, Parts::REGISTER);
@@ -252,9 +292,9 @@ impl Txn<'_> {
         self.retire_versions(key);
     }
 
-    /// Moves a large value from the register into chunks, whose rows get `parts`.
+    /// Moves a medium or large value from the register into chunks, whose rows get `parts`.
     pub(crate) fn move_to_chunks(&mut self, key: &mut Key, parts: Parts) {
-        let Some((stamp, value)) = large_inline(&key.name, &key.head) else { return };
+        let Some((stamp, value)) = chunkable(&key.name, &key.head) else { return };
         let origin = if self.is_synced() { stamp.cluster } else { self.context.origin.cluster };
         let role = if key.parts.contains(Parts::REGISTER) { Role::Written } else { Role::Received };
         let (version, all) = split(&key.name, value, (origin, stamp), role);

@@ -17,7 +17,7 @@ use flotilla_topology::stamp::Stamp;
 /// An origin that no cluster has. Its reset says that the register holds layers.
 pub(super) const LAYERS: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(16) };
 
-/// A longer string may be stored in chunks.
+/// A longer sketch may be stored in chunks.
 const INLINE_BYTES: usize = 32 << 10;
 /// The register then holds a summary of this size...
 const SUMMARY_BYTES: usize = 44;
