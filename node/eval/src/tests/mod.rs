@@ -14,6 +14,7 @@ mod field_payloads;
 mod field_renewal;
 mod float_totals;
 mod geo;
+mod growth;
 mod hyperloglog_merges;
 mod keyspace;
 mod large_string_merges;
