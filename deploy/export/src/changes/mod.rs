@@ -218,8 +218,11 @@ impl Step<'_> {
         written: &BTreeSet<Bytes>,
         emit: Emit<'_>,
     ) -> io::Result<bool> {
-        let versions = (old.head.chunked_under(old.floor), new.head.chunked_under(new.floor));
-        let (was, is) = match versions {
+        // A smaller string may be in chunks too, but consumers rely on getting it whole.
+        let is_large = |it: &&chunks::Version| chunks::is_large(&new.name, it.len as usize);
+        let was = old.head.chunked_under(old.floor).filter(is_large);
+        let is = new.head.chunked_under(new.floor).filter(is_large);
+        let (was, is) = match (was, is) {
             (None, None) => return Ok(self.before.string(old)? == self.after.string(new)?),
             (Some(was), Some(is)) if was.origin == is.origin && was.len <= is.len => (was, is),
             _ => return Ok(false),

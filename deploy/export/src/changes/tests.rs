@@ -234,6 +234,19 @@ fn a_small_change_of_a_large_key_has_a_small_record() {
 }
 
 #[test]
+fn a_string_of_up_to_32_kib_is_never_patched() {
+    let (mut solo, mut follower) = (Solo::new(true), Follower::default());
+    for line in ["SETRANGE k 32767 x", "SETRANGE k 5000 y", "SETBIT k 0 1"] {
+        assert_eq!(records_of(&mut solo, &mut follower, line), ["Set (32768)"], "{line}");
+    }
+    assert!(follower.rows.keys().any(|row| row[0] == keys::CHUNK));
+    assert!(records_of(&mut solo, &mut follower, "SETRANGE k 5000 y").is_empty());
+    assert_eq!(records_of(&mut solo, &mut follower, "PEXPIREAT k 9000"), ["Expire @9000"]);
+    assert_eq!(records_of(&mut solo, &mut follower, "APPEND k z"), ["Set (32769) @9000"]);
+    assert_eq!(records_of(&mut solo, &mut follower, "APPEND k z"), ["Patch 32768 zz"]);
+}
+
+#[test]
 fn a_range_delete_replaces_only_what_it_covers() {
     let (mut solo, mut follower) = (Solo::new(false), Follower::default());
     let members: Vec<String> = (0..3000).map(|n| format!("m{n}")).collect();

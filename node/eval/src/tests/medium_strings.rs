@@ -30,6 +30,19 @@ fn further_edits_ship_one_chunk() {
 }
 
 #[test]
+fn concurrent_edits_of_different_chunks_never_mix() {
+    for (west_ms, start, middle) in [(20, "HYL.", "east"), (40, "west", "....")] {
+        let (mut east, mut west) = edited(INLINE_BYTES);
+        let whole = west.at(west_ms).ship("SETRANGE k 0 west").1;
+        west.take(&east.at(30).ship("SETRANGE k 9000 east").1);
+        east.take(&whole);
+        assert_eq!(east.digest(50), west.digest(50));
+        assert_eq!(west.cmd("GETRANGE k 0 3"), format!("\"{start}\""));
+        assert_eq!(west.cmd("GETRANGE k 9000 9003"), format!("\"{middle}\""));
+    }
+}
+
+#[test]
 fn a_value_from_a_full_sync_takes_a_patch_after_it_has_lost() {
     let (mut east, mut west) = (edited(INLINE_BYTES).0, World::new(2, true));
     west.take(&east.state());
