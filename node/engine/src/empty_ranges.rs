@@ -165,6 +165,11 @@ impl EmptyRanges {
         self.ended.load(Ordering::SeqCst)
     }
 
+    /// The number of the next write. No existing snapshot has that write or a later one.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.state.lock().next
+    }
+
     /// Registers a write before it starts. Returns its number, for [`EmptyRanges::end`]. Deletes
     /// never affect gaps.
     pub fn begin(&self, changes: &[Change]) -> u64 {

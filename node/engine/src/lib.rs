@@ -15,6 +15,8 @@ mod gap_scan;
 
 mod garbage;
 
+mod name_index;
+
 mod reclaim_plan;
 
 pub mod meta;

@@ -11,7 +11,9 @@ use flotilla_model::keys::{EXPIRY, FIELD_DUE, GARBAGE};
 use flotilla_model::view::hidden::HiddenRows;
 use flotilla_model::view::{RowIter, Rows};
 use flotilla_topology::ids::GroupId;
+use flotilla_topology::slot::Slot;
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -165,10 +167,10 @@ impl FrozenRows {
     }
 
     /// Rows between two full keys.
-    fn between(&self, range: &Range<Bytes>, reverse: bool) -> RowIter<'_> {
+    fn between(&self, range: &Range<Bytes>, reverse: bool, caching: Caching) -> RowIter<'_> {
         self.snapshot.with_dependent(|engine, snapshot| -> RowIter<'_> {
             let bounds = (&range.start[..], &range.end[..]);
-            Box::new(engine.iterate_with(snapshot, bounds, reverse, self.caching).map(strip))
+            Box::new(engine.iterate_with(snapshot, bounds, reverse, caching).map(strip))
         })
     }
 }
@@ -186,7 +188,17 @@ impl Rows for FrozenRows {
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
-        self.between(&self.live.tablet.range(&range), reverse)
+        self.between(&self.live.tablet.range(&range), reverse, self.caching)
+    }
+
+    fn slots_of_names(&self, names: Range<&[u8]>) -> io::Result<Option<BTreeSet<Slot>>> {
+        let (engine, tablet) = (&self.live.engine, self.live.tablet);
+        let writes = &engine.row_cache().emptied;
+        let index = engine.names.open(tablet, writes);
+        index.build(writes, self.note, |rows| {
+            self.between(&tablet.range(rows), false, Caching::Bypass)
+        })?;
+        Ok(index.slots(self.note, names))
     }
 
     fn scan_part<'a>(

@@ -11,7 +11,9 @@ use flotilla_model::MessageKind;
 use flotilla_model::view::hidden::HiddenRows;
 use flotilla_model::view::{Row, RowIter, Rows};
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::slot::Slot;
 use std::cell::{Cell, OnceCell};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -132,6 +134,10 @@ impl Rows for MeteredRows<'_> {
         hidden: Option<HiddenRows>,
     ) -> RowIter<'a> {
         self.open(|| self.rows.scan_collection(all, part, reverse, hidden))
+    }
+
+    fn slots_of_names(&self, names: Range<&[u8]>) -> io::Result<Option<BTreeSet<Slot>>> {
+        self.rows.slots_of_names(names)
     }
 
     fn receivers(&self, kind: MessageKind, channel: &[u8]) -> usize {

@@ -8,6 +8,7 @@ use crate::tablet::{Change, TabletId};
 use crate::write_behind::{Kinds, Version};
 use flotilla_base::threads::may_block;
 use flotilla_model::entry::RowOp;
+use flotilla_model::keys::HEAD;
 use flotilla_topology::ids::GroupId;
 use rocksdb::{FlushOptions, WriteBatch};
 use std::sync::Arc;
@@ -26,7 +27,10 @@ impl Engine {
     /// Applies changes in order, by their full keys, and records the group's position after them.
     /// Never waits: see [`Engine::is_full`].
     pub fn write_rows(self: &Arc<Engine>, group: GroupId, meta: &GroupMeta, changes: &[Change]) {
-        let gathered = self.rows.write(changes, || self.write_behind.add(group, meta, changes));
+        let gathered = self.rows.write(changes, || {
+            self.names.record(meta.tablet, changes);
+            self.write_behind.add(group, meta, changes)
+        });
         self.note_buffered(changes);
         let due = match self.write_behind.bytes() < self.buffer_unit() * DRAIN_ALL_UNITS {
             true => self.buffer_sizes.small / TABLET_PART,
@@ -62,7 +66,11 @@ impl Engine {
     /// Writes a batch with range deletes, after all earlier writes to the tablet.
     pub fn write_ranges(&self, tablet: TabletId, batch: WriteBatch) -> Result<(), EngineError> {
         self.settle(tablet, Kinds::ALL)?;
-        self.write_behind.bypass(tablet, || self.rows.write_ranges(|| self.write(batch)))
+        let store = || {
+            self.names.forget(tablet);
+            self.write(batch)
+        };
+        self.write_behind.bypass(tablet, || self.rows.write_ranges(store))
     }
 
     /// Applies a group's row operations in order, including range deletes, and records its position
@@ -103,7 +111,14 @@ impl Engine {
             changes.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
         self.account_rows(&rows);
         self.account_ranges(&ranges);
-        let write = || self.rows.write_with_ranges(&changes, &ranges, || self.write(batch));
+        if ranges.iter().any(|range| range.start.get(TabletId::BYTES) == Some(&HEAD)) {
+            self.names.forget(tablet);
+        }
+        let store = || {
+            self.names.record(tablet, &changes);
+            self.write(batch)
+        };
+        let write = || self.rows.write_with_ranges(&changes, &ranges, store);
         self.write_behind.bypass(tablet, write)?;
         if deletes_kind {
             self.start_flush();

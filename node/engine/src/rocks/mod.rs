@@ -24,6 +24,7 @@ use crate::background::{Threads, with_compaction_pool};
 use crate::compaction_pacing::Pacing;
 use crate::expiry_filter::{Filters, Horizons};
 use crate::meta::GroupMeta;
+use crate::name_index::NameIndexes;
 use crate::row_cache::RowCache;
 use crate::tablet::TabletId;
 use crate::throttle::Throttle;
@@ -86,6 +87,7 @@ pub type StoredRow = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
 pub struct Engine {
     db: DB,
     rows: RowCache,
+    pub(crate) names: NameIndexes,
     write_behind: WriteBehind,
     throttle: Throttle,
     /// See [`Engine::damage`].
@@ -133,6 +135,7 @@ impl Engine {
         let engine = Arc::new(Engine {
             db,
             rows,
+            names: NameIndexes::new(config.row_cache_bytes),
             write_behind: WriteBehind::default(),
             damage: std::sync::OnceLock::new(),
             pacing: filters.pacing,
@@ -201,6 +204,7 @@ impl Engine {
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(self.data(), from, to);
         self.write(batch)?;
+        self.names.forget(tablet);
         self.account_drop(tablet);
         Ok(())
     }

@@ -42,6 +42,8 @@ mod marks;
 
 #[cfg(test)]
 mod churn_tests;
+#[cfg(test)]
+mod prefix_tests;
 mod stall;
 
 pub use apply::{AppliedState, Machine};

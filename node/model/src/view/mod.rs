@@ -28,8 +28,9 @@ use crate::view::watch::Watches;
 use bytes::Bytes;
 use deleted::RangeDeletes;
 use ends::EndGaps;
+use flotilla_topology::slot::Slot;
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::iter::Peekable;
 use std::ops::Range;
@@ -80,6 +81,12 @@ pub trait Rows {
         _hidden: Option<HiddenRows>,
     ) -> RowIter<'a> {
         self.scan_part(all, part, reverse)
+    }
+
+    /// All slots that have the metadata row of a key with a name in this range, and perhaps others.
+    /// `None` if they are unknown. Asking may make storage build an index of the names.
+    fn slots_of_names(&self, _names: Range<&[u8]>) -> io::Result<Option<BTreeSet<Slot>>> {
+        Ok(None)
     }
 
     /// How many subscriptions match a message. It is asked through the rows so that a draft gets
@@ -449,6 +456,11 @@ impl Rows for View<'_> {
         hidden: Option<HiddenRows>,
     ) -> RowIter<'a> {
         View::scan_collection(self, all, part, reverse, hidden)
+    }
+
+    fn slots_of_names(&self, names: Range<&[u8]>) -> io::Result<Option<BTreeSet<Slot>>> {
+        // Storage does not know the keys of the overlay.
+        if self.overlay.rows.is_empty() { self.rows.slots_of_names(names) } else { Ok(None) }
     }
 
     fn receivers(&self, kind: MessageKind, channel: &[u8]) -> usize {

@@ -1,11 +1,13 @@
 //! A range of key names, and the key metadata rows that hold it in a slot.
 
-use crate::txn::corrupt;
+use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::{self, RowKey};
+use flotilla_model::view::Rows;
 use flotilla_protocol::command::glob_prefix;
 use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{Slot, SlotRange};
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
@@ -14,7 +16,7 @@ use std::ops::Range;
 pub(crate) struct KeyRange {
     pub(crate) from: Bytes,
     /// `None` if there is no upper bound.
-    to: Option<Bytes>,
+    pub(crate) to: Option<Bytes>,
 }
 
 impl KeyRange {
@@ -51,6 +53,23 @@ impl KeyRange {
             None => keys::of_slots(keys::HEAD, SlotRange { first: slot, last: slot }).end,
         };
         keys::head(slot, &self.from)..end
+    }
+}
+
+/// The slots that may hold a range of names.
+pub(crate) struct CandidateSlots(Option<BTreeSet<Slot>>);
+
+impl CandidateSlots {
+    pub(crate) const ALL: CandidateSlots = CandidateSlots(None);
+
+    /// Asks storage, unless the range has no end: a scan of all keys is not worth an index.
+    pub(crate) fn of(txn: &Txn<'_>, from: &[u8], to: Option<&[u8]>) -> io::Result<CandidateSlots> {
+        to.map_or(Ok(None), |to| txn.view.slots_of_names(from..to)).map(CandidateSlots)
+    }
+
+    /// The first one that is not below `slot`.
+    pub(crate) fn first_from(&self, slot: Slot) -> Option<Slot> {
+        self.0.as_ref().map_or(Some(slot), |slots| slots.range(slot..).next().copied())
     }
 }
 

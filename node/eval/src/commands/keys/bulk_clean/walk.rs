@@ -5,6 +5,7 @@
 
 use super::options::{BulkClean, CleanCursor};
 use crate::commands::keys::flush::FLUSH_STEP_KEYS;
+use crate::commands::keys::key_range::CandidateSlots;
 use crate::limits::STEP_BYTES_MAX;
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
@@ -76,8 +77,18 @@ pub(super) fn find(txn: &Txn<'_>, clean: &BulkClean, cursor: &CleanCursor) -> io
     let end = keys::of_slots(keys::HEAD, SlotRange { first: last, last }).end;
     let start = CleanCursor { slot: own.first, key: Bytes::new() };
     let mut found = Found { next: scope.first_from(cursor.max(&start)), ..Found::default() };
+    // Which keys are deleted never depends on a cache.
+    let candidates = match clean.dry_run && scope.slots == SlotRange::ALL {
+        true => CandidateSlots::of(txn, &scope.low, scope.high.as_deref())?,
+        false => CandidateSlots::ALL,
+    };
     let (mut cost, mut bytes) = (0, 0);
     'seek: while let Some(from) = found.next.clone().filter(|next| next.slot <= last) {
+        let candidate = candidates.first_from(from.slot).filter(|slot| *slot <= last);
+        if candidate != Some(from.slot) {
+            found.next = scope.start_of(candidate.map_or(last.0 + 1, |slot| slot.0));
+            continue;
+        }
         let mut skipped = 0;
         for row in txn.view.scan(keys::head(from.slot, &from.key)..end.clone(), false) {
             let (row, value) = row?;

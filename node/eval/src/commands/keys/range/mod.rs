@@ -12,7 +12,7 @@ mod page;
 pub use options::{RANGE_COUNT_MAX, RangeOptions};
 pub use page::RangePage;
 
-use super::key_range::{KeyRange, key_of_row};
+use super::key_range::{CandidateSlots, KeyRange, key_of_row};
 use crate::commands::shared::args::{CommandResult, Stop};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
@@ -153,14 +153,15 @@ impl Lowest {
     }
 }
 
-/// A skip scan: it seeks at most once to each slot, and not at all while slots are small.
+/// A skip scan: it seeks at most once to each candidate slot, and not at all while slots are small.
 fn select_in_all_slots(txn: &Txn<'_>, options: &RangeOptions) -> io::Result<Selected> {
     let slots = txn.context.slots;
     let end = keys::of_slots(keys::HEAD, slots).end;
     let (names, rows, fill) = (options.names(), BTreeMap::new(), Fill::default());
+    let candidates = CandidateSlots::of(txn, &names.from, names.to.as_deref())?;
     let mut lowest = Lowest { names, rows, fill, considered: 0 };
     let mut seek = Some(slots.first);
-    while let Some(first) = seek.take() {
+    while let Some(first) = seek.take().and_then(|slot| candidates.first_from(slot)) {
         let mut skipped = 0;
         for row in txn.view.scan(keys::head(first, &lowest.names.from)..end.clone(), false) {
             let (row, value) = row?;
