@@ -13,7 +13,7 @@ const NUMBER: u8 = 2;
 const NUMBER_BYTES: usize = 9;
 
 /// The terms from `start` up to but excluding `end`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span {
     /// The lower bound, included.
     pub start: Bytes,

@@ -1,5 +1,6 @@
 //! A query that is bound to the attributes of an index, and its evaluation on a hash's terms.
 
+use super::join;
 use super::query::{Query, Tag, Test};
 use super::sigma;
 use super::words::{error, quoted};
@@ -9,7 +10,7 @@ use flotilla_model::index::{Definition, Kind};
 use flotilla_protocol::resp::Reply;
 
 /// Holds if an attribute has a term in one of the spans.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Condition {
     pub(super) attribute: u8,
     pub(super) is_numeric: bool,
@@ -17,7 +18,7 @@ pub(super) struct Condition {
     pub(super) spans: Vec<Span>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Filter {
     /// No operand is an `And` itself. Without operands, every hash matches.
     And(Vec<Filter>),
@@ -38,17 +39,8 @@ impl Filter {
         let bind = |query| Filter::bind(query, definition);
         Ok(match query {
             Query::All => Filter::And(Vec::new()),
-            Query::And(queries) => {
-                let mut all = Vec::new();
-                for query in queries {
-                    match bind(query)? {
-                        Filter::And(inner) => all.extend(inner),
-                        filter => all.push(filter),
-                    }
-                }
-                Filter::And(all)
-            }
-            Query::Or(queries) => Filter::Or(queries.iter().map(bind).collect::<Result<_, _>>()?),
+            Query::And(queries) => join::all(queries.iter().map(bind).collect::<Result<_, _>>()?),
+            Query::Or(queries) => join::any(queries.iter().map(bind).collect::<Result<_, _>>()?),
             Query::Not(query) => Filter::Not(Box::new(bind(query)?)),
             Query::Field { name, offset, test } => {
                 Filter::Condition(condition(definition, name, test).map_err(|reason| {
@@ -58,6 +50,13 @@ impl Filter {
                 })?)
             }
         })
+    }
+
+    pub(super) fn as_condition(&self) -> Option<&Condition> {
+        match self {
+            Filter::Condition(condition) => Some(condition),
+            _ => None,
+        }
     }
 
     /// The operands that must all hold.

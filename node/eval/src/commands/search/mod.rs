@@ -19,6 +19,7 @@ mod filter;
 pub mod fuzz;
 pub mod gather;
 mod hits;
+mod join;
 mod options;
 mod plan;
 mod query;

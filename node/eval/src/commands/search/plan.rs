@@ -53,10 +53,7 @@ fn of_conjunction<'f>(
 ) -> Vec<Source<'f>> {
     let conjuncts = filter.conjuncts();
     let decides = |operands: usize| is_sufficient && conjuncts.len() == operands;
-    let conditions = conjuncts.iter().filter_map(|conjunct| match conjunct {
-        Filter::Condition(condition) => Some(condition),
-        _ => None,
-    });
+    let conditions = conjuncts.iter().filter_map(Filter::as_condition);
     let conditions: Vec<&Condition> = conditions.take(CONDITIONS_MAX).collect();
     let (mut sources, mut is_paired) = (Vec::new(), vec![false; conditions.len()]);
     for (one, first) in conditions.iter().enumerate() {
