@@ -90,6 +90,14 @@ impl Rights {
         if self.selectors.iter().any(allows) { Ok(()) } else { Err(Denied::Key(key.clone())) }
     }
 
+    /// True only if [`Rights::check_read`] allows every key that has one of these prefixes.
+    pub fn may_read_prefixes(&self, command: &Command, prefixes: &[Bytes]) -> bool {
+        prefixes.iter().all(|prefix| {
+            let mut selectors = self.selectors.iter();
+            selectors.any(|it| it.check_name(command).is_ok() && it.may_read_prefix(prefix))
+        })
+    }
+
     /// Checks that `command` may write every key that has one of these prefixes.
     pub fn check_write_prefixes(
         &self,

@@ -305,6 +305,13 @@ impl Selector {
         }
     }
 
+    /// Whether one pattern allows reading every key with this prefix.
+    pub(super) fn may_read_prefix(&self, prefix: &[u8]) -> bool {
+        self.keys.iter().any(|KeyPattern { glob, read, .. }| {
+            *read && (glob == "*" || glob_covers(glob.as_bytes(), prefix))
+        })
+    }
+
     pub(super) fn allows_key(&self, key: &[u8], access: KeyAccess) -> bool {
         self.keys.iter().any(|pattern| pattern.allows(key, access))
     }

@@ -108,7 +108,8 @@ impl Router {
             }
             Request::Search(search) => {
                 let call = Call::Search(&command, rights).command();
-                groups.read(&request, || groups.search(search, &call)).await
+                let began = Instant::now();
+                groups.read(&request, || groups.search(search, &call, began)).await
             }
         }
     }
@@ -223,9 +224,24 @@ impl Groups<'_> {
         gather::info(self.ask_each(&self.ids, call).collect().await, self.session.protocol)
     }
 
-    async fn search(&self, search: &Search, call: &Command) -> Result<Reply, Incomplete> {
+    async fn search(
+        &self,
+        search: &Search,
+        call: &Command,
+        began: Instant,
+    ) -> Result<Reply, Incomplete> {
         let (mut results, mut answers) = (Results::new(search), self.ask_each(&self.ids, call));
-        while let Some(answer) = answers.next().await {
+        let timed_out = || Incomplete::Failed(search.timed_out());
+        loop {
+            // Each group limits its own work. This also covers the waits for groups and builds.
+            let answer = match search.time_limit() {
+                Some(limit) => {
+                    let left = limit.checked_sub(began.elapsed()).ok_or_else(timed_out)?;
+                    tokio::time::timeout(left, answers.next()).await.map_err(|_| timed_out())?
+                }
+                None => answers.next().await,
+            };
+            let Some(answer) = answer else { break };
             results.add(answer)?;
         }
         results.finish(self.session.protocol)

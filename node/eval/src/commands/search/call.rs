@@ -25,6 +25,7 @@ use flotilla_protocol::acl::Rights;
 use flotilla_protocol::command::{Command, Id, TABLE};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::slot::SlotRange;
+use std::time::Instant;
 
 /// Keys that one step of `FT.DROPINDEX ... DD` visits.
 const DELETE_STEP_KEYS: usize = 1024;
@@ -239,9 +240,12 @@ fn search(txn: &Txn<'_>, index: &Index, command: &Command, rights: &Bytes) -> Co
         return Ok(Reply::Array(answer));
     }
     let rights = (!rights.is_empty()).then(|| decoded(Rights::from_wire(rights))).transpose()?;
+    let rights = rights.filter(|it| !it.may_read_prefixes(command, &index.definition.prefixes));
     let may_read = rights.map(|rights| move |key: &Bytes| rights.check_read(command, key).is_ok());
     let may_read = may_read.as_ref().map(|may_read| may_read as &dyn Fn(&Bytes) -> bool);
-    let (total, hits) = execute::search(txn, (index, &state), &search, may_read)?;
+    let deadline = search.time_limit().map(|limit| Instant::now() + limit);
+    let is_late = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
+    let (total, hits) = execute::search(txn, (index, &state), &search, may_read, &is_late)?;
     let hits = Reply::Array(hits.into_iter().map(Hit::into_reply).collect());
     answer.extend([Reply::Int(total as i64), hits]);
     Ok(Reply::Array(answer))

@@ -111,7 +111,7 @@ impl<'a> Cursor<'a> {
 }
 
 /// Where the term that starts at `start` ends.
-fn term_end(row: &[u8], start: usize) -> io::Result<usize> {
+pub(super) fn term_end(row: &[u8], start: usize) -> io::Result<usize> {
     let length = row.get(start..).and_then(term::length);
     let invalid =
         || io::Error::new(io::ErrorKind::InvalidData, "expected a term in an index entry");

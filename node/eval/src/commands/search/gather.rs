@@ -80,6 +80,10 @@ impl<'a> Results<'a> {
             return Err(unreadable());
         };
         self.total += total;
+        if !self.search.counts_all() {
+            // The total must not depend on the partitions, or on how each found its page.
+            self.total = self.total.min(self.search.wanted() as i64);
+        }
         for hit in hits {
             let hit = Hit::from_reply(hit).ok_or_else(unreadable)?;
             self.hits.add(hit).map_err(Incomplete::Failed)?;

@@ -21,6 +21,11 @@ pub(super) struct Hit {
 }
 
 impl Hit {
+    /// A hit whose fields are not loaded.
+    pub(super) fn new(key: Bytes, sort_term: Option<Bytes>) -> Hit {
+        Hit { key, sort_term, content: Reply::Null }
+    }
+
     fn bytes(&self) -> usize {
         let sort_term = self.sort_term.as_ref().map_or(0, Bytes::len);
         size_of::<Hit>() + self.key.len() + sort_term + self.content.size()

@@ -7,6 +7,7 @@
 //! * Parsing: `schema` (`FT.CREATE`), `options` (`FT.SEARCH`), `query`, and `words` under them.
 //! * In a group: `call`; `filter` binds a query to an index, `plan` chooses the lists to read,
 //!   `cursor` reads them, and `execute` checks, counts and orders what they yield.
+//!   `join` simplifies a filter, and `order` chooses lists that are already in the reply's order.
 //!   `content` loads the fields of the page.
 //! * `txn::secondary` maintains the index rows.
 
@@ -21,6 +22,7 @@ pub mod gather;
 mod hits;
 mod join;
 mod options;
+mod order;
 mod plan;
 mod query;
 mod schema;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use flotilla_model::index::ATTRIBUTES_MAX;
 use flotilla_protocol::resp::Reply;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The offset of `LIMIT`, and its count.
 const RESULTS_MAX: usize = 1_000_000;
@@ -26,6 +27,10 @@ pub struct Search {
     pub(super) descending: bool,
     pub(super) offset: usize,
     pub(super) count: usize,
+    without_count: bool,
+    /// `TIMEOUT`; 0 is none.
+    timeout_ms: u64,
+    fails_on_timeout: bool,
 }
 
 /// What the reply shows of a hash besides its key.
@@ -51,6 +56,10 @@ impl Search {
             descending: false,
             offset: 0,
             count: 10,
+            without_count: false,
+            timeout_ms: 0,
+            // Programs for 0.3.0 may rely on a full reply, whatever their `TIMEOUT`.
+            fails_on_timeout: false,
         };
         let (mut parameters, mut filters, mut no_content) = (BTreeMap::new(), Vec::new(), false);
         while let Some(word) = words.pop() {
@@ -93,18 +102,40 @@ impl Search {
                     return Err(error("DIALECT needs a number from 1 to 4"));
                 }
             }
-            // A search is bounded by its work rather than by a time.
-            "TIMEOUT" => drop(words.number(&option, u32::MAX as usize)?),
-            // The total is always exact, and the others affect only text fields.
-            "WITHCOUNT" | "VERBATIM" | "NOSTOPWORDS" => {}
+            "TIMEOUT" => self.timeout_ms = words.number(&option, u32::MAX as usize)? as u64,
+            "ON_TIMEOUT" => match keyword(words.value(&option)?).as_str() {
+                "FAIL" => self.fails_on_timeout = true,
+                "CONTINUE" => self.fails_on_timeout = false,
+                _ => return Err(error("ON_TIMEOUT needs FAIL or CONTINUE")),
+            },
+            "WITHCOUNT" => self.without_count = false,
+            "WITHOUTCOUNT" => self.without_count = true,
+            // These affect only text fields.
+            "VERBATIM" | "NOSTOPWORDS" => {}
             "WITHSCORES" | "WITHPAYLOADS" | "WITHSORTKEYS" | "EXPLAINSCORE" | "GEOFILTER"
             | "INFIELDS" | "SUMMARIZE" | "HIGHLIGHT" | "SLOP" | "INORDER" | "LANGUAGE"
-            | "EXPANDER" | "SCORER" | "PAYLOAD" | "WITHOUTCOUNT" => {
+            | "EXPANDER" | "SCORER" | "PAYLOAD" => {
                 return Err(unsupported(&option));
             }
             _ => return Err(error(format!("unknown argument {} of FT.SEARCH", quoted(word)))),
         }
         Ok(())
+    }
+
+    /// The time after which the search fails with [`Search::timed_out`].
+    pub fn time_limit(&self) -> Option<Duration> {
+        (self.fails_on_timeout && self.timeout_ms != 0)
+            .then(|| Duration::from_millis(self.timeout_ms))
+    }
+
+    /// The reply once the time limit has passed.
+    pub fn timed_out(&self) -> Reply {
+        error(format!("Timeout limit was reached: the search took over {} ms", self.timeout_ms))
+    }
+
+    /// Whether the total includes the matches after the page.
+    pub(super) fn counts_all(&self) -> bool {
+        !self.without_count || self.count == 0
     }
 
     /// How many of the first matches the reply can depend on.
