@@ -6,12 +6,26 @@ use crate::search::{Call, Request};
 use bytes::Bytes;
 use flotilla_model::index::{Catalog, rows};
 use flotilla_model::keys;
+use flotilla_protocol::acl::User;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
 
 /// A command whose words are separated by spaces; `~` is a space within a word.
 pub(super) fn command(line: &str) -> Command {
     Command::parse(line.split(' ').map(|word| word.replace('~', " ").into()).collect()).unwrap()
+}
+
+/// Searches the index `i` in all partitions, as a user with these ACL rules.
+pub(super) fn search_as(partitions: &mut [World], rules: &str, query: &str) -> String {
+    let rules: Vec<&str> = rules.split(' ').collect();
+    let rights = User::from_rules(&rules).unwrap().rights().to_wire();
+    let command = command(&format!("FT.SEARCH i {query}"));
+    let Request::Search(search) = Request::parse(&command).unwrap() else { panic!("{query}") };
+    let mut results = Results::new(&search);
+    for world in partitions {
+        results.add(world.call(Call::Search(&command, rights.clone()))).unwrap();
+    }
+    show(&results.finish(Protocol::Resp2).unwrap()).replace('"', "")
 }
 
 impl World {
@@ -63,7 +77,7 @@ impl World {
     }
 
     /// Executes many commands in few entries.
-    fn fill(&mut self, count: usize, line: impl Fn(usize) -> String) {
+    pub(super) fn fill(&mut self, count: usize, line: impl Fn(usize) -> String) {
         for first in (0..count).step_by(500) {
             self.begin();
             (first..count.min(first + 500)).for_each(|number| drop(self.act_line(&line(number))));

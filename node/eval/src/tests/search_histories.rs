@@ -16,20 +16,20 @@ const KEYS: &[&str] = &["p:1", "p:2", "p:3", "p:4", "p:5", "q"];
 const CREATE: &str = "FT.CREATE i PREFIX 1 p: SCHEMA a TAG n NUMERIC b TAG m NUMERIC c TAG z TAG";
 const TAG_FIELDS: &[&str] = &["a", "b", "a", "z"];
 const NUMBER_FIELDS: &[&str] = &["n", "m"];
-const TAGS: &[&str] = &["x", "y", "xy", "1", "2"];
+pub(super) const TAGS: &[&str] = &["x", "y", "xy", "1", "2"];
 /// Makes an entry so large that its index updates are deferred.
 static PADDING: [u8; 4 << 20] = [0; 4 << 20];
 
-type Hash = BTreeMap<String, String>;
+pub(super) type Hash = BTreeMap<String, String>;
 
 /// A query's text, and what it means, without any code of the index.
-struct Query(String, Box<dyn Fn(&Hash) -> bool>);
+pub(super) struct Query(pub(super) String, pub(super) Box<dyn Fn(&Hash) -> bool>);
 
-fn number(hash: &Hash, field: &str) -> Option<i64> {
+pub(super) fn number(hash: &Hash, field: &str) -> Option<i64> {
     hash.get(field)?.parse().ok()
 }
 
-fn query(rng: &mut Rng, depth: usize) -> Query {
+pub(super) fn query(rng: &mut Rng, depth: usize) -> Query {
     match rng.roll(if depth == 0 { 5 } else { 12 }) {
         0..=2 => {
             let (field, one, other) = (rng.pick(TAG_FIELDS), rng.pick(TAGS), rng.pick(TAGS));
@@ -68,18 +68,23 @@ fn query(rng: &mut Rng, depth: usize) -> Query {
     }
 }
 
-/// The indexed hashes, by key.
-fn scan(world: &mut World) -> Vec<(&'static str, Hash)> {
+/// The fields of a key, if it is a visible hash.
+pub(super) fn read_hash(world: &mut World, key: &str) -> Option<Hash> {
     let text = |reply: Reply| match reply {
         Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         other => panic!("{other:?}"),
     };
-    let hash = |key: &&'static str| match world.ship(&format!("HGETALL {key}")).0 {
+    match world.ship(&format!("HGETALL {key}")).0 {
         Reply::Map(pairs) if !pairs.is_empty() => {
-            Some((*key, pairs.into_iter().map(|(name, value)| (text(name), text(value))).collect()))
+            Some(pairs.into_iter().map(|(name, value)| (text(name), text(value))).collect())
         }
         _ => None,
-    };
+    }
+}
+
+/// The indexed hashes, by key.
+fn scan(world: &mut World) -> Vec<(&'static str, Hash)> {
+    let hash = |key: &&'static str| Some((*key, read_hash(world, key)?));
     KEYS.iter().filter(|key| key.starts_with("p:")).filter_map(hash).collect()
 }
 
@@ -141,15 +146,7 @@ impl History {
                 assert_eq!(world.index_rows(), []);
                 world.ft(CREATE);
             }
-            2 | 3 => {
-                let (row, write) = (Bytes::from_static(&[0x7F]), super::search::command(&line));
-                let (_, effects) = world.entry(|txn| {
-                    txn.put_row(row.clone(), Bytes::from_static(&PADDING), Parts::NONE);
-                    crate::command(txn, &write).unwrap();
-                    txn.drop_row(row);
-                });
-                self.unsent[at].extend(effects);
-            }
+            2 | 3 => self.unsent[at].extend(deferring(world, &line)),
             4 => state.into_iter().for_each(|state| rejoin(world, &state)),
             5 => {
                 if let Reply::Bulk(payload) = world.ship("DUMP p:1").0 {
@@ -199,6 +196,17 @@ impl History {
     }
 }
 
+/// Executes a write whose index updates are deferred.
+pub(super) fn deferring(world: &mut World, line: &str) -> Vec<Effect> {
+    let (row, write) = (Bytes::from_static(&[0x7F]), super::search::command(line));
+    let (_, effects) = world.entry(|txn| {
+        txn.put_row(row.clone(), Bytes::from_static(&PADDING), Parts::NONE);
+        crate::command(txn, &write).unwrap();
+        txn.drop_row(row);
+    });
+    effects
+}
+
 /// Merges a full state, and drops what it lacks, as after a fence.
 fn rejoin(world: &mut World, effects: &[Effect]) {
     world.take(effects);
@@ -210,7 +218,7 @@ fn rejoin(world: &mut World, effects: &[Effect]) {
 
 /// One round of a leader's background work. Garbage is collected without waiting for the other
 /// cluster: the index must follow whatever happens to the rows.
-fn maintain(world: &mut World) {
+pub(super) fn maintain(world: &mut World) {
     world.finish_indexing();
     if !world.synced.is_on() {
         world.entry(|txn| crate::expire_due(txn, 100).unwrap());
