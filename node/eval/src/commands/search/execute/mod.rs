@@ -87,6 +87,9 @@ pub(super) fn search(
     let skipped = if txn.context.slots == SlotRange::ALL { search.offset } else { 0 };
     let mut loader = Loader::new(txn, &index.definition, &search.content);
     for hit in hits.iter_mut().skip(skipped) {
+        if is_late() {
+            return Err(Stop::Reply(search.timed_out()));
+        }
         hit.content = loader.load(&hit.key)?;
     }
     Ok((total, hits))
