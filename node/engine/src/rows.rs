@@ -7,7 +7,7 @@ use crate::snapshot::OwnedSnapshot;
 use crate::tablet::TabletId;
 use crate::write_behind::{Kinds, Version};
 use bytes::Bytes;
-use flotilla_model::keys::{EXPIRY, FIELD_DUE, GARBAGE};
+use flotilla_model::keys::{self, ELEMENT, EXPIRY, FIELD_DUE, GARBAGE};
 use flotilla_model::view::hidden::HiddenRows;
 use flotilla_model::view::{RowIter, Rows};
 use flotilla_topology::ids::GroupId;
@@ -24,18 +24,47 @@ pub struct TabletRows {
     tablet: TabletId,
     /// For scans of the indexes of expiries and garbage.
     due_caching: Caching,
+    /// For point reads, and scans that resume inside a collection.
+    key_caching: Caching,
 }
 
 impl TabletRows {
     /// The rows of a tablet.
     pub fn new(engine: &Arc<Engine>, tablet: TabletId) -> TabletRows {
-        TabletRows { engine: engine.clone(), tablet, due_caching: Caching::Fill }
+        TabletRows {
+            engine: engine.clone(),
+            tablet,
+            due_caching: Caching::Fill,
+            key_caching: Caching::Fill,
+        }
     }
 
-    /// Keeps scans of the indexes of expiries and garbage out of the block cache while they work
-    /// through a backlog. Without one, they poll the same few blocks, which are worth caching.
-    pub fn set_backlog(&mut self, has_backlog: bool) {
-        self.due_caching = if has_backlog { Caching::Bypass } else { Caching::Fill };
+    /// The same rows for expiry and garbage collection, which read data that they then delete.
+    ///
+    /// Point reads do not fill the block cache. Neither do index scans during a backlog; without
+    /// one, they poll the same few blocks, which are worth caching.
+    pub fn for_maintenance(&self, has_backlog: bool) -> TabletRows {
+        let due_caching = if has_backlog { Caching::Bypass } else { Caching::Fill };
+        TabletRows {
+            engine: self.engine.clone(),
+            tablet: self.tablet,
+            due_caching,
+            key_caching: Caching::Bypass,
+        }
+    }
+
+    fn caching_of_scan(&self, start: &[u8]) -> Caching {
+        match start.first() {
+            Some(&(EXPIRY | GARBAGE | FIELD_DUE)) => self.due_caching,
+            // Only a scan that resumes at an element. The collector also probes every string for
+            // elements, and all those probes end in the same few blocks.
+            Some(&ELEMENT)
+                if self.key_caching == Caching::Bypass && keys::decode(start).is_ok() =>
+            {
+                Caching::Bypass
+            }
+            _ => Caching::Fill,
+        }
     }
 
     /// `rows` of this tablet, which contain the writes below `note`, as the source of a scan.
@@ -51,17 +80,14 @@ fn strip(row: StoredRow) -> io::Result<(Bytes, Bytes)> {
 
 impl Rows for TabletRows {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        Ok(self.engine.get(&self.tablet.key(key))?)
+        Ok(self.engine.get_with(&self.tablet.key(key), self.key_caching)?)
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
         if let Err(error) = self.engine.settle(self.tablet, Kinds::within(&range)) {
             return Box::new(std::iter::once(Err(error.into())));
         }
-        let caching = match range.start.first() {
-            Some(&(EXPIRY | GARBAGE | FIELD_DUE)) => self.due_caching,
-            _ => Caching::Fill,
-        };
+        let caching = self.caching_of_scan(&range.start);
         let (Range { start, end }, engine) = (self.tablet.range(&range), &self.engine);
         Box::new(engine.iterate_with(engine.db(), (&start, &end), reverse, caching).map(strip))
     }
@@ -226,7 +252,6 @@ mod tests {
     use super::*;
     use crate::tuning::EngineConfig;
     use flotilla_model::entry::RowOp;
-    use flotilla_model::keys::{self, ELEMENT};
     use flotilla_topology::ids::ReplicaId;
     use flotilla_topology::stamp::Stamp;
     use proptest::prelude::*;
@@ -297,8 +322,7 @@ mod tests {
             );
         };
         let (of_group, _) = FrozenRows::of_group(&engine, GroupId(1)).unwrap();
-        let (mut live, before) = (TabletRows::new(&engine, tablet), usage());
-        live.set_backlog(true);
+        let (live, before) = (TabletRows::new(&engine, tablet).for_maintenance(true), usage());
         scan(&live);
         scan(&of_group);
         scan(&FrozenRows::uncached(&engine, tablet).unwrap());
@@ -309,6 +333,31 @@ mod tests {
         assert!(usage() < before + 4 * 4096, "{} bytes after {before}", usage());
         scan(&FrozenRows::new(&engine, tablet).unwrap());
         assert!(usage() > before + 200 * u64::from(ROWS), "a client's scan is cached");
+    }
+
+    #[test]
+    fn maintenance_reads_cold_keys_without_filling_the_block_cache() {
+        const ROWS: u16 = 2000;
+        let (_dir, engine, tablet) = open();
+        let slot = flotilla_topology::slot::Slot(1);
+        let key =
+            |n: u16| keys::element(slot, b"hash", flotilla_model::Type::Hash, &n.to_be_bytes());
+        // These writes bypass the row cache.
+        let mut batch = rocksdb::WriteBatch::default();
+        for n in 0..ROWS {
+            batch.put_cf(engine.data(), tablet.key(&key(n)), [n as u8; 200]);
+        }
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+        let usage = || engine.property("rocksdb.block-cache-usage");
+        let count = |rows: &dyn Rows| rows.scan(key(0)..key(ROWS), false).flatten().count();
+        let (client, before) = (TabletRows::new(&engine, tablet), usage());
+        let maintenance = client.for_maintenance(false);
+        assert!((0..ROWS).all(|n| maintenance.get(&key(n)).unwrap().is_some()));
+        assert_eq!(count(&maintenance), usize::from(ROWS));
+        assert!(usage() < before + 8 * 4096, "{} bytes after {before}", usage());
+        assert_eq!(count(&client), usize::from(ROWS));
+        assert!(usage() > before + 150 * u64::from(ROWS), "a client's scan is cached");
     }
 
     #[test]

@@ -322,6 +322,15 @@ impl Engine {
 
     /// One row by its full key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.get_with(key, Caching::Fill)
+    }
+
+    /// Like [`Engine::get`], with a choice of whether to fill the block cache.
+    pub(crate) fn get_with(
+        &self,
+        key: &[u8],
+        caching: Caching,
+    ) -> Result<Option<Bytes>, EngineError> {
         if let Some(row) = self.rows.get(key) {
             return Ok(row);
         }
@@ -330,7 +339,7 @@ impl Engine {
             Some(row) => row,
             None => {
                 let started = Instant::now();
-                let row = self.db.get_pinned_cf(self.data(), key);
+                let row = self.db.get_pinned_cf_opt(self.data(), key, &caching.read_options());
                 self.prefetcher.note_read(started.elapsed());
                 row.inspect_err(|error| self.note_error(error))?.map(|v| Bytes::copy_from_slice(&v))
             }

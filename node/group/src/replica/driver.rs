@@ -576,8 +576,8 @@ impl Evaluator {
         if is_stalled && let Some(deadline) = clock.now.checked_sub(UNKNOWN_AFTER) {
             leader.run.give_up(deadline);
         }
-        let kept = leader.housekeep(&self.rows, clock);
-        self.rows.set_backlog(leader.maintenance.pressing);
+        let has_backlog = leader.maintenance.pressing;
+        let kept = leader.housekeep(&self.rows.for_maintenance(has_backlog), clock);
         self.stop_on_error(kept);
         self.follow_home(clock);
         self.propose().await;
