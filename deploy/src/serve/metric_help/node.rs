@@ -92,6 +92,12 @@ const CLIENTS_AND_COMMANDS: &[Metric] = &[
         "Expired keys deleted, or left to compactions, in namespaces that are not synced. Only \
          leaders count them.",
     ),
+    gauge(
+        "flotilla_expiry_backlog_seconds",
+        "`group`",
+        "Time since the oldest key or hash field that awaits removal expired. In a synced \
+         namespace it includes the wait for all peers. Only the leader reports it.",
+    ),
 ];
 
 const RAFT_GROUPS: &[Metric] = &[
@@ -335,6 +341,12 @@ const REPLICATION_BETWEEN_CLUSTERS: &[Metric] = &[
         "`group`",
         "Garbage that the collector examined in its latest step and could not remove yet. \
          `flotilla census` gives the total.",
+    ),
+    gauge(
+        "flotilla_collect_backlog_seconds",
+        "`group`",
+        "Age of the timestamp of the oldest tombstone that awaits garbage collection, including \
+         the wait for all peers. Only the leader reports it.",
     ),
     counter(
         "flotilla_syncer_snapshots_total",

@@ -13,6 +13,7 @@
 
 use crate::context::{GroupContext, eval_context};
 use crate::leader::LeaderClock;
+use crate::leader::overdue::{Overdue, OverdueGauges};
 use crate::leader::pacing::Pacing;
 use crate::proposer::Proposer;
 use crate::proposer::jobs::EntryJob;
@@ -63,6 +64,7 @@ pub struct Maintenance {
     /// The time until the next key expires, if `expired` events are published.
     pub(crate) next_expiry: Option<Duration>,
     pub(crate) pacing: Pacing,
+    pub(super) gauges: OverdueGauges,
     from: GcCursor,
 }
 
@@ -74,6 +76,26 @@ impl Maintenance {
 
     /// Evaluates the maintenance that is due into the open entry, which must be empty.
     pub fn step(
+        &mut self,
+        context: &GroupContext,
+        proposer: &mut Proposer,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+    ) -> io::Result<()> {
+        self.work(context, proposer, rows, clock)?;
+        if self.gauges.is_due(clock.now) {
+            let policy = proposer.policy.options.expiration;
+            let view = View::new(rows, &mut proposer.overlay);
+            let overdue = match self.pressing || self.has_garbage {
+                true => Overdue::read(&view, policy, clock.wall_ms)?,
+                false => Overdue::default(),
+            };
+            self.gauges.set(context.group, overdue, clock.now);
+        }
+        Ok(())
+    }
+
+    fn work(
         &mut self,
         context: &GroupContext,
         proposer: &mut Proposer,

@@ -21,6 +21,7 @@ mod local_expiry_tests;
 pub mod maintenance;
 #[cfg(test)]
 mod notify_tests;
+mod overdue;
 pub(crate) mod pacing;
 mod policy;
 pub(crate) mod script;
