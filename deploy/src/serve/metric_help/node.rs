@@ -274,6 +274,12 @@ const LOG_AND_STORAGE: &[Metric] = &[
          rebuilt or repaired.",
     ),
     gauge(
+        "flotilla_scrub_backlog_bytes",
+        "",
+        "Estimated bytes on disk that the running scrub has yet to read, updated about once a \
+         minute. 0 between passes.",
+    ),
+    gauge(
         "flotilla_storage_rows_estimate",
         "",
         "RocksDB's estimate of the number of rows. One key can have many rows.",

@@ -60,6 +60,15 @@ impl Engine {
         self.damage.get().map(String::as_str)
     }
 
+    /// Approximate bytes that SST and blob files hold of the rows from the key `from` on.
+    pub fn bytes_from(&self, from: &[u8]) -> u64 {
+        let end = vec![u8::MAX; crate::tablet::TabletId::BYTES + 1];
+        let tables = self.size_of(&(from.min(end.as_slice()).to_vec()..end));
+        // Blob files have no key order, so they count in proportion.
+        let share = tables as f64 / self.property("rocksdb.live-sst-files-size").max(1) as f64;
+        tables + (share.min(1.0) * self.property("rocksdb.live-blob-file-size") as f64) as u64
+    }
+
     /// Reads about `bytes` of rows from the key `from` on, which verifies the checksums of their
     /// blocks. Returns the key to continue at, or `None` at the end or after an error. Blocks.
     pub fn scrub(&self, from: &[u8], bytes: usize) -> Option<Vec<u8>> {

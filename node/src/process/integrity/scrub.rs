@@ -31,8 +31,14 @@ const ROW_COST_BYTES: u64 = 64;
 /// Replicas start and catch up first.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(3);
 const PASS_PAUSE: Duration = Duration::from_secs(600);
-/// How often a pass saves its position and measures the stores again.
+/// A pass saves its position and measures the stores again after this many full steps, whenever
+/// their number has doubled, and at least every [`SAVE_INTERVAL`]. So it also advances on a node
+/// that keeps restarting.
+const FIRST_SAVE_STEPS: u64 = 8;
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// A pass that has read more than its estimate doubles its rate for each further eighth of that,
+/// or for this many bytes if they are more.
+const OVERRUN_BYTES_MIN: u64 = 64 << 20;
 
 const FILE: &str = "scrub.json";
 const VERSION: u32 = 1;
@@ -77,6 +83,19 @@ fn step_bytes(bytes: u64) -> usize {
     bytes.div_ceil(steps).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX) as usize
 }
 
+/// The size of a step once a pass has read `read` bytes. Beyond its `estimate`, the pass may be
+/// following rows that are appended faster than it reads, as in a queue or the expiry index. It
+/// then speeds up until it overtakes the writer.
+fn step_bytes_after(read: u64, estimate: u64) -> usize {
+    let doublings = read.saturating_sub(estimate) / (estimate / 8).max(OVERRUN_BYTES_MIN);
+    let doublings = doublings.min(u64::from((STEP_BYTES_MAX / STEP_BYTES_MIN).ilog2()));
+    ((step_bytes(estimate) as u64) << doublings).min(STEP_BYTES_MAX) as usize
+}
+
+fn set_backlog(bytes: u64) {
+    metrics::gauge!("flotilla_scrub_backlog_bytes").set(bytes as f64);
+}
+
 /// The pause after a step. A slow disk is left to others for at least half of the time.
 fn pause_after(took: Duration) -> Duration {
     STEP_INTERVAL.saturating_sub(took).max(took)
@@ -87,9 +106,13 @@ impl Integrity {
     pub fn scrub(self: Arc<Self>, places: Arc<Places>, stop: CancellationToken) {
         tokio::spawn(stop.run_until_cancelled_owned(async move {
             sleep(FIRST_PASS_AFTER).await;
-            loop {
+            // What a resumed pass has skipped may have been damaged while the node was down.
+            if !Pass::run(&self, &places).await {
                 Pass::run(&self, &places).await;
+            }
+            loop {
                 sleep(PASS_PAUSE).await;
+                Pass::run(&self, &places).await;
             }
         }));
     }
@@ -109,16 +132,27 @@ impl Integrity {
 struct Pass<'a> {
     stores: &'a Arc<Integrity>,
     step_bytes: usize,
+    /// The full steps of this pass since the node started, and their bytes.
+    steps: u64,
+    read_bytes: u64,
     saved_at: Instant,
 }
 
 impl Pass<'_> {
-    /// Runs from the saved position to the end.
-    async fn run(stores: &Arc<Integrity>, places: &Places) {
-        let mut pass = Pass { stores, step_bytes: step_bytes(0), saved_at: Instant::now() };
-        pass.measure().await;
+    /// Runs from the saved position to the end. Returns whether it started at the beginning.
+    async fn run(stores: &Arc<Integrity>, places: &Places) -> bool {
+        let mut pass = Pass {
+            stores,
+            step_bytes: step_bytes(0),
+            steps: 0,
+            read_bytes: 0,
+            saved_at: Instant::now(),
+        };
         let position = pass.blocking(|stores| Position::load(&stores.dir)).await;
-        let resumed_log = match position.unwrap_or(Position::START) {
+        let position = position.unwrap_or(Position::START);
+        let is_whole = position == Position::START;
+        pass.measure(position.clone()).await;
+        let resumed_log = match position {
             Position::Rows { from } => {
                 let engine = stores.engine.clone();
                 let step = move |from: Vec<u8>, bytes| engine.scrub(&from, bytes);
@@ -129,7 +163,8 @@ impl Pass<'_> {
         };
         let mut groups: Vec<_> = places.groups().iter().map(|group| group.context.group).collect();
         groups.sort_unstable();
-        for group in groups {
+        let count = groups.len();
+        for (done, group) in groups.into_iter().enumerate() {
             let from = match resumed_log {
                 Some((resumed, _)) if group < resumed => continue,
                 Some((resumed, from)) if group == resumed => from,
@@ -138,6 +173,7 @@ impl Pass<'_> {
             let Some(Ok(log)) = places.group(group).map(|_| stores.logs.group(group)) else {
                 continue;
             };
+            set_backlog(stores.logs.disk_bytes() as u64 * (count - done) as u64 / count as u64);
             // Not beyond the present end: a busy log grows faster than it is scrubbed.
             let end = log.state().last.index;
             let step = move |from, bytes| log.scrub(from, bytes).filter(|next| *next <= end);
@@ -148,6 +184,8 @@ impl Pass<'_> {
             removed => removed,
         })
         .await;
+        set_backlog(0);
+        is_whole
     }
 
     /// Runs `step` from one position to the next, until it returns none.
@@ -159,20 +197,38 @@ impl Pass<'_> {
     ) {
         let mut next = Some(first);
         while let Some(from) = next {
-            if self.saved_at.elapsed() >= SAVE_INTERVAL {
-                let position = position(from.clone());
-                self.store(move |dir| position.save(dir)).await;
-                self.measure().await;
-                self.saved_at = Instant::now();
-            }
             let (step, bytes, began) = (step.clone(), self.step_bytes, Instant::now());
             next = self.blocking(move |_| step(from, bytes)).await.flatten();
-            sleep(pause_after(began.elapsed())).await;
+            let pause = pause_after(began.elapsed());
+            if let Some(reached) = next.clone().map(&position) {
+                self.advance(reached).await;
+            }
+            sleep(pause).await;
         }
     }
 
-    async fn measure(&mut self) {
-        self.step_bytes = step_bytes(self.blocking(Integrity::scrub_bytes).await.unwrap_or(0));
+    /// Records a full step that has ended at `position`.
+    async fn advance(&mut self, position: Position) {
+        self.steps += 1;
+        self.read_bytes += self.step_bytes as u64;
+        let has_doubled = self.steps >= FIRST_SAVE_STEPS && self.steps.is_power_of_two();
+        if has_doubled || self.saved_at.elapsed() >= SAVE_INTERVAL {
+            self.measure(position.clone()).await;
+            self.store(move |dir| position.save(dir)).await;
+            self.saved_at = Instant::now();
+        }
+    }
+
+    /// Sets the rate and, while rows are left, the backlog.
+    async fn measure(&mut self, position: Position) {
+        let estimate = self.blocking(move |stores| {
+            if let Position::Rows { from } = position {
+                set_backlog(stores.engine.bytes_from(&from) + stores.logs.disk_bytes() as u64);
+            }
+            stores.scrub_bytes()
+        });
+        let estimate = estimate.await.unwrap_or(0);
+        self.step_bytes = step_bytes_after(self.read_bytes, estimate);
     }
 
     /// Changes the file. A failure only makes a restart repeat or postpone some reads.
@@ -204,6 +260,22 @@ mod tests {
         assert_eq!([0, u64::MAX].map(step_bytes), [256 << 10, 64 << 20]);
         let pause_ms = |ms| pause_after(Duration::from_millis(ms)).as_millis();
         assert_eq!([0, 50, 400].map(pause_ms), [250, 200, 400]);
+    }
+
+    #[test]
+    fn a_pass_overtakes_a_queue_that_is_written_faster_than_its_first_rate() {
+        const STORE: u64 = 1 << 30;
+        const QUEUE: u64 = 100 << 20;
+        const APPENDED_PER_STEP: u64 = 5 << 20;
+        assert_eq!(step_bytes_after(STORE, STORE), step_bytes(STORE));
+        let (mut read, mut ahead) = (0, QUEUE);
+        while ahead > 0 {
+            let step = step_bytes_after(read, STORE) as u64;
+            read += step;
+            ahead = (ahead + APPENDED_PER_STEP).min(QUEUE).saturating_sub(step);
+            assert!(read < 3 * STORE, "the pass still follows the writer");
+        }
+        assert_eq!(step_bytes_after(u64::MAX, STORE), 64 << 20);
     }
 
     #[test]
