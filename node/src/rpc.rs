@@ -25,6 +25,7 @@ use flotilla_group::messages::transaction::AskRequest;
 use flotilla_group::replica::export::{self, SyncSnapshots};
 use flotilla_group::replica::transfer::encode_applied;
 use flotilla_group::replica::{Group, ReadError};
+use flotilla_group::sync::audit::AuditCheckpoint;
 use flotilla_group::sync::full::export_request::{SourceAnswer, SourceRequest};
 use flotilla_group::sync::full::import_request::StateRequest;
 use flotilla_group::sync::history::HistoryRequest;
@@ -271,6 +272,18 @@ impl NodeService {
         }))
     }
 
+    fn audit_checkpoints(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = SeedRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        let group = self.group(request.group)?;
+        Ok(Box::pin(async move {
+            if group.barrier().await.is_err() {
+                return Ok(group.not_leader::<Vec<AuditCheckpoint>>().encode());
+            }
+            let all = AuditCheckpoint::read_all(&group.rows()).map_err(|e| unreadable(&e))?;
+            Ok(Answer::Done(all).encode())
+        }))
+    }
+
     fn history(&self, from: Role, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let request = HistoryRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.group)?;
@@ -451,6 +464,7 @@ impl NodeService {
             | kinds::CURSORS
             | kinds::LINK_FLOOR
             | kinds::LINK_SEED
+            | kinds::AUDIT_CHECKPOINTS
             | kinds::MERGE_STEP
             | kinds::FULL_STATE => role == Role::Syncer,
             kinds::KEY_COUNTS | kinds::PENALTY => role == Role::Node,
@@ -511,6 +525,7 @@ impl NodeService {
             kinds::LINK_FLOOR => self.floor(payload),
             kinds::NOTICE => self.notice(payload),
             kinds::LINK_SEED => self.seed(payload),
+            kinds::AUDIT_CHECKPOINTS => self.audit_checkpoints(payload),
             kinds::LINK_HISTORY => self.history(peer.role, payload),
             kinds::MARK => self.mark(peer.role, payload),
             kinds::ARRIVAL => self.arrival(payload),

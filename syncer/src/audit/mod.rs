@@ -46,6 +46,7 @@
 //!
 //! * `rule`: the rule for one cell; pure.
 //! * `pass`: one pass over a set of slots: the next request, and the findings; pure.
+//! * `progress`: what a whole pass has left, and its checkpoints; pure.
 //! * `results`: status and metrics.
 //! * `run`: the comparing side.
 //! * `serve`: the responding side.
@@ -57,6 +58,8 @@ pub mod rule;
 mod stripe;
 
 pub mod pass;
+
+mod progress;
 
 pub mod results;
 

@@ -277,6 +277,18 @@ pub fn rotated(slots: SlotRange, start: Slot) -> Vec<SlotRange> {
     vec![SlotRange { first: start, ..slots }, SlotRange { last: Slot(start.0 - 1), ..slots }]
 }
 
+/// Joins consecutive slots into ranges, and keeps their order.
+pub fn ranges(slots: impl IntoIterator<Item = Slot>) -> Vec<SlotRange> {
+    let mut ranges: Vec<SlotRange> = Vec::new();
+    for slot in slots {
+        match ranges.last_mut() {
+            Some(range) if range.last.0 + 1 == slot.0 => range.last = slot,
+            _ => ranges.push(SlotRange { first: slot, last: slot }),
+        }
+    }
+    ranges
+}
+
 /// Processes another sample of a slot. Returns the result once the slot is decided.
 fn sample(
     open: &mut PendingSlot,

@@ -1,6 +1,6 @@
 //! Audit results for one group and peer, as reported to PD with the link status and as metrics.
 
-use super::pass::SlotVerdict;
+use super::pass::{SlotVerdict, ranges};
 use flotilla_topology::api::LinkAudit;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -24,6 +24,8 @@ struct Findings {
     /// The slots that the current pass has compared.
     compared: u64,
     undecided: u64,
+    /// The slots that the current pass has yet to decide.
+    left: u64,
     /// The last complete pass: compared slots, undecided slots, and end time.
     last: Option<(u64, u64, Instant)>,
     began: Instant,
@@ -37,6 +39,7 @@ impl AuditResults {
             different: BTreeSet::new(),
             compared: 0,
             undecided: 0,
+            left: 0,
             last: None,
             began: now,
             waits_for: None,
@@ -47,9 +50,9 @@ impl AuditResults {
         self.findings.lock().as_mut().map(change)
     }
 
-    /// Resets the counters for a new pass.
-    pub fn pass_begins(&self) {
-        self.with(|now| (now.compared, now.undecided) = (0, 0));
+    /// Resets the counters for a whole pass, which may have found slots `equal` before it resumed.
+    pub fn pass_begins(&self, equal: u64, left: u64) {
+        self.with(|now| (now.compared, now.undecided, now.left) = (equal, 0, left));
     }
 
     /// Records decided slots. Returns those that are newly different, for the log.
@@ -58,6 +61,7 @@ impl AuditResults {
             let mut new = Vec::new();
             for (slot, found) in decided {
                 now.compared += 1;
+                now.left = now.left.saturating_sub(1);
                 match found {
                     SlotVerdict::Equal => drop(now.different.remove(slot)),
                     SlotVerdict::Different if now.different.insert(*slot) => new.push(*slot),
@@ -89,15 +93,7 @@ impl AuditResults {
 
     /// The slots that are different, as ranges.
     pub fn different(&self) -> Vec<SlotRange> {
-        let mut ranges: Vec<SlotRange> = Vec::new();
-        let slots = self.with(|now| now.different.clone()).unwrap_or_default();
-        for slot in slots {
-            match ranges.last_mut() {
-                Some(range) if range.last.0 + 1 == slot.0 => range.last = slot,
-                _ => ranges.push(SlotRange { first: slot, last: slot }),
-            }
-        }
-        ranges
+        self.with(|now| ranges(now.different.iter().copied())).unwrap_or_default()
     }
 
     /// The audit status that is reported to PD.
@@ -118,7 +114,8 @@ impl AuditResults {
             return;
         };
         let Some(status) = self.status() else { return };
-        set(peer, group, status.different_slots, status.undecided_slots);
+        let left = self.with(|now| now.left).unwrap_or(0);
+        set(peer, group, status.different_slots, status.undecided_slots, left);
         metrics::gauge!("flotilla_link_audit_age_seconds", &labels(peer, group))
             .set(began.elapsed().as_secs_f64());
     }
@@ -126,7 +123,7 @@ impl AuditResults {
     /// Clears the findings when the audit stops, so that an alert does not fire forever.
     pub fn end(&self, peer: &str, group: GroupId) {
         *self.findings.lock() = None;
-        set(peer, group, 0, 0);
+        set(peer, group, 0, 0, 0);
         metrics::gauge!("flotilla_link_audit_age_seconds", &labels(peer, group)).set(0.0);
     }
 }
@@ -135,10 +132,11 @@ fn labels(peer: &str, group: GroupId) -> [(&'static str, String); 2] {
     [("peer", peer.to_owned()), ("group", group.to_string())]
 }
 
-fn set(peer: &str, group: GroupId, different: u64, undecided: u64) {
+fn set(peer: &str, group: GroupId, different: u64, undecided: u64, left: u64) {
     let labels = labels(peer, group);
     metrics::gauge!("flotilla_link_different_slots", &labels).set(different as f64);
     metrics::gauge!("flotilla_link_undecided_slots", &labels).set(undecided as f64);
+    metrics::gauge!("flotilla_link_audit_backlog_slots", &labels).set(left as f64);
 }
 
 #[cfg(test)]
@@ -150,7 +148,7 @@ mod tests {
         let results = AuditResults::default();
         assert_eq!(results.status(), None);
         results.begin(Instant::now());
-        results.pass_begins();
+        results.pass_begins(0, 8);
         let of = |slots: &[u16], found| -> Vec<(Slot, SlotVerdict)> {
             slots.iter().map(|slot| (Slot(*slot), found)).collect()
         };
@@ -160,7 +158,7 @@ mod tests {
         assert!(results.decided(&found).is_empty(), "they are known");
         assert_eq!(results.status().unwrap().age_seconds, None);
         results.pass_ended(Instant::now());
-        results.pass_begins();
+        results.pass_begins(0, 8);
         results.decided(&of(&[5, 7], SlotVerdict::Undecided));
         let range = |first, last| SlotRange { first: Slot(first), last: Slot(last) };
         assert_eq!(results.different(), [range(5, 6), range(9, 9)]);

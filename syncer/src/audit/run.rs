@@ -1,15 +1,16 @@
 //! The comparing side of an audit: runs one `Pass` after another for a group and a peer. All
 //! waiting happens here.
 //!
-//! A syncer stores nothing, so it cannot know where its predecessor stopped. The first pass starts
-//! at a random slot instead, and wraps around: restarts and moves then keep no slot from being
-//! compared. The pass after an abandoned one starts where that one stopped. Only a pass that has
-//! covered every slot counts as complete.
+//! A long pass stores checkpoints in the group, and continues from the last one after a restart, a
+//! move to another syncer or a failure. Below format level 4 there are none. The first pass starts
+//! at a random slot and wraps around, so that even then restarts keep no slot from being compared.
+//! Only a pass that has covered every slot counts as complete.
 
-use super::pass::{Next, Pass, Request, SamplePair, SlotVerdict, rotated};
+use super::pass::{Next, Pass, Request, SamplePair, SlotVerdict};
+use super::progress::Progress;
 use super::results::AuditResults;
 use super::{Audits, serve};
-use crate::link::dial::LinkStatus as Connection;
+use crate::link::dial::{Link, LinkStatus as Connection};
 use crate::link::stream::Wire;
 use crate::local::leaders::Leaders;
 use crate::route::{Peer, Route};
@@ -17,7 +18,13 @@ use crate::wire::Message;
 use crate::wire::audit::{AuditMessage, Part};
 use flotilla_base::clock;
 use flotilla_group::inspect::digest::SampleRequest;
+use flotilla_group::messages::sync::SeedRequest;
+use flotilla_group::sync::audit::AuditCheckpoint;
+use flotilla_group::sync::home::notice::Notice;
+use flotilla_net::transport::kinds;
 use flotilla_topology::api::{LinkState, LinkStatus, Standing};
+use flotilla_topology::ids::Origin;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{Slot, SlotRange};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -37,6 +44,10 @@ const FAILURES_MAX: u32 = 30;
 const AGAIN_PAUSE: Duration = Duration::from_secs(30);
 /// A link that lags by more than this is not audited, because too many writes are in flight.
 const LAG_SECONDS_MAX: f64 = 10.0;
+/// How often a pass stores its progress, unless passes are due more often.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
+/// The deadline of one request for the stored progress.
+const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(5);
 /// How often the metrics are brought up to date.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -104,36 +115,83 @@ impl Passes {
     async fn run(mut self) {
         let every = self.audit.audits.every;
         sleep(START_SPREAD.min(every).mul_f64(rand::random_range(0.0..1.0))).await;
-        let mut whole_at = Instant::now();
+        let (mut whole_at, mut may_resume) = (Instant::now(), true);
         loop {
             let now = Instant::now();
-            let whole = now >= whole_at;
-            let slots = match whole {
-                true => rotated(self.audit.route.slots, self.start),
-                false => self.audit.results.different(),
-            };
-            if !slots.is_empty() {
-                let ended = self.pass(slots, whole).await;
-                self.wire = None; // a stream is opened for each pass
-                if whole && ended {
+            if now < whole_at {
+                self.pass(self.audit.results.different(), None).await;
+            } else {
+                may_resume = !self.whole_pass(may_resume).await;
+                if !may_resume {
                     whole_at = now + every;
                 }
             }
+            self.wire = None; // a stream is opened for each pass
             let left = whole_at.saturating_duration_since(Instant::now());
             // Pause even if a pass is due, so that a failing one does not spin.
             sleep(if left.is_zero() { HOLD_PAUSE } else { left.min(AGAIN_PAUSE) }).await;
         }
     }
 
-    /// Runs one pass over `slots`, and returns whether it completed.
-    async fn pass(&mut self, slots: Vec<SlotRange>, whole: bool) -> bool {
+    /// Runs a pass over all slots, or the rest of a stored one. Returns whether it completed.
+    async fn whole_pass(&mut self, may_resume: bool) -> bool {
+        let mut progress = match self.begin(may_resume).await {
+            Ok(progress) => progress,
+            Err(reason) => {
+                self.audit.results.waits(reason);
+                return false;
+            }
+        };
+        let (equal, left) = progress.counts();
+        self.audit.results.pass_begins(equal, left);
+        let slots = progress.left_from(self.start);
+        let ended = self.pass(slots, Some(&mut progress)).await;
+        if ended {
+            self.audit.results.pass_ended(Instant::now());
+            self.save(progress.end(clock::wall_ms())).await;
+        }
+        ended
+    }
+
+    /// The progress from which a whole pass starts. The error says why it cannot start yet.
+    async fn begin(&self, may_resume: bool) -> Result<Progress, String> {
+        self.fit()?;
+        let Audit { route, leaders, .. } = &self.audit;
+        let peer = Origin { cluster: route.peer, incarnation: self.link()?.incarnation };
+        let mut stored = Vec::new();
+        if may_resume && self.has_checkpoints() {
+            let (group, kind) = (route.group, kinds::AUDIT_CHECKPOINTS);
+            let request = SeedRequest { group }.encode();
+            let asked = leaders.ask_until_answered::<Vec<AuditCheckpoint>>(
+                group,
+                kind,
+                request,
+                CHECKPOINT_DEADLINE,
+            );
+            let silent = |_| format!("no leader of group {group} answers");
+            stored = timeout(ANSWER_DEADLINE, asked).await.map_err(silent)??;
+        }
+        Ok(Progress::resume((route.origin, peer), route.slots, &stored, clock::wall_ms()))
+    }
+
+    fn has_checkpoints(&self) -> bool {
+        self.audit.leaders.map().is_some_and(|map| map.level >= FormatLevel::FOUR)
+    }
+
+    /// Tries to store a checkpoint. After a failure, the next syncer uses an earlier one.
+    async fn save(&self, checkpoint: Option<AuditCheckpoint>) {
+        let Some(checkpoint) = checkpoint.filter(|_| self.has_checkpoints()) else { return };
+        let Audit { route, leaders, .. } = &self.audit;
+        leaders.notify(route.group, route.origin.incarnation, Notice::Audit(checkpoint)).await;
+    }
+
+    /// Compares `slots`, and returns whether it decided them all. Only a whole pass has `progress`.
+    async fn pass(&mut self, slots: Vec<SlotRange>, mut progress: Option<&mut Progress>) -> bool {
         let route = &self.audit.route;
         let clusters = (route.origin.cluster, route.peer);
         let mut pass = Pass::new(clusters, slots, rand::random(), Instant::now());
-        if whole {
-            self.audit.results.pass_begins();
-        }
-        let mut failures = 0;
+        let save_interval = CHECKPOINT_INTERVAL.min(self.audit.audits.every);
+        let (mut failures, mut saved_at) = (0, Instant::now());
         loop {
             let request = match pass.next(Instant::now()) {
                 Next::Ask(request) => request,
@@ -143,7 +201,7 @@ impl Passes {
                 }
                 Next::Done => break,
             };
-            if let Some(slot) = pass.position().filter(|_| whole) {
+            if let Some(slot) = pass.position().filter(|_| progress.is_some()) {
                 // If this slot makes the pass fail, it comes last in the next one.
                 self.start = Slot(slot.0 + 1);
             }
@@ -158,7 +216,15 @@ impl Passes {
                     failures = 0;
                     let now = Instant::now();
                     match pass.answered(&request, &pair, took, now) {
-                        Ok(decided) => self.report(&decided),
+                        Ok(decided) => {
+                            self.report(&decided);
+                            let Some(progress) = &mut progress else { continue };
+                            progress.decided(&decided);
+                            if now >= saved_at + save_interval {
+                                saved_at = now;
+                                self.save(progress.checkpoint(clock::wall_ms())).await;
+                            }
+                        }
                         Err(reason) => {
                             self.audit.results.waits(reason);
                             sleep(AGAIN_PAUSE).await;
@@ -177,9 +243,6 @@ impl Passes {
                     sleep(HOLD_PAUSE).await;
                 }
             }
-        }
-        if whole {
-            self.audit.results.pass_ended(Instant::now());
         }
         true
     }
@@ -238,11 +301,15 @@ impl Passes {
         Ok((SamplePair { at_ms, ours, theirs }, began.elapsed()))
     }
 
+    fn link(&self) -> Result<Arc<Link>, String> {
+        match &*self.audit.peer.link.borrow() {
+            Connection::Up(link) => Ok(Arc::clone(link)),
+            Connection::Down(reason) => Err(reason.clone()),
+        }
+    }
+
     async fn open(&self) -> Result<Wire, String> {
-        let link = match &*self.audit.peer.link.borrow() {
-            Connection::Up(link) => Arc::clone(link),
-            Connection::Down(reason) => return Err(reason.clone()),
-        };
+        let link = self.link()?;
         let opened = timeout(ANSWER_DEADLINE, link.connection.open_bi()).await;
         let opened = opened.map_err(|_| "the peer accepts no more streams".to_owned())?;
         let (send, receive) = opened.map_err(|error| error.to_string())?;

@@ -115,6 +115,11 @@ const ANTI_ENTROPY_CHECK: &[Metric] = &[
         "`peer`, `group`",
         "Time since the last complete pass. Before the first pass, the time since one became due.",
     ),
+    gauge(
+        "flotilla_link_audit_backlog_slots",
+        "`peer`, `group`",
+        "Slots that the running pass has yet to decide. 0 between passes.",
+    ),
     counter(
         "flotilla_link_audited_slots_total",
         "`peer`",

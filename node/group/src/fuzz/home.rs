@@ -1,12 +1,15 @@
 //! Fuzz targets for the rows and messages of home namespaces.
 
 use crate::fuzz::sample;
+use crate::messages::sync::Answer;
+use crate::sync::audit::AuditCheckpoint;
 use crate::sync::full::import_request::{OpenFullSync, SyncSnapshotMeta};
 use crate::sync::history::Gap;
 use crate::sync::home::notice::{Dependency, Notice, NoticeRequest};
 use crate::sync::home::{HomeRow, LocalRow, Statement};
 use flotilla_base::fuzz::Target;
 use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
 
 pub(super) fn targets() -> Vec<Target> {
@@ -33,7 +36,10 @@ pub(super) fn targets() -> Vec<Target> {
         ..LocalRow::default()
     };
     let dependency = Dependency(sample::mark());
+    let left = vec![SlotRange::partition(0, 3), SlotRange::partition(2, 3)];
+    let checkpoint = AuditCheckpoint { own: origin, peer: origin, saved_ms: 900, left };
     let notices = [
+        Notice::Audit(checkpoint.clone()),
         Notice::Assignment(statement.clone()),
         Notice::RolledBack,
         Notice::CutOff,
@@ -51,6 +57,12 @@ pub(super) fn targets() -> Vec<Target> {
         Target::new("local home row", vec![local], |b| LocalRow::decode(b), LocalRow::encode)
             .sealed(),
         Target::new("notice", notices.into(), |b| NoticeRequest::decode(b), NoticeRequest::encode),
+        Target::new(
+            "audit checkpoints",
+            vec![Answer::Done(vec![checkpoint])],
+            |b| Answer::<Vec<AuditCheckpoint>>::decode(b),
+            Answer::encode,
+        ),
         Target::new("dependency", vec![dependency], |b| Dependency::decode(b), Dependency::encode),
         Target::new("home statement", vec![statement], |b| Statement::decode(b), Statement::encode),
         Target::new("home row", vec![row], |b| HomeRow::decode(b), HomeRow::encode).sealed(),

@@ -239,8 +239,10 @@ impl Leader {
         answer: oneshot::Sender<EntryOutcome>,
     ) -> io::Result<()> {
         let context = self.context.clone();
+        let is_audit = matches!(request.notice, Notice::Audit(_));
+        let level = if is_audit { FormatLevel::FOUR } else { FormatLevel::THREE };
         if request.incarnation != context.origin.incarnation
-            || self.policy.level < FormatLevel::THREE
+            || self.policy.level < level
             || !self.run.synced(&context, rows)?.is_on()
         {
             let _ = answer.send(EntryOutcome::NotApplied);
@@ -256,6 +258,10 @@ impl Leader {
                 Notice::CutOff => home::cut_off(view, moment),
                 Notice::StayOpen(until) => home::stay_open(view, &context, moment, *until),
                 Notice::Guard(guard) => guard::adopt(view, guard),
+                Notice::Audit(checkpoint) => {
+                    checkpoint.store(view);
+                    Ok(())
+                }
                 Notice::Dependency(dependency) => {
                     view.put(keys::single(keys::DEPENDENCY), dependency.encode(), Parts::NONE);
                     Ok(())

@@ -1,6 +1,7 @@
 //! A group's part in replication between clusters: cursors, merging of remote batches, the set of
 //! live clusters, incarnations, reconciliation after a fence, and the conflict log.
 
+pub mod audit;
 pub(crate) mod batch;
 pub mod conflict_counts;
 pub mod conflict_log;

@@ -35,6 +35,7 @@
 //! | 0x77 `DEPENDENCY` | | writes of another group that peers must get first |
 //! | 0x7A `STAGED` | | the large key that a restore is staging |
 //! | 0x7B `PIECE`, 0x7C `INSTALL` | see `staged` | |
+//! | 0x7D `AUDIT` | peer cluster | the progress of the anti-entropy check |
 //!
 //! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
 //! so rows sort by (slot, key, element) and the row ranges of different keys never overlap. The
@@ -116,6 +117,8 @@ pub const STAGED: u8 = 0x7A;
 pub const PIECE: u8 = 0x7B;
 /// The large writes that are committed and not wholly applied. Format level 4.
 pub const INSTALL: u8 = 0x7C;
+/// The progress of the anti-entropy check against each peer. Format level 4.
+pub const AUDIT: u8 = 0x7D;
 
 const ESCAPE: u8 = 0x00;
 const ESCAPED_ZERO: u8 = 0xFF;

@@ -65,8 +65,11 @@ pub const LINK_HISTORY: u16 = 39;
 /// Ask how far a node's replicas of several groups have applied.
 pub const APPLIED: u16 = 40;
 
-/// A notice to the leader of a group with a home.
+/// A notice to the leader of a synced group.
 pub const NOTICE: u16 = 41;
+
+/// Ask a leader for the progress of its group's anti-entropy checks. Needs format level 4.
+pub const AUDIT_CHECKPOINTS: u16 = 44;
 
 /// Ask a node's script cache.
 pub const SCRIPTS: u16 = 55;

@@ -1,9 +1,10 @@
-//! Notices to the leader of a group with a home: the payload of RPC kind 41. Needs format level 3.
+//! Notices to the leader of a synced group: the payload of RPC kind 41. Needs format level 3.
 
 use super::Statement;
 use super::local::{put_guard, take_guard};
 use crate::messages::sync::WireValue;
 use crate::messages::token::WriteMark;
+use crate::sync::audit::AuditCheckpoint;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_failover::policy::Guard;
@@ -30,6 +31,8 @@ pub enum Notice {
     Guard(Guard),
     /// An open group stays open when its cluster rejoins in this incarnation. Needs format level 4.
     StayOpen(Incarnation),
+    /// The anti-entropy check has got this far. Needs format level 4.
+    Audit(AuditCheckpoint),
 }
 
 /// A notice for one group. It is not applied in any other incarnation of the cluster.
@@ -65,6 +68,10 @@ impl NoticeRequest {
                 out.put_u8(6);
                 out.put_u32(incarnation.0);
             }
+            Notice::Audit(checkpoint) => {
+                out.put_u8(7);
+                checkpoint.put(&mut out);
+            }
             Notice::Guard(guard) => {
                 out.put_u8(5);
                 put_guard(&mut out, guard);
@@ -78,7 +85,7 @@ impl NoticeRequest {
         let mut from = Decoder::new(payload);
         from.version(NOTICE_VERSION)?;
         let (group, incarnation) = (from.group()?, Incarnation(from.u32()?));
-        let unknown = from.error("a notice (1 to 6)");
+        let unknown = from.error("a notice (1 to 7)");
         let notice = match from.u8()? {
             1 => Notice::Assignment(Statement::take(&mut from)?),
             2 => Notice::RolledBack,
@@ -86,6 +93,7 @@ impl NoticeRequest {
             4 => Notice::Dependency(Dependency(WriteMark::take(&mut from)?)),
             5 => Notice::Guard(take_guard(&mut from)?),
             6 => Notice::StayOpen(Incarnation(from.u32()?)),
+            7 => Notice::Audit(AuditCheckpoint::take(&mut from)?),
             _ => return Err(unknown),
         };
         from.finish()?;
