@@ -22,7 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 const KEYS: u32 = 200;
 
 /// Has the syncers compare as often as they may, and starts them again.
-fn compare_often(demo: &Demo) {
+pub fn compare_often(demo: &Demo) {
     for (name, _) in demo.pids().iter().filter(|(name, _)| name.contains("syncer")) {
         let config = demo.config(name);
         let text = std::fs::read_to_string(&config).expect("its configuration");
@@ -50,7 +50,7 @@ fn gauge(demo: &Demo, cluster: &str, name: &str) -> f64 {
 }
 
 /// Waits until every group of a cluster was compared as a whole, in a pass that began after `since`.
-fn passes_since(demo: &Demo, cluster: &str, since: Instant) -> Vec<LinkAudit> {
+pub fn passes_since(demo: &Demo, cluster: &str, since: Instant) -> Vec<LinkAudit> {
     eventually(&format!("{cluster} has compared everything"), || {
         let status = status(demo, cluster);
         let audits: Vec<LinkAudit> =

@@ -85,6 +85,7 @@ mod transactions;
 mod tutorial;
 mod two_datacenters;
 mod upgrade;
+mod upkeep;
 mod usage;
 mod waiting_pipelines;
 mod witness;

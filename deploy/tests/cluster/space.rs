@@ -30,7 +30,7 @@ fn standalone(temp: &Path, dir: &Path) -> (Process, Redis) {
 }
 
 /// Bytes of all files below a directory.
-fn bytes_in(dir: &Path) -> u64 {
+pub fn bytes_in(dir: &Path) -> u64 {
     // Files may be deleted meanwhile.
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => bytes_in(&entry.path()),

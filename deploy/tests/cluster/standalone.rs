@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 pub struct Standalone {
-    process: Process,
+    pub process: Process,
     pub port: u16,
 }
 
