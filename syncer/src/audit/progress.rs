@@ -13,6 +13,9 @@ use std::collections::BTreeSet;
 /// A pass that has not advanced for this long starts over. Its results are stale, and a slot that
 /// always fails must not keep the others from being compared again.
 const CHECKPOINT_AGE_MS_MAX: u64 = 3_600_000;
+/// A request covers one range, and under load the slots that are left are scattered. Beyond this
+/// many gaps between them, a resumed pass compares the smallest gaps again.
+const GAPS_MAX: usize = 64;
 
 /// The progress of one pass over all slots of a group.
 pub struct Progress {
@@ -48,7 +51,11 @@ impl Progress {
         if !is_stored {
             left.extend(each(slots));
         }
-        Progress { clusters, slots, saved_left: left.len(), left, is_stored }
+        let (saved_left, parts) = (left.len(), ranges(left.iter().copied()));
+        let mut gaps: Vec<_> = parts.windows(2).map(|it| it[0].last.0 + 1..it[1].first.0).collect();
+        gaps.sort_by_key(|gap| gap.end - gap.start);
+        left.extend(gaps.into_iter().rev().skip(GAPS_MAX).flatten().map(Slot));
+        Progress { clusters, slots, saved_left, left, is_stored }
     }
 
     /// The numbers of slots that have been found equal, and of the others.
@@ -72,7 +79,7 @@ impl Progress {
 
     /// A checkpoint to store, if the pass has advanced since the last one.
     pub fn checkpoint(&mut self, saved_ms: u64) -> Option<AuditCheckpoint> {
-        if self.left.len() == self.saved_left {
+        if self.left.len() >= self.saved_left {
             return None;
         }
         (self.saved_left, self.is_stored) = (self.left.len(), true);
@@ -116,6 +123,18 @@ mod tests {
         assert_eq!(progress.counts(), (3, 7));
         assert_eq!(progress.left_from(Slot(18)), [range(18, 19), range(11, 13), range(16, 17)]);
         assert_eq!(progress.checkpoint(6000), None, "a stalled pass renews no checkpoint");
+    }
+
+    #[test]
+    fn scattered_slots_are_resumed_in_few_ranges() {
+        let mut stored = interrupted();
+        stored[0].left = (0..1000).map(|n| range(2 * n, 2 * n)).collect();
+        stored[0].left.push(range(9000, 9999));
+        let progress =
+            Progress::resume((stored[0].own, stored[0].peer), SlotRange::ALL, &stored, 0);
+        let left = progress.left_from(Slot(0));
+        assert_eq!(left[GAPS_MAX..], [range(9000, 9999)]);
+        assert!((0..1000).all(|n| left.iter().any(|range| range.contains(Slot(2 * n)))));
     }
 
     #[test]
