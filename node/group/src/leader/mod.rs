@@ -43,7 +43,7 @@ use crate::proposer::{ENTRY_BYTES_SOFT_MAX, EntryOutcome, Job, JobId, Proposal, 
 use crate::sync::batch::{self, Merge};
 use crate::sync::full::import::{self, StepResult};
 use crate::sync::full::import_request::{ImportResult, StateRequest};
-use crate::sync::home::notice::NoticeRequest;
+use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{Moment, Statement, settle};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{cursor, enable, incarnation, reconcile};
@@ -158,10 +158,12 @@ pub enum Work {
 }
 
 impl Work {
-    /// Whether this is the traffic of an idle link: a peer's tick, or an acknowledged position.
+    /// Whether this is the traffic of an idle link: a peer's tick, an acknowledged position, or
+    /// an audit's checkpoint.
     pub(crate) fn is_background(&self) -> bool {
         match self {
             Work::Remote { batch, .. } => batch.effects.is_empty(),
+            Work::Notice { request, .. } => matches!(request.notice, Notice::Audit(_)),
             _ => matches!(self, Work::LinkFloor { .. }),
         }
     }

@@ -127,10 +127,14 @@ mod tests {
             for notice in [checkpoint(2, 7), checkpoint(3, 8), checkpoint(2, 9)].map(Notice::Audit)
             {
                 let request = NoticeRequest { group: GROUP, incarnation: HOME.incarnation, notice };
-                solo.submit(Work::Notice { request, answer: oneshot::channel().0 });
+                let work = Work::Notice { request, answer: oneshot::channel().0 };
+                assert!(work.is_background(), "it must not keep an idle group awake");
+                solo.submit(work);
                 solo.land();
             }
             assert!(solo.log.iter().all(|entry| entry.header.slots.is_none()), "no key is written");
+            assert!(solo.log.iter().all(|entry| solo.shipped(entry).is_empty()));
+            assert!(!solo.leader.maintenance.moved, "no tick becomes due");
             AuditCheckpoint::read_all(&solo.rows).unwrap()
         };
         assert!(stored_at(FormatLevel::THREE).is_empty());
