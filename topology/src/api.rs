@@ -10,6 +10,7 @@ mod health;
 mod homes;
 mod levels;
 mod links;
+mod load;
 mod operations;
 mod recovery;
 mod safe_time;
@@ -30,6 +31,7 @@ pub use homes::{
 pub use links::{
     LinkAudit, LinkOp, LinkReason, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View,
 };
+pub use load::{GroupLoad, NodeLoad};
 pub use operations::{
     Operation, OperationKind, OperationState, Placement, PlacementRules, ReplicaMove, SchedulePlan,
     ScheduleRequest, ScheduleStatus,

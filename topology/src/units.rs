@@ -112,6 +112,14 @@ fn scaled(text: &str, units: &[(&str, f64)], expected: &'static str) -> Result<f
     Ok(number * factor)
 }
 
+/// A size for people, in MiB or GiB.
+pub fn format_size(bytes: u64) -> String {
+    match bytes as f64 / f64::from(1 << 20) {
+        mib if mib < 1024.0 => format!("{mib:.1} MiB"),
+        mib => format!("{:.1} GiB", mib / 1024.0),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

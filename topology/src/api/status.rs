@@ -49,6 +49,8 @@ pub struct Facts {
     pub restoring: Vec<GroupId>,
     /// The index of the first problem that is not about homes, restores or fenced peers.
     pub first_local_problem: Option<usize>,
+    /// The size and load of each group that a node has reported, by id.
+    pub groups: Vec<super::GroupLoad>,
 }
 
 /// How a namespace fails over, as `flotilla namespace home` has set it. The default is manual.

@@ -2,6 +2,7 @@
 //! `transfers` in its `/health`, and a leader lists those that cannot finish under `outrun`.
 
 use crate::ids::GroupId;
+use crate::units::format_size;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
@@ -64,9 +65,9 @@ impl Transfer {
 impl fmt::Display for Transfer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Transfer { kind, group, to, .. } = self;
-        write!(f, "{kind} of group {group} to {to}: {}", size(self.done_bytes))?;
+        write!(f, "{kind} of group {group} to {to}: {}", format_size(self.done_bytes))?;
         if let Some(total) = self.total_bytes {
-            write!(f, " of about {}", size(total))?;
+            write!(f, " of about {}", format_size(total))?;
         }
         match self.eta_seconds {
             Some(seconds) if seconds < 120.0 => write!(f, ", ETA {seconds:.0} s"),
@@ -137,13 +138,6 @@ impl fmt::Display for Outrun {
             OutrunCause::Rate => write!(f, "it falls further behind the log of `{from}`; "),
         }?;
         write!(f, "{faster}, or write less")
-    }
-}
-
-fn size(bytes: u64) -> String {
-    match bytes as f64 / f64::from(1 << 20) {
-        mib if mib < 1024.0 => format!("{mib:.1} MiB"),
-        mib => format!("{:.1} GiB", mib / 1024.0),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Replica placement: which nodes host a group's replicas, and which replica should lead.
 //!
 //! Pure decisions that PD makes repeatedly: [`place`] new groups (and [`add_voter`] to an existing
-//! one), plan moves ([`Planner`]), `spread_leaders`, and list the `violations` of a placement.
+//! one), plan moves ([`Planner`]), `balance_leaders`, and list the `violations` of a placement.
 //!
 //! Invariants:
 //! * The spread rule is a hard constraint: a group's replicas are spread evenly over as many
@@ -14,13 +14,19 @@
 //!
 //! PD itself decides which nodes are alive, assigns replica ids, and chooses when to act.
 
+mod disks;
+mod leader_load;
 mod leaders;
 mod moves;
 mod violations;
+mod weights;
 
+pub use disks::{Disks, NoRoom};
+pub use leader_load::balance_leaders;
 pub use leaders::{GroupLeader, spread_leaders};
-pub use moves::{CannotMove, Change, Members, Planner};
+pub use moves::{Balancing, CannotMove, Change, Members, Planner};
 pub use violations::{GroupVoters, Violation, violations};
+pub use weights::Measure;
 
 use crate::api::ClusterMap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -274,5 +280,7 @@ impl Floor {
     }
 }
 
+#[cfg(test)]
+mod balance_tests;
 #[cfg(test)]
 mod tests;

@@ -1,16 +1,37 @@
 //! Plans changes to the replicas of existing groups: off a node, to another count or placement,
-//! and towards an even load.
+//! and towards even sizes (`balance`).
 //!
 //! Invariants:
 //! * No change gives a datacenter a majority of a group, or narrows a group to fewer datacenters
 //!   than it could have. Both are judged over the datacenters that its namespace allows.
 //! * Balancing terminates: each move spreads its group more evenly over datacenters, or keeps that
-//!   spread and lowers the sum of the squared node loads.
+//!   spread and lowers the sum of the squared node weights.
+
+mod balance;
 
 use super::Host;
+use super::disks::{Disks, NoRoom};
+use super::weights::{Measure, VALUE_MAX, Weights};
 use crate::api::Placement;
 use crate::ids::NamespaceId;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Groups of at most this size weigh the same. A higher floor lets empty groups displace data.
+const SIZE_FLOOR: u64 = 2 << 20;
+/// The error of a size that never causes a move, besides its measured swing.
+const SIZE_TOLERANCE_PER_MILLE: i64 = 25;
+
+/// What a planner evens out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Balancing {
+    /// The numbers of replicas. Sizes matter only for disk space.
+    ByCount,
+    /// Bytes, if the difference is large enough to start.
+    AtRest,
+    /// Bytes, down to half of that difference, because moves have started.
+    UnderWay,
+}
 
 /// A group as the planner sees it.
 #[derive(Debug, Clone)]
@@ -88,37 +109,80 @@ pub struct Planner<'a> {
     loads: BTreeMap<&'a str, usize>,
     /// The loads by namespace. Groups of one namespace tend to be of one size.
     shares: BTreeMap<(NamespaceId, &'a str), usize>,
+    weights: Weights<'a>,
+    disks: Disks,
 }
 
 impl<'a> Planner<'a> {
     /// A planner for all `groups` of a cluster. Only hosts that are `alive` get replicas.
     pub fn new(hosts: &'a [Host], groups: &[Members<'a>]) -> Planner<'a> {
+        Planner::with_sizes(hosts, groups, &[], Disks::default(), Balancing::AtRest)
+    }
+
+    /// The same with the `sizes` of the groups, in their order. Methods that take no size treat
+    /// their group as empty.
+    pub fn with_sizes(
+        hosts: &'a [Host],
+        groups: &[Members<'a>],
+        sizes: &[Measure],
+        disks: Disks,
+        balancing: Balancing,
+    ) -> Planner<'a> {
+        let floor = if balancing == Balancing::ByCount { 2 * VALUE_MAX } else { SIZE_FLOOR };
+        let under_way = balancing == Balancing::UnderWay;
         let mut planner = Planner {
             hosts: hosts.iter().map(|host| (host.name.as_str(), host)).collect(),
             datacenters: BTreeMap::new(),
             loads: BTreeMap::new(),
             shares: BTreeMap::new(),
+            weights: Weights::new(floor, SIZE_TOLERANCE_PER_MILLE, under_way),
+            disks,
         };
         for host in hosts {
             let nodes = planner.datacenters.entry(&host.datacenter).or_default();
             nodes.extend(host.alive.then_some(host.name.as_str()));
         }
-        for group in groups {
-            group.nodes.iter().for_each(|node| planner.count(group.namespace, node, 1));
+        for (index, group) in groups.iter().enumerate() {
+            let size = sizes.get(index).copied().unwrap_or_default();
+            group.nodes.iter().for_each(|node| planner.count(group.namespace, size, node, 1));
         }
         planner
     }
 
     /// Makes a change to `group`, and to the loads that later choices go by.
     pub fn apply(&mut self, group: &mut Members<'a>, change: &Change<'a>) {
-        change.add.iter().for_each(|node| self.count(group.namespace, node, 1));
-        change.remove.iter().for_each(|node| self.count(group.namespace, node, -1));
+        self.apply_sized(group, Measure::default(), change);
+    }
+
+    /// As [`Planner::apply`]. A replica that leaves frees no disk space until it is deleted.
+    pub fn apply_sized(&mut self, group: &mut Members<'a>, size: Measure, change: &Change<'a>) {
+        for node in &change.add {
+            self.count(group.namespace, size, node, 1);
+            self.disks.reserve(node, size.value());
+        }
+        change.remove.iter().for_each(|node| self.count(group.namespace, size, node, -1));
         group.nodes = group.after(change);
     }
 
     /// Moves a group's replica off a node.
     pub fn evacuate(&self, group: &Members<'a>, node: &'a str) -> Result<Change<'a>, CannotMove> {
-        self.fill(group, Change { add: Vec::new(), remove: vec![node] }, 1)
+        self.evacuate_sized(group, Measure::default(), node)
+    }
+
+    /// As [`Planner::evacuate`]. If the spread rule leaves only disks without room, the change
+    /// fails [`Planner::check_disks`].
+    pub fn evacuate_sized(
+        &self,
+        group: &Members<'a>,
+        size: Measure,
+        node: &'a str,
+    ) -> Result<Change<'a>, CannotMove> {
+        self.fill(group, size, Change { add: Vec::new(), remove: vec![node] }, 1)
+    }
+
+    /// Refuses a change that would fill a disk.
+    pub fn check_disks(&self, size: Measure, change: &Change<'a>) -> Result<(), NoRoom> {
+        change.add.iter().try_for_each(|node| self.disks.check(node, size.value()))
     }
 
     /// The next change towards `replicas` replicas within the group's placement; `None` if it has
@@ -128,17 +192,27 @@ impl<'a> Planner<'a> {
         group: &Members<'a>,
         replicas: usize,
     ) -> Option<Result<Change<'a>, CannotMove>> {
+        self.conform_sized(group, Measure::default(), replicas)
+    }
+
+    /// As [`Planner::conform`]. The change may fail [`Planner::check_disks`].
+    pub fn conform_sized(
+        &self,
+        group: &Members<'a>,
+        size: Measure,
+        replicas: usize,
+    ) -> Option<Result<Change<'a>, CannotMove>> {
         if group.nodes.len() > replicas {
             return Some(Ok(self.shrink(group, replicas)));
         }
         let mut nodes = group.nodes.iter();
         if let Some(node) = nodes.find(|node| !group.placement.allows(self.datacenter(node))) {
-            return Some(self.evacuate(group, node));
+            return Some(self.evacuate_sized(group, size, node));
         }
         if group.nodes.len() < replicas {
-            return Some(self.fill(group, Change::default(), replicas - group.nodes.len()));
+            return Some(self.fill(group, size, Change::default(), replicas - group.nodes.len()));
         }
-        self.reach_leader_datacenter(group).map(Ok)
+        self.reach_leader_datacenter(group, size).map(Ok)
     }
 
     /// Refuses a group that breaks the spread rule.
@@ -154,17 +228,7 @@ impl<'a> Planner<'a> {
     where
         'a: 'g,
     {
-        let mut by_load = self.datacenters.clone();
-        by_load.values_mut().for_each(|nodes| nodes.sort_by_key(|node| (self.load(node), *node)));
-        let mut best = None;
-        for (key, group) in groups {
-            if let Some((gain, from, to)) = self.best_move(group, &by_load)
-                && best.as_ref().is_none_or(|(most, _, _)| gain > *most)
-            {
-                best = Some((gain, key, Change { add: vec![to], remove: vec![from] }));
-            }
-        }
-        best.map(|(_, key, change)| (key, change))
+        self.balance_sized(groups.map(|(key, group)| (key, group, Measure::default())))
     }
 
     /// About how many moves even out the nodes within each datacenter.
@@ -178,42 +242,24 @@ impl<'a> Planner<'a> {
         self.datacenters.values().map(moves).sum()
     }
 
-    /// A group's best move, with a key that ranks it among those of other groups.
-    fn best_move(
-        &self,
-        group: &Members<'a>,
-        by_load: &BTreeMap<&'a str, Vec<&'a str>>,
-    ) -> Option<([isize; 4], &'a str, &'a str)> {
-        let counts = self.counts(&group.nodes);
-        let count = |datacenter: &str| counts.get(datacenter).copied().unwrap_or(0);
-        let share = |node: &'a str| self.share(group.namespace, node) as isize;
-        let mut best = None;
-        for (&there, nodes) in by_load.iter().filter(|(name, _)| group.placement.allows(name)) {
-            let Some(&to) = nodes.iter().find(|node| is_free(group, node)) else { continue };
-            for &from in &group.nodes {
-                let here = self.datacenter(from);
-                let holds_leader = group.placement.leader_datacenter.as_deref() == Some(here);
-                if here != there
-                    && (count(there) >= count(here) || (holds_leader && count(here) == 1))
-                {
-                    continue;
-                }
-                let spreads = here != there && count(there) + 1 < count(here);
-                let gap = self.load(from) as isize - self.load(to) as isize;
-                if spreads || gap >= 2 {
-                    let follower = isize::from(from != group.leader);
-                    let gain = [isize::from(spreads), gap, share(from) - share(to), follower];
-                    best = best.max(Some((gain, from, to)));
-                }
-            }
-        }
-        best
-    }
-
-    /// Adds `more` nodes to a change, each from the emptiest datacenter that has a free one.
+    /// Adds `more` nodes to a change: ones with room on their disks, if the spread rule allows.
     fn fill(
         &self,
         group: &Members<'a>,
+        size: Measure,
+        change: Change<'a>,
+        more: usize,
+    ) -> Result<Change<'a>, CannotMove> {
+        self.fill_within(&self.disks, group, size, change.clone(), more)
+            .or_else(|_| self.fill_within(&Disks::default(), group, size, change, more))
+    }
+
+    /// Takes each node from the emptiest datacenter that has a free one.
+    fn fill_within(
+        &self,
+        disks: &Disks,
+        group: &Members<'a>,
+        size: Measure,
         mut change: Change<'a>,
         more: usize,
     ) -> Result<Change<'a>, CannotMove> {
@@ -222,12 +268,13 @@ impl<'a> Planner<'a> {
             let allowed = self.datacenters.iter().filter(|(name, _)| group.placement.allows(name));
             let nodes = allowed.flat_map(|(_, nodes)| nodes.iter().copied());
             let free = nodes.filter(|node| is_free(group, node) && !change.add.contains(node));
+            let free = free.filter(|node| disks.check(node, size.value()).is_ok());
             let best = free.min_by_key(|&node| {
                 let datacenter = self.datacenter(node);
                 let count = counts.get(datacenter).copied().unwrap_or(0);
                 let for_leader =
                     count == 0 && group.placement.leader_datacenter.as_deref() == Some(datacenter);
-                (count, !for_leader, self.load(node), self.share(group.namespace, node), node)
+                (count, !for_leader, self.rank(node, size), self.share(group.namespace, node), node)
             });
             change.add.push(best.ok_or(CannotMove::NoFreeNode)?);
         }
@@ -256,7 +303,7 @@ impl<'a> Planner<'a> {
                 kept.iter().filter(unwanted).count(),
                 wanted_leader.is_some_and(|datacenter| !counts.contains_key(datacenter)),
                 !kept.contains(&group.leader),
-                kept.iter().map(|node| self.load(node)).sum::<usize>(),
+                kept.iter().map(|node| self.weights.total(node).weight).sum::<i64>(),
             )
         });
         let kept = kept.unwrap_or_default();
@@ -266,14 +313,15 @@ impl<'a> Planner<'a> {
 
     /// Moves a replica into the leaders' datacenter, if the group has none there and a node is
     /// free. That never worsens the spread.
-    fn reach_leader_datacenter(&self, group: &Members<'a>) -> Option<Change<'a>> {
+    fn reach_leader_datacenter(&self, group: &Members<'a>, size: Measure) -> Option<Change<'a>> {
         let wanted = group.placement.leader_datacenter.as_deref()?;
         let counts = self.counts(&group.nodes);
         let nodes = self.datacenters.get(wanted).filter(|_| !counts.contains_key(wanted))?;
         let free = nodes.iter().copied().filter(|node| is_free(group, node));
-        let to = free.min_by_key(|&node| (self.load(node), node))?;
+        let to = free.min_by_key(|&node| (self.rank(node, size), node))?;
         let nodes = group.nodes.iter().copied();
-        let from = nodes.max_by_key(|&node| (counts[self.datacenter(node)], self.load(node)))?;
+        let from =
+            nodes.max_by_key(|&node| (counts[self.datacenter(node)], self.rank(node, size)))?;
         Some(Change { add: vec![to], remove: vec![from] })
     }
 
@@ -322,6 +370,12 @@ impl<'a> Planner<'a> {
         counts
     }
 
+    /// Orders nodes from the emptiest to the fullest, for a group of this size.
+    fn rank(&self, node: &str, size: Measure) -> (bool, (i64, i64)) {
+        let is_full = self.disks.check(node, size.value()).is_err();
+        (is_full, self.weights.rank(node, self.weights.is_light(size)))
+    }
+
     fn load(&self, node: &str) -> usize {
         self.loads.get(node).copied().unwrap_or(0)
     }
@@ -330,7 +384,8 @@ impl<'a> Planner<'a> {
         self.shares.get(&(namespace, node)).copied().unwrap_or(0)
     }
 
-    fn count(&mut self, namespace: NamespaceId, node: &'a str, by: isize) {
+    fn count(&mut self, namespace: NamespaceId, size: Measure, node: &'a str, by: isize) {
+        self.weights.count(node, size, by as i64);
         let load = self.loads.entry(node).or_default();
         *load = load.saturating_add_signed(by);
         let share = self.shares.entry((namespace, node)).or_default();

@@ -1,0 +1,67 @@
+//! The sizes and loads of groups, by which PD places replicas and leaders.
+
+use crate::ids::GroupId;
+use serde::{Deserialize, Serialize};
+
+/// The size and load of one replica in a heartbeat, or of a whole group in a status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct GroupLoad {
+    /// The group.
+    pub group: GroupId,
+    /// Compressed bytes in a replica's data files. For a group, the median of its replicas.
+    pub bytes: u64,
+    /// The largest recent fall of `bytes`, which shows how much compactions make it vary.
+    pub swing_bytes: u64,
+    /// A moving average. For a group, the sum over its replicas.
+    pub commands_per_second: u64,
+}
+
+impl GroupLoad {
+    /// The figures of a group whose size is steady.
+    pub fn new(group: GroupId, bytes: u64, commands_per_second: u64) -> GroupLoad {
+        GroupLoad { group, bytes, swing_bytes: 0, commands_per_second }
+    }
+}
+
+/// What a node has measured, sent with each heartbeat.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NodeLoad {
+    /// Its running replicas.
+    pub groups: Vec<GroupLoad>,
+    /// Free bytes beyond its reserve and the space for compactions; `None` if that is unknown.
+    pub spare_bytes: Option<u64>,
+    /// The node has just started, so its moving averages are still too low.
+    pub warming_up: bool,
+}
+
+impl NodeLoad {
+    /// The figures of a node that has warmed up.
+    pub fn new(groups: Vec<GroupLoad>, spare_bytes: Option<u64>) -> NodeLoad {
+        NodeLoad { groups, spare_bytes, warming_up: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{Call, PdCall, PdRequest};
+
+    #[test]
+    fn a_load_has_a_fixed_json_form_that_earlier_releases_ignore() {
+        let beat = PdRequest::NodeHeartbeat { name: "n1".into(), replicas: vec![], report: None };
+        let mut call = Call::new(beat);
+        call.load = Some(NodeLoad::new(vec![GroupLoad::new(GroupId(3), 70, 5)], Some(9)));
+        let text = serde_json::to_string(&call).unwrap();
+        let golden = concat!(
+            r#""load":{"groups":[{"group":3,"bytes":70,"swing_bytes":0,"commands_per_second":5}],"#,
+            r#""spare_bytes":9,"warming_up":false}"#
+        );
+        assert!(text.contains(golden), "{text}");
+        assert_eq!(serde_json::from_str::<Call>(&text).unwrap(), call);
+        assert_eq!(serde_json::from_str::<PdCall>(&text).unwrap(), call.base);
+    }
+}

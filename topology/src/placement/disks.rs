@@ -1,0 +1,62 @@
+//! Accounts for the disk space that nodes have left for new replicas.
+
+use crate::units::format_size;
+use std::collections::BTreeMap;
+
+/// Why a node's disk cannot take a replica.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NoRoom {
+    /// The replica would fill the disk.
+    #[error(
+        "a replica needs {} on node `{node}`, whose disk has {} to spare: add disk space or a node",
+        format_size(*needed),
+        format_size(*spare)
+    )]
+    Full {
+        /// The node.
+        node: String,
+        /// The replica's bytes, with headroom.
+        needed: u64,
+        /// The bytes that are left after the replicas that are on their way.
+        spare: u64,
+    },
+    /// The node has only just started.
+    #[error("node `{0}` has not reported its free disk space yet: wait a moment")]
+    Unreported(String),
+}
+
+/// The spare bytes of nodes. A node that is not listed takes any replica.
+#[derive(Debug, Clone, Default)]
+pub struct Disks(BTreeMap<String, Option<u64>>);
+
+impl Disks {
+    /// Lists a node. `None` means that its report is still expected.
+    pub fn insert(&mut self, node: &str, spare_bytes: Option<u64>) {
+        self.0.insert(node.to_owned(), spare_bytes);
+    }
+
+    /// Sets space aside for a replica that is on its way to a node.
+    pub fn reserve(&mut self, node: &str, bytes: u64) {
+        if let Some(Some(spare)) = self.0.get_mut(node) {
+            *spare = spare.saturating_sub(with_headroom(bytes));
+        }
+    }
+
+    /// Refuses a replica that does not fit on a node.
+    pub fn check(&self, node: &str, bytes: u64) -> Result<(), NoRoom> {
+        let needed = with_headroom(bytes);
+        match self.0.get(node) {
+            Some(&Some(spare)) if spare < needed => {
+                Err(NoRoom::Full { node: node.to_owned(), needed, spare })
+            }
+            Some(None) if needed > 0 => Err(NoRoom::Unreported(node.to_owned())),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Sizes are estimates, and a group grows while it is copied.
+fn with_headroom(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 4)
+}
