@@ -3,6 +3,7 @@
 //! All three are made from the same observations, and none depends on PD being up:
 //! * `replicas`: whether each local replica has a working leader, keeps up and commits.
 //! * `failures`: whether client requests have failed lately.
+//! * `load`: the size and load of each local replica.
 //! * `probes`: which other nodes answer.
 //! * `link_lag`: the age of the oldest client write that each peer cluster lacks.
 //! * `safe_time`: up to when the local replicas have all writes of each peer cluster.
@@ -15,6 +16,7 @@
 pub mod availability;
 mod failures;
 mod link_lag;
+mod load;
 mod probes;
 mod replicas;
 mod safe_time;
@@ -32,7 +34,7 @@ use flotilla_group::replica::Group;
 use flotilla_group::sync::conflict_counts;
 use flotilla_net::http::Health;
 use flotilla_topology::api::{
-    ClusterMap, GroupInfo, GroupSafeTime, NodeReport, NodeUsage, ReplicaInfo,
+    ClusterMap, GroupInfo, GroupSafeTime, NodeLoad, NodeReport, NodeUsage, ReplicaInfo,
 };
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
@@ -58,6 +60,7 @@ struct Observed {
     disk_full: bool,
     failures: Failures,
     usage: Option<NodeUsage>,
+    load: Option<NodeLoad>,
     sampled: Option<Instant>,
     replicas: BTreeMap<(GroupId, ReplicaId), ReplicaWatch>,
     unreachable: BTreeSet<String>,
@@ -82,6 +85,11 @@ impl Monitor {
     /// Whether the node lacks the cluster's ACL users, and so serves no client.
     pub fn note_users_unknown(&self, unknown: bool) {
         self.0.lock().users_unknown = unknown;
+    }
+
+    /// The sizes and loads of the replicas; `None` before the first sample.
+    pub fn load(&self) -> Option<NodeLoad> {
+        self.0.lock().load.clone()
     }
 
     /// Local groups that have no working leader.
@@ -129,6 +137,7 @@ pub fn start(
     tokio::spawn(until().run_until_cancelled_owned(probes::run(keeper.clone(), rtt)));
     tokio::spawn(until().run_until_cancelled_owned(link_lag::run(keeper.clone())));
     tokio::spawn(until().run_until_cancelled_owned(keeper.places.clone().follow_peer_nodes()));
+    tokio::spawn(until().run_until_cancelled_owned(load::run(keeper.clone(), Disk::of(config))));
     let sampling = sample(keeper.clone(), router.clone(), activity, Disk::of(config));
     tokio::spawn(until().run_until_cancelled_owned(sampling));
 }

@@ -38,6 +38,8 @@ mod read;
 
 mod key_count;
 
+mod load;
+
 mod marks;
 
 #[cfg(test)]
@@ -80,6 +82,7 @@ use flotilla_topology::ids::{ClusterId, ReplicaId};
 use flotilla_topology::policy::{Policy, SharedPolicy};
 use parking_lot::Mutex;
 use std::io;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -126,6 +129,8 @@ pub struct Group {
     /// The last write that this replica has followed with an announcement, see [`Group::mark`].
     announced: Mutex<Option<flotilla_topology::stamp::Hlc>>,
     messaging: Arc<feed::Messaging>,
+    /// See [`Group::commands_served`].
+    served: AtomicU64,
 }
 
 impl Group {
@@ -193,6 +198,7 @@ impl Group {
             announced: Mutex::default(),
             namespace,
             messaging,
+            served: AtomicU64::new(0),
         })
     }
 
@@ -295,7 +301,7 @@ impl Group {
     /// Watches keys or executes a transaction, if this replica leads.
     pub async fn ask(&self, ask: Ask) -> Outcome {
         let (answer, outcomes) = oneshot::channel();
-        if self.work.send(Work::Ask { ask, answer }.into()).await.is_err() {
+        if self.work.send(self.queued(Work::Ask { ask, answer })).await.is_err() {
             return Outcome::NotApplied { leader: None };
         }
         let outcome = outcomes.await.ok().and_then(|mut outcomes| outcomes.pop());

@@ -32,6 +32,7 @@ fn rows_of_effect(body: &Bytes) -> impl Iterator<Item = Bytes> + use<> {
 impl Group {
     /// Prepares work for the evaluator's queue, and starts loading its rows if that pays.
     pub(super) fn queued(&self, work: Work) -> Queued {
+        self.count_work(&work);
         match &work {
             _ if !self.engine.has_costly_reads() => {}
             Work::Exec { commands, .. } => self.prefetch(rows_of_commands(commands)),

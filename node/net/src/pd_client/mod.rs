@@ -15,7 +15,9 @@ use crate::transport::{Class, Client, Expect, RpcError, kinds};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::{checked_json, files};
-use flotilla_topology::api::{Call, ClusterMap, LockedKey, PdRequest, PdResponse, Response};
+use flotilla_topology::api::{
+    Call, ClusterMap, LockedKey, NodeLoad, PdRequest, PdResponse, Response,
+};
 use flotilla_topology::ids::{Epoch, GroupId, Role};
 use parking_lot::Mutex;
 use std::io;
@@ -98,6 +100,7 @@ struct Core {
     process: u64,
     unprotected: AtomicBool,
     locked_keys: Mutex<Vec<LockedKey>>,
+    load: Mutex<Option<NodeLoad>>,
     pds: Mutex<Pds>,
     map_file: Option<PathBuf>,
     /// The version of the map in the file. Locked during a write, so that an older map cannot
@@ -131,6 +134,7 @@ impl PdClient {
             process: *PROCESS,
             unprotected: AtomicBool::new(false),
             locked_keys: Mutex::default(),
+            load: Mutex::default(),
             pds: Mutex::new(Pds { configured: addrs, clients }),
             map_file: None,
             kept: tokio::sync::Mutex::default(),
@@ -173,6 +177,11 @@ impl PdClient {
     /// Tells PD with every later call which keys a restore has locked.
     pub fn report_locked_keys(&self, keys: Vec<LockedKey>) {
         *self.core.locked_keys.lock() = keys;
+    }
+
+    /// Tells PD these sizes and loads with the node's next heartbeat.
+    pub fn report_load(&self, load: Option<NodeLoad>) {
+        *self.core.load.lock() = load;
     }
 
     /// Appears to PD as a process of its own, so that PD can tell apart two nodes that one program
@@ -260,6 +269,9 @@ impl Core {
         call.base.certificate_seconds_left = crate::tls::certificate_seconds_left();
         call.unprotected = self.unprotected.load(Ordering::Relaxed);
         call.locked_keys = self.locked_keys.lock().clone();
+        if matches!(request, PdRequest::NodeHeartbeat { .. }) {
+            call.load = self.load.lock().take();
+        }
         let payload = serde_json::to_vec(&call)
             .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
         let payload = Bytes::from(payload);

@@ -154,6 +154,7 @@ pub(super) async fn send_heartbeats(
                 let report = move || pd.report_locked_keys(archives::locked_keys(&groups));
                 scan = Some(tokio::task::spawn_blocking(report));
             }
+            pd.report_load(keeper.monitor.load());
             // The report first: the voters must be at least as new as its map epoch.
             let report = Some(keeper.report());
             PdRequest::NodeHeartbeat { name: name(), replicas: keeper.statuses(), report }
