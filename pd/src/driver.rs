@@ -128,8 +128,14 @@ impl DriverHandle {
     /// Submits a request of this process itself, which must not be a watch.
     pub async fn ask(&self, request: PdRequest) -> Option<Response> {
         let level = FormatLevel::CURRENT;
-        self.call(Input::Request { process: 0, certificate_seconds_left: None, level, request })
-            .await
+        self.call(Input::Request {
+            process: 0,
+            certificate_seconds_left: None,
+            level,
+            load: None,
+            request,
+        })
+        .await
     }
 
     /// Submits an input, and returns its answer. `None` if the queue is full.

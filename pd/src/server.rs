@@ -171,7 +171,9 @@ async fn answer(
         PdRequest::WatchAssignments { name, version } => {
             return Ok(watch_assignments(&driver, &name, version, stop).await);
         }
-        request => Input::Request { process, certificate_seconds_left, level, request },
+        request => {
+            Input::Request { process, certificate_seconds_left, level, load: call.load, request }
+        }
     };
     let mut response = driver.call(input).await.ok_or_else(busy)?;
     match &mut response.answer {

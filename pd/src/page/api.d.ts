@@ -112,6 +112,7 @@ export interface Status {
   links: GroupLink[];
   problems: string[];
   health?: Health | null;
+  facts?: { groups: { group: number; bytes: number; commands_per_second: number }[] };
 }
 
 export interface Member {

@@ -1,7 +1,7 @@
 // The table of each cluster's Raft groups.
 
 import { badge, make, quiet, table } from "./dom.js";
-import { UNKNOWN, count, seconds } from "./format.js";
+import { UNKNOWN, bytes, count, number, seconds } from "./format.js";
 import { stateBadge } from "./links.js";
 
 /** @import { Cluster, Group, Status } from "./api.js" */
@@ -13,7 +13,8 @@ const ROWS_MAX = 256;
  * @param {Cluster} cluster
  * @param {Status} status
  */
-function groupTable(cluster, { map, links, health }) {
+function groupTable(cluster, { map, links, health, facts }) {
+  const loads = new Map(facts?.groups.map((load) => [load.group, load]));
   const reports = new Map(links.map((link) => [`${link.group}/${link.peer}`, link]));
   const lags = new Map(health?.lags.map((lag) => [`${lag.group}/${lag.peer}`, lag.seconds]));
   const down = new Set(map.nodes.filter((node) => !node.alive).map((node) => node.name));
@@ -37,13 +38,17 @@ function groupTable(cluster, { map, links, health }) {
       String(group.id),
       map.namespaces.find((namespace) => namespace.id === group.namespace)?.name,
       `${group.slots.first}–${group.slots.last}`,
+      bytes(loads.get(group.id)?.bytes),
+      number(loads.get(group.id)?.commands_per_second),
       leader ? [leader, quiet(preferred)] : badge("bad", "none"),
       group.replicas.map(({ node }) => (down.has(node) ? `${node} (down)` : node)).join(", "),
       group.learners.map((learner) => learner.syncer).join(", ") || quiet(UNKNOWN),
       ...map.peers.map((peer) => linkCell(`${group.id}/${peer.id}`)),
     ];
   });
-  const titles = ["#Group", "Namespace", "#Slots", "Leader", "Replicas", "Syncer"];
+  const titles = [
+    "#Group", "Namespace", "#Slots", "#Size", "#Commands/s", "Leader", "Replicas", "Syncer",
+  ];
   const peers = map.peers.map((peer) => `To ${peer.name}`);
   return [
     table(`Groups of ${cluster.name}`, [...titles, ...peers], rows),

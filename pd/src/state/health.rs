@@ -93,6 +93,7 @@ impl State {
     /// Drops what is known of members that were removed.
     pub(super) fn forget_removed(&mut self) {
         let (durable, reports) = (&self.durable, &mut self.live.reports);
+        self.live.loads.retain(|name, _| durable.nodes.contains_key(name));
         reports.nodes.retain(|name, _| durable.nodes.contains_key(name));
         reports.heartbeats.retain(|(role, name), _| match role {
             Role::Node => durable.nodes.contains_key(name),

@@ -108,6 +108,8 @@ pub(super) struct Live {
     pub syncers: BTreeMap<String, SyncerLive>,
     /// The last storage report of each node, by name.
     pub storage: BTreeMap<String, super::schedule::rebuild::Reported>,
+    /// The last sizes and loads of each node, by name. Its groups are sorted.
+    pub loads: BTreeMap<String, Arc<flotilla_topology::api::NodeLoad>>,
     /// What members report about their health.
     pub reports: Reports,
     /// The format levels that members have reported.

@@ -141,6 +141,8 @@ pub enum Input {
         certificate_seconds_left: Option<i64>,
         /// The format level of the caller's release.
         level: FormatLevel,
+        /// The sizes and loads that come with a node's heartbeat.
+        load: Option<flotilla_topology::api::NodeLoad>,
         /// The request to handle.
         request: PdRequest,
     },
@@ -348,7 +350,8 @@ impl State {
             Input::OwnHeartbeat { name, certificate_seconds_left, shared } => {
                 Ok(Some(next.own_heartbeat(name, certificate_seconds_left, shared)))
             }
-            Input::Request { process, certificate_seconds_left, level, request } => {
+            Input::Request { process, certificate_seconds_left, level, load, request } => {
+                next.take_load(&request, level, load);
                 next.count_heartbeat(&request, certificate_seconds_left);
                 next.request_at_level(process, level, request).map(Some)
             }
@@ -394,6 +397,7 @@ impl State {
         facts.store_lost = self.behind().is_some();
         facts.expected_returns = self.expected_peers().map(|peer| peer.id).collect();
         facts.spared = self.spared();
+        facts.groups = self.group_loads();
         facts.rejoining = self.return_reports().any(|report| report.rejoining);
         self.note_failover(&mut facts);
         for report in self.durable.nodes.keys().filter_map(|node| self.report_of(node)) {

@@ -145,8 +145,14 @@ impl World {
 
     fn ask_as(&mut self, process: u64, request: PdRequest) -> PdResponse {
         let level = FormatLevel::CURRENT;
-        self.input(Input::Request { process, certificate_seconds_left: None, level, request })
-            .expect("requests are answered")
+        self.input(Input::Request {
+            process,
+            certificate_seconds_left: None,
+            level,
+            load: None,
+            request,
+        })
+        .expect("requests are answered")
     }
 
     fn refused(&mut self, request: PdRequest) -> String {

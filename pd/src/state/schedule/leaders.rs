@@ -1,5 +1,5 @@
-//! Keeps the preferred leaders even, and in the datacenter that their namespace asks for. A group's
-//! leader transfers its leadership when the map prefers another replica.
+//! Evens out the load of the preferred leaders, within the datacenter that their namespace
+//! asks for. A group's leader transfers its leadership when the map prefers another replica.
 //!
 //! The choice does not depend on which nodes are up, so a restart changes no preference.
 
@@ -8,7 +8,7 @@ use crate::state::State;
 use crate::state::durable::GroupRecord;
 use flotilla_topology::api::{OperationKind, OperationState};
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::placement::{GroupLeader, Host, spread_leaders};
+use flotilla_topology::placement::{GroupLeader, Host, balance_leaders};
 use std::collections::BTreeMap;
 
 /// Leader transfers in flight. Each pauses its group's writes for some milliseconds.
@@ -72,7 +72,9 @@ impl State {
     pub(super) fn plan_leaders(&mut self, backlog: &mut Backlog) {
         let schedule = self.schedule();
         // Replica moves change which leaders are possible, so evening out comes after them.
-        let evens_out = self.balances() && schedule.moves.is_empty();
+        let evens_out = self.balances()
+            && schedule.moves.is_empty()
+            && !self.durable.groups.values().any(|it| self.awaits_load(&it.preferred_leader));
         if !evens_out && schedule.rules.namespaces.is_empty() {
             return;
         }
@@ -98,7 +100,7 @@ impl State {
         // One batch at a time: half a chain of transfers is not more even than none.
         let room = if schedule.transfers.is_empty() { TRANSFERS_MAX } else { 0 };
         let mut decided = Vec::new();
-        for (id, node) in spread_leaders(&hosts, &choices) {
+        for (id, node) in self.choose_leaders(&hosts, &choices) {
             let group = &self.durable.groups[&id];
             if node == group.preferred_leader {
                 continue;
@@ -118,6 +120,18 @@ impl State {
             let operation = self.schedule_mut().begin(&kind);
             self.start_transfer(operation, group, node);
         }
+    }
+
+    fn choose_leaders(&self, hosts: &[Host], groups: &[GroupLeader]) -> BTreeMap<GroupId, String> {
+        let loads = if self.weighs() { self.group_loads() } else { Vec::new() };
+        let loads: BTreeMap<_, _> =
+            loads.iter().map(|it| (it.group, it.commands_per_second)).collect();
+        // A node's averages are lost with its process, so its groups would look idle.
+        let is_steady =
+            self.durable.groups.values().all(|it| self.has_steady_load(&it.preferred_leader));
+        let transfers_max = if is_steady { TRANSFERS_MAX } else { 0 };
+        let under_way = self.schedule().is_under_way(&OperationKind::BalanceLeaders);
+        balance_leaders(hosts, groups, &loads, transfers_max, under_way)
     }
 
     pub(super) fn start_transfer(&mut self, operation: u64, group: GroupId, node: String) {

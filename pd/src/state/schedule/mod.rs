@@ -3,6 +3,7 @@
 pub(super) mod assignments;
 pub(super) mod auto_fence;
 mod leaders;
+mod loads;
 pub(super) mod moves;
 pub(super) mod operations;
 mod planning;

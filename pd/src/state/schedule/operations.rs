@@ -148,6 +148,13 @@ impl Schedule {
         }
     }
 
+    /// Whether an operation of this kind is running and has started a step. This is all the state
+    /// that hysteresis needs, so it survives a change of PD leader.
+    pub(super) fn is_under_way(&self, kind: &OperationKind) -> bool {
+        let running = self.running(kind).and_then(|id| self.operation(id));
+        running.is_some_and(|it| it.done + self.in_flight(it.id) > 0)
+    }
+
     fn in_flight(&self, id: u64) -> u64 {
         let moves = self.moves.iter().filter(|step| step.operation == id).count();
         (moves + self.transfers.values().filter(|operation| **operation == id).count()) as u64
@@ -165,6 +172,9 @@ pub(in crate::state) struct Rounds {
     pub(super) transfer_since_ms: BTreeMap<GroupId, u64>,
     /// What each blocked operation waits for.
     waiting: Arc<BTreeMap<u64, String>>,
+    /// The move that rebalancing leaves out for lack of disk space. It is no operation, because
+    /// with disks of different sizes it would never end.
+    pub(super) no_room: Option<String>,
 }
 
 /// The steps that one round found and did not start.
@@ -322,6 +332,9 @@ impl State {
             lines.push(format!(
                 "operation {id} ({kind}) is {state}, {done} of {total} steps done{colon}{detail}"
             ));
+        }
+        if let Some(why) = &self.live.rounds.no_room {
+            lines.push(format!("rebalancing waits for disk space: {why}"));
         }
         if self.schedule().rules.paused {
             let since = if self.schedule().paused_by_upgrade { " since the upgrade" } else { "" };

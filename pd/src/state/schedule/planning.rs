@@ -1,9 +1,10 @@
 //! Decides which replica moves start in a round: first those that a group needs because of a dead
-//! node, its namespace's settings or a drain, and then those that even out the load.
+//! node, its namespace's settings or a drain, and then those that even out the nodes.
 //!
 //! Invariants:
 //! * A move starts only while a leader and a majority of the group's voters run, and a majority of
 //!   the voters after it will be on live nodes.
+//! * No move starts towards a disk that it would fill, together with the moves in flight.
 //! * Replacements have their own share of the limit on moves, so a long drain cannot delay them.
 
 use super::operations::Backlog;
@@ -13,7 +14,7 @@ use crate::state::durable::{Durable, GroupRecord};
 use crate::state::live::STEADY_MS;
 use flotilla_topology::api::{OperationKind, Placement};
 use flotilla_topology::ids::{GroupId, NamespaceId};
-use flotilla_topology::placement::{CannotMove, Change, Host, Members, Planner};
+use flotilla_topology::placement::{CannotMove, Change, Host, Measure, Members, NoRoom, Planner};
 use std::collections::BTreeSet;
 
 /// A group whose peer lags by more is not rebalanced. A new replica starts from a snapshot and
@@ -51,6 +52,7 @@ struct Round<'a> {
     planner: Planner<'a>,
     groups: Vec<&'a GroupRecord>,
     members: Vec<Members<'a>>,
+    sizes: Vec<Measure>,
     /// Moves in flight or decided: replacements, and others.
     replacements: usize,
     others: usize,
@@ -74,9 +76,8 @@ impl State {
         let mut round = Round::new(&before, &hosts);
         let all = 0..round.groups.len();
         let content: Vec<usize> = all.filter(|index| !round.meet_needs(*index, backlog)).collect();
-        if before.balances() {
-            round.rebalance(content, backlog);
-        }
+        self.live.rounds.no_room =
+            if before.balances() { round.rebalance(content, backlog) } else { None };
         for (kind, group, change) in &round.decided {
             let operation = self.schedule_mut().begin(kind);
             self.start_move(operation, *group, change);
@@ -110,9 +111,10 @@ impl<'a> Round<'a> {
         Round {
             state,
             voters: state.confirmed_voters(),
-            planner: Planner::new(hosts, &members),
+            planner: state.planner(hosts, &members),
             groups: state.durable.groups.values().collect(),
             members,
+            sizes: state.durable.groups.values().map(|group| state.group_size(group)).collect(),
             replacements,
             others: schedule.moves.len() - replacements,
             decided: Vec::new(),
@@ -121,19 +123,19 @@ impl<'a> Round<'a> {
 
     /// The changes that a group must have, the most urgent first.
     fn needs(&self, index: usize) -> Vec<(OperationKind, Result<Change<'a>, CannotMove>)> {
-        let (state, members) = (self.state, &self.members[index]);
+        let (state, members, size) = (self.state, &self.members[index], self.sizes[index]);
         let (mut dead, mut drained) = (Vec::new(), Vec::new());
         for &name in &members.nodes {
             if state.schedule().rules.drained.contains(name) {
                 let kind = OperationKind::Drain { node: name.to_owned() };
-                drained.push((kind, self.planner.evacuate(members, name)));
+                drained.push((kind, self.planner.evacuate_sized(members, size, name)));
             } else if state.is_due_for_replacement(name) {
                 let kind = OperationKind::Replace { node: name.to_owned() };
-                dead.push((kind, self.planner.evacuate(members, name)));
+                dead.push((kind, self.planner.evacuate_sized(members, size, name)));
             }
         }
         let spec = &state.durable.namespaces[&members.namespace].info.spec;
-        let altered = self.planner.conform(members, usize::from(spec.replicas));
+        let altered = self.planner.conform_sized(members, size, usize::from(spec.replicas));
         let altered = altered.map(|it| (OperationKind::Alter { namespace: spec.name.clone() }, it));
         dead.into_iter().chain(altered).chain(drained).collect()
     }
@@ -188,7 +190,10 @@ impl<'a> Round<'a> {
         if (up + change.add.len()) * 2 <= staying.len() + change.add.len() {
             return Err("a majority of its new voters would be down".to_owned());
         }
-        Ok(())
+        if state.awaits_size(group) {
+            return Err("no node has reported its size yet".to_owned());
+        }
+        self.planner.check_disks(self.sizes[index], change).map_err(|why| why.to_string())
     }
 
     fn has_room(&self, kind: &OperationKind) -> bool {
@@ -198,12 +203,13 @@ impl<'a> Round<'a> {
 
     fn decide(&mut self, kind: OperationKind, index: usize, change: Change<'a>) {
         *(if is_replacement(&kind) { &mut self.replacements } else { &mut self.others }) += 1;
-        self.planner.apply(&mut self.members[index], &change);
+        self.planner.apply_sized(&mut self.members[index], self.sizes[index], &change);
         self.decided.push((kind, self.groups[index].id, change));
     }
 
-    /// Evens out the load with the groups at `candidates`, as far as all their replicas are up.
-    fn rebalance(&mut self, mut candidates: Vec<usize>, backlog: &mut Backlog) {
+    /// Evens out the nodes with the groups at `candidates`, as far as all their replicas are up.
+    /// Returns why they stay uneven, if that is for lack of disk space.
+    fn rebalance(&mut self, mut candidates: Vec<usize>, backlog: &mut Backlog) -> Option<String> {
         let (state, kind) = (self.state, OperationKind::Rebalance);
         candidates.retain(|index| self.groups[*index].replicas.iter().all(|it| state.is_up(it)));
         let (lagging, delay) = (state.lagging_groups(), self.delay());
@@ -216,22 +222,40 @@ impl<'a> Round<'a> {
             };
             Some(format!("group {id}: {why}"))
         };
-        while let Some((best, _)) = self.best_among(&candidates) {
+        while let Some(best) = self.best_among(&candidates) {
             let may_start = delay.is_none() && self.has_room(&kind);
             let ready = candidates.iter().copied();
             let ready: Vec<usize> =
                 ready.filter(|index| may_start && obstacle(self, *index).is_none()).collect();
-            let Some((index, change)) = self.best_among(&ready) else {
-                let why = delay.or_else(|| obstacle(self, best).filter(|_| may_start));
-                return backlog.add(&kind, self.planner.imbalance().max(1) as u64, why);
+            let Some(steps) = self.best_among(&ready) else {
+                let blocked = best.iter().find_map(|(index, _)| obstacle(self, *index));
+                let why = delay.or(blocked.filter(|_| may_start));
+                backlog.add(&kind, self.planner.imbalance().max(1) as u64, why);
+                return None;
             };
-            self.decide(kind.clone(), index, change);
-            candidates.retain(|other| *other != index);
+            for (index, change) in steps {
+                self.decide(kind.clone(), index, change);
+                candidates.retain(|other| *other != index);
+            }
         }
+        let groups = candidates.iter().map(|&it| (it, &self.members[it], self.sizes[it]));
+        let (index, why) = self.planner.blocked_by_disk(groups)?;
+        // A new node has not reported its disk yet, and an operator may be waiting for its moves.
+        if matches!(why, NoRoom::Unreported(_)) {
+            backlog.add(&kind, 1, Some(why.to_string()));
+            return None;
+        }
+        Some(format!("group {}: {why}", self.groups[index].id))
     }
 
-    fn best_among(&self, candidates: &[usize]) -> Option<(usize, Change<'a>)> {
-        self.planner.balance(candidates.iter().map(|index| (*index, &self.members[*index])))
+    /// The most useful move, or else the two moves of a swap once all others have ended.
+    fn best_among(&self, candidates: &[usize]) -> Option<Vec<(usize, Change<'a>)>> {
+        let groups = candidates.iter().map(|&it| (it, &self.members[it], self.sizes[it]));
+        match self.planner.balance_sized(groups.clone()) {
+            Some(step) => Some(vec![step]),
+            None if self.others > 0 || self.state.settings.schedule.moves_max < 2 => None,
+            None => self.planner.swap(groups).map(Vec::from),
+        }
     }
 
     /// Why rebalancing should wait: its moves might have to be made again.
@@ -240,6 +264,9 @@ impl<'a> Round<'a> {
         let own = schedule.running(&OperationKind::Rebalance);
         if !self.decided.is_empty() || schedule.moves.iter().any(|it| Some(it.operation) != own) {
             return Some("other operations move replicas first".to_owned());
+        }
+        if let Some(group) = self.groups.iter().find(|group| self.state.awaits_size(group)) {
+            return Some(format!("no node has reported the size of group {} yet", group.id));
         }
         let mut nodes = live.rounds.up_since_ms.iter();
         let (node, _) = nodes.find(|(_, since_ms)| live.now_ms - **since_ms < STEADY_MS)?;

@@ -8,7 +8,7 @@
 //!   the group is placed on that node.
 //! * An old replica that is still a voter, on a node that is alive again, takes its place back from
 //!   a successor that is not yet a voter and is itself lost.
-//! * Placement obeys the datacenter spread rule, or nothing is replaced.
+//! * Placement obeys the datacenter spread rule and fills no disk, or nothing is replaced.
 //! * A membership change needs a quorum of voters, so groups without one are left unchanged.
 //! * At most [`REPLACED_PER_STEP`] group records change per step, so a step fits one transaction.
 
@@ -93,7 +93,7 @@ impl State {
         if self.live.shown.nodes.contains(name) {
             refuse!("node `{name}` is alive: only a lost node can be replaced");
         }
-        let mut hosts = self.hosts();
+        let (mut hosts, mut disks) = (self.hosts(), self.disks());
         let voters = self.voters();
         let (mut all, mut left) = (Vec::new(), Vec::new());
         for group in self.durable.groups.values() {
@@ -113,8 +113,18 @@ impl State {
                 all.push(Replacement { group: id, former: former.id, by: Successor::Back(back) });
                 continue;
             }
-            match choose(&mut hosts, (group, self.durable.placement(group.namespace)), name) {
+            let bytes = self.group_size(group).value();
+            let placed = (group, self.durable.placement(group.namespace));
+            match choose(&hosts, placed, name, |node| disks.check(node, bytes).is_ok()) {
                 Ok(by) => {
+                    if let Err(why) = disks.check(&by, bytes) {
+                        left.push(format!("group {id}: {why}"));
+                        continue;
+                    }
+                    disks.reserve(&by, bytes);
+                    if let Some(host) = hosts.iter_mut().find(|host| host.name == by) {
+                        host.replicas += 1;
+                    }
                     all.push(Replacement { group: id, former: former.id, by: Successor::New(by) });
                 }
                 Err(CannotPlace::TooFewNodes { .. }) => left.push(format!(
@@ -250,11 +260,12 @@ impl State {
 }
 
 /// Chooses a node for the successor of the replica on `gone`: a live one without a current or
-/// former replica of the group.
+/// former replica of the group. It lacks room only if all do that spread the group as well.
 fn choose(
-    hosts: &mut [Host],
+    hosts: &[Host],
     (group, placement): (&GroupRecord, &Placement),
     gone: &str,
+    has_room: impl Fn(&str) -> bool,
 ) -> Result<String, CannotPlace> {
     let stay = group.replicas.iter().map(|replica| &replica.node).filter(|node| *node != gone);
     let stay: Vec<String> = stay.cloned().collect();
@@ -262,11 +273,14 @@ fn choose(
     // A datacenter counts for the spread rule even if none of its nodes is eligible.
     let allowed = hosts.iter().filter(|host| placement.allows(&host.datacenter));
     let free = allowed.map(|host| Host { alive: host.alive && !had(host), ..host.clone() });
-    let chosen = add_voter(&free.collect::<Vec<_>>(), &stay)?;
-    if let Some(host) = hosts.iter_mut().find(|host| host.name == chosen) {
-        host.replicas += 1;
-    }
-    Ok(chosen)
+    let mut free: Vec<Host> = free.collect();
+    let best = add_voter(&free, &stay)?;
+    free.iter_mut().for_each(|host| host.alive &= has_room(&host.name));
+    let datacenter = |node: &str| hosts.iter().find(|it| it.name == node).map(|it| &it.datacenter);
+    let neighbours =
+        |node: &str| stay.iter().filter(|it| datacenter(it) == datacenter(node)).count();
+    let with_room = add_voter(&free, &stay).ok().filter(|it| neighbours(it) <= neighbours(&best));
+    Ok(with_room.unwrap_or(best))
 }
 
 /// Describes the plan. `former` counts the node's previously replaced replicas that may still vote.

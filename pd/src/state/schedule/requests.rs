@@ -11,7 +11,7 @@ use flotilla_topology::api::{
     NamespaceSpec, OperationKind, OperationState, Placement, SchedulePlan, ScheduleRequest,
 };
 use flotilla_topology::ids::{GroupId, NamespaceId};
-use flotilla_topology::placement::{Change, Planner};
+use flotilla_topology::placement::{Change, NoRoom};
 use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,10 +36,15 @@ fn unchanged(operation: Option<u64>, state: String) -> SchedulePlan {
 struct Tally {
     added: BTreeMap<String, usize>,
     removed: usize,
+    /// The first move that has to wait for disk space.
+    waits: Option<String>,
 }
 
 impl Tally {
-    fn count(&mut self, change: &Change<'_>) {
+    fn count(&mut self, group: GroupId, change: &Change<'_>, room: Result<(), NoRoom>) {
+        if let (None, Err(why)) = (&self.waits, room) {
+            self.waits = Some(format!("group {group} has to wait: {why}"));
+        }
         for node in &change.add {
             *self.added.entry((*node).to_owned()).or_default() += 1;
         }
@@ -49,7 +54,7 @@ impl Tally {
     fn lines(&self) -> Vec<String> {
         let added = self.added.iter().map(|(node, n)| format!("node `{node}` gets {n} replicas"));
         let removed = format!("{} replicas are removed, and their data is deleted", self.removed);
-        added.chain((self.removed > 0).then_some(removed)).collect()
+        added.chain((self.removed > 0).then_some(removed)).chain(self.waits.clone()).collect()
     }
 }
 
@@ -134,7 +139,7 @@ impl State {
     /// Evacuates a node on a copy of the placement, after the nodes that are already draining.
     fn try_drain(&self, node: &str) -> Result<Tally, Refusal> {
         let (hosts, mut all) = (self.targets(), self.durable.members());
-        let (mut planner, mut tally) = (Planner::new(&hosts, &all), Tally::default());
+        let (mut planner, mut tally) = (self.planner(&hosts, &all), Tally::default());
         let others = self.schedule().rules.drained.iter().filter(|other| *other != node);
         for from in others.map(String::as_str).chain([node]) {
             for (group, members) in self.durable.groups.values().zip(&mut all) {
@@ -142,13 +147,15 @@ impl State {
                     continue;
                 }
                 members.former.clear();
-                let change = planner.evacuate(members, from).map_err(|why| why.to_string());
+                let size = self.group_size(group);
+                let change =
+                    planner.evacuate_sized(members, size, from).map_err(|why| why.to_string());
                 match self.check_majority_up(group).and(change) {
                     Ok(change) => {
-                        planner.apply(members, &change);
                         if from == node {
-                            tally.count(&change);
+                            tally.count(group.id, &change, planner.check_disks(size, &change));
                         }
+                        planner.apply_sized(members, size, &change);
                     }
                     Err(why) if from == node => {
                         refuse!("node `{node}` cannot be drained: group {}: {why}", group.id)
@@ -240,7 +247,7 @@ impl State {
     /// Gives a namespace's groups their new shape on a copy of the placement.
     fn try_alter(&self, namespace: NamespaceId, shape: &Shape) -> Result<Vec<String>, String> {
         let (hosts, mut all) = (self.targets(), self.durable.members());
-        let (mut planner, mut tally) = (Planner::new(&hosts, &all), Tally::default());
+        let (mut planner, mut tally) = (self.planner(&hosts, &all), Tally::default());
         let (known, Placement { datacenters, leader_datacenter }) =
             (planner.datacenters(), &shape.placement);
         let mut named = datacenters.iter().chain(leader_datacenter);
@@ -257,12 +264,14 @@ impl State {
         for (group, members) in groups.filter(|(group, _)| group.namespace == namespace) {
             let of_group = |why: String| format!("group {}: {why}", group.id);
             members.former.clear();
-            let before = members.nodes.clone();
-            while let Some(change) = planner.conform(members, usize::from(shape.replicas)) {
+            let (before, size) = (members.nodes.clone(), self.group_size(group));
+            while let Some(change) =
+                planner.conform_sized(members, size, usize::from(shape.replicas))
+            {
                 self.check_majority_up(group).map_err(of_group)?;
                 let change = change.map_err(|why| of_group(why.to_string()))?;
-                planner.apply(members, &change);
-                tally.count(&change);
+                tally.count(group.id, &change, planner.check_disks(size, &change));
+                planner.apply_sized(members, size, &change);
             }
             if members.nodes == before {
                 continue;

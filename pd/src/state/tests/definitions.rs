@@ -19,7 +19,9 @@ fn linked(wall_ms: u64) -> State {
 
 fn ask(state: &State, request: PdRequest) -> State {
     let (process, certificate_seconds_left, level) = (0, None, FormatLevel::CURRENT);
-    state.step(0, Input::Request { process, certificate_seconds_left, level, request }).state
+    state
+        .step(0, Input::Request { process, certificate_seconds_left, level, load: None, request })
+        .state
 }
 
 fn creation(rule: &str) -> Vec<UserChange> {

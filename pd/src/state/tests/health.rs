@@ -379,6 +379,7 @@ fn a_certificate_is_a_notice_in_its_last_month_and_a_problem_in_its_last_week() 
     let mut with = |seconds| {
         let request = PdRequest::SyncerHeartbeat { name: "s1".into(), links: None, views: vec![] };
         cluster.world.input(Input::Request {
+            load: None,
             process: 0,
             certificate_seconds_left: Some(seconds),
             level: FormatLevel::CURRENT,

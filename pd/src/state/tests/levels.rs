@@ -26,7 +26,13 @@ impl World {
     }
 
     fn ask_at(&mut self, level: FormatLevel, request: PdRequest) -> PdResponse {
-        let input = Input::Request { process: 0, certificate_seconds_left: None, level, request };
+        let input = Input::Request {
+            process: 0,
+            certificate_seconds_left: None,
+            level,
+            load: None,
+            request,
+        };
         self.input(input).unwrap()
     }
 

@@ -1,6 +1,7 @@
 //! Operations, against a model of the nodes and their Raft groups.
 
 mod model;
+mod sizes;
 
 use super::*;
 use crate::state::schedule::moves::ABANDON_AFTER_MS;

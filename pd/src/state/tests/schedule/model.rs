@@ -2,7 +2,7 @@
 //! voter has lost its data, and that each group's voters obey the spread rule.
 
 use super::*;
-use flotilla_topology::api::{NodeReport, ReplicaInfo};
+use flotilla_topology::api::{GroupLoad, NodeLoad, NodeReport, ReplicaInfo};
 
 const TICK_MS: u64 = 250;
 
@@ -25,6 +25,10 @@ pub struct Cluster {
     pub stalled: bool,
     /// Whether voters must obey the spread rule over all datacenters.
     pub spread: bool,
+    /// The true size and load of each group. While it is empty, nodes report none.
+    pub figures: BTreeMap<GroupId, GroupLoad>,
+    /// The bytes that fit on the nodes that know their disk.
+    pub capacities: BTreeMap<String, u64>,
     random: u64,
 }
 
@@ -46,6 +50,8 @@ impl Cluster {
             deleted: BTreeSet::new(),
             stalled: false,
             spread: true,
+            figures: BTreeMap::new(),
+            capacities: BTreeMap::new(),
             random: seed,
         };
         nodes.split(' ').for_each(|name| cluster.start(name));
@@ -214,7 +220,40 @@ impl Cluster {
         let groups = replicas.iter().map(|it| it.group);
         let leaderless = groups.filter(|id| self.groups[id].leader.is_none()).collect();
         let report = Some(NodeReport { map_epoch: map.epoch, leaderless, ..NodeReport::default() });
-        self.world.ask_as(1, PdRequest::NodeHeartbeat { name: node.to_owned(), replicas, report });
+        let load = (!self.figures.is_empty()).then(|| self.measure(node, &replicas));
+        let request = PdRequest::NodeHeartbeat { name: node.to_owned(), replicas, report };
+        let (process, certificate_seconds_left, level) = (1, None, FormatLevel::CURRENT);
+        self.world.input(Input::Request {
+            process,
+            certificate_seconds_left,
+            level,
+            load,
+            request,
+        });
+    }
+
+    fn votes_on(&self, group: GroupId, node: &str) -> bool {
+        self.groups[&group].voters.iter().any(|voter| voter.node == node)
+    }
+
+    /// The bytes of a node's voters.
+    pub fn stored(&self, node: &str) -> u64 {
+        self.figures.values().filter(|it| self.votes_on(it.group, node)).map(|it| it.bytes).sum()
+    }
+
+    /// A node's figures, up to 2 % too high. The replicas of a group share its load.
+    fn measure(&mut self, node: &str, replicas: &[ReplicaStatus]) -> NodeLoad {
+        let mut groups = Vec::new();
+        for &ReplicaStatus { group, replica, .. } in replicas {
+            let joins =
+                self.up[node].placement.joining.contains(&replica) && !self.votes_on(group, node);
+            let per_mille = if joins { 0 } else { 1_000 + self.below(20) as u64 };
+            let GroupLoad { bytes, commands_per_second, .. } = self.figures[&group];
+            let commands = commands_per_second * per_mille / 3_000;
+            groups.push(GroupLoad::new(group, bytes * per_mille / 1_000, commands));
+        }
+        let spare = |bytes: &u64| bytes.checked_sub(self.stored(node)).expect("no disk overflows");
+        NodeLoad::new(groups, self.capacities.get(node).map(spare))
     }
 
     fn check(&self) {

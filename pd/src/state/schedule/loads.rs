@@ -1,0 +1,127 @@
+//! Derives each group's size and load, and each node's spare disk space, from heartbeats.
+//!
+//! Nothing is stored. The nodes keep the averages, so a new PD leader has the same figures as its
+//! predecessor after one heartbeat from each.
+
+use crate::state::State;
+use crate::state::durable::GroupRecord;
+use flotilla_topology::api::{GroupLoad, NodeLoad, OperationKind, PdRequest};
+use flotilla_topology::ids::GroupId;
+use flotilla_topology::placement::{Balancing, Disks, Host, Measure, Members, Planner};
+use flotilla_topology::policy::FormatLevel;
+use std::sync::Arc;
+
+impl State {
+    /// Takes the figures of a heartbeat from a release of this level. A node that has restarted
+    /// keeps its earlier ones until it sends new ones, unless it now runs an earlier release.
+    pub(in crate::state) fn take_load(
+        &mut self,
+        request: &PdRequest,
+        level: FormatLevel,
+        load: Option<NodeLoad>,
+    ) {
+        let PdRequest::NodeHeartbeat { name, .. } = request else { return };
+        if let Some(mut load) = load {
+            load.groups.retain(|it| self.durable.groups.contains_key(&it.group));
+            load.groups.sort_by_key(|it| it.group);
+            self.live.loads.insert(name.clone(), Arc::new(load));
+        } else if level < FormatLevel::FOUR {
+            self.live.loads.remove(name);
+        }
+    }
+
+    /// Whether PD balances by the figures. The format level shows that every node reports them,
+    /// and unlike the reports themselves it does not change when a node restarts.
+    pub(super) fn weighs(&self) -> bool {
+        self.durable.level() >= FormatLevel::FOUR && !self.live.loads.is_empty()
+    }
+
+    /// Whether the first figures of a live node are still to come.
+    pub(super) fn awaits_load(&self, node: &str) -> bool {
+        self.weighs() && self.live.shown.nodes.contains(node) && !self.live.loads.contains_key(node)
+    }
+
+    /// Whether the first size of a group is still to come.
+    pub(super) fn awaits_size(&self, group: &GroupRecord) -> bool {
+        self.weighs()
+            && self.group_load(group).is_none()
+            && group.replicas.iter().any(|replica| self.is_up(replica))
+    }
+
+    /// Whether the averages of a node cover the commands that it has served lately.
+    pub(super) fn has_steady_load(&self, node: &str) -> bool {
+        self.report_of(node).is_some() && self.live.loads.get(node).is_some_and(|it| !it.warming_up)
+    }
+
+    fn replica_load(&self, node: &str, group: GroupId) -> Option<GroupLoad> {
+        let groups = &self.live.loads.get(node)?.groups;
+        groups.binary_search_by_key(&group, |it| it.group).ok().map(|index| groups[index])
+    }
+
+    /// A group has one size and one load wherever its replicas and its leader are, so that a move
+    /// does not change the figures that caused it.
+    fn group_load(&self, group: &GroupRecord) -> Option<GroupLoad> {
+        let step = self.schedule().move_of(group.id).filter(|step| !step.rolling_back);
+        let (mut sizes, mut commands) = (Vec::new(), 0u64);
+        for replica in group.replicas.iter().chain(&group.former) {
+            let Some(load) = self.replica_load(&replica.node, group.id) else { continue };
+            if self.live.shown.nodes.contains(&replica.node) {
+                commands = commands.saturating_add(load.commands_per_second);
+            }
+            // A replica that is joining may still be empty.
+            if group.replicas.len() + group.former.len() == 1
+                || step.is_none_or(|step| !step.add.contains(replica))
+            {
+                sizes.push(load);
+            }
+        }
+        sizes.sort_by_key(|load| load.bytes);
+        let mut load = GroupLoad::new(group.id, sizes.get(sizes.len() / 2)?.bytes, commands);
+        load.swing_bytes = sizes.iter().map(|load| load.swing_bytes).max()?;
+        Some(load)
+    }
+
+    /// The groups that any replica has reported, by id.
+    pub(in crate::state) fn group_loads(&self) -> Vec<GroupLoad> {
+        self.durable.groups.values().filter_map(|group| self.group_load(group)).collect()
+    }
+
+    /// A group that no replica has reported counts as empty.
+    pub(super) fn group_size(&self, group: &GroupRecord) -> Measure {
+        let load = self.group_load(group).unwrap_or_default();
+        Measure::new(load.bytes, load.swing_bytes)
+    }
+
+    /// The space that each node has left once the replicas that the map gives it have arrived.
+    pub(super) fn disks(&self) -> Disks {
+        let mut disks = Disks::default();
+        for node in self.durable.nodes.keys() {
+            let spare = self.live.loads.get(node).and_then(|load| load.spare_bytes);
+            if spare.is_some() || self.awaits_load(node) {
+                disks.insert(node, spare);
+            }
+        }
+        for group in self.durable.groups.values() {
+            let bytes = self.group_size(group).value();
+            for replica in &group.replicas {
+                let stored = self.replica_load(&replica.node, group.id).map_or(0, |it| it.bytes);
+                // Complete replicas differ too, by their garbage.
+                if stored < bytes / 2 || self.map.placement.joining.contains(&replica.id) {
+                    disks.reserve(&replica.node, bytes.saturating_sub(stored));
+                }
+            }
+        }
+        disks
+    }
+
+    /// A planner for `members`, which are all groups in the order of their ids.
+    pub(super) fn planner<'a>(&self, hosts: &'a [Host], members: &[Members<'a>]) -> Planner<'a> {
+        let balancing = match self.weighs() {
+            false => Balancing::ByCount,
+            true if self.schedule().is_under_way(&OperationKind::Rebalance) => Balancing::UnderWay,
+            true => Balancing::AtRest,
+        };
+        let sizes: Vec<_> = self.durable.groups.values().map(|it| self.group_size(it)).collect();
+        Planner::with_sizes(hosts, members, &sizes, self.disks(), balancing)
+    }
+}

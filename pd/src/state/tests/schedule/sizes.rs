@@ -1,0 +1,95 @@
+//! Operations in a cluster whose nodes report sizes, loads and disk space.
+
+use super::*;
+use flotilla_topology::api::GroupLoad;
+
+const GIB: u64 = 1 << 30;
+
+impl Cluster {
+    /// Three nodes whose groups have these sizes in GiB.
+    fn with_sizes(sizes: [u64; 8], seed: u64) -> Cluster {
+        let mut cluster = Cluster::new("a1 a2 a3", seed);
+        let groups = cluster.groups.keys().zip(sizes);
+        cluster.figures = groups.map(|(id, n)| (*id, GroupLoad::new(*id, n * GIB, 0))).collect();
+        cluster.tick();
+        cluster
+    }
+
+    fn notices(&self) -> String {
+        self.world.state.health().notices.join("\n")
+    }
+
+    fn assert_at_rest_across_a_restart(&mut self) {
+        let operations = self.schedule().operations;
+        self.run(STEADY_MS);
+        self.world.restart();
+        self.run(3 * STEADY_MS);
+        assert_eq!(self.schedule().operations, operations);
+    }
+}
+
+#[test]
+fn bytes_even_out_and_stay_so_across_changes_of_pd() {
+    for seed in 0..4 {
+        let mut cluster = Cluster::with_sizes([16, 13, 10, 8, 6, 4, 2, 1], seed);
+        ["a4", "a5"].into_iter().for_each(|name| cluster.start(name));
+        cluster.run(STEADY_MS + 500 * (1 + seed));
+        cluster.world.restart();
+        cluster.settle();
+        let mut stored = Vec::from_iter(cluster.up.keys().map(|node| cluster.stored(node)));
+        stored.sort_unstable();
+        assert!(stored[4] * 5 <= stored[0] * 6, "seed {seed}: {stored:?}");
+        assert_eq!(cluster.world.state.status().facts.groups[0].bytes / GIB, 16);
+        cluster.assert_at_rest_across_a_restart();
+    }
+}
+
+#[test]
+fn busy_groups_get_different_leaders() {
+    let mut cluster = Cluster::with_sizes([1; 8], 1);
+    let leaders = cluster.leader_nodes();
+    let busy = Vec::from_iter((0..8).filter(|n| leaders[*n] == "a1"));
+    for (n, load) in cluster.figures.values_mut().enumerate() {
+        load.commands_per_second = if busy.contains(&n) { 50_000 } else { 0 };
+    }
+    cluster.run(3_000);
+    cluster.settle();
+    let leaders = cluster.leader_nodes();
+    assert_eq!(BTreeSet::from_iter(busy.iter().map(|n| leaders[*n])).len(), busy.len());
+    cluster.assert_at_rest_across_a_restart();
+}
+
+#[test]
+fn drains_and_repairs_wait_for_disk_space_and_say_so() {
+    for is_drain in [true, false] {
+        let mut cluster = Cluster::with_sizes([10; 8], 2);
+        cluster.capacities.insert("a4".into(), 5 * GIB);
+        cluster.start("a4");
+        cluster.settle();
+        assert!(cluster.notices().contains("rebalancing waits for disk space"));
+        let told = if is_drain {
+            cluster.request(drain("a1")).lines.join("\n")
+        } else {
+            cluster.kill("a1");
+            cluster.run(25_000);
+            cluster.world.refused(PdRequest::ReplaceNode { name: "a1".into(), dry_run: false })
+        };
+        assert!(told.contains("`a4`, whose disk has 5.0 GiB to spare"), "{told}");
+
+        // A new PD counts the moves in flight too.
+        cluster.stalled = true;
+        cluster.capacities.insert("a4".into(), 30 * GIB);
+        cluster.run(2_000);
+        cluster.world.restart();
+        cluster.run(25_000);
+        assert_eq!(cluster.schedule().moves.len(), 2);
+        cluster.stalled = false;
+        cluster.run(15_000);
+        assert_eq!(cluster.stored("a4"), 20 * GIB);
+        assert!(cluster.schedule().active().any(|it| it.detail.contains("add disk space")));
+
+        cluster.capacities.clear();
+        cluster.settle();
+        assert_eq!([cluster.stored("a1"), cluster.stored("a4")], [0, 80 * GIB]);
+    }
+}
