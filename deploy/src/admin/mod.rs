@@ -10,6 +10,7 @@ pub mod definitions;
 pub mod export;
 pub mod find;
 pub mod fresh;
+mod group_status;
 pub mod hints;
 pub mod home;
 mod home_status;

@@ -3,7 +3,7 @@
 
 use crate::admin::find::{self, Answers, Told, Where};
 use crate::admin::home_status;
-use crate::admin::{fresh, link_summary, namespace, safe_time, transfers};
+use crate::admin::{fresh, group_status, link_summary, namespace, safe_time, transfers};
 use crate::{exit, serve};
 use clap::Args;
 use flotilla_failover::status::FailoverStatus;
@@ -26,6 +26,9 @@ pub struct StatusArgs {
     /// Print the full status reported by each PD, as JSON.
     #[arg(long)]
     json: bool,
+    /// List the size and load of every group, not only of the largest and the busiest.
+    #[arg(long)]
+    groups: bool,
     /// Wait until all clusters are healthy, as confirmed by new heartbeats of every member.
     #[arg(long)]
     wait: bool,
@@ -62,7 +65,7 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
         });
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {
-        print!("{}", text(told, &failover, &transfers)?);
+        print!("{}", text(told, &failover, &transfers, args.groups)?);
     }
     if args.wait && !healthy && answers.silent.is_empty() {
         eprintln!("flotilla: not healthy after {:?}", args.timeout);
@@ -85,10 +88,12 @@ fn text(
     told: &[Told],
     failover: &[Option<FailoverStatus>],
     transfers: &[transfers::Transfers],
+    all_groups: bool,
 ) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
     for ((one, failover), transfers) in told.iter().zip(failover).zip(transfers) {
-        cluster(&mut out, &one.status, failover.as_ref())?;
+        let groups = group_status::lines(&one.status, all_groups);
+        cluster(&mut out, &one.status, failover.as_ref(), &groups)?;
         for transfer in &transfers.running {
             writeln!(out, "  {transfer}")?;
         }
@@ -107,6 +112,7 @@ pub fn cluster(
     out: &mut String,
     status: &ClusterStatus,
     failover: Option<&FailoverStatus>,
+    group_lines: &[String],
 ) -> std::fmt::Result {
     let map = &status.map;
     writeln!(
@@ -131,7 +137,9 @@ pub fn cluster(
         let role = if pd.leads { "leader" } else { "standby" };
         writeln!(out, "  pd {}: {}, {role}", pd.name, up(pd.alive))?;
     }
-    for line in [namespace::status_lines(map), home_status::homes(status)].concat() {
+    for line in
+        [namespace::status_lines(map), group_lines.to_vec(), home_status::homes(status)].concat()
+    {
         writeln!(out, "  {line}")?;
     }
     for line in failover.into_iter().flat_map(home_status::automatic) {

@@ -6,6 +6,7 @@ mod admin_tools;
 mod audit;
 mod automatic;
 mod backup;
+mod balance;
 mod bench;
 mod blocking;
 mod chaos;
