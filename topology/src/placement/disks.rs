@@ -43,6 +43,11 @@ impl Disks {
         }
     }
 
+    /// The size for which [`Disks::check`] asks for no more than `bytes`.
+    pub fn without_headroom(bytes: u64) -> u64 {
+        bytes / 5 * 4
+    }
+
     /// Refuses a replica that does not fit on a node.
     pub fn check(&self, node: &str, bytes: u64) -> Result<(), NoRoom> {
         let needed = with_headroom(bytes);

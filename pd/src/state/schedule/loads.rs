@@ -7,7 +7,9 @@ use crate::state::State;
 use crate::state::durable::GroupRecord;
 use flotilla_topology::api::{GroupLoad, NodeLoad, OperationKind, PdRequest};
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::placement::{Balancing, Disks, Host, Measure, Members, Planner};
+use flotilla_topology::placement::{
+    Balancing, CannotMove, Change, Disks, Host, Measure, Members, NoRoom, Planner,
+};
 use flotilla_topology::policy::FormatLevel;
 use std::sync::Arc;
 
@@ -92,9 +94,50 @@ impl State {
         Measure::new(load.bytes, load.swing_bytes)
     }
 
+    /// The size that must fit for the successor of a dead node's replica. Sizes include garbage,
+    /// which is not copied, so this is that of the smallest live replica, and without headroom.
+    fn repair_size(&self, group: &GroupRecord) -> Measure {
+        let joining = &self.map.placement.joining;
+        let whole = group.replicas.iter().filter(|it| self.is_up(it) && !joining.contains(&it.id));
+        let loads = whole.filter_map(|it| self.replica_load(&it.node, group.id));
+        Measure::new(Disks::without_headroom(loads.map(|it| it.bytes).min().unwrap_or(0)), 0)
+    }
+
+    /// Moves a replica off a node. A repair takes a tight disk only if no other has room.
+    pub(super) fn evacuation<'a>(
+        &self,
+        planner: &Planner<'a>,
+        (group, members): (&GroupRecord, &Members<'a>),
+        node: &'a str,
+    ) -> Result<Change<'a>, CannotMove> {
+        let size = self.group_size(group);
+        let change = planner.evacuate_sized(members, size, node)?;
+        if self.live.shown.nodes.contains(node) || planner.check_disks(size, &change).is_ok() {
+            return Ok(change);
+        }
+        planner.evacuate_sized(members, self.repair_size(group), node)
+    }
+
+    /// Refuses a change that would fill a disk.
+    pub(super) fn check_disks<'a>(
+        &self,
+        planner: &Planner<'a>,
+        group: &GroupRecord,
+        change: &Change<'a>,
+    ) -> Result<(), String> {
+        let dead = change.remove.iter().find(|node| !self.live.shown.nodes.contains(**node));
+        let size = if dead.is_some() { self.repair_size(group) } else { self.group_size(group) };
+        planner.check_disks(size, change).map_err(|why| match (&why, dead) {
+            (NoRoom::Full { .. }, Some(node)) => {
+                format!("{why}; if that size is too high, run `flotilla member replace {node}`")
+            }
+            _ => why.to_string(),
+        })
+    }
+
     /// The space that each node has left once the replicas that the map gives it have arrived.
     pub(super) fn disks(&self) -> Disks {
-        let mut disks = Disks::default();
+        let (mut disks, voters) = (Disks::default(), self.voters());
         for node in self.durable.nodes.keys() {
             let spare = self.live.loads.get(node).and_then(|load| load.spare_bytes);
             if spare.is_some() || self.awaits_load(node) {
@@ -105,8 +148,12 @@ impl State {
             let bytes = self.group_size(group).value();
             for replica in &group.replicas {
                 let stored = self.replica_load(&replica.node, group.id).map_or(0, |it| it.bytes);
-                // Complete replicas differ too, by their garbage.
-                if stored < bytes / 2 || self.map.placement.joining.contains(&replica.id) {
+                // A voter is complete, even if it is far smaller than replicas with more garbage.
+                let is_arriving = match voters.get(&group.id) {
+                    Some((_, voters)) => !voters.contains(&replica.id),
+                    None => stored < bytes / 2,
+                };
+                if is_arriving || self.map.placement.joining.contains(&replica.id) {
                     disks.reserve(&replica.node, bytes.saturating_sub(stored));
                 }
             }

@@ -124,14 +124,14 @@ impl<'a> Round<'a> {
     /// The changes that a group must have, the most urgent first.
     fn needs(&self, index: usize) -> Vec<(OperationKind, Result<Change<'a>, CannotMove>)> {
         let (state, members, size) = (self.state, &self.members[index], self.sizes[index]);
-        let (mut dead, mut drained) = (Vec::new(), Vec::new());
+        let (group, mut dead, mut drained) = (self.groups[index], Vec::new(), Vec::new());
         for &name in &members.nodes {
             if state.schedule().rules.drained.contains(name) {
                 let kind = OperationKind::Drain { node: name.to_owned() };
-                drained.push((kind, self.planner.evacuate_sized(members, size, name)));
+                drained.push((kind, state.evacuation(&self.planner, (group, members), name)));
             } else if state.is_due_for_replacement(name) {
                 let kind = OperationKind::Replace { node: name.to_owned() };
-                dead.push((kind, self.planner.evacuate_sized(members, size, name)));
+                dead.push((kind, state.evacuation(&self.planner, (group, members), name)));
             }
         }
         let spec = &state.durable.namespaces[&members.namespace].info.spec;
@@ -193,7 +193,7 @@ impl<'a> Round<'a> {
         if state.awaits_size(group) {
             return Err("no node has reported its size yet".to_owned());
         }
-        self.planner.check_disks(self.sizes[index], change).map_err(|why| why.to_string())
+        state.check_disks(&self.planner, group, change)
     }
 
     fn has_room(&self, kind: &OperationKind) -> bool {

@@ -8,7 +8,8 @@
 //!   the group is placed on that node.
 //! * An old replica that is still a voter, on a node that is alive again, takes its place back from
 //!   a successor that is not yet a voter and is itself lost.
-//! * Placement obeys the datacenter spread rule and fills no disk, or nothing is replaced.
+//! * Placement obeys the datacenter spread rule, or nothing is replaced.
+//! * Disks with room are preferred. Sizes are estimates, so a lack of room is only a warning.
 //! * A membership change needs a quorum of voters, so groups without one are left unchanged.
 //! * At most [`REPLACED_PER_STEP`] group records change per step, so a step fits one transaction.
 
@@ -16,7 +17,7 @@ use crate::state::durable::{CHANGES_MAX, GroupRecord};
 use crate::state::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{Placement, ReplicaInfo, ReplicaStatus};
 use flotilla_topology::ids::{Epoch, GroupId, ReplicaId};
-use flotilla_topology::placement::{CannotPlace, Host, add_voter};
+use flotilla_topology::placement::{CannotPlace, Host, NoRoom, add_voter};
 use std::collections::BTreeMap;
 
 /// Replacements per step. Each may be in a different record. The same step may drop as many former
@@ -78,11 +79,26 @@ impl State {
             self.check_no_foreign_replicas()?;
             all.truncate(REPLACED_PER_STEP);
         }
-        let lines = what_it_means((name, self.former_on(name)), &all, &left);
+        let mut lines = what_it_means((name, self.former_on(name)), &all, &left);
+        lines.extend(self.disk_warning(&all));
         if !dry_run && !all.is_empty() {
             self.replace(name, all);
         }
         Ok(Done::Plan { lines, done: !dry_run && is_last })
+    }
+
+    /// Names the first new replica that may not fit on its node.
+    fn disk_warning(&self, all: &[Replacement]) -> Option<String> {
+        let mut disks = self.disks();
+        for Replacement { group, by, .. } in all {
+            let Successor::New(node) = by else { continue };
+            let bytes = self.group_size(&self.durable.groups[group]).value();
+            if let Err(why @ NoRoom::Full { .. }) = disks.check(node, bytes) {
+                return Some(format!("warning: group {group} may fill a disk: {why}"));
+            }
+            disks.reserve(node, bytes);
+        }
+        None
     }
 
     /// The successor of each of a node's replicas, and the reasons why some cannot be replaced.
@@ -117,10 +133,6 @@ impl State {
             let placed = (group, self.durable.placement(group.namespace));
             match choose(&hosts, placed, name, |node| disks.check(node, bytes).is_ok()) {
                 Ok(by) => {
-                    if let Err(why) = disks.check(&by, bytes) {
-                        left.push(format!("group {id}: {why}"));
-                        continue;
-                    }
                     disks.reserve(&by, bytes);
                     if let Some(host) = hosts.iter_mut().find(|host| host.name == by) {
                         host.replicas += 1;

@@ -11,7 +11,7 @@ use flotilla_topology::api::{
     NamespaceSpec, OperationKind, OperationState, Placement, SchedulePlan, ScheduleRequest,
 };
 use flotilla_topology::ids::{GroupId, NamespaceId};
-use flotilla_topology::placement::{Change, NoRoom};
+use flotilla_topology::placement::Change;
 use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,7 @@ struct Tally {
 }
 
 impl Tally {
-    fn count(&mut self, group: GroupId, change: &Change<'_>, room: Result<(), NoRoom>) {
+    fn count(&mut self, group: GroupId, change: &Change<'_>, room: Result<(), String>) {
         if let (None, Err(why)) = (&self.waits, room) {
             self.waits = Some(format!("group {group} has to wait: {why}"));
         }
@@ -148,12 +148,14 @@ impl State {
                 }
                 members.former.clear();
                 let size = self.group_size(group);
-                let change =
-                    planner.evacuate_sized(members, size, from).map_err(|why| why.to_string());
+                let change = self
+                    .evacuation(&planner, (group, &*members), from)
+                    .map_err(|why| why.to_string());
                 match self.check_majority_up(group).and(change) {
                     Ok(change) => {
                         if from == node {
-                            tally.count(group.id, &change, planner.check_disks(size, &change));
+                            let room = self.check_disks(&planner, group, &change);
+                            tally.count(group.id, &change, room);
                         }
                         planner.apply_sized(members, size, &change);
                     }
@@ -270,7 +272,8 @@ impl State {
             {
                 self.check_majority_up(group).map_err(of_group)?;
                 let change = change.map_err(|why| of_group(why.to_string()))?;
-                tally.count(group.id, &change, planner.check_disks(size, &change));
+                let room = self.check_disks(&planner, group, &change);
+                tally.count(group.id, &change, room);
                 planner.apply_sized(members, size, &change);
             }
             if members.nodes == before {

@@ -29,6 +29,8 @@ pub struct Cluster {
     pub figures: BTreeMap<GroupId, GroupLoad>,
     /// The bytes that fit on the nodes that know their disk.
     pub capacities: BTreeMap<String, u64>,
+    /// The nodes that report three times the true sizes, as with much garbage.
+    pub bloated: Vec<&'static str>,
     random: u64,
 }
 
@@ -52,6 +54,7 @@ impl Cluster {
             spread: true,
             figures: BTreeMap::new(),
             capacities: BTreeMap::new(),
+            bloated: Vec::new(),
             random: seed,
         };
         nodes.split(' ').for_each(|name| cluster.start(name));
@@ -249,6 +252,7 @@ impl Cluster {
                 self.up[node].placement.joining.contains(&replica) && !self.votes_on(group, node);
             let per_mille = if joins { 0 } else { 1_000 + self.below(20) as u64 };
             let GroupLoad { bytes, commands_per_second, .. } = self.figures[&group];
+            let bytes = if self.bloated.contains(&node) { 3 * bytes } else { bytes };
             let commands = commands_per_second * per_mille / 3_000;
             groups.push(GroupLoad::new(group, bytes * per_mille / 1_000, commands));
         }

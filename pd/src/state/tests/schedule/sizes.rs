@@ -72,13 +72,13 @@ fn drains_and_repairs_wait_for_disk_space_and_say_so() {
         } else {
             cluster.kill("a1");
             cluster.run(25_000);
-            cluster.world.refused(PdRequest::ReplaceNode { name: "a1".into(), dry_run: false })
+            cluster.notices()
         };
         assert!(told.contains("`a4`, whose disk has 5.0 GiB to spare"), "{told}");
 
         // A new PD counts the moves in flight too.
         cluster.stalled = true;
-        cluster.capacities.insert("a4".into(), 30 * GIB);
+        cluster.capacities.insert("a4".into(), 29 * GIB);
         cluster.run(2_000);
         cluster.world.restart();
         cluster.run(25_000);
@@ -92,4 +92,37 @@ fn drains_and_repairs_wait_for_disk_space_and_say_so() {
         cluster.settle();
         assert_eq!([cluster.stored("a1"), cluster.stored("a4")], [0, 80 * GIB]);
     }
+}
+
+#[test]
+fn a_repair_that_fits_waits_neither_for_headroom_nor_for_the_garbage_of_other_replicas() {
+    for (bloated, capacity) in [(vec![], 21), (vec!["a1", "a3"], 21), (vec!["a1", "a2", "a3"], 41)]
+    {
+        let mut cluster = Cluster::with_sizes([10, 10, 0, 0, 0, 0, 0, 0], 3);
+        cluster.bloated = bloated;
+        cluster.tick();
+        cluster.kill("a1");
+        cluster.run(25_000);
+        cluster.capacities.insert("a4".into(), capacity * GIB);
+        cluster.start("a4");
+        cluster.settle();
+        assert_eq!(cluster.stored("a4"), 20 * GIB, "{:?}", cluster.bloated);
+    }
+}
+
+#[test]
+fn member_replace_overrides_sizes_that_are_too_high() {
+    let mut cluster = Cluster::with_sizes([10, 0, 0, 0, 0, 0, 0, 0], 4);
+    cluster.bloated = vec!["a1", "a2", "a3"];
+    cluster.kill("a1");
+    cluster.run(25_000);
+    cluster.capacities.insert("a4".into(), 15 * GIB);
+    cluster.start("a4");
+    cluster.run(15_000);
+    assert!(cluster.notices().contains("run `flotilla member replace a1`"));
+    let answer = cluster.world.ask(PdRequest::ReplaceNode { name: "a1".into(), dry_run: false });
+    let PdResponse::LinkPlan { lines, done: true } = &answer else { panic!("{answer:?}") };
+    assert!(lines.concat().contains("may fill a disk"), "{lines:?}");
+    cluster.run(15_000);
+    assert_eq!(cluster.stored("a4"), 10 * GIB);
 }
