@@ -9,9 +9,6 @@ const SIZE: usize = 200;
 /// Scans and draws read keys of up to 1,024 elements whole.
 const ABOVE_A_PAGE: usize = 1100;
 
-/// Their cases run only if the table has them.
-pub(super) const OPTIONAL: &[&str] = &["MSETEX", "XDELEX", "XACKDEL"];
-
 /// Commands that this crate does not execute as a client sends them.
 pub(super) const NOT_MEASURED: &[&str] = &[
     // The leader runs scripts, which cost as much as their commands.
@@ -240,11 +237,18 @@ pub(super) const SUITES: &[Suite] = &[
             XINFO STREAM k",
         linear: "XRANGE k - +; XTRIM k MAXLEN 1; XGROUP DESTROY k g; XGROUP DELCONSUMER k g c;
             DUMP k",
-        exceptions: &[Exception {
-            cases: "XPENDING k g; XPENDING k g - + 3 d; XINFO GROUPS k; XINFO CONSUMERS k g;
+        exceptions: &[
+            Exception {
+                cases: "XPENDING k g; XPENDING k g - + 3 d; XINFO GROUPS k; XINFO CONSUMERS k g;
                 XINFO STREAM k FULL; XREADGROUP GROUP g d STREAMS k 0; XGROUP DELCONSUMER k g d",
-            after: &[Synced, Rebuilt],
-            reason: "Counts and lists per consumer would not survive a merge",
-        }],
+                after: &[Synced, Rebuilt],
+                reason: "Counts and lists per consumer would not survive a merge",
+            },
+            Exception {
+                cases: "XREADGROUP GROUP g c COUNT 1 CLAIM 0 STREAMS k >",
+                after: &[Unsynced, Synced, Rebuilt],
+                reason: "No index orders them by idle time",
+            },
+        ],
     },
 ];

@@ -5,9 +5,9 @@ mod cases;
 mod data;
 mod meter;
 
-use cases::{NOT_MEASURED, OPTIONAL, SUITES};
+use cases::{NOT_MEASURED, SUITES};
 use data::{Data, History, Shape};
-use flotilla_protocol::command::{Place, TABLE, lookup};
+use flotilla_protocol::command::{Place, TABLE};
 use std::collections::BTreeSet;
 
 /// The ratio of the two sizes.
@@ -48,8 +48,7 @@ fn name_of(line: &str) -> &str {
 impl Suite {
     fn cases(&self) -> BTreeSet<&'static str> {
         let texts = self.exceptions.iter().map(|it| it.cases).chain([self.constant, self.linear]);
-        let runs = |name: &str| lookup(name.as_bytes()).is_some() || !OPTIONAL.contains(&name);
-        texts.flat_map(lines).filter(|line| runs(name_of(line))).collect()
+        texts.flat_map(lines).collect()
     }
 
     fn violations(&self) -> Vec<String> {
