@@ -19,7 +19,7 @@ use flotilla_model::view::{Rows, View};
 use flotilla_protocol::acl::Rights;
 use flotilla_protocol::command::{Command, Flags, Id};
 use flotilla_protocol::resp::Reply;
-use flotilla_script::{Digest, Invocation, Sandbox, ScriptFlags};
+use flotilla_script::{Digest, Invocation, Sandbox, ScriptFlags, Stop};
 use host::Commands;
 use std::io;
 use std::time::{Duration, Instant};
@@ -110,6 +110,10 @@ impl Leader {
         sandbox: &mut Sandbox,
     ) -> io::Result<Ended> {
         let (began, time_limit) = (cpu_time(), self.scripts.time_limit.duration());
+        // A short script can end before it first checks its time.
+        if draft.script_time >= time_limit {
+            return Ok(Ended::Stopped(Stop::Time.reply(time_limit)));
+        }
         let call = match ScriptCall::of(command) {
             Ok(call) => call,
             Err(reply) => return Ok(Ended::Replied(reply)),

@@ -296,7 +296,7 @@ impl Leader {
         let commands = if met { &transaction.then } else { &transaction.otherwise };
         let mut left = commands.iter();
         while let Some(command) = left.next() {
-            let began = self.run.now();
+            let (began, script_time) = (self.run.now(), draft.script_time);
             let reply = if command.spec.family != Family::Scripting {
                 self.draft(rows, clock, command, draft)?
             } else {
@@ -311,8 +311,8 @@ impl Leader {
             };
             draft.reply_bytes += reply.size();
             draft.replies.push(reply);
-            // Scripts have a limit of their own.
-            if command.spec.family != Family::Scripting {
+            // Scripts that ran have a limit of their own. One that failed to compile counts here.
+            if draft.script_time == script_time {
                 draft.count(self.run.now() - began);
             }
             if let Some(reply) = draft.refusal(left.len() == 0) {

@@ -102,6 +102,15 @@ fn the_scripts_of_a_transaction_share_the_time_limit() {
 }
 
 #[test]
+fn short_scripts_count_towards_the_time_limit_of_a_transaction() {
+    let mut solo = Solo::new(false);
+    solo.leader.scripts.time_limit.set_ms(1);
+    let then = vec![with_text("EVAL", "return", "0"); 20_000];
+    let reply = show(&solo.ask(Ask::Transact(Transaction { then, ..Transaction::default() })));
+    assert!(reply.contains("(lua-time-limit)"), "{reply:.200}");
+}
+
+#[test]
 fn undeclared_keys_follow_the_placement_rule() {
     // The slots of a, b and c are 15495, 3300 and 7365.
     let set = "for _, key in ipairs(ARGV) do redis.call('set', key, 1) end return 'done'";
