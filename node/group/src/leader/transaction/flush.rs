@@ -77,6 +77,24 @@ mod tests {
     }
 
     #[test]
+    fn a_large_command_leaves_nothing_behind_a_flush() {
+        for (synced, is_committed) in [(false, false), (false, true), (true, false), (true, true)] {
+            let mut solo = filled(synced, 0);
+            solo.line(&format!("RPUSH a{}", " x".repeat(20)));
+            assert_eq!(solo.attempt("COPY a b"), None);
+            solo.step();
+            if is_committed {
+                (0..40).for_each(|_| solo.step());
+                assert_eq!(solo.attempt("COPY a b").as_deref(), Some(":1"));
+            }
+            assert_eq!(solo.transact(vec![], &["FLUSHDB", "DBSIZE"]), "*2 +OK :0");
+            solo.finish_steps();
+            assert_eq!(solo.line("RPUSH b new"), ":1");
+            assert_eq!(solo.line("DBSIZE"), ":1");
+        }
+    }
+
+    #[test]
     fn a_refused_flush_deletes_nothing() {
         let mut solo = filled(true, STEPS_MAX);
         let entries = solo.log.len();
