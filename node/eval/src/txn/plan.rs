@@ -173,7 +173,7 @@ impl Txn<'_> {
     }
 
     #[cold]
-    pub(super) fn postpone(&self) -> io::Error {
+    pub(crate) fn postpone(&self) -> io::Error {
         self.postponed.set(true);
         io::Error::other(KeyLocked)
     }

@@ -343,6 +343,7 @@ impl Leader {
             let txn =
                 Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
             let met = flotilla_eval::is_met(&txn, condition)?;
+            draft.is_postponed |= txn.is_postponed();
             let ticks = txn.needs_tick();
             self.note(at, draft, false, ticks);
             if met != Ok(true) {

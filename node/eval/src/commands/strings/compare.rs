@@ -75,6 +75,10 @@ pub struct Condition {
 /// Whether a condition is met. The inner error is the reply if the key is not a string.
 pub fn is_met(txn: &Txn<'_>, condition: &Condition) -> io::Result<Result<bool, Reply>> {
     let key = txn.load(&condition.key)?;
+    if key.head.is_locked() {
+        // A large write may be removing its last elements.
+        return Ok(Err(Reply::error(txn.postpone().to_string())));
+    }
     match condition.comparison {
         Comparison::Exists => return Ok(Ok(key.ty.is_some())),
         Comparison::NotExists => return Ok(Ok(key.ty.is_none())),

@@ -2,7 +2,7 @@ use super::{ABANDONED_AFTER, SWEEP_INTERVAL};
 use crate::leader::Work;
 use crate::messages::exec::Outcome;
 use crate::messages::script::seal_unrestricted;
-use crate::messages::transaction::Ask;
+use crate::messages::transaction::{Ask, Transaction};
 use crate::testing::{Solo, command, multi, remote_batch};
 use flotilla_model::{Effect, keys};
 use flotilla_topology::policy::FormatLevel;
@@ -173,6 +173,16 @@ fn pipelines_transactions_and_scripts_wait_without_any_effect() {
         assert_eq!(outcomes.try_recv().unwrap(), [Outcome::postponed()]);
         assert_eq!(solo.line("EXISTS n"), ":0");
     }
+}
+
+#[test]
+fn a_condition_waits_for_a_locked_key() {
+    let solo = &mut filled(false, SCORES);
+    commit(solo, "ZREMRANGEBYSCORE a -inf +inf");
+    let transaction = Transaction::parse(&command("TXN IF a EXISTS THEN 2 INCR n").args).unwrap();
+    let mut outcomes = solo.begin(Ask::Transact(transaction));
+    solo.land();
+    assert_eq!(outcomes.try_recv().unwrap(), [Outcome::postponed()]);
 }
 
 #[test]
