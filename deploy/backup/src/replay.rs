@@ -12,7 +12,6 @@ use bytes::Bytes;
 use flotilla_eval::large;
 use flotilla_group::messages::backup::SAVED_KINDS;
 use flotilla_model::entry::RowOp;
-use flotilla_model::keys;
 use flotilla_model::view::{RowIter, Rows};
 use flotilla_topology::ids::GroupId;
 use futures::{StreamExt, stream};
@@ -194,30 +193,6 @@ impl Replay {
             self.apply(group, ranges.chain(saved))?;
         }
         Ok(())
-    }
-
-    /// A temporary store with a group's locked keys, as their large writes will leave them. `None`
-    /// if it has no such key. Blocks on the disk.
-    pub fn finished_copy(&self, group: GroupId) -> Result<Option<Replay>> {
-        let (rows, mut ranges) = (self.rows(group), Vec::new());
-        for install in large::installs(&rows) {
-            let install = install.map_err(|error| self.failed(&error))?;
-            let (id, key) = (install.staged.id, install.key);
-            let head = keys::head(id.slot, &key);
-            ranges.push(head.clone()..keys::behind(&head));
-            ranges.extend([keys::elements(id.slot, &key), id.pieces()]);
-        }
-        if ranges.is_empty() {
-            return Ok(None);
-        }
-        ranges.extend([keys::SYNCED, keys::INSTALL].map(keys::of_kind));
-        let copy = Replay::new(&self.0.dir)?;
-        for row in ranges.into_iter().flat_map(|range| rows.scan(range, false)) {
-            let (key, value) = row.map_err(|error| self.failed(&error))?;
-            copy.apply(group, [RowOp::Put { key, value, parts: 0 }])?;
-        }
-        copy.finish_large_writes(group)?;
-        Ok(Some(copy))
     }
 
     /// Makes what was applied durable. Blocks on the disk.

@@ -7,6 +7,7 @@ use flotilla_eval::load::{self, Item, Piece};
 use flotilla_eval::{STREAM_ENTRIES, notify, portable_stream_elements};
 use flotilla_group::messages::backup::{DEFINITIONS, Definitions};
 use flotilla_model::keys::{self, RowKey};
+use flotilla_model::staged::Change;
 use flotilla_model::view::{Overlay, Row, Rows, View};
 use flotilla_model::{Floor, Head, Type, chunks, decode_element_since, decode_head_since, synced};
 use flotilla_topology::slot::Slot;
@@ -136,6 +137,21 @@ impl<'r> Visible<'r> {
     pub fn element_at(&self, key: &Key, name: &Bytes, at_ms: u64) -> io::Result<Option<Item>> {
         let value = self.rows.get(&keys::element(key.slot, &key.name, key.ty, name))?;
         value.map_or(Ok(None), |value| self.item(key, (name.clone(), value), at_ms))
+    }
+
+    /// An element as it will be once a large write with this timestamp has installed `change`.
+    pub fn changed(&self, key: &Key, change: &Change, stamp: Stamp) -> io::Result<Option<Item>> {
+        let mut element = change.effect(key.ty, stamp);
+        let row = keys::element(key.slot, &key.name, key.ty, &change.name);
+        if !stamp.is_zero()
+            && let Some(value) = self.rows.get(&row)?
+        {
+            let stored = decode_element_since(&value, self.unstamped).map_err(io::Error::other)?;
+            element = stored.join(element);
+        }
+        element.expire(self.at_ms);
+        let (name, expires_ms) = (change.name.clone(), element.deadline(key.floor, self.at_ms));
+        Ok(element.value(key.floor).map(|value| Item { name, value, expires_ms }))
     }
 
     /// The visible elements of a key, in order. A list's elements are named by their positions.
@@ -287,10 +303,7 @@ mod tests {
                 let replay = Replay::new(dir.path()).unwrap();
                 let ops = source.log.iter().flat_map(|entry| entry.ops.clone());
                 replay.apply(GROUP, ops.filter(crate::log::is_saved)).unwrap();
-                if let Some(copy) = replay.finished_copy(GROUP).unwrap() {
-                    assert_eq!(sizes(&copy), new);
-                    locked += 1;
-                }
+                locked += flotilla_eval::large::installs(&replay.rows(GROUP)).count();
                 replay.finish_large_writes(GROUP).unwrap();
                 assert_eq!(sizes(&replay), if reply.is_some() { new } else { "a 7" });
             }

@@ -24,6 +24,9 @@ use std::time::Duration;
 
 /// The longest wait for one answer of a node.
 const DEADLINE: Duration = Duration::from_secs(60);
+/// The pause between requests to a replica that is finishing a large command, and their number.
+const INSTALLING_PAUSE: Duration = Duration::from_millis(500);
+const INSTALLING_TRIES_MAX: usize = 600;
 /// The approximate bytes of the keys that one request names.
 const REQUEST_KEY_BYTES_MAX: usize = 256 << 10;
 
@@ -139,7 +142,7 @@ impl<'a> Nodes<'a> {
         let request = SourceRequest::Cut { group: group.id, after, keep: true, peer, mesh: 0 };
         let mut last = "it has no live replica".to_owned();
         for (node, client) in self.replicas(group) {
-            match ask(client, request.encode()).await {
+            match ask_for_snapshot(client, &request).await {
                 Ok(SourceAnswer::Cut { cut, state }) => {
                     let snapshot = GroupSnapshot { client, id: cut, meta: state };
                     let closed = snapshot.meta.home.as_ref().filter(|row| row.open_in.is_none());
@@ -155,6 +158,22 @@ impl<'a> Nodes<'a> {
         }
         bail!("cannot read group {} of `{}`: {last}", group.id, self.map.name)
     }
+}
+
+/// As [`ask`], but waits while the replica finishes a large command.
+async fn ask_for_snapshot(
+    client: &NodeClient<'_>,
+    request: &SourceRequest,
+) -> anyhow::Result<SourceAnswer> {
+    let installing = flotilla_topology::refusal::installing();
+    for _ in 1..INSTALLING_TRIES_MAX {
+        match ask(client, request.encode()).await {
+            Err(error) if error.to_string() == installing => {}
+            answer => return answer,
+        }
+        tokio::time::sleep(INSTALLING_PAUSE).await;
+    }
+    ask(client, request.encode()).await
 }
 
 async fn ask(client: &NodeClient<'_>, request: Bytes) -> anyhow::Result<SourceAnswer> {

@@ -6,6 +6,9 @@ use flotilla_protocol::command::{Command, Family, Flags, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy};
 
+pub(crate) const DISK_FULL: &str =
+    "ERR the disk is nearly full: writes are refused until space is freed (limits.disk_reserve)";
+
 /// Checks a command against the format levels, the disk and the size limits.
 #[inline]
 pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
@@ -35,10 +38,7 @@ pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
         // The commands of a script are checked one by one.
         let is_script = spec.family == Family::Scripting && spec.id != Id::Function;
         if grows || (policy.disk == DiskRoom::None && !is_script) {
-            return Err(Reply::error(
-                "ERR the disk is nearly full: writes are refused until space is freed \
-                 (limits.disk_reserve)",
-            ));
+            return Err(Reply::error(DISK_FULL));
         }
     }
     command.keys().try_for_each(|key| admit_key(policy, key))?;

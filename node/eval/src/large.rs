@@ -11,6 +11,7 @@
 //! * A row that is to be shipped is not deleted in the entry that wrote it. Callers therefore start
 //!   a new entry for [`install_step`].
 
+use crate::merge::{Losers, join_staged};
 use crate::notify::{Class, merged};
 pub use crate::txn::plan::{KeyLocked, Plan, StepLimits};
 use crate::txn::{EvalContext, Key, Txn, corrupt};
@@ -49,10 +50,16 @@ pub(crate) fn commit(txn: &mut Txn<'_>, key: &mut Key, staged: Staged) -> io::Re
     // The command's notifications still read the key.
     txn.obeys_locks = false;
     let install = Install { key: key.name.clone(), staged, stamp: txn.stamp(), next: 0 };
-    lock(txn, key, &install, Parts::REGISTER)
+    lock(txn, key, &install, Parts::REGISTER, &mut Losers::default())
 }
 
-fn lock(txn: &mut Txn<'_>, key: &mut Key, install: &Install, parts: Parts) -> io::Result<()> {
+fn lock(
+    txn: &mut Txn<'_>,
+    key: &mut Key,
+    install: &Install,
+    parts: Parts,
+    losers: &mut Losers,
+) -> io::Result<()> {
     if !key.head.is_locked() {
         // They belong to a deleted key of this name, and must not take the new lock for theirs.
         for void in installs_of(txn, key)? {
@@ -63,7 +70,7 @@ fn lock(txn: &mut Txn<'_>, key: &mut Key, install: &Install, parts: Parts) -> io
     txn.put_row(install.row(), install.encode(), parts);
     // With one element, a new key exists for SCAN and DBSIZE, which do not wait for locks.
     let changes = next_piece(txn, install)?;
-    changes.first().map_or(Ok(()), |change| apply(txn, key, install, change))
+    changes.first().map_or(Ok(()), |change| apply(txn, key, install, change, losers))
 }
 
 fn cancel(txn: &mut Txn<'_>, install: &Install) {
@@ -78,9 +85,18 @@ fn next_piece(txn: &Txn<'_>, install: &Install) -> io::Result<Vec<Change>> {
 }
 
 /// Applies one change. Doing so twice changes nothing.
-fn apply(txn: &mut Txn<'_>, key: &mut Key, install: &Install, change: &Change) -> io::Result<()> {
+fn apply(
+    txn: &mut Txn<'_>,
+    key: &mut Key,
+    install: &Install,
+    change: &Change,
+    losers: &mut Losers,
+) -> io::Result<()> {
     let ty = install.staged.ty;
     let effect = change.effect(ty, install.stamp);
+    if txn.is_synced() && install.stamp.cluster != txn.context.origin.cluster {
+        return join_staged(txn, key, (ty, &change.name), &effect, losers);
+    }
     if txn.is_synced() {
         return txn.join_element(key, (ty, &change.name), effect).map(drop);
     }
@@ -91,7 +107,12 @@ fn apply(txn: &mut Txn<'_>, key: &mut Key, install: &Install, change: &Change) -
 }
 
 /// Stores a piece or a commit from another cluster. Returns false if a commit lacks its pieces.
-pub(crate) fn receive(txn: &mut Txn<'_>, row: &Bytes, value: &Bytes) -> io::Result<bool> {
+pub(crate) fn receive(
+    txn: &mut Txn<'_>,
+    row: &Bytes,
+    value: &Bytes,
+    losers: &mut Losers,
+) -> io::Result<bool> {
     if let Ok((id, number)) = WriteId::of_piece(row) {
         // Pieces after a gap are left out, so the last one proves that all are here.
         if number == 0 || txn.view.get(&id.piece(number - 1))?.is_some() {
@@ -105,25 +126,25 @@ pub(crate) fn receive(txn: &mut Txn<'_>, row: &Bytes, value: &Bytes) -> io::Resu
         return Ok(false);
     }
     let mut key = txn.load_metadata(id.slot, &install.key)?;
-    lock(txn, &mut key, &install, Parts::NONE)?;
+    lock(txn, &mut key, &install, Parts::NONE, losers)?;
     txn.save(key);
     Ok(true)
 }
 
 /// Installs one piece. Writes take turns: `turn` is the row of the previous one, and starts empty.
 /// Returns false if there was nothing to install.
-pub fn install_step(txn: &mut Txn<'_>, turn: &mut Bytes) -> io::Result<bool> {
+pub fn install_step(txn: &mut Txn<'_>, turn: &mut Bytes, losers: &mut Losers) -> io::Result<bool> {
     let all = keys::of_kind(keys::INSTALL);
     let later = keys::behind(turn).max(all.start)..all.end;
     let found = installs_in(&txn.view, later).chain(installs(&txn.view)).next().transpose()?;
     let Some(install) = found else { return Ok(false) };
     *turn = install.row();
-    advance(txn, install)?;
+    advance(txn, install, losers)?;
     txn.update_indexes()?;
     Ok(true)
 }
 
-fn advance(txn: &mut Txn<'_>, mut install: Install) -> io::Result<()> {
+fn advance(txn: &mut Txn<'_>, mut install: Install, losers: &mut Losers) -> io::Result<()> {
     let Staged { id, ty, pieces, .. } = install.staged;
     let mut key = txn.load_metadata(id.slot, &install.key)?;
     if !key.head.is_locked() {
@@ -136,7 +157,10 @@ fn advance(txn: &mut Txn<'_>, mut install: Install) -> io::Result<()> {
         return unlock(txn, key);
     }
     let changes = next_piece(txn, &install)?;
-    changes.iter().try_for_each(|change| apply(txn, &mut key, &install, change))?;
+    // The first change was applied with the lock.
+    for change in changes.iter().skip(usize::from(install.next == 0)) {
+        apply(txn, &mut key, &install, change, losers)?;
+    }
     txn.drop_row(id.piece(install.next));
     install.next += 1;
     if install.next < pieces {
@@ -163,7 +187,12 @@ fn advance(txn: &mut Txn<'_>, mut install: Install) -> io::Result<()> {
 fn unlock(txn: &mut Txn<'_>, mut key: Key) -> io::Result<()> {
     let has_others = !installs_of(txn, &key)?.is_empty();
     key.head.set_locked(has_others);
-    txn.save_or_drop(key)
+    if key.floor.is_none() {
+        return txn.save_or_drop(key);
+    }
+    // An expired key only looks empty. Active expiry needs its metadata to delete its rows.
+    txn.save(key);
+    Ok(())
 }
 
 /// The writes that install one more piece in a copy of a group's rows, such as a backup; `None` if
@@ -183,6 +212,10 @@ pub fn install_in_copy(rows: &dyn Rows) -> io::Result<Option<Batch>> {
     };
     let mut overlay = Overlay::new();
     overlay.begin(1);
-    advance(&mut Txn::new(View::new(rows, &mut overlay), context), install)?;
+    advance(
+        &mut Txn::new(View::new(rows, &mut overlay), context),
+        install,
+        &mut Losers::default(),
+    )?;
     Ok(Some(overlay.finish()))
 }

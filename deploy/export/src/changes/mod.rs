@@ -13,6 +13,7 @@ use crate::record::{Op, Record, element_name};
 use bytes::Bytes;
 use flotilla_backup::visible::{Key, Visible, warn_of_partial};
 use flotilla_model::entry::RowOp;
+use flotilla_model::staged::{Install, decode_piece};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_model::{Parts, Type, chunks, keys};
 use flotilla_topology::slot::SlotRange;
@@ -27,16 +28,12 @@ pub(crate) type Emit<'a> = &'a mut dyn FnMut(Record) -> io::Result<()>;
 /// The records that replace a group's keys by those that its rows show at a time.
 pub(crate) fn snapshot(rows: &dyn Rows, at_ms: u64, emit: Emit<'_>) -> io::Result<()> {
     emit(Record::CLEAR)?;
-    unlocked_keys(rows, at_ms, emit)
-}
-
-/// The records of all keys but those that a large write has only partly changed.
-pub(crate) fn unlocked_keys(rows: &dyn Rows, at_ms: u64, emit: Emit<'_>) -> io::Result<()> {
     let visible = Visible::at(rows, at_ms)?;
     for key in visible.keys() {
         let key = key?;
-        if !key.head.is_locked() && exists(&visible, &key)? {
+        if exists(&visible, &key)? {
             whole_key(&visible, &key, emit)?;
+            pending(&visible, &key, None, emit)?;
         }
     }
     Ok(())
@@ -71,6 +68,9 @@ pub(crate) fn entry(
     for ((slot, name), rows) in &touched.keys {
         let (old, new) = (step.before.key(*slot, name)?, step.after.key(*slot, name)?);
         step.key(old.as_ref(), new.as_ref(), rows, emit)?;
+        if let Some(new) = &new {
+            pending(&step.after, new, Some(step.before.rows), emit)?;
+        }
     }
     Ok(())
 }
@@ -99,6 +99,38 @@ fn whole_key(visible: &Visible<'_>, key: &Key, emit: Emit<'_>) -> io::Result<()>
     Ok(())
 }
 
+/// The records of the changes that a key's large writes have yet to install, so that each takes
+/// effect at its commit. Writes that the `known` rows have are left out. Their installation repeats
+/// these records, which also corrects them after concurrent writes.
+fn pending(
+    visible: &Visible<'_>,
+    key: &Key,
+    known: Option<&dyn Rows>,
+    emit: Emit<'_>,
+) -> io::Result<()> {
+    if !key.head.is_locked() || !exists(visible, key)? {
+        return Ok(());
+    }
+    for found in visible.rows.scan(Install::rows_of(key.slot, &key.name), false) {
+        let (row, value) = found?;
+        let Install { staged, stamp, .. } = Install::decode(&value).map_err(io::Error::other)?;
+        if staged.ty != key.ty || known.map_or(Ok(None), |rows| rows.get(&row))?.is_some() {
+            continue;
+        }
+        for piece in visible.rows.scan(staged.id.pieces(), false) {
+            for change in decode_piece(&piece?.1).map_err(io::Error::other)? {
+                let record = match visible.changed(key, &change, stamp)? {
+                    Some(item) => Record::put(key, item)?,
+                    None => element_name(key.ty, &change.name)
+                        .map(|it| Record { element: Some(it), ..Record::of(Op::Remove, key) }),
+                };
+                record.map_or(Ok(()), &mut *emit)?;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// The rows before and after one entry.
 struct Step<'a> {
     before: Visible<'a>,
@@ -115,16 +147,6 @@ impl Step<'_> {
         rows: &KeyRows,
         emit: Emit<'_>,
     ) -> io::Result<()> {
-        // A key keeps its records during a large write, and gets all of them again afterwards.
-        if new.is_some_and(|new| new.head.is_locked()) {
-            return Ok(());
-        }
-        if let Some(old) = old.filter(|old| old.head.is_locked()) {
-            return match new {
-                Some(new) if exists(&self.after, new)? => whole_key(&self.after, new, emit),
-                _ => emit(Record::of(Op::Delete, old)),
-            };
-        }
         let was_partial = old.is_some_and(Key::is_partial);
         if let Some(new) = new.filter(|new| new.is_partial() && !was_partial) {
             warn_of_partial(&new.name);
@@ -203,7 +225,8 @@ impl Step<'_> {
         // expiry has no record until the entry that replaces the expired value.
         let was = old.map_or(Ok(None), |old| self.before.element_at(old, name, 0))?;
         match self.after.element_at(new, name, self.after.at_ms)? {
-            item if item == was => Ok(()),
+            // The records of a locked key are ahead of its rows.
+            item if item == was && !old.is_some_and(|old| old.head.is_locked()) => Ok(()),
             Some(item) => Record::put(new, item)?.map_or(Ok(()), emit),
             None => emit(Record { element: Some(element), ..Record::of(Op::Remove, new) }),
         }

@@ -106,9 +106,6 @@ fn a_restored_key_has_no_record_before_its_last_piece() {
                 pieces,
             }));
         }
-        solo.step();
-        assert!(follower.follow(&solo).is_empty());
-        solo.finish_steps();
         let keys = read(follower.follow(&solo), solo.wall_ms);
         let (_, expiry, _, elements) = &keys[&Bytes::from("k")];
         assert_eq!((*expiry, elements.len()), (None, 3));
@@ -116,19 +113,24 @@ fn a_restored_key_has_no_record_before_its_last_piece() {
 }
 
 #[test]
-fn a_key_keeps_its_records_until_a_large_command_has_finished() {
+fn a_large_command_has_all_its_records_at_its_commit() {
     for synced in [false, true] {
-        let (mut solo, mut follower) = (Solo::new(synced), Follower::default());
-        solo.line("RPUSH k 0 1 2 3 4 5 6 7 8 9");
-        let (mut reply, mut lengths) = (None, Vec::new());
-        for _ in 0..12 {
-            reply = reply.or_else(|| solo.attempt("LTRIM k 0 1"));
-            solo.step();
-            follower.follow(&solo);
-            lengths.push(read(&follower.records, solo.wall_ms)[&Bytes::from("k")].3.len());
+        for (line, new, sets) in [("LTRIM k 0 1", ("k", 2), 1), ("RENAME k n", ("n", 10), 2)] {
+            let (mut solo, mut follower) = (Solo::new(synced), Follower::default());
+            solo.line("RPUSH k 0 1 2 3 4 5 6 7 8 9");
+            let mut reply = None;
+            for _ in 0..12 {
+                solo.step();
+                reply = reply.or_else(|| solo.attempt(line));
+                follower.follow(&solo);
+                let keys = read(&follower.records, solo.wall_ms);
+                let (name, length) = if reply.is_some() { new } else { ("k", 10) };
+                assert_eq!((keys.len(), keys[&Bytes::from(name)].3.len()), (1, length));
+                assert_eq!(read(&follower.snapshot(solo.wall_ms), solo.wall_ms), keys);
+            }
+            assert!(reply.is_some());
+            assert_eq!(follower.records.iter().filter(|it| it.op == Op::Set).count(), sets);
         }
-        lengths.dedup();
-        assert_eq!(lengths, [10, 2]);
     }
 }
 

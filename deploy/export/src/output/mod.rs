@@ -248,10 +248,6 @@ impl Output {
             let mut emit = |record| draft.add(record, source);
             changes::snapshot(&self.rows.rows(group), cursor.clock_ms, &mut emit)
                 .map_err(failed(&work))?;
-            if let Some(copy) = self.rows.finished_copy(group)? {
-                changes::unlocked_keys(&copy.rows(group), cursor.clock_ms, &mut emit)
-                    .map_err(failed(&work))?;
-            }
         }
         let file = draft.finish(true).map_err(failed(&work))?;
         let earlier = self.listing()?.live;

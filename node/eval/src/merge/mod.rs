@@ -192,7 +192,7 @@ fn join_each(
     let mut detector = ConflictDetector { seen, losers: Losers::default() };
     for (at, effect) in effects.iter().enumerate() {
         if let Some((row, value)) = effect.staged() {
-            if !crate::large::receive(txn, row, value)? {
+            if !crate::large::receive(txn, row, value, &mut detector.losers)? {
                 return Err(io::Error::other(large::MissingBase));
             }
             continue;
@@ -279,6 +279,25 @@ fn join_element(
     if (key.head.count, key.head.forgotten) != (count, forgotten) || key.expiring_changed(expiring)
     {
         txn.save(key);
+    }
+    Ok(())
+}
+
+/// Joins a change of another cluster's large write, and adds its conflicts. Save the key afterwards.
+pub(crate) fn join_staged(
+    txn: &mut Txn<'_>,
+    key: &mut Key,
+    (ty, name): (Type, &Bytes),
+    theirs: &Element,
+    losers: &mut Losers,
+) -> io::Result<()> {
+    let (ours, joined) = txn.join_element(key, (ty, name), theirs.clone())?;
+    if !is_group_activity(ty, name) {
+        let seen = VersionVector::new();
+        let mut detector = ConflictDetector { seen: &seen, losers: std::mem::take(losers) };
+        detector.element_arrived(key, name, theirs, &joined);
+        detector.element_replaced(key, name, &ours, &joined);
+        *losers = detector.losers;
     }
     Ok(())
 }

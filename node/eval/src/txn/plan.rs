@@ -6,14 +6,17 @@ use super::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::escaped_len;
 use flotilla_model::staged::{Change, Staged, WriteId, encode_piece};
-use flotilla_model::{Floor, Parts, Type};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_model::{Effect, Floor, Parts, Type};
+use flotilla_topology::policy::{DiskRoom, FormatLevel};
 use std::{fmt, io};
 
 /// A piece is full at this size, in which each change counts with the name of its key.
 const PIECE_BYTES_MAX: usize = 512 << 10;
 /// Writing an element costs about as much as reading this many in order.
 pub(crate) const READS_PER_WRITE: usize = 16;
+
+/// How often a command starts again because other clusters write to its sources.
+const RESTARTS_MAX: u32 = 3;
 
 /// Which commands proceed in steps, and how large those are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +86,13 @@ impl PieceBuilder {
 pub(crate) type Producer =
     Box<dyn FnMut(&Txn<'_>, &[Key], &mut PieceBuilder) -> io::Result<()> + Send>;
 
+/// Why a plan must not be committed.
+#[derive(Clone, Copy)]
+enum Failure {
+    Outdated,
+    DiskFull,
+}
+
 /// A large command before its commit.
 pub struct Plan {
     /// The keys that it reads, with their types and key tombstones when it began.
@@ -91,6 +101,10 @@ pub struct Plan {
     staged: Staged,
     /// `None` once all changes are staged.
     producer: Option<Producer>,
+    /// Whether it writes elements rather than removing them; `None` before its first change.
+    copies: Option<bool>,
+    failure: Option<Failure>,
+    restarts: u32,
 }
 
 impl Plan {
@@ -98,13 +112,63 @@ impl Plan {
         self.staged.id
     }
 
-    /// Whether the command commits when it is evaluated again with this plan.
+    /// Whether no step is left, so that the command is to be evaluated again with this plan.
     pub fn is_ready(&self) -> bool {
         self.producer.is_none()
     }
 
+    /// The keys that it reads.
+    pub fn sources(&self) -> impl Iterator<Item = &Bytes> {
+        self.sources.iter().map(|(name, ..)| name)
+    }
+
+    /// Whether the commit could lose this effect, which is about to be merged. Changes of key
+    /// metadata are found by each step.
+    pub fn conflicts_with(&self, txn: &Txn<'_>, effect: &Effect) -> io::Result<bool> {
+        let Effect::Element { key, ty, name, .. } = effect else { return Ok(false) };
+        if !self.sources().any(|source| source == key) {
+            return Ok(false);
+        }
+        Ok(match ty {
+            Type::String => true, // the commit of another large write
+            Type::Stream if !is_entry(name) => false,
+            _ if self.copies != Some(false) => true,
+            // The removal of a list's element wins against any concurrent write.
+            Type::List => false,
+            _ => txn.field(&txn.load(key)?, name)?.is_some(),
+        })
+    }
+
+    /// Makes the command start again, because another cluster has changed a source.
+    pub fn outdate(&mut self) {
+        self.fail(Failure::Outdated);
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.failure = Some(failure);
+        self.producer = None;
+    }
+
+    /// Whether its pieces will never be committed.
+    pub fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// If the command must not start again: its error, unless it fits one entry.
+    pub fn refusal(&self) -> Option<&'static str> {
+        match self.failure? {
+            Failure::Outdated => (self.restarts >= RESTARTS_MAX).then_some(
+                "TRYAGAIN not applied: another cluster keeps writing to a key of this large command",
+            ),
+            Failure::DiskFull => Some(crate::admission::DISK_FULL),
+        }
+    }
+
     /// Stages the next piece. Returns false if the plan is out of date, and must be dropped.
     pub fn step(&mut self, txn: &mut Txn<'_>) -> io::Result<bool> {
+        if self.has_failed() {
+            return Ok(true);
+        }
         let (Some(limits), Some(sources)) = (txn.step_limits(), self.load_sources(txn)?) else {
             return Ok(false);
         };
@@ -119,7 +183,13 @@ impl Plan {
         if !piece.is_full() {
             self.producer = None;
         }
-        txn.stage(&mut self.staged, &piece.changes);
+        self.copies = self.copies.or(piece.changes.first().map(|it| it.value().is_some()));
+        let disk = txn.policy.disk;
+        if disk == DiskRoom::None || (disk != DiskRoom::Enough && self.copies == Some(true)) {
+            self.fail(Failure::DiskFull);
+        } else {
+            txn.stage(&mut self.staged, &piece.changes);
+        }
         Ok(true)
     }
 
@@ -143,6 +213,16 @@ impl Txn<'_> {
     pub fn allow_steps(&mut self, limits: Option<StepLimits>, ready: Option<Box<Plan>>) {
         self.steps = limits;
         self.plan = ready;
+        if self.plan.is_some() {
+            self.force_steps();
+        }
+    }
+
+    /// Notes that the command does not fit one entry. Returns whether it is worth another attempt.
+    pub(crate) fn force_steps(&mut self) -> bool {
+        let Some(limits) = self.step_limits() else { return false };
+        self.steps = Some(StepLimits { inline_elements: 1, ..limits });
+        limits.inline_elements > 1
     }
 
     /// Whether the command was not executed, because it is large or has met a locked key. Its
@@ -190,8 +270,11 @@ impl Txn<'_> {
             // The command is about to be refused.
             return Ok(Staged::new(target.slot, self.context.stamp, ty));
         }
+        let restarts = self.plan.as_ref().map_or(0, |plan| plan.restarts + 1);
+        let copies = self.plan.as_ref().and_then(|plan| plan.copies);
         if let Some(plan) = self.plan.take()
             && plan.is_ready()
+            && !plan.has_failed()
             && plan.load_sources(self)?.is_some()
         {
             return Ok(plan.staged);
@@ -201,6 +284,9 @@ impl Txn<'_> {
             name_bytes: escaped_len(&target.name),
             staged: Staged::new(target.slot, self.context.stamp, ty),
             producer: Some(producer),
+            copies,
+            failure: None,
+            restarts,
         }));
         Err(self.postpone())
     }

@@ -7,17 +7,22 @@
 
 use super::backup::staged;
 use super::{Leader, LeaderClock};
+use crate::messages::sync::RemoteBatch;
 use crate::proposer::jobs::EntryJob;
+use crate::sync::batch::record_losers;
 use crate::sync::incarnation;
 use bytes::Bytes;
-use flotilla_eval::Txn;
+use flotilla_base::codec::Decoder;
 use flotilla_eval::large::{self, Plan, StepLimits};
-use flotilla_model::keys;
+use flotilla_eval::{Losers, Txn};
 use flotilla_model::staged::WriteId;
 use flotilla_model::view::{Rows, View};
+use flotilla_model::{Effect, keys};
 use flotilla_protocol::command::Command;
+use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -29,6 +34,13 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(5);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 /// The most writes that one sweep examines.
 const SWEPT_WRITES_MAX: usize = 256;
+
+/// No command commits for this long after a refused sync snapshot, so that overlapping
+/// installations cannot starve a full sync. A syncer asks again sooner.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(5);
+
+/// A time that a replica sets and its leader reads.
+pub(crate) type SnapshotRefused = Arc<Mutex<Option<Instant>>>;
 
 /// A command whose changes are being staged.
 struct Staging {
@@ -43,6 +55,8 @@ struct Staging {
 pub(crate) struct LargeCommands {
     /// Set by an owner that calls [`Leader::large_step`]. Without it, commands must fit one entry.
     pub(crate) limits: Option<StepLimits>,
+    /// When a sync snapshot was last refused because of an installation.
+    pub(crate) snapshot_refused: SnapshotRefused,
     staging: VecDeque<Staging>,
     /// Whether the group is known to have nothing to install.
     is_installed: bool,
@@ -66,7 +80,8 @@ impl LargeCommands {
     pub(super) fn resume(&mut self, command: &Command, now: Instant) -> Option<Box<Plan>> {
         let at = self.staging.iter().position(|it| it.command == *command)?;
         self.staging[at].asked = now;
-        if !self.staging[at].plan.is_ready() {
+        let yields = self.snapshot_refused.lock().is_some_and(|then| now < then + SNAPSHOT_WAIT);
+        if yields || !self.staging[at].plan.is_ready() {
             return None;
         }
         self.expect_install();
@@ -130,12 +145,14 @@ impl Leader {
         self.run.overlay.watches.mute(true);
         let mut txn =
             Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
-        let stepped = large::install_step(&mut txn, &mut self.large.turn);
+        let mut losers = Losers::default();
+        let stepped = large::install_step(&mut txn, &mut self.large.turn, &mut losers);
         if txn.needs_tick() {
             self.run.observe(at.stamp);
         }
         self.run.overlay.watches.mute(false);
         self.large.is_installed = !stepped?;
+        record_losers(&mut View::new(rows, &mut self.run.overlay), at.stamp.hlc, &losers)?;
         Ok(!self.large.is_installed)
     }
 
@@ -159,6 +176,49 @@ impl Leader {
         }
         self.large.staging.push_back(next);
         Ok(())
+    }
+
+    /// Restarts the commands that could lose a write of this batch, which is about to be merged.
+    pub(super) fn outdate_plans(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        batch: &RemoteBatch,
+    ) -> io::Result<()> {
+        if self.large.staging.is_empty() {
+            return Ok(());
+        }
+        let at = self.next_context(rows, clock, false)?;
+        let txn = Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
+        for shipped in &batch.effects {
+            // Messages and home statements do not decode as effects.
+            let Ok(effect) = Effect::from_wire(&mut Decoder::shared(&shipped.body)) else {
+                continue;
+            };
+            for Staging { plan, .. } in &mut self.large.staging {
+                if plan.conflicts_with(&txn, &effect)? {
+                    plan.outdate();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Watches the sources of all plans, for [`Leader::outdate_changed`].
+    pub(super) fn watch_sources(&mut self, now: Instant) -> u64 {
+        let sources = self.large.staging.iter().flat_map(|it| it.plan.sources());
+        let (watches, policy) = (&mut self.run.overlay.watches, &self.policy);
+        sources.map(|key| watches.watch(policy.slot(key), key, now)).max().unwrap_or(0)
+    }
+
+    /// Restarts the commands whose sources a step of a full sync has changed.
+    pub(super) fn outdate_changed(&mut self, since: u64) {
+        let (watches, policy) = (&self.run.overlay.watches, &self.policy);
+        for Staging { plan, .. } in &mut self.large.staging {
+            if !plan.sources().all(|key| watches.is_unchanged(policy.slot(key), key, since)) {
+                plan.outdate();
+            }
+        }
     }
 
     fn is_installing(&mut self, rows: &dyn Rows) -> io::Result<bool> {

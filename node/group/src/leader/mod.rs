@@ -52,6 +52,7 @@ use flotilla_model::view::{Rows, View};
 use flotilla_model::{Effect, Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_protocol::command::{Command, Family};
+use flotilla_protocol::resp::Reply;
 use flotilla_script::{Control, Sandbox};
 use flotilla_topology::api::NamespaceHome;
 use flotilla_topology::policy::Policy;
@@ -285,6 +286,7 @@ impl Leader {
             Work::Wait { wait, answer } => self.wait(rows, clock, wait, answer),
             Work::Remote { batch, answer } => {
                 self.close(); // an entry has one origin
+                self.outdate_plans(rows, clock, &batch)?;
                 self.remote(rows, clock, &batch, answer)?;
                 self.close();
                 if batch.effects.iter().any(|effect| Effect::is_staged(&effect.body)) {
@@ -302,7 +304,9 @@ impl Leader {
                     return Ok(());
                 }
                 self.close();
+                let since = self.watch_sources(clock.now);
                 self.state(rows, clock, &request, answer)?;
+                self.outdate_changed(since);
                 self.close();
                 self.reload_home(rows, clock)
             }
@@ -422,20 +426,26 @@ impl Leader {
         (job, index): (JobId, usize),
         command: &Command,
     ) -> io::Result<usize> {
-        let mut ready = None;
+        let (mut ready, mut refusal) = (None, None);
         if self.large.holds(command) {
             ready = self.large.resume(command, clock.now);
-            if ready.is_none() {
+            let Some(plan) = &ready else {
                 self.run.postpone(job, index);
                 return Ok(POSTPONED_BYTES);
+            };
+            if plan.has_failed() {
+                View::new(rows, &mut self.run.overlay).delete_range(plan.id().pieces());
             }
+            refusal = plan.refusal();
         }
         let at = self.next_context(rows, clock, command.spec.is_write())?;
         let (proposer, stamp) = (&mut self.run, at.stamp);
         let rows = MeteredRows::new(rows);
         let txn = Txn::new(View::new(&rows, &mut proposer.overlay), at).with_policy(&self.policy);
         let mut txn = txn.with_marks(&self.marks);
-        txn.allow_steps(self.large.limits, ready);
+        if refusal.is_none() {
+            txn.allow_steps(self.large.limits, ready);
+        }
         let mut reply = flotilla_eval::command(&mut txn, command)?;
         if txn.is_postponed() {
             if let Some(plan) = txn.take_plan() {
@@ -443,6 +453,9 @@ impl Leader {
             }
             proposer.postpone(job, index);
             return Ok(POSTPONED_BYTES);
+        }
+        if let Some(line) = refusal.filter(|_| reply.is_error()) {
+            reply = Reply::error(line);
         }
         rows.detach(&mut reply);
         let (tick, wrote) = (txn.needs_tick(), txn.wrote());

@@ -8,6 +8,7 @@
 //! back (see `skew`).
 
 use crate::context::GroupContext;
+use crate::leader::large::SnapshotRefused;
 use crate::leader::{Leader, LeaderClock, Work, pacing};
 use crate::proposer::{EntryOutcome, Proposer, Unproposed};
 use crate::replica::apply::AppliedState;
@@ -89,6 +90,7 @@ pub(crate) struct Evaluator {
     pub(super) home: Arc<Mutex<Option<NamespaceHome>>>,
     pub(super) lease: Arc<LeaseSlot>,
     pub(super) scripts: Arc<Control>,
+    pub(super) snapshot_refused: SnapshotRefused,
 }
 
 impl Evaluator {
@@ -135,6 +137,7 @@ impl Evaluator {
             home: Arc::default(),
             lease: Arc::default(),
             scripts: Arc::default(),
+            snapshot_refused: Arc::default(),
         }
     }
 
@@ -240,6 +243,7 @@ impl Evaluator {
             let leader = self.leader.insert(Leader::new(self.context.clone(), proposer));
             leader.scripts = self.scripts.clone();
             leader.large.limits = Some(StepLimits::DEFAULT);
+            leader.large.snapshot_refused = Arc::clone(&self.snapshot_refused);
             let loaded =
                 leader.load_home(&self.rows).and_then(|()| leader.load_settings(&self.rows));
             self.stop_on_error(loaded);
@@ -538,7 +542,7 @@ impl Evaluator {
         let Some(leader) = &mut self.leader else { return };
         let stepped = leader.large_step(&self.rows, clock);
         self.stop_on_error(stepped);
-        self.propose().await;
+        self.close().await;
         if let Ok(work) = self.work.try_recv() {
             self.take(work).await;
             self.busy = Instant::now();

@@ -107,6 +107,7 @@ impl SyncSnapshots {
         }
         // The watermarks cover a committed large write, so the rows must have all of it.
         if flotilla_eval::large::is_installing(&rows).map_err(|error| unreadable(&error))? {
+            *group.snapshot_refused.lock() = Some(Instant::now());
             return Err(flotilla_topology::refusal::installing());
         }
         self.drop_idle();

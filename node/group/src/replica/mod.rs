@@ -57,6 +57,7 @@ pub use stall::WORKING_WAIT_MAX;
 use crate::context::GroupContext;
 use crate::leader::Work;
 use crate::leader::blocking::{Wait, WaitResult};
+use crate::leader::large::SnapshotRefused;
 use crate::messages::exec::Outcome;
 use crate::messages::sync::{AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
 use crate::messages::transaction::Ask;
@@ -122,6 +123,7 @@ pub struct Group {
     pub lease: Arc<lease::LeaseSlot>,
     /// The time limit and the kill switch of its scripts.
     pub scripts: Arc<flotilla_script::Control>,
+    snapshot_refused: SnapshotRefused,
     scans: ScanCache,
     /// Until this time reads do not wait for this replica to catch up, because one has timed out.
     lags_until: Mutex<Option<Instant>>,
@@ -175,6 +177,7 @@ impl Group {
         let messaging = evaluator.messaging.clone();
         let (home, lease) = (evaluator.home.clone(), evaluator.lease.clone());
         let scripts = evaluator.scripts.clone();
+        let snapshot_refused = evaluator.snapshot_refused.clone();
         workers.spawn(evaluator.drive());
         let status = raft.watch();
         let scans = ScanCache::default();
@@ -192,6 +195,7 @@ impl Group {
             home,
             lease,
             scripts,
+            snapshot_refused,
             scans,
             lags_until: Mutex::default(),
             readers: Mutex::default(),

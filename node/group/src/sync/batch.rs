@@ -15,13 +15,13 @@ use crate::sync::{conflict_log, live_set, receipts};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_eval::{LoserKind, MissingBase, Txn};
+use flotilla_eval::{LoserKind, Losers, MissingBase, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Effect, Message, Parts, ShippedMessage, Synced, VersionVector, keys};
 use flotilla_topology::ids::{LogId, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
-use flotilla_topology::stamp::Stamp;
+use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -307,7 +307,13 @@ pub(crate) fn join(
     let mut txn =
         Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
     let losers = flotilla_eval::remote_state(&mut txn, effects, seen)?;
-    conflict_log::record(&mut View::new(rows, &mut proposer.overlay), now, &losers.told)?;
+    metrics::counter!("flotilla_merged_effects_total").increment(effects.len() as u64);
+    record_losers(&mut View::new(rows, &mut proposer.overlay), now, &losers)
+}
+
+/// Logs and counts conflicts.
+pub(crate) fn record_losers(view: &mut View<'_>, now: Hlc, losers: &Losers) -> io::Result<()> {
+    conflict_log::record(view, now, &losers.told)?;
     for (kind, count) in LoserKind::ALL.iter().zip(losers.counts) {
         if count > 0 {
             metrics::counter!("flotilla_merge_losers_total", "kind" => kind.name())
@@ -315,7 +321,6 @@ pub(crate) fn join(
             super::conflict_counts::add(kind.name(), count);
         }
     }
-    metrics::counter!("flotilla_merged_effects_total").increment(effects.len() as u64);
     Ok(())
 }
 

@@ -112,6 +112,14 @@ fn matching(
 }
 
 pub(crate) fn ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
+    match try_ltrim(txn, args) {
+        // The number of positions may fit one entry although their bytes do not.
+        Err(Stop::Reply(_)) if txn.force_steps() => try_ltrim(txn, args),
+        outcome => outcome,
+    }
+}
+
+fn try_ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let (start, stop) = (integer(&args[2])?, integer(&args[3])?);
     let mut key = load_to_write(txn, &args[1])?;
     if key.ty.is_none() {
@@ -119,8 +127,10 @@ pub(crate) fn ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     }
     let count = txn.count(&key)?;
     let kept = places(start, stop, count);
+    let deletes =
+        kept.is_empty() && (!txn.is_synced() || Budget::write(&key).check_count(count).is_err());
     let fits = Budget::inline(txn, &key).check_count(count - (kept.end - kept.start));
-    if fits.is_err() && txn.takes_steps() && (txn.is_synced() || !kept.is_empty()) {
+    if fits.is_err() && txn.takes_steps() && !deletes {
         let before = stepwise::span_of_ranks(txn, &key, 0..kept.start)?;
         let after = stepwise::span_of_ranks(txn, &key, kept.end..count)?;
         stepwise::remove(txn, &mut key, Type::List, Walk::over(vec![before, after]).removing())?;
@@ -131,7 +141,7 @@ pub(crate) fn ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         return trim_to_nothing(txn, key, count);
     }
     fits?;
-    let (mut positions, mut budget) = (Vec::new(), Budget::write(&key));
+    let (mut positions, mut budget) = (Vec::new(), Budget::inline(txn, &key));
     for (from, many) in [(0, kept.start), (kept.end, count - kept.end)] {
         if many == 0 {
             continue;

@@ -14,7 +14,6 @@ use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::stepwise::{self, Walk};
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::Txn;
-use crate::txn::plan::READS_PER_WRITE;
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
@@ -133,13 +132,9 @@ impl Trim {
             Keep::From(id) => (below(id.min(newest)), newest < id),
             Keep::Newest(0) => (below(newest), true),
             Keep::Newest(kept) => {
-                // A stream has no ranks. The first entry to keep is looked up if it is near, and
-                // otherwise the steps count back to it.
-                let excess = stream.length(txn)?.saturating_sub(kept) as usize;
-                let near = txn.step_limits().map_or(0, |it| it.inline_elements * READS_PER_WRITE);
-                let first = stream.ids(txn, ALL, false).take(near).nth(excess).transpose()?;
-                let from_end = Walk { reverse: true, skipped: kept - 1, ..below(newest) };
-                (first.map_or(from_end, below), false)
+                // The command starts again if another cluster removes an entry meanwhile.
+                let most = stream.length(txn)?.saturating_sub(kept);
+                (Walk { most, ..below(newest) }, false)
             }
         };
         let staged = stepwise::remove(txn, &mut stream.key, Type::Stream, walk.removing())?;

@@ -1,11 +1,14 @@
-use super::{ABANDONED_AFTER, SWEEP_INTERVAL};
+use super::{ABANDONED_AFTER, SNAPSHOT_WAIT, SWEEP_INTERVAL};
 use crate::leader::Work;
 use crate::messages::exec::Outcome;
 use crate::messages::script::seal_unrestricted;
 use crate::messages::transaction::{Ask, Transaction};
+use crate::sync::incarnation::IncarnationState;
+use crate::sync::live_set::LiveSet;
 use crate::testing::{Solo, command, multi, remote_batch};
 use flotilla_model::{Effect, keys};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::{DiskRoom, FormatLevel};
 use tokio::sync::oneshot;
 
 const LIST: &[&str] = &["RPUSH a # x"];
@@ -16,6 +19,7 @@ const STREAM: &[&str] = &["XADD a #-1 f #", "XGROUP CREATE a g 0"];
 /// The commands that fill the keys, and a large command on them.
 const CASES: &[(&[&str], &str)] = &[
     (LIST, "LTRIM a 5 -7"),
+    (LIST, "LTRIM a 4 -1"),
     (LIST, "LREM a -7 x"),
     (LIST, "RENAME a d"),
     (SETS, "SUNIONSTORE a a b missing"),
@@ -269,4 +273,122 @@ fn concurrent_writes_merge_as_with_a_command_of_one_entry() {
             assert_eq!(whole, stepwise, "{line}, {other}");
         }
     }
+}
+
+#[test]
+fn a_key_that_expires_just_before_its_last_piece_leaves_no_elements() {
+    let solo = &mut filled(false, SETS);
+    commit(solo, "COPY a c");
+    solo.wall_ms = 500_000;
+    solo.finish_steps();
+    assert_eq!(solo.line("SADD c new"), ":1");
+    assert_eq!(solo.line("SMEMBERS c"), "*1 $3 new");
+}
+
+/// Stages a piece of `large` in `east`, which then merges a write of `west`.
+fn write_during(east: &mut Solo, large: &str, west: &mut Solo, write: &str) {
+    assert_eq!(east.attempt(large), None);
+    east.step();
+    west.wall_ms += 10;
+    west.line(write);
+    let all = shipped(west);
+    east.merge(all.len() as u64 - 1, all.last().unwrap());
+}
+
+#[test]
+fn a_write_that_arrives_during_staging_is_kept() {
+    for (large, key) in [("RENAME a d", "d"), ("ZREMRANGEBYSCORE a 0 9", "a")] {
+        let east = &mut filled(true, SCORES);
+        let west = &mut peer_of(east);
+        write_during(east, large, west, "ZADD a 99 m1");
+        commit(east, large);
+        east.finish_steps();
+        assert_eq!(east.line(&format!("ZSCORE {key} m1")), "$2 99");
+        assert!(!has_pieces(east));
+    }
+}
+
+#[test]
+fn steady_additions_elsewhere_starve_no_command() {
+    for (large, reply, left) in
+        [("RENAME b d", "+OK", ":0"), ("ZREMRANGEBYSCORE b 0 9", ":20", ":4")]
+    {
+        let east = &mut filled(true, SCORES);
+        let west = &mut peer_of(east);
+        for number in 0..4 {
+            write_during(east, large, west, &format!("ZADD b 99 {number}"));
+        }
+        assert!(commit(east, large).starts_with(reply), "{large}");
+        east.finish_steps();
+        assert_eq!(east.line("ZCARD b"), left);
+        assert!(!has_pieces(east));
+    }
+}
+
+#[test]
+fn a_disk_that_fills_up_ends_staging() {
+    let solo = &mut filled(false, LIST);
+    solo.line(&format!("RPUSH a{}", " x".repeat(400)));
+    let (rename, before) = (format!("RENAME a {}", "t".repeat(60_000)), solo.rows.clone());
+    solo.attempt(&rename);
+    solo.step();
+    solo.leader.policy.disk = DiskRoom::None;
+    assert!(commit(solo, &rename).contains("limits.disk_reserve"));
+    assert_eq!(solo.rows, before);
+}
+
+#[test]
+fn a_refused_sync_snapshot_delays_the_next_commit() {
+    let solo = &mut filled(true, LIST);
+    *solo.leader.large.snapshot_refused.lock() = Some(solo.waited);
+    for _ in 0..12 {
+        assert_eq!(solo.attempt("RENAME a b"), None);
+        solo.step();
+    }
+    solo.pass(SNAPSHOT_WAIT);
+    assert_eq!(solo.attempt("RENAME a b").unwrap(), "+OK");
+}
+
+#[test]
+fn a_rejoin_waits_for_an_installation() {
+    let solo = &mut filled(true, LIST);
+    commit(solo, "RENAME a b");
+    assert!(solo.leader.may_merge_state(&solo.rows).unwrap());
+    let owed = [(ClusterId(2), Vec::new())].into();
+    let rejoining = IncarnationState { owed, ..IncarnationState::default() };
+    solo.rows.insert(keys::single(keys::LIFE), rejoining.encode());
+    assert!(!solo.leader.may_merge_state(&solo.rows).unwrap());
+    solo.finish_steps();
+    assert!(solo.leader.may_merge_state(&solo.rows).unwrap());
+}
+
+#[test]
+fn a_tombstone_is_not_collected_before_the_change_that_it_beats() {
+    let east = &mut filled(true, SETS);
+    commit(east, "COPY b c");
+    let west = &mut peer_of(east);
+    west.finish_steps();
+    assert_eq!(west.line("SREM c b9"), ":1");
+    east.merge(0, &shipped(west).concat());
+    // Without live peers, every tombstone is stable.
+    east.rows.insert(keys::single(keys::LIVE), LiveSet::default().encode());
+    east.wall_ms += 100;
+    east.leader.housekeep(&east.rows, east.clock()).unwrap();
+    east.finish_steps();
+    assert_eq!(east.line("SISMEMBER c b9"), ":0");
+}
+
+#[test]
+fn a_change_that_loses_in_another_cluster_is_a_conflict() {
+    let east = &mut filled(true, SCORES);
+    let (west, known) = (&mut peer_of(east), shipped(east).len());
+    west.wall_ms += 100;
+    west.line("ZADD a 7 m5");
+    commit(east, "ZREMRANGEBYRANK a 0 7");
+    west.merge(1, &shipped(east)[known..].concat());
+    let conflicts = |solo: &Solo| solo.rows.keys().filter(|row| row[0] == keys::LOSER).count();
+    let before = conflicts(west);
+    west.leader.run.home.cluster = ClusterId(3);
+    west.finish_steps();
+    assert_eq!(conflicts(west), before + 1);
 }
