@@ -42,6 +42,13 @@ fn installs_of(txn: &Txn<'_>, key: &Key) -> io::Result<Vec<Install>> {
     installs_in(&txn.view, Install::rows_of(key.slot, &key.name)).collect()
 }
 
+/// Whether a locked key has changes to come that its type and key tombstone do not hide.
+#[cold]
+pub(crate) fn has_pending_changes(txn: &Txn<'_>, key: &Key) -> io::Result<bool> {
+    let shows = |it: &Install| key.head.ty() == Some(it.staged.ty) && !key.floor.hides(it.stamp);
+    Ok(installs_of(txn, key)?.iter().any(shows))
+}
+
 /// Commits staged changes under the command's timestamp. Save the key afterwards.
 pub(crate) fn commit(txn: &mut Txn<'_>, key: &mut Key, staged: Staged) -> io::Result<()> {
     if staged.pieces == 0 {

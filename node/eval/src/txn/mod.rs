@@ -274,7 +274,10 @@ impl<'a> Txn<'a> {
     /// As [`Txn::load`], for a key whose metadata has already been read.
     pub(crate) fn open(&self, name: Bytes, slot: Slot, head: Option<Head>) -> io::Result<Key> {
         let mut key = self.key_with_metadata(name, slot, head);
-        if self.has_elements(&key)? {
+        // The elements that are installed so far may all have expired or been removed.
+        if self.has_elements(&key)?
+            || (key.head.is_locked() && crate::large::has_pending_changes(self, &key)?)
+        {
             key.ty = key.head.ty();
         }
         Ok(key)

@@ -243,6 +243,16 @@ fn search(txn: &Txn<'_>, index: &Index, command: &Command, rights: &Bytes) -> Co
     let rights = rights.filter(|it| !it.may_read_prefixes(command, &index.definition.prefixes));
     let may_read = rights.map(|rights| move |key: &Bytes| rights.check_read(command, key).is_ok());
     let may_read = may_read.as_ref().map(|may_read| may_read as &dyn Fn(&Bytes) -> bool);
+    // The index rows of a partly installed hash cannot tell whether it matches.
+    for install in crate::large::installs(&txn.view) {
+        let install = install?;
+        if install.staged.ty == Type::Hash
+            && index.definition.covers(&install.key)
+            && may_read.is_none_or(|may_read| may_read(&install.key))
+        {
+            return Err(Stop::Io(txn.postpone()));
+        }
+    }
     let deadline = search.time_limit().map(|limit| Instant::now() + limit);
     let is_late = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
     let (total, hits) = execute::search(txn, (index, &state), &search, may_read, &is_late)?;

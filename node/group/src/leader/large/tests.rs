@@ -5,7 +5,8 @@ use crate::messages::script::seal_unrestricted;
 use crate::messages::transaction::{Ask, Transaction};
 use crate::sync::incarnation::IncarnationState;
 use crate::sync::live_set::LiveSet;
-use crate::testing::{Solo, command, multi, remote_batch};
+use crate::testing::{Solo, command, done, multi, remote_batch, show};
+use flotilla_eval::search::{Call, Request};
 use flotilla_model::{Effect, keys};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::{DiskRoom, FormatLevel};
@@ -391,4 +392,53 @@ fn a_change_that_loses_in_another_cluster_is_a_conflict() {
     west.leader.run.home.cluster = ClusterId(3);
     west.finish_steps();
     assert_eq!(conflicts(west), before + 1);
+}
+
+#[test]
+fn a_search_waits_for_a_partly_installed_hash_of_its_index() {
+    let search = |solo: &mut Solo, index: &str| {
+        let query = command(&format!("FT.SEARCH {index} @f9:{{v}} NOCONTENT"));
+        let commands = vec![Call::Search(&query, "".into()).command()];
+        let (answer, mut outcomes) = oneshot::channel();
+        solo.submit(Work::Exec { commands, answer });
+        solo.land();
+        let outcome = outcomes.try_recv().unwrap().remove(0);
+        (!outcome.is_postponed()).then(|| show(&done(outcome)).contains("new:1"))
+    };
+    for synced in [false, true] {
+        let solo = &mut filled(synced, &["HSET a f# v"]);
+        for name in ["new", "other"] {
+            let create = command(&format!("FT.CREATE {name} PREFIX 1 {name} SCHEMA f9 TAG"));
+            let Ok(Request::Create(definition)) = Request::parse(&create) else { panic!("{name}") };
+            solo.exec(vec![Call::Create(&definition).command()]);
+        }
+        commit(solo, "RENAME a new:1");
+        assert_eq!((search(solo, "new"), search(solo, "other")), (None, Some(false)));
+        solo.finish_steps();
+        assert_eq!(search(solo, "new"), Some(true));
+    }
+}
+
+#[test]
+fn a_key_has_one_name_in_every_step_of_a_rename() {
+    let hash: &[&str] = &["HSET a f# v", "HPEXPIREAT a 5000 FIELDS 1 f1"];
+    for synced in [false, true] {
+        for lines in [LIST, SETS, SCORES, STREAM, hash] {
+            let (solo, mut name) = (&mut filled(synced, lines), "a");
+            solo.line("DEL b d");
+            for _ in 0..24 {
+                solo.step();
+                if name == "a" && solo.attempt("RENAME a b").is_some() {
+                    // The only installed field of the hash expires.
+                    (name, solo.wall_ms) = ("b", 6000);
+                }
+                assert_eq!(solo.line("DBSIZE"), ":1");
+                assert_eq!(solo.line("RANDOMKEY"), format!("$1 {name}"));
+                for line in ["KEYS *", "SCAN 0"] {
+                    assert!(solo.line(line).ends_with(&format!("*1 $1 {name}")), "{line}");
+                }
+            }
+            assert!(name == "b" && !has_pieces(solo));
+        }
+    }
 }
