@@ -30,6 +30,8 @@ use tokio::sync::oneshot;
 const STAGING_MAX: usize = 8;
 /// A command that has not been sent again for this long is dropped, which frees its keys.
 const ABANDONED_AFTER: Duration = Duration::from_secs(5);
+/// The most time in scripts that is added to that, so that steady scripts hold no key for ever.
+const SCRIPT_GRACE_MAX: Duration = Duration::from_secs(120);
 /// Uncommitted pieces are deleted when their write has not grown between two sweeps.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 /// The most writes that one sweep examines.
@@ -48,6 +50,14 @@ struct Staging {
     keys: BTreeSet<Bytes>,
     plan: Box<Plan>,
     asked: Instant,
+    /// The time that the leader has spent in scripts since then.
+    script_time: Duration,
+}
+
+impl Staging {
+    fn abandoned_at(&self) -> Instant {
+        self.asked + ABANDONED_AFTER + self.script_time.min(SCRIPT_GRACE_MAX)
+    }
 }
 
 /// A leader's large commands.
@@ -80,6 +90,7 @@ impl LargeCommands {
     pub(super) fn resume(&mut self, command: &Command, now: Instant) -> Option<Box<Plan>> {
         let at = self.staging.iter().position(|it| it.command == *command)?;
         self.staging[at].asked = now;
+        self.staging[at].script_time = Duration::ZERO;
         let yields = self.snapshot_refused.lock().is_some_and(|then| now < then + SNAPSHOT_WAIT);
         if yields || !self.staging[at].plan.is_ready() {
             return None;
@@ -93,7 +104,20 @@ impl LargeCommands {
     pub(super) fn begin(&mut self, command: &Command, plan: Box<Plan>, asked: Instant) {
         if self.staging.len() < STAGING_MAX {
             let keys = command.keys().cloned().collect();
-            self.staging.push_back(Staging { command: command.clone(), keys, plan, asked });
+            self.staging.push_back(Staging {
+                command: command.clone(),
+                keys,
+                plan,
+                asked,
+                script_time: Duration::ZERO,
+            });
+        }
+    }
+
+    /// Notes the time of a script, during which no command could be received again.
+    pub(super) fn add_script_time(&mut self, time: Duration) {
+        for staging in &mut self.staging {
+            staging.script_time += time;
         }
     }
 
@@ -113,7 +137,7 @@ impl Leader {
     pub(crate) fn large_step_due(&self, past: Instant) -> Option<Instant> {
         let LargeCommands { staging, is_installed, paused_until, .. } = &self.large;
         if *is_installed && staging.iter().all(|it| it.plan.is_ready()) {
-            return staging.iter().map(|it| it.asked + ABANDONED_AFTER).min();
+            return staging.iter().map(Staging::abandoned_at).min();
         }
         Some(paused_until.unwrap_or(past))
     }
@@ -159,7 +183,7 @@ impl Leader {
     fn stage_piece(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         let Some(mut next) = self.large.staging.pop_front() else { return Ok(()) };
         // A closed group ships nothing.
-        let is_wanted = clock.now < next.asked + ABANDONED_AFTER && !self.gate.is_closed();
+        let is_wanted = clock.now < next.abandoned_at() && !self.gate.is_closed();
         let at = self.next_context(rows, clock, true)?;
         let mut txn =
             Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);

@@ -83,10 +83,12 @@ impl Leader {
             Ok(sandbox) => sandbox,
             Err(reply) => return Ok(Ended::Replied(reply)),
         };
+        let began = self.run.now();
         let ended = match command.spec.id {
             Id::Function => self.function(rows, clock, command, draft, &mut sandbox)?,
             _ => self.call(rows, clock, command, draft, &mut sandbox)?,
         };
+        self.large.add_script_time(self.run.now() - began);
         match ended {
             // Dropping the sandbox frees whatever the script had allocated.
             Ended::Stopped(_) if draft.is_postponed => {}

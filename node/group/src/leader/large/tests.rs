@@ -1,4 +1,4 @@
-use super::{ABANDONED_AFTER, SNAPSHOT_WAIT, SWEEP_INTERVAL};
+use super::{ABANDONED_AFTER, SCRIPT_GRACE_MAX, SNAPSHOT_WAIT, SWEEP_INTERVAL};
 use crate::leader::Work;
 use crate::messages::exec::Outcome;
 use crate::messages::script::seal_unrestricted;
@@ -440,5 +440,21 @@ fn a_key_has_one_name_in_every_step_of_a_rename() {
             }
             assert!(name == "b" && !has_pieces(solo));
         }
+    }
+}
+
+#[test]
+fn time_in_scripts_delays_abandoning_a_command_up_to_a_limit() {
+    let solo = &mut filled(false, LIST);
+    solo.attempt("RENAME a b");
+    solo.exec(vec![seal_unrestricted(command("EVAL return(1) 0"))]);
+    solo.pass(ABANDONED_AFTER);
+    solo.step();
+    assert!(has_pieces(solo));
+    solo.leader.large.add_script_time(SCRIPT_GRACE_MAX * 2);
+    for is_kept in [true, false] {
+        solo.pass(SCRIPT_GRACE_MAX / 2);
+        solo.step();
+        assert_eq!(has_pieces(solo), is_kept);
     }
 }
