@@ -134,6 +134,42 @@ fn a_large_command_has_all_its_records_at_its_commit() {
     }
 }
 
+#[test]
+fn remote_writes_to_a_locked_key_are_exported() {
+    for write in ["HSET n h new", "HSET n z new", "HDEL n h", "DEL n", "SET n v"] {
+        // The remote write is earlier or later than the commit.
+        for remote_ms in [1_050, 1_200] {
+            let [whole, stepwise] = [false, true].map(|in_steps| {
+                let (mut here, mut there) = (Solo::new(true), Solo::new(true));
+                there.line("HSET n h old y old");
+                here.line("HSET k a 1 b 2 c 3 d 4 e 5 f 6 g 7 h 8");
+                (here.wall_ms, there.wall_ms) = (1_100, remote_ms);
+                there.line(write);
+                if in_steps {
+                    for _ in 0..12 {
+                        if here.attempt("RENAME k n").is_some() {
+                            break;
+                        }
+                        here.step();
+                    }
+                    assert_eq!(here.attempt("HLEN n"), None, "the key is locked");
+                } else {
+                    here.line("RENAME k n");
+                }
+                here.merge(0, &there.shipped(there.log.last().unwrap()));
+                let mut follower = Follower::default();
+                let merged = read(follower.follow(&here), 2_000);
+                here.finish_steps();
+                follower.follow(&here);
+                let installed = read(&follower.records, 2_000);
+                assert_eq!(installed, read(&follower.snapshot(2_000), 2_000), "{write}");
+                (merged, installed)
+            });
+            assert_eq!(whole, stepwise, "{write} at {remote_ms}");
+        }
+    }
+}
+
 const WRITES: [&str; 30] = [
     "SET k #",
     "SET k # PX 2#",
