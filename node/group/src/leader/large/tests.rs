@@ -458,3 +458,20 @@ fn time_in_scripts_delays_abandoning_a_command_up_to_a_limit() {
         assert_eq!(has_pieces(solo), is_kept);
     }
 }
+
+#[test]
+fn sort_and_geo_stores_beyond_one_entry_are_refused_at_the_first_attempt() {
+    let (solo, target) = (&mut Solo::new(false), "t".repeat(60_000));
+    let places: Vec<String> = (0..400).map(|number| format!("1 1 {number}")).collect();
+    solo.line(&format!("GEOADD a {}", places.join(" ")));
+    let before = solo.rows.clone();
+    for line in [
+        "SORT a STORE @",
+        "GEOSEARCHSTORE @ a FROMLONLAT 1 1 BYRADIUS 1 km",
+        "GEORADIUS a 1 1 1 km STORE @",
+    ] {
+        let reply = solo.attempt(&line.replace('@', &target)).unwrap();
+        assert!(reply.contains("20971520 bytes"), "{line}: {reply}");
+        assert_eq!(solo.rows, before);
+    }
+}
