@@ -24,7 +24,11 @@ def reads_from_cache(value):
     return reader.get("cached") == value and gets() == before
 
 
-for value in (b"first", b"second"):
+def check_update(value):
     writer.set("cached", value)
     until("the old value is invalidated", lambda: reader.get("cached") == value)
     until("the new value is cached", lambda: reads_from_cache(value))
+
+
+check_update(b"first")
+check_update(b"second")

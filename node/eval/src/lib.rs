@@ -24,7 +24,6 @@ pub mod colocation;
 mod commands;
 pub mod counters;
 mod gc;
-pub mod large;
 mod limits;
 mod merge;
 mod metered;
@@ -79,6 +78,7 @@ pub use merge::digest::{KeyDigest, SlotDigest, digest, key_digests, visible_keys
 pub use merge::large::MissingBase;
 pub use merge::rejoin::{RejoinCursor, SurvivorRange, cover};
 pub use merge::rewind::rewind;
+pub use merge::staged as large;
 pub use merge::{CONFLICT_WINDOW_MS, Loser, LoserKind, Losers, remote, remote_state};
 pub use metered::{HELD_BYTES_MAX, MeteredRows};
 pub use txn::mix::Mix;

@@ -25,6 +25,7 @@ pub(crate) mod large;
 mod layers;
 pub(crate) mod rejoin;
 pub(crate) mod rewind;
+pub mod staged;
 
 use crate::txn::stream::is_group_activity;
 use crate::txn::strings::Chunk;
@@ -192,7 +193,7 @@ fn join_each(
     let mut detector = ConflictDetector { seen, losers: Losers::default() };
     for (at, effect) in effects.iter().enumerate() {
         if let Some((row, value)) = effect.staged() {
-            if !crate::large::receive(txn, row, value, &mut detector.losers)? {
+            if !staged::receive(txn, row, value, &mut detector.losers)? {
                 return Err(io::Error::other(large::MissingBase));
             }
             continue;

@@ -14,6 +14,7 @@ pub(crate) mod elements;
 mod expiry_index;
 pub(crate) mod field_expiry;
 mod float_totals;
+pub(crate) mod installs;
 pub(crate) mod mix;
 pub(crate) mod order;
 mod origin_index;
@@ -276,7 +277,7 @@ impl<'a> Txn<'a> {
         let mut key = self.key_with_metadata(name, slot, head);
         // The elements that are installed so far may all have expired or been removed.
         if self.has_elements(&key)?
-            || (key.head.is_locked() && crate::large::has_pending_changes(self, &key)?)
+            || (key.head.is_locked() && installs::has_pending_changes(self, &key)?)
         {
             key.ty = key.head.ty();
         }

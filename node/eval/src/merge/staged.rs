@@ -13,6 +13,7 @@
 
 use crate::merge::{Losers, join_staged};
 use crate::notify::{Class, merged};
+use crate::txn::installs::{installs_in, installs_of};
 pub use crate::txn::plan::{KeyLocked, Plan, StepLimits};
 use crate::txn::{EvalContext, Key, Txn, corrupt};
 use bytes::Bytes;
@@ -22,11 +23,6 @@ use flotilla_model::{Element, Parts, Synced, keys, synced};
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::slot::SlotRange;
 use std::io;
-use std::ops::Range;
-
-fn installs_in(rows: &dyn Rows, range: Range<Bytes>) -> impl Iterator<Item = io::Result<Install>> {
-    rows.scan(range, false).map(|row| Install::decode(&row?.1).map_err(corrupt))
-}
 
 /// The committed writes of a group that are not wholly installed.
 pub fn installs(rows: &dyn Rows) -> impl Iterator<Item = io::Result<Install>> {
@@ -36,17 +32,6 @@ pub fn installs(rows: &dyn Rows) -> impl Iterator<Item = io::Result<Install>> {
 /// Whether a group has such a write.
 pub fn is_installing(rows: &dyn Rows) -> io::Result<bool> {
     Ok(installs(rows).next().transpose()?.is_some())
-}
-
-fn installs_of(txn: &Txn<'_>, key: &Key) -> io::Result<Vec<Install>> {
-    installs_in(&txn.view, Install::rows_of(key.slot, &key.name)).collect()
-}
-
-/// Whether a locked key has changes to come that its type and key tombstone do not hide.
-#[cold]
-pub(crate) fn has_pending_changes(txn: &Txn<'_>, key: &Key) -> io::Result<bool> {
-    let shows = |it: &Install| key.head.ty() == Some(it.staged.ty) && !key.floor.hides(it.stamp);
-    Ok(installs_of(txn, key)?.iter().any(shows))
 }
 
 /// Commits staged changes under the command's timestamp. Save the key afterwards.
