@@ -152,6 +152,10 @@ fn try_ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
             positions.push(position);
         }
     }
+    // The tail is removed from its end. Each removal looks for the preceding block of the order
+    // index, and would otherwise step over all the blocks removed so far.
+    let head = positions.len().min(kept.start as usize);
+    positions[head..].reverse();
     collection::remove(txn, key, &positions)?;
     Ok(Reply::Ok)
 }
