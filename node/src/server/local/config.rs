@@ -181,7 +181,7 @@ fn check(session: &Session, pairs: &[Bytes]) -> Result<(), Reply> {
         if !known.map_err(|why| refused(&pair[0], &why))? && settings[&name] != *value {
             let why = match name.as_str() {
                 "maxmemory" | "maxmemory-policy" => {
-                    "keys are stored on disk and nothing is evicted; give cached keys an expiry"
+                    "can't set immutable config; nothing is evicted, so give cached keys an expiry"
                 }
                 _ => "can't set immutable config; set it in the node's config file",
             };

@@ -93,7 +93,7 @@ fn clients_and_a_region_that_takes_over_after_any_step_see_the_old_value_or_the_
     for synced in [false, true] {
         for (lines, line) in CASES {
             let (whole, solo) = (&mut filled(synced, lines), &mut filled(synced, lines));
-            let (old, expected, new) = (contents(whole), whole.line(line), contents(whole));
+            let (old, expected, new) = (contents(solo), whole.line(line), contents(whole));
             assert_eq!(solo.attempt(line), None, "{line} is large");
             let mut reply = None;
             for _ in 0..40 {
