@@ -97,6 +97,8 @@ pub struct DemoArgs {
     /// Run a light client load in each datacenter, on keys `demo:*` with a TTL.
     #[arg(long)]
     load: bool,
+    #[command(flatten)]
+    overrides: overrides::Overrides,
 }
 
 /// Arguments of `flotilla demo-ctl`.
@@ -146,6 +148,7 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         syncers: args.syncers,
         witness: args.witness,
         port: args.port,
+        overrides: args.overrides.clone(),
         make: Make {
             replace_after,
             api: true,

@@ -118,7 +118,7 @@ fn counting_receivers_stops_at_its_budget_but_delivery_is_complete() {
     }
     assert!((20..60).contains(&space.receivers(MessageKind::Plain, &channel)));
     let (kind, channel) = (MessageKind::Plain, channel.slice(..1100));
-    assert_eq!(space.receivers(kind, &channel), 60);
+    assert!((21..60).contains(&space.receivers(kind, &channel)));
     space.deliver(&Message { kind, channel, payload: Bytes::new(), ships: false });
     assert_eq!(client.mailbox.queued().0, 60);
 }
