@@ -1,8 +1,9 @@
 //! Whether a cluster may rejoin without an operator, from its status and its peers'. No I/O.
 
 use crate::clusters::{Snapshot, name_at};
-use flotilla_topology::api::{HomeState, Status};
+use flotilla_topology::api::{HomeState, NamespaceSpec, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
+use std::collections::BTreeMap;
 
 /// What the PD of a cluster does about its return.
 #[derive(Debug, PartialEq, Eq)]
@@ -74,6 +75,32 @@ pub fn is_overtaken(snapshot: &Snapshot, cluster: ClusterId, peer: ClusterId) ->
         && has_fenced(peer, cluster)
         && is_cut_off(cluster)
         && !is_cut_off(peer)
+}
+
+/// The requests that create the namespaces with an automatic home that a cluster lacks, by name.
+pub fn missing_namespaces(snapshot: &Snapshot, cluster: ClusterId) -> BTreeMap<String, PdRequest> {
+    let own = &snapshot.statuses[&cluster].map;
+    let replicas_in_use = own.namespaces.iter().map(|it| it.spec.replicas).max();
+    let mut requests = BTreeMap::new();
+    for peer in snapshot.statuses.values().filter(|it| it.facts.expected_returns.contains(&cluster))
+    {
+        for (name, policy) in &peer.facts.failover {
+            let (Some(info), Some(home)) = (peer.synced(name), snapshot.home(name)) else {
+                continue;
+            };
+            let exists = own.namespaces.iter().any(|it| it.spec.name == *name);
+            // An empty copy must not become the home.
+            if exists || !policy.automatic || home.home.cluster == cluster {
+                continue;
+            }
+            let fits = usize::from(info.spec.replicas) <= own.nodes.len();
+            let replicas = replicas_in_use.filter(|_| !fits).unwrap_or(info.spec.replicas);
+            let spec = NamespaceSpec { replicas, ..info.spec.clone() };
+            let (options, home) = (info.options, home.name.clone());
+            requests.insert(name.clone(), PdRequest::CreateHomeNamespace { spec, options, home });
+        }
+    }
+    requests
 }
 
 /// A fence that only an operator may lift or adopt.

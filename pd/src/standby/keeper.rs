@@ -11,7 +11,7 @@ use flotilla_client::exit;
 use flotilla_procedures::clusters::Clusters;
 use flotilla_procedures::rejoin::Rejoin;
 use flotilla_procedures::report::Report;
-use flotilla_procedures::standby::{Decision, is_overtaken};
+use flotilla_procedures::standby::{Decision, is_overtaken, missing_namespaces};
 use flotilla_topology::api::{LinkOp, PdRequest};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::REJOINING_NOTICE_PREFIX;
@@ -157,6 +157,15 @@ impl Keeper {
         let snapshot = clusters.around(cluster).await?;
         // The rejoin acts on this very snapshot, and could adopt a fence that has just appeared.
         if Decision::of(&snapshot, cluster) != Decision::Rejoin {
+            return Ok(());
+        }
+        let missing = missing_namespaces(&snapshot, cluster);
+        if !missing.is_empty() {
+            for (name, request) in missing {
+                self.report().print(&format!("creating namespace `{name}`"));
+                clusters.call(cluster, request).await?;
+            }
+            // The next attempt rejoins with the new groups, once they have leaders.
             return Ok(());
         }
         let out = files::prepare(self.pd.dir(), &clusters.name(cluster))?;
