@@ -242,7 +242,8 @@ const LOG_AND_STORAGE: &[Metric] = &[
     counter(
         "flotilla_storage_prefetched_rows_total",
         "",
-        "Rows that were loaded ahead of their commands. It grows only while reads wait for the disk.",
+        "Rows that were loaded ahead of their commands. It grows only while reads from RocksDB \
+        are slow.",
     ),
     counter(
         "flotilla_storage_shed_requests_total",
