@@ -112,15 +112,13 @@ fn counting_receivers_stops_at_its_budget_but_delivery_is_complete() {
         space.subscribe(SubscriptionKind::Pattern, &pattern, &client).unwrap();
     }
     assert_eq!(space.receivers(MessageKind::Plain, &channel), 20, "prefixes are cheap");
-    for length in 970..1010 {
-        let slow = Bytes::from(format!("*{}", "a".repeat(length)));
-        space.subscribe(SubscriptionKind::Pattern, &slow, &client).unwrap();
-    }
-    assert!((20..60).contains(&space.receivers(MessageKind::Plain, &channel)));
-    let (kind, channel) = (MessageKind::Plain, channel.slice(..1100));
-    assert!((21..60).contains(&space.receivers(kind, &channel)));
+    let slow = Bytes::from(format!("*{}", "a".repeat(20_000)));
+    space.subscribe(SubscriptionKind::Pattern, &slow, &client).unwrap();
+    assert_eq!(space.receivers(MessageKind::Plain, &channel), 20);
+    let (kind, channel) = (MessageKind::Plain, channel.slice(..20_100));
+    assert_eq!(space.receivers(kind, &channel), 21);
     space.deliver(&Message { kind, channel, payload: Bytes::new(), ships: false });
-    assert_eq!(client.mailbox.queued().0, 60);
+    assert_eq!(client.mailbox.queued().0, 21);
 }
 
 #[test]
