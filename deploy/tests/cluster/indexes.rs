@@ -113,7 +113,7 @@ fn a_user_finds_only_the_keys_that_it_may_read(demo: &Demo) {
     for query in ["*", "@t:{x}", "-@t:{y}", "* INKEYS 3 doc:a1 doc:a2 doc:b1"] {
         assert_eq!(call(&mut user, &format!("FT.SEARCH docs {query}")), "2 doc:a1 t x doc:a2 t x");
     }
-    let first = "FT.SEARCH docs * SORTBY t LIMIT 0 1 WITHOUTCOUNT TIMEOUT 60000";
+    let first = "FT.SEARCH docs * SORTBY t LIMIT 0 1 WITHOUTCOUNT TIMEOUT 60000 ON_TIMEOUT FAIL";
     assert_eq!(call(&mut user, first), "1 doc:a1 t x");
     assert!(try_line(&mut user, "FT.DROPINDEX docs DD").unwrap_err().starts_with("NOPERM"));
     for (line, reason) in [

@@ -5,7 +5,7 @@
 //! * Evaluation is deterministic: no clock, no randomness, and no I/O other than the view's rows.
 //!   The time and the HLC timestamp come from [`EvalContext`], and random choices are hashed from
 //!   them.
-//!   The one exception is a read: `FT.SEARCH ... TIMEOUT` measures its own duration.
+//!   The one exception is a read: `FT.SEARCH ... ON_TIMEOUT FAIL` measures its own duration.
 //! * A command that returns an error has written nothing.
 //! * No reply exceeds the reply limit, and [`MeteredRows`] bounds what a command holds meanwhile.
 //! * In a synced namespace, every write is a CRDT join with the row's state, and marks the parts

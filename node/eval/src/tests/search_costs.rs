@@ -113,16 +113,16 @@ fn overlapping_ranges_read_as_many_rows_as_one_range() {
 }
 
 #[test]
-fn a_search_stops_at_its_timeout() {
+fn a_search_stops_at_its_timeout_if_it_asks_to_fail() {
     let mut world = indexed(SIZES[0], false);
     // These branches differ in two ranges, so they cannot be joined.
     let slow = repeated(512, "|", |at| format!("(@n>=-{at}~@tie>=-{at})"));
     let (total, rows) = cost(&mut world, ADMIN, &slow);
     assert!(total == SIZES[0] && rows > 100_000, "{total} matches, {rows} rows");
-    for options in ["TIMEOUT 0", "TIMEOUT 600000"] {
+    for options in ["TIMEOUT 1", "TIMEOUT 0 ON_TIMEOUT FAIL", "TIMEOUT 600000 ON_TIMEOUT FAIL"] {
         assert_eq!(cost(&mut world, ADMIN, &format!("{slow} {options}")).0, total, "{options}");
     }
-    let reply = world.ft(&format!("FT.SEARCH i {slow} TIMEOUT 1"));
+    let reply = world.ft(&format!("FT.SEARCH i {slow} TIMEOUT 1 ON_TIMEOUT FAIL"));
     assert!(reply.starts_with("ERR Timeout limit was reached"), "{reply}");
     assert!(world.rows_read < rows / 2, "{} of {rows} rows", world.rows_read);
 }
@@ -132,6 +132,6 @@ fn a_search_stops_at_its_timeout_while_it_loads_its_page() {
     let mut world = indexed(50, false);
     let fields = repeated(1000, " ", |at| format!("f{at} v"));
     world.fill(50, |key| format!("HSET p:{key:04} {fields}"));
-    let reply = world.ft("FT.SEARCH i * LIMIT 0 50 TIMEOUT 1");
+    let reply = world.ft("FT.SEARCH i * LIMIT 0 50 TIMEOUT 1 ON_TIMEOUT FAIL");
     assert!(reply.starts_with("ERR Timeout limit was reached"), "{reply:.80}");
 }

@@ -66,7 +66,7 @@ pub fn targets() -> [flotilla_base::fuzz::Target; 3] {
     let commands = [
         CREATE,
         "FT.SEARCH i @g:{$t} NOCONTENT FILTER n (1 +inf INKEYS 1 k RETURN 3 g AS h TIMEOUT 5 \
-         SORTBY n DESC LIMIT 1 2 PARAMS 2 t x DIALECT 2 WITHOUTCOUNT",
+         SORTBY n DESC LIMIT 1 2 PARAMS 2 t x DIALECT 2 WITHOUTCOUNT ON_TIMEOUT FAIL",
         "FT.DROPINDEX i DD",
     ];
     let queries = [

@@ -30,6 +30,7 @@ pub struct Search {
     without_count: bool,
     /// `TIMEOUT`; 0 is none.
     timeout_ms: u64,
+    fails_on_timeout: bool,
 }
 
 /// What the reply shows of a hash besides its key.
@@ -57,6 +58,8 @@ impl Search {
             count: 10,
             without_count: false,
             timeout_ms: 0,
+            // Programs for 0.3.0 may rely on a full reply, whatever their `TIMEOUT`.
+            fails_on_timeout: false,
         };
         let (mut parameters, mut filters, mut no_content) = (BTreeMap::new(), Vec::new(), false);
         while let Some(word) = words.pop() {
@@ -100,6 +103,11 @@ impl Search {
                 }
             }
             "TIMEOUT" => self.timeout_ms = words.number(&option, u32::MAX as usize)? as u64,
+            "ON_TIMEOUT" => match keyword(words.value(&option)?).as_str() {
+                "FAIL" => self.fails_on_timeout = true,
+                "CONTINUE" => self.fails_on_timeout = false,
+                _ => return Err(error("ON_TIMEOUT needs FAIL or CONTINUE")),
+            },
             "WITHCOUNT" => self.without_count = false,
             "WITHOUTCOUNT" => self.without_count = true,
             // These affect only text fields.
@@ -116,15 +124,13 @@ impl Search {
 
     /// The time after which the search fails with [`Search::timed_out`].
     pub fn time_limit(&self) -> Option<Duration> {
-        (self.timeout_ms != 0).then(|| Duration::from_millis(self.timeout_ms))
+        (self.fails_on_timeout && self.timeout_ms != 0)
+            .then(|| Duration::from_millis(self.timeout_ms))
     }
 
     /// The reply once the time limit has passed.
     pub fn timed_out(&self) -> Reply {
-        error(format!(
-            "Timeout limit was reached: the search took over {} ms; raise TIMEOUT, or omit it",
-            self.timeout_ms
-        ))
+        error(format!("Timeout limit was reached: the search took over {} ms", self.timeout_ms))
     }
 
     /// Whether the total includes the matches after the page.

@@ -97,7 +97,7 @@ fn unsupported_features_and_bad_arguments_are_refused_by_name() {
         ("FT.SEARCH i * LIMIT 0", "LIMIT lacks an argument"),
         ("FT.SEARCH i * PARAMS 1 a", "pairs"),
         ("FT.SEARCH i * DIALECT 9", "from 1 to 4"),
-        ("FT.SEARCH i * TIMEOUT", "TIMEOUT lacks an argument"),
+        ("FT.SEARCH i * ON_TIMEOUT RETURN", "ON_TIMEOUT needs FAIL or CONTINUE"),
         ("FT.DROPINDEX i KEEP", "unknown argument 'KEEP'"),
         ("FT.AGGREGATE i *", "'FT.AGGREGATE': it is not supported"),
         ("ft.alter i SCHEMA ADD b TAG", "'ft.alter': it is not supported"),
