@@ -100,6 +100,7 @@ pub struct Txn<'a> {
     postponed: Cell<bool>,
     steps: Option<plan::StepLimits>,
     plan: Option<Box<plan::Plan>>,
+    block_cache: ranks::BlockCache,
 }
 
 /// A key as a command sees it.
@@ -170,6 +171,7 @@ impl<'a> Txn<'a> {
             postponed: Cell::new(false),
             steps: None,
             plan: None,
+            block_cache: ranks::BlockCache::default(),
         }
     }
 
@@ -206,6 +208,7 @@ impl<'a> Txn<'a> {
         self.view.undo_command();
         self.wrote = false;
         self.touched.clear();
+        self.block_cache.clear();
     }
 
     /// Whether the command wrote anything.

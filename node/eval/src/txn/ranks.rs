@@ -19,6 +19,7 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::keys::order::{OrderOf, Span};
 use flotilla_model::{Parts, keys};
 use std::io;
+use std::ops::Range;
 
 /// Levels of blocks.
 pub(super) const LEVELS: u8 = 2;
@@ -29,6 +30,10 @@ const LEVEL_BITS: u32 = if cfg!(test) { 2 } else { 9 };
 const FEW: u64 = if cfg!(test) { 4 } else { 512 };
 /// The seed of the hash. Stored block boundaries depend on it.
 const SEED: u64 = 0x5241_4E4B;
+/// A command searches for this many blocks before it caches any, which costs a second scan.
+const SEARCHES_BEFORE_CACHING: usize = if cfg!(test) { 2 } else { 16 };
+/// The most blocks that a command caches.
+const CACHED_BLOCKS_MAX: usize = 32;
 
 /// The highest level on which this sort key starts a block; 0 if it starts none.
 fn depth(place: &[u8]) -> u8 {
@@ -46,6 +51,27 @@ fn decode(value: &[u8]) -> Result<u64, DecodeError> {
 
 /// A block's first sort key and its number of entries.
 type Block = (Bytes, u64);
+
+/// The blocks that a command has found, so that adjacent entries cost no further scan.
+#[derive(Default)]
+pub(super) struct BlockCache {
+    searches: usize,
+    blocks: Vec<CachedBlock>,
+}
+
+struct CachedBlock {
+    /// From the block's row to that of the next block.
+    rows: Range<Bytes>,
+    /// False for the range before a level's first block.
+    has_row: bool,
+}
+
+impl BlockCache {
+    /// Must be called when a block may have appeared. A deleted block is noticed when it is read.
+    pub(super) fn clear(&mut self) {
+        self.blocks.clear();
+    }
+}
 
 impl Txn<'_> {
     fn blocks(
@@ -79,6 +105,7 @@ impl Txn<'_> {
                 let end = self.first_block(order, level, &after)?;
                 own = self.entries(order, level - 1, &Span { start: place.clone(), end })?;
                 self.put_block(order, level, place, own);
+                self.block_cache.clear();
             }
             if !self.resize_before(order, level, place, (1, own))? && level > depth {
                 break;
@@ -113,12 +140,44 @@ impl Txn<'_> {
         place: &Bytes,
         (given, taken): (u64, u64),
     ) -> io::Result<bool> {
-        let before = Span::before(place.clone());
-        let last = self.blocks(order, level, &before, true).next().transpose()?;
+        let last = self.block_before(order, level, place)?;
         if let Some((first, many)) = &last {
             self.put_block(order, level, first, (many + given).saturating_sub(taken));
         }
         Ok(last.is_some())
+    }
+
+    /// The last block that starts before `place`.
+    fn block_before(
+        &mut self,
+        order: OrderOf<'_>,
+        level: u8,
+        place: &Bytes,
+    ) -> io::Result<Option<Block>> {
+        let row = order.at(level, place);
+        let covers = |block: &CachedBlock| block.rows.start < row && row < block.rows.end;
+        if let Some(index) = self.block_cache.blocks.iter().position(covers) {
+            let CachedBlock { rows, has_row: true } = &self.block_cache.blocks[index] else {
+                return Ok(None);
+            };
+            if let Some(value) = self.view.get(&rows.start)? {
+                let first = rows.start.slice(row.len() - place.len()..);
+                return Ok(Some((first, decode(&value).map_err(corrupt)?)));
+            }
+            self.block_cache.blocks.swap_remove(index);
+        }
+        let before = Span::before(place.clone());
+        let last = self.blocks(order, level, &before, true).next().transpose()?;
+        self.block_cache.searches += 1;
+        if self.block_cache.searches > SEARCHES_BEFORE_CACHING
+            && self.block_cache.blocks.len() < CACHED_BLOCKS_MAX
+        {
+            let start = last.as_ref().map_or_else(Bytes::new, |(first, _)| first.clone());
+            let end = self.first_block(order, level, &Span { start: place.clone(), end: None })?;
+            let rows = order.rows(level, &Span { start, end });
+            self.block_cache.blocks.push(CachedBlock { rows, has_row: last.is_some() });
+        }
+        Ok(last)
     }
 
     fn first_block(&self, order: OrderOf<'_>, level: u8, span: &Span) -> io::Result<Option<Bytes>> {
