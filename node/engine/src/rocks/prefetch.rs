@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 /// A read that takes this long has probably waited for the disk: one from the page cache takes a
@@ -30,6 +30,8 @@ const ROWS_PER_COSTLY_READER: usize = 64;
 const NEEDLESS_CALLS_MAX: u64 = 1024;
 /// Rows that wait to be prefetched. Beyond this, the oldest are left to their evaluator.
 const QUEUE_MAX: usize = 4096;
+/// Rows that have not got a reader in this time are dropped: their evaluator has read them.
+const STALE_AFTER: Duration = Duration::from_millis(10);
 /// Longer keys are not prefetched, which limits the queue's memory.
 const KEY_BYTES_MAX: usize = 1024;
 /// Concurrent prefetches, which is the queue depth that the disk sees.
@@ -67,6 +69,21 @@ struct Queue {
     /// same rows.
     keys: VecDeque<Vec<u8>>,
     readers: usize,
+    /// When the queue was last empty.
+    since: Option<Instant>,
+}
+
+impl Queue {
+    fn push(&mut self, keys: Vec<Vec<u8>>, now: Instant) {
+        let is_stale = self.since.is_some_and(|since| now > since + STALE_AFTER);
+        if self.keys.is_empty() || (self.readers == 0 && is_stale) {
+            self.keys.clear();
+            self.since = Some(now);
+        }
+        let excess = (self.keys.len() + keys.len()).saturating_sub(QUEUE_MAX);
+        self.keys.drain(..excess);
+        self.keys.extend(keys);
+    }
 }
 
 impl Prefetcher {
@@ -126,10 +143,8 @@ impl Engine {
         }
         self.prefetcher.needless_calls.store(0, Ordering::Relaxed);
         let mut queue = self.prefetcher.queue.lock();
-        let excess = (queue.keys.len() + keys.len()).saturating_sub(QUEUE_MAX);
-        queue.keys.drain(..excess);
         let count = keys.len();
-        queue.keys.extend(keys);
+        queue.push(keys, Instant::now());
         let readers = self.prefetcher.readers_for(queue.keys.len()).saturating_sub(queue.readers);
         queue.readers += readers;
         drop(queue);
@@ -165,6 +180,15 @@ mod tests {
         assert_eq!([1, 16, 999].map(|rows| engine.prefetcher.readers_for(rows)), [1, 4, 16]);
         assert!(!after(14, SLOW_READ / 5) && engine.has_costly_reads());
         assert_eq!([1, 16, 999].map(|rows| engine.prefetcher.readers_for(rows)), [0, 0, 1]);
+    }
+
+    #[test]
+    fn a_light_load_never_queues_enough_rows_for_a_reader() {
+        let (mut queue, began) = (Queue::default(), Instant::now());
+        for ms in 0..1000 {
+            queue.push(vec![vec![1], vec![2]], began + Duration::from_millis(ms));
+            assert!(queue.keys.len() < ROWS_PER_COSTLY_READER);
+        }
     }
 
     #[test]
