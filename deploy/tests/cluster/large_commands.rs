@@ -52,6 +52,7 @@ fn trim_rename_and_store(count: usize) {
     fill(east, ("XADD stream", "#-1 a b"), count, 1);
     let (all, most) = (count.to_string(), (count - 10).to_string());
     for (line, reply) in [
+        ("SORT list STORE list", all.as_str()),
         ("LTRIM list -10 -1", "OK"),
         ("LINDEX list 0", most.as_str()),
         ("XADD stream MAXLEN 10 9999999-1 a b", "9999999-1"),

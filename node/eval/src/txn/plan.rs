@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flotilla_model::keys::escaped_len;
 use flotilla_model::staged::{Change, Staged, WriteId, encode_piece};
 use flotilla_model::{Effect, Floor, Parts, Type};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{DiskRoom, FormatLevel};
 use std::{fmt, io};
 
@@ -15,8 +16,10 @@ const PIECE_BYTES_MAX: usize = 512 << 10;
 /// Writing an element costs about as much as reading this many in order.
 pub(crate) const READS_PER_WRITE: usize = 16;
 
-/// How often a command starts again because other clusters write to its sources.
+/// How often a command starts again because what it reads has changed.
 const RESTARTS_MAX: u32 = 3;
+/// Each write of the group is compared with a plan's patterns. More than these match every key.
+const PATTERNS_MAX: usize = 64;
 
 /// Which commands proceed in steps, and how large those are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,9 +60,25 @@ pub(crate) struct PieceBuilder {
     name_bytes: usize,
     reads_left: usize,
     bytes_left: usize,
+    expires_ms: u64,
+    failure: Option<Failure>,
 }
 
 impl PieceBuilder {
+    /// Counts a read of a key that a pattern names. The value is valid until `expires_ms`.
+    pub(crate) fn look_up(&mut self, key: &Key, bytes: usize, expires_ms: Option<u64>) {
+        self.charge(READS_PER_WRITE / 2, (key.name.len() + bytes) / READS_PER_WRITE);
+        self.expires_ms = self.expires_ms.min(expires_ms.unwrap_or(u64::MAX));
+        if key.head.is_locked() || key.is_partial() {
+            self.failure = Some(Failure::Outdated);
+        }
+    }
+
+    /// Ends the command with an error, unless that may come from a half-written key.
+    pub(crate) fn refuse(&mut self, error: Reply) {
+        self.failure.get_or_insert(Failure::Refused(error));
+    }
+
     /// Counts an element of this size that was read and causes no change.
     pub(crate) fn pass(&mut self, bytes: usize) {
         self.charge(1, (self.name_bytes + bytes) / READS_PER_WRITE);
@@ -87,16 +106,20 @@ pub(crate) type Producer =
     Box<dyn FnMut(&Txn<'_>, &[Key], &mut PieceBuilder) -> io::Result<()> + Send>;
 
 /// Why a plan must not be committed.
-#[derive(Clone, Copy)]
 enum Failure {
     Outdated,
     DiskFull,
+    Refused(Reply),
 }
 
 /// A large command before its commit.
 pub struct Plan {
     /// The keys that it reads, with their types and key tombstones when it began.
     sources: Vec<(Bytes, Option<Type>, Floor)>,
+    /// The prefixes and suffixes of the other keys that it may read.
+    patterns: Vec<(Bytes, Bytes)>,
+    /// When the first value that it has read from such a key expires.
+    expires_ms: u64,
     name_bytes: usize,
     staged: Staged,
     /// `None` once all changes are staged.
@@ -122,9 +145,22 @@ impl Plan {
         self.sources.iter().map(|(name, ..)| name)
     }
 
+    /// Whether it reads keys that its command does not name, as SORT does with BY and GET.
+    pub fn has_patterns(&self) -> bool {
+        !self.patterns.is_empty()
+    }
+
+    /// Whether this may be such a key.
+    pub fn matches(&self, key: &[u8]) -> bool {
+        self.patterns.iter().any(|(before, after)| key.starts_with(before) && key.ends_with(after))
+    }
+
     /// Whether the commit could lose this effect, which is about to be merged. Changes of key
     /// metadata are found by each step.
     pub fn conflicts_with(&self, txn: &Txn<'_>, effect: &Effect) -> io::Result<bool> {
+        if self.matches(effect.key()) {
+            return Ok(true);
+        }
         let Effect::Element { key, ty, name, .. } = effect else { return Ok(false) };
         if !self.sources().any(|source| source == key) {
             return Ok(false);
@@ -139,9 +175,17 @@ impl Plan {
         })
     }
 
-    /// Makes the command start again, because another cluster has changed a source.
+    /// Makes the command start again, because a key that it reads has changed.
     pub fn outdate(&mut self) {
         self.fail(Failure::Outdated);
+    }
+
+    /// Outdates the plan if a value that it has read through a pattern has expired. Call it with the
+    /// time of the commit, too.
+    pub fn check_expiry(&mut self, now_ms: u64) {
+        if self.expires_ms <= now_ms && !self.has_failed() {
+            self.outdate();
+        }
     }
 
     fn fail(&mut self, failure: Failure) {
@@ -156,16 +200,18 @@ impl Plan {
 
     /// If the command must not start again: its error, unless it fits one entry.
     pub fn refusal(&self) -> Option<&'static str> {
-        match self.failure? {
+        match self.failure.as_ref()? {
             Failure::Outdated => (self.restarts >= RESTARTS_MAX).then_some(
-                "TRYAGAIN not applied: another cluster keeps writing to a key of this large command",
+                "TRYAGAIN not applied: the keys that this large command reads keep changing",
             ),
             Failure::DiskFull => Some(crate::admission::DISK_FULL),
+            Failure::Refused(_) => None,
         }
     }
 
     /// Stages the next piece. Returns false if the plan is out of date, and must be dropped.
     pub fn step(&mut self, txn: &mut Txn<'_>) -> io::Result<bool> {
+        self.check_expiry(txn.context.now_ms);
         if self.has_failed() {
             return Ok(true);
         }
@@ -178,8 +224,15 @@ impl Plan {
             name_bytes: self.name_bytes,
             reads_left: limits.piece_elements * READS_PER_WRITE,
             bytes_left: PIECE_BYTES_MAX,
+            expires_ms: self.expires_ms,
+            failure: None,
         };
         producer(txn, &sources, &mut piece)?;
+        if let Some(failure) = piece.failure.take() {
+            self.fail(failure);
+            return Ok(true);
+        }
+        self.expires_ms = piece.expires_ms;
         if !piece.is_full() {
             self.producer = None;
         }
@@ -237,6 +290,22 @@ impl Txn<'_> {
         self.plan.take()
     }
 
+    /// The error that the command has met in one of its steps.
+    pub(crate) fn error_of_steps(&self) -> Option<Reply> {
+        match &self.plan.as_ref()?.failure {
+            Some(Failure::Refused(error)) => Some(error.clone()),
+            _ => None,
+        }
+    }
+
+    /// Sets the patterns of the plan that the command has left, if there is one.
+    pub(crate) fn set_plan_patterns(&mut self, patterns: Vec<(Bytes, Bytes)>) {
+        if let Some(plan) = &mut self.plan {
+            let are_few = patterns.len() <= PATTERNS_MAX;
+            plan.patterns = if are_few { patterns } else { vec![(Bytes::new(), Bytes::new())] };
+        }
+    }
+
     /// Whether this cluster and its peers can read staged pieces.
     pub fn can_stage(&self) -> bool {
         self.merges_at_level_4() || (!self.is_synced() && self.policy.level >= FormatLevel::FOUR)
@@ -281,6 +350,8 @@ impl Txn<'_> {
         }
         self.plan = Some(Box::new(Plan {
             sources: sources.iter().map(|key| (key.name.clone(), key.ty, key.floor)).collect(),
+            patterns: Vec::new(),
+            expires_ms: u64::MAX,
             name_bytes: escaped_len(&target.name),
             staged: Staged::new(target.slot, self.context.stamp, ty),
             producer: Some(producer),

@@ -18,7 +18,7 @@ use flotilla_eval::{Losers, Txn};
 use flotilla_model::staged::WriteId;
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Effect, keys};
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Id};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -55,6 +55,10 @@ struct Staging {
 }
 
 impl Staging {
+    fn uses(&self, key: &Bytes) -> bool {
+        self.keys.contains(key) || self.plan.matches(key)
+    }
+
     fn abandoned_at(&self) -> Instant {
         self.asked + ABANDONED_AFTER + self.script_time.min(SCRIPT_GRACE_MAX)
     }
@@ -81,8 +85,20 @@ impl LargeCommands {
     /// Whether a command must wait because it writes, and shares a key with one that is staged.
     #[inline]
     pub(super) fn holds(&self, command: &Command) -> bool {
-        let is_held = |key: &Bytes| self.staging.iter().any(|it| it.keys.contains(key));
+        let is_held = |key: &Bytes| self.staging.iter().any(|it| it.uses(key));
         !self.staging.is_empty() && command.spec.is_write() && command.keys().any(is_held)
+    }
+
+    /// Restarts the commands whose patterns may match a write that did not wait: a bulk deletion,
+    /// or the commit of a large command that began earlier.
+    #[inline]
+    pub(super) fn note_write(&mut self, command: &Command) {
+        for Staging { plan, .. } in self.staging.iter_mut().filter(|it| it.plan.has_patterns()) {
+            let is_bulk = command.spec.id == Id::FlushDb || command.is_clean();
+            if is_bulk || command.keys().any(|key| plan.matches(key)) {
+                plan.outdate();
+            }
+        }
     }
 
     /// Notes that a command was sent again. Returns its plan if that is ready to commit.
@@ -123,7 +139,7 @@ impl LargeCommands {
 
     /// Makes the commands on a key start again, because a restore replaces it.
     pub(super) fn restart_on(&mut self, key: &Bytes) {
-        self.staging.retain(|it| !it.keys.contains(key));
+        self.staging.retain(|it| !it.uses(key));
     }
 
     /// Call it when a large write may have been committed.
@@ -235,11 +251,13 @@ impl Leader {
         sources.map(|key| watches.watch(policy.slot(key), key, now)).max().unwrap_or(0)
     }
 
-    /// Restarts the commands whose sources a step of a full sync has changed.
+    /// Restarts the commands whose sources a step of a full sync may have changed.
     pub(super) fn outdate_changed(&mut self, since: u64) {
         let (watches, policy) = (&self.run.overlay.watches, &self.policy);
         for Staging { plan, .. } in &mut self.large.staging {
-            if !plan.sources().all(|key| watches.is_unchanged(policy.slot(key), key, since)) {
+            if plan.has_patterns()
+                || !plan.sources().all(|key| watches.is_unchanged(policy.slot(key), key, since))
+            {
                 plan.outdate();
             }
         }

@@ -429,16 +429,19 @@ impl Leader {
         let (mut ready, mut refusal) = (None, None);
         if self.large.holds(command) {
             ready = self.large.resume(command, clock.now);
-            let Some(plan) = &ready else {
+            if ready.is_none() {
                 self.run.postpone(job, index);
                 return Ok(POSTPONED_BYTES);
-            };
+            }
+        }
+        let at = self.next_context(rows, clock, command.spec.is_write())?;
+        if let Some(plan) = &mut ready {
+            plan.check_expiry(at.now_ms);
             if plan.has_failed() {
                 View::new(rows, &mut self.run.overlay).delete_range(plan.id().pieces());
             }
             refusal = plan.refusal();
         }
-        let at = self.next_context(rows, clock, command.spec.is_write())?;
         let (proposer, stamp) = (&mut self.run, at.stamp);
         let rows = MeteredRows::new(rows);
         let txn = Txn::new(View::new(&rows, &mut proposer.overlay), at).with_policy(&self.policy);
@@ -462,6 +465,9 @@ impl Leader {
         if tick {
             // A key that this command saw expire must have expired for every later leader too.
             proposer.observe(stamp);
+        }
+        if wrote {
+            self.large.note_write(command);
         }
         self.maintenance.moved |= wrote;
         let bytes = reply.size();

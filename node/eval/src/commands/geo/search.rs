@@ -3,13 +3,17 @@
 //! Arguments are parsed in the same order as in Redis, so a command with several mistakes returns
 //! the same error.
 
+mod steps;
+
 use super::cells::Shape;
 use super::hash::Point;
 use super::{coordinates, distance_text, point, unit};
-use crate::commands::shared::args::{CommandResult, Stop, integer, is};
+use crate::commands::shared::args::{CommandResult, Stop, integer, is, write_too_large};
 use crate::commands::shared::collection::{self, Budget};
+use crate::commands::shared::stepwise;
 use crate::commands::zsets;
 use crate::txn::order::Entry;
+use crate::txn::plan::READS_PER_WRITE;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -265,20 +269,35 @@ impl Query {
         Ok(())
     }
 
+    /// The parts of the order index that contain all matches.
+    fn spans(&self) -> Vec<Span> {
+        let (Some(centre), Some(shape)) = (self.centre, self.shape) else { return Vec::new() };
+        let at = |score| Bytes::copy_from_slice(&ordered_score(score));
+        let cells = shape.scores(centre).into_iter();
+        cells.map(|(start, end)| Span { start: at(start), end: Some(at(end)) }).collect()
+    }
+
+    fn matching(&self, entry: Entry) -> Option<Found> {
+        let meters = self.shape?.distance(self.centre?, Point::of_score(entry.score))?;
+        Some(Found { entry, meters })
+    }
+
+    fn stored_score(&self, found: &Found) -> f64 {
+        if self.store_distance { found.meters / self.unit } else { found.entry.score }
+    }
+
+    /// The matches. A store that may proceed in steps also fails if it has to read too much.
     fn found(&self, txn: &Txn<'_>, key: &Key, budget: Budget) -> Result<Vec<Found>, Stop> {
-        let (Some(centre), Some(shape)) = (self.centre, self.shape) else { return Ok(Vec::new()) };
+        let limits = self.target.as_ref().and_then(|_| txn.step_limits());
+        let reads_max = limits.map_or(usize::MAX, |it| it.inline_elements * READS_PER_WRITE);
         let most = self.count.unwrap_or(usize::MAX);
         let (mut found, mut left) = (Vec::new(), budget);
-        let cells = shape.scores(centre).into_iter().flat_map(|(start, end)| {
-            let at = |score| Bytes::copy_from_slice(&ordered_score(score));
-            txn.in_order(key, &Span { start: at(start), end: Some(at(end)) }, false)
-        });
-        for entry in cells {
-            let entry = entry?;
-            let Some(meters) = shape.distance(centre, Point::of_score(entry.score)) else {
-                continue;
-            };
-            let next = Found { entry, meters };
+        let cells = self.spans().into_iter().flat_map(|span| txn.in_order(key, &span, false));
+        for (read, entry) in cells.enumerate() {
+            if read == reads_max {
+                return Err(write_too_large());
+            }
+            let Some(next) = self.matching(entry?) else { continue };
             next.take_from(&mut left)?;
             found.push(next);
             if self.any && found.len() == most {
@@ -332,11 +351,13 @@ pub(crate) fn search(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> CommandRe
         return collection::array(found.iter().map(|found| Ok(query.render(found))));
     };
     let target = txn.load(target)?;
-    let found = query.found(txn, &source, Budget::write(&target))?;
-    let score = |found: &Found| match query.store_distance {
-        true => found.meters / query.unit,
-        false => found.entry.score,
+    let found = match query.found(txn, &source, Budget::inline(txn, &target)) {
+        Err(Stop::Reply(_)) if txn.takes_steps() => {
+            let producer = steps::producer(query);
+            return stepwise::store(txn, (target, Type::SortedSet), &[source], producer);
+        }
+        found => found?,
     };
-    let members = found.iter().map(|found| (found.entry.member(), score(found))).collect();
+    let members = found.iter().map(|it| (it.entry.member(), query.stored_score(it))).collect();
     zsets::store(txn, target, members)
 }

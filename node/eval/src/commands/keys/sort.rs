@@ -4,6 +4,8 @@
 //! its group for every possible element. Unless the group has all slots, what precedes a pattern's
 //! `*` must therefore fix the key's slot, by a hash tag or a routing prefix.
 
+mod steps;
+
 use crate::commands::lists;
 use crate::commands::shared::args::{CommandResult, ReadBudget, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
@@ -16,7 +18,7 @@ use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::cmp::Ordering;
 
-/// The most bytes of elements and sort keys that one command may hold.
+/// The most bytes of elements and sort keys that a command may sort at once, without steps.
 const SORT_BYTES_MAX: usize = 32 << 20;
 
 /// A BY or GET pattern, which maps an element to a value.
@@ -70,14 +72,27 @@ impl Pattern {
             Pattern::Nothing => return Ok(None),
             Pattern::Key { before, after, field } => (before, after, field),
         };
-        let key =
-            txn.load(&Bytes::from([before, element, after].map(|part| &part[..]).concat()))?;
+        let key = txn.load(&joined([before, element, after]))?;
         Ok(match field {
             None => txn.string(&key)?,
             Some(field) if key.ty == Some(Type::Hash) => txn.field(&key, field)?,
             Some(_) => None,
         })
     }
+}
+
+fn joined(parts: [&Bytes; 3]) -> Bytes {
+    Bytes::from(parts.map(|part| &part[..]).concat())
+}
+
+/// The number that an element is sorted by. A missing value counts as 0.
+fn score_of(by: Option<Bytes>) -> Result<f64, Stop> {
+    let score = by.map_or(Some(0.0), |text| doubles::weight(&text));
+    score.ok_or_else(|| Stop::Reply(not_a_number()))
+}
+
+fn not_a_number() -> Reply {
+    Reply::error("ERR One or more scores can't be converted into double")
 }
 
 /// The parsed options of SORT.
@@ -91,6 +106,7 @@ struct Query {
     by: Option<Pattern>,
     /// Skip sorting, because the BY pattern has no `*`.
     unsorted: bool,
+    /// Never empty.
     gets: Vec<Pattern>,
     target: Option<Bytes>,
 }
@@ -139,6 +155,9 @@ impl Query {
                 _ => return Err(Stop::syntax()),
             };
         }
+        if query.gets.is_empty() {
+            query.gets.push(Pattern::Itself);
+        }
         Ok(query)
     }
 
@@ -151,7 +170,8 @@ impl Query {
     }
 
     /// The elements that are asked for, in order.
-    fn elements(&self, txn: &Txn<'_>, key: &Key, ty: Type) -> Result<Vec<Bytes>, Stop> {
+    fn elements(&self, txn: &Txn<'_>, key: &Key) -> Result<Vec<Bytes>, Stop> {
+        let Some(ty) = key.ty else { return Ok(Vec::new()) };
         let mut budget = ReadBudget::of("sort", SORT_BYTES_MAX);
         let mut take =
             |element: Bytes| budget.take(element.len() + size_of::<Item>()).map(|()| element);
@@ -196,9 +216,7 @@ impl Query {
                 budget.take(bytes)?;
                 Item { element, score: 0.0, text: by }
             } else {
-                let score = by.map_or(Some(0.0), |text| doubles::weight(&text));
-                let line = || "ERR One or more scores can't be converted into double".to_owned();
-                Item { element, score: score.ok_or_else(|| Stop::error(line()))?, text: None }
+                Item { element, score: score_of(by)?, text: None }
             };
             items.push(item);
         }
@@ -224,11 +242,9 @@ impl Query {
         elements: Vec<Bytes>,
         mut budget: Budget,
     ) -> Result<Vec<Option<Bytes>>, Stop> {
-        let itself = [Pattern::Itself];
-        let gets = if self.gets.is_empty() { &itself } else { &self.gets[..] };
         let mut values = Vec::new();
         for element in elements {
-            for get in gets {
+            for get in &self.gets {
                 let value = get.find(txn, &element)?;
                 budget.take(value.as_ref().map_or(0, Bytes::len))?;
                 values.push(value);
@@ -253,20 +269,26 @@ pub(crate) fn sort(txn: &mut Txn<'_>, args: &[Bytes], may_store: bool) -> Comman
     let only_slot = (txn.context.slots != SlotRange::ALL).then(|| (routing, txn.slot(&args[1])));
     let mut query = Query::parse(only_slot, &args[2..], may_store)?;
     let key = txn.load(&args[1])?;
-    let elements = match key.ty {
-        None => Vec::new(),
-        Some(ty @ (Type::List | Type::Set | Type::SortedSet)) => {
-            query.settle(ty);
-            query.elements(txn, &key, ty)?
-        }
+    match key.ty {
+        None => {}
+        Some(ty @ (Type::List | Type::Set | Type::SortedSet)) => query.settle(ty),
         Some(_) => return Err(Stop::wrong_type()),
-    };
+    }
     let Some(target) = &query.target else {
-        let values = query.values(txn, elements, Budget::reply())?;
+        let values = query.values(txn, query.elements(txn, &key)?, Budget::reply())?;
         return Ok(Reply::Array(values.into_iter().map(Reply::bulk_or_null).collect()));
     };
     let target = txn.load(target)?;
-    let values = query.values(txn, elements, Budget::write(&target))?;
+    if steps::reads_much(txn, &key, &query) {
+        return steps::store(txn, key, target, query);
+    }
+    let budget = Budget::inline(txn, &target);
+    let values = match query.elements(txn, &key).and_then(|all| query.values(txn, all, budget)) {
+        Err(Stop::Reply(error)) if txn.takes_steps() && error != not_a_number() => {
+            return steps::store(txn, key, target, query);
+        }
+        values => values?,
+    };
     let place = |index| lists::position_of_index(index, txn.own_stamp());
     let elements = (0..).zip(values).map(|(at, value)| (place(at), value.unwrap_or_default()));
     let elements = elements.collect();

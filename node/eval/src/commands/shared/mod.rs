@@ -10,4 +10,5 @@ pub(crate) mod randfield;
 pub(crate) mod random;
 pub(crate) mod sample;
 pub(crate) mod set_algebra;
+pub(crate) mod sorter;
 pub(crate) mod stepwise;

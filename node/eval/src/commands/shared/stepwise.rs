@@ -3,7 +3,7 @@
 //! A handler comes here twice. The first call leaves a plan and fails, which postpones the command.
 //! The second one commits what the plan has staged meanwhile.
 
-use super::args::CommandResult;
+use super::args::{CommandResult, Stop};
 use super::collection;
 use super::set_algebra::{Algebra, Streams};
 use crate::large;
@@ -38,6 +38,9 @@ pub(crate) fn store(
     sources: &[Key],
     producer: Producer,
 ) -> CommandResult {
+    if let Some(error) = txn.error_of_steps() {
+        return Err(Stop::Reply(error));
+    }
     let staged = txn.staged((&target, ty), sources, producer)?;
     if staged.count == 0 {
         return collection::store(txn, target, ty, Vec::new());
@@ -47,6 +50,20 @@ pub(crate) fn store(
     large::commit(txn, &mut target, staged)?;
     txn.save(target);
     Ok(Reply::Int(staged.count as i64))
+}
+
+/// A producer for [`store`] that has one source, and may end its command with an error reply.
+pub(crate) fn fallible(
+    mut step: impl FnMut(&Txn<'_>, &Key, &mut PieceBuilder) -> Result<(), Stop> + Send + 'static,
+) -> Producer {
+    Box::new(move |txn: &Txn<'_>, keys: &[Key], piece: &mut PieceBuilder| {
+        match step(txn, &keys[0], piece) {
+            Ok(()) => {}
+            Err(Stop::Reply(error)) => piece.refuse(error),
+            Err(Stop::Io(error)) => return Err(error),
+        }
+        Ok(())
+    })
 }
 
 /// The number of a key's elements. If that is not known, at most `most` and one are counted.

@@ -1,3 +1,5 @@
+mod sorted_stores;
+
 use super::{ABANDONED_AFTER, SCRIPT_GRACE_MAX, SNAPSHOT_WAIT, SWEEP_INTERVAL};
 use crate::leader::Work;
 use crate::messages::exec::Outcome;
@@ -15,6 +17,7 @@ use tokio::sync::oneshot;
 const LIST: &[&str] = &["RPUSH a # x"];
 const SETS: &[&str] = &["SADD a # a#", "SADD b # b#"];
 const SCORES: &[&str] = &["ZADD a # m#", "ZINCRBY a 0.5 m#", "ZADD b 1 m# 1 n#"];
+const PLACES: &[&str] = &["GEOADD a # 1 m#"];
 const STREAM: &[&str] = &["XADD a #-1 f #", "XGROUP CREATE a g 0"];
 
 /// The commands that fill the keys, and a large command on them.
@@ -40,6 +43,9 @@ const CASES: &[(&[&str], &str)] = &[
     (STREAM, "XADD a MAXLEN 2 99-1 f v"),
     (STREAM, "XADD a MAXLEN 0 99-1 f v"),
     (STREAM, "RENAME a d"),
+    (LIST, "SORT a ALPHA LIMIT 2 9 STORE a"),
+    (PLACES, "GEOSEARCHSTORE d a FROMMEMBER m1 BYRADIUS 800 km"),
+    (PLACES, "GEORADIUS a 5 1 900 km COUNT 7 STOREDIST a"),
 ];
 
 fn filled(synced: bool, lines: &[&str]) -> Solo {
@@ -456,22 +462,5 @@ fn time_in_scripts_delays_abandoning_a_command_up_to_a_limit() {
         solo.pass(SCRIPT_GRACE_MAX / 2);
         solo.step();
         assert_eq!(has_pieces(solo), is_kept);
-    }
-}
-
-#[test]
-fn sort_and_geo_stores_beyond_one_entry_are_refused_at_the_first_attempt() {
-    let (solo, target) = (&mut Solo::new(false), "t".repeat(60_000));
-    let places: Vec<String> = (0..400).map(|number| format!("1 1 {number}")).collect();
-    solo.line(&format!("GEOADD a {}", places.join(" ")));
-    let before = solo.rows.clone();
-    for line in [
-        "SORT a STORE @",
-        "GEOSEARCHSTORE @ a FROMLONLAT 1 1 BYRADIUS 1 km",
-        "GEORADIUS a 1 1 1 km STORE @",
-    ] {
-        let reply = solo.attempt(&line.replace('@', &target)).unwrap();
-        assert!(reply.contains("20971520 bytes"), "{line}: {reply}");
-        assert_eq!(solo.rows, before);
     }
 }

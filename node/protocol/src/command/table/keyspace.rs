@@ -115,7 +115,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Keyspace {
         place: Group, split: No, keys: SORTED, access: [READS, REPLACES], events: Sort,
         complexity: SORT, between_clusters: STORES_LIST,
         summary: "The elements of a list, set or sorted set in order, with BY, LIMIT, GET, ASC, \
-            DESC, ALPHA and STORE; at most 32 MiB. With several partitions, a pattern of BY or GET \
+            DESC, ALPHA and STORE. With several partitions, a pattern of BY or GET \
             needs the key's hash tag or routing prefix before its `*`.",
     }
     SortRo = 45 {
