@@ -35,7 +35,8 @@ async fn field_order_and_statistics_are_as_the_manual_says() {
         assert!(info.contains(field), "{field}: {info}");
     }
     assert!(!info.contains("cmdstat_set:"), "{info}");
-    assert!(client.ask("CLIENT INFO").await.contains(" qbuf=0 "));
+    let own = client.ask("CLIENT INFO").await;
+    assert!(own.contains(" qbuf=0 ") && own.contains(" tot-mem=0 "), "{own}");
     standalone.node.shutdown().await;
 }
 
