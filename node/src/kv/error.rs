@@ -136,7 +136,7 @@ const FRAGMENTS: [(&str, Reason); 9] = [
     (" may write at most ", Reason::TooLarge),
     (" larger than ", Reason::TooLarge),
     (" but the limit is ", Reason::TooLarge),
-    (" takes more than a second", Reason::TooLarge),
+    (" takes more than a second", Reason::TooLarge), // from a leader of release 0.3 or earlier
 ];
 
 #[cfg(test)]

@@ -38,9 +38,14 @@ pub(super) fn forward_deadline(request_bytes: usize) -> Duration {
 pub(super) fn script_allowance(places: &Places, commands: &[Command]) -> Duration {
     let limit = places.script_time_limit.duration();
     match commands.iter().any(|one| one.spec.family == Family::Scripting) {
-        true => limit + WORKING_WAIT_MAX,
+        true => long_work_allowance(places),
         false => limit.saturating_sub(TimeLimit::DEFAULT),
     }
+}
+
+/// What a request adds to [`forward_deadline`] if it may use the whole time limit itself.
+pub(super) fn long_work_allowance(places: &Places) -> Duration {
+    places.script_time_limit.duration() + WORKING_WAIT_MAX
 }
 
 /// Sends commands to group leaders.

@@ -3,7 +3,9 @@
 
 use crate::router::commands::transfer::drop_own_database;
 use crate::router::exec::{key_locked, may_wait_on, moved_to, try_again, unknown};
-use crate::router::leaders::{FORWARD_DEADLINE, forward_deadline, script_allowance};
+use crate::router::leaders::{
+    FORWARD_DEADLINE, forward_deadline, long_work_allowance, script_allowance,
+};
 use crate::router::split::{check_keyless, place};
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{ClientPort, Deadline, SessionView};
@@ -195,14 +197,13 @@ impl Router {
         }
         let not_applied = Outcome::NotApplied { leader: None };
         let Some(client) = self.places.client(Role::Node, node) else { return (not_applied, None) };
-        let allowance = |commands: &[Command]| script_allowance(&self.places, commands);
-        let for_scripts = match &ask {
-            Ask::Transact(it) => allowance(&it.then).max(allowance(&it.otherwise)),
-            _ => allowance(&[]),
+        let allowance = match &ask {
+            Ask::Transact(_) => long_work_allowance(&self.places),
+            _ => script_allowance(&self.places, &[]),
         };
         let payload = AskRequest { group, ask }.encode();
         metrics::counter!("flotilla_forwarded_total").increment(1);
-        let deadline = forward_deadline(payload.len()) + for_scripts;
+        let deadline = forward_deadline(payload.len()) + allowance;
         let (outcome, ticket) = match client.call(Class::Forward, kind, payload, deadline).await {
             Ok(answer) => Ticket::detach(&decode_outcomes(&answer).unwrap_or_default()),
             Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => (not_applied, None),

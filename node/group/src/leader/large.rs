@@ -130,7 +130,7 @@ impl LargeCommands {
         }
     }
 
-    /// Notes the time of a script, during which no command could be received again.
+    /// Notes the time of a script or a long transaction, during which no command was received.
     pub(super) fn add_script_time(&mut self, time: Duration) {
         for staging in &mut self.staging {
             staging.script_time += time;

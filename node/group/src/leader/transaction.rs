@@ -11,6 +11,7 @@
 //! least as new.
 
 mod flush;
+mod timer;
 
 use crate::leader::home::Admission;
 use crate::leader::script::Ended;
@@ -20,6 +21,7 @@ use crate::messages::transaction::{Ask, Transaction, Watch, WatchStart, watch_re
 use crate::proposer::jobs::ExecJob;
 use crate::proposer::{JobId, Proposer};
 use bytes::Bytes;
+use flotilla_base::threads::{LongWork, cpu_time};
 use flotilla_eval::large::KeyLocked;
 use flotilla_eval::{EvalContext, MeteredRows, Txn, WRITE_BYTES_MAX};
 use flotilla_model::view::{Overlay, Rows, View};
@@ -29,25 +31,16 @@ use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use std::io;
 use std::time::Duration;
+use timer::Timer;
 use tokio::sync::oneshot;
 
 /// The memory of a draft above which the transaction is aborted at once. It exceeds the write limit
 /// of a transaction, because rows take more space in a draft than in an entry.
 const DRAFT_BYTES_MAX: usize = 64 << 20;
 
-/// A transaction delays other clients, so it is refused if it still has commands left after this
-/// time. Its slowest command is not counted: that would take as long outside a transaction, and a
-/// disk stall usually delays only one command.
-const DRAFT_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// Each executed command extends that time by this much, so that quick commands are limited only by
-/// their bytes.
-const TIME_PER_COMMAND: Duration = Duration::from_micros(500);
-
 /// The writes and replies of a transaction or a script so far.
 pub(super) struct Draft {
-    /// The total time of its commands, and the time of the slowest one.
-    took: (Duration, Duration),
+    timer: Timer,
     pub(super) overlay: Overlay,
     /// A command has to wait for a large one, so the draft is dropped and its request sent again.
     pub(super) is_postponed: bool,
@@ -71,7 +64,7 @@ impl Draft {
         let mut overlay = Overlay::new();
         overlay.begin(1);
         Draft {
-            took: Default::default(),
+            timer: Timer::default(),
             overlay,
             is_postponed: false,
             replies: Vec::new(),
@@ -106,26 +99,13 @@ impl Draft {
         error
     }
 
-    /// Adds the duration of one command.
-    fn count(&mut self, took: Duration) {
-        let (all, longest) = self.took;
-        self.took = (all + took, longest.max(took));
-    }
-
-    /// An error if the draft has exceeded a limit. `done` is true if no command is left.
-    fn refusal(&self, done: bool) -> Option<Reply> {
-        let (all, longest) = self.took;
-        let time_max = DRAFT_TIME_MAX + TIME_PER_COMMAND * self.replies.len() as u32;
-        let line = if self.reply_bytes > COMMAND_REPLY_BYTES_MAX {
-            "ERR not executed: the replies of this transaction are larger than 48 MiB".to_owned()
-        } else if !done && all - longest > time_max {
-            "ERR not executed: this transaction takes more than a second, excluding its longest \
-             command and 0.5 ms per command: split it, or try again if the disk was slow"
-                .to_owned()
-        } else {
-            return self.too_large();
-        };
-        Some(Reply::error(line))
+    /// An error if the draft has exceeded a limit on its size.
+    fn refusal(&self) -> Option<Reply> {
+        if self.reply_bytes > COMMAND_REPLY_BYTES_MAX {
+            let line = "ERR not executed: the replies of this transaction are larger than 48 MiB";
+            return Some(Reply::error(line));
+        }
+        self.too_large()
     }
 }
 
@@ -294,9 +274,21 @@ impl Leader {
             Err(reply) => return Ok(reply),
         };
         let commands = if met { &transaction.then } else { &transaction.otherwise };
-        let mut left = commands.iter();
-        while let Some(command) = left.next() {
-            let (began, script_time) = (self.run.now(), draft.script_time);
+        let (mut polled, mut thread) = (self.run.now(), LongWork::default());
+        for (executed, command) in commands.iter().enumerate() {
+            let elapsed = self.run.now() - polled;
+            if elapsed >= timer::POLL_INTERVAL {
+                polled += elapsed;
+                thread.hand_over_tasks();
+                self.large.add_script_time(elapsed);
+                // Scripts that ran have a limit of their own. One that failed to compile counts here.
+                draft.timer.record(cpu_time().saturating_sub(draft.script_time));
+            }
+            if executed > 0
+                && let Some(reply) = draft.timer.refusal(&self.scripts.time_limit, executed)
+            {
+                return Ok(refused(draft, reply));
+            }
             let reply = if command.spec.family != Family::Scripting {
                 self.draft(rows, clock, command, draft)?
             } else {
@@ -311,11 +303,7 @@ impl Leader {
             };
             draft.reply_bytes += reply.size();
             draft.replies.push(reply);
-            // Scripts that ran have a limit of their own. One that failed to compile counts here.
-            if draft.script_time == script_time {
-                draft.count(self.run.now() - began);
-            }
-            if let Some(reply) = draft.refusal(left.len() == 0) {
+            if let Some(reply) = draft.refusal() {
                 return Ok(refused(draft, reply));
             }
         }

@@ -81,18 +81,42 @@ fn a_transaction_that_is_too_large_writes_nothing() {
 #[test]
 fn a_transaction_is_refused_for_its_time_only_while_commands_are_left() {
     let mut solo = Solo::new(true);
-    let mut execute = |before: &[Duration], lines: &[&str]| {
-        let (clock, mut draft) = (solo.clock(), Draft::new());
-        before.iter().for_each(|took| draft.count(*took));
-        let transaction = multi(vec![], lines);
-        let reply = solo.leader.execute_transaction(&solo.rows, clock, &transaction, &mut draft);
-        show(&reply.unwrap())
-    };
-    let long = 2 * DRAFT_TIME_MAX;
-    assert_eq!(execute(&[long, long], &["SET a 1"]), "*1 +OK", "it was the last one");
-    assert_eq!(execute(&[long], &["SET a 1", "SET b 1"]), "*2 +OK +OK", "it was one command");
-    let refused = execute(&[long, long], &["SET a 2", "SET b 2"]);
+    assert_eq!(after_work(&mut solo, &[9, 9], &["SET a 1"]), "*1 +OK", "it was the last one");
+    let reply = after_work(&mut solo, &[900], &["SET a 1", "SET b 1"]);
+    assert_eq!(reply, "*2 +OK +OK", "it was one command");
+    let refused = after_work(&mut solo, &[9, 9], &["SET a 2", "SET b 2"]);
     assert!(refused.starts_with("-ERR not executed: this transaction takes"), "{refused}");
+}
+
+/// Executes the rest of a transaction whose commands have used these seconds of CPU time.
+fn after_work(solo: &mut Solo, seconds: &[u64], lines: &[&str]) -> String {
+    let (clock, mut draft) = (solo.clock(), Draft::new());
+    for done in 0..=seconds.len() {
+        draft.timer.record(cpu_time() + Duration::from_secs(seconds[..done].iter().sum()));
+    }
+    let transaction = multi(vec![], lines);
+    show(&solo.leader.execute_transaction(&solo.rows, clock, &transaction, &mut draft).unwrap())
+}
+
+#[test]
+fn the_script_limit_raises_that_of_a_transaction_but_does_not_lower_it() {
+    for (ms, seconds, is_done) in
+        [(1, 4, true), (1, 6, false), (20_000, 19, true), (20_000, 21, false), (0, 3000, true)]
+    {
+        let mut solo = Solo::new(false);
+        solo.leader.scripts.time_limit.set_ms(ms);
+        let reply = after_work(&mut solo, &[seconds, seconds], &["SET a 1", "SET b 1"]);
+        let end = if is_done { "+OK +OK" } else { "raise lua-time-limit" };
+        assert!(reply.ends_with(end), "{ms} ms, {seconds} s: {reply}");
+    }
+}
+
+#[test]
+fn quick_commands_never_reach_the_time_limit() {
+    let mut timer = Timer::default();
+    (0..40).for_each(|seconds| timer.record(Duration::from_secs(seconds)));
+    let limit = flotilla_script::TimeLimit::default();
+    assert!(timer.refusal(&limit, 100_000).is_none() && timer.refusal(&limit, 40).is_some());
 }
 
 #[test]
