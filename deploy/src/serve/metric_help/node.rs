@@ -78,6 +78,13 @@ const CLIENTS_AND_COMMANDS: &[Metric] = &[
         "Scripts that this node, as leader, stopped at a \
          [limit](../develop/scripting.md#errors-and-limits).",
     ),
+    counter(
+        "flotilla_large_write_pieces_total",
+        "`phase`: `staged`, `installed`",
+        "Pieces of [large commands](../develop/large-commands.md), and of large keys restored in \
+         place, that this node has prepared (`staged`) or applied (`installed`) as leader. A \
+         linked cluster only applies them.",
+    ),
     counter("flotilla_forwarded_total", "", "Requests forwarded to a leader on another node."),
     counter("flotilla_unknown_outcomes_total", "", "Writes answered with `-UNKNOWN`."),
     counter("flotilla_leased_reads_total", "", "Reads served under a follower read lease."),

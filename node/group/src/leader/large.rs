@@ -44,6 +44,11 @@ const SNAPSHOT_WAIT: Duration = Duration::from_secs(5);
 /// A time that a replica sets and its leader reads.
 pub(crate) type SnapshotRefused = Arc<Mutex<Option<Instant>>>;
 
+/// Counts a piece of a large command or of a restored key.
+pub(super) fn count_piece(phase: &'static str) {
+    metrics::counter!("flotilla_large_write_pieces_total", "phase" => phase).increment(1);
+}
+
 /// A command whose changes are being staged.
 struct Staging {
     command: Command,
@@ -192,6 +197,9 @@ impl Leader {
         }
         self.run.overlay.watches.mute(false);
         self.large.is_installed = !stepped?;
+        if !self.large.is_installed {
+            count_piece("installed");
+        }
         record_losers(&mut View::new(rows, &mut self.run.overlay), at.stamp.hlc, &losers)?;
         Ok(!self.large.is_installed)
     }
@@ -209,6 +217,7 @@ impl Leader {
             return Ok(());
         }
         if txn.wrote() {
+            count_piece("staged");
             let job = self.run.begin_job(Box::new(EntryJob::new(oneshot::channel().0)), clock.now);
             self.run.add(job, 0, Some(at.stamp), true);
             self.run.end_job(job);

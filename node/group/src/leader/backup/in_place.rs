@@ -7,6 +7,7 @@
 
 use super::{refused, staged};
 use crate::leader::Leader;
+use crate::leader::large::count_piece;
 use crate::leader::script::libraries::StoredLibrary;
 use crate::messages::backup::{Answer, Definitions, InPlaceRun, InPlaceStep};
 use crate::sync::incarnation;
@@ -113,6 +114,7 @@ impl Leader {
             return load::write_live(&mut txn, piece, run.only_missing, &mut run.tally);
         };
         key.append(&mut self.txn(rows, at), piece);
+        count_piece("staged");
         if piece.end.is_none() {
             staged::write(&mut View::new(rows, &mut self.run.overlay), &key);
             return Ok(());
