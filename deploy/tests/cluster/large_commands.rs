@@ -1,5 +1,7 @@
 //! Commands that proceed in steps, with real processes.
 
+mod interrupted;
+
 use crate::blocking::leader_of;
 use crate::harness::{Demo, PATIENCE, Redis, alone, busy, light, show};
 use crate::limits::peak_mib;
