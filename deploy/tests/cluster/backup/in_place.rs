@@ -3,7 +3,9 @@
 use super::archive::{caught_up, follow, moment, wait_until_restorable};
 use super::data::{Writers, assert_same, contents, contents_matching, fill, send};
 use super::{Node, json, path, refused, select};
-use crate::harness::{Demo, Process, Redis, binary, busy, eventually, light, said};
+use crate::harness::{
+    Demo, PATIENCE, Process, Redis, binary, busy, eventually, flotilla, light, metric, said,
+};
 use serde_json::Value as Json;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -207,7 +209,7 @@ fn an_in_place_restore_selects_counts_and_resumes() {
     refused(other.tool(&words[..3]), "it is not empty");
 }
 
-/// Writes a list that a restore sends in 30 pieces, and the key `b`, which it sends before them.
+/// Writes a list that a restore sends in over 30 pieces, and the key `b`, which it sends before them.
 fn fill_queue(redis: &mut Redis) {
     send(redis, "SET b 1");
     for _ in 0..60 {
@@ -215,11 +217,38 @@ fn fill_queue(redis: &mut Redis) {
     }
 }
 
-/// The list's length, which an interrupted restore must leave missing or whole.
-fn queue_length(redis: &mut Redis) -> String {
-    let length = redis.call(&["LLEN", "queue"]);
-    assert!(length == "0" || length == "60000", "{length}");
-    length
+/// Kills a restore after the first piece of the list and before its last. If the kill comes too
+/// late, this finishes the restore and tries again. `delete` precedes each attempt, and `node` has
+/// the leader's `http` address.
+fn kill_within_the_queue(words: &[&str], node: &Json, redis: &mut Redis, delete: &str) {
+    const ATTEMPTS_MAX: usize = 5;
+    // One more piece may be on its way, and must not be the last.
+    const PIECES_MAX: f64 = 25.0;
+    const STAGED: &str = "flotilla_large_write_pieces_total{phase=\"staged\"}";
+    let (dir, staged) = (tempfile::tempdir().unwrap(), || metric(node, STAGED).iter().sum::<f64>());
+    for _ in 0..ATTEMPTS_MAX {
+        send(redis, delete);
+        let before = staged();
+        let mut restore = Process::start(words, &dir.path().join("log"));
+        let began = std::time::Instant::now();
+        // The second piece is sent once the first is committed.
+        while staged() < before + 2.0 {
+            assert!(began.elapsed() < PATIENCE, "nothing is staged: {}", restore.output());
+            std::thread::sleep(std::time::Duration::from_millis(2));
+        }
+        restore.kill();
+        if staged() <= before + PIECES_MAX {
+            return;
+        }
+        let output = flotilla(words);
+        assert!(output.status.success(), "{}", said(&output));
+    }
+    panic!("every kill came too late");
+}
+
+#[track_caller]
+fn assert_only_the_queue_is_missing(redis: &mut Redis) {
+    assert_eq!([send(redis, "KEYS *"), send(redis, "LLEN queue")], ["b", "0"]);
 }
 
 fn status_names_an_unfinished_restore(demo: &Demo) {
@@ -241,17 +270,18 @@ fn a_large_key_is_made_whole_after_a_failover_during_its_restore() {
     let (mut paris, mut virginia) = (demo.redis("paris", 0), demo.redis("virginia", 0));
     fill_queue(&mut paris);
     demo.does(&["backup", "--cluster", "paris", "--namespace", "0", "--out", &backup]);
-    send(&mut paris, "DEL b queue");
     demo.verify_equal();
     let words = ["restore", "--from", &backup, "--in-place", "--only-missing", "--cluster"];
-    kill_once_it_writes(&[&words[..], &["paris", "--state", &demo.state]].concat(), &mut paris);
+    let at_paris = [&words[..], &["paris", "--state", &demo.state]].concat();
+    let leader = demo.cluster("paris")["nodes"][0].clone();
+    kill_within_the_queue(&at_paris, &leader, &mut paris, "DEL b queue");
     status_names_an_unfinished_restore(&demo);
     demo.verify_equal();
-    let length = queue_length(&mut paris);
+    assert_only_the_queue_is_missing(&mut paris);
 
     demo.ctl(&["kill", "paris"]);
     demo.moves_home(&["failover", "--to", "virginia", "--force"]);
-    assert_eq!(queue_length(&mut virginia), length);
+    assert_only_the_queue_is_missing(&mut virginia);
     demo.does(&[&words[..], &["virginia"]].concat());
     virginia.becomes(&["LLEN", "queue"], "60000");
     demo.ctl(&["restart", "paris"]);
@@ -262,12 +292,13 @@ fn a_large_key_is_made_whole_after_a_failover_during_its_restore() {
     demo.redis("paris", 0).becomes(&["LLEN", "queue"], "60000");
 
     let mut paris = demo.redis("paris", 0);
-    send(&mut paris, "DEL b queue");
-    kill_once_it_writes(&[&words[..], &["paris", "--state", &demo.state]].concat(), &mut paris);
+    kill_within_the_queue(&at_paris, &leader, &mut paris, "DEL b queue");
     status_names_an_unfinished_restore(&demo);
     demo.does(&["restore", "--rollback", "--cluster", "paris"]);
     demo.does(&["status", "--wait"]);
-    demo.redis("virginia", 0).becomes(&["LLEN", "queue"], &queue_length(&mut paris));
+    demo.verify_equal();
+    assert_only_the_queue_is_missing(&mut paris);
+    assert_only_the_queue_is_missing(&mut demo.redis("virginia", 0));
 
     demo.ctl(&["cut", "paris", "virginia"]);
     refused(demo.tool(&[&words[..], &["paris"]].concat()), "would not survive a takeover");
@@ -285,15 +316,17 @@ fn an_interrupted_restore_shows_no_part_of_a_large_key_and_skips_no_namespace() 
     let words =
         ["restore", "--from", &backup, "--in-place", "--namespace", "0", "--namespace", "1"];
     json(node.tool(&words));
-    send(&mut redis, "FLUSHALL");
-    interrupt(&node, &words);
+    let port: u16 = node.address.rsplit_once(':').unwrap().1.parse().unwrap();
+    let leader = serde_json::json!({ "http": format!("127.0.0.1:{}", port + 2) });
+    let at_node = [&words[..], &["--node", &node.address]].concat();
+    kill_within_the_queue(&at_node, &leader, &mut redis, "FLUSHALL");
     // A batch that was on its way may still arrive, and the dry run is answered after it.
     node.tool(&[&words[..], &["--dry-run"]].concat());
-    let length = queue_length(&mut redis);
+    assert_only_the_queue_is_missing(&mut redis);
     let (during, other) = (path(&node.dir, "during"), Node::ready());
     json(node.tool(&["backup", "--out", &during]));
     json(other.tool(&["restore", "--from", &during]));
-    assert_eq!(queue_length(&mut other.database("0")), length);
+    assert_only_the_queue_is_missing(&mut other.database("0"));
     json(node.tool(&words));
     assert_eq!(send(&mut node.database("1"), "GET one"), "1");
     assert_eq!(send(&mut redis, "LLEN queue"), "60000");
