@@ -1,6 +1,21 @@
-//! Bounds on the rows that commands on consumer groups read.
+//! Bounds on the rows that commands on streams and consumer groups read.
 
 use super::redis8::worlds;
+use super::world::World;
+
+#[test]
+fn appends_to_a_synced_stream_scan_its_order_index_once() {
+    let (mut east, mut west) = (World::new(1, true), World::new(2, true));
+    east.cmd("XADD s 1-0 f v");
+    for (id, scans) in [("1-1", 1), ("1-2", 0), ("5-0", 0), ("5-*", 0), ("*", 0)] {
+        let reply = east.cmd(&format!("XADD s {id} f v"));
+        assert_eq!(east.order_scans, scans, "{id}: {reply}");
+    }
+    east.take(&west.at(10).ship("XADD s 9-0 f v").1);
+    assert!(east.cmd("XADD s 9-0 f v").contains("equal or smaller"));
+    assert_eq!(east.order_scans, 0);
+    assert_eq!(east.cmd("XLEN s"), "7");
+}
 
 #[test]
 fn the_summary_of_pending_entries_skips_idle_consumers() {

@@ -27,6 +27,7 @@ struct Counted<'r> {
     tombstones: &'r BTreeSet<Bytes>,
     read: Cell<usize>,
     stepped: Cell<usize>,
+    order_scans: Cell<usize>,
 }
 
 impl Rows for Counted<'_> {
@@ -36,6 +37,8 @@ impl Rows for Counted<'_> {
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
+        let is_order = range.start.first() == Some(&keys::ORDER);
+        self.order_scans.set(self.order_scans.get() + usize::from(is_order));
         let mut left = range.clone();
         let rows = Rows::scan(self.rows, range, reverse);
         let rows = rows.inspect(|_| self.read.set(self.read.get() + 1));
@@ -64,6 +67,8 @@ pub(super) struct World {
     pub(super) rows_read: usize,
     /// How many RocksDB tombstones the last command skipped.
     pub(super) stepped: usize,
+    /// How many scans of a stored order index the last command opened.
+    pub(super) order_scans: usize,
     /// Rows that were deleted, and not written again.
     pub(super) tombstones: BTreeSet<Bytes>,
     /// How many ranges were deleted.
@@ -94,6 +99,7 @@ impl World {
             needs_tick: false,
             rows_read: 0,
             stepped: 0,
+            order_scans: 0,
             tombstones: BTreeSet::new(),
             ranges_deleted: 0,
             overlay: Overlay::tracking_every_scan(),
@@ -145,8 +151,9 @@ impl World {
         self.clock = self.clock.next();
         let empty = self.overlay.entry_is_empty();
         let context = self.context(self.clock.ms());
-        let (read, stepped) = (Cell::new(0), Cell::new(0));
-        let rows = Counted { rows: &self.rows, tombstones: &self.tombstones, read, stepped };
+        let (read, stepped, order_scans) = (Cell::new(0), Cell::new(0), Cell::new(0));
+        let rows =
+            Counted { rows: &self.rows, tombstones: &self.tombstones, read, stepped, order_scans };
         let mut txn =
             Txn::new(View::new(&rows, &mut self.overlay), context).with_policy(&self.policy);
         if let Some(marks) = &self.marks {
@@ -157,6 +164,7 @@ impl World {
         let wrote = txn.wrote();
         self.needs_tick = txn.needs_tick();
         (self.rows_read, self.stepped) = (rows.read.get(), rows.stepped.get());
+        self.order_scans = rows.order_scans.get();
         if empty {
             let writes = !self.overlay.entry_is_empty();
             assert_eq!(wrote, writes, "a transaction knows whether it wrote");

@@ -212,11 +212,12 @@ impl Stream {
         }
         // An entry can be above every recorded last ID: a cluster that saw the stream expire
         // restarts its counters, and a longer expiry from another cluster then brings the old
-        // entries back.
+        // entries back. That range is almost always empty, which the view can cache.
         if txn.is_synced()
-            && let Some(top) = self.edge(txn, true)?.filter(|top| *top > shares.own.last_id)
+            && let Some(above) = shares.total().last_id.next()
+            && let Some(top) = self.ids(txn, above..=StreamId::MAX, true).next().transpose()?
         {
-            shares.others.last_id = shares.others.last_id.max(top);
+            shares.others.last_id = top;
         }
         Ok(shares)
     }
