@@ -162,7 +162,11 @@ impl State {
 
     /// Chooses the nodes and the preferred leader of each new group.
     fn place_groups(&self, spec: &NamespaceSpec) -> Result<Vec<Placed>, Refusal> {
-        let hosts = self.hosts();
+        let mut hosts = self.hosts();
+        // A node without room tends to have the fewest replicas. Rank it behind any count.
+        for host in &mut hosts {
+            host.replicas += GROUPS_MAX * self.disk_shortage(&host.name);
+        }
         let replicas = usize::from(spec.replicas);
         let refusal = |reason: &dyn std::fmt::Display| {
             Refusal(format!("namespace `{}` cannot be placed: {reason}", spec.name))

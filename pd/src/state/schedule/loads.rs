@@ -135,6 +135,14 @@ impl State {
         })
     }
 
+    /// Ranks a node's disk: 2 if it is below its reserve, 1 if it has nothing to spare, or else 0.
+    pub(in crate::state) fn disk_shortage(&self, node: &str) -> usize {
+        if self.report_of(node).is_some_and(|report| report.disk_full) {
+            return 2;
+        }
+        usize::from(self.live.loads.get(node).is_some_and(|load| load.spare_bytes == Some(0)))
+    }
+
     /// The space that each node has left once the replicas that the map gives it have arrived.
     pub(super) fn disks(&self) -> Disks {
         let (mut disks, voters) = (Disks::default(), self.voters());

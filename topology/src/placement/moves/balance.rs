@@ -1,6 +1,6 @@
 //! Chooses the moves that even out the bytes of the nodes.
 
-use super::{Change, Members, Planner, is_free};
+use super::{Change, Members, Planner, SIZE_FLOOR, is_free};
 use crate::placement::disks::{Disks, NoRoom};
 use crate::placement::weights::{Measure, gain};
 use std::collections::BTreeMap;
@@ -157,8 +157,10 @@ impl<'a> Planner<'a> {
     }
 
     /// Unlike a repair, an optional move must also leave room for the node's other groups to grow.
+    /// Even an empty group needs some room.
     fn check_growth(&self, disks: &Disks, node: &str, size: Measure) -> Result<(), NoRoom> {
-        disks.check(node, size.value() + self.weights.total(node).value.unsigned_abs() / 5)
+        let bytes = size.value().max(SIZE_FLOOR);
+        disks.check(node, bytes + self.weights.total(node).value.unsigned_abs() / 5)
     }
 }
 

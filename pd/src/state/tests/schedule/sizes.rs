@@ -15,6 +15,12 @@ impl Cluster {
         cluster
     }
 
+    /// The replicas that the map gives a node.
+    fn placed_on(&self, node: &str) -> usize {
+        let map = self.map();
+        map.groups.iter().flat_map(|it| &it.replicas).filter(|it| it.node == node).count()
+    }
+
     fn notices(&self) -> String {
         self.world.state.health().notices.join("\n")
     }
@@ -125,4 +131,20 @@ fn member_replace_overrides_sizes_that_are_too_high() {
     assert!(lines.concat().contains("may fill a disk"), "{lines:?}");
     cluster.run(15_000);
     assert_eq!(cluster.stored("a4"), 10 * GIB);
+}
+
+#[test]
+fn a_node_without_room_gets_empty_groups_only_if_they_need_it() {
+    let mut cluster = Cluster::with_sizes([0; 8], 5);
+    cluster.capacities.insert("a4".into(), 0);
+    ["a4", "a5"].into_iter().for_each(|name| cluster.start(name));
+    cluster.run(2 * STEADY_MS);
+    cluster.settle();
+    assert_eq!(cluster.placed_on("a4"), 0);
+    assert!(cluster.notices().contains("rebalancing waits for disk space"));
+
+    cluster.world.ask(PdRequest::CreateNamespace { spec: spec("three", 4, 3) });
+    assert_eq!((cluster.map().groups.len(), cluster.placed_on("a4")), (12, 0));
+    cluster.world.ask(PdRequest::CreateNamespace { spec: spec("five", 1, 5) });
+    assert_eq!(cluster.placed_on("a4"), 1);
 }
