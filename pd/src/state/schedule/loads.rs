@@ -65,7 +65,10 @@ impl State {
     fn group_load(&self, group: &GroupRecord) -> Option<GroupLoad> {
         let step = self.schedule().move_of(group.id).filter(|step| !step.rolling_back);
         let (mut sizes, mut commands) = (Vec::new(), 0u64);
-        for replica in group.replicas.iter().chain(&group.former) {
+        // A replica that is rebuilt in place shares its node's report with its predecessor.
+        let elsewhere =
+            group.former.iter().filter(|old| group.replicas.iter().all(|it| it.node != old.node));
+        for replica in group.replicas.iter().chain(elsewhere) {
             let Some(load) = self.replica_load(&replica.node, group.id) else { continue };
             if self.live.shown.nodes.contains(&replica.node) {
                 commands = commands.saturating_add(load.commands_per_second);

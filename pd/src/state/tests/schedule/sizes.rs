@@ -148,3 +148,17 @@ fn a_node_without_room_gets_empty_groups_only_if_they_need_it() {
     cluster.world.ask(PdRequest::CreateNamespace { spec: spec("five", 1, 5) });
     assert_eq!(cluster.placed_on("a4"), 1);
 }
+
+#[test]
+fn a_node_that_rebuilds_a_replica_counts_once_in_the_figures_of_its_group() {
+    let mut cluster = Cluster::with_sizes([10; 8], 6);
+    cluster.figures.values_mut().for_each(|load| load.commands_per_second = 600);
+    cluster.kill("a3");
+    cluster.run(SILENCE_MS + 500);
+    (cluster.stalled, cluster.bloated) = (true, vec!["a3"]);
+    assert!(matches!(cluster.start_on("a3", 0), PdResponse::Registered { .. }));
+    cluster.run(10_000);
+    assert_eq!(cluster.map().groups[0].former.len(), 1);
+    let load = cluster.world.state.status().facts.groups[0];
+    assert_eq!((load.bytes / GIB, load.commands_per_second / 100), (10, 6));
+}
