@@ -60,12 +60,14 @@ struct Round<'a> {
 }
 
 impl State {
-    /// The nodes as the planner sees them. One with a full disk gets no replicas either.
+    /// The nodes as the planner sees them. One with a full disk or a doubtful directory gets no
+    /// replicas either.
     pub(super) fn targets(&self) -> Vec<Host> {
         let mut hosts = self.hosts();
         for host in &mut hosts {
             let report = self.report_of(&host.name);
             host.alive &= !report.is_some_and(|report| report.disk_full || report.stopping);
+            host.alive &= !self.is_doubtful(&host.name);
         }
         hosts
     }

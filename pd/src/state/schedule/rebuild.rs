@@ -163,8 +163,12 @@ impl State {
 
     /// Whether a replica is neither lost nor in a doubtful directory.
     pub(in crate::state) fn is_intact(&self, replica: &ReplicaInfo) -> bool {
-        let reported = self.live.storage.get(&replica.node);
-        !self.is_lost(replica) && reported.is_none_or(|it| it.doubt != Doubt::Open)
+        !self.is_lost(replica) && !self.is_doubtful(&replica.node)
+    }
+
+    /// Whether a node runs no replicas, because its directory may be an older copy.
+    pub(super) fn is_doubtful(&self, node: &str) -> bool {
+        self.live.storage.get(node).is_some_and(|it| it.doubt == Doubt::Open)
     }
 
     /// Whether an intact replica leads the group, and a majority of its voters is intact and was

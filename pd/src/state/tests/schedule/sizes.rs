@@ -1,7 +1,7 @@
 //! Operations in a cluster whose nodes report sizes, loads and disk space.
 
 use super::*;
-use flotilla_topology::api::GroupLoad;
+use flotilla_topology::api::{GroupLoad, StorageReport};
 
 const GIB: u64 = 1 << 30;
 
@@ -161,4 +161,19 @@ fn a_node_that_rebuilds_a_replica_counts_once_in_the_figures_of_its_group() {
     assert_eq!(cluster.map().groups[0].former.len(), 1);
     let load = cluster.world.state.status().facts.groups[0];
     assert_eq!((load.bytes / GIB, load.commands_per_second / 100), (10, 6));
+}
+
+#[test]
+fn a_repair_passes_over_a_node_whose_directory_is_doubtful() {
+    for doubtful in ["a2", "a3"] {
+        let mut cluster = Cluster::new("a1 a2 a3 a4 a5", 7);
+        let before = ["a1", doubtful].map(|node| cluster.placed_on(node));
+        cluster.kill("a1");
+        cluster.run(SILENCE_MS + 500);
+        let report = StorageReport { doubtful: true, ..StorageReport::default() };
+        cluster.world.ask(PdRequest::NodeStorage { name: doubtful.into(), report });
+        cluster.run(30_000);
+        assert!(cluster.placed_on("a1") < before[0], "groups with a majority are repaired");
+        assert_eq!(cluster.placed_on(doubtful), before[1]);
+    }
 }
