@@ -6,11 +6,12 @@ use crate::rejoin::rewind;
 use crate::report::Report;
 use crate::switchover::Checks;
 use flotilla_topology::api::{
-    ClusterHealth, ClusterMap, CutOff, Discard, GroupInfo, Home, HomeState, HomeStatus, LinkState,
-    LinkStatus, NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster, SafeTime, Standing,
-    Status,
+    ClusterHealth, ClusterMap, CutOff, Discard, FailoverPolicy, GroupInfo, Home, HomeState,
+    HomeStatus, LinkState, LinkStatus, NamespaceHome, NamespaceInfo, NamespaceSpec, NodeAddresses,
+    NodeInfo, PdRequest, PeerCluster, SafeTime, Standing, Status,
 };
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, NamespaceId};
+use flotilla_topology::policy::NamespaceOptions;
 use flotilla_topology::slot::SlotRange;
 use serde_json::json;
 use std::time::Duration;
@@ -396,4 +397,55 @@ fn of_two_automatic_fences_of_each_other_only_the_earlier_is_lifted() {
     assert_eq!(lifts(&all), [false, false], "an operator has fenced west");
     all.at(EAST).facts.expected_returns.push(WEST);
     assert_eq!(lifts(&all), [false, true]);
+}
+
+#[test]
+fn a_wiped_cluster_creates_the_namespaces_whose_automatic_home_is_elsewhere() {
+    // East has three nodes, and only a namespace `other` with one replica.
+    let missing = |change: fn(&mut Snapshot)| {
+        let mut all = Snapshot::after_takeover();
+        let mut policy = FailoverPolicy::default();
+        policy.automatic = true;
+        all.at(WEST).facts.failover.insert("jobs".into(), policy);
+        let jobs = &mut all.at(WEST).map.namespaces[0];
+        jobs.spec.replicas = 3;
+        jobs.options.colocated = true;
+        let east = &mut all.at(EAST).map;
+        east.namespaces[0].spec.name = "other".into();
+        east.homes.clear();
+        east.nodes.extend(["n1", "n2", "n3"].map(|name| NodeInfo {
+            name: name.into(),
+            datacenter: "east".into(),
+            addresses: NodeAddresses::default(),
+            advertise: Default::default(),
+            alive: true,
+        }));
+        change(&mut all);
+        Vec::from_iter(standby::missing_namespaces(&all, EAST))
+    };
+    let creates = |replicas: u8, home: &str| {
+        let spec = NamespaceSpec { name: "jobs".into(), partitions: 1, replicas, synced: true };
+        let (options, home) = (NamespaceOptions::COLOCATED, home.to_owned());
+        vec![("jobs".to_owned(), PdRequest::CreateHomeNamespace { spec, options, home })]
+    };
+    assert_eq!(missing(|_| ()), creates(3, "west"));
+    assert_eq!(missing(|all| all.at(EAST).map.nodes.truncate(2)), creates(1, "west"));
+    let moved =
+        missing(|all| all.assign(NORTH, Home { epoch: 6, cluster: NORTH }, HomeState::Open));
+    assert_eq!(moved, creates(3, "north"));
+    for (case, requests) in [
+        ("exists", missing(|all| all.at(EAST).map.namespaces[0].spec.name = "jobs".into())),
+        (
+            "manual",
+            missing(|all| all.at(WEST).facts.failover.get_mut("jobs").unwrap().automatic = false),
+        ),
+        ("not expected", missing(|all| all.at(WEST).facts.expected_returns.clear())),
+        ("not synced", missing(|all| all.at(WEST).map.namespaces[0].spec.synced = false)),
+        (
+            "own home",
+            missing(|all| all.assign(WEST, Home { epoch: 6, cluster: EAST }, HomeState::ReadOnly)),
+        ),
+    ] {
+        assert!(requests.is_empty(), "{case}: {requests:?}");
+    }
 }
