@@ -3,6 +3,7 @@
 
 use super::stream::is_entry;
 use super::{Key, Txn};
+use crate::metered::HoldsTooMuch;
 use bytes::Bytes;
 use flotilla_model::keys::escaped_len;
 use flotilla_model::staged::{Change, Staged, WriteId, encode_piece};
@@ -109,6 +110,7 @@ pub(crate) type Producer =
 enum Failure {
     Outdated,
     DiskFull,
+    HoldsTooMuch,
     Refused(Reply),
 }
 
@@ -205,12 +207,25 @@ impl Plan {
                 "TRYAGAIN not applied: the keys that this large command reads keep changing",
             ),
             Failure::DiskFull => Some(crate::admission::DISK_FULL),
+            Failure::HoldsTooMuch => {
+                Some("ERR this command would hold more than 128 MiB of stored data in memory")
+            }
             Failure::Refused(_) => None,
         }
     }
 
     /// Stages the next piece. Returns false if the plan is out of date, and must be dropped.
     pub fn step(&mut self, txn: &mut Txn<'_>) -> io::Result<bool> {
+        match self.stage_next(txn) {
+            Err(error) if HoldsTooMuch::caused(&error) => {
+                self.fail(Failure::HoldsTooMuch);
+                Ok(true)
+            }
+            result => result,
+        }
+    }
+
+    fn stage_next(&mut self, txn: &mut Txn<'_>) -> io::Result<bool> {
         self.check_expiry(txn.context.now_ms);
         if self.has_failed() {
             return Ok(true);

@@ -14,7 +14,7 @@ use crate::sync::incarnation;
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_eval::large::{self, Plan, StepLimits};
-use flotilla_eval::{Losers, Txn};
+use flotilla_eval::{Losers, MeteredRows, Txn};
 use flotilla_model::staged::WriteId;
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Effect, keys};
@@ -209,8 +209,9 @@ impl Leader {
         // A closed group ships nothing.
         let is_wanted = clock.now < next.abandoned_at() && !self.gate.is_closed();
         let at = self.next_context(rows, clock, true)?;
+        let metered = MeteredRows::new(rows);
         let mut txn =
-            Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
+            Txn::new(View::new(&metered, &mut self.run.overlay), at).with_policy(&self.policy);
         txn.allow_steps(self.large.limits, None);
         if !is_wanted || !next.plan.step(&mut txn)? {
             View::new(rows, &mut self.run.overlay).delete_range(next.plan.id().pieces());
