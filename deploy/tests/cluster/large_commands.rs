@@ -65,7 +65,9 @@ fn trim_rename_and_store(count: usize) {
         ("ZREMRANGEBYSCORE renamed 0 1", all.as_str()),
         ("DBSIZE", "4"),
     ] {
+        let began = Instant::now();
         assert_eq!(call(east, line), reply, "{line}");
+        println!("{line} took {:.1?}", began.elapsed());
     }
     let mut west = demo.redis("west", 0);
     west.becomes(&["ZCARD", "renamed"], "1");
@@ -101,17 +103,21 @@ fn a_million_members_are_trimmed_and_renamed_beside_other_writes_and_across_a_ki
     {
         std::thread::scope(|scope| {
             let large = scope.spawn(|| call(first, line));
+            let (since, mut longest) = (Instant::now(), Duration::ZERO);
             while !large.is_finished() {
                 let began = Instant::now();
                 other.call(&["SET", "{z}other", "v"]);
-                assert!(began.elapsed() < OTHER_WRITE_MAX, "{:?} during {line}", began.elapsed());
+                longest = longest.max(began.elapsed());
                 std::thread::sleep(Duration::from_millis(5));
             }
+            println!("{line} took {:.1?}, and another write up to {longest:.1?}", since.elapsed());
             assert_eq!(large.join().unwrap(), reply);
+            assert!(longest < OTHER_WRITE_MAX);
         });
     }
     for (before, after) in before.into_iter().zip(peaks()) {
-        assert!(after < before + GROWTH_MIB_MAX, "from {before} MiB to {after} MiB");
+        println!("peak memory went from {before} MiB to {after} MiB");
+        assert!(after < before + GROWTH_MIB_MAX);
     }
 
     for (line, reply) in [("RENAME {z}b {z}a", "OK"), ("ZREMRANGEBYRANK {z}a 0 -1001", "999000")] {
