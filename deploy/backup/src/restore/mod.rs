@@ -300,7 +300,7 @@ pub async fn restore(
         }
     }
     for target in targets.iter().filter(|it| it.action.loads()) {
-        warnings.extend(settings::differences(&cluster.map(), &target.source, &target.name));
+        warnings.extend(settings::differences(cluster, &target.source, &target.name));
         warnings.extend(settings::missing_policy(cluster, &target.source, &target.name));
     }
     let users = restore_users(cluster, &point, request, &mut warnings).await?;

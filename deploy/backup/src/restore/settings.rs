@@ -84,7 +84,27 @@ pub fn find<'m>(map: &'m ClusterMap, name: &str) -> Option<&'m NamespaceInfo> {
 }
 
 /// How a namespace behaves differently from its source, one line each.
-pub fn differences(map: &ClusterMap, source: &Namespace, name: &str) -> Vec<String> {
+pub fn differences(cluster: &Cluster, source: &Namespace, name: &str) -> Vec<String> {
+    let map = cluster.map();
+    let mut lines = Vec::new();
+    if !cluster.is_standalone() {
+        lines.extend(replication_differences(&map, source, name));
+    }
+    let Some(NamespaceInfo { spec, options, .. }) = find(&map, name) else { return lines };
+    if source.colocated && spec.partitions > 1 {
+        lines.push(format!(
+            "`{name}` has several partitions, so keys that are used together need a hash tag"
+        ));
+    }
+    if source.routing != options.routing {
+        let (has, had) = (options.routing, source.routing);
+        lines.push(format!("`{name}` is routed by {has}, but its source by {had}"));
+    }
+    lines
+}
+
+/// The differences in settings that a standalone node does not have.
+fn replication_differences(map: &ClusterMap, source: &Namespace, name: &str) -> Vec<String> {
     let info = find(map, name);
     let mut lines = Vec::new();
     if source.synced && info.is_none_or(|it| !it.spec.synced) {
@@ -107,17 +127,8 @@ pub fn differences(map: &ClusterMap, source: &Namespace, name: &str) -> Vec<Stri
             source.replicas
         ));
     }
-    let Some(NamespaceInfo { spec, options, .. }) = info else { return lines };
-    if source.colocated && spec.partitions > 1 {
-        lines.push(format!(
-            "`{name}` has several partitions, so keys that are used together need a hash tag"
-        ));
-    }
-    if source.routing != options.routing {
-        let (has, had) = (options.routing, source.routing);
-        lines.push(format!("`{name}` is routed by {has}, but its source by {had}"));
-    }
-    if source.placement.is_some() && !map.placement.namespaces.contains_key(name) {
+    if info.is_some() && source.placement.is_some() && !map.placement.namespaces.contains_key(name)
+    {
         lines.push(format!(
             "`{name}` lacks the placement of its source: see `flotilla namespace alter`"
         ));
@@ -127,7 +138,8 @@ pub fn differences(map: &ClusterMap, source: &Namespace, name: &str) -> Vec<Stri
 
 /// A warning if the source failed over automatically, and the namespace `name` has another policy.
 pub fn missing_policy(cluster: &Cluster, source: &Namespace, name: &str) -> Option<String> {
-    let mut wanted = source.failover.clone().filter(|it| it.automatic)?;
+    let mut wanted =
+        source.failover.clone().filter(|it| it.automatic && !cluster.is_standalone())?;
     wanted.set.take_if(|_| name != source.name);
     let mut present = cluster.policies().remove(name).unwrap_or_default();
     present.set.take_if(|_| wanted.set.is_none());

@@ -357,7 +357,7 @@ impl Rebuild<'_> {
         self.await_links(namespace).await?;
         let target = self.target(self.writer(namespace), namespace).await?;
         let counts = target.write(replay, false, report).await.map_err(exit)?;
-        for line in settings::differences(&self.clusters[0].map(), namespace, &namespace.name) {
+        for line in settings::differences(&self.clusters[0], namespace, &namespace.name) {
             eprintln!("warning: {line}");
         }
         Ok(counts)
