@@ -31,6 +31,7 @@ mod expiry;
 mod failover_on_etcd;
 mod field_expiry;
 mod frameworks;
+mod full_disks;
 mod full_state;
 mod guards;
 mod handover;

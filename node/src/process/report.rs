@@ -4,7 +4,7 @@
 //! * `replicas`: whether each local replica has a working leader, keeps up and commits.
 //! * `failures`: whether client requests have failed lately.
 //! * `load`: the size and load of each local replica.
-//! * `probes`: which other nodes answer.
+//! * `probes`: which other nodes answer, and which of them are nearly full.
 //! * `link_lag`: the age of the oldest client write that each peer cluster lacks.
 //! * `safe_time`: up to when the local replicas have all writes of each peer cluster.
 //!

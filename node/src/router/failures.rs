@@ -9,8 +9,8 @@ impl Router {
         crate::server::failures::total()
     }
 
-    /// Whether writes are refused because the disk is nearly full.
+    /// Whether writes are refused because this node's disk is nearly full.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.places.common_policy().disk != DiskRoom::Enough
+        self.places.disk_room() != DiskRoom::Enough
     }
 }

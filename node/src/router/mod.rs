@@ -24,6 +24,7 @@ mod directory;
 mod exec;
 mod failures;
 mod feed;
+mod full_disks;
 mod leaders;
 mod leases;
 mod peer_nodes;
@@ -125,7 +126,7 @@ impl Router {
     /// Records that the disk has `free` bytes left, of which client writes may not use `reserve`.
     pub fn set_disk_free(&self, free: u64, reserve: u64) {
         let room = DiskRoom::of(free, reserve);
-        if self.places.common_policy().disk != room {
+        if self.places.disk_room() != room {
             self.places.set_disk_room(room);
             tracing::warn!(
                 free,
@@ -143,7 +144,8 @@ impl Router {
             .or_else(|_| self.admit_in_namespace(namespace, command))
     }
 
-    /// An unsynced namespace allows more than the others while a peer is at a lower format level.
+    /// A namespace may allow more than the others: if it is unsynced while a peer is at a lower
+    /// format level, or if only the voters of others lack disk space.
     #[cold]
     fn admit_in_namespace(&self, namespace: NamespaceId, command: &Command) -> Result<(), Reply> {
         let map = self.places.map().ok_or_else(no_map)?;

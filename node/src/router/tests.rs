@@ -5,8 +5,8 @@ use flotilla_base::threads::Workers;
 use flotilla_group::messages::transaction::WatchStart;
 use flotilla_protocol::resp::Protocol;
 use flotilla_raft::Pace;
-use flotilla_topology::api::GroupInfo;
-use flotilla_topology::ids::ClusterId;
+use flotilla_topology::api::{GroupInfo, ReplicaInfo};
+use flotilla_topology::ids::{ClusterId, ReplicaId};
 use flotilla_topology::slot::SlotRange;
 use std::time::Instant;
 use tokio::runtime::Handle;
@@ -47,6 +47,36 @@ fn session() -> SessionView {
 fn command(line: &str) -> Command {
     let words = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
     Command::parse(words.collect()).expect("a command")
+}
+
+#[tokio::test]
+async fn a_namespace_grows_only_while_a_majority_of_its_voters_has_room() {
+    let router = leaderless();
+    let replica = |n: u64| ReplicaInfo { id: ReplicaId(n), node: format!("n{n}") };
+    let mut map = ClusterMap::clone(&router.places.map().unwrap());
+    map.groups[0].replicas = (1..=3).map(replica).collect();
+    router.places.set_map(Arc::new(map.clone()));
+    let fill = |nodes: &[u64]| {
+        router.places.set_full_nodes(nodes.iter().map(|n| replica(*n).node).collect());
+    };
+    let admits = |id: u32, line: &str| router.admit(NamespaceId(id), &command(line)).is_ok();
+
+    fill(&[2, 4]);
+    assert!(admits(1, "SET k v"), "n4 is no voter");
+    fill(&[2, 3]);
+    assert!(!admits(1, "SET k v") && admits(1, "DEL k") && admits(1, "GET k"));
+    assert!(admits(2, "SET k v"), "another namespace");
+    assert!(!router.is_disk_full(), "nodes would keep each other full");
+    router.set_disk_free(0, 100);
+    assert!(!admits(1, "DEL k") && !admits(2, "SET k v"));
+    router.set_disk_free(100, 100);
+
+    map.groups[0].replicas = (1..=5).map(replica).collect();
+    map.placement.joining.extend([ReplicaId(4), ReplicaId(5)]);
+    router.places.set_map(Arc::new(map));
+    assert!(!admits(1, "SET k v"), "joining replicas do not vote");
+    fill(&[]);
+    assert!(admits(1, "SET k v"));
 }
 
 /// The client may disconnect before a leader is elected, and the popped element would be lost.

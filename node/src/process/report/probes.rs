@@ -1,16 +1,12 @@
-//! Finds the nodes that this node cannot reach, by probing each about once a second.
+//! Finds the nodes that are unreachable or nearly full, by probing each about once a second.
 //!
 //! Raft's own traffic would not do: followers send each other nothing, but PD needs to know whether
-//! they could, to choose a leader that all nodes reach. A probe asks for the applied indexes of no
-//! groups, which every release answers. It uses the control connection, so it does not queue behind
-//! forwarded commands.
+//! they could, to choose a leader that all nodes reach. A probe asks for the node's penalty (see
+//! `serving`). It uses the control connection, so it does not queue behind forwarded commands.
 
+use super::serving::{penalty_of, shows_full_disk};
 use crate::process::groups::GroupKeeper;
-use crate::router::Places;
 use flotilla_base::ticks::next_tick;
-use flotilla_group::messages::exec::encode_barriers_request;
-use flotilla_net::transport::{Class, kinds};
-use flotilla_topology::ids::Role;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,17 +27,16 @@ pub(super) async fn run(keeper: Arc<GroupKeeper>, rtt: Duration) {
         let Some(map) = places.map() else { continue };
         let others: Vec<&String> =
             map.nodes.iter().map(|node| &node.name).filter(|name| **name != places.node).collect();
-        let answered = join_all(others.iter().map(|name| answers(places, name, timeout))).await;
-        let failed = others.into_iter().zip(answered).filter(|(_, answered)| !answered);
+        let penalties = join_all(others.iter().map(|name| penalty_of(places, name, timeout))).await;
+        let answers = others.into_iter().zip(penalties);
+        // Only this round counts, so that no write is refused because of an old answer.
+        let full = answers.clone().filter(|(_, penalty)| penalty.is_some_and(shows_full_disk));
+        places.set_full_nodes(full.map(|(name, _)| name.clone()).collect());
+        let failed = answers.filter(|(_, penalty)| penalty.is_none());
         let count = |name: &String| failures.get(name).map_or(1, |count| count.saturating_add(1));
         failures = failed.map(|(name, _)| (name.clone(), count(name))).collect();
         let unreachable = failures.iter().filter(|(_, count)| **count >= FAILURES_MIN);
         metrics::gauge!("flotilla_nodes_unreachable").set(unreachable.clone().count() as f64);
         keeper.monitor.0.lock().unreachable = unreachable.map(|(name, _)| name.clone()).collect();
     }
-}
-
-async fn answers(places: &Places, node: &str, timeout: Duration) -> bool {
-    let Some(client) = places.client(Role::Node, node) else { return false };
-    client.call(Class::Control, kinds::APPLIED, encode_barriers_request(&[]), timeout).await.is_ok()
 }

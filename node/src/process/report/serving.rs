@@ -94,16 +94,24 @@ struct OtherNode<'m> {
 }
 
 async fn ask<'m>(places: &Places, node: &'m NodeInfo) -> OtherNode<'m> {
-    let penalty = async {
-        let client = places.client(Role::Node, &node.name)?;
-        match client.call(Class::Control, kinds::PENALTY, Bytes::new(), ASK_TIMEOUT).await {
-            Ok(answer) => answer.first_chunk().copied().map(u64::from_be_bytes),
-            // An earlier release counts as faultless, so that an upgrade waits for this node.
-            Err(RpcError::Refused(_)) => Some(0),
-            Err(_) => None,
-        }
-    };
-    OtherNode { name: &node.name, alive: node.alive, penalty: penalty.await }
+    let penalty = penalty_of(places, &node.name, ASK_TIMEOUT).await;
+    OtherNode { name: &node.name, alive: node.alive, penalty }
+}
+
+/// Asks another node for its penalty. `None` if it does not answer.
+pub(super) async fn penalty_of(places: &Places, node: &str, timeout: Duration) -> Option<u64> {
+    let client = places.client(Role::Node, node)?;
+    match client.call(Class::Control, kinds::PENALTY, Bytes::new(), timeout).await {
+        Ok(answer) => answer.first_chunk().copied().map(u64::from_be_bytes),
+        // An earlier release counts as faultless, so that an upgrade waits for this node.
+        Err(RpcError::Refused(_)) => Some(0),
+        Err(_) => None,
+    }
+}
+
+/// Whether a node with this penalty is known to be below its disk reserve.
+pub(super) fn shows_full_disk(penalty: u64) -> bool {
+    penalty != UNUSABLE && penalty & DISK_FULL != 0
 }
 
 /// Why clients should leave a node that has faults, if they should.
@@ -123,6 +131,14 @@ mod tests {
     fn passes(own: u64, others: [(bool, Option<u64>); 2]) -> bool {
         let others = others.map(|(alive, penalty)| OtherNode { name: "n", alive, penalty });
         better_choice(own, &others).is_none()
+    }
+
+    #[test]
+    fn no_other_fault_looks_like_a_full_disk() {
+        for others in [0, CATCHING_UP, 3 * GROUP_UNAVAILABLE + CATCHING_UP] {
+            assert!(!shows_full_disk(others) && shows_full_disk(others + DISK_FULL));
+        }
+        assert!(!shows_full_disk(UNUSABLE));
     }
 
     #[test]
