@@ -148,9 +148,12 @@ const LOSSES: [(&[&str], &str); 5] = [
     (&["pause"], "resume"),
     (&["isolate", "--only", "incoming"], "heal"),
 ];
+/// Positions in [`LOSSES`].
+pub const ISOLATED: usize = 0;
+pub const KILLED: usize = 1;
 
 /// Loses the home and brings it back. Returns the new home, and how long no client could write.
-fn lose(demo: &Demo, writers: &Writers, home: &str, way: usize) -> (&'static str, Duration) {
+pub fn lose(demo: &Demo, writers: &Writers, home: &str, way: usize) -> (&'static str, Duration) {
     let (fault, repair) = LOSSES[way % LOSSES.len()];
     demo.is_protected(home);
     writers.continue_for(Duration::from_millis(300), home);
@@ -182,7 +185,7 @@ fn a_cut_off_home_stops_before_its_standby_takes_over_and_no_write_is_lost() {
     assert_eq!(demo.redis("west", 0).call(&["GET", "k"]), "v", "the reply has waited for west");
 
     let writers = Writers::start(&demo, &["east", "west"]);
-    assert_eq!(lose(&demo, &writers, "east", 0).0, "west");
+    assert_eq!(lose(&demo, &writers, "east", ISOLATED).0, "west");
     writers.assert_no_value_repeats();
     drop(writers);
     demo.verify_equal();
@@ -373,7 +376,7 @@ fn three_clusters_need_no_witness() {
     let demo = Demo::start_colocated(&["--nodes", "1", "--datacenters", &names.join(",")]);
     demo.automate(&["--wait-regions", "1"]);
     let writers = Writers::start(&demo, &names);
-    let (home, pause) = lose(&demo, &writers, "east", 1);
+    let (home, pause) = lose(&demo, &writers, "east", KILLED);
     println!("{home} writes after {pause:.1?}");
     demo.moves_home(&["switchover", "--to", "east"]);
     writers.continue_for(Duration::ZERO, "east");

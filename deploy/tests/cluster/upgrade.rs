@@ -1,5 +1,7 @@
 //! A rolling upgrade of two linked clusters from release 0.1.0, under load.
 
+mod homes;
+
 use crate::harness::{
     Demo, Process, Redis, binary, busy, eventually, free_ports, light, runs, said, show, signal,
 };
@@ -105,6 +107,10 @@ impl Installation {
 struct Writer {
     cluster: &'static str,
     node: usize,
+    /// The namespace to select instead of `default`.
+    namespace: Option<&'static str>,
+    /// Whether the namespace has a home, outside of which writes are refused.
+    has_home: bool,
     acknowledged: AtomicU64,
 }
 
@@ -116,19 +122,28 @@ struct Written {
 }
 
 impl Writer {
+    fn new(cluster: &'static str, node: usize) -> Writer {
+        Writer { cluster, node, namespace: None, has_home: false, acknowledged: AtomicU64::new(0) }
+    }
+
+    fn select(&self, redis: &mut Redis) -> Result<(), String> {
+        self.namespace.map_or(Ok(()), |name| redis.try_call(&["SELECT", name]).map(drop))
+    }
+
     fn key(&self, kind: &str) -> String {
         format!("{kind}:{}:{}", self.cluster, self.node)
     }
 
     fn run(&self, demo: &Demo, stop: &AtomicBool) -> Written {
         let mut redis = demo.redis(self.cluster, self.node);
-        let mut succeeds = |args: &[&str]| match redis.send(args) {
+        let succeeds = |redis: &mut Redis, args: &[&str]| match redis.send(args) {
             Ok(reply @ Value::Error(_)) => {
                 // A released node may fail the writes that are in flight as it stops.
                 let error = show(&reply);
                 let passes =
                     ["LOADING", "TRYAGAIN", "UNKNOWN"].iter().any(|it| error.starts_with(it));
-                assert!(passes, "{args:?}: {error}");
+                let is_standby = self.has_home && error.starts_with("READONLY");
+                assert!(passes || is_standby, "{args:?}: {error}");
                 false
             }
             reply => reply.is_ok(),
@@ -136,11 +151,15 @@ impl Writer {
         let mut written = Written { members: Vec::new(), counter: 0..1 };
         for n in (0u64..).take_while(|_| !stop.load(Ordering::SeqCst)) {
             std::thread::sleep(WRITE_PAUSE);
-            if !succeeds(&["SADD", &self.key("set"), &n.to_string()]) {
+            // The connection may be a new one.
+            if self.select(&mut redis).is_err()
+                || !succeeds(&mut redis, &["SADD", &self.key("set"), &n.to_string()])
+            {
                 continue;
             }
             written.members.push(n.to_string());
-            written.counter.start += u64::from(succeeds(&["INCR", &self.key("counter")]));
+            written.counter.start +=
+                u64::from(succeeds(&mut redis, &["INCR", &self.key("counter")]));
             written.counter.end += 1;
             self.acknowledged.fetch_add(1, Ordering::SeqCst);
         }
@@ -156,6 +175,7 @@ impl Writer {
     }
 
     fn lost_nothing(&self, written: &Written, redis: &mut Redis) {
+        self.select(redis).unwrap();
         let members = redis.call(&["SMEMBERS", &self.key("set")]);
         let members: std::collections::BTreeSet<&str> = members.split(' ').collect();
         let lost: Vec<_> = written.members.iter().filter(|it| !members.contains(&***it)).collect();
@@ -171,6 +191,25 @@ struct StopOnDrop<'a>(&'a AtomicBool);
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
+    }
+}
+
+/// Runs `steps` beside the writers. The clusters must then be equal, with every acknowledged write.
+fn under_load(demo: &Demo, writers: &[Writer], steps: impl FnOnce()) {
+    let stop = &AtomicBool::new(false);
+    let written = std::thread::scope(|scope| {
+        let stopper = StopOnDrop(stop);
+        let running =
+            Vec::from_iter(writers.iter().map(|it| scope.spawn(move || it.run(demo, stop))));
+        steps();
+        drop(stopper);
+        Vec::from_iter(running.into_iter().map(|writer| writer.join().unwrap()))
+    });
+    demo.verify_equal();
+    for cluster in CLUSTERS {
+        for (writer, written) in writers.iter().zip(&written) {
+            writer.lost_nothing(written, &mut demo.redis(cluster, 0));
+        }
     }
 }
 
@@ -232,16 +271,13 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
     let _machine = busy();
     let site = Installation::start(&released, &["--rtt", "10ms"]);
     let demo = &site.demo;
-    let writer = |cluster, node| Writer { cluster, node, acknowledged: AtomicU64::new(0) };
-    let writers = [writer("east", 0), writer("east", 1), writer("west", 1), writer("west", 2)];
-    let stop = AtomicBool::new(false);
+    let writers = [("east", 0), ("east", 1), ("west", 1), ("west", 2)]
+        .map(|(cluster, node)| Writer::new(cluster, node));
     let restart = |name: &str| {
         site.restart(name);
         writers.iter().for_each(Writer::makes_progress);
     };
-    let written = std::thread::scope(|scope| {
-        let stopper = StopOnDrop(&stop);
-        let running = writers.each_ref().map(|writer| scope.spawn(|| writer.run(demo, &stop)));
+    under_load(demo, &writers, || {
         writers.iter().for_each(Writer::makes_progress);
         install(Path::new(binary()), &site.program);
         upgrade_east(&site, &released, &restart);
@@ -263,18 +299,10 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
             let mut redis = demo.redis(cluster, 0);
             eventually("streams are allowed", || redis.try_call(STREAM));
         }
-        drop(stopper);
-        running.map(|writer| writer.join().unwrap())
     });
 
-    demo.verify_equal();
     for cluster in CLUSTERS {
-        let mut redis = demo.redis(cluster, 0);
-        assert_eq!(redis.call(&["XLEN", "stream"]), "2");
-        writers
-            .iter()
-            .zip(&written)
-            .for_each(|(one, written)| one.lost_nothing(written, &mut redis));
+        assert_eq!(demo.redis(cluster, 0).call(&["XLEN", "stream"]), "2");
     }
     assert!(!demo.does(&["status"]).contains("format level 1"));
 
