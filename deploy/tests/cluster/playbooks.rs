@@ -43,7 +43,7 @@ fn an_archiver_and_an_exporter_outlive_an_upgrade_and_a_new_ca() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn a_deployed_witness_lets_the_home_move_by_itself() {
+fn two_regions_and_a_witness_survive_the_loss_of_a_region() {
     run(&["deploy", "witness"]);
 }
 

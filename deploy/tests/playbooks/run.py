@@ -25,6 +25,7 @@ ROLES = ("witness", "pd", "node", "syncer")
 BINARY = "/usr/local/bin/flotilla"
 ARCHIVE = "/srv/archives/paris"
 FOLLOWERS = ("flotilla-archiver@main", "flotilla-exporter@all")
+WRITES_PER_HOME = 100
 TOKYO = """
 [[datacenter]]
 name = "tokyo"
@@ -122,9 +123,16 @@ class Scenario:
             for file in host.path("/etc/flotilla").glob("*.pem")
         }
 
+    def addresses(self, cluster: str) -> list[str]:
+        return [it for name, it in self.network.addresses.items() if name.startswith(cluster)]
+
+    def set_network(self, cluster: str, state: str) -> None:
+        for name, host in self.hosts.items():
+            if name.startswith(cluster):
+                host.run("ip", "link", "set", "eth0", state)
+
     def start_writing(self, cluster: str) -> None:
-        nodes = [it for name, it in self.network.addresses.items() if name.startswith(cluster)]
-        self.writers.append(Writer(cluster, nodes))
+        self.writers.append(Writer(cluster, self.addresses(cluster)))
 
     def check_writes(self) -> None:
         """Stops the load. Every cluster must have every write that any of them acknowledged."""
@@ -207,9 +215,28 @@ class Scenario:
         self.play("deploy.yml")
         assert self.restarted_since(before) == {("london-1", "witness")}
         assert succeeds(self.client("paris-3"), "INCR", "writes")
-        for name in ("paris-1", "paris-2", "paris-3"):
-            self.hosts[name].run("ip", "link", "set", "eth0", "down")
-        wait_for("virginia is the home", lambda: succeeds(self.client("virginia-3"), "INCR", "a"))
+        self.lose_home()
+
+    def lose_home(self) -> None:
+        """Paris is lost under load, and returns as a standby. No acknowledged write is lost."""
+        self.flotilla("namespace", "home", "default", "paris", "--auto", "--wait-regions=1")
+        # The keys of earlier writers would hide a loss, so these have other names.
+        old, new = (Writer(f"home-{it}", self.addresses(it)) for it in ("paris", "virginia"))
+        wait_for("paris accepts writes", lambda: len(old.acknowledged) >= WRITES_PER_HOME)
+        self.flotilla("status", "--wait", "--timeout=90s")
+        assert not new.acknowledged
+        self.set_network("paris", "down")
+        wait_for("virginia is the home", lambda: len(new.acknowledged) >= WRITES_PER_HOME)
+        assert not missing(self.client("virginia-3"), old.acknowledged)
+        self.set_network("paris", "up")
+        self.flotilla("status", "--wait", "--timeout=180s")
+        assert not succeeds(self.client("paris-3"), "INCR", "writes")
+        old.stop()
+        new.stop()
+        self.flotilla("verify", "--timeout=60s")
+        for host in ("paris-3", "virginia-3"):
+            lost = missing(self.client(host), old.acknowledged + new.acknowledged)
+            assert not lost, f"{host} lacks {len(lost)} keys, first {lost[0]}"
 
     def upgrade(self) -> None:
         """The new release is the same program with some bytes appended."""
@@ -362,16 +389,13 @@ class Scenario:
         sentinel = self.client("paris-3", 26379)
         homes = [[at, "6379"] for name, at in self.network.addresses.items() if "virginia" in name]
         wait_for("the Sentinel port names virginia", lambda: sentinel.call(*find) in homes)
-        virginia = [host for name, host in self.hosts.items() if name.startswith("virginia")]
-        for host in virginia:
-            host.run("ip", "link", "set", "eth0", "down")
+        self.set_network("virginia", "down")
         lag = "flotilla lag --pd 10.0.1.11:7401"
         wait_for("the link has stopped", lambda: "disconnected" in self.network.shell(lag).stdout)
         output = self.play_twice("failover.yml", to="paris")
         assert output.index("safe time of") < output.rindex("Run flotilla failover"), output
         assert succeeds(self.client("paris-3"), "INCR", "writes")
-        for host in virginia:
-            host.run("ip", "link", "set", "eth0", "up")
+        self.set_network("virginia", "up")
         self.play_twice("failback.yml")
         assert writers() == ["virginia"]
         self.flotilla("verify", "--timeout=60s")
@@ -408,10 +432,6 @@ class Scenario:
             view = json.loads(self.flotilla("status", "--json"))["failover"]["virginia"]
             return [(it["home"], it["automatic"], it["wait_regions"]) for it in view["namespaces"]]
 
-        def set_paris(state: str) -> None:
-            for name in ("paris-1", "paris-2", "paris-3"):
-                self.hosts[name].run("ip", "link", "set", "eth0", state)
-
         parts = ("two-regions", "witness-site", "zero-rpo")
         text = "".join((REPOSITORY / f"deploy/examples/{it}.toml").read_text() for it in parts)
         self.boot_hosts(text)
@@ -421,10 +441,10 @@ class Scenario:
         assert policies() == [("paris", True, 1)] * 16
         assert not succeeds(self.client("virginia-3"), "INCR", "a")
         self.client("paris-3").call("SET", "last", "confirmed")
-        set_paris("down")
+        self.set_network("paris", "down")
         wait_for("virginia is the home", lambda: succeeds(self.client("virginia-3"), "INCR", "a"))
         assert self.client("virginia-3").call("GET", "last") == "confirmed"
-        set_paris("up")
+        self.set_network("paris", "up")
         self.play_again("deploy.yml", flotilla_timeout=180)
         assert policies() == [("virginia", True, 1)] * 16
 
