@@ -37,6 +37,7 @@ use flotilla_topology::api::{
     ClusterMap, GroupInfo, GroupSafeTime, NodeLoad, NodeReport, NodeUsage, ReplicaInfo,
 };
 use flotilla_topology::ids::{GroupId, ReplicaId};
+use flotilla_topology::policy::DiskRoom;
 use parking_lot::{Mutex, MutexGuard};
 use replicas::{ReplicaWatch, Sample};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -98,9 +99,13 @@ impl Monitor {
     }
 
     /// Local groups that would commit no client's write if this node led them, by the last sample.
-    pub fn blocked(&self) -> Vec<GroupId> {
-        let observed = self.0.lock();
-        observed.groups_where(|replica| observed.disk_full || replica.is_stalled())
+    /// Their policy also counts the disks of the other voters.
+    pub fn blocked(&self, places: &Places) -> Vec<GroupId> {
+        let mut blocked = self.0.lock().groups_where(ReplicaWatch::is_stalled);
+        let groups = places.groups();
+        let full = groups.iter().filter(|group| group.policy.get().disk != DiskRoom::Enough);
+        blocked.extend(full.map(|group| group.context.group));
+        blocked
     }
 
     /// The observations, with a recent sample of every running replica.

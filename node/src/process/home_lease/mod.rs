@@ -109,7 +109,7 @@ impl Claimant {
     fn claim(&mut self, map: &ClusterMap, now_ms: u64) {
         let mut asked = Clusters::from([map.cluster]);
         let mut claims = ByNamespace::<LeaseRequest>::new();
-        let blocked = self.keeper.monitor.blocked();
+        let blocked = self.keeper.monitor.blocked(&self.keeper.places);
         for (name, namespace) in &self.namespaces {
             asked.extend(namespace.voters());
             let claim = namespace.claim((&self.keeper.places, map), &blocked, now_ms);
