@@ -305,7 +305,7 @@ impl Writer<'_> {
         }
         if let Some(address) = node.sentinel {
             config["sentinel_port"] = json!(address.port());
-            config["sentinel_replica_port"] = json!(0);
+            config["sentinel_replica_port"] = json!(node.replica_port);
         }
         if make.cluster_follows_home {
             config["cluster_follows_home"] = json!(true);

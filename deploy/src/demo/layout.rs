@@ -188,6 +188,8 @@ pub struct Node {
     pub at: NodeAddresses,
     /// Its Sentinel port, once one is reserved.
     pub sentinel: Option<std::net::SocketAddr>,
+    /// The port that the Sentinel ports announce as a replica; 0 without a Sentinel port.
+    pub replica_port: u16,
 }
 
 /// A placement driver.
@@ -400,6 +402,7 @@ fn node(datacenter: &str, base: usize, n: usize) -> Node {
             http: at(base + 60 + n),
         },
         sentinel: None,
+        replica_port: 0,
     }
 }
 

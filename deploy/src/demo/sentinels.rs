@@ -1,7 +1,7 @@
 //! The nodes' Sentinel ports. A datacenter's 100 ports are all assigned, so these lie beside the
 //! ports of the HTTP API, in the range that Linux gives to outgoing connections.
 //!
-//! Clients keep their list of Sentinels, so a restarted node needs its port back. The demo therefore
+//! Clients keep these addresses, so a restarted node needs its ports back. The demo therefore
 //! keeps a socket bound to each port, without listening. The kernel then assigns the port to no
 //! other socket, `SO_REUSEADDR` lets the node listen on it, and a dead node refuses connections.
 
@@ -11,8 +11,8 @@ use flotilla_node::config::ApiConfig;
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpSocket;
 
-/// Gives a port to each node that needs one: its usual port, or else a free one. The ports are
-/// reserved until the sockets are dropped.
+/// Gives each node that needs them a Sentinel port, which is its usual one or else a free one, and
+/// a free replica port. The ports are reserved until the sockets are dropped.
 pub fn reserve(layout: &mut Layout) -> anyhow::Result<Vec<TcpSocket>> {
     let mut sockets = Vec::new();
     if !layout.make.sentinel {
@@ -23,10 +23,14 @@ pub fn reserve(layout: &mut Layout) -> anyhow::Result<Vec<TcpSocket>> {
     // The usual ports come first, so that a free port is never that of a later node.
     let bound: Vec<Option<TcpSocket>> = nodes.iter().map(|node| bind(usual(node)?).ok()).collect();
     for (node, socket) in nodes.iter_mut().zip(bound) {
-        let socket = socket.map_or_else(|| bind((Ipv4Addr::LOCALHOST, 0).into()), Ok);
-        let socket = socket.with_context(|| format!("no free Sentinel port for {}", node.name))?;
-        node.sentinel = Some(socket.local_addr()?);
-        sockets.push(socket);
+        let free = || {
+            bind((Ipv4Addr::LOCALHOST, 0).into())
+                .with_context(|| format!("no free Sentinel port for {}", node.name))
+        };
+        let (sentinel, replica) = (socket.map_or_else(free, Ok)?, free()?);
+        node.sentinel = Some(sentinel.local_addr()?);
+        node.replica_port = replica.local_addr()?.port();
+        sockets.extend([sentinel, replica]);
     }
     Ok(sockets)
 }
@@ -70,11 +74,11 @@ mod tests {
         let address = first(&one).sentinel.unwrap();
         assert!(TcpStream::connect(address).is_err());
         let _node = TcpListener::bind(address).unwrap();
-        assert_eq!(reserve(&mut other).unwrap().len(), 6);
+        assert_eq!(reserve(&mut other).unwrap().len(), 12);
         assert_ne!(first(&other).sentinel.unwrap(), address);
 
         one.add_node("east").unwrap();
-        assert_eq!(reserve(&mut one).unwrap().len(), 1);
+        assert_eq!(reserve(&mut one).unwrap().len(), 2);
         assert_eq!(first(&one).sentinel, Some(address));
     }
 
