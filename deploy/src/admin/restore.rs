@@ -61,8 +61,9 @@ pub struct RestoreArgs {
     /// Also add the ACL users that the target lacks.
     #[arg(long, conflicts_with = "rollback")]
     users: bool,
-    /// With --in-place: accept another deployment's backup, abandon an unfinished restore, and do
-    /// not wait for linked clusters. With --rebuild: accept namespaces that have keys.
+    /// With --in-place: accept another deployment's backup or an abandoned time, abandon an
+    /// unfinished restore, and do not wait for linked clusters. With --rebuild: accept namespaces
+    /// that have keys.
     #[arg(long, requires = "live")]
     force: bool,
     /// Partitions of each namespace that has to be created. Default: as in the backup.
