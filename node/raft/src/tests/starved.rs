@@ -1,17 +1,28 @@
 //! A group whose members respond late still elects a leader, and keeps it.
 
 use super::harness::{Cluster, until};
+use flotilla_topology::ids::ReplicaId;
 use std::time::Duration;
+
+/// A candidate whose own timer runs late can win an early election, which needs no backoff.
+async fn elected_with_backoff() -> (Cluster, ReplicaId) {
+    for _ in 0..5 {
+        let mut cluster = Cluster::of_three().await;
+        let first = cluster.leader().await;
+        cluster.write(first, 0..1).await;
+        cluster.net.all_answer_late(Duration::from_millis(700));
+        cluster.stop(first).await;
+        let leader = cluster.leader().await;
+        if cluster.raft(leader).elections_back_off() {
+            return (cluster, leader);
+        }
+    }
+    panic!("elections never back off");
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_is_elected_and_holds_although_every_response_outlasts_the_election_timeout() {
-    let mut cluster = Cluster::of_three().await;
-    let first = cluster.leader().await;
-    cluster.write(first, 0..1).await;
-    cluster.net.all_answer_late(Duration::from_millis(700));
-    cluster.stop(first).await;
-    let leader = cluster.leader().await;
-    assert!(cluster.raft(leader).elections_back_off());
+    let (mut cluster, leader) = elected_with_backoff().await;
     let term = cluster.status(leader).term;
     until("the backoff ends", || !cluster.raft(leader).elections_back_off()).await;
     assert_eq!(cluster.status(leader).term, term);
