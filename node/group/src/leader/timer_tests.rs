@@ -23,19 +23,8 @@ fn with_fast_timer() -> Solo {
 }
 
 #[test]
-fn the_timer_limits_a_transaction() {
-    let reply = with_fast_timer().transact(Vec::new(), &["INCR n"; 3]);
-    assert!(reply.starts_with("-ERR not executed: this transaction takes"), "{reply}");
-}
-
-#[test]
-fn quick_commands_may_add_up_to_seconds_in_a_transaction() {
-    let mut solo = Solo::new(false);
-    solo.leader.run.timer = || {
-        NOW.set(NOW.get() + Duration::from_micros(400));
-        NOW.get()
-    };
-    assert!(solo.transact(Vec::new(), &["INCR n"; 5000]).ends_with(" :5000"));
+fn time_in_which_the_thread_does_not_run_stops_no_transaction() {
+    assert_eq!(with_fast_timer().transact(Vec::new(), &["INCR n"; 3]), "*3 :1 :2 :3");
 }
 
 #[test]

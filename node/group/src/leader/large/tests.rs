@@ -464,3 +464,14 @@ fn time_in_scripts_delays_abandoning_a_command_up_to_a_limit() {
         assert_eq!(has_pieces(solo), is_kept);
     }
 }
+
+#[test]
+fn a_step_that_would_hold_too_much_ends_its_command_without_a_change() {
+    let solo = &mut filled(false, &[&format!("SADD a #{}", "x".repeat(32 << 10))]);
+    let before = contents(solo);
+    let line = format!("ZUNIONSTORE d 5000{}", " a".repeat(5000));
+    assert_eq!(solo.attempt(&line), None);
+    let reply = commit(solo, &line);
+    assert!(reply.contains("more than 128 MiB"), "{reply}");
+    assert!(contents(solo) == before && !has_pieces(solo));
+}

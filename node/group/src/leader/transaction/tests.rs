@@ -112,6 +112,18 @@ fn the_script_limit_raises_that_of_a_transaction_but_does_not_lower_it() {
 }
 
 #[test]
+fn cpu_time_between_the_commands_is_counted() {
+    let mut solo = Solo::new(false);
+    solo.leader.run.timer = || {
+        let until = cpu_time() + Duration::from_millis(300);
+        while cpu_time() < until {}
+        std::time::Instant::now()
+    };
+    let reply = after_work(&mut solo, &[4, 4], &["INCR n"; 9]);
+    assert!(reply.ends_with("raise lua-time-limit"), "{reply}");
+}
+
+#[test]
 fn quick_commands_never_reach_the_time_limit() {
     let mut timer = Timer::default();
     (0..40).for_each(|seconds| timer.record(Duration::from_secs(seconds)));

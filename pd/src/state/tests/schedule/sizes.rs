@@ -171,7 +171,9 @@ fn a_repair_passes_over_a_node_whose_directory_is_doubtful() {
         cluster.kill("a1");
         cluster.run(SILENCE_MS + 500);
         let report = StorageReport { doubtful: true, ..StorageReport::default() };
-        cluster.world.ask(PdRequest::NodeStorage { name: doubtful.into(), report });
+        let answer =
+            cluster.world.ask_as(1, PdRequest::NodeStorage { name: doubtful.into(), report });
+        assert!(format!("{answer:?}").contains("Undecided"), "{answer:?}");
         cluster.run(30_000);
         assert!(cluster.placed_on("a1") < before[0], "groups with a majority are repaired");
         assert_eq!(cluster.placed_on(doubtful), before[1]);
