@@ -173,3 +173,24 @@ fn without_the_port_only_writers_are_closed() {
         Listener::new(&ports(&demo, "cluster_resp")[0]).call("SET k w").starts_with("READONLY")
     );
 }
+
+#[test]
+fn a_standby_publishes_right_after_the_first_home_is_assigned_but_not_after_it_has_left() {
+    let _machine = light();
+    let demo = Demo::start_with_sentinel(&["--rtt", "2ms", "--nodes", "1", "--partitions", "1"]);
+    // The first refusal that a new connection gets, during a command and for a second after it.
+    let refusal_in = |cluster: &str, command: &[&str]| {
+        std::thread::scope(|scope| {
+            let moving = scope.spawn(|| demo.moves_home(command));
+            let during = std::iter::repeat(0).take_while(|_| !moving.is_finished());
+            during.chain(0..20).find_map(|_| {
+                std::thread::sleep(std::time::Duration::from_millis(50));
+                let reply = demo.redis(cluster, 0).try_call(&["PUBLISH", "news", "x"]);
+                reply.err().filter(|why| why.contains("READONLY"))
+            })
+        })
+    };
+    assert_eq!(refusal_in("east", &["namespace", "home", "default", "west"]), None);
+    assert!(refusal_in("west", &["switchover", "--to", "east"]).is_some());
+    demo.stop();
+}

@@ -34,8 +34,8 @@ struct Departure {
     /// The newest connection at that time; 0 if the home was never here.
     last_client: u64,
     is_home_known: bool,
-    /// Whether messages that are published here stay in this cluster.
-    publishes_locally: bool,
+    /// Whether a stray client must not publish, because its messages would stay in this cluster.
+    refuses_messages: bool,
     stage: Stage,
 }
 
@@ -126,8 +126,12 @@ pub(super) fn update(shared: &Shared, before: Option<&ClusterMap>, map: &Cluster
             None => (last_id, Stage::Unmanaged),
         };
         let is_home_known = state != Writability::Unknown;
-        let publishes_locally = info.options.publish == PublishScope::Local;
-        let mut departure = Departure { last_client, is_home_known, publishes_locally, stage };
+        // Programs of release 0.3.0 assign a first home, and publish in a standby at once.
+        let is_first_home = map
+            .home_of(info.id)
+            .is_some_and(|it| it.home.epoch == 1 && it.home.cluster != map.cluster);
+        let refuses_messages = info.options.publish == PublishScope::Local && !is_first_home;
+        let mut departure = Departure { last_client, is_home_known, refuses_messages, stage };
         let knows_master =
             || shared.sentinel.get(info.id).is_some_and(|it| it.master.at.cluster != map.cluster);
         departure.advance(knows_master, last_id, Instant::now());
@@ -164,7 +168,7 @@ impl Session {
     /// Refuses a message that would miss the subscribers, which have followed the home.
     fn check_publisher(&mut self) -> Result<(), Reply> {
         let departure = self.shared.departures.0.load().get(&self.namespace).copied();
-        if !departure.is_some_and(|it| it.publishes_locally && it.may_be_stray(self.record.id)) {
+        if !departure.is_some_and(|it| it.refuses_messages && it.may_be_stray(self.record.id)) {
             return Ok(());
         }
         let refusal = Reply::error(
@@ -238,7 +242,7 @@ mod tests {
     fn connections_are_suspect_until_every_sentinel_names_the_new_master() {
         let stage = Stage::Searching;
         let mut it =
-            Departure { last_client: 1, is_home_known: true, publishes_locally: true, stage };
+            Departure { last_client: 1, is_home_known: true, refuses_messages: true, stage };
         let start = Instant::now();
         it.advance(|| false, 2, start);
         assert_eq!((it.last_client, it.last_listener()), (1, 1));
