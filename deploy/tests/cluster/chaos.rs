@@ -137,7 +137,8 @@ fn what_was_acknowledged_is_there_after_the_power_of_all_nodes_was_cut() {
 #[test]
 fn a_cluster_joins_under_load_though_syncers_die() {
     let _machine = busy();
-    let mut args = vec!["chaos", "--scenario", "join", "--keys", "3000", "--kills", "2"];
+    // The scenario sees the full sync through heartbeats, so it must last several seconds.
+    let mut args = vec!["chaos", "--scenario", "join", "--keys", "12000", "--kills", "2"];
     args.extend(["--rate", "1mbit", "--seed", "1", "--load", "50", "--fault", "500ms"]);
     args.extend(["--silence-max", "10s", "--settle", "90"]);
     let output = flotilla(&args);
