@@ -187,7 +187,7 @@ impl Engine {
     }
 
     /// A new, empty tablet. A number that has rows is never given out again: if a crash loses the
-    /// counter, [`Engine::first_free_tablet`] finds the rows.
+    /// counter, `first_free_tablet` finds the rows.
     pub fn new_tablet(&self) -> Result<TabletId, EngineError> {
         let mut next = self.next_tablet.lock();
         let mut batch = WriteBatch::default();
