@@ -5,7 +5,7 @@ pub fn describe() -> String {
     let kind = if cfg!(debug_assertions) {
         "checked build: assertions slow it down, so measure with `make build-measure`"
     } else if option_env!("FLOTILLA_MEASURE_BUILD").is_some() {
-        "build for measuring: optimised less than a package, and without PGO"
+        "build for measuring: optimised less than a package"
     } else {
         "optimised build"
     };

@@ -9,7 +9,6 @@ mod build_kind;
 mod cli;
 #[cfg_attr(not(feature = "lab"), allow(dead_code))]
 mod demo;
-#[cfg_attr(not(feature = "lab"), allow(dead_code))]
 #[cfg(feature = "lab")]
 mod lab;
 mod logging;

@@ -40,6 +40,7 @@ enum Command {
     /// List the namespaces of every cluster.
     List(ListArgs),
     /// Create a namespace. Safe to repeat with the same settings.
+    #[command(mut_arg("dry_run", |arg| arg.help("Not supported: `namespace drop` undoes this")))]
     Create(CreateArgs),
     /// Change the replica count or the placement of a namespace. Returns when its groups match.
     Alter(AlterArgs),

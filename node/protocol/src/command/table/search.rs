@@ -12,7 +12,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Search {
         name: "ft.dropindex", arity: -2, flags: WRITE.and(INDEXES), origin: Extension,
         place: EveryGroup, split: No, keys: NONE, events: Silent,
         complexity: "O(groups); with DD O(N) of N keys",
-        between_clusters: "drops the index in this cluster only; DD deletes the hashes as DEL does",
+        between_clusters: "other clusters drop the index only with `follow_definitions`; DD \
+            deletes the hashes as DEL does",
         summary: "Drops an index, and with DD its hashes.",
     }
     FtInfo = 220 {
