@@ -49,7 +49,7 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-extra test-rustdoc test-slow test-packaged test-install bench chaos hunt drill join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
+.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-extra test-rustdoc test-slow test-packaged test-install bench bench-packaged chaos hunt drill join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -131,6 +131,9 @@ bench: $(LAB_BUILD) ## benchmarks one node, one cluster, links and stretched mod
 	@./.ci/setup-kvrocks || echo "bench: continuing without Kvrocks" >&2
 	@$(LAB_BINARY) bench $(BENCH_ARGS)
 
+bench-packaged: package ## does the same with the packaged binary, for published figures
+	@$(MAKE) --no-print-directory bench BUILD=measure BENCH_ARGS='--program $(BINARY) $(BENCH_ARGS)'
+
 chaos: $(LAB_BUILD) ## injects faults into two clusters for MINUTES, from SEED
 	@$(LAB_BINARY) chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
@@ -193,8 +196,8 @@ instructions: $(LAB_BUILD) ## counts a node's instructions per SET and GET, by t
 	@command -v callgrind_control >/dev/null || .ci/setup valgrind
 	@.ci/instructions $(LAB_BINARY)
 
-profile: rocksdb-source sources ## records the PGO profile; commit .ci/rustc-*.profdata.gz
-	@.ci/profile measure '$(CARGO_TARGET_DIR)'
+profile: rocksdb-source $(LAB_BUILD) ## records the PGO profile of the package; commit .ci/rustc-*.profdata.gz
+	@.ci/profile measure '$(CARGO_TARGET_DIR)' '$(LAB_BINARY)'
 
 fmt: ## formats the code
 	cargo fmt --all
