@@ -7,9 +7,9 @@ use flotilla_failover::messages::{Reply, Request};
 use flotilla_failover::status::FailoverStatus;
 use flotilla_procedures::clusters::ANSWER_MAX;
 use flotilla_topology::api::ClusterStatus;
-use flotilla_topology::database::join_names;
+use flotilla_topology::database::{database_number, join_names};
 use flotilla_topology::policy::FormatLevel;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// One line for each namespace with a home.
 pub fn homes(status: &ClusterStatus) -> Vec<String> {
@@ -33,7 +33,7 @@ pub async fn status_of(told: &Told) -> Option<FailoverStatus> {
     }
 }
 
-/// One line for all automatic namespaces in the same state.
+/// One line for all automatic namespaces in the same state, and a note for each split set.
 pub fn automatic(status: &FailoverStatus) -> Vec<String> {
     let mut namespaces: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for status in status.automatic() {
@@ -63,6 +63,52 @@ pub fn automatic(status: &FailoverStatus) -> Vec<String> {
         );
         namespaces.entry(line).or_default().push(&status.namespace);
     }
+    for names in namespaces.values_mut() {
+        names.sort_by_key(|name| database_number(name).unwrap_or(u8::MAX));
+    }
     let line = |(line, names)| format!("automatic failover of {}: {line}", join_names(names));
-    namespaces.into_iter().map(line).collect()
+    namespaces.into_iter().map(line).chain(split_sets(status)).collect()
+}
+
+/// An interrupted switchover can leave a set with several homes. That is only a note, because every
+/// database accepts writes, and an operator may have moved one on purpose.
+fn split_sets(status: &FailoverStatus) -> Vec<String> {
+    let mut sets: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for status in status.automatic() {
+        if let Some(set) = &status.set {
+            sets.entry(set).or_default().insert(&status.home);
+        }
+    }
+    let split = sets.into_iter().filter(|(_, homes)| homes.len() > 1);
+    let notes = split.map(|(set, homes)| {
+        let homes = Vec::from_iter(homes).join(" and ");
+        format!("note: the set {set} is split between {homes}: repeat any interrupted switchover")
+    });
+    notes.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn lines(homes: [(&str, &str); 3]) -> Vec<String> {
+        let namespaces = homes.map(|(namespace, home)| {
+            json!({
+                "namespace": namespace, "home": home, "set": "0-15", "automatic": true,
+                "version": 1, "max_loss_ms": 0, "wait_regions": 1, "adopted": true, "leased": true,
+                "alone": false, "settled": true, "voters": [], "standbys": [],
+            })
+        });
+        automatic(&serde_json::from_value(json!({ "namespaces": namespaces })).unwrap())
+    }
+
+    #[test]
+    fn a_set_gets_a_note_only_while_it_has_several_homes() {
+        let whole = lines([("10", "east"), ("2", "east"), ("default", "east")]);
+        assert_eq!(whole.len(), 1, "{whole:?}");
+        assert!(whole[0].starts_with("automatic failover of default, 2, 10: "), "{whole:?}");
+        let split = lines([("10", "west"), ("2", "east"), ("default", "east")]);
+        assert!(split[2].contains("the set 0-15 is split between east and west"), "{split:?}");
+    }
 }

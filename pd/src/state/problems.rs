@@ -171,9 +171,15 @@ impl State {
             if !silent.is_empty() {
                 alive.retain(|node| !self.is_wiped(group, node));
             }
+            let running = alive.len();
+            let is_lost = |node: &str| voters.iter().any(|it| it.node == node && self.is_lost(it));
+            alive.retain(|node| !(self.has_lost_replicas(node) && is_lost(node)));
             let what_to_do = if alive.len() * 2 > voters.len() {
                 "a quorum is up and should elect a leader within seconds; if not, check the nodes' \
                  logs and the network between them"
+                    .to_owned()
+            } else if alive.len() < running {
+                "start any node that is down, and follow the remedy for the damaged storage"
                     .to_owned()
             } else {
                 let (one, all) = (silent.join(" or "), silent.join(" "));

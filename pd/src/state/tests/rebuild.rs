@@ -77,6 +77,15 @@ fn a_damaged_majority_is_left_alone() {
 }
 
 #[test]
+fn a_lost_replica_does_not_count_towards_the_quorum_of_a_leaderless_group() {
+    let mut world = east();
+    world.pass(SILENCE_MS + 500, &["n3"], &[]);
+    assert!(world.has_problem("has no leader, 1 of 3 replicas are up: start n"));
+    world.lose_replicas("n3");
+    assert!(world.has_problem("has no leader, 0 of 3 replicas are up: start any node"));
+}
+
+#[test]
 fn an_older_version_is_a_rollback_also_after_restarts_but_not_in_a_new_incarnation() {
     let mut world = east();
     let epoch = world.state.map().epoch;
