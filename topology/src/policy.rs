@@ -21,8 +21,10 @@ impl FormatLevel {
     pub const THREE: FormatLevel = FormatLevel(3);
     /// Adds strict homes, fences that spare namespaces, and homes that stay open in a rejoin.
     pub const FOUR: FormatLevel = FormatLevel(4);
+    /// Adds the mark of a copy that has lost rows.
+    pub const FIVE: FormatLevel = FormatLevel(5);
     /// The level of this release.
-    pub const CURRENT: FormatLevel = FormatLevel::FOUR;
+    pub const CURRENT: FormatLevel = FormatLevel::FIVE;
 
     /// Whether this is the level that an absent JSON field stands for.
     pub fn is_default(&self) -> bool {
