@@ -6,6 +6,7 @@ use crate::harness::{
     Demo, Process, Redis, binary, busy, eventually, free_ports, light, runs, said, show, signal,
 };
 use flotilla_chaos::resp::Value;
+use flotilla_topology::policy::FormatLevel;
 use serde_json::Value as Json;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -229,12 +230,13 @@ fn is_refused(redis: &mut Redis, command: &[&str], remedy: &str) {
 }
 
 /// The released binary exits instead of running as that member.
-fn released_binary_refuses(released: &Path, args: &[&str], error: &str) {
+fn released_binary_refuses(released: &Path, args: &[&str]) {
+    let error = format!("format {}", FormatLevel::CURRENT);
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut process = Process::start_program(released, args, log.path());
     let status =
         eventually("the release exits", || process.ended().ok_or_else(|| process.output()));
-    assert!(!status.success() && process.output().contains(error), "{}", process.output());
+    assert!(!status.success() && process.output().contains(&error), "{}", process.output());
 }
 
 fn upgrade_east(site: &Installation, released: &Path, restart: &impl Fn(&str)) {
@@ -310,7 +312,7 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
     for (role, name) in [("node", node), ("pd", pd)] {
         site.terminate(name);
         let config = demo.config(name).display().to_string();
-        released_binary_refuses(&released, &[role, "--config", &config], "format 4");
+        released_binary_refuses(&released, &[role, "--config", &config]);
     }
     site.demo.stop();
 }
@@ -334,5 +336,5 @@ fn a_standalone_node_is_at_the_current_level_at_once() {
     assert_eq!(redis.call(SCRIPT), "OK");
     redis.call(STREAM);
     assert!(node.terminate().success(), "{}", node.output());
-    released_binary_refuses(&released, &args, "format 4");
+    released_binary_refuses(&released, &args);
 }

@@ -1,13 +1,15 @@
-//! Rolling upgrades from releases 0.2.0 and 0.3.0, during which a home moves between the releases.
+//! Rolling upgrades from releases 0.2.0 to 0.4.0, during which a home moves between the releases.
 
 use super::{CLUSTERS, Installation, THIS_CLUSTER, Writer, install, released_binary, under_load};
 use crate::automatic::{ISOLATED, KILLED, Writers, lose};
 use crate::harness::{Demo, Redis, alone, binary, eventually, said, show};
+use flotilla_topology::policy::FormatLevel;
 use serde_json::Value as Json;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+const CURRENT: u64 = FormatLevel::CURRENT.0 as u64;
 const DEMO: [&str; 4] = ["--partitions", "2", "--rtt", "10ms"];
 /// A namespace that both regions write. `default` has a home.
 const SHARED: &str = "shared";
@@ -60,13 +62,13 @@ fn assert_refused(redis: &mut Redis, command: &[&str], words: &str) {
 }
 
 /// Follows the steps of the manual, and calls `check` after each restart.
-fn upgrade_region(site: &Installation, cluster: &str, check: impl Fn()) {
+fn upgrade_region(site: &Installation, cluster: &str, level: u64, check: impl Fn()) {
     for kind in ["pd", "nodes", "syncers"] {
         for name in site.members(cluster, kind) {
             site.demo.does(&["member", "ok-to-stop", &name, "--wait", "--timeout", "90s"]);
             site.restart(&name);
             check();
-            if kind == "nodes" {
+            if kind == "nodes" && level < 4 {
                 assert_refused(&mut shared(&site.demo, cluster), MSETEX, THIS_CLUSTER);
             }
         }
@@ -107,9 +109,11 @@ fn upgrade_both_regions(site: &Installation, level: u64) {
             site.restart("witness");
             demo.is_protected("east");
         }
-        upgrade_region(site, "east", || clients_write("east"));
+        upgrade_region(site, "east", level, || clients_write("east"));
         site.status_says(&format!("cluster `west` is at format level {level}"));
-        assert_refused(&mut shared(demo, "east"), &copy, "would write more than");
+        if level < 4 {
+            assert_refused(&mut shared(demo, "east"), &copy, "would write more than");
+        }
 
         switch_to("west");
         if has_witness {
@@ -121,10 +125,10 @@ fn upgrade_both_regions(site: &Installation, level: u64) {
             }
         }
         switch_to("east");
-        await_levels(demo, [4, level]);
+        await_levels(demo, [CURRENT, level]);
 
-        upgrade_region(site, "west", || clients_write("east"));
-        await_levels(demo, [4, 4]);
+        upgrade_region(site, "west", level, || clients_write("east"));
+        await_levels(demo, [CURRENT, CURRENT]);
         if has_witness {
             demo.is_protected("east");
         }
@@ -160,5 +164,17 @@ fn a_rolling_upgrade_from_the_third_release_with_automatic_failovers_loses_nothi
     upgrade_both_regions(&site, 3);
     // This needs level 4 at the witness too.
     site.demo.moves_home(&strict);
+    site.demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_rolling_upgrade_from_the_fourth_release_with_automatic_failovers_loses_nothing() {
+    let released = released_binary("0.4.0");
+    let _machine = alone();
+    let site =
+        Installation::start(&released, &[&DEMO[..], &["--witness", "--no-sentinel"]].concat());
+    prepare(&site, &["--auto", "--wait-regions", "1"]);
+    upgrade_both_regions(&site, 4);
     site.demo.stop();
 }

@@ -1,12 +1,13 @@
 //! Format levels of the cluster, its members and its peers.
 
+use super::super::durable::FORMAT;
 use super::super::recover::recovered;
 use super::*;
 use flotilla_topology::api::PeerView;
 use flotilla_topology::ids::NamespaceId;
 
 const OLD: FormatLevel = FormatLevel::ONE;
-const NEW: FormatLevel = FormatLevel::FOUR;
+const NEW: FormatLevel = FormatLevel::CURRENT;
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 impl World {
@@ -64,7 +65,7 @@ fn heartbeat(name: &str) -> PdRequest {
 #[test]
 fn a_new_cluster_is_at_the_current_level_from_its_first_map() {
     let world = World::new(settings(3, 3));
-    assert_eq!(world.levels(), (NEW, 4));
+    assert_eq!(world.levels(), (NEW, FORMAT));
     assert!(world.state.map().peer_levels.is_empty(), "a new peer counts once it is heard");
     assert_eq!(world.level_notices(), "");
 }
@@ -86,10 +87,10 @@ fn the_level_rises_with_the_last_member_and_dead_members_count() {
     assert_eq!(world.levels(), (OLD, 1));
     let epoch = world.state.map().epoch;
     world.ask(PdRequest::RemovePd { name: "standby".into() });
-    assert_eq!(world.levels(), (NEW, 4));
+    assert_eq!(world.levels(), (NEW, FORMAT));
     assert!(world.state.map().epoch > epoch, "nodes store only maps of a new epoch");
     world.restart();
-    assert_eq!(world.levels(), (NEW, 4));
+    assert_eq!(world.levels(), (NEW, FORMAT));
 }
 
 #[test]
@@ -105,19 +106,20 @@ fn a_member_can_be_downgraded_until_the_level_rises() {
 }
 
 #[test]
-fn level_3_stays_in_use_until_the_last_member_and_the_peer_have_left_it() {
-    let three = FormatLevel::THREE;
-    let mut world = World::upgraded_from(three);
-    assert_eq!(world.ask_at(three, heartbeat("n1")), PdResponse::Done);
-    world.beat(&["n2", "n3"], &["s1"]);
-    world.hear_peer(1, three);
-    assert_eq!((world.levels(), world.shipped_level()), ((three, 3), three));
+fn an_earlier_level_stays_in_use_until_the_last_member_and_the_peer_have_left_it() {
+    for (old, format) in [(FormatLevel::THREE, 3), (FormatLevel::FOUR, 4)] {
+        let mut world = World::upgraded_from(old);
+        assert_eq!(world.ask_at(old, heartbeat("n1")), PdResponse::Done);
+        world.beat(&["n2", "n3"], &["s1"]);
+        world.hear_peer(1, old);
+        assert_eq!((world.levels(), world.shipped_level()), ((old, format), old));
 
-    world.beat(&NODES, &["s1"]);
-    assert_eq!((world.levels(), world.shipped_level()), ((NEW, 4), three));
-    assert!(matches!(world.ask_at(three, heartbeat("n1")), PdResponse::Refused { .. }));
-    world.hear_peer(1, NEW);
-    assert_eq!(world.shipped_level(), NEW);
+        world.beat(&NODES, &["s1"]);
+        assert_eq!((world.levels(), world.shipped_level()), ((NEW, FORMAT), old));
+        assert!(matches!(world.ask_at(old, heartbeat("n1")), PdResponse::Refused { .. }));
+        world.hear_peer(1, NEW);
+        assert_eq!(world.shipped_level(), NEW);
+    }
 }
 
 #[test]
@@ -131,7 +133,8 @@ fn a_member_below_the_level_is_refused() {
     ] {
         let answer = world.ask_at(OLD, request);
         let PdResponse::Refused { reason } = answer else { panic!("{answer:?}") };
-        assert!(reason.contains("level 1, but cluster `east` is at level 4"), "{reason}");
+        let levels = format!("level 1, but cluster `east` is at level {NEW}");
+        assert!(reason.contains(&levels), "{reason}");
     }
     let answer = world.ask_at(OLD, PdRequest::Status);
     assert!(matches!(answer, PdResponse::Status { .. }), "an old command line works: {answer:?}");
@@ -165,7 +168,7 @@ fn the_level_of_a_peer_falls_only_with_a_new_incarnation() {
 fn a_recovered_store_keeps_the_levels_of_the_map() {
     let mut raised = World::upgraded();
     raised.beat(&NODES, &["s1"]);
-    for (mut world, expected) in [(World::upgraded(), (OLD, 1)), (raised, (NEW, 4))] {
+    for (mut world, expected) in [(World::upgraded(), (OLD, 1)), (raised, (NEW, FORMAT))] {
         let mut lost = (**world.state.map()).clone();
         let (durable, _) = recovered(&lost, &world.settings).unwrap();
         world.records.clear();
@@ -187,7 +190,7 @@ fn upgraded_without_a_schedule() -> World {
     world.restart();
     assert!(!world.records.contains_key("schedule"), "release 0.1.0 refuses that record");
     world.pass(30_000, &NODES, &["s1"]);
-    assert_eq!(world.levels(), (NEW, 4));
+    assert_eq!(world.levels(), (NEW, FORMAT));
     world
 }
 
