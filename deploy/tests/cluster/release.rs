@@ -2,8 +2,10 @@
 
 mod first;
 pub mod fixture;
+mod fourth;
 mod second;
 mod third;
+mod witnessed;
 
 use crate::backup::{Node, json, path, select};
 use crate::harness::{Demo, Redis, flotilla, light};

@@ -353,6 +353,11 @@ fn exports_of_the_third_release_resume_without_a_gap() {
     resume_exports("0.3.0/standalone");
 }
 
+#[test]
+fn exports_of_the_fourth_release_resume_without_a_gap() {
+    resume_exports("0.4.0/standalone");
+}
+
 fn resume_exports(fixture: &str) {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
