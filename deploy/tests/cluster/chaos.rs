@@ -123,14 +123,14 @@ fn a_run_that_is_told_to_end_has_not_passed() {
 }
 
 #[test]
+#[ignore = "needs root: run by make test-extra"]
 fn what_was_acknowledged_is_there_after_the_power_of_all_nodes_was_cut() {
     let _machine = busy();
     let mut args = vec!["chaos", "--scenario", "power-cut", "--rounds", "2"];
     args.extend(["--seed", "1", "--load", "100"]);
     let output = flotilla(&args);
     let told = said(&output);
-    // Only root can mount the disks whose power is cut.
-    assert!(output.status.success() || told.contains("cannot mount a small file system"), "{told}");
+    assert!(output.status.success(), "{told}");
     assert!(!told.contains(" violated: "), "{told}");
 }
 
@@ -162,13 +162,17 @@ fn another_syncer_takes_over_and_the_time_is_reported() {
 
 #[test]
 fn other_nodes_lead_the_groups_of_one_that_is_killed_and_the_silence_is_told() {
+    // Allows for a shared machine. `make failover` checks the target of 1.5 s.
+    const OUTAGE_MS_MAX: f64 = 6000.0;
     let _machine = alone();
     let mut args = vec!["chaos", "--scenario", "failover", "--rounds", "2"];
     args.extend(["--seed", "1", "--load", "100"]);
     let output = flotilla(&args);
     let told = said(&output);
-    // How long it may take is held to its gate by `make failover`, where nothing else runs.
-    let slow = |line: &&str| line.contains("accepted no writes for");
+    let slow = |line: &&str| {
+        let gap = line.split_once("accepted no writes for ").and_then(|it| it.1.split_once(" ms"));
+        gap.is_some_and(|(ms, _)| ms.parse::<f64>().expect("a number") <= OUTAGE_MS_MAX)
+    };
     let violated: Vec<&str> = told.lines().filter(|line| line.contains(" violated: ")).collect();
     let too_slow = !violated.is_empty() && violated.iter().all(slow);
     assert!(output.status.success() || too_slow, "{told}");

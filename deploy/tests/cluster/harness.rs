@@ -101,8 +101,19 @@ impl Process {
 
     /// The same with another binary.
     pub fn start_program(program: &Path, args: &[&str], log: &Path) -> Process {
+        Process::spawn(Command::new(program), args, log)
+    }
+
+    /// Starts `flotilla` under the limits that a shell command sets.
+    pub fn start_limited(ulimit: &str, args: &[&str], log: &Path) -> Process {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("{ulimit} && exec \"$0\" \"$@\""), binary()]);
+        Process::spawn(shell, args, log)
+    }
+
+    fn spawn(mut command: Command, args: &[&str], log: &Path) -> Process {
         let open = || std::fs::File::options().create(true).append(true).open(log);
-        let child = Command::new(program)
+        let child = command
             .args(args)
             .stdin(Stdio::null())
             .stdout(open().expect("log opens"))
@@ -306,9 +317,10 @@ impl Demo {
 
     /// Waits until a dry run finds the tool's preconditions met, and then runs it once.
     pub fn does_when_possible(&self, words: &[&str]) -> String {
-        let dry_run = [words, &["--dry-run"]].concat();
+        let unconfirmed = words.iter().copied().filter(|it| !["--yes", "--dry-run"].contains(it));
+        let dry_run = Vec::from_iter(unconfirmed.chain(["--dry-run"]));
         eventually(&dry_run.join(" "), || {
-            let output = self.tool(if words.contains(&"--dry-run") { words } else { &dry_run });
+            let output = self.tool(&dry_run);
             output.status.success().then_some(()).ok_or_else(|| said(&output))
         });
         self.does(words)

@@ -1,44 +1,20 @@
 //! Limits on memory, open files and time hold against real processes.
 
 use crate::harness::{
-    Demo, PATIENCE, Redis, alone, binary, busy, eventually, free_ports, light, metric, show, signal,
+    Demo, PATIENCE, Process, Redis, alone, busy, eventually, free_ports, light, metric, show,
+    signal,
 };
 use flotilla_chaos::resp::{Client, Value, encode};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const MIB: usize = 1 << 20;
 const TOO_LARGE: &str = "ERR the reply is larger than 48 MiB";
 
-/// A `flotilla` process that starts under the limits that a shell command sets.
-struct Limited(Child);
-
-impl Limited {
-    fn start(ulimit: &str, args: &[&str]) -> Limited {
-        let script = format!("{ulimit} && exec \"$0\" \"$@\"");
-        let mut command = Command::new("sh");
-        command.args(["-c", &script, binary()]).args(args);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Limited(command.spawn().expect("sh starts"))
-    }
-
-    fn pid(&self) -> u64 {
-        u64::from(self.0.id())
-    }
-}
-
-impl Drop for Limited {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 struct Standalone {
-    process: Limited,
+    process: Process,
     address: String,
     dir: TempDir,
 }
@@ -48,7 +24,8 @@ impl Standalone {
         let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(3).to_string());
         let data = dir.path().join("data").display().to_string();
         let args = ["node", "--standalone", "--partitions", "4", "--dir", &data, "--port", &port];
-        let (process, address) = (Limited::start(ulimit, &args), format!("127.0.0.1:{port}"));
+        let process = Process::start_limited(ulimit, &args, &dir.path().join("log"));
+        let address = format!("127.0.0.1:{port}");
         Redis::new(&address).becomes(&["DBSIZE"], "0");
         Standalone { process, address, dir }
     }
@@ -251,7 +228,8 @@ fn pd_and_the_syncer_raise_their_open_file_limit() {
         demo.ctl(&["kill", name]);
         let config = demo.config(name).display().to_string();
         let ulimit = "ulimit -Sn 256 && ulimit -Hn 2000";
-        let process = Limited::start(ulimit, &[server, "--config", &config]);
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let process = Process::start_limited(ulimit, &[server, "--config", &config], log.path());
         eventually("the limit is raised", || match soft_file_limit(process.pid()) {
             2000 => Ok(()),
             other => Err(other.to_string()),

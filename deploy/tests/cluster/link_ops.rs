@@ -56,7 +56,7 @@ fn a_link_is_paused_resumed_and_fenced() {
     demo.link_becomes("west", "is refused", |link| {
         link["detail"].as_str().is_some_and(|detail| detail.contains("has fenced yours"))
     });
-    east.call(&["SET", "alone", "1"]);
-    assert_eq!(west.call(&["GET", "alone"]), "nil");
+    east.call(&["RPUSH", "alone", "1"]);
+    assert_eq!(west.call(&["BLPOP", "alone", "2"]), "nil", "nothing arrives in 100 round trips");
     demo.stop();
 }

@@ -505,17 +505,15 @@ fn a_forced_rebuild_keeps_a_key_that_only_a_peer_has_and_warns_of_a_missing_home
     demo.verify_equal();
     demo.ctl(&["cut", "virginia", "paris"]);
     send(&mut virginia, "SET k new");
+    // A rebuild waits only for a link that is known to be down.
+    demo.link_becomes("virginia", "is down", |link| link["state"] == "disconnected");
     let words = ["restore", "--from", &plain, "--rebuild", "--force", "--state", &demo.state];
     let mut rebuild = Process::start(&words, &dir.path().join("log"));
     status_names_an_unfinished_restore(&demo);
     assert_eq!(send(&mut paris, "DBSIZE"), "0");
     demo.ctl(&["heal"]);
-    eventually("the rebuild ends", || rebuild.ended().ok_or_else(|| rebuild.output()));
-    // It fails if it has asked the peer before the cut was reported.
-    eventually("the rebuild is finished", || {
-        let output = demo.tool(&words[..5]);
-        output.status.success().then_some(()).ok_or_else(|| said(&output))
-    });
+    let status = eventually("the rebuild ends", || rebuild.ended().ok_or_else(|| rebuild.output()));
+    assert!(status.success(), "{}", rebuild.output());
     demo.verify_equal();
     assert_eq!(send(&mut virginia, "MGET k other"), "new old");
 

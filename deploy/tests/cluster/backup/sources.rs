@@ -369,11 +369,8 @@ fn an_archive_names_what_a_drop_a_dead_node_and_a_forced_recovery_have_left_behi
     ["kill west-n2", "kill west-n3", "restart west-n1"]
         .iter()
         .for_each(|it| drop(demo.ctl(&words(it))));
-    let plan = eventually("the groups are recovered", || {
-        let output =
-            demo.tool(&words("member force-recover west-n2 west-n3 --recreate-empty --yes"));
-        output.status.success().then(|| said(&output)).ok_or_else(|| said(&output))
-    });
+    let plan = demo
+        .does_when_possible(&words("member force-recover west-n2 west-n3 --recreate-empty --yes"));
     redis = demo.redis("west", 0);
     redis.becomes(&words("GET late"), "nil");
     caught_up(&archive);
