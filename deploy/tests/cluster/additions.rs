@@ -20,7 +20,11 @@ const SMALL: [&str; 6] = ["--nodes", "1", "--partitions", "1", "--rtt", "10ms"];
 /// groups are refused until then.
 fn connect(demo: &Demo, region: &str) -> Redis {
     let (mut redis, key) = (demo.redis(region, 0), format!("probe:{region}"));
-    redis.becomes(&["XGROUP", "CREATE", &key, "g", "0", "MKSTREAM"], "OK");
+    redis.becomes_despite(
+        &["XGROUP", "CREATE", &key, "g", "0", "MKSTREAM"],
+        "OK",
+        &["format level"],
+    );
     redis.call(&["DEL", &key]);
     redis
 }

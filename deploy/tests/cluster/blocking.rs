@@ -122,7 +122,7 @@ fn goes_on_when_the_leader_dies(demo: &Demo) {
     demo.ctl(&["kill", &name]);
     let mut pusher = demo.redis("east", second);
     // Which may be repeated while it is not known whether it was applied.
-    eventually("another one leads", || pusher.try_call(&["SET", "probe{q}", "x"]));
+    pusher.becomes(&["SET", "probe{q}", "x"], "OK");
     for element in ["one", "two"] {
         pusher.call(&["RPUSH", "q", element]);
     }

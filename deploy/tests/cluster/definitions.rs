@@ -22,7 +22,11 @@ fn becomes_usable(demo: &Demo, cluster: &str, suffix: &str) {
     let mut redis = demo.redis(cluster, 0);
     redis.becomes(&["AUTH", &format!("app{suffix}"), "secret"], "OK");
     for key in KEYS {
-        redis.becomes(&["FCALL", &format!("f{suffix}"), "1", key], "7");
+        redis.becomes_despite(
+            &["FCALL", &format!("f{suffix}"), "1", key],
+            "7",
+            &["Function not found"],
+        );
     }
     redis.becomes(&["FT.SEARCH", &format!("idx{suffix}"), "@t:{x}", "LIMIT", "0", "0"], "4");
 }
@@ -147,5 +151,5 @@ fn creates_a_namespace_in_all_regions(demo: &Demo) {
     [&mut east, &mut west].into_iter().for_each(|it| it.becomes(&["SELECT", "jobs"], "OK"));
     east.becomes(&["SET", "k", "v"], "OK");
     east.call(&["FUNCTION", "LOAD", LIBRARY]);
-    west.becomes(&["FCALL", "f", "0"], "7");
+    west.becomes_despite(&["FCALL", "f", "0"], "7", &["Function not found"]);
 }

@@ -3,6 +3,7 @@
 use crate::harness::{Demo, Redis, eventually, light};
 
 const MORE_THAN_ANY_DISK: i64 = 1 << 50;
+const FULL: &str = "the disk is nearly full";
 
 fn restart_with_reserve(demo: &Demo, node: &str, bytes: i64) {
     let file = demo.config(node);
@@ -16,7 +17,7 @@ fn restart_with_reserve(demo: &Demo, node: &str, bytes: i64) {
 
 fn await_refusal(redis: &mut Redis) {
     eventually("SET is refused", || match redis.try_call(&["SET", "probe", "v"]) {
-        Err(why) if why.contains("the disk is nearly full") => Ok(()),
+        Err(why) if why.contains(FULL) => Ok(()),
         other => Err(format!("{other:?}")),
     });
 }
@@ -37,8 +38,8 @@ fn two_full_nodes_of_three_stop_growth_but_not_reads_or_deletes() {
     with_room.becomes(&["EXISTS", "k"], "0");
 
     restart_with_reserve(&demo, "east-n2", 512 << 20);
-    demo.redis("east", 1).becomes(&["SET", "k", "v"], "OK");
+    demo.redis("east", 1).becomes_despite(&["SET", "k", "v"], "OK", &[FULL]);
     await_refusal(&mut demo.redis("east", 2));
-    with_room.becomes(&["SET", "k", "v"], "OK");
+    with_room.becomes_despite(&["SET", "k", "v"], "OK", &[FULL]);
     demo.stop();
 }

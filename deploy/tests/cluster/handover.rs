@@ -36,7 +36,7 @@ fn a_node_that_is_told_to_stop_leads_once_and_every_write_is_kept() {
                 while !stop.load(Ordering::SeqCst) {
                     let (key, value) = (format!("key:{writer}:{}", n % 64), n.to_string());
                     // What was under way as a leader went may end as unknown: then it is done again.
-                    eventually("a write ends", || redis.try_call(&["SET", &key, &value]));
+                    redis.becomes(&["SET", &key, &value], "OK");
                     written.fetch_add(1, Ordering::SeqCst);
                     n += 1;
                 }

@@ -4,6 +4,7 @@
 
 mod crashes;
 mod machine;
+mod retries;
 
 pub use machine::{alone, busy, free_ports, light};
 
@@ -455,16 +456,6 @@ impl Redis {
             Ok(reply) => show(&reply),
             Err(why) => panic!("{args:?} at {}: {why}", self.address),
         }
-    }
-
-    /// Repeats a command until its reply is `wanted`.
-    pub fn becomes(&mut self, args: &[&str], wanted: &str) {
-        let what = format!("{args:?} at {} becomes {wanted}", self.address);
-        eventually(&what, || match self.try_call(args).map(|reply| show(&reply)) {
-            Ok(reply) if reply == wanted => Ok(()),
-            Ok(reply) => Err(reply),
-            Err(why) => Err(why),
-        });
     }
 }
 

@@ -121,7 +121,11 @@ fn linked_clusters_change_a_large_string_cheaply_and_keep_one_writers_value() {
     let demo = Demo::start_colocated(&["--rtt", "5ms"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     // Chunks are used once the cluster knows that its peer is at format level 2.
-    east.becomes(&["HSETEX", "level", "EX", "9000", "FIELDS", "1", "f", "v"], "1");
+    east.becomes_despite(
+        &["HSETEX", "level", "EX", "9000", "FIELDS", "1", "f", "v"],
+        "1",
+        &["format level"],
+    );
     let values = compare_costs("demo", &mut east);
     values.iter().for_each(|(key, value)| holds(&mut west, key, value));
 

@@ -22,7 +22,7 @@ fn is_parked(redis: &mut Redis) -> Result<(), String> {
 fn write_all(redis: &mut Redis, value: &str) {
     for n in 0..KEYS {
         let key = format!("key:{n}");
-        eventually("a write is acknowledged", || redis.try_call(&["SET", &key, value]));
+        redis.becomes(&["SET", &key, value], "OK");
     }
 }
 

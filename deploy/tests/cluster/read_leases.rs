@@ -48,7 +48,7 @@ fn a_write_is_read_at_once_at_nodes_that_held_a_lease() {
     let mut doors: Vec<Redis> = (0..3).map(|node| demo.redis("east", node)).collect();
     for round in 0..ROUNDS {
         let (value, door) = (round.to_string(), &mut doors[round as usize % 3]);
-        eventually("a write is acknowledged", || door.try_call(&["SET", "key", &value]));
+        door.becomes(&["SET", "key", &value], "OK");
         read_until_leased(&demo, &mut doors, &value);
     }
     // Nor does a key end sooner or later than it should, though a lease's clock is not the leader's.

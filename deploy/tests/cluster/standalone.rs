@@ -1,6 +1,6 @@
 //! `flotilla node --standalone`: one process that needs nothing else.
 
-use crate::harness::{Process, Redis, eventually, flotilla, free_ports, light, said};
+use crate::harness::{Process, Redis, flotilla, free_ports, light, said};
 use std::path::Path;
 use std::process::Command;
 
@@ -25,7 +25,7 @@ impl Standalone {
 
     pub fn write(&self, key: &str) {
         let mut redis = self.redis();
-        eventually("a write is acknowledged", || redis.try_call(&["SET", key, key]));
+        redis.becomes(&["SET", key, key], "OK");
     }
 }
 

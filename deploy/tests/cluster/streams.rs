@@ -16,7 +16,7 @@ fn blocked_stream_readers_outlive_their_leader() {
         [first, second].map(|node| waiter(&demo, "east", node, "XREAD BLOCK 0 STREAMS s $"));
     let name = demo.cluster("east")["nodes"][leader]["name"].as_str().expect("a name").to_owned();
     demo.ctl(&["kill", &name]);
-    eventually("another node leads", || writer.try_call(&["SET", "probe{s}", "x"]));
+    writer.becomes(&["SET", "probe{s}", "x"], "OK");
     assert_eq!(writer.call(&["XADD", "s", "2-1", "f", "new"]), "2-1");
     for reader in readers {
         assert_eq!(reader.join().expect("it is served"), "s 2-1 f new");

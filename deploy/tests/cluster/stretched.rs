@@ -1,6 +1,6 @@
 //! One cluster over three datacenters: the loss of any one is survived, also of the one with PD.
 
-use crate::harness::{Demo, eventually, light};
+use crate::harness::{Demo, light};
 use std::time::{Duration, Instant};
 
 /// From the kill to the next acknowledged write; the target is 5 s on a quiet machine.
@@ -22,7 +22,7 @@ fn the_loss_of_the_datacenter_with_pd_loses_nothing() {
     // A write to every group: keys spread over all of them.
     for n in 0..32 {
         let key = format!("after:{n}");
-        eventually("a write is acknowledged", || b.try_call(&["SET", &key, "x"]));
+        b.becomes(&["SET", &key, "x"], "OK");
     }
     let silence = killed.elapsed();
     assert!(silence < SILENCE_MAX, "no writes for {silence:?}");

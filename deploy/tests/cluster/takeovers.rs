@@ -211,7 +211,7 @@ fn the_downtime_of_a_voter_does_not_count_as_lost_writes() {
 fn writes_within_ten_seconds(demo: &Demo, (verb, targets): (&str, &[&str]), cluster: &str) {
     targets.iter().for_each(|target| drop(demo.ctl(&[verb, target])));
     let began = Instant::now();
-    eventually("a write", || demo.redis(cluster, 0).try_call(&["SET", "open", "now"]));
+    demo.redis(cluster, 0).becomes(&["SET", "open", "now"], "OK");
     let took = began.elapsed();
     println!("{verb} {targets:?}: {cluster} writes after {took:.1?}");
     assert!(took < Duration::from_secs(10), "{took:?}");

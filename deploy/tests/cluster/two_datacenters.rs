@@ -111,7 +111,7 @@ fn a_killed_leader_is_replaced(demo: &Demo) {
     for n in 0..50 {
         let key = format!("leaderless:{n}");
         // Not applied, or unknown, while an election is on: SET may be repeated.
-        eventually("a write is acknowledged", || other.try_call(&["SET", &key, "x"]));
+        other.becomes(&["SET", &key, "x"], "OK");
         west.becomes(&["GET", &key], "x");
     }
     demo.ctl(&["restart", "east-n1"]);

@@ -286,7 +286,7 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
 
         site.status_says("cluster `west` is at format level 1");
         let mut east = demo.redis("east", 0);
-        east.becomes(SCRIPT, "OK");
+        east.becomes_despite(SCRIPT, "OK", &["format level"]);
         assert_eq!(east.call(&["WAITDC", "west", "60000"]), "1", "a released peer confirms too");
         is_refused(&mut east, STREAM, LINKED_CLUSTERS);
         let error =

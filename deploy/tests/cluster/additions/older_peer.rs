@@ -34,7 +34,11 @@ fn a_peer_of_the_third_release_reads_every_write_and_its_values_add_up_after_its
     let site = Installation::start(&released, &SMALL);
     let demo = &site.demo;
     let mut west = demo.redis("west", 0);
-    west.becomes(&["HSETEX", "h", "EX", "9000", "FIELDS", "1", "hits", "0"], "1");
+    west.becomes_despite(
+        &["HSETEX", "h", "EX", "9000", "FIELDS", "1", "hits", "0"],
+        "1",
+        &["format level"],
+    );
     run(&mut west, "ZADD board 0.5 ann; SET float 0.5; HSET h price 0.5");
     run(&mut west, &additions(1));
     assert_rounds(demo, 1);

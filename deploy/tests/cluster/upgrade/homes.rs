@@ -73,7 +73,7 @@ fn upgrade_region(site: &Installation, cluster: &str, level: u64, check: impl Fn
             }
         }
     }
-    shared(&site.demo, cluster).becomes(MSETEX, "1");
+    shared(&site.demo, cluster).becomes_despite(MSETEX, "1", &["format level"]);
 }
 
 /// Upgrades east and then west from format `level`. The home starts and ends in east.
