@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 
 /// Bytes on either side of a flipped bit that identify the damaged content later.
 const CONTEXT_BYTES: u64 = 64;
+/// A value is searched for in parts of this size, since compression may have changed some of them.
+const VALUE_PART_BYTES: usize = 64;
 
 /// The files to choose from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,6 +92,23 @@ pub fn inflict(
         }
     };
     Ok(Damage { path, offset, used, flip })
+}
+
+/// Flips a bit of an incompressible value in a table file, and in the log so that no replay restores
+/// it. Returns the two files.
+pub(crate) fn damage_value(dir: &Path, value: &[u8]) -> io::Result<[PathBuf; 2]> {
+    let damage = |dir: PathBuf, extension: &str| -> io::Result<PathBuf> {
+        for part in value.chunks(VALUE_PART_BYTES) {
+            for (path, _) in files_in(&dir, extension)? {
+                if let Some(at) = fs::read(&path)?.windows(part.len()).position(|it| it == part) {
+                    flip_bit(&File::options().read(true).write(true).open(&path)?, at as u64, 0)?;
+                    return Ok(path);
+                }
+            }
+        }
+        Err(io::Error::other(format!("no file in {} holds the value", dir.display())))
+    };
+    Ok([damage(dir.join("data"), "sst")?, damage(dir.join("log"), "raftlog")?])
 }
 
 impl Damage {

@@ -262,6 +262,16 @@ pub trait Machines: Send + Sync {
 
     /// Runs `flotilla link rejoin` for a cluster. Dropping the future kills the command.
     fn rejoin<'a>(&'a self, cluster: &'a str) -> BoxFuture<'a, Result<()>>;
+
+    /// The configuration file of a process.
+    fn config_file(&self, name: &str) -> Result<PathBuf> {
+        bail!("{name} has no configuration file")
+    }
+
+    /// Starts an empty node in a datacenter. [`World::members`] lists it from then on.
+    fn add_node<'a>(&'a self, datacenter: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { bail!("no node can be added to {datacenter}") })
+    }
 }
 
 /// Which of these processes an exit report is about.

@@ -113,7 +113,7 @@ impl Fleet {
     }
 
     /// The clusters and their processes as of now.
-    fn current(&self) -> Layout {
+    pub fn current(&self) -> Layout {
         self.grown.lock().clone()
     }
 

@@ -55,6 +55,13 @@ pub fn separable(layout: &Layout) -> Vec<Separable> {
     pairs
 }
 
+/// Writes the state file for an operator's commands, and returns its path.
+pub fn save_state(fleet: &Fleet) -> Result<PathBuf> {
+    let path = fleet.dir.join("state.json");
+    StateFile { demo: None, ..fleet.state(Path::new("")) }.save(&path)?;
+    Ok(path)
+}
+
 impl Machines for Fleet {
     fn data_dir(&self, name: &str) -> PathBuf {
         Fleet::data_dir(self, name)
@@ -76,10 +83,20 @@ impl Machines for Fleet {
         Fleet::wipe(self, cluster)
     }
 
+    fn config_file(&self, name: &str) -> Result<PathBuf> {
+        Ok(crate::demo::files::config(&self.dir, name))
+    }
+
+    fn add_node<'a>(&'a self, datacenter: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            Fleet::add_node(self, datacenter).await?;
+            save_state(self).map(drop)
+        })
+    }
+
     fn rejoin<'a>(&'a self, cluster: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (state, log) = (self.dir.join("state.json"), self.log_file("link-rejoin"));
-            StateFile { demo: None, ..self.state(Path::new("")) }.save(&state)?;
+            let (state, log) = (save_state(self)?, self.log_file("link-rejoin"));
             let output = File::options().create(true).append(true).open(&log)?;
             let mut command = tokio::process::Command::new(fleet::program(&self.layout)?);
             command.args(["link", "rejoin", cluster, "--state"]).arg(&state).kill_on_drop(true);

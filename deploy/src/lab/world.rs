@@ -112,7 +112,7 @@ pub fn members_of(layout: &Layout) -> Vec<Member> {
 
 impl World for DemoWorld {
     fn members(&self) -> Vec<Member> {
-        members_of(&self.fleet.layout)
+        members_of(&self.fleet.current())
     }
 
     fn leader(&self, cluster: &str) -> BoxFuture<'_, Result<String>> {

@@ -1,6 +1,7 @@
 //! Some seeds of `flotilla chaos --scenario drill`.
 
-use crate::harness::{flotilla, light, said};
+use crate::harness::{binary, flotilla, light, said};
+use std::process::Command;
 
 fn assert_passes(seed: &str) {
     assert_passes_with(&[], seed);
@@ -75,4 +76,54 @@ fn an_import_that_follows_notices_a_failover_and_a_failback() {
 #[ignore = "slow: run by make test-extra"]
 fn cut_off_writes_are_applied_once_across_a_second_failover() {
     assert_passes_with(&["--tools"], "8");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_repaired_standby_does_not_take_over_before_it_is_refilled() {
+    assert_passes_with(&["--repairs"], "4");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_home_that_was_recreated_empty_overwrites_no_standby() {
+    assert_passes_with(&["--repairs"], "8");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn writes_survive_every_approved_stop_while_the_witness_is_down() {
+    assert_passes_with(&["--repairs"], "3");
+}
+
+/// Runs a seed in which no copy is marked incomplete. Only a checked build injects that bug.
+fn assert_loss_is_found_and_undone(seed: &str) {
+    let (_machine, dir) = (light(), tempfile::tempdir().unwrap());
+    let mut command = Command::new(binary());
+    command.args(["chaos", "--scenario", "drill", "--repairs", "--seed", seed, "--dir"]);
+    command.arg(dir.path()).env("FLOTILLA_FLAW", "IncompleteUnmarked").env_remove("FLOTILLA_STATE");
+    let output = command.output().unwrap();
+    let text = said(&output);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    // The drill has harmed only west.
+    for expected in [
+        "`default` of east lacks",
+        "east lacks the consumer group",
+        "the checkpoint has brought back every key and consumer group",
+    ] {
+        assert!(text.contains(expected), "no {expected:?} in {text}");
+    }
+    assert!(!text.contains("serves is violated"), "{text}");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_checkpoint_undoes_the_rewind_to_an_unmarked_repaired_copy() {
+    assert_loss_is_found_and_undone("1");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_checkpoint_undoes_the_rewind_to_an_unmarked_empty_copy() {
+    assert_loss_is_found_and_undone("2");
 }

@@ -66,6 +66,8 @@ pub(super) struct History {
     pub isolated: Vec<Period>,
     /// The writes that the drill deleted from a region.
     pub destroyed: Option<Period>,
+    /// The writes that a home acknowledged alone before the drill damaged its copy.
+    pub unreplicated: Option<Period>,
     pub loss: Option<Loss>,
     /// East has acknowledged a longer TTL for a key in `HOMELESS`.
     pub renewed: bool,
@@ -77,6 +79,14 @@ impl History {
     /// The writes to namespaces that must have one writer.
     fn writes_to_homes(&self) -> impl Iterator<Item = &Write> {
         self.writes.iter().filter(|it| it.namespace != HOMELESS)
+    }
+
+    /// The writes that an intact copy had.
+    pub fn recoverable(&self) -> impl Iterator<Item = &Write> {
+        self.writes.iter().filter(|write| {
+            let covers = |it: Period| it.region == write.region && it.spans(write, Duration::ZERO);
+            write.confirmed || !self.unreplicated.is_some_and(covers)
+        })
     }
 
     /// Whether, at some time of `during`, a region had lost data and may not have been told yet.
@@ -157,8 +167,7 @@ impl History {
     /// `acked_survives` with `--wait-regions 1`: a cut-off file does not suffice.
     pub fn lost_despite_waiting(&self, kept: &BTreeSet<String>) -> Vec<Violation> {
         let lost = self
-            .writes
-            .iter()
+            .recoverable()
             .filter(|it| !matches!(it.namespace, MANUAL | HOMELESS))
             .filter(|it| !kept.contains(&it.key) && !self.is_after_lost_state(it));
         let what = |write| format!("lost despite --wait-regions 1: {write:?}");
@@ -194,7 +203,7 @@ impl History {
     /// `last_copy_survives`, given the keys that all regions have and those in cut-off files.
     pub fn lost(&self, kept: &BTreeSet<String>, saved: &BTreeSet<String>) -> Vec<Violation> {
         let violations =
-            self.writes.iter().filter(|it| !kept.contains(&it.key)).filter_map(|write| {
+            self.recoverable().filter(|it| !kept.contains(&it.key)).filter_map(|write| {
                 let is_saved = saved.contains(&write.key);
                 let is_allowed = match self.destroyed.filter(|it| it.spans(write, Duration::ZERO)) {
                     Some(destroyed) if destroyed.region == write.region => !write.confirmed,

@@ -20,6 +20,8 @@ pub(super) const WITNESS: &str = "witness";
 pub(super) struct Faults {
     /// Process names.
     pub dead: BTreeSet<String>,
+    /// The node that never returns. It does not count as dead.
+    pub lost_node: Option<String>,
     cut: BTreeSet<Name>,
     frozen: BTreeSet<Name>,
     pub injected: Option<Injected>,
@@ -60,6 +62,13 @@ impl Drill<'_> {
         Ok(())
     }
 
+    /// Stops a process with SIGTERM.
+    pub(super) async fn terminate(&self, name: &str) -> Result<()> {
+        self.faults.borrow_mut().dead.insert(name.to_owned());
+        self.record_isolation();
+        self.world.terminate(name).await
+    }
+
     async fn restart(&self, region: Name) -> Result<()> {
         for member in self.members(region) {
             if self.faults.borrow_mut().dead.remove(&member.name) {
@@ -83,7 +92,7 @@ impl Drill<'_> {
     }
 
     /// Starts a region's processes, or if they all run, repairs its links. Status cannot tell at
-    /// which end a link is cut. The witness counts as a region without processes.
+    /// which end a link is cut. The witness counts as a region.
     pub(super) async fn bring_back(&self, region: Name) -> Result<()> {
         if self.is_running(region) {
             self.faults.borrow_mut().cut.clear();

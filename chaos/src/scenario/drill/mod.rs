@@ -9,6 +9,7 @@ mod damaged;
 mod faults;
 mod plan;
 mod remedies;
+mod repairs;
 #[cfg(test)]
 mod tests;
 mod tools;
@@ -91,6 +92,9 @@ impl<'a> Drill<'a> {
             }
             self.check(ADVICE_WORKS, self.must_run("verify").await);
             self.check(ADVICE_WORKS, self.check_data().await);
+            if self.plan.has_repairs() {
+                Box::pin(self.check_repairs()).await;
+            }
         }
         self.check(SERVES, self.check_processes());
         if !self.report().passed() {
@@ -107,6 +111,7 @@ impl<'a> Drill<'a> {
         let (scenario, went_back) = match self.plan.automatic {
             _ if self.plan.has_damage() => ("drill --damage", history.went_back()),
             _ if matches!(self.plan.steps[..], [Step::Across(..)]) => ("drill --tools", None),
+            _ if self.plan.has_repairs() => ("drill --repairs", None),
             Some(_) => ("drill --auto", None),
             None => ("drill", None),
         };
@@ -225,6 +230,7 @@ impl<'a> Drill<'a> {
             Step::FollowCrisis => self.follow_crisis().await,
             Step::Across(case, loss) => self.run_across(*case, loss).await,
             Step::AwaitToolWrite => self.await_tool_write().await,
+            Step::Repairs(step) => Box::pin(self.take_repair_step(*step)).await,
             Step::Start(region) => self.start(region).await,
             Step::Snapshot(region) => self.snapshot(region).await,
             Step::Wipe(region) | Step::Restore(region) => self.replace_disks(region).await,
@@ -325,8 +331,20 @@ impl<'a> Drill<'a> {
         region.with_context(|| format!("there is no region `{name}`"))
     }
 
-    fn members(&self, region: &str) -> Vec<Member> {
-        self.world.members().into_iter().filter(|member| member.cluster == region).collect()
+    /// The processes of a site, except a node that is lost for good. The witness counts as a PD.
+    fn members(&self, site: &str) -> Vec<Member> {
+        if site == faults::WITNESS {
+            let [name, cluster, datacenter] = [site; 3].map(str::to_owned);
+            return vec![Member { name, role: Role::Pd, cluster, datacenter, resp: None }];
+        }
+        let (mut members, faults) = (self.world.members(), self.faults.borrow());
+        members.retain(|it| it.cluster == site && faults.lost_node.as_ref() != Some(&it.name));
+        members
+    }
+
+    fn process(&self, site: Name, role: Role) -> Result<String> {
+        let member = self.members(site).into_iter().find(|it| it.role == role);
+        member.map(|it| it.name).with_context(|| format!("{site} has no {role:?}"))
     }
 
     fn now(&self) -> Duration {

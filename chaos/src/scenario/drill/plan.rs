@@ -1,6 +1,7 @@
 //! The steps of a drill, as a pure function of the seed.
 
 use super::damaged::Damage;
+use super::repairs::RepairStep;
 use super::tools::Case;
 use Step::{AwaitFullSync, Ballast, Cut, During, Interrupted, Kill, KillProcess, MustRun};
 use Step::{Restore, Run, Snapshot, Start, Throttle, Unthrottle, WaitMs, Wipe};
@@ -26,6 +27,7 @@ pub(super) const AUTOMATIC: Name = "default";
 pub(super) const MANUAL: Name = "manual";
 /// With damage: the namespace that every region writes.
 pub(super) const HOMELESS: Name = "homeless";
+pub(super) const AWAIT_HEALTHY: &str = "status --wait --timeout 50s";
 /// Long enough for status to notice a change.
 pub(super) const NOTICE: Step = WaitMs(4000);
 /// Long enough for a second writer to outlast `check::GRACE`.
@@ -89,6 +91,7 @@ pub(super) enum Step {
     Across(Case, Vec<Step>),
     /// Waits until east has one of the keys that the tool writes.
     AwaitToolWrite,
+    Repairs(RepairStep),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -18,7 +18,7 @@ const STEADY: Duration = Duration::from_secs(2);
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 /// The command that status names for an unfinished restore.
 const ROLLBACK: &str = "restore --rollback";
-/// What follows these words in a problem is for a member that never returns. The drill has none.
+/// What follows these words in a problem is for a member that never returns.
 const LAST_RESORTS: [&str; 2] = ["permanently lost", "last resort"];
 
 #[derive(Debug, Clone, PartialEq)]

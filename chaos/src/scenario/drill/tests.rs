@@ -175,3 +175,14 @@ fn commands_in_problems_are_followed_unless_they_are_a_last_resort() {
     let status = serde_json::json!({ "clusters": [{ "problems": problems }] });
     assert_eq!(super::remedies::commands_in_problems(&status), ["link fence north --cluster west"]);
 }
+
+#[test]
+fn only_writes_that_no_intact_copy_had_may_vanish_with_a_damaged_one() {
+    let unreplicated = Some(Period { until: Duration::from_millis(20_250), ..until("west", 0) });
+    let mut history = History { unreplicated, ..history(&["east", "west", "west", "west"]) };
+    history.writes[1].confirmed = true;
+    let (none, needed) = (keys(&[]), keys(&["0", "1", "3"]));
+    assert_eq!(history.lost(&none, &none).len(), 3);
+    assert_eq!(history.lost(&needed, &none), []);
+    assert_eq!(history.lost_despite_waiting(&needed), []);
+}

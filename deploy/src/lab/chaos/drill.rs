@@ -2,10 +2,10 @@
 
 use super::ChaosArgs;
 use super::ending::Verdict;
-use crate::admin::state::StateFile;
 use crate::demo::fleet;
 use crate::demo::layout::{Make, Mode, Wish};
 use crate::exit::Exit;
+use crate::lab::machines::save_state;
 use crate::lab::world::DemoWorld;
 use crate::serve::Stop;
 use anyhow::Result;
@@ -36,6 +36,7 @@ pub(super) async fn run(
         }
         let plan = match (args.damage, args.auto) {
             _ if args.tools => DrillPlan::tools(seed),
+            _ if args.repairs => DrillPlan::repairs(seed),
             (true, _) => DrillPlan::damaged(seed),
             (false, true) => DrillPlan::automatic(seed),
             (false, false) => DrillPlan::of(seed),
@@ -68,7 +69,7 @@ async fn run_plan(
         ..Wish::default()
     };
     let world = DemoWorld::start(wish, args.rtt, dir).await?;
-    StateFile { demo: None, ..world.fleet.state(Path::new("")) }.save(&dir.join("state.json"))?;
+    save_state(&world.fleet)?;
     let program = fleet::program(&world.fleet.layout)?;
     let drill = Drill::new(&world, plan, &program, dir);
     let finished = tokio::select! {

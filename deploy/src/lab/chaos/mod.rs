@@ -100,6 +100,9 @@ pub struct ChaosArgs {
     /// In drill, run a data tool across a failover. Implies --auto. Needs redis-server.
     #[arg(long, conflicts_with = "damage")]
     tools: bool,
+    /// In drill, repair or force-recover a node, or stop what ok-to-stop approves. Implies --auto.
+    #[arg(long, conflicts_with_all = ["damage", "tools"])]
+    repairs: bool,
     /// Number of process kills in storm (default 100) or join (default 5).
     #[arg(long)]
     kills: Option<usize>,
@@ -348,7 +351,9 @@ pub fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
             Exit::usage(format!("{error}, {}", others.join(", ")))
         })?),
     };
-    for (flag, is_set) in [("auto", args.auto), ("damage", args.damage), ("tools", args.tools)] {
+    let ChaosArgs { auto, damage, tools, repairs, .. } = args;
+    let flags = [("auto", auto), ("damage", damage), ("tools", tools), ("repairs", repairs)];
+    for (flag, is_set) in flags {
         if is_set && !args.is(DRILL) {
             return Err(Exit::usage(format!("--{flag} applies only to --scenario drill")));
         }

@@ -103,14 +103,6 @@ impl Drill<'_> {
         if damage.is_some_and(|it| it.affects(site)) { self.repair().await } else { Ok(()) }
     }
 
-    fn process(&self, site: Name, role: Role) -> Result<String> {
-        if site == WITNESS {
-            return Ok(WITNESS.to_owned());
-        }
-        let member = self.members(site).into_iter().find(|it| it.role == role);
-        member.map(|it| it.name).with_context(|| format!("{site} has no {role:?}"))
-    }
-
     fn next_votes_file(&self) -> Result<PathBuf> {
         Ok(self.machines()?.data_dir(WITNESS).join("votes.json.new"))
     }

@@ -3,7 +3,7 @@
 use super::Damage;
 use crate::scenario::drill::faults::WITNESS;
 use crate::scenario::drill::plan::{AUTOMATIC, EAST, HOMELESS, MANUAL, NORTH, REGIONS, WEST};
-use crate::scenario::drill::plan::{DrillPlan, LINGER, NOTICE, Name, Step};
+use crate::scenario::drill::plan::{AWAIT_HEALTHY, DrillPlan, LINGER, NOTICE, Name, Step};
 use Step::{AwaitWrites, FollowCrisis, FollowProblems, Inject, Kill, MustRun, Repair};
 use Step::{Restore, Snapshot, Start, TestFailover, WaitMs};
 use flotilla_topology::ids::Role;
@@ -11,7 +11,6 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 const NAMESPACES: [Name; 3] = [AUTOMATIC, MANUAL, HOMELESS];
-const AWAIT_HEALTHY: &str = "status --wait --timeout 50s";
 
 #[derive(Debug, Clone, Copy)]
 enum Case {

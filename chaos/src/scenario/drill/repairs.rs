@@ -1,0 +1,88 @@
+//! Drills of the commands that drop data or approve a stop, beside an automatic home.
+
+mod groups;
+mod nodes;
+mod plan;
+mod stops;
+mod undo;
+
+use super::check::{ADVICE_WORKS, LAST_COPY_SURVIVES, Period};
+use super::plan::{AUTOMATIC, Name};
+use super::{Drill, eventually};
+use anyhow::{Context, Result};
+use std::time::Duration;
+
+/// The steps that only these drills take. A name is that of a region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RepairStep {
+    /// Creates streams with consumer groups.
+    CreateGroups,
+    /// Stops the node, and damages a block of a table file that the log cannot replace.
+    DamageTable(Name),
+    /// Runs the node until status reports the damage.
+    DetectDamage(Name),
+    /// Runs `node repair`, and starts the node.
+    RepairNode(Name),
+    /// Kills the node for good, and adds an empty one.
+    LoseNode(Name),
+    /// Runs `member force-recover --recreate-empty`, and removes the lost node.
+    RecreateEmpty(Name),
+    /// No other region has the writes that this one has acknowledged so far.
+    ExcuseWrites(Name),
+    AwaitHome(Name),
+    /// If the region has taken over, it must have all data.
+    CheckTakeover(Name),
+    FollowRemedies,
+    /// Stops each member that `member ok-to-stop` approves.
+    StopApproved,
+}
+
+impl Drill<'_> {
+    pub(super) async fn take_repair_step(&self, step: RepairStep) -> Result<()> {
+        match step {
+            RepairStep::CreateGroups => self.create_groups().await?,
+            RepairStep::DamageTable(region) => self.damage_table(region).await?,
+            RepairStep::DetectDamage(region) => self.detect_damage(region).await?,
+            RepairStep::RepairNode(region) => self.repair_node(region).await?,
+            RepairStep::LoseNode(region) => self.lose_node(region).await?,
+            RepairStep::RecreateEmpty(region) => self.recreate_empty(region).await?,
+            RepairStep::ExcuseWrites(region) => {
+                let (from, until) = (Duration::ZERO, self.now());
+                self.history.borrow_mut().unreplicated =
+                    Some(Period { region, namespace: None, from, until });
+            }
+            RepairStep::AwaitHome(region) => {
+                let opened = eventually(async || self.is_home(region).await).await;
+                opened.with_context(|| format!("{region} has not become the home"))?;
+            }
+            RepairStep::CheckTakeover(region) => {
+                if self.is_home(region).await.is_ok() {
+                    let whole = self.has_preloaded(region, AUTOMATIC).await;
+                    self.check(LAST_COPY_SURVIVES, whole.context("an incomplete copy took over"));
+                }
+            }
+            RepairStep::FollowRemedies => self.follow_remedies().await?,
+            RepairStep::StopApproved => self.stop_approved().await?,
+        }
+        Ok(())
+    }
+
+    /// A strict home counts although it refuses writes for lack of a standby.
+    async fn is_home(&self, region: Name) -> Result<()> {
+        match self.accepts_writes(region, AUTOMATIC).await {
+            Err(error) if error.to_string().contains("NOREPLICAS") => Ok(()),
+            other => other,
+        }
+    }
+
+    /// Checks the consumer groups. If any data is lost, also checks that the loss can be undone.
+    pub(super) async fn check_repairs(&self) {
+        for region in self.plan.regions {
+            self.check(LAST_COPY_SURVIVES, self.has_groups(region).await);
+        }
+        let is_lost = self.violations.borrow().iter().any(|it| it.invariant == LAST_COPY_SURVIVES);
+        if is_lost {
+            self.check(ADVICE_WORKS, self.undo_rewind().await.context("cannot undo the loss"));
+        }
+    }
+}

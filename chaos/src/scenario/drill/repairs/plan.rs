@@ -1,0 +1,141 @@
+//! The steps of a drill of repairs, as a pure function of the seed.
+
+use super::RepairStep::{AwaitHome, CheckTakeover, CreateGroups, DamageTable, DetectDamage};
+use super::RepairStep::{ExcuseWrites, FollowRemedies, LoseNode, RecreateEmpty};
+use super::RepairStep::{RepairNode, StopApproved};
+use crate::scenario::drill::faults::WITNESS;
+use crate::scenario::drill::plan::{AWAIT_HEALTHY, EAST, NAMESPACES, NORTH, NOTICE, REGIONS, WEST};
+use crate::scenario::drill::plan::{DrillPlan, Name, Step};
+use Step::{AwaitWrites, Freeze, Kill, MustRun, Repairs, Start, WaitMs};
+
+/// Long enough for a takeover or a return that must not happen to begin.
+const UNATTENDED: Step = WaitMs(7000);
+
+/// The command that leaves a copy incomplete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Tool {
+    Repair,
+    Recreate,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Case {
+    /// The tool runs in this region. The other one is lost once all is healthy again.
+    BeforeLoss(Tool, Name),
+    /// The tool runs in this region while the other one is lost, so nothing can refill the copy.
+    DuringLoss(Tool, Name),
+    /// The tool runs in west, which has taken over, while east waits to return.
+    BeforeReturn(Tool),
+    /// Members are stopped, while this site is down.
+    Stops(Option<Name>),
+}
+
+/// From seed 1. Their number is odd, so each gets odd and even seeds.
+const CASES: [Case; 15] = [
+    Case::BeforeLoss(Tool::Repair, WEST),
+    Case::BeforeReturn(Tool::Recreate),
+    Case::Stops(Some(WITNESS)),
+    Case::DuringLoss(Tool::Repair, WEST),
+    Case::DuringLoss(Tool::Recreate, WEST),
+    Case::Stops(None),
+    Case::DuringLoss(Tool::Repair, EAST),
+    Case::DuringLoss(Tool::Recreate, EAST),
+    Case::Stops(Some(EAST)),
+    Case::BeforeReturn(Tool::Repair),
+    Case::BeforeLoss(Tool::Recreate, WEST),
+    Case::Stops(Some(WEST)),
+    Case::BeforeLoss(Tool::Repair, EAST),
+    Case::BeforeLoss(Tool::Recreate, EAST),
+    Case::Stops(Some(NORTH)),
+];
+
+impl DrillPlan {
+    /// A drill of a repair, a forced recovery or approved stops beside an automatic home. Any 15
+    /// consecutive seeds cover every case, any 30 with and without `--strict`, and any 60 all plans.
+    pub fn repairs(seed: u64) -> DrillPlan {
+        let count = CASES.len() as u64;
+        let index = (seed % (4 * count) + 4 * count - 1) % (4 * count);
+        let (case, round) = (CASES[(index % count) as usize], index / count);
+        // A strict home without a standby accepts no writes that a stop could end.
+        let strict = seed.is_multiple_of(2) && !matches!(case, Case::Stops(Some(EAST | WEST)));
+        let mut steps = vec![Repairs(CreateGroups)];
+        steps.extend(strict.then(|| MustRun("namespace home default east --auto --strict".into())));
+        steps.extend(steps_of(case, round));
+        let regions = &REGIONS[..if case == Case::Stops(Some(NORTH)) { 3 } else { 2 }];
+        let title = format!("{case:?}{}", if strict { ", --strict" } else { "" });
+        let namespaces = &NAMESPACES[..1];
+        DrillPlan { regions, namespaces, seed, title, steps, automatic: Some(true) }
+    }
+
+    /// Whether it comes from [`DrillPlan::repairs`].
+    pub(crate) fn has_repairs(&self) -> bool {
+        self.steps.contains(&Repairs(CreateGroups))
+    }
+}
+
+fn steps_of(case: Case, round: u64) -> Vec<Step> {
+    let (freezes, detects) = (matches!(round, 0 | 3), matches!(round, 1 | 2));
+    let other = |region: Name| if region == EAST { WEST } else { EAST };
+    let lose = |region| if freezes { Freeze(region) } else { Kill(region) };
+    let harm = |tool, region| match tool {
+        Tool::Repair if detects => {
+            vec![Repairs(DamageTable(region)), Repairs(DetectDamage(region))]
+        }
+        Tool::Repair => vec![Repairs(DamageTable(region))],
+        Tool::Recreate => vec![Repairs(LoseNode(region))],
+    };
+    let run = |tool, region| match tool {
+        Tool::Repair => Repairs(RepairNode(region)),
+        Tool::Recreate => Repairs(RecreateEmpty(region)),
+    };
+    let mut steps = Vec::new();
+    match case {
+        Case::BeforeLoss(tool, region) => {
+            let recover = match (tool, region) {
+                (Tool::Repair, WEST) => MustRun(AWAIT_HEALTHY.into()),
+                _ => Repairs(FollowRemedies),
+            };
+            steps.extend(harm(tool, region));
+            steps.extend([run(tool, region), recover, lose(other(region))]);
+            steps.extend([Repairs(AwaitHome(region)), Repairs(CheckTakeover(region))]);
+            steps.push(Start(other(region)));
+        }
+        Case::DuringLoss(tool, region) => {
+            steps.extend(harm(tool, region));
+            steps.extend([lose(other(region)), run(tool, region), UNATTENDED]);
+            steps.extend((region == WEST).then_some(Repairs(CheckTakeover(WEST))));
+        }
+        Case::BeforeReturn(tool) => {
+            steps.extend([Kill(EAST), Repairs(AwaitHome(WEST))]);
+            steps.extend(harm(tool, WEST));
+            steps.extend([Repairs(ExcuseWrites(WEST)), Start(EAST), run(tool, WEST), UNATTENDED]);
+        }
+        Case::Stops(down) => {
+            steps.extend(down.into_iter().flat_map(|site| [Kill(site), NOTICE, AwaitWrites]));
+            steps.push(Repairs(StopApproved));
+            let third = if down == Some(NORTH) { NORTH } else { WITNESS };
+            steps.extend([EAST, WEST, third].map(Start));
+        }
+    }
+    steps
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn consecutive_seeds_cover_every_case_and_harm_at_most_one_copy() {
+        assert_eq!(DrillPlan::repairs(2).title, "BeforeReturn(Recreate), --strict");
+        for first in [0, 17, u64::MAX - 29] {
+            let plans = Vec::from_iter((0..30).map(|it| DrillPlan::repairs(first + it)));
+            // Two cases are never strict.
+            assert_eq!(BTreeSet::from_iter(plans.iter().map(|it| &it.title)).len(), 28);
+            for plan in plans {
+                let harms = |it: &&Step| matches!(it, Repairs(DamageTable(_) | LoseNode(_)));
+                assert!(plan.has_repairs() && plan.steps.iter().filter(harms).count() <= 1);
+            }
+        }
+    }
+}
