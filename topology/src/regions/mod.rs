@@ -4,6 +4,7 @@
 //! The status, the dashboard, the procedures, discovery and the data tools all decide by this
 //! module, so that a command accepts what the others advise. See `docs/internals/conditions.md`.
 
+mod after;
 mod condition;
 mod crisis;
 mod history;
@@ -13,6 +14,7 @@ mod remedy;
 mod tests;
 
 pub use crate::older_peers::{REJOINING_NOTICE_PREFIX, expected_return_notice};
+pub use after::{Change, Consequence, Vote};
 pub use condition::{Answer, Condition, Defect, Question, Reason};
 pub use crisis::{Crisis, CrisisKind};
 pub use history::{AtRisk, History};

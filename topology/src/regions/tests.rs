@@ -1,3 +1,5 @@
+mod after;
+
 use super::*;
 use crate::api::{
     ClusterHealth, ClusterMap, CutOff, Discard, Home, HomeState, HomeStatus, LostLease,
