@@ -1,6 +1,7 @@
 ---
 - name: Ask PD
   ansible.builtin.import_tasks: ok-to-stop.yml
+  vars: { flotilla_restarting: true }
   when: flotilla_role != 'witness'
 
 # A witness is no member of a cluster. While a cluster is down, an automatic home needs its vote.
