@@ -4,8 +4,10 @@
 //! so it can show progress, and the clean stops when the command does.
 
 use crate::admin::login::LoginArgs;
+use crate::admin::outlook::{DELETIONS_REPLICATE, Outlook};
 use crate::admin::pds::{self, Operator};
 use crate::admin::period::parse_period;
+use crate::admin::questions;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;
@@ -17,6 +19,7 @@ use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
 use flotilla_import::{Endpoint, Error, Session};
 use flotilla_topology::api::{ClusterStatus, LinkState};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
+use flotilla_topology::regions::Change;
 use flotilla_topology::slot::SLOT_COUNT;
 use std::ffi::OsString;
 use std::fmt;
@@ -180,6 +183,9 @@ impl CleanArgs {
         if !is_risky || !is_attended || self.yes || self.json || clean.dry_run {
             return Ok(());
         }
+        if self.node.is_some() {
+            eprintln!("note: {DELETIONS_REPLICATE}");
+        }
         let which = if is_everything { "ALL" } else { "these" };
         eprint!("Delete {which} keys of namespace `{}` through {target}? [y/N] ", self.namespace);
         let mut answer = String::new();
@@ -203,6 +209,10 @@ impl CleanArgs {
         let (pds, files, _) = self.operator.find(None)?;
         let status = serve::block_on(pds::status(pds, files))?;
         warn_of_stopped_links(&status, self.namespace_name());
+        let names = [self.namespace_name().to_owned()];
+        for line in Outlook::local(&status).after(Change::Overwrite(&names), questions::CLEAN) {
+            eprintln!("note: {line}");
+        }
         let map = status.cluster.map;
         let targets = map.nodes.into_iter().filter(|node| node.alive).map(|node| Target {
             address: node.addresses.resp,

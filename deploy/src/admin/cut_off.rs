@@ -1,7 +1,7 @@
 //! `flotilla cut-off apply`.
 
 use crate::admin::login::LoginArgs;
-use crate::admin::pds;
+use crate::admin::{pds, questions};
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve::{self, Stop};
@@ -10,7 +10,6 @@ use clap::{Args, Subcommand};
 use flotilla_cut_off::{Input, Options};
 use flotilla_procedures::clusters::Snapshot;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::regions::Question;
 use futures::FutureExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -100,7 +99,8 @@ fn open_home(all: &Snapshot, namespace: &str, line: u64) -> anyhow::Result<Clust
     };
     let unlisted = || Exit::usage(format!("add cluster {id} to the state file"));
     let status = all.statuses.get(&id).ok_or_else(unlisted)?;
-    if let Some(defect) = all.regions().condition(id, namespace).obstacle(Question::Write) {
+    if let Some(defect) = all.regions().condition(id, namespace).obstacle(questions::APPLY_CUT_OFF)
+    {
         let name = &status.map.name;
         bail!("refused: `{name}`, the home of `{namespace}`, {defect}: see `flotilla status`");
     }

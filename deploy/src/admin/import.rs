@@ -1,5 +1,6 @@
 //! `flotilla import`: copies the data of a running Redis, Valkey or Flotilla, or of an RDB file.
 
+use crate::admin::outlook::DELETIONS_REPLICATE;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use clap::Args;
@@ -298,6 +299,9 @@ fn print(report: &Report, args: &ImportArgs) {
 
 /// Runs `flotilla import`.
 pub fn run(args: &ImportArgs) -> anyhow::Result<ExitCode> {
+    if args.flush {
+        eprintln!("note: --flush empties the target; {DELETIONS_REPLICATE}");
+    }
     let screen = Screen::default();
     let show = move |event: Event<'_>| screen.show(event);
     let outcome = match args.cutover {

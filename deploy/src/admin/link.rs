@@ -8,11 +8,14 @@ use crate::admin::find::{self, Where};
 use crate::admin::home;
 use crate::admin::lag::columns;
 use crate::admin::link_summary::{self, LinkSummary};
+use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator, ask, print_plan};
+use crate::admin::questions;
 use crate::serve;
 use clap::{Args, Subcommand};
-use flotilla_topology::api::{LinkOp, PdRequest, PeerCluster};
+use flotilla_topology::api::{LinkOp, PdRequest, PeerCluster, Status};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::Change;
 use flotilla_topology::units::parse_duration;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -105,7 +108,7 @@ struct AddArgs {
 pub fn run(args: LinkArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::List(args) => list(&args),
-        Command::Pause(args) => operate(args, LinkOp::Pause),
+        Command::Pause(args) => pause(args),
         Command::Resume(args) => operate(args, LinkOp::Resume),
         Command::Rewind(args) => operate(args, LinkOp::Rewind),
         Command::Merge(args) => operate(args, LinkOp::Merge),
@@ -178,9 +181,34 @@ fn table(all: &[LinkSummary]) -> String {
     columns(&rows)
 }
 
-fn fence(FenceArgs { link, force }: FenceArgs, op: LinkOp) -> anyhow::Result<ExitCode> {
+/// Warns of the writes that stop or pause without a link. Returns the sender's status.
+fn warn_of_stop(
+    link: &PeerArgs,
+    change: fn(ClusterId) -> Change<'static>,
+) -> anyhow::Result<Status> {
     let (addresses, files, _) = link.operator.find(Some(&link.peer))?;
     let status = serve::block_on(pds::status(addresses, files))?;
+    let peers = || status.map.peers.iter();
+    let named = peers().find(|it| it.name == link.peer);
+    if let Some(peer) = named.or_else(|| peers().find(|it| it.id.to_string() == link.peer)) {
+        // Only a third cluster could confirm writes in place of the peer, which may be down.
+        let needs_peers = peers().len() > 1 && status.facts.failover.values().any(|it| it.waits);
+        let listed = link.operator.listed().filter(|_| needs_peers);
+        let outlook = serve::block_on(async { Ok(Outlook::ask(&status, listed).await) })?;
+        for line in outlook.after(change(peer.id), questions::STOP_LINK) {
+            eprintln!("warning: {line}");
+        }
+    }
+    Ok(status)
+}
+
+fn pause(link: PeerArgs) -> anyhow::Result<ExitCode> {
+    warn_of_stop(&link, Change::Pause)?;
+    operate(link, LinkOp::Pause)
+}
+
+fn fence(FenceArgs { link, force }: FenceArgs, op: LinkOp) -> anyhow::Result<ExitCode> {
+    let status = warn_of_stop(&link, Change::Fence)?;
     match flotilla_procedures::fence::loss(&status, &link.peer) {
         Some(loss) if force => eprintln!("warning: {loss}"),
         Some(loss) => {

@@ -30,8 +30,8 @@ pub struct MemberArgs {
 enum Command {
     /// List the nodes, syncers and PDs of every cluster.
     List(ListArgs),
-    /// Check whether a node, syncer or PD can be stopped now without interrupting service. Exit
-    /// code 0 means yes, and 1 means no.
+    /// Check whether a node, syncer, PD or witness can be stopped now without interrupting service
+    /// in any region. Exit code 0 means yes, and 1 means no.
     OkToStop(OkToStopArgs),
     /// Move all replicas off a node and place no more on it, so that it can be stopped and
     /// removed. Returns when the node is empty.
@@ -98,17 +98,6 @@ enum Member {
     Node,
     Syncer,
     Pd,
-}
-
-impl Member {
-    /// The role in the member's certificate.
-    fn role(self) -> Role {
-        match self {
-            Member::Node => Role::Node,
-            Member::Syncer => Role::Syncer,
-            Member::Pd => Role::Pd,
-        }
-    }
 }
 
 /// Runs `flotilla member`.

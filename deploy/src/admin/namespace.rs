@@ -9,7 +9,9 @@ use crate::admin::lag::columns;
 use crate::admin::namespace_everywhere;
 use crate::admin::namespace_logs;
 use crate::admin::operations::{Submission, submit};
+use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator};
+use crate::admin::questions;
 use crate::admin::restore::sync_guard;
 use crate::exit::Exit;
 use crate::serve;
@@ -20,6 +22,7 @@ use flotilla_topology::api::{
 };
 use flotilla_topology::database::{database_number, join_names};
 use flotilla_topology::policy::{Expiration, NamespaceOptions, PublishScope};
+use flotilla_topology::regions::Change;
 use flotilla_topology::routing::{PrefixRule, Routing};
 use std::process::ExitCode;
 
@@ -335,23 +338,19 @@ fn created(answer: PdResponse, options: NamespaceOptions) -> anyhow::Result<Stri
 fn drop_it(args: DropArgs) -> anyhow::Result<ExitCode> {
     let DropArgs { name, yes, operator } = args;
     let (addresses, files, _) = operator.find(None)?;
-    let lines = serve::block_on(async {
-        let status = pds::status(addresses.clone(), files.clone()).await?;
-        let lines = what_goes(&status.map, &name);
-        if yes && lines.is_some() {
-            let request = PdRequest::DropNamespace { name: name.clone() };
-            pds::call(addresses, files, request).await?;
-        }
-        anyhow::Ok(lines)
-    })?;
-    match lines {
-        None => println!("there is no namespace `{name}`: nothing changes"),
-        Some(lines) => {
-            pds::print_plan(&lines, yes);
-            if !yes {
-                println!("pass --yes to delete it");
-            }
-        }
+    let status = serve::block_on(pds::status(addresses.clone(), files.clone()))?;
+    let Some(mut lines) = what_goes(&status.map, &name) else {
+        println!("there is no namespace `{name}`: nothing changes");
+        return Ok(ExitCode::SUCCESS);
+    };
+    let listed = status.synced(&name).and_then(|_| operator.listed());
+    let outlook = serve::block_on(async { Ok(Outlook::ask(&status, listed).await) })?;
+    lines.extend(outlook.after(Change::Drop(std::slice::from_ref(&name)), questions::DROP));
+    pds::print_plan(&lines, yes);
+    if yes {
+        serve::block_on(pds::call(addresses, files, PdRequest::DropNamespace { name }))?;
+    } else {
+        println!("pass --yes to delete it");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -366,8 +365,10 @@ fn what_goes(map: &ClusterMap, name: &str) -> Option<Vec<String>> {
     )];
     let peers: Vec<String> = map.peers.iter().map(|peer| format!("`{}`", peer.name)).collect();
     if namespace.spec.synced && !peers.is_empty() {
-        lines
-            .push(format!("other clusters keep their copies: drop it at {} too", peers.join(", ")));
+        lines.push(format!(
+            "no other cluster is changed: to delete it everywhere, drop it at {} too",
+            peers.join(", ")
+        ));
     }
     if name == "default" {
         lines.push(

@@ -89,6 +89,11 @@ impl Operator {
         self.state.as_ref()
     }
 
+    /// All clusters of the state file, unless the cluster was chosen without one.
+    pub fn listed(&self) -> Option<Clusters> {
+        self.pd_rpc.is_empty().then(|| clusters(self.state()).ok()).flatten()
+    }
+
     /// Unless `--cluster` is given, selects the `known` cluster if the state file lists it, or else
     /// the first one of a demo.
     pub fn prefer(&mut self, known: Option<&str>) {

@@ -6,15 +6,18 @@ pub(super) mod sync_guard;
 
 use crate::admin::backup::access::{self, Bars, Common, S3Args, exit};
 use crate::admin::home;
+use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, print_plan};
+use crate::admin::questions;
 use clap::Args;
 use flotilla_backup::cluster::Cluster;
 use flotilla_backup::restore::in_place::{self, Counts};
 use flotilla_backup::restore::{self, Action, Request, RestoredNamespace};
 use flotilla_base::time::parse_time;
 use flotilla_procedures::clusters::Clusters;
-use flotilla_topology::database::expand_name;
+use flotilla_topology::database::{DEFAULT_NAMESPACE, expand_name};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::Change;
 use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -83,6 +86,14 @@ pub struct RestoreArgs {
 }
 
 impl RestoreArgs {
+    /// The cluster's namespaces that --into or --namespace names.
+    fn targets(&self, cluster: &Cluster) -> Vec<String> {
+        let names = if self.into.is_some() { self.into.as_slice() } else { &self.namespace };
+        let map = cluster.map();
+        let exists = |name: &str| map.namespaces.iter().any(|it| it.spec.name == name);
+        names.iter().flat_map(|word| expand_name(word, exists)).collect()
+    }
+
     fn request(&self) -> Request {
         Request {
             namespaces: self.namespace.clone(),
@@ -174,6 +185,15 @@ async fn write_in_place(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
     }
     let (store, request) = (args.s3.open(from, false)?, args.request());
     let cluster = args.common.open(true).await?;
+    if let Some(status) = cluster.recent_status().filter(|_| !args.only_missing) {
+        let mut names = args.targets(&cluster);
+        if names.is_empty() {
+            names.push(DEFAULT_NAMESPACE.to_owned());
+        }
+        for line in Outlook::local(&status).after(Change::Overwrite(&names), questions::RESTORE) {
+            eprintln!("note: {line}");
+        }
+    }
     let prefix = args.prefix.clone().unwrap_or_default().into_vec().into();
     let options = in_place::Options {
         prefix,
@@ -224,10 +244,7 @@ async fn rebuild(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
 
 async fn roll_back(args: &RestoreArgs) -> anyhow::Result<()> {
     let cluster = args.common.open(true).await?;
-    let names = if args.into.is_some() { args.into.as_slice() } else { &args.namespace };
-    let map = cluster.map();
-    let exists = |name: &str| map.namespaces.iter().any(|it| it.spec.name == name);
-    let names = &Vec::from_iter(names.iter().flat_map(|word| expand_name(word, exists)));
+    let names = &args.targets(&cluster);
     let dry_run = args.common.dry_run();
     let undone = restore::roll_back(&cluster, names, dry_run).await.map_err(exit)?;
     let abandoned = in_place::abandon(&cluster, names, dry_run).await.map_err(exit)?;

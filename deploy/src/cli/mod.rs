@@ -158,7 +158,7 @@ impl Command {
 
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
-            Command::Node(args) => node::run(args),
+            Command::Node(args) => node::run(args, crate::admin::outlook::before_repair),
             Command::Pd(args) => pd::run(args),
             Command::Syncer(args) => syncer::run(args),
             Command::Witness(args) => witness::run(args),

@@ -58,10 +58,10 @@ pub struct NodeArgs {
 }
 
 /// Serves until it is told to end.
-pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
+pub fn run(args: NodeArgs, other_copies: repair::OtherCopies) -> anyhow::Result<ExitCode> {
     serve::keep_files_private();
     if let Some(command) = args.command {
-        return repair::run(command);
+        return repair::run(command, other_copies);
     }
     let (settings, standalone) = match (&args.config, args.dir) {
         (Some(file), _) => (Settings::load(file).map_err(Exit::usage)?, false),

@@ -77,6 +77,7 @@ mod space;
 mod standalone;
 mod starved;
 mod status;
+mod stops;
 mod streams;
 mod stretched;
 mod switched_on;

@@ -14,6 +14,7 @@ pub mod failover;
 pub mod fence;
 mod opening;
 pub mod policy;
+pub mod questions;
 pub mod rejoin;
 pub mod report;
 pub mod standby;

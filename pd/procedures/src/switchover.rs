@@ -5,10 +5,11 @@
 //! the pause is about one trip from the old home to the new one.
 
 use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, link_fault, name_at};
+use crate::questions;
 use crate::report::{Moved, Report};
 use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::regions::{Action, Question};
+use flotilla_topology::regions::Action;
 use std::time::{Duration, Instant};
 
 /// How long an obstacle may last before the command refuses. Reports are a second or two old.
@@ -151,7 +152,7 @@ fn check_possible(snapshot: &Snapshot, own: &Status, namespace: &str) -> Result<
         }
     }
     if let Some(defect) =
-        snapshot.regions().condition(target, namespace).obstacle(Question::Switchover)
+        snapshot.regions().condition(target, namespace).obstacle(questions::SWITCHOVER)
     {
         return Err(format!("`{name}` {defect}: see `flotilla status`"));
     }

@@ -3,8 +3,11 @@
 //! The command collects the logs' positions from the surviving nodes. PD decides, and stores its
 //! decision, so the recovery continues if the command is interrupted.
 
+use crate::admin::hints::Hints;
 use crate::admin::nodes;
+use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator};
+use crate::admin::questions;
 use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
@@ -15,7 +18,7 @@ use flotilla_backup::store::{Access, Store};
 use flotilla_net::transport::kinds;
 use flotilla_topology::api::{
     ArchiveStatus, ClusterMap, GroupRecovery, NodeInfo, PdRequest, PdResponse, RecoveryPlan,
-    RecoveryRequest, ReplicaLog,
+    RecoveryRequest, ReplicaLog, Status,
 };
 use flotilla_topology::units::parse_duration;
 use futures::future::try_join_all;
@@ -56,9 +59,9 @@ pub(super) struct ForceRecoverArgs {
 pub(super) fn run(args: &ForceRecoverArgs) -> anyhow::Result<ExitCode> {
     let (addresses, files, hints) = args.operator.find(None)?;
     let pd = (addresses, files);
-    let (map, plan, archives) =
-        serve::block_on(recover(args, &pd)).map_err(|e| hints.complete_error(e))?;
-    let lines = hints.complete_all(&describe(args, &map, &plan, archives));
+    let (map, plan, advice) =
+        serve::block_on(recover(args, &pd, &hints)).map_err(|e| hints.complete_error(e))?;
+    let lines = hints.complete_all(&describe(args, &map, &plan, advice));
     if args.json {
         let json = serde_json::json!({
             "changed": !plan.groups.is_empty(), "dry_run": !args.yes, "groups": plan.groups,
@@ -84,13 +87,14 @@ async fn ask(pd: &Pds, recovery: RecoveryRequest) -> anyhow::Result<RecoveryPlan
     }
 }
 
-/// Returns the plan, and the advice about archives.
+/// Returns the plan, and the advice about other copies and archives.
 async fn recover(
     args: &ForceRecoverArgs,
     pd: &Pds,
+    hints: &Hints,
 ) -> anyhow::Result<(ClusterMap, RecoveryPlan, Vec<String>)> {
-    let status = pds::status(pd.0.clone(), pd.1.clone()).await?.cluster;
-    let map = status.map;
+    let status = pds::status(pd.0.clone(), pd.1.clone()).await?;
+    let map = status.map.clone();
     let tls = nodes::load_tls(&pd.1)?;
     let alive = map.nodes.iter().filter(|node| node.alive);
     let asked = alive.map(|node| nodes::call(&tls, (&map, node), kinds::REPLICA_LOGS, &()));
@@ -98,13 +102,16 @@ async fn recover(
     let (lost, recreate_empty) = (args.lost.clone(), args.recreate_empty);
     let request = RecoveryRequest { lost, logs: logs.concat(), recreate_empty, dry_run: true };
     let mut plan = ask(pd, request.clone()).await?;
+    let mut advice = other_copies(args, &status, &plan).await;
     if plan.groups.is_empty() {
-        return Ok((map, plan, Vec::new()));
+        return Ok((map, plan, advice));
     }
     let lost = map.nodes.iter().filter(|node| args.lost.contains(&node.name));
     try_join_all(lost.map(|node| check_not_listening(&map, node))).await?;
+    if args.yes && !args.json {
+        pds::print_plan(&hints.complete_all(&std::mem::take(&mut advice)), true);
+    }
     // After the recovery an archive moves on, without the lost writes.
-    let mut advice = Vec::new();
     for archive in status.health.iter().flat_map(|it| &it.archives).filter(|it| !it.export) {
         advice.extend(archive_advice(archive, &plan).await);
     }
@@ -116,6 +123,21 @@ async fn recover(
         plan = RecoveryPlan { groups: [plan.groups, step.groups].concat(), ..step };
     }
     Ok((map, plan, advice))
+}
+
+/// What the other clusters have of the namespaces whose groups have lost their majority.
+async fn other_copies(
+    args: &ForceRecoverArgs,
+    status: &Status,
+    plan: &RecoveryPlan,
+) -> Vec<String> {
+    let mut names = Vec::from_iter(plan.groups.iter().map(|it| it.namespace.clone()));
+    for group in status.map.groups.iter().filter(|it| plan.without_survivor.contains(&it.id)) {
+        let info = status.map.namespaces.iter().find(|it| it.id == group.namespace);
+        names.extend(info.map(|it| it.spec.name.clone()));
+    }
+    let listed = args.operator.listed().filter(|_| !names.is_empty());
+    Outlook::ask(status, listed).await.after_salvage(&names, questions::FORCE_RECOVER)
 }
 
 /// How to get the lost writes back from an archive. Only its catalog has the exact time.
@@ -206,7 +228,7 @@ fn describe(
     args: &ForceRecoverArgs,
     map: &ClusterMap,
     plan: &RecoveryPlan,
-    archives: Vec<String>,
+    advice: Vec<String>,
 ) -> Vec<String> {
     let unknown = args.lost.iter().filter(|name| map.nodes.iter().all(|node| node.name != **name));
     let unknown = unknown.map(|name| format!("`{name}` is not a node of cluster `{}`", map.name));
@@ -223,24 +245,14 @@ fn describe(
                         see docs/operate/recovery.md on replacing a node";
             lines.push(line.to_owned());
         }
-        return lines;
+        return [lines, advice].concat();
     }
     lines.push(
         "each of these groups has ONE replica until PD has copied it to other nodes: add nodes if \
          too few are left, and follow the copies with `flotilla operations --wait`"
             .to_owned(),
     );
-    let is_synced = |it: &GroupRecovery| {
-        map.namespaces.iter().any(|known| known.spec.name == it.namespace && known.spec.synced)
-    };
-    if !map.peers.is_empty() && plan.groups.iter().any(is_synced) {
-        lines.push(format!(
-            "if a linked cluster has writes that are lost here, the links stop and `flotilla \
-             status` says so: `flotilla link rejoin {}` then brings those writes back",
-            map.name
-        ));
-    }
-    lines.extend(archives);
+    lines.extend(advice);
     if !args.yes {
         lines.push("make sure that the lost nodes cannot start again, and pass --yes".to_owned());
     }

@@ -1,35 +1,42 @@
-//! `flotilla member ok-to-stop`: whether a node, syncer or PD can be stopped now without harm.
+//! `flotilla member ok-to-stop`: whether a member or witness can be stopped now without harm.
 //!
 //! The answer rests on fresh heartbeats (see `fresh`). It is not a lock: two operators who ask
 //! about different nodes at the same time may both be told yes. Exit code 0 for yes and 1 for no.
 
-use crate::admin::find::{Answers, Where};
-use crate::admin::fresh;
-use crate::admin::member::Member;
+mod survey;
+
+use crate::admin::find::{Answers, Known, Where};
+use crate::admin::questions;
 use crate::exit::{self, Exit};
 use crate::serve;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use flotilla_topology::api::{ClusterHealth, ClusterStatus, GroupInfo, MemberHealth, ReplicaInfo};
 use flotilla_topology::ids::{GroupId, ReplicaId, Role};
+use flotilla_topology::regions::{Answer, Change, Consequence};
 use flotilla_topology::units::parse_duration;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use survey::Survey;
 
 /// What `flotilla member ok-to-stop` takes.
 #[derive(Debug, Args)]
 pub struct OkToStopArgs {
-    /// Name of the node, syncer or PD.
+    /// Name of the node, syncer, PD or witness.
     name: String,
     /// Role of the member. Required if members of different roles share the name.
     #[arg(long)]
-    role: Option<Member>,
+    role: Option<Kind>,
     /// Cluster of the member. Required if several clusters have a member of that name.
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
     #[command(flatten)]
     place: Where,
+    /// Say yes for a cluster's only syncer although a strict home refuses writes without it, if no
+    /// other region could confirm them anyway.
+    #[arg(long)]
+    allow_pause: bool,
     /// Wait until the answer is yes.
     #[arg(long)]
     wait: bool,
@@ -41,47 +48,171 @@ pub struct OkToStopArgs {
     json: bool,
 }
 
-#[derive(Debug, Serialize)]
+/// The values of `--role`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Kind {
+    Node,
+    Syncer,
+    Pd,
+    Witness,
+}
+
+impl Kind {
+    /// A witness is no member of a cluster.
+    fn role(self) -> Option<Role> {
+        match self {
+            Kind::Node => Some(Role::Node),
+            Kind::Syncer => Some(Role::Syncer),
+            Kind::Pd => Some(Role::Pd),
+            Kind::Witness => None,
+        }
+    }
+}
+
+#[derive(Debug, Default, Serialize)]
 struct Decision {
     ok: bool,
-    cluster: String,
-    role: Role,
+    /// `None` for a witness.
+    cluster: Option<String>,
+    role: &'static str,
     name: String,
     /// Why the answer is no.
     reasons: Vec<String>,
     /// What stopping it means although the answer may be yes.
     notes: Vec<String>,
+    /// The writes that pause, or may, although the answer may be yes.
+    warnings: Vec<String>,
+    /// The groups that would stop serving.
+    #[serde(skip)]
+    stopped_groups: Vec<GroupId>,
+}
+
+impl Decision {
+    fn add(&mut self, answer: Answer, line: String) {
+        match answer {
+            Answer::Yes => self.notes.push(line),
+            Answer::Warn => self.warnings.push(line),
+            Answer::No => self.reasons.push(line),
+        }
+        self.ok = self.reasons.is_empty();
+    }
 }
 
 /// Runs `flotilla member ok-to-stop`.
 pub fn run(args: &OkToStopArgs) -> anyhow::Result<ExitCode> {
-    let mut known = args.place.clusters()?;
+    let known = args.place.clusters()?;
     // With --pd, the clusters' names are not known before their PDs have answered.
-    if let Some(name) = args.cluster.as_ref().filter(|it| known.iter().any(|one| one.name == **it))
-    {
-        known.retain(|one| one.name == *name);
-    }
-    let is_final = |answers: &Answers| match answer(args, answers) {
-        Ok(decision) => decision.ok,
-        Err(error) => exit::number_of(&error) == exit::USAGE,
-    };
-    let timeout = if args.wait { args.timeout } else { Duration::ZERO };
-    let answers =
-        serve::block_on(async { Ok(fresh::wait_until(&known, timeout, is_final).await) })?;
-    let decision = answer(args, &answers)?;
+    let name = args.cluster.as_ref().filter(|it| known.iter().any(|one| one.name == **it));
+    let (chosen, others): (Vec<Known>, Vec<Known>) =
+        known.into_iter().partition(|one| name.is_none_or(|name| one.name == *name));
+    let began = Instant::now();
+    let decision = serve::block_on(async {
+        loop {
+            let answer = answer(args, Survey::take(&chosen, &others).await).await;
+            let is_final = match &answer {
+                Ok(decision) => decision.ok,
+                Err(error) => exit::number_of(error) == exit::USAGE,
+            };
+            if is_final || !args.wait || began.elapsed() >= args.timeout {
+                return answer;
+            }
+        }
+    })?;
     if args.json {
         println!("{}", serde_json::to_string_pretty(&decision)?);
     } else {
         let Decision { cluster, role, name, .. } = &decision;
         let verdict = if decision.ok { "ok" } else { "NOT ok" };
-        println!("{verdict} to stop {} `{name}` of cluster `{cluster}`", role.as_str());
+        let place = cluster.as_ref().map(|it| format!(" of cluster `{it}`")).unwrap_or_default();
+        println!("{verdict} to stop {role} `{name}`{place}");
         decision.reasons.iter().for_each(|line| println!("  reason: {line}"));
+        decision.warnings.iter().for_each(|line| println!("  warning: {line}"));
         decision.notes.iter().for_each(|line| println!("  note: {line}"));
     }
     Ok(if decision.ok { ExitCode::SUCCESS } else { ExitCode::from(exit::FAILED) })
 }
 
-fn answer(args: &OkToStopArgs, answers: &Answers) -> anyhow::Result<Decision> {
+/// A member, with the status of its cluster.
+type Found<'a> = (&'a ClusterStatus, &'a ClusterHealth, &'a MemberHealth);
+
+async fn answer(args: &OkToStopArgs, mut survey: Survey) -> anyhow::Result<Decision> {
+    if !find(args, &survey.answers).is_ok_and(|(.., member)| member.role != Role::Pd) {
+        survey.ask_voters().await;
+    }
+    match find(args, &survey.answers) {
+        Ok(found) => Ok(decide_across_regions(args, &survey, found)),
+        Err(error) => decide_for_witness(args, &survey).ok_or(error),
+    }
+}
+
+/// `None` unless the arguments mean a witness.
+fn decide_for_witness(args: &OkToStopArgs, survey: &Survey) -> Option<Decision> {
+    let statuses = || survey.answers.told.iter().map(|one| &one.status);
+    let mut members = statuses().flat_map(|it| &it.health).flat_map(|it| &it.members);
+    let is_explicit = args.role == Some(Kind::Witness);
+    if !is_explicit && (args.role.is_some() || members.any(|it| it.name == args.name)) {
+        return None;
+    }
+    let (name, votes) = (args.name.clone(), survey.votes());
+    let mut decision = Decision { ok: true, role: "witness", name, ..Decision::default() };
+    let Some(id) = survey.witness(&args.name) else {
+        let is_unused = votes.is_empty()
+            && survey.answers.silent.is_empty()
+            && statuses().all(|it| {
+                !it.facts.store_lost && it.facts.failover.values().all(|it| !it.automatic)
+            });
+        decision.notes.push("no namespace fails over automatically".to_owned());
+        return (is_explicit && is_unused).then_some(decision);
+    };
+    for it in survey.regions().after(id, Change::StopVoting(&votes), questions::OK_TO_STOP) {
+        decision.add(it.answer, it.text);
+    }
+    Some(decision)
+}
+
+/// Adds what the stop means for the homes, wherever they are.
+fn decide_across_regions(
+    args: &OkToStopArgs,
+    survey: &Survey,
+    (status, health, member): Found<'_>,
+) -> Decision {
+    let mut decision = decide(status, health, member);
+    let (votes, role) = (survey.votes(), member.role);
+    // A syncer that has only missed the fresh heartbeats may still be working.
+    let is_syncing = status.map.syncers.iter().any(|it| it.name == member.name && it.alive);
+    let change = match role {
+        Role::Node => Change::StopGroups(&decision.stopped_groups),
+        Role::Syncer if member.alive || is_syncing => Change::StopSyncing,
+        Role::Pd if member.leads && !health.store_lost => Change::StopVoting(&votes),
+        _ => return decision,
+    };
+    let consequences = survey.regions().after(status.map.cluster, change, questions::OK_TO_STOP);
+    let others = || health.members.iter().filter(|it| it.role == role && it.name != member.name);
+    let has_successor = role != Role::Node && others().any(|it| it.alive);
+    let is_only_syncer = role == Role::Syncer && others().count() == 0;
+    for Consequence { answer, is_unavoidable, text, .. } in consequences {
+        let (answer, text) = if has_successor {
+            (
+                answer.min(Answer::Warn),
+                format!("until another {} has taken over, {text}", role.as_str()),
+            )
+        } else if !(is_only_syncer && is_unavoidable) {
+            (answer, text)
+        } else if args.allow_pause {
+            (Answer::Warn, format!("until it is back, {text}"))
+        } else {
+            (answer, format!("{text}; start a second syncer, or accept that with --allow-pause"))
+        };
+        if answer > Answer::Yes {
+            // The notes of `decide` assume that no home depends on the member.
+            decision.notes.clear();
+        }
+        decision.add(answer, text);
+    }
+    decision
+}
+
+fn find<'a>(args: &OkToStopArgs, answers: &'a Answers) -> anyhow::Result<Found<'a>> {
     let statuses = answers.told.iter().map(|one| &one.status.cluster);
     let statuses: Vec<&ClusterStatus> = statuses
         .filter(|it| args.cluster.as_ref().is_none_or(|name| it.map.name == *name))
@@ -100,13 +231,14 @@ fn answer(args: &OkToStopArgs, answers: &Answers) -> anyhow::Result<Decision> {
                 status.map.name
             )));
         };
-        let has_role = |it: &&MemberHealth| args.role.is_none_or(|role| role.role() == it.role);
+        let has_role =
+            |it: &&MemberHealth| args.role.is_none_or(|role| role.role() == Some(it.role));
         let named = health.members.iter().filter(|it| it.name == args.name).filter(has_role);
         found.extend(named.map(|member| (status, health, member)));
     }
     let name = &args.name;
     match found[..] {
-        [(status, health, member)] => Ok(decide(status, health, member)),
+        [one] => Ok(one),
         [] => Err(Exit::usage(format!("there is no member `{name}`: see `flotilla member list`"))),
         _ => Err(Exit::usage(format!(
             "several members are named `{name}`: choose one with --cluster or --role"
@@ -114,8 +246,9 @@ fn answer(args: &OkToStopArgs, answers: &Answers) -> anyhow::Result<Decision> {
     }
 }
 
+/// What the stop means within the member's own cluster.
 fn decide(status: &ClusterStatus, health: &ClusterHealth, member: &MemberHealth) -> Decision {
-    let (mut reasons, mut notes) = (Vec::new(), Vec::new());
+    let (mut reasons, mut notes, mut stopped_groups) = (Vec::new(), Vec::new(), Vec::new());
     let others =
         health.members.iter().filter(|it| it.role == member.role && it.name != member.name);
     let others: Vec<&MemberHealth> = others.collect();
@@ -130,7 +263,7 @@ fn decide(status: &ClusterStatus, health: &ClusterHealth, member: &MemberHealth)
             "PD's store was lost or is an old copy, so the state of the replicas is unknown"
                 .to_owned(),
         ),
-        Role::Node => reasons = node_reasons(status, health, &member.name),
+        Role::Node => (stopped_groups, reasons) = node_reasons(status, health, &member.name),
         Role::Syncer if status.map.peers.is_empty() => {}
         Role::Syncer if others.is_empty() => notes.push(
             "it is the only syncer: replication pauses until it is back, and nothing is lost"
@@ -143,12 +276,17 @@ fn decide(status: &ClusterStatus, health: &ClusterHealth, member: &MemberHealth)
         ),
         _ => reasons.extend(no_other_is_up()),
     }
-    let (cluster, name) = (status.map.name.clone(), member.name.clone());
-    Decision { ok: reasons.is_empty(), cluster, role: member.role, name, reasons, notes }
+    let (cluster, name) = (Some(status.map.name.clone()), member.name.clone());
+    let (ok, role) = (reasons.is_empty(), member.role.as_str());
+    Decision { ok, cluster, role, name, reasons, notes, warnings: Vec::new(), stopped_groups }
 }
 
-/// Why groups would stop serving without the node `stopped`, with equal reasons merged.
-fn node_reasons(status: &ClusterStatus, health: &ClusterHealth, stopped: &str) -> Vec<String> {
+/// The groups that would stop serving without the node `stopped`, and why, with equal reasons merged.
+fn node_reasons(
+    status: &ClusterStatus,
+    health: &ClusterHealth,
+    stopped: &str,
+) -> (Vec<GroupId>, Vec<String>) {
     let nodes = health.members.iter().filter(|it| it.role == Role::Node && it.alive);
     let nodes = nodes.filter(|it| it.name != stopped).map(|it| (it.name.as_str(), it)).collect();
     let rest = Rest { stopped, nodes, unready: health.unready_replicas.iter().copied().collect() };
@@ -168,7 +306,8 @@ fn node_reasons(status: &ClusterStatus, health: &ClusterHealth, stopped: &str) -
         [id] => format!("group {id} would stop serving: {why}"),
         _ => format!("{} groups (first {}) would stop serving: {why}", ids.len(), ids[0]),
     };
-    groups.into_iter().map(line).collect()
+    let ids = groups.values().flatten().copied().collect();
+    (ids, groups.into_iter().map(line).collect())
 }
 
 /// The cluster without the node that is to be stopped.

@@ -30,19 +30,36 @@ pub struct RepairArgs {
     /// Repair, and drop what cannot be recovered.
     #[arg(long)]
     yes: bool,
+    /// State file with which to ask the linked clusters about their copies. Defaults to
+    /// FLOTILLA_STATE.
+    #[arg(long, value_name = "FILE", conflicts_with = "dir")]
+    state: Option<PathBuf>,
 }
 
-pub fn run(Command::Repair(args): Command) -> anyhow::Result<ExitCode> {
+/// Describes the other clusters' copies of a member's data, given the value of `--state`.
+pub type OtherCopies = fn(&Config, Option<&PathBuf>) -> anyhow::Result<Vec<String>>;
+
+pub fn run(Command::Repair(args): Command, other_copies: OtherCopies) -> anyhow::Result<ExitCode> {
     let (config, standalone) = match (args.config, args.dir) {
         (Some(file), _) => (Settings::load(&file).map_err(Exit::usage)?.config, false),
         (None, Some(dir)) => (Config::standalone(dir, 0), true),
         (None, None) => return Err(Exit::usage("pass --config or --dir")),
     };
+    let print_other_copies = || {
+        if !standalone {
+            other_copies(&config, args.state.as_ref())?.iter().for_each(|line| println!("{line}"));
+        }
+        anyhow::Ok(())
+    };
+    if args.yes {
+        print_other_copies()?;
+    }
     let repair = flotilla_node::repair(&config, standalone, args.yes).map_err(super::explain)?;
     for line in &repair.lines {
         println!("{line}");
     }
     if repair.is_pending {
+        print_other_copies()?;
         println!("nothing was changed: run the same command with --yes to repair");
     }
     Ok(ExitCode::SUCCESS)

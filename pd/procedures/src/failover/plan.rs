@@ -1,6 +1,7 @@
 //! Decides which clusters a failover fences and which namespaces it moves, or why it is refused.
 
 use crate::clusters::Snapshot;
+use crate::questions;
 use crate::report::Moved;
 use crate::report::long;
 use crate::switchover::Move;
@@ -228,7 +229,7 @@ impl Planner<'_> {
         };
         for old in sources.filter(|id| !is_resumed(id)) {
             let condition = self.regions.condition_to_replace((target, old), namespace, needed_ms);
-            let Some(defect) = condition.cause(Question::Failover) else { continue };
+            let Some(defect) = condition.cause(questions::FAILOVER) else { continue };
             let name = self.regions.name(old);
             let what = match defect {
                 Defect::Stalled => return Err(format!("`{to}` {defect}: see `flotilla status`")),

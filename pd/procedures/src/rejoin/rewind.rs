@@ -2,6 +2,7 @@
 //! the peers never got, and only then orders the rewind. It starts with the next incarnation.
 
 use crate::clusters::{Clusters, Snapshot};
+use crate::questions;
 use crate::rejoin::Rejoin;
 use crate::rejoin::notices::notify_all;
 use crate::report::Report;
@@ -14,7 +15,7 @@ use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
-use flotilla_topology::regions::{Answer::Warn, Question};
+use flotilla_topology::regions::Answer::Warn;
 use std::path::Path;
 
 /// A namespace whose copy in the rejoining cluster must be rewound.
@@ -102,12 +103,12 @@ pub async fn prepare(
     }
     for Stale { namespace, survivor, .. } in due {
         let (condition, peer) = (regions.condition(*survivor, namespace), regions.name(*survivor));
-        if let Some(defect) = condition.obstacle(Question::Survive) {
+        if let Some(defect) = condition.obstacle(questions::REWIND) {
             bail!(
                 "refused: `{name}` may have the last copy of `{namespace}`, because `{peer}` \
                  {defect}: see `flotilla status`"
             );
-        } else if let Some(reason) = condition.reasons(Question::Survive, Warn).next() {
+        } else if let Some(reason) = condition.reasons(questions::REWIND, Warn).next() {
             report.say(format!("warning: in `{namespace}`, `{peer}` {}", reason.defect));
         }
     }
