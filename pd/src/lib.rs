@@ -20,6 +20,8 @@ mod web;
 
 mod history;
 
+mod checkpoints;
+
 mod versions;
 
 mod definitions;

@@ -177,7 +177,12 @@ async fn answer(
     };
     let mut response = driver.call(input).await.ok_or_else(busy)?;
     match &mut response.answer {
-        PdResponse::Status { status } => recorder.versions.add_for(caller, status),
+        PdResponse::Status { status } => {
+            recorder.versions.add_for(caller, status);
+            if let Some(facts) = &mut response.facts {
+                recorder.versions.add_checkpoints(status, facts);
+            }
+        }
         PdResponse::Refused { reason } | PdResponse::Taken { reason, .. } => {
             metrics::counter!("flotilla_pd_refused_total", "method" => method).increment(1);
             // A reason may quote the caller, whose line break would forge a log line.

@@ -1,10 +1,11 @@
-//! The version of each member, whether it lacks a password, and its locked keys, from its
-//! heartbeats. No decision depends on these, so they are kept beside the state machine and added to
-//! the status on the way out.
+//! The version of each member, whether it lacks a password, its locked keys and its checkpoints,
+//! from its heartbeats. No decision depends on these, so they are kept beside the state machine and
+//! added to the status on the way out.
 
+use crate::checkpoints;
 use flotilla_topology::api::{
-    Call, ClusterMap, ClusterStatus, LockedKey, MemberVersion, PdRequest, RESTORE_PROBLEM_PREFIX,
-    VERSION,
+    Call, ClusterMap, ClusterStatus, Facts, LockedKey, MemberVersion, NodeCheckpoint, PdRequest,
+    RESTORE_PROBLEM_PREFIX, RewindCheckpoint, VERSION,
 };
 use flotilla_topology::ids::{Identity, Role};
 use parking_lot::Mutex;
@@ -21,6 +22,7 @@ struct Caller {
     release: String,
     unprotected: bool,
     locked_keys: Vec<LockedKey>,
+    checkpoints: Vec<NodeCheckpoint>,
 }
 
 fn locked_key_problem(map: &ClusterMap, key: &LockedKey, reader: Role) -> Option<String> {
@@ -59,13 +61,29 @@ impl Versions {
             let release = release.chars().take(VERSION_CHARS_MAX).collect();
             let locked_keys =
                 call.locked_keys.iter().take(LockedKey::REPORTED_MAX).cloned().collect();
-            known.insert(key, Caller { release, unprotected: call.unprotected, locked_keys });
+            let checkpoints =
+                call.checkpoints.iter().take(NodeCheckpoint::REWINDS_MAX).cloned().collect();
+            let unprotected = call.unprotected;
+            known.insert(key, Caller { release, unprotected, locked_keys, checkpoints });
         }
     }
 
     /// Adds what the members have reported to this PD's own status, and forgets former members.
     pub(crate) fn add_to(&self, status: &mut ClusterStatus) {
         self.add_for(Role::Pd, status);
+    }
+
+    /// Adds what the nodes have kept from before rewinds, as facts and as notices.
+    pub(crate) fn add_checkpoints(&self, status: &mut ClusterStatus, facts: &mut Facts) {
+        let (known, mut parts) = (self.0.lock(), Vec::new());
+        for ((_, name), caller) in known.iter().filter(|((role, _), _)| *role == Role::Node) {
+            parts.extend(caller.checkpoints.iter().map(|part| (name.as_str(), part)));
+        }
+        facts.rewind_checkpoints = RewindCheckpoint::combine(&status.map, &parts);
+        if let Some(health) = &mut status.health {
+            let all = facts.rewind_checkpoints.iter();
+            health.notices.extend(all.map(|it| checkpoints::notice(&status.map.name, it)));
+        }
     }
 
     /// As [`Versions::add_to`], for another process. Only an operator gets the names of keys.

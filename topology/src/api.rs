@@ -6,6 +6,7 @@
 
 mod archives;
 mod calls;
+mod checkpoints;
 mod health;
 mod homes;
 mod levels;
@@ -22,6 +23,7 @@ mod users;
 
 pub use archives::{ArchiveStatus, LockedKey};
 pub use calls::{Assignment, Call, PdCall, PdRequest, PdResponse, Response};
+pub use checkpoints::{KeptGroup, NodeCheckpoint, RewindCheckpoint, RewindStart, RewoundNamespace};
 pub use health::{
     ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport, RESTORE_PROBLEM_PREFIX,
 };

@@ -13,6 +13,7 @@ use flotilla_topology::lenient::{self, is_address, split_address};
 use serde::Deserialize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Unlike a server, a library cannot assume that a quarter of the machine is its own.
 const MEMORY_DEFAULT: u64 = 256 << 20;
@@ -67,6 +68,9 @@ pub struct Config {
     /// Whether the lag check of `/v1/bdbs` also passes in a standby, as in a node's file.
     #[serde(default, deserialize_with = "lenient::flag")]
     pub bdbs_ignore_home: bool,
+    /// How long the data from before a rewind is kept, as in a node's file.
+    #[serde(default, deserialize_with = "lenient::duration")]
+    pub keep_before_rewind: Option<Duration>,
     /// The Redis version that HELLO and INFO report, as in a node's file.
     #[serde(default)]
     pub redis_version: Option<String>,
@@ -312,6 +316,7 @@ impl Config {
             storage: Storage::default(),
             protected_mode: false,
             bdbs_ignore_home: false,
+            keep_before_rewind: None,
             redis_version: None,
             cluster_port_keys: None,
             raft_threads: None,
@@ -387,6 +392,7 @@ impl Config {
         let mut settings = Settings::from(self.node_config(own_pd));
         settings.options.protected_mode = self.protected_mode;
         settings.options.bdbs_ignore_home = self.bdbs_ignore_home;
+        settings.options.keep_before_rewind = self.keep_before_rewind;
         settings.options.redis_version = self.redis_version.clone();
         settings.options.cluster_port_keys = self.cluster_port_keys;
         settings.options.raft_threads = self.raft_threads;
@@ -498,6 +504,7 @@ mod tests {
             dir = 'data'
             protected_mode = 'yes'
             bdbs_ignore_home = true
+            keep_before_rewind = '2h'
             redis_version = '7.4.0'
             cluster_port_keys = 'All'
             raft_threads = 3

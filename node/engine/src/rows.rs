@@ -73,7 +73,7 @@ impl TabletRows {
     }
 }
 
-fn strip(row: StoredRow) -> io::Result<(Bytes, Bytes)> {
+pub(crate) fn strip(row: StoredRow) -> io::Result<(Bytes, Bytes)> {
     let (key, value) = row.map_err(io::Error::other)?;
     Ok((Bytes::from(key).slice(TabletId::BYTES..), Bytes::from(value)))
 }

@@ -7,6 +7,9 @@ use flotilla_engine::background::default_compactions;
 use flotilla_net::hosts::is_loopback;
 use flotilla_topology::lenient;
 use serde::Deserialize;
+use std::time::Duration;
+
+const KEEP_BEFORE_REWIND_DEFAULT: Duration = Duration::from_secs(24 * 3600);
 
 /// Everything that configures a node: all keys of the file that `flotilla node` takes.
 #[derive(Debug, Clone, PartialEq)]
@@ -52,6 +55,11 @@ impl Settings {
     /// `lua_time_limit` or its default, in milliseconds.
     pub fn lua_time_limit(&self) -> u64 {
         self.options.lua_time_limit.unwrap_or_else(|| flotilla_script::TimeLimit::default().ms())
+    }
+
+    /// `keep_before_rewind`, or a day.
+    pub fn keep_before_rewind(&self) -> Duration {
+        self.options.keep_before_rewind.unwrap_or(KEEP_BEFORE_REWIND_DEFAULT)
     }
 
     /// See [`Options::warning_without_password`].
@@ -100,6 +108,9 @@ pub struct Options {
     pub bdbs_ignore_home: bool,
     /// The Redis version that HELLO and INFO report, for clients that insist on one.
     pub redis_version: Option<String>,
+    /// How long the data from before a rewind is kept; zero keeps none. Default: a day.
+    #[serde(deserialize_with = "lenient::duration")]
+    pub keep_before_rewind: Option<Duration>,
 }
 
 /// The upper limit of `raft_threads` and `compaction_threads`.

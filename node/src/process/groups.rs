@@ -271,6 +271,7 @@ impl GroupKeeper {
         }
         self.force_if_ordered(map, info.id, replica.id).await?;
         let (machine, applied) = Machine::open(&self.engine, info.id, replica.id, origin)?;
+        let machine = machine.with_checkpoints(self.places.backups.checkpoints.get().cloned());
         let feed = machine.feed();
         let start = Start {
             group: info.id,

@@ -4,6 +4,7 @@
 mod access;
 mod archives;
 mod backlog;
+mod checkpoints;
 mod cluster_port;
 mod definitions;
 mod disk;
@@ -197,6 +198,9 @@ impl Node {
         logs.call_back_on(&raft_handle);
         let places = new_places(&settings, tls.clone(), &threads);
         places.backups.attach(&engine, &logs, standalone);
+        if !standalone {
+            checkpoints::open(&settings, &places)?;
+        }
         let raft = RaftGroups::default();
         let router = Router::new(places.clone(), config);
         let server = Server::with_users(router.clone(), server_config(config), users.clone())?;
@@ -252,6 +256,7 @@ impl Node {
         }
         let access = Access::start(config, api_port, (&server, &router, &keeper), own_pd);
         report::start(config, &keeper, &router, server.activity(), &stop);
+        checkpoints::keep_trimming(&places, &stop);
         maintenance::start(config, keeper.clone(), router, stop.clone());
         tracing::info!(
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,

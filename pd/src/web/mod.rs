@@ -129,6 +129,7 @@ impl Web {
         let no_leader = "there is no leader at the moment, check the PD store";
         let mut status = response.into_status().ok_or(no_leader)?;
         self.recorder.versions.add_to(&mut status);
+        self.recorder.versions.add_checkpoints(&mut status.cluster, &mut status.facts);
         Ok(status)
     }
 

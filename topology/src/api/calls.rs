@@ -24,6 +24,9 @@ pub struct Call<R = PdRequest> {
     /// The locked keys of the groups that the calling node leads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locked_keys: Vec<super::LockedKey>,
+    /// What the calling node has kept from before rewinds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checkpoints: Vec<super::NodeCheckpoint>,
     /// The sizes and loads that come with a node's heartbeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<super::NodeLoad>,
@@ -42,6 +45,7 @@ impl<R> Call<R> {
             release: Some(VERSION.to_owned()),
             unprotected: false,
             locked_keys: Vec::new(),
+            checkpoints: Vec::new(),
             load: None,
             base,
         }

@@ -31,6 +31,8 @@ pub struct Facts {
     pub spared: Vec<Spared>,
     /// This cluster is rejoining its peers by itself, and needs no operator so far.
     pub rejoining: bool,
+    /// What the nodes have kept from before rewinds, oldest first.
+    pub rewind_checkpoints: Vec<super::RewindCheckpoint>,
     /// The policy of each namespace with a home.
     pub failover: BTreeMap<String, FailoverPolicy>,
     /// The automatic homes in this cluster that hold their lease.

@@ -89,6 +89,7 @@ pub fn node(settings: &flotilla_node::Settings) -> Report {
     report.set("sentinel_replica_port", options.sentinel_replica_port);
     report.set("cluster_follows_home", options.cluster_follows_home);
     report.set("bdbs_ignore_home", options.bdbs_ignore_home);
+    report.set("keep_before_rewind", format!("{:?}", settings.keep_before_rewind()));
     report.set("redis_version", options.redis_version.as_deref());
     config.tls.iter().for_each(|files| report.tls(files));
     let (file, env) = (config.requirepass_file.as_deref(), config.requirepass_env.as_deref());

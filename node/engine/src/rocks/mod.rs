@@ -11,6 +11,7 @@
 //! * Every iterator has an upper bound inside its tablet.
 
 mod applied;
+pub mod checkpoint;
 mod damage;
 pub(crate) mod ingest;
 mod prefetch;

@@ -4,12 +4,14 @@ use crate::messages::backup::{Answer, Call, Definitions, Hold, Position, Progres
 use crate::messages::backup::{
     DeletionNote, InPlaceRun, InPlaceStep, decode_staged, encode_staged,
 };
+use crate::replica::checkpoints::index::Index;
 use flotilla_base::fuzz::Target;
 use flotilla_eval::StagedKey;
 use flotilla_eval::load::{Item, Piece};
 use flotilla_model::Type;
 use flotilla_raft::log::{Record, RecordKind};
-use flotilla_topology::ids::{ClusterId, GroupId, LogId};
+use flotilla_topology::api::{KeptGroup, RewindStart};
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, NamespaceId};
 
 pub(super) fn targets() -> Vec<Target> {
     let (session, group, after) = (7, GroupId(3), LogId { term: 2, index: 900 });
@@ -45,6 +47,7 @@ pub(super) fn targets() -> Vec<Target> {
         Step::Commit { attempt: 1, batches: 2, definitions },
         Step::Abort { attempt: 1 },
     ];
+    let before = RewindStart::new(Incarnation(2), 1 << 40);
     let mut calls = vec![
         Call::Map,
         Call::Open { session, group },
@@ -53,6 +56,7 @@ pub(super) fn targets() -> Vec<Target> {
         Call::Close { session, group },
         Call::Log { archive: 5, group, after, offset: 1 << 22, any_replica: true },
         Call::CatchUp { group, peer: ClusterId(2) },
+        Call::OpenKept { session, group, before },
     ];
     calls.extend(steps.map(|step| Call::Step { group, step }));
     calls.extend(in_place.map(|step| Call::Step { group, step: Step::InPlace(step) }));
@@ -71,10 +75,18 @@ pub(super) fn targets() -> Vec<Target> {
         Answer::Refused("it is synced".into()),
     ];
     let staged = StagedKey { staged: super::large::staged(), rest: pieces[0].clone() };
+    let index = Index {
+        begun_ms: 1 << 40,
+        repeats: true,
+        namespaces: vec![NamespaceId(1)],
+        groups: vec![(KeptGroup::new(group, 1), 2)],
+    };
     vec![
         Target::new("backup-call", calls, Call::decode, Call::encode),
         Target::new("backup-answer", answers, Answer::decode, Answer::encode),
         Target::new("backup-holds", vec![vec![hold]], Hold::decode_all, |it| Hold::encode_all(it)),
+        Target::new("checkpoint-index", vec![index], |it| Index::decode(it), Index::encode)
+            .sealed(),
         Target::new("deletion-note", vec![note], DeletionNote::decode, DeletionNote::encode),
         Target::new("restore-progress", vec![progress], Progress::decode, Progress::encode),
         Target::new("restore-staged", vec![staged], decode_staged, encode_staged),

@@ -21,7 +21,8 @@ use flotilla_model::entry::SequenceGuard;
 use flotilla_model::keys;
 use flotilla_model::view::Row;
 use flotilla_raft::log::{Record, RecordKind};
-use flotilla_topology::ids::{ClusterId, GroupId, LogId};
+use flotilla_topology::api::RewindStart;
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId};
 
 const VERSION: u8 = 1;
 /// The longest reason of a refusal.
@@ -79,6 +80,9 @@ pub enum Call {
     /// Waits briefly until the group's namespace has every write that a peer has acknowledged so
     /// far. Any node answers, and one of release 0.2.0 refuses.
     CatchUp { group: GroupId, peer: ClusterId },
+    /// As [`Call::Open`], for the rows that this node has kept from before a rewind. The answer is
+    /// [`Answer::Gone`] if it has none, and a node of a release before 0.5.0 refuses.
+    OpenKept { session: u64, group: GroupId, before: RewindStart },
 }
 
 /// A node's answer.
@@ -146,6 +150,11 @@ impl Call {
                 start(7, 0, *group);
                 out.put_cluster(*peer);
             }
+            Call::OpenKept { session, group, before } => {
+                start(8, *session, *group);
+                out.put_u32(before.incarnation.0);
+                out.put_varint(before.at_ms);
+            }
         }
         out.into_bytes()
     }
@@ -153,7 +162,7 @@ impl Call {
     pub fn decode(payload: &Bytes) -> Result<Call, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;
-        let unknown = input.error("a backup request (0 to 7)");
+        let unknown = input.error("a backup request (0 to 8)");
         let (tag, session, group) = (input.u8()?, input.u64()?, input.group()?);
         let call = match tag {
             0 => Call::Map,
@@ -167,6 +176,10 @@ impl Call {
             }
             6 => Call::Step { group, step: Step::take(&mut input)? },
             7 => Call::CatchUp { group, peer: input.cluster()? },
+            8 => {
+                let before = RewindStart::new(Incarnation(input.u32()?), input.varint()?);
+                Call::OpenKept { session, group, before }
+            }
             _ => return Err(unknown),
         };
         input.finish()?;

@@ -8,10 +8,13 @@
 //! * Within a chunk the last write to a row wins, and a range delete precedes the rows written
 //!   after it.
 //! * An entry that cannot be decoded stops the replica, which would otherwise diverge silently.
+//! * The entry that starts a rewind is written only after a checkpoint of the state before it.
 
 use crate::replica::backup::BackupFlags;
+use crate::replica::checkpoints::{RewindCheckpoints, expects_rewind, rewind_started_by};
 use crate::replica::feed::Feed;
 use bytes::Bytes;
+use flotilla_base::threads::may_block;
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rocks::{Engine, EngineError};
 use flotilla_engine::rows::TabletRows;
@@ -23,6 +26,7 @@ use flotilla_model::{keys, synced};
 use flotilla_raft::{
     Applied, Body, Committed, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine,
 };
+use flotilla_topology::api::RewindStart;
 use flotilla_topology::ids::{GroupId, LogId, Origin, ReplicaId};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -65,6 +69,9 @@ pub struct Machine {
     bytes: u64,
     published: watch::Sender<AppliedState>,
     feed: Arc<Feed>,
+    checkpoints: Option<Arc<RewindCheckpoints>>,
+    /// The next entries may wait for a checkpoint.
+    expects_rewind: bool,
 }
 
 impl Machine {
@@ -98,7 +105,39 @@ impl Machine {
             watch::channel(AppliedState { backup, ..state_of(&meta, since, 0) });
         let engine = engine.clone();
         let feed = Arc::new(Feed::after(meta.applied.index));
-        Ok((Machine { engine, group, home, meta, since, bytes: 0, published, feed }, watch))
+        let machine = Machine {
+            engine,
+            group,
+            home,
+            meta,
+            since,
+            bytes: 0,
+            published,
+            feed,
+            checkpoints: None,
+            expects_rewind: false,
+        };
+        Ok((machine, watch))
+    }
+
+    /// Has the replica keep its rows there before each rewind.
+    pub fn with_checkpoints(self, checkpoints: Option<Arc<RewindCheckpoints>>) -> Machine {
+        let expects_rewind = expects_rewind(&self.rows(), self.home.incarnation);
+        Machine { checkpoints, expects_rewind, ..self }
+    }
+
+    fn rows(&self) -> TabletRows {
+        TabletRows::new(&self.engine, self.meta.tablet)
+    }
+
+    /// Keeps the rows that have been written so far.
+    #[cold]
+    fn keep_before_rewind(&self, start: RewindStart) {
+        let Some(checkpoints) = &self.checkpoints else { return };
+        let (group, rows) = (self.group, self.rows());
+        if let Err(error) = may_block(|| checkpoints.keep(&self.engine, (group, &rows), start)) {
+            tracing::warn!(%group, %error, "rewinding this replica without a checkpoint");
+        }
     }
 
     /// The feed that receives the messages of applied entries.
@@ -107,8 +146,17 @@ impl Machine {
     }
 
     /// Writes rows atomically with the group's applied position.
-    fn write(&self, ops: Vec<RowOp>) -> Result<(), EngineError> {
-        let Machine { engine, group, meta, .. } = self;
+    fn write(
+        &self,
+        meta: &GroupMeta,
+        ops: Vec<RowOp>,
+        backup: BackupFlags,
+    ) -> Result<(), EngineError> {
+        if backup.loading {
+            // Before the rows, so that a read that has seen one of them sees this too.
+            self.published.send_modify(|state| state.backup.loading = true);
+        }
+        let Machine { engine, group, .. } = self;
         let full = |key: Bytes| meta.tablet.key(&key);
         if !ops.iter().any(|op| matches!(op, RowOp::DeleteRange { .. })) {
             let changes = ops.into_iter().filter_map(|op| match op {
@@ -161,7 +209,7 @@ impl StateMachine for Machine {
                 self.bytes += bytes.len() as u64;
                 level = level.max(Entry::level_of(bytes));
             }
-            let (guard, clock) = (self.meta.fence, self.meta.clock);
+            let GroupMeta { applied, fence: guard, clock, own, .. } = self.meta;
             let (outcome, mut ops) = self
                 .meta
                 .take(self.home, committed)
@@ -173,6 +221,11 @@ impl StateMachine for Machine {
                     "an entry that the sequence guard rejects has no effect"
                 );
             }
+            if let Some(incarnation) = rewind_started_by(&ops) {
+                let before = GroupMeta { applied, fence: guard, clock, own, ..self.meta.clone() };
+                self.write(&before, std::mem::take(&mut all), backup)?;
+                self.keep_before_rewind(RewindStart::new(incarnation, self.meta.clock.ms()));
+            }
             if let Some(since) = synced::switched_by(&ops)? {
                 tracing::info!(group = %self.group, stamp = %since, "sync is enabled");
                 self.since = Some(since);
@@ -182,11 +235,10 @@ impl StateMachine for Machine {
             all.extend(ops);
             outcomes.push(outcome);
         }
-        if backup.loading {
-            // Before the rows, so that a read that has seen one of them sees this too.
-            self.published.send_modify(|state| state.backup.loading = true);
+        self.write(&self.meta, all, backup)?;
+        if self.expects_rewind {
+            self.expects_rewind = expects_rewind(&self.rows(), self.home.incarnation);
         }
-        self.write(all)?;
         let state = state_of(&self.meta, self.since, self.bytes);
         self.published.send_replace(AppliedState { level, backup, ..state });
         // In a new term readers must move on to the new leader.
@@ -207,7 +259,7 @@ impl StateMachine for Machine {
 
     fn may_wait(&self, entries: &[Committed]) -> bool {
         let ranges = |entry: &Committed| matches!(&entry.body, Body::Normal(bytes) if Entry::deletes_ranges(bytes));
-        self.engine.is_full() || entries.iter().any(ranges)
+        self.expects_rewind || self.engine.is_full() || entries.iter().any(ranges)
     }
 
     fn make_room(&mut self) -> io::Result<()> {

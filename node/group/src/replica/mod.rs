@@ -30,6 +30,8 @@ mod feed;
 
 mod backup;
 
+pub mod checkpoints;
+
 mod apply;
 
 mod barrier;

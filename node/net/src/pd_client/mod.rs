@@ -16,7 +16,7 @@ use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::{checked_json, files};
 use flotilla_topology::api::{
-    Call, ClusterMap, LockedKey, NodeLoad, PdRequest, PdResponse, Response,
+    Call, ClusterMap, LockedKey, NodeCheckpoint, NodeLoad, PdRequest, PdResponse, Response,
 };
 use flotilla_topology::ids::{Epoch, GroupId, Role};
 use parking_lot::Mutex;
@@ -100,6 +100,7 @@ struct Core {
     process: u64,
     unprotected: AtomicBool,
     locked_keys: Mutex<Vec<LockedKey>>,
+    checkpoints: Mutex<Vec<NodeCheckpoint>>,
     load: Mutex<Option<NodeLoad>>,
     pds: Mutex<Pds>,
     map_file: Option<PathBuf>,
@@ -134,6 +135,7 @@ impl PdClient {
             process: *PROCESS,
             unprotected: AtomicBool::new(false),
             locked_keys: Mutex::default(),
+            checkpoints: Mutex::default(),
             load: Mutex::default(),
             pds: Mutex::new(Pds { configured: addrs, clients }),
             map_file: None,
@@ -177,6 +179,11 @@ impl PdClient {
     /// Tells PD with every later call which keys a restore has locked.
     pub fn report_locked_keys(&self, keys: Vec<LockedKey>) {
         *self.core.locked_keys.lock() = keys;
+    }
+
+    /// Tells PD with every later heartbeat what the node has kept from before rewinds.
+    pub fn report_checkpoints(&self, checkpoints: Vec<NodeCheckpoint>) {
+        *self.core.checkpoints.lock() = checkpoints;
     }
 
     /// Tells PD these sizes and loads with the node's next heartbeat.
@@ -270,6 +277,7 @@ impl Core {
         call.unprotected = self.unprotected.load(Ordering::Relaxed);
         call.locked_keys = self.locked_keys.lock().clone();
         if matches!(request, PdRequest::NodeHeartbeat { .. }) {
+            call.checkpoints = self.checkpoints.lock().clone();
             call.load = self.load.lock().take();
         }
         let payload = serde_json::to_vec(&call)

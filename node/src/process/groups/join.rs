@@ -151,7 +151,11 @@ pub(super) async fn send_heartbeats(
             // The scan may wait for the disk, which a heartbeat must not.
             if scan.as_ref().is_none_or(JoinHandle::is_finished) {
                 let (pd, groups) = (pd.clone(), keeper.places.groups());
-                let report = move || pd.report_locked_keys(archives::locked_keys(&groups));
+                let checkpoints = keeper.places.backups.checkpoints.get().cloned();
+                let report = move || {
+                    pd.report_locked_keys(archives::locked_keys(&groups));
+                    pd.report_checkpoints(checkpoints.map(|it| it.report()).unwrap_or_default());
+                };
                 scan = Some(tokio::task::spawn_blocking(report));
             }
             pd.report_load(keeper.monitor.load());

@@ -16,21 +16,26 @@ use flotilla_group::messages::backup::{
 use flotilla_group::messages::exec::Outcome;
 use flotilla_group::messages::transaction::Ask;
 use flotilla_group::replica::Group;
+use flotilla_group::replica::checkpoints::{KeptRows, RewindCheckpoints};
 use flotilla_model::keys;
 use flotilla_model::view::Rows;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_raft::log::{Log, LogStore};
+use flotilla_topology::api::RewindStart;
 use flotilla_topology::ids::{GroupId, LogId};
 use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 /// Snapshots that a node keeps: two backups of the largest cluster.
 const SNAPSHOTS_MAX: usize = 4096;
+/// Of those, the ones from checkpoints. Each opens a RocksDB, and a backup reads four at a time.
+const KEPT_SNAPSHOTS_MAX: usize = 16;
 /// A snapshot pins deleted data on disk, so one that is not renewed for this long is released.
 const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(60);
 /// How long a batch of an in-place restore waits for the writes of other clusters.
@@ -42,13 +47,18 @@ const ANSWER_BYTES: usize = 1 << 20;
 /// A larger entry is sent in parts of this size, which fit a reply to a Redis client.
 const ENTRY_PART_BYTES: usize = 8 << 20;
 
-/// The rows of a snapshot, and when it was last renewed.
-type Snapshot = (Arc<FrozenRows>, Instant);
+struct Snapshot {
+    rows: Arc<dyn Rows + Send + Sync>,
+    renewed: Instant,
+    /// The checkpoint that has the rows, unless the live store does.
+    checkpoint: Option<PathBuf>,
+}
 
 /// The node's stores, and the snapshots that backups are reading.
 #[derive(Default)]
 pub(crate) struct Backups {
     stores: OnceLock<Stores>,
+    pub(crate) checkpoints: OnceLock<Arc<RewindCheckpoints>>,
     snapshots: Mutex<BTreeMap<(u64, GroupId), Snapshot>>,
 }
 
@@ -65,9 +75,11 @@ impl Backups {
         self.stores.get_or_init(|| Stores { engine, logs, standalone });
     }
 
-    /// Releases the snapshots of backups that have stopped.
+    /// Releases the snapshots of backups that have stopped, and those of deleted checkpoints.
     pub(crate) fn trim(&self, now: Instant) {
-        self.snapshots.lock().retain(|_, (_, used)| now < *used + SNAPSHOT_IDLE_MAX);
+        self.snapshots.lock().retain(|_, Snapshot { renewed, checkpoint, .. }| {
+            now < *renewed + SNAPSHOT_IDLE_MAX && checkpoint.as_ref().is_none_or(|dir| dir.exists())
+        });
     }
 
     fn store<T>(&self, pick: impl Fn(&Stores) -> &Weak<T>) -> io::Result<Arc<T>> {
@@ -85,25 +97,48 @@ impl Backups {
         if let Some(reason) = unfinished::reason(group, &rows)? {
             return Ok(Answer::Refused(reason));
         }
-        let mut snapshots = self.snapshots.lock();
-        if snapshots.len() >= SNAPSHOTS_MAX {
-            return Ok(Answer::Refused("too many backups are running".to_owned()));
-        }
-        snapshots.insert((session, id), (Arc::new(rows), Instant::now()));
         let time_ms = barrier.clock_ms.max(meta.clock.ms());
-        Ok(Answer::At(Position { log_id: meta.applied, guard: meta.fence, time_ms }))
+        let position = Position { log_id: meta.applied, guard: meta.fence, time_ms };
+        let snapshot = Snapshot { rows: Arc::new(rows), renewed: Instant::now(), checkpoint: None };
+        Ok(self.hold((session, id), snapshot, position))
+    }
+
+    async fn open_kept(
+        &self,
+        session: u64,
+        group: GroupId,
+        before: RewindStart,
+    ) -> io::Result<Answer> {
+        let Some(checkpoints) = self.checkpoints.get().cloned() else { return Ok(Answer::Gone) };
+        let kept = blocking(move || checkpoints.rows(group, before)).await?;
+        let Some(KeptRows { rows, position, dir }) = kept else { return Ok(Answer::Gone) };
+        let snapshot =
+            Snapshot { rows: Arc::new(rows), renewed: Instant::now(), checkpoint: Some(dir) };
+        Ok(self.hold((session, group), snapshot, position))
+    }
+
+    fn hold(&self, id: (u64, GroupId), snapshot: Snapshot, position: Position) -> Answer {
+        let mut snapshots = self.snapshots.lock();
+        let kept = snapshots.values().filter(|it| it.checkpoint.is_some());
+        if snapshots.len() >= SNAPSHOTS_MAX
+            || (snapshot.checkpoint.is_some() && kept.count() >= KEPT_SNAPSHOTS_MAX)
+        {
+            return Answer::Refused("too many backups are running".to_owned());
+        }
+        snapshots.insert(id, snapshot);
+        Answer::At(position)
     }
 
     async fn rows(&self, snapshot: (u64, GroupId), from: Bytes) -> io::Result<Answer> {
-        let rows = self.snapshots.lock().get(&snapshot).map(|(rows, _)| rows.clone());
+        let rows = self.snapshots.lock().get(&snapshot).map(|it| it.rows.clone());
         let Some(rows) = rows else { return Ok(Answer::Gone) };
-        blocking(move || read_rows(rows.as_ref(), &from)).await
+        blocking(move || read_rows(&*rows, &from)).await
     }
 
     fn renew(&self, session: u64) {
         let (now, mut snapshots) = (Instant::now(), self.snapshots.lock());
         let of_session = snapshots.range_mut((session, GroupId(0))..=(session, GroupId(u32::MAX)));
-        of_session.for_each(|(_, (_, used))| *used = now);
+        of_session.for_each(|(_, snapshot)| snapshot.renewed = now);
     }
 
     async fn log(
@@ -237,6 +272,9 @@ impl Places {
             Call::Open { session, group } => {
                 let Some(group) = self.group(group) else { return Ok(None) };
                 backups.open(session, &group).await?
+            }
+            Call::OpenKept { session, group, before } => {
+                backups.open_kept(session, group, before).await?
             }
             Call::Rows { session, group, from } => backups.rows((session, group), from).await?,
             Call::Renew { session } => {

@@ -26,7 +26,8 @@ use std::io;
 /// The last row kind that is reserved for indexes over keys.
 const LAST_INDEX_KIND: u8 = 0x3F;
 
-/// Starts the rewind that PD has ordered, in the entry with this timestamp.
+/// Starts the rewind that PD has ordered, in the entry with this timestamp. Replicas recognise that
+/// entry by its rows, and first keep what they have: see `replica::checkpoints`.
 pub(crate) fn begin(
     view: &mut View<'_>,
     context: &GroupContext,
