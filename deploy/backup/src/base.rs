@@ -8,7 +8,7 @@ use crate::progress::Report;
 use crate::snapshots::{self, Reader};
 use crate::store::Store;
 use flotilla_group::messages::backup::Position;
-use flotilla_topology::api::{ClusterMap, GroupInfo, NamespaceInfo};
+use flotilla_topology::api::{ClusterMap, FailoverPolicy, GroupInfo, NamespaceInfo};
 use flotilla_topology::regions::History;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,29 +36,53 @@ pub async fn take(
     let policies = cluster.policies();
     let copy = async |info: &GroupInfo, reader: Reader<'_>| copy((store, id), info, reader).await;
     let mut copied = snapshots::copy_all(cluster, (id, &groups), report, copy).await?;
-    let describe = |info: &&NamespaceInfo| {
+    let described = namespaces.iter().map(|info| {
         let groups = cluster::groups_of(map, info);
-        Namespace {
-            id: info.id,
-            name: info.spec.name.clone(),
-            replicas: info.spec.replicas,
-            synced: info.spec.synced,
-            colocated: info.options.colocated,
-            publish: info.options.publish,
-            routing: info.options.routing,
-            expiration: info.options.expiration,
-            home: map.home_of(info.id).map(|home| home.name.clone()),
-            failover: policies.get(&info.spec.name).cloned(),
-            history: Some(History::of(map, &info.spec.name)),
-            stale_since_ms: stale.get(&info.id).copied(),
-            placement: map.placement.namespaces.get(&info.spec.name).cloned(),
-            groups: groups.iter().filter_map(|group| copied.remove(&group.id)).collect(),
-        }
-    };
+        let groups = groups.iter().filter_map(|group| copied.remove(&group.id)).collect();
+        let stale_since_ms = stale.get(&info.id).copied();
+        Namespace { stale_since_ms, ..describe(map, info, &policies, groups) }
+    });
+    let described = described.collect();
+    finish(cluster, map, described, (store, id)).await
+}
+
+/// A namespace with its present settings.
+pub(crate) fn describe(
+    map: &ClusterMap,
+    info: &NamespaceInfo,
+    policies: &BTreeMap<String, FailoverPolicy>,
+    groups: Vec<Snapshot>,
+) -> Namespace {
+    Namespace {
+        id: info.id,
+        name: info.spec.name.clone(),
+        replicas: info.spec.replicas,
+        synced: info.spec.synced,
+        colocated: info.options.colocated,
+        publish: info.options.publish,
+        routing: info.options.routing,
+        expiration: info.options.expiration,
+        home: map.home_of(info.id).map(|home| home.name.clone()),
+        failover: policies.get(&info.spec.name).cloned(),
+        history: Some(History::of(map, &info.spec.name)),
+        stale_since_ms: None,
+        before_rewind: None,
+        placement: map.placement.namespaces.get(&info.spec.name).cloned(),
+        groups,
+    }
+}
+
+/// Writes the manifest of namespaces whose rows have been copied.
+pub(crate) async fn finish(
+    cluster: &Cluster,
+    map: &ClusterMap,
+    namespaces: Vec<Namespace>,
+    (store, id): (&Store, u64),
+) -> Result<Manifest> {
     // The keys are worth having even while PD is down, or to a user that may not list the others.
     let users = cluster.users().await;
     let users = users.inspect_err(|error| tracing::warn!(%error, "the backup lacks the ACL users"));
-    let others = map.namespaces.iter().filter(|info| !namespaces.contains(info));
+    let others = map.namespaces.iter().filter(|info| namespaces.iter().all(|it| it.id != info.id));
     let manifest = Manifest {
         format: file::VERSION,
         id,
@@ -69,7 +93,7 @@ pub async fn take(
         incarnation: map.incarnation,
         left_out: others.map(|info| info.spec.name.clone()).collect(),
         users: users.ok(),
-        namespaces: namespaces.iter().map(describe).collect(),
+        namespaces,
     };
     if !store.create(MANIFEST, file::to_json(&manifest)).await? {
         let location = store.location();
@@ -91,7 +115,7 @@ pub fn settings_digest(cluster: &Cluster, map: &ClusterMap) -> u64 {
 }
 
 /// Writes the rows of one snapshot to files.
-async fn copy(
+pub(crate) async fn copy(
     (store, id): (&Store, u64),
     info: &GroupInfo,
     mut reader: Reader<'_>,

@@ -64,6 +64,10 @@ fn sample_manifest() -> Manifest {
         failover: Some(Default::default()),
         history: None,
         stale_since_ms: Some(3),
+        before_rewind: Some(crate::manifest::BeforeRewind {
+            incarnation: Incarnation(2),
+            missing_groups: vec![GroupId(1)],
+        }),
         placement: None,
         groups: vec![Snapshot { group, slots, position, time_ms: 5, rows: 1, files }],
     };

@@ -31,6 +31,8 @@ pub mod manifest;
 
 pub mod base;
 
+pub mod before_rewind;
+
 pub mod archive;
 
 pub mod point;

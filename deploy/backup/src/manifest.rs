@@ -83,11 +83,24 @@ pub struct Namespace {
     /// If the copy was stale: the time after which it may lack writes of the home, or 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_since_ms: Option<u64>,
+    /// Set if the rows come from the checkpoint of a rewind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before_rewind: Option<BeforeRewind>,
     /// The datacenters of its replicas and leaders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
     /// Its groups, in the order of their slots.
     pub groups: Vec<Snapshot>,
+}
+
+/// The rewind that has replaced the rows of a [`Namespace`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BeforeRewind {
+    /// The incarnation in which it began.
+    pub incarnation: Incarnation,
+    /// The groups that are empty in this backup, because no node provided them.
+    pub missing_groups: Vec<GroupId>,
 }
 
 /// The rows of a group at one position of its log.
@@ -121,6 +134,17 @@ pub struct RowFile {
 impl Namespace {
     /// A warning if the copy was stale.
     pub fn stale_warning(&self) -> Option<String> {
+        if let Some(BeforeRewind { incarnation, missing_groups }) = &self.before_rewind {
+            let gaps = match missing_groups.len() {
+                0 => String::new(),
+                missing => format!(", and all keys of {missing} of its groups"),
+            };
+            return Some(format!(
+                "namespace `{}` is from before rewind {incarnation}: it may have writes that a \
+                 failover cut off, and lacks later ones{gaps}",
+                self.name.escape_debug()
+            ));
+        }
         let lacks = match self.stale_since_ms? {
             0 => "any write of the home".to_owned(),
             ms => format!("the writes after {}", flotilla_base::time::format_time(ms)),

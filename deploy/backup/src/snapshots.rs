@@ -3,6 +3,8 @@
 //! All snapshots are taken before any is read, so their times are close together however long the
 //! reading takes. Nothing is written to the cluster.
 
+pub(crate) mod kept;
+
 use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, groups_of, unexpected};
 use crate::error::{Error, Result};
 use crate::progress::{Phase, Report};

@@ -1,6 +1,7 @@
 //! `flotilla backup`: takes a backup, writes a continuous archive, or inspects either.
 
 pub mod access;
+mod before_rewind;
 
 use crate::admin::period::parse_period;
 use crate::exit::Exit;
@@ -34,6 +35,10 @@ pub struct BackupArgs {
     /// Back up a namespace, with a warning, although it has lost or never received a peer's data.
     #[arg(long, requires = "out", conflicts_with = "follow")]
     allow_incomplete: bool,
+    /// Back up what the cluster had before this rewind, whose number `flotilla status` shows.
+    #[arg(long, value_name = "NUMBER", requires = "out",
+        conflicts_with_all = ["follow", "if_missing", "node", "list", "release"])]
+    before_rewind: Option<u32>,
     /// Read every file and check it: of the backup that --out writes, or of the one at DIR.
     #[arg(long, value_name = "DIR", num_args = 0..=1, group = "what",
         value_parser = access::location)]
@@ -84,10 +89,20 @@ pub fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
 #[derive(Default)]
 struct Outcome {
     changed: bool,
-    /// Why namespaces are missing from the backup.
+    /// Why namespaces or groups are missing from the backup.
     left_out: Vec<Error>,
     /// Which namespaces are stale.
     warnings: Vec<String>,
+}
+
+impl Outcome {
+    /// Fails if some of these `parts` were left out.
+    fn check_whole(&self, parts: &str) -> anyhow::Result<()> {
+        let Some((last, others)) = self.left_out.split_last() else { return Ok(()) };
+        eprintln!("warning: the backup lacks the following {parts}, and holds all others");
+        others.iter().for_each(|error| eprintln!("error: {error}"));
+        Err(exit(last.clone()))
+    }
 }
 
 /// Backs up those of these namespaces, or of all, that are whole.
@@ -139,6 +154,9 @@ async fn exists(args: &BackupArgs, cluster: &Cluster, store: &Store) -> anyhow::
 }
 
 async fn back_up(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
+    if let Some(rewind) = args.before_rewind {
+        return before_rewind::back_up(args, out, rewind).await;
+    }
     let cluster = args.common.open(false).await?.allowing_incomplete(args.allow_incomplete);
     if args.common.dry_run() {
         return dry_run(args, &cluster, out).await;
@@ -151,17 +169,18 @@ async fn back_up(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
     }
     let outcome = take(&cluster, &store, &args.namespace).await.map_err(exit)?;
     show(args, &store, &outcome).await?;
-    let Some((last, others)) = outcome.left_out.split_last() else { return Ok(()) };
-    eprintln!("warning: the backup lacks the following namespaces, and holds all others");
-    others.iter().for_each(|error| eprintln!("error: {error}"));
-    Err(exit(last.clone()))
+    outcome.check_whole("namespaces")
+}
+
+fn may_exist(location: &str) -> bool {
+    location.contains("://") || std::path::Path::new(location).exists()
 }
 
 async fn dry_run(args: &BackupArgs, cluster: &Cluster, out: &str) -> anyhow::Result<()> {
     let map = cluster.map();
     let chosen = cluster::select(&map, &args.namespace).map_err(exit)?;
     let mut changed = true;
-    if out.contains("://") || std::path::Path::new(out).exists() {
+    if may_exist(out) {
         let store = args.s3.open(out, false)?;
         if args.follow {
             archive::plan(&store, cluster).await.map_err(exit)?;
@@ -170,17 +189,21 @@ async fn dry_run(args: &BackupArgs, cluster: &Cluster, out: &str) -> anyhow::Res
         }
     }
     let names: Vec<&str> = chosen.iter().map(|it| it.spec.name.as_str()).collect();
+    print_plan(args, (&map.name, names), out, changed);
+    Ok(())
+}
+
+fn print_plan(args: &BackupArgs, (cluster, names): (&str, Vec<&str>), out: &str, changed: bool) {
     if args.common.json {
         let plan =
             json!({ "changed": changed, "dry_run": true, "location": out, "namespaces": names });
         println!("{plan:#}");
     } else if changed {
-        println!("would write namespaces {} of `{}` to {out}", join_names(names), map.name);
+        println!("would write namespaces {} of `{cluster}` to {out}", join_names(names));
         println!("dry run: nothing was done");
     } else {
         println!("{out} holds this backup already: nothing changes");
     }
-    Ok(())
 }
 
 async fn follow(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
@@ -285,6 +308,7 @@ mod tests {
         for good in [
             "--out d --state s.json --cluster east --namespace a --namespace 0 --verify --json",
             "--out s3://b/p --node h:1 --user u --password-file f --follow --keep 7d",
+            "--out d --before-rewind 2 --namespace a --allow-incomplete --verify",
             "--verify d",
             "--list d --json",
             "--release 00ff --pd-rpc h:1 --ca a --cert b --key c --dry-run",
@@ -298,6 +322,9 @@ mod tests {
             "--out d --node h:1 --state s.json",
             "--out d --user u",
             "--release xyz",
+            "--out d --before-rewind 2 --follow",
+            "--out d --before-rewind 2 --node h:1",
+            "--list d --before-rewind 2",
             "--list d --out e",
         ] {
             assert!(!parses::<BackupArgs>(bad), "{bad}");

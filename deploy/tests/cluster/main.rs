@@ -67,6 +67,7 @@ mod release;
 mod replaced;
 mod returning_regions;
 mod returns;
+mod rewind_checkpoints;
 mod rolling_restart;
 mod scaling;
 mod scripts;
