@@ -411,7 +411,8 @@ pub(super) fn unknown() -> Reply {
     crate::server::failures::count();
     unknown_outcome(
         "UNKNOWN outcome: the leader stopped responding; this command may have been applied or \
-         may yet be: read before you retry it",
+         may yet be: read before you retry it; with --wait-regions, \
+         trust that read only if WAITDC 1 1000 then returns 1 or more",
     )
 }
 

@@ -254,7 +254,8 @@ impl PlannedCommand {
             // A plain error would mean "not applied", but the command was partly applied.
             (Some(reply), _) if self.wrote && !reply.may_have_written() => unknown_outcome(
                 "UNKNOWN outcome: some keys were written, or may have been, and those of another \
-                 group were not: read before you retry it",
+                 group were not: read before you retry it; with --wait-regions, \
+                 trust that read only if WAITDC 1 1000 then returns 1 or more",
             ),
             (Some(reply), _) => reply,
             (None, Merge::Whole) => Reply::error("ERR this command was not executed"),

@@ -45,7 +45,8 @@ impl Deadline {
         match writes {
             true => super::unknown_outcome(
                 "UNKNOWN outcome: no result within reply_deadline_ms; this command may have been \
-                 applied or may yet be: read before you retry it",
+                 applied or may yet be: read before you retry it; with --wait-regions, \
+                 trust that read only if WAITDC 1 1000 then returns 1 or more",
             ),
             false => Reply::error("TRYAGAIN not read: no result within reply_deadline_ms"),
         }

@@ -35,6 +35,7 @@ pub(super) fn targets() -> Vec<Target> {
         undone: vec![Gap { after: Hlc(4), before: Hlc(9) }],
         ..LocalRow::default()
     };
+    let locals = vec![LocalRow { closed_at: Hlc(12), ..local.clone() }, local];
     let dependency = Dependency(sample::mark());
     let left = vec![SlotRange::partition(0, 3), SlotRange::partition(2, 3)];
     let checkpoint = AuditCheckpoint { own: origin, peer: origin, saved_ms: 900, left };
@@ -54,8 +55,7 @@ pub(super) fn targets() -> Vec<Target> {
         cut: SyncSnapshotMeta { home: Some(Box::new(row.clone())), histories, ..sample::cut() },
     };
     vec![
-        Target::new("local home row", vec![local], |b| LocalRow::decode(b), LocalRow::encode)
-            .sealed(),
+        Target::new("local home row", locals, |b| LocalRow::decode(b), LocalRow::encode).sealed(),
         Target::new("notice", notices.into(), |b| NoticeRequest::decode(b), NoticeRequest::encode),
         Target::new(
             "audit checkpoints",

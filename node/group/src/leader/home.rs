@@ -5,6 +5,10 @@
 //! not applied, so that the router retries it. Reads, messages, indexes and function libraries are
 //! allowed everywhere, and so is a script up to its first write. An automatic home without its
 //! lease is like one that is not open yet, and answers `-TRYAGAIN` once the lease counts as lost.
+//!
+//! Under `--wait-regions`, a command that may write never succeeds because of an unconfirmed write,
+//! even if it changes nothing. An open group holds its reply (`replica::lease`). A closed one does
+//! not evaluate it while such a write may exist.
 
 use super::blocking::{WAIT_MAX, Wait, WaitResult};
 use super::{Leader, LeaderClock, Work};
@@ -46,6 +50,12 @@ pub(super) struct WriteGate {
     /// Set in an open home that needs a lease.
     guarded: Option<Arc<Guarded>>,
     lease: LeaseState,
+    /// The policy has `--wait-regions`.
+    waits: bool,
+    /// No client's write is later. It is kept current only in an automatic home.
+    last_write: Hlc,
+    /// How far a peer has confirmed the group's writes, by the node's polls.
+    delivered: Hlc,
 }
 
 /// Whether the node holds the lease that an automatic home needs.
@@ -87,8 +97,8 @@ pub(crate) fn may_write(work: &Work) -> bool {
     fn in_ask(ask: &Ask) -> bool {
         match ask {
             Ask::Transact(transaction) => transaction.commands().any(may_write_keys),
-            Ask::Transfer(_, ask) => in_ask(ask),
-            Ask::WriteAndWatch(_) => true,
+            // A step that only reads is part of a command that writes.
+            Ask::Transfer(..) | Ask::WriteAndWatch(_) => true,
             Ask::Backup(step) => step.restores(),
             Ask::Watch(_) | Ask::Events(_) | Ask::Deletion(_) => false,
         }
@@ -140,12 +150,24 @@ impl WriteGate {
 
     /// The error for a write, if another cluster is the home or the lease is lost.
     pub(super) fn refusal_of(&self, command: &Command) -> Option<Reply> {
-        if !self.refuses() || !writes_keys(command) {
-            return None;
-        }
+        (self.refuses() && writes_keys(command)).then(|| self.refuse())
+    }
+
+    /// Counts a refusal, and returns its error.
+    pub(super) fn refuse(&self) -> Reply {
         metrics::counter!("flotilla_home_refused_writes_total").increment(1);
         let of_lease = if self.lease == LeaseState::Unconfirmed { no_region } else { no_lease };
-        Some(self.refusal.clone().unwrap_or_else(of_lease))
+        self.refusal.clone().unwrap_or_else(of_lease)
+    }
+
+    /// Whether [`WriteGate::note_write`] must follow the evaluation of this work.
+    pub(super) fn tracks(&self, work: &Work) -> bool {
+        self.is_guarded() && !self.is_closed() && may_write(work)
+    }
+
+    /// Records the group's clock after work that may have written.
+    pub(super) fn note_write(&mut self, clock: Hlc) {
+        self.last_write = clock;
     }
 }
 
@@ -165,8 +187,20 @@ impl Leader {
             tracing::info!(%group, home = %name, epoch, open = !closed, "following the home");
         }
         let refusal = (!is_here).then(|| read_only(&row.statement.name));
-        let guarded = Some(Guarded::of(&row, LocalRow::read(&view)?.guard));
+        let LocalRow { guard, closed_at, .. } = LocalRow::read(&view)?;
+        // A new leader, or one that needed no lease, has not tracked the writes so far.
+        let last_write = if self.gate.closed || self.gate.is_guarded() {
+            self.gate.last_write
+        } else if row.open_in.is_some() {
+            self.run.clock_at(0)
+        } else {
+            closed_at
+        };
+        let (waits, guarded) = (guard.waits, Some(Guarded::of(&row, guard)));
         self.gate = WriteGate {
+            waits,
+            last_write,
+            delivered: self.gate.delivered,
             guarded: guarded.filter(|it| is_open && it.guard.automatic).map(Arc::new),
             lease: LeaseState::Held,
             closed,
@@ -187,6 +221,26 @@ impl Leader {
     /// Call it before each piece of work while the group is [`guarded`](Leader::guarded).
     pub(crate) fn set_lease(&mut self, lease: LeaseState) {
         self.gate.lease = lease;
+    }
+
+    /// Whether the group needs a lease or the confirmations of its peers.
+    pub(crate) fn needs_permission(&self) -> bool {
+        self.gate.is_guarded() || self.gate.waits
+    }
+
+    /// Takes note of how far a peer has confirmed the group's writes.
+    pub(crate) fn set_delivered(&mut self, delivered: Hlc) {
+        self.gate.delivered = delivered;
+    }
+
+    /// Whether the group is closed, and may hold a client's write that a takeover would undo.
+    pub(super) fn is_closed_unconfirmed(&mut self, rows: &dyn Rows) -> io::Result<bool> {
+        let WriteGate { waits, last_write, delivered, .. } = self.gate;
+        if !waits || !self.gate.is_closed() || last_write <= delivered {
+            return Ok(false);
+        }
+        let view = View::new(rows, &mut self.run.overlay);
+        Ok(last_write > home::unconfirmed::confirmed_until(&view, self.context.origin.cluster)?)
     }
 
     /// As [`Leader::load_home`], after a change that may have closed the group.
@@ -287,19 +341,32 @@ impl Leader {
         let Some(refusal) = commands.find_map(|command| self.gate.refusal_of(command)) else {
             return Admission::Evaluate;
         };
+        self.record_refusal((job, index), refusal)
+    }
+
+    fn record_refusal(&mut self, (job, index): (JobId, usize), refusal: Reply) -> Admission {
         self.run.record(job, index, refusal);
         self.run.add(job, index, None, false);
         Admission::Refused
     }
 
-    /// The same for a transaction, which is refused as a whole, or a step of MOVE.
+    /// The same for a transaction, which is refused as a whole, or a step of a transfer.
     #[cold]
-    pub(super) fn admit_ask_closed(&mut self, job: JobId, ask: &Ask) -> Admission {
-        match ask {
+    pub(super) fn admit_ask_closed(
+        &mut self,
+        rows: &dyn Rows,
+        job: JobId,
+        ask: &Ask,
+    ) -> io::Result<Admission> {
+        Ok(match ask {
             Ask::Transact(transaction) => self.admit_closed((job, 0), transaction.commands()),
             Ask::WriteAndWatch(command) => self.admit_closed((job, 0), [command]),
+            Ask::Transfer(..) if self.is_closed_unconfirmed(rows)? => match self.gate.refuses() {
+                true => self.record_refusal((job, 0), self.gate.refuse()),
+                false => Admission::NotApplied,
+            },
             _ => Admission::Evaluate,
-        }
+        })
     }
 
     /// Turns away a client that waits in order to write, if the group is closed. Outside the home

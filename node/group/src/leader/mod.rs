@@ -275,7 +275,11 @@ impl Leader {
             let Some(admitted) = self.admit_while_loading(work) else { return Ok(()) };
             work = admitted;
         }
+        let is_tracked = self.gate.tracks(&work);
         self.work(rows, clock, work)?;
+        if is_tracked {
+            self.gate.note_write(self.run.clock_at(0));
+        }
         self.wake(rows, clock, false)
     }
 

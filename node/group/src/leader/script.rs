@@ -135,6 +135,9 @@ impl Leader {
             Ok(allowed) => allowed,
             Err(reply) => return Ok(Ended::Replied(reply)),
         };
+        if may_write && self.is_closed_unconfirmed(rows)? {
+            return Ok(Ended::Replied(self.gate.refuse()));
+        }
         draft.slot = draft.slot.or_else(|| call.keys.first().map(|key| self.policy.slot(key)));
         let invocation = Invocation {
             keys: call.keys,

@@ -155,7 +155,7 @@ impl Leader {
         ask: &Ask,
         job: JobId,
     ) -> io::Result<()> {
-        if self.gate.is_closed() && self.admit_ask_closed(job, ask) != Admission::Evaluate {
+        if self.gate.is_closed() && self.admit_ask_closed(rows, job, ask)? != Admission::Evaluate {
             return Ok(());
         }
         match ask {

@@ -471,7 +471,7 @@ impl Evaluator {
         let Queued { mut work, provisional, .. } = queued;
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };
-        if leader.guarded().is_some() {
+        if leader.needs_permission() {
             self.lease.admit(leader, &mut work, provisional, &self.applied);
         }
         let evaluated = leader.evaluate(&self.rows, clock, work);

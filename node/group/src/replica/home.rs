@@ -45,6 +45,12 @@ impl Group {
         guard::report(&View::new(&self.rows(), &mut Overlay::new()), &self.context, clock)
     }
 
+    /// Whether the group is an open home, or was one and no peer has confirmed its last entries.
+    pub fn may_have_unconfirmed_writes(&self) -> io::Result<bool> {
+        let own = self.context.origin.cluster;
+        home::unconfirmed::may_exist(&View::new(&self.rows(), &mut Overlay::new()), own)
+    }
+
     /// Since when the log may be shipped: since sync was enabled, or the data was last discarded.
     pub fn shippable(&self) -> io::Result<Synced> {
         let row = HomeRow::read(&View::new(&self.rows(), &mut Overlay::new()))?;

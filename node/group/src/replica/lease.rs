@@ -110,6 +110,7 @@ impl LeaseSlot {
         provisional: Option<oneshot::Sender<Reply>>,
         applied: &watch::Receiver<AppliedState>,
     ) {
+        leader.set_delivered(self.0.borrow().delivered.unwrap_or(Hlc::ZERO));
         let Some(guarded) = leader.guarded().cloned() else { return };
         let state = self.0.borrow().state(&guarded);
         leader.set_lease(state);

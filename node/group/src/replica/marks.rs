@@ -100,9 +100,7 @@ impl Group {
         let (own, now_ms) = (self.context.origin.cluster, clock::wall_ms());
         let mut delivered = BTreeMap::new();
         for floor in self.link_floors()? {
-            // A full sync pins a position that the peer lacks, and notes what it really has.
-            let pinned = floor.vector.iter().find(|(cluster, _)| *cluster == own);
-            let ms = pinned.map_or(floor.closed, |(_, stamp)| *stamp).hlc.ms().min(now_ms);
+            let ms = floor.delivered(own).ms().min(now_ms);
             let ms = ms.checked_sub(receipts::margin_ms(&self.context));
             delivered.extend(ms.map(|ms| (floor.peer, ms)));
         }

@@ -155,7 +155,7 @@ async fn migrate_key(
     // Without REPLACE, a second attempt could not tell our first copy from another client's key.
     for _ in 0..if migration.replace { ATTEMPTS_MAX } else { 1 } {
         let watches = if migration.copy { Vec::new() } else { source.watch().await? };
-        let Some(dumped) = source.dump(Id::Pttl).await? else { return Ok(Ok(())) };
+        let Some(dumped) = source.dump_confirmed(Id::Pttl).await? else { return Ok(Ok(())) };
         let target = match target {
             Some(target) => target,
             None => target.insert(Target::open(migration).await?),

@@ -112,6 +112,14 @@ impl KeyAt<'_> {
         }
     }
 
+    /// As [`KeyAt::dump`], for a command that may write nothing in this namespace. As a step of a
+    /// transfer, the read waits for `--wait-regions` like a write.
+    pub(super) async fn dump_confirmed(self, expiry: Id) -> Result<Option<Dumped>, Reply> {
+        let has_home = self.map.home_of(self.session.namespace).is_some();
+        let source = if has_home { self.in_step(TransferStep::MoveFrom) } else { self };
+        source.dump(expiry).await
+    }
+
     /// Deletes the key unless it has changed since it was watched; false if it may have.
     pub(super) async fn delete(self, watches: Vec<Watch>) -> Result<bool, Reply> {
         match self.transact(watches, vec![command(Id::Del, [self.key.clone()])]).await {
@@ -233,7 +241,7 @@ impl Router {
             place(map, session, args[1..3].iter())?;
             source.transact(Vec::new(), vec![options.within_namespace(args)]).await
         } else {
-            let Some(dumped) = source.dump(Id::PexpireTime).await? else {
+            let Some(dumped) = source.dump_confirmed(Id::PexpireTime).await? else {
                 return Ok(Reply::Int(0));
             };
             let session = SessionView { namespace: options.target, ..session };

@@ -67,17 +67,26 @@ impl Places {
         tokio::spawn(stop.clone().run_until_cancelled_owned(follow(self.clone(), pd, file)));
     }
 
-    /// The name and the first group of a namespace whose home is here, if its definitions wait.
+    /// The name and the first group of a namespace, if its definitions wait here: in its home, and
+    /// in a former home whose last changes no peer has confirmed.
     pub(in crate::router) fn awaited_home<'a>(
         &self,
         map: &'a ClusterMap,
         namespace: NamespaceId,
     ) -> Option<(&'a str, GroupId)> {
         let info = map.namespaces.iter().find(|it| it.id == namespace)?;
-        let (name, is_here) =
-            (info.spec.name.as_str(), self.condition(map, info)?.0 == map.cluster);
+        let (name, home) = (info.spec.name.as_str(), self.condition(map, info)?.0);
         let first = map.groups.iter().find(|it| it.namespace == namespace)?;
-        (is_here && self.awaited.names.lock().contains(name)).then_some((name, first.id))
+        let was_here = || match self.group(first.id) {
+            Some(group) => group.may_have_unconfirmed_writes().unwrap_or(true),
+            None => map.home_of(namespace).is_some_and(|it| {
+                let was_replaced = it.failed_over_from == Some(map.cluster);
+                it.home.cluster == map.cluster
+                    || (was_replaced && self.unlinked(map, namespace).contains(&home))
+            }),
+        };
+        let waits = self.awaited.names.lock().contains(name);
+        (waits && (home == map.cluster || was_here())).then_some((name, first.id))
     }
 
     /// Whether this is the first group of a namespace whose definitions wait.

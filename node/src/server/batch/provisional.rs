@@ -62,7 +62,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             failures::count();
             let unknown = unknown_outcome(
                 "UNKNOWN outcome: no confirmation arrived in time; this transaction may have been \
-                 applied: read before you retry it",
+                 applied: read before you retry it; with --wait-regions, \
+                 trust that read only if WAITDC 1 1000 then returns 1 or more",
             );
             self.session.shared.stats.error(&unknown);
             if let Some(reply) = &mut self.answers[position].reply {

@@ -79,7 +79,8 @@ async fn transactions_execute_before_earlier_replies_are_released() {
             release.send(is_released).unwrap();
         }
         let unknown = "-UNKNOWN outcome: no confirmation arrived in time; this transaction may \
-                       have been applied: read before you retry it";
+                       have been applied: read before you retry it; with --wait-regions, \
+                       trust that read only if WAITDC 1 1000 then returns 1 or more";
         for exec in ["*1\r\n+OK", unknown, "*1\r\n+OK"] {
             client.expect(&format!("+OK\r\n+QUEUED\r\n{exec}\r\n$-1\r\n")).await;
         }

@@ -1,10 +1,12 @@
 use super::*;
 use crate::leader::Work;
 use crate::messages::exec::Outcome;
-use crate::messages::sync::{RemoteBatch, RemoteEffect};
+use crate::messages::script::seal_unrestricted;
+use crate::messages::sync::{AckedPosition, RemoteBatch, RemoteEffect};
 use crate::sync::full::import_request::SyncSnapshotMeta;
 use crate::sync::live_set::LiveSet;
-use crate::testing::{GROUP, HOME, Solo, command, words};
+use crate::testing::{GROUP, HOME, Solo, command, show, words};
+use flotilla_failover::policy::Guard;
 use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::ids::{ClusterId, LogId, NamespaceId, Origin};
 use flotilla_topology::slot::SlotRange;
@@ -56,6 +58,29 @@ impl Solo {
         };
         self.submit(Work::Remote { batch, answer: oneshot::channel().0 });
         self.land();
+    }
+
+    /// An open strict home with one peer.
+    fn strict() -> Solo {
+        let mut solo = Solo::linked(&[2]);
+        let guard =
+            Guard { version: 1, automatic: true, waits: true, strict: true, ..Guard::default() };
+        let request = NoticeRequest {
+            group: GROUP,
+            incarnation: HOME.incarnation,
+            notice: Notice::Guard(guard),
+        };
+        solo.assign(1, 1);
+        solo.submit(Work::Notice { request, answer: oneshot::channel().0 });
+        solo.land();
+        solo.hear(2, &statement(1, 1));
+        solo
+    }
+
+    /// Runs a script that only reads `k`.
+    fn read_by_script(&mut self, name: &str) -> String {
+        let script = command(&format!("{name} return(redis.call('exists',KEYS[1])) 1 k"));
+        show(&self.exec(vec![seal_unrestricted(script)])[0])
     }
 
     fn is_held(&mut self, line: &str) -> bool {
@@ -190,4 +215,47 @@ fn a_cut_off_mark_from_a_full_sync_outlives_the_cluster_that_sent_it() {
     let former = HomeRow::new(statement(4, 2), HOME.incarnation);
     assert!(refusal(&mut solo, 2, former.clone()).unwrap().contains("were cut off"));
     assert_eq!(refusal(&mut solo, 2, HomeRow { discarded_ms: 50, ..former }), None);
+}
+
+#[test]
+fn a_home_that_refuses_writes_runs_scripts_only_while_all_its_writes_are_confirmed() {
+    for (state, error) in
+        [(LeaseState::Unconfirmed, "-NOREPLICAS"), (LeaseState::Lost, "-TRYAGAIN")]
+    {
+        let mut solo = Solo::strict();
+        solo.leader.set_lease(state);
+        assert_eq!(solo.read_by_script("EVAL"), ":0");
+        solo.leader.set_lease(LeaseState::Held);
+        solo.line("SET k v");
+        let written = solo.leader.run.clock_at(0);
+        solo.leader.set_lease(state);
+        assert!(solo.read_by_script("EVAL").starts_with(error));
+        assert_eq!(solo.read_by_script("EVAL_RO"), ":1");
+        solo.leader.set_delivered(written);
+        assert_eq!(solo.read_by_script("EVAL"), ":1");
+    }
+}
+
+#[test]
+fn a_former_home_refuses_scripts_until_a_peer_has_its_last_writes() {
+    let mut solo = Solo::strict();
+    solo.line("SET k v");
+    solo.assign(2, 2);
+    let closed = Stamp { hlc: solo.leader.run.clock_at(0), cluster: HOME.cluster };
+    assert!(solo.read_by_script("EVAL").starts_with(READONLY));
+    solo.restart();
+    solo.leader.load_home(&solo.rows).unwrap();
+    assert!(solo.read_by_script("EVAL").starts_with(READONLY), "a new leader knows");
+    let floor = AckedPosition {
+        group: GROUP,
+        peer: ClusterId(2),
+        position: LogId { term: 1, index: 9 },
+        fence: SequenceGuard::default(),
+        closed,
+        vector: Vec::new(),
+        merged: None,
+    };
+    solo.submit(Work::LinkFloor { floor, answer: oneshot::channel().0 });
+    solo.land();
+    assert_eq!(solo.read_by_script("EVAL"), ":1");
 }

@@ -154,12 +154,13 @@ pub(crate) fn excused_until(view: &View<'_>, peer: ClusterId) -> io::Result<Hlc>
 
 /// Closes a group that has a home until it has been rewound.
 pub(crate) fn cut_off(view: &mut View<'_>, moment: Moment) -> io::Result<()> {
-    let local = LocalRow::read(view)?;
+    let mut local = LocalRow::read(view)?;
     let Some(row) = HomeRow::read(view)?.filter(|_| !local.is_cut_off()) else { return Ok(()) };
     let cut_off_ms = moment.now.ms().max(row.discarded_ms + 1);
-    LocalRow { cut_off_ms, successors: None, ..local }.write(view);
     if row.open_in.is_some() {
+        local.note_closing(moment);
         HomeRow { open_in: None, ..row }.write(view);
     }
+    LocalRow { cut_off_ms, successors: None, ..local }.write(view);
     Ok(())
 }

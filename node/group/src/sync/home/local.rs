@@ -12,6 +12,8 @@ use std::collections::BTreeSet;
 use std::io;
 
 const VERSION: u8 = 1;
+/// Of a row that ends with `closed_at`.
+const VERSION_CLOSED: u8 = 2;
 /// Maximum number of other clusters. Cluster ids are 1 to 255.
 const CLUSTERS_MAX: usize = 254;
 
@@ -33,6 +35,8 @@ pub struct LocalRow {
     pub undone: Vec<Gap>,
     /// The policy of automatic failover that the group obeys.
     pub guard: Guard,
+    /// When the group last closed as a home under `--wait-regions`, or zero. Needs format level 5.
+    pub closed_at: Hlc,
 }
 
 pub(super) fn put_guard(out: &mut Encoder, guard: &Guard) {
@@ -58,7 +62,8 @@ pub(super) fn take_guard(from: &mut Decoder<'_>) -> Result<Guard, DecodeError> {
 impl LocalRow {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
-        out.put_u8(VERSION);
+        let has_closed = self.closed_at != Hlc::ZERO;
+        out.put_u8(if has_closed { VERSION_CLOSED } else { VERSION });
         out.put_option(self.successors.as_ref(), |out, all| {
             out.put_varint(all.len() as u64);
             all.iter().for_each(|cluster| out.put_cluster(*cluster));
@@ -69,13 +74,17 @@ impl LocalRow {
         out.put_option(self.source, Encoder::put_cluster);
         put_gaps(&mut out, &self.undone);
         put_guard(&mut out, &self.guard);
+        if has_closed {
+            out.put_hlc(self.closed_at);
+        }
         out.seal(0);
         out.into_bytes()
     }
 
     pub(crate) fn decode(value: &[u8]) -> Result<LocalRow, DecodeError> {
         let mut from = Decoder::new(unseal(value)?);
-        from.version(VERSION)?;
+        let has_closed = value.first() == Some(&VERSION_CLOSED);
+        from.version(if has_closed { VERSION_CLOSED } else { VERSION })?;
         let row = LocalRow {
             successors: from.option(|from| {
                 (0..from.count(CLUSTERS_MAX, 1)?).map(|_| from.cluster()).collect()
@@ -86,6 +95,7 @@ impl LocalRow {
             source: from.option(Decoder::cluster)?,
             undone: take_gaps(&mut from)?,
             guard: take_guard(&mut from)?,
+            closed_at: if has_closed { from.hlc()? } else { Hlc::ZERO },
         };
         from.finish()?;
         Ok(row)
@@ -121,6 +131,7 @@ mod tests {
             rewinding: true,
             source: Some(ClusterId(3)),
             undone: Vec::new(),
+            closed_at: Hlc::ZERO,
             guard: Guard {
                 version: 7,
                 automatic: true,
@@ -138,5 +149,10 @@ mod tests {
         let strict = LocalRow { guard: Guard { waits: true, strict: true, ..row.guard }, ..row };
         assert!(unseal(&strict.encode()).unwrap().ends_with(&[7, 1, 2, 1, 4]));
         assert_eq!(LocalRow::decode(&strict.encode()).unwrap(), strict);
+
+        let closed = LocalRow { closed_at: Hlc(6), ..strict };
+        let bytes = closed.encode();
+        assert!(bytes[0] == 2 && unseal(&bytes).unwrap().ends_with(&[4, 0, 0, 0, 0, 0, 0, 0, 6]));
+        assert_eq!(LocalRow::decode(&bytes).unwrap(), closed);
     }
 }

@@ -38,6 +38,7 @@ mod record;
 pub(crate) mod rewind;
 #[cfg(test)]
 mod rewind_tests;
+pub(crate) mod unconfirmed;
 
 pub(crate) use admission::{cut_off, excused_until, open_full_sync, refuses_log, rolled_back};
 pub use local::LocalRow;
@@ -225,7 +226,11 @@ fn settle_inheriting(
         (row.discarded_ms, local.trusted_at) = (VETTED_MS, moment.now);
     }
     if let Some(seen) = seen {
+        let was_open = row.open_in.is_some();
         row.adopt(&mut local, seen, own);
+        if was_open && row.open_in.is_none() {
+            local.note_closing(moment);
+        }
     }
     if row.incarnation < own.incarnation {
         // The others have gone on meanwhile, so what this cluster found out about them is stale.
