@@ -29,6 +29,7 @@ mod leaders;
 mod leases;
 mod peer_nodes;
 mod policies;
+mod replica_reads;
 mod routes;
 mod split;
 #[cfg(test)]
@@ -41,6 +42,7 @@ pub(crate) use commands::marks::arrival_requests;
 pub(crate) use directory::has_working_leader;
 pub use feed::accept as accept_poll;
 pub use leaders::FORWARD_DEADLINE;
+pub(crate) use replica_reads::ReplicaReads;
 pub use routes::{Places, Target};
 pub use wait::POLLS_FORWARDED_MAX;
 
@@ -401,6 +403,10 @@ impl Backend for Router {
 
     fn writability(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Writability {
         self.places.writability(map, namespace)
+    }
+
+    fn serves_replica_reads(&self, namespace: NamespaceId) -> bool {
+        self.places.serves_replica_reads(namespace)
     }
 
     fn is_readable(&self, map: &ClusterMap, namespace: &NamespaceInfo, id: ClusterId) -> bool {

@@ -21,7 +21,7 @@ use flotilla_net::transport::{Class, Client, Expect};
 use flotilla_raft::{LeaseWaits, Member, Network, Pace, Peer};
 use flotilla_script::TimeLimit;
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId, Role};
+use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, ReplicaId, Role};
 use parking_lot::{Mutex, RwLock};
 use quick_cache::DefaultHashBuilder;
 use std::collections::{BTreeMap, HashMap};
@@ -75,7 +75,9 @@ pub struct Places {
     pub(super) peer_nodes: PeerNodes,
     pub(super) home_rows: HomeRows,
     /// The automatic homes in this cluster whose lease this node has lost.
-    pub(crate) unleased: Mutex<Vec<flotilla_topology::ids::NamespaceId>>,
+    pub(crate) unleased: Mutex<Vec<NamespaceId>>,
+    /// For each namespace with a home whose policy this node knows.
+    pub(crate) replica_reads: Mutex<BTreeMap<NamespaceId, super::ReplicaReads>>,
     /// How badly this node serves clients, for `/serving` of the others. 0 is best.
     pub(crate) penalty: AtomicU64,
 }
@@ -119,6 +121,7 @@ impl Places {
             peer_nodes: PeerNodes::default(),
             home_rows: HomeRows::default(),
             unleased: Mutex::default(),
+            replica_reads: Mutex::default(),
             penalty: AtomicU64::new(u64::MAX),
         })
     }

@@ -210,6 +210,11 @@ pub trait Backend: Send + Sync + 'static {
         Writability::Anywhere
     }
 
+    /// Whether the replica port may serve a read now. In an automatic home, that needs the lease.
+    fn serves_replica_reads(&self, _namespace: NamespaceId) -> bool {
+        true
+    }
+
     /// The nodes that `SENTINEL` names for a namespace.
     fn directory(&self, _map: &ClusterMap, _namespace: &NamespaceInfo) -> Directory {
         Directory::default()

@@ -87,6 +87,7 @@ impl Claimant {
         self.namespaces.values_mut().for_each(|it| it.publish(&self.keeper.places, &map, now_ms));
         let lost = self.namespaces.values().filter(|it| it.is_lost).map(|it| it.id);
         *self.keeper.places.unleased.lock() = lost.collect();
+        self.keeper.places.replica_reads.lock().retain(|id, _| map.home_of(*id).is_some());
         if claims || self.namespaces.values().any(Namespace::is_urgent) {
             self.claimed_ms = now_ms;
             self.claim(&map, now_ms);

@@ -1,9 +1,9 @@
 //! What a node claims for one namespace, and what it makes of the voters' answers.
 
 use super::delivery::Delivery;
-use crate::router::{Places, has_working_leader};
+use crate::router::{Places, ReplicaReads, has_working_leader};
 use flotilla_base::clock::wall_ms;
-use flotilla_failover::lease::Holder;
+use flotilla_failover::lease::{Holder, Lease};
 use flotilla_failover::messages::{LeaseRequest, LedGroup, Terms};
 use flotilla_failover::policy::Guard;
 use flotilla_group::replica::Group;
@@ -57,6 +57,13 @@ impl Namespace {
     fn guards(&self) -> impl Iterator<Item = &Guard> {
         let stored = self.replicas.values().map(|replica| &replica.report.guarded.guard);
         stored.chain(self.holder.policy().map(|policy| &policy.guard))
+    }
+
+    /// The guards that the lease must satisfy. A node without a replica uses the latest policy.
+    fn obeyed(&self) -> impl Iterator<Item = &Guard> {
+        let stored = self.replicas.values().map(|it| &it.report.guarded.guard);
+        let latest = self.holder.policy().filter(|_| self.replicas.is_empty());
+        stored.chain(latest.map(|policy| &policy.guard))
     }
 
     /// Whether some group obeys automatic failover, or is about to.
@@ -126,17 +133,34 @@ impl Namespace {
         })
     }
 
+    /// Passes the lease on to the replica port, once the policy is known.
+    fn publish_reads(&self, places: &Places, map: &ClusterMap, lease: &Arc<Lease>, now_ms: u64) {
+        let mut guards = Vec::from_iter(self.obeyed());
+        guards.dedup();
+        let Some(terms) = self.terms(map).filter(|_| !guards.is_empty()) else { return };
+        let home = terms.home.cluster;
+        let reads = if !guards.iter().any(|guard| guard.automatic) {
+            ReplicaReads::Always
+        } else if home == map.cluster {
+            ReplicaReads::Leased(lease.clone(), terms, guards.into_iter().cloned().collect())
+        } else {
+            let before = places.replica_reads.lock().get(&self.id).cloned();
+            let is_linked = || !places.unlinked(map, self.id).contains(&home);
+            // A former home may have closed before this process first looked.
+            let was_home = |it: &Replica| it.group.may_have_unconfirmed_writes().unwrap_or(true);
+            let left =
+                || self.replicas.values().any(was_home).then_some(ReplicaReads::Left(now_ms));
+            before.or_else(left).map_or(ReplicaReads::Always, |it| it.in_standby(is_linked, now_ms))
+        };
+        places.replica_reads.lock().insert(self.id, reads);
+    }
+
     /// Passes the voters' answers on to the groups.
     pub(super) fn publish(&mut self, places: &Arc<Places>, map: &ClusterMap, now_ms: u64) {
         let lease = Arc::new(self.holder.lease().clone());
         let terms = self.terms(map).filter(|terms| terms.home.cluster == map.cluster);
-        let lacks = |terms: &Terms| {
-            let stored = self.replicas.values().map(|it| &it.report.guarded.guard);
-            let latest = self.holder.policy().filter(|_| self.replicas.is_empty());
-            stored
-                .chain(latest.map(|policy| &policy.guard))
-                .any(|guard| !lease.permits(guard, terms, now_ms))
-        };
+        self.publish_reads(places, map, &lease, now_ms);
+        let lacks = |terms: &Terms| self.obeyed().any(|it| !lease.permits(it, terms, now_ms));
         self.missing = terms.filter(lacks).map(|terms| {
             let same = self.missing.take().filter(|(before, _)| *before == terms);
             same.unwrap_or((terms, now_ms))

@@ -6,8 +6,8 @@
 //! closed, as Sentinel does when it demotes a Redis. Other nodes may still send clients here for a
 //! moment, so there are rules for later connections too.
 
-use super::Writability;
 use super::switches::CHANNEL;
+use super::{Persona, Writability};
 use crate::server::backend::ClientPort;
 use crate::server::listener::Shared;
 use crate::server::session::Session;
@@ -155,6 +155,9 @@ impl Session {
     /// Redirects or refuses a command that belongs in another region. The error is its reply.
     #[inline]
     pub(in crate::server) fn check_region(&mut self, command: &Command) -> Result<(), Reply> {
+        if self.persona == Persona::Replica {
+            self.check_replica_read(command)?;
+        }
         match (self.client_port, command.spec.id) {
             (ClientPort::Cluster, _) => self.redirection(command).map_or(Ok(()), Err),
             (_, Id::Publish | Id::Spublish) => self.check_publisher(),

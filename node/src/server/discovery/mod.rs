@@ -3,11 +3,12 @@
 //! `local::sentinel` and `local::sentinel_port` answer those that ask. Here, one task watches for
 //! changes: `monitor` keeps the state of the Sentinel port and publishes its events, `departures`
 //! closes the clients of a home that has left, and `switches` publishes `+switch-master` on the
-//! plain port. `redirect` leads cluster clients to the home.
+//! plain port. `redirect` leads cluster clients to the home. `replica_port` refuses stale reads.
 
 mod departures;
 mod monitor;
 mod redirect;
+mod replica_port;
 mod switches;
 
 pub(super) use departures::{Conduct, Departures};
