@@ -43,7 +43,7 @@ pub use recovery::{
     RecoveryRequest, ReplicaLog,
 };
 pub use safe_time::{GroupSafeTime, SafeTime};
-pub use status::{Facts, FailoverPolicy, LostLease, Spared, Status};
+pub use status::{Facts, FailoverPolicy, LosslessTakeover, LostLease, Spared, Status};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
 pub use transfers::{Outrun, OutrunCause, Transfer, TransferKind};
 pub use usage::{

@@ -1,5 +1,6 @@
 //! Validates a cut-off file, and then reads it key by key, in whatever order its lines are.
 
+use super::Acknowledged;
 use super::plan::SavedKey;
 use super::record::Record;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -30,6 +31,9 @@ struct Run {
 pub(super) struct Index {
     pub(super) first_line: u64,
     pub(super) keys: u64,
+    pub(super) records: u64,
+    /// The records that are known not to have been acknowledged.
+    pub(super) unacknowledged: u64,
     runs: Vec<Run>,
 }
 
@@ -39,7 +43,7 @@ impl Index {
         let keys = self.runs.chunk_by(|a, b| a.key == b.key).zip((0..self.keys as usize).rev());
         let keys = keys.filter(|(_, number)| numbers.binary_search(number).is_ok());
         let runs = keys.flat_map(|(runs, _)| runs).cloned().collect();
-        Index { first_line: self.first_line, keys: numbers.len() as u64, runs }
+        Index { keys: numbers.len() as u64, runs, ..*self }
     }
 
     /// Keeps the keys in the order of the file, so that it is read sequentially.
@@ -77,15 +81,33 @@ pub(super) struct RecordFile {
 }
 
 impl RecordFile {
+    fn at_start(path: &Path) -> std::io::Result<RecordFile> {
+        Ok(RecordFile { input: BufReader::new(File::open(path)?), offset: 0, lines: 0 })
+    }
+
+    /// See [`Acknowledged::of_file`].
+    pub(super) fn acknowledged(path: &Path) -> anyhow::Result<Acknowledged> {
+        let (mut file, mut found) = (RecordFile::at_start(path)?, Acknowledged::Unknown);
+        while let Some((_, record)) = file.next_record()? {
+            if !record.unacknowledged {
+                return Ok(Acknowledged::Unknown);
+            }
+            found = Acknowledged::None;
+        }
+        Ok(found)
+    }
+
     /// Parses every record, and returns the index of each namespace.
     pub(super) fn open(path: &Path) -> anyhow::Result<(RecordFile, BTreeMap<String, Index>)> {
         ensure!(path.metadata()?.is_file(), "it must be a regular file, because it is read twice");
-        let mut file = RecordFile { input: BufReader::new(File::open(path)?), offset: 0, lines: 0 };
+        let mut file = RecordFile::at_start(path)?;
         let (mut indexes, mut start, mut runs) = (BTreeMap::<String, Index>::new(), 0, 0);
         while let Some((line, record)) = file.next_record()? {
             let (key, end) = (record.key_id(), file.offset);
             let new = Index { first_line: line, ..Index::default() };
             let index = indexes.entry(record.namespace).or_insert(new);
+            index.records += 1;
+            index.unacknowledged += u64::from(record.unacknowledged);
             if let Some(run) =
                 index.runs.last_mut().filter(|run| (run.key, run.end) == (key, start))
             {

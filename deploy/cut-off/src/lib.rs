@@ -1,7 +1,7 @@
 //! Saves the writes that a failover cut off as JSON Lines, and applies such a file.
 //!
 //! * `save` reads both clusters (`nodes`), and `compare` turns the rows of each key (`key`) into
-//!   records.
+//!   records. `acknowledged` finds those for which no client got a success.
 //! * `run` reads the `file` of `record`s, has `plan` or `merge` decide on each key, and writes
 //!   through `apply`. `links` keeps the keys of one write together, the `journal` keeps a later run
 //!   from repeating a write, and `report` prints.
@@ -10,6 +10,7 @@
 //!
 //! This crate is internal to Flotilla: its API may change in any release.
 
+mod acknowledged;
 mod apply;
 mod compare;
 mod continuity;
@@ -28,6 +29,7 @@ mod save;
 #[cfg(test)]
 mod tests;
 
+pub use acknowledged::Acknowledged;
 pub use apply::Options;
 pub use nodes::{Nodes, Relay};
 #[cfg(feature = "lab")]

@@ -86,6 +86,8 @@ pub(super) struct Record {
     pub(super) key_expires_ms: u64,
     /// The write had been deleted or had expired when it was saved.
     pub(super) obsolete: bool,
+    /// It is known that no client got a success for the write.
+    pub(super) unacknowledged: bool,
 }
 
 impl Record {
@@ -120,6 +122,7 @@ impl Record {
             ty,
             name: fields.name(ty)?,
             obsolete: obsolete || (op == Op::Increment && value.is_empty()),
+            unacknowledged: fields.0["acknowledged"] == false,
             item: Item { value, expires_ms },
             amount: fields.optional("amount", "a number", amount)?,
             base: fields.optional("base", "as `flotilla failback` wrote it", base)?,
@@ -278,7 +281,7 @@ fn hlc(text: &str) -> Option<Hlc> {
     Some(Hlc(Hlc::from_ms(ms).0 | u64::from(counter))).filter(|hlc| hlc.ms() == ms)
 }
 
-fn stamp(value: &Value) -> Option<Stamp> {
+pub(super) fn stamp(value: &Value) -> Option<Stamp> {
     let (time, cluster) = value.as_str()?.split_once('@')?;
     Some(Stamp { hlc: hlc(time)?, cluster: ClusterId(cluster.parse().ok()?) })
 }
@@ -300,7 +303,7 @@ fn base(value: &Value) -> Option<Base> {
 pub(super) fn samples() -> Vec<Bytes> {
     let samples = [
         r#""delete","base":"changed""#,
-        r#""persist","obsolete":true"#,
+        r#""persist","obsolete":true,"acknowledged":false"#,
         r#""expire","expires":"+12026-03-01T14:05:00.000Z""#,
         r#""put","type":"string","value":{"base64":"gA=="},"key_expires":"9000000000000000""#,
         r#""increment","type":"hash","field":"f","value":"107","amount":7,"base":"a1/5.0/0""#,

@@ -20,6 +20,8 @@ pub(super) struct Report {
     /// Those of `already_applied` that have changed afterwards.
     pub(super) superseded: u64,
     pub(super) skipped: u64,
+    /// The records that are known not to have been acknowledged.
+    pub(super) unacknowledged: u64,
     /// Whether every standby has the writes.
     pub(super) replicated: bool,
 }
@@ -108,12 +110,12 @@ impl Report {
 
     pub(super) fn finish(&self, complete: bool) {
         let Report { json, dry_run, applied, already_applied, superseded, skipped, .. } = *self;
-        let Report { deleted, reduced, merged, replicated, .. } = *self;
+        let Report { deleted, reduced, merged, replicated, unacknowledged, .. } = *self;
         if json {
             println!(
                 "\n  ],\n  \"applied\": {applied},\n  \"already_applied\": {already_applied},\n  \
                  \"deleted\": {deleted},\n  \"reduced\": {reduced},\n  \"merged\": {merged},\n  \
-                 \"replicated\": {replicated},\n  \
+                 \"replicated\": {replicated},\n  \"unacknowledged\": {unacknowledged},\n  \
                  \"superseded\": {superseded},\n  \"complete\": {complete},\n  \"dry_run\": \
                  {dry_run}\n}}"
             );

@@ -1,7 +1,6 @@
 //! One run of `cut-off apply`: checks the file and the login, links the keys, applies them in
 //! batches, and waits for the standbys.
 
-use crate::Progress;
 use crate::apply::{Applier, Options, Pass};
 use crate::file::{Index, RecordFile};
 use crate::journal::Journal;
@@ -10,6 +9,7 @@ use crate::links::Links;
 use crate::nodes::Nodes;
 use crate::plan::SavedKey;
 use crate::report::Report;
+use crate::{Acknowledged, Progress};
 use anyhow::{Context, bail};
 use flotilla_client::exit::{self, Exit};
 use flotilla_client::survival::await_survival;
@@ -45,6 +45,25 @@ impl Input {
         self.indexes.is_empty()
     }
 
+    /// Warns of the records that were not acknowledged, and returns their number.
+    fn warn_of_unacknowledged(&self) -> u64 {
+        let records: u64 = self.indexes.values().map(|it| it.records).sum();
+        let count: u64 = self.indexes.values().map(|it| it.unacknowledged).sum();
+        let finding = match Acknowledged::of(count, records) {
+            Acknowledged::None => "no saved write was acknowledged".to_owned(),
+            Acknowledged::Unknown if count == 0 => return 0,
+            Acknowledged::Unknown => format!(
+                "{count} of {records} saved writes were not acknowledged (to leave them out, \
+                 filter with `jq -c 'select(.acknowledged != false)'`)"
+            ),
+        };
+        eprintln!(
+            "warning: {finding}: applying such a write can repeat what its client has retried, or \
+             remove an element that nobody received"
+        );
+        count
+    }
+
     /// Applies the file, prints the result, and returns the number of skipped keys. `home_of` gets
     /// each namespace and the line that first names it. `is_stopped` is asked between two batches,
     /// when the outcome of every write is known. `status_of` asks a cluster's PD.
@@ -56,6 +75,7 @@ impl Input {
         (progress, mut is_stopped): (Box<Progress>, impl FnMut() -> bool),
     ) -> anyhow::Result<u64> {
         let Options { ref login, journal: ref path, json, dry_run, .. } = *options;
+        let unacknowledged = self.warn_of_unacknowledged();
         let (total, mut targets) = (self.indexes.values().map(|it| it.keys).sum(), Vec::new());
         for (namespace, index) in self.indexes {
             let nodes = home_of(&namespace, index.first_line)?;
@@ -65,6 +85,7 @@ impl Input {
         let journal = &mut Journal::open(path, !dry_run && !targets.is_empty())
             .with_context(|| format!("cannot use the journal {}", path.display()))?;
         let report = &mut Report::start(json, dry_run);
+        report.unacknowledged = unacknowledged;
         let file = &mut self.file;
         let mut run = async |applier: &mut Applier<'_>,
                              pass: Pass,

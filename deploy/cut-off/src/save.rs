@@ -1,10 +1,12 @@
 //! Scans the returning cluster for keys with writes above the survivor's watermarks, fetches those
 //! keys from both, and writes their records to a new file.
 
+use super::acknowledged::{Acknowledged, unacknowledged_until};
 use super::compare::Comparison;
 use super::continuity::Continuity;
 use super::key::{element_stamps, head_stamps};
 use super::nodes::{GroupSnapshot, Nodes};
+use super::record;
 use crate::Progress;
 use anyhow::Context;
 use bytes::Bytes;
@@ -12,9 +14,10 @@ use flotilla_base::clock::wall_ms;
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_group::sync::history::Gap;
 use flotilla_model::Effect;
-use flotilla_topology::api::{GroupInfo, Home};
+use flotilla_topology::api::{GroupInfo, Home, LosslessTakeover};
 use flotilla_topology::ids::LogId;
 use flotilla_topology::slot::Slot;
+use flotilla_topology::stamp::{Hlc, Stamp};
 use futures::future::try_join_all;
 use serde::Serialize;
 use std::fs::File;
@@ -36,6 +39,8 @@ pub struct Saved {
     pub file: String,
     /// The number of its lines.
     pub records: u64,
+    /// What clients were told about its writes.
+    pub acknowledged: Acknowledged,
 }
 
 /// A namespace in which the returning cluster may have writes that the survivor lacks.
@@ -48,6 +53,8 @@ pub struct Diverged<'a> {
     pub survivor: Nodes<'a>,
     /// Whether a failover took the home from the returning cluster.
     pub failed_over: bool,
+    /// That failover, if it lost no acknowledged write as far as the PDs know.
+    pub lossless: Option<&'a LosslessTakeover>,
 }
 
 impl Diverged<'_> {
@@ -76,14 +83,24 @@ pub async fn save(
         received.extend(try_join_all(some.iter().map(Diverged::received)).await?);
     }
     for (diverged, watermarks) in namespaces.iter().zip(received) {
-        let Diverged { namespace, home, ref survivor, failed_over } = *diverged;
+        let Diverged { namespace, home, ref survivor, failed_over, lossless } = *diverged;
         for group in returning.groups(namespace) {
+            let our_gaps = if lossless.is_some() { returning.gaps(group).await? } else { vec![] };
             let rows = returning.snapshot(group, LogId::default(), Some(home)).await?;
             let shared = watermarks.iter().filter(|(it, ..)| it.slots.intersects(&group.slots));
+            let bounds = shared.clone().map(|(_, meta, gaps)| {
+                unacknowledged_until(
+                    (&rows.meta, &our_gaps[..]),
+                    (meta, &gaps[..]),
+                    lossless?.started,
+                )
+            });
+            let unacknowledged = bounds.min().flatten();
             let watermarks = shared
                 .map(|(it, meta, gaps)| (*it, without_lost(meta, gaps, &rows.meta)))
                 .collect();
-            let source = Source { namespace, rows, failed_over, survivor, watermarks };
+            let source =
+                Source { namespace, rows, failed_over, survivor, watermarks, unacknowledged };
             let saved = source.save(&mut file, progress).await;
             source.rows.release().await;
             saved?;
@@ -121,12 +138,20 @@ struct Source<'a> {
     survivor: &'a Nodes<'a>,
     /// The survivor's groups, and what each has received.
     watermarks: Vec<(&'a GroupInfo, SyncSnapshotMeta)>,
+    /// Its own cut-off writes up to this timestamp were not acknowledged.
+    unacknowledged: Option<Hlc>,
 }
 
 impl Source<'_> {
     /// The index of the survivor's group that has a slot.
     fn owner(&self, slot: Slot) -> Option<usize> {
         self.watermarks.iter().position(|(group, _)| group.slots.contains(slot))
+    }
+
+    /// An expiry has the cluster id 0.
+    fn is_unacknowledged(&self, stamp: Stamp) -> bool {
+        [0, self.rows.meta.origin.cluster.0].contains(&stamp.cluster.0)
+            && Some(stamp.hlc) <= self.unacknowledged
     }
 
     fn is_cut_off(&self, row: &Effect) -> bool {
@@ -180,7 +205,12 @@ impl Source<'_> {
                     },
                     now_ms: wall_ms(),
                 };
-                for record in comparison.records(self.namespace, key) {
+                for mut record in comparison.records(self.namespace, key) {
+                    let stamp = record::stamp(&record["timestamp"]);
+                    if stamp.is_some_and(|it| self.is_unacknowledged(it)) {
+                        record["acknowledged"] = false.into();
+                        file.unacknowledged += 1;
+                    }
                     file.write(&record).with_context(|| cannot_write(&file.path))?;
                 }
             }
@@ -196,6 +226,7 @@ pub(super) struct NewFile {
     partial: PathBuf,
     path: PathBuf,
     records: u64,
+    unacknowledged: u64,
     bytes: u64,
     pub(super) bytes_max: u64,
 }
@@ -212,6 +243,7 @@ impl NewFile {
             partial,
             path: path.to_owned(),
             records: 0,
+            unacknowledged: 0,
             bytes: 0,
             bytes_max: u64::MAX,
         })
@@ -242,7 +274,9 @@ impl NewFile {
                 result => result?,
             }
             sync_directory_of(&name)?;
-            return Ok(Saved { file: name.display().to_string(), records: self.records });
+            let (file, records) = (name.display().to_string(), self.records);
+            let acknowledged = Acknowledged::of(self.unacknowledged, records);
+            return Ok(Saved { file, records, acknowledged });
         }
         Err(io::ErrorKind::AlreadyExists.into())
     }

@@ -71,9 +71,11 @@ impl Failback<'_> {
         if let Some(checks) = self.switch_back {
             switch_back(&rejoin, &namespaces, checks, report).await?;
         }
-        if report.changed && !report.dry_run {
+        // A run that saves writes gives the advice for its file.
+        if report.changed && !report.dry_run && report.saved.iter().all(|it| it.records == 0) {
             report.say(
-                "`flotilla cut-off apply FILE` restores what this or an earlier run has saved",
+                "if an earlier run has saved writes, `flotilla cut-off apply FILE --dry-run` shows \
+                 what they would change, and warns of those that were not acknowledged",
             );
         }
         Ok(())

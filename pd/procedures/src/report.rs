@@ -1,5 +1,6 @@
 //! What a procedure reports. The fields are those of `--json`.
 
+pub use flotilla_cut_off::Acknowledged;
 use flotilla_cut_off::{Progress, Saved};
 use serde::Serialize;
 

@@ -1,8 +1,11 @@
 //! The files with cut-off writes in a PD's directory. Only an operator deletes one with records.
 
 use anyhow::Context;
+use flotilla_procedures::report::Acknowledged;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// Of all files together. They also leave at least half of the free space to PD's store.
 const BYTES_MAX: u64 = 1 << 30;
@@ -10,6 +13,9 @@ const BYTES_MAX: u64 = 1 << 30;
 const NAMED_MAX: usize = 8;
 const FOLDER: &str = "cut-off";
 const PREFIX: &str = "cut-off-";
+
+/// What each file says, by its path and the time of its last change, so that it is read once.
+pub(super) type Known = BTreeMap<(PathBuf, Option<SystemTime>), Acknowledged>;
 
 /// Creates the folder, removes what a killed PD left unfinished, and returns the path to save to.
 pub(super) fn prepare(pd_dir: &Path, cluster: &str) -> anyhow::Result<PathBuf> {
@@ -33,7 +39,8 @@ pub(super) fn room(path: &Path) -> io::Result<u64> {
 }
 
 /// A line for each finished file. Files without records are removed.
-pub(super) fn notices(pd_dir: &Path, pd: &str) -> Vec<String> {
+pub(super) fn notices(pd_dir: &Path, pd: &str, known: &mut Known) -> Vec<String> {
+    let before = std::mem::take(known);
     let folder = pd_dir.join(FOLDER);
     let folder = std::path::absolute(&folder).unwrap_or(folder);
     let mut lines = Vec::new();
@@ -42,11 +49,14 @@ pub(super) fn notices(pd_dir: &Path, pd: &str) -> Vec<String> {
         match bytes {
             _ if is_partial(&path) => {}
             0 => drop(std::fs::remove_file(path)),
-            _ => lines.push(format!(
-                "PD `{pd}` has saved writes that a failover cut off: restore them with `flotilla \
-                 cut-off apply {}`, and keep the file unless that succeeds with no key skipped",
-                path.display()
-            )),
+            _ => {
+                let key = (path.clone(), path.metadata().and_then(|it| it.modified()).ok());
+                let found =
+                    before.get(&key).copied().unwrap_or_else(|| Acknowledged::of_file(&path));
+                known.insert(key, found);
+                let advice = found.advice(&path.display().to_string());
+                lines.push(format!("PD `{pd}` has saved writes that a failover cut off; {advice}"));
+            }
         }
     }
     if lines.len() > NAMED_MAX {
@@ -84,13 +94,14 @@ mod tests {
     #[test]
     fn files_with_records_are_kept_named_and_counted() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(notices(dir.path(), "pd").is_empty());
+        assert!(notices(dir.path(), "pd", &mut Known::new()).is_empty());
         let path = prepare(dir.path(), "east").unwrap();
         let [partial, empty] = ["jsonl.0a.partial", "jsonl.1"].map(|it| path.with_extension(it));
         std::fs::write(&partial, "{").unwrap();
         std::fs::write(&empty, "").unwrap();
-        std::fs::File::create(&path).unwrap().set_len(BYTES_MAX - 10).unwrap();
-        let lines = notices(dir.path(), "pd");
+        std::fs::write(&path, "{}\n").unwrap();
+        std::fs::File::options().write(true).open(&path).unwrap().set_len(BYTES_MAX - 10).unwrap();
+        let lines = notices(dir.path(), "pd", &mut Known::new());
         assert!(lines.len() == 1 && lines[0].contains(&format!("apply {}`", path.display())));
         assert!(lines[0].ends_with("keep the file unless that succeeds with no key skipped"));
         assert!(partial.exists() && !empty.exists());

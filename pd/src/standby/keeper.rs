@@ -218,8 +218,10 @@ impl Keeper {
     /// Every PD does this, because a former leader may have the files.
     async fn show_notices(&self) -> Infallible {
         let (mut known_files, mut has_shown) = (Vec::new(), false);
+        let mut contents = files::Known::new();
         loop {
-            let files = files::notices(self.pd.dir(), &self.pd.tls().identity().name);
+            let files =
+                files::notices(self.pd.dir(), &self.pd.tls().identity().name, &mut contents);
             for line in files.iter().filter(|line| !known_files.contains(*line)) {
                 tracing::warn!("{line}");
             }

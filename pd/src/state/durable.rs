@@ -209,6 +209,9 @@ pub struct NamespaceRecord {
     /// Its home, as in the map.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<flotilla_topology::api::NamespaceHome>,
+    /// The version of the last policy that `--manual --force` has set in this cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forced_policy: Option<u64>,
 }
 
 /// A group.

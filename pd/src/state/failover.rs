@@ -186,6 +186,9 @@ impl State {
             refuse!("at most {NAMESPACES_MAX} namespaces can ever have failed over automatically");
         }
         if !change.dry_run {
+            if change.forced {
+                self.record_forced_policy(&change.namespace, policy.guard.version);
+            }
             self.voter = Arc::new(voter);
         }
         Ok(())
@@ -314,9 +317,14 @@ impl State {
             }
         }
         // A refused assignment leaves the map as it is. The lease still keeps the old home closed.
-        for Takeover { namespace, home, replaces } in voter.campaign(now_ms) {
+        for takeover in voter.campaign(now_ms) {
+            let lossless = voter.lossless(&takeover, now_ms);
+            let Takeover { namespace, home, replaces } = takeover;
             let _ = self.set_home(&namespace, home, Some(replaces));
             self.fence_until_return(replaces);
+            if let Some(lossless) = lossless {
+                self.record_lossless(lossless);
+            }
         }
         // An assignment of another cluster closes this one, even while their link is down. A
         // namespace without a home is that of a wiped cluster, and would accept writes.

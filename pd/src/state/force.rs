@@ -171,6 +171,7 @@ impl State {
     }
 
     fn order_recovery(&mut self, recovery: &GroupRecovery, survivor: Option<ReplicaId>) {
+        self.forget_lossless();
         let durable = self.durable_mut();
         // An id is used up even for a survivor, so that each recovery has a higher barrier.
         let fresh = ReplicaId(durable.counters.replica);

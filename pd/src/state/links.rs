@@ -57,6 +57,9 @@ pub struct PeerRecord {
     /// What that fence leaves out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spared: Option<SparedRecord>,
+    /// The takeovers from it since that fence that lost no acknowledged write.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lossless: Vec<flotilla_topology::api::LosslessTakeover>,
 }
 
 /// Why a cluster is no peer any more.
@@ -334,6 +337,7 @@ impl State {
 
     /// Fences a peer in all namespaces, and returns how many others get a full sync.
     pub(super) fn fence(&mut self, peer: ClusterId) -> usize {
+        self.forget_lossless_at_fence(peer);
         let record = self.record_mut(peer);
         (record.peer.standing, record.may_return, record.spared) = (Standing::Fenced, false, None);
         self.start_reconciliation(peer)

@@ -35,6 +35,7 @@ mod spared;
 mod speakers;
 
 mod links;
+mod lossless;
 
 pub mod definitions;
 mod levels;
@@ -400,6 +401,7 @@ impl State {
         facts.groups = self.group_loads();
         facts.rejoining = self.return_reports().any(|report| report.rejoining);
         self.note_failover(&mut facts);
+        self.note_lossless(&mut facts);
         for report in self.durable.nodes.keys().filter_map(|node| self.report_of(node)) {
             facts.restoring.extend(&report.restoring);
         }

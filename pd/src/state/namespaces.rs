@@ -261,7 +261,8 @@ impl State {
             let twin = durable.groups.insert(id, group);
             assert!(twin.is_none(), "a group id must not be allocated twice");
         }
-        let record = NamespaceRecord { info: info.clone(), first_group, home: None };
+        let record =
+            NamespaceRecord { info: info.clone(), first_group, home: None, forced_policy: None };
         durable.namespaces.insert(info.id, record);
         info
     }

@@ -131,7 +131,10 @@ fn namespaces(map: &ClusterMap) -> Result<BTreeMap<NamespaceId, NamespaceRecord>
             return Err(LoadError::Map(why));
         }
         let home = map.home_of(info.id).cloned();
-        all.insert(info.id, NamespaceRecord { info: info.clone(), first_group, home });
+        all.insert(
+            info.id,
+            NamespaceRecord { info: info.clone(), first_group, home, forced_policy: None },
+        );
     }
     Ok(all)
 }

@@ -2,6 +2,7 @@
 
 use super::{ClusterStatus, Home};
 use crate::ids::{ClusterId, GroupId, NamespaceId};
+use crate::stamp::Hlc;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
@@ -35,6 +36,10 @@ pub struct Facts {
     pub rewind_checkpoints: Vec<super::RewindCheckpoint>,
     /// The policy of each namespace with a home.
     pub failover: BTreeMap<String, FailoverPolicy>,
+    /// This cluster's takeovers that lost no acknowledged write, until the old home is live again.
+    pub lossless_takeovers: Vec<LosslessTakeover>,
+    /// By namespace, the version of the last policy that `--manual --force` has set here.
+    pub forced_policies: BTreeMap<String, u64>,
     /// The automatic homes in this cluster that hold their lease.
     pub leased: Vec<String>,
     /// The homes in this cluster that lack their lease.
@@ -110,6 +115,21 @@ impl Spared {
     pub fn includes(&self, peer: ClusterId, namespace: NamespaceId) -> bool {
         self.peer == peer && self.namespaces.contains(&namespace)
     }
+}
+
+/// A takeover under `--wait-regions` from a home that was not alone, by intact survivors.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LosslessTakeover {
+    /// The name of the namespace.
+    pub namespace: String,
+    /// The old home.
+    pub from: ClusterId,
+    /// The version of the policy that it obeyed.
+    pub policy: u64,
+    /// The last cold start of the new home's groups by then. A later one may have lost state.
+    pub started: Hlc,
 }
 
 /// An automatic home that accepts no writes, because no majority renews its lease.

@@ -7,6 +7,7 @@ mod candidate;
 mod describe;
 mod grants;
 mod judge;
+mod lossless;
 #[cfg(test)]
 mod tests;
 

@@ -11,7 +11,7 @@ use flotilla_client::leader::NodeClients;
 use flotilla_cut_off::{Diverged, Saved};
 use flotilla_group::sync::home::Statement;
 use flotilla_group::sync::home::notice::Notice;
-use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
+use flotilla_topology::api::{Home, HomeState, LosslessTakeover, PdRequest, Status};
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
@@ -133,6 +133,9 @@ pub async fn prepare(
     }
     let saved = save(rejoin, snapshot, due, &path, report).await?;
     report.say(format!("saved {} records to {}", saved.records, saved.file));
+    if saved.records > 0 {
+        report.say(saved.acknowledged.advice(&saved.file));
+    }
     report.saved.push(saved);
     if clusters.status(cluster).await?.map.incarnation != own.map.incarnation {
         bail!("refused: another command has begun the rejoin of `{name}` meanwhile");
@@ -156,12 +159,27 @@ async fn save(
     let mut diverged = Vec::new();
     for Stale { namespace, home, survivor, .. } in due {
         let failed_over = all.home(namespace).and_then(|it| it.failed_over_from) == Some(cluster);
+        let lossless = lossless_takeover(all, (cluster, *survivor), namespace);
         let survivor = clusters.nodes(all, *survivor)?;
-        diverged.push(Diverged { namespace, home: *home, survivor, failed_over });
+        diverged.push(Diverged { namespace, home: *home, survivor, failed_over, lossless });
     }
     let file = (path, out_bytes_max.map_or(Ok(u64::MAX), |room| room(path))?);
     let progress = report.progress("saving", "records");
     flotilla_cut_off::save(&clusters.nodes(all, cluster)?, diverged, file, &progress).await
+}
+
+/// The survivor's takeover from `cluster`, unless an acknowledged write may be missing after all:
+/// the survivor's copy has a defect, or an operator let the old home write without its lease.
+fn lossless_takeover<'a>(
+    all: &'a Snapshot,
+    (cluster, survivor): (ClusterId, ClusterId),
+    namespace: &str,
+) -> Option<&'a LosslessTakeover> {
+    let mut known = all.statuses.get(&survivor)?.facts.lossless_takeovers.iter();
+    let takeover = known.find(|it| it.from == cluster && it.namespace == namespace)?;
+    let forced = all.statuses.get(&cluster)?.facts.forced_policies.get(namespace);
+    let is_intact = all.regions().defect(survivor, namespace).is_none();
+    (is_intact && forced < Some(&takeover.policy)).then_some(takeover)
 }
 
 /// The survivors' assignment, raised above one that only the rejoining cluster has heard of.

@@ -1,0 +1,48 @@
+//! Remembers the takeovers that lost no acknowledged write, for the old home's cut-off file.
+
+use super::State;
+use flotilla_topology::api::{Facts, LosslessTakeover, Standing};
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::FormatLevel;
+
+impl State {
+    /// Call it once the old home is fenced.
+    pub(super) fn record_lossless(&mut self, takeover: LosslessTakeover) {
+        // An older PD would neither drop the record in time nor report a forced policy.
+        let theirs = self.durable.peers.get(&takeover.from).and_then(|peer| peer.level);
+        if theirs.min(Some(self.map.level)) >= Some(FormatLevel::FIVE) {
+            let known = &mut self.record_mut(takeover.from).lossless;
+            known.retain(|it| it.namespace != takeover.namespace);
+            known.push(takeover);
+        }
+    }
+
+    /// Call it before a fence. A survivor may be the only one with some confirmed write, and a
+    /// cluster that has returned may have been the home again.
+    pub(super) fn forget_lossless_at_fence(&mut self, peer: ClusterId) {
+        if !self.is_fenced(peer) {
+            self.forget_lossless();
+        }
+    }
+
+    /// Call it when the survivors may lose confirmed writes.
+    pub(super) fn forget_lossless(&mut self) {
+        self.durable_mut().peers.values_mut().for_each(|peer| peer.lossless.clear());
+    }
+
+    /// From this policy on, the home here may acknowledge writes that the voters know nothing of.
+    pub(super) fn record_forced_policy(&mut self, namespace: &str, version: u64) {
+        let mut all = self.durable_mut().namespaces.values_mut();
+        if let Some(record) = all.find(|it| it.info.spec.name == namespace) {
+            record.forced_policy = Some(version);
+        }
+    }
+
+    pub(super) fn note_lossless(&self, facts: &mut Facts) {
+        let away = self.durable.peers.values().filter(|it| it.peer.standing != Standing::Live);
+        facts.lossless_takeovers = away.flat_map(|it| it.lossless.clone()).collect();
+        let all = self.durable.namespaces.values();
+        facts.forced_policies =
+            all.filter_map(|it| Some((it.info.spec.name.clone(), it.forced_policy?))).collect();
+    }
+}
