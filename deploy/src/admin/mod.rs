@@ -25,6 +25,7 @@ mod namespace_everywhere;
 pub mod namespace_logs;
 pub mod nodes;
 pub mod operations;
+mod option_differences;
 pub mod outlook;
 pub mod pds;
 mod period;

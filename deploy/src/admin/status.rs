@@ -3,6 +3,7 @@
 
 use crate::admin::find::{self, Answers, Told, Where};
 use crate::admin::home_status;
+use crate::admin::option_differences::{self, Difference};
 use crate::admin::{fresh, group_status, link_summary, namespace, safe_time, transfers};
 use crate::{exit, serve};
 use clap::Args;
@@ -62,6 +63,7 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
         let value = json!({
             "healthy": healthy, "crises": crises, "clusters": clusters, "silent": silent,
             "failover": failover, "transfers": transfers, "outrun": outrun,
+            "option_differences": differences(told),
         });
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {
@@ -84,6 +86,10 @@ fn crises(told: &[Told]) -> Vec<Crisis> {
     Regions::of(told.iter().map(|one| &one.status)).crises()
 }
 
+fn differences(told: &[Told]) -> Vec<Difference<'_>> {
+    option_differences::among(&Vec::from_iter(told.iter().map(|one| &one.status.cluster)))
+}
+
 fn text(
     told: &[Told],
     failover: &[Option<FailoverStatus>],
@@ -100,6 +106,9 @@ fn text(
         for outrun in &transfers.outrun {
             writeln!(out, "  warning: {outrun}")?;
         }
+    }
+    for difference in differences(told) {
+        writeln!(out, "warning: {difference}")?;
     }
     for crisis in crises(told) {
         writeln!(out, "crisis: {}", crisis.text)?;
