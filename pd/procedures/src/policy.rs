@@ -10,6 +10,7 @@ use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
 use flotilla_topology::api::FailoverPolicy;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// How long a new PD may take to learn the format levels of the other voters.
@@ -92,6 +93,15 @@ pub async fn apply(
     let before = voter.status().await?;
     let (is_relaxed, mut is_strict) = (changes[0].strict == Some(false), false);
     let set = changes[0].set.clone().filter(|_| automatic);
+    if !automatic {
+        let policies = clusters.status(target).await?.facts.failover;
+        let ended = changes.iter().filter_map(|it| policies.get_key_value(&it.namespace));
+        let ended = ended.filter(|(_, policy)| policy.automatic);
+        let commands = ended.map(|(name, policy)| policy.command(name, &clusters.name(target)));
+        for command in BTreeSet::from_iter(commands) {
+            report.say(format!("--manual drops the options: to restore them, run {command}"));
+        }
+    }
     for change in changes {
         let name = change.namespace.clone();
         let was = before.namespace(&name).filter(|known| known.automatic);
