@@ -88,6 +88,7 @@ mod takeovers;
 mod transactions;
 mod tutorial;
 mod two_datacenters;
+mod unconfirmed_writes;
 mod upgrade;
 mod upkeep;
 mod usage;
