@@ -18,6 +18,8 @@ const STEADY: Duration = Duration::from_secs(2);
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 /// The command that status names for an unfinished restore.
 const ROLLBACK: &str = "restore --rollback";
+/// A crisis with these words names no command, but a procedure in the manual.
+const NO_WHOLE_COPY: &str = "No copy has everything";
 /// What follows these words in a problem is for a member that never returns.
 const LAST_RESORTS: [&str; 2] = ["permanently lost", "last resort"];
 
@@ -112,6 +114,7 @@ impl Drill<'_> {
                     followed += 1;
                     self.follow(crisis.remedy).await?;
                 }
+                Advice::Follow(_) if text.contains(NO_WHOLE_COPY) => self.combine_copies().await?,
                 Advice::Healthy | Advice::Repair | Advice::EndRestore(_) if is_broken => {
                     self.log("restart and heal everything");
                     for region in self.plan.regions {

@@ -9,7 +9,8 @@ mod undo;
 use super::check::{ADVICE_WORKS, LAST_COPY_SURVIVES, Period};
 use super::plan::{AUTOMATIC, Name};
 use super::{Drill, eventually};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use std::future::pending;
 use std::time::Duration;
 
 /// The steps that only these drills take. A name is that of a region.
@@ -65,6 +66,19 @@ impl Drill<'_> {
             RepairStep::StopApproved => self.stop_approved().await?,
         }
         Ok(())
+    }
+
+    /// The manual's steps for an incomplete copy beside an older one.
+    pub(super) async fn combine_copies(&self) -> Result<()> {
+        let harmed = self.plan.harmed_region().context("no copy is whole, but none was harmed")?;
+        let older = plan::other(harmed);
+        self.must_run(&format!("backup --cluster {older} --out older --allow-incomplete")).await?;
+        // Keys are missing until the restore, so the usual check of a failover does not apply.
+        let line = format!("failover --to {harmed} --force");
+        let status = self.command(&line, pending::<()>()).await?.status;
+        ensure!(status.success(), "`{line}` ended with {status}");
+        let restore = "restore --from older --in-place --only-missing --scratch .";
+        self.must_run(&format!("{restore} --cluster {harmed}")).await
     }
 
     /// A strict home counts although it refuses writes for lack of a standby.

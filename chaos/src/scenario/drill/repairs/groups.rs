@@ -6,7 +6,8 @@ use crate::scenario::drill::plan::{AUTOMATIC, EAST, Name};
 use crate::scenario::drill::{Drill, eventually};
 use anyhow::{Context, Result, ensure};
 
-const STREAMS: u64 = 16;
+/// Their slots are far from those that the clients write, so no counter restarts after a repair.
+const STREAMS: u64 = 12;
 const GROUP: &str = "workers";
 const CONSUMER: &str = "alice";
 /// The entry of each stream that is delivered and not acknowledged.

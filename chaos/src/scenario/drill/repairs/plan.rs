@@ -71,11 +71,22 @@ impl DrillPlan {
     pub(crate) fn has_repairs(&self) -> bool {
         self.steps.contains(&Repairs(CreateGroups))
     }
+
+    /// The region whose copy loses rows.
+    pub(super) fn harmed_region(&self) -> Option<Name> {
+        self.steps.iter().find_map(|step| match step {
+            Repairs(DamageTable(region) | LoseNode(region)) => Some(*region),
+            _ => None,
+        })
+    }
+}
+
+pub(super) fn other(region: Name) -> Name {
+    if region == EAST { WEST } else { EAST }
 }
 
 fn steps_of(case: Case, round: u64) -> Vec<Step> {
     let (freezes, detects) = (matches!(round, 0 | 3), matches!(round, 1 | 2));
-    let other = |region: Name| if region == EAST { WEST } else { EAST };
     let lose = |region| if freezes { Freeze(region) } else { Kill(region) };
     let harm = |tool, region| match tool {
         Tool::Repair if detects => {

@@ -3,6 +3,7 @@
 use crate::scenario::Member;
 use crate::scenario::drill::Drill;
 use crate::scenario::drill::check::ADVICE_WORKS;
+use crate::scenario::drill::faults::WITNESS;
 use anyhow::{Context, Result, ensure};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -16,10 +17,16 @@ impl Drill<'_> {
     /// Asks about each running member in random order. Those that it stops stay down.
     pub(super) async fn stop_approved(&self) -> Result<()> {
         let mut members = self.world.members();
+        if self.plan.has_witness() {
+            members.extend(self.members(WITNESS));
+        }
         members.retain(|it| !self.faults.borrow().dead.contains(&it.name));
         members.shuffle(&mut SmallRng::seed_from_u64(self.plan.seed));
         for Member { name, cluster, .. } in members {
-            let question = format!("member ok-to-stop {name} --cluster {cluster}");
+            let question = match cluster.as_str() {
+                WITNESS => format!("member ok-to-stop {name} --role witness"),
+                _ => format!("member ok-to-stop {name} --cluster {cluster}"),
+            };
             if self.undisturbed(&question).await? != 0 {
                 continue;
             }
