@@ -35,7 +35,7 @@ impl Drill<'_> {
     pub(super) async fn execute(&self, line: &str, interrupt: impl Future) -> Result<Output> {
         let mut command = tokio::process::Command::new(self.program);
         command.args(line.split(' ')).current_dir(self.dir);
-        if !line.starts_with("import") && !line.starts_with("node repair") {
+        if !line.starts_with("import") {
             command.args(["--state", "state.json"]);
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -23,12 +23,7 @@ impl Drill<'_> {
 
     pub(super) async fn detect_damage(&self, region: Name) -> Result<()> {
         self.start(region).await?;
-        eventually(async || {
-            let status = self.status().await?.to_string();
-            ensure!(status.contains("flotilla node repair"), "status advises no repair");
-            Ok(())
-        })
-        .await?;
+        self.await_advice("flotilla node repair").await?;
         self.terminate(&self.process(region, Role::Node)?).await
     }
 
@@ -54,8 +49,18 @@ impl Drill<'_> {
     pub(super) async fn recreate_empty(&self, region: Name) -> Result<()> {
         let node = self.faults.borrow().lost_node.clone().context("no node was lost")?;
         let member = format!("{node} --cluster {region}");
+        self.await_advice("flotilla member force-recover").await?;
         // It refuses until the node has been silent for 10 s.
         self.must_run(&format!("member force-recover {member} --recreate-empty --yes")).await?;
         self.must_run(&format!("member remove {member}")).await
+    }
+
+    async fn await_advice(&self, command: &str) -> Result<()> {
+        eventually(async || {
+            let status = self.status().await?.to_string();
+            ensure!(status.contains(command), "status does not advise `{command}`");
+            Ok(())
+        })
+        .await
     }
 }
