@@ -46,8 +46,8 @@ impl<'a> Outlook<'a> {
         all.into_iter().map(|it| it.text).collect()
     }
 
-    /// The same for a repair or a forced recovery, with the next step.
-    pub fn after_salvage(&self, namespaces: &[String], questions: &[Question]) -> Vec<String> {
+    /// The same for a forced recovery, with the next step.
+    pub fn after_recovery(&self, namespaces: &[String], questions: &[Question]) -> Vec<String> {
         let (mut lines, map) = (self.after(Change::Salvage(namespaces), questions), &self.own.map);
         if map.peers.is_empty() || namespaces.iter().all(|name| self.own.synced(name).is_none()) {
             return lines;
@@ -96,7 +96,8 @@ pub fn before_repair(config: &Config, state: Option<&PathBuf>) -> anyhow::Result
     serve::block_on(async {
         let own = status_for(config).await.unwrap_or_else(|| last.into());
         let lacks_state = listed.is_none() && !own.map.peers.is_empty();
-        let mut lines = Outlook::ask(&own, listed).await.after_salvage(&names, questions::REPAIR);
+        let mut lines =
+            Outlook::ask(&own, listed).await.after(Change::Salvage(&names), questions::REPAIR);
         lines.extend(
             lacks_state.then(|| "with --state, this command asks the other clusters".to_owned()),
         );

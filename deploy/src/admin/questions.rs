@@ -51,11 +51,7 @@ mod tests {
         ("operations transfer-leader", "changes no replica"),
         ("user set, user delete, user reset, definitions copy", "changes no key"),
         ("import", "a Redis client without PD; --flush says that its deletions replicate"),
-        ("demo, chaos, simulate, fuzz, bench", "a test tool"),
-        ("demo-ctl status, demo-ctl load, demo-ctl add-node, demo-ctl stop", "controls a demo"),
-        ("demo-ctl wan, demo-ctl cut, demo-ctl isolate", "injects a fault into a demo"),
-        ("demo-ctl kill, demo-ctl wipe, demo-ctl pause", "injects a fault into a demo"),
-        ("demo-ctl heal, demo-ctl restart, demo-ctl resume", "ends a fault of a demo"),
+        ("demo, demo-ctl, chaos, simulate, fuzz, bench", "a test tool"),
     ];
 
     /// The words of every subcommand that can run.

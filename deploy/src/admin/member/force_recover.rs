@@ -137,7 +137,7 @@ async fn other_copies(
         names.extend(info.map(|it| it.spec.name.clone()));
     }
     let listed = args.operator.listed().filter(|_| !names.is_empty());
-    Outlook::ask(status, listed).await.after_salvage(&names, questions::FORCE_RECOVER)
+    Outlook::ask(status, listed).await.after_recovery(&names, questions::FORCE_RECOVER)
 }
 
 /// How to get the lost writes back from an archive. Only its catalog has the exact time.
