@@ -39,8 +39,8 @@ pub use operations::{
     ScheduleRequest, ScheduleStatus,
 };
 pub use recovery::{
-    ForcedRecovery, GroupRecovery, HostedReplicas, LogAction, LogOutcome, LogRequest, RecoveryPlan,
-    RecoveryRequest, ReplicaLog,
+    ForcedRecovery, GroupRecovery, HostedReplicas, IncompleteGroup, LogAction, LogOutcome,
+    LogRequest, RecoveryPlan, RecoveryRequest, ReplicaLog,
 };
 pub use safe_time::{GroupSafeTime, SafeTime};
 pub use status::{Facts, FailoverPolicy, LosslessTakeover, LostLease, Spared, Status};

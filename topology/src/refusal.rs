@@ -112,6 +112,11 @@ pub fn cut_off(side: &str) -> String {
     format!("the {side} cluster {} from the home", CutOff.marker())
 }
 
+/// The line for a rewind whose source may lack rows. It has no kind.
+pub fn incomplete_source() -> String {
+    "the receiver keeps its copy, because the sender's may be incomplete".to_owned()
+}
+
 /// The line for [`RefusalKind::Busy`] from a group that another cluster is rewinding.
 pub fn rewinding_to(source: ClusterId) -> String {
     format!("the receiver is being rewound to cluster {source}: {}", Busy.marker())

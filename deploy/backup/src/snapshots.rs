@@ -190,7 +190,10 @@ pub async fn copy_all<T>(
     cluster.check_not_replaced().await?;
     for namespace in namespaces {
         let condition = cluster.condition(namespace);
-        if condition.has(Defect::LostState) || condition.has(Defect::Suspect) {
+        if [Defect::LostState, Defect::Suspect, Defect::Incomplete]
+            .iter()
+            .any(|it| condition.has(*it))
+        {
             check_whole(cluster, namespace).map_err(|error| in_namespace(namespace, error))?;
         }
     }

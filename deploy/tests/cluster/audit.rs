@@ -168,6 +168,31 @@ fn problems(demo: &Demo, cluster: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_standby_that_differs_from_its_home_refills_itself() {
+    let _machine = busy();
+    let demo = Demo::start(&["--nodes", "1", "--partitions", "1"]);
+    demo.moves_home(&["namespace", "home", "default", "east"]);
+    compare_often(&demo);
+    demo.does(&["link", "pause", "west", "--cluster", "east"]);
+    demo.link_becomes("east", "it is paused", |link| link["state"] == "paused");
+    demo.redis("east", 0).call(&["SET", "lost", "v"]);
+    // The second report from now on was made after the write.
+    for _ in 0..2 {
+        let applied = || status(&demo, "east").replicas[0].applied;
+        let before = applied();
+        eventually("PD has a later position", || {
+            (applied() != before).then_some(()).ok_or_else(String::new)
+        });
+    }
+    tokio::runtime::Runtime::new().unwrap().block_on(skip_what_waits(&demo, Slot::of(b"lost")));
+    demo.does(&["link", "resume", "west", "--cluster", "east"]);
+    demo.redis("west", 0).becomes(&["GET", "lost"], "v");
+    assert!(demo.log("west-syncer").contains("audit found slots that differ"));
+    demo.stop();
+}
+
+#[test]
 fn what_was_lost_between_clusters_is_found_under_load_and_mended() {
     let _machine = busy();
     let demo = Demo::start(&["--rtt", "20ms"]);

@@ -1,6 +1,7 @@
 //! Damaged, truncated and rolled-back data directories: no acknowledged write is lost silently.
 
 mod flips;
+mod incomplete;
 mod rebuilt;
 mod standalone;
 

@@ -163,6 +163,13 @@ pub const fn has(_: Flaw) -> bool {
     false
 }
 
+/// Whether `FLOTILLA_FLAW=IncompleteUnmarked` keeps this process from marking a copy that has lost
+/// rows. [`Flaw`] is a released type, and cannot get a variant for it.
+pub fn leaves_incomplete_unmarked() -> bool {
+    cfg!(all(feature = "lab", debug_assertions))
+        && std::env::var_os("FLOTILLA_FLAW").is_some_and(|name| name == "IncompleteUnmarked")
+}
+
 /// Injects a bug on this thread while `run` runs. For simulations only.
 #[cfg(feature = "lab")]
 pub fn with<T>(flaw: Option<Flaw>, run: impl FnOnce() -> T) -> T {

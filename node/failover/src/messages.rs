@@ -101,8 +101,11 @@ pub struct LedGroup {
     pub version: u64,
     /// It is open for writes, given a lease.
     pub open: bool,
-    /// Its copy is neither cut off nor rejoining.
+    /// Its copy is not cut off, rejoining or incomplete.
     pub whole: bool,
+    /// It has lost rows, and has not been refilled. Voters before release 0.5.0 go by `whole`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// It was open, and has only closed for its cluster's rejoin. Its copy is still the newest.
     pub reopening: bool,
     /// Its leader commits nothing, or refuses writes because its disk is full.

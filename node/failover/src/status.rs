@@ -21,7 +21,7 @@ pub enum Obstacle {
     CutOff,
     /// The candidate has fenced a cluster that may have writes of the home.
     Fenced,
-    /// The candidate has not received all data of the home.
+    /// The candidate has not received all data of the home, or has lost some.
     Incomplete,
     /// The candidate may lack this many milliseconds of writes, which is above the limit.
     Behind(u64),
@@ -63,7 +63,7 @@ impl fmt::Display for Obstacle {
             Obstacle::Unready => "not all of its groups have reported a leader and the policy",
             Obstacle::CutOff => "it is fenced, or has not finished its rejoin",
             Obstacle::Fenced => "it has fenced a cluster that the home still replicates to",
-            Obstacle::Incomplete => "it has not received all data of the home",
+            Obstacle::Incomplete => "it has not received all data of the home, or has lost some",
             Obstacle::Behind(ms) => {
                 let seconds = ms.div_ceil(1000);
                 return write!(out, "it may lack {seconds} s of writes, which is above --max-loss");

@@ -269,9 +269,9 @@ impl GroupKeeper {
         if !integrity.map_or(Ok(true), |integrity| integrity.verify(info.id))? {
             return Ok(());
         }
-        self.force_if_ordered(map, info.id, replica.id).await?;
         let (machine, applied) = Machine::open(&self.engine, info.id, replica.id, origin)?;
         let machine = machine.with_checkpoints(self.places.backups.checkpoints.get().cloned());
+        self.force_if_ordered(map, info.id, replica.id, &machine).await?;
         let feed = machine.feed();
         let start = Start {
             group: info.id,

@@ -87,6 +87,12 @@ impl Places {
             needed_ms = 0;
         }
         let groups = map.groups.iter().filter(|group| group.namespace == namespace.id);
+        let is_incomplete =
+            |id| self.group(id).is_some_and(|it| matches!(it.incomplete(), Ok(Some(_))));
+        it.note(
+            Defect::Incomplete,
+            peer.is_none() && groups.clone().any(|it| is_incomplete(it.id)),
+        );
         for times in groups.filter_map(|group| self.group(group.id)?.safe_times().ok()) {
             let time = times.iter().find(|time| time.peer == peer.map_or(home, |it| it.id));
             let safe_ms =

@@ -1,8 +1,10 @@
 //! Whether a cluster may rejoin without an operator, from its status and its peers'. No I/O.
 
 use crate::clusters::{Snapshot, name_at};
+use crate::rejoin::rewind;
 use flotilla_topology::api::{HomeState, NamespaceSpec, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::regions::Defect;
 use std::collections::BTreeMap;
 
 /// What the PD of a cluster does about its return.
@@ -29,8 +31,13 @@ impl Decision {
         if let Some((id, why)) = snapshot.silent.iter().next() {
             return Decision::Wait(format!("`{}` is unreachable: {why}", name_at(own, *id)));
         }
-        if !peers().any(|peer| peer.facts.expected_returns.contains(&cluster)) {
+        if !peers().any(|peer| peer.facts.expected_returns.contains(&cluster))
+            && !needs_refill(snapshot, cluster)
+        {
             return Decision::NotExpected;
+        }
+        if let Some(reason) = rewind::incomplete_survivor(snapshot, cluster) {
+            return Decision::NeedsOperator(reason);
         }
         if own.health.iter().any(|health| !health.leaderless.is_empty()) {
             return Decision::Wait("some groups here have no leader".to_owned());
@@ -59,6 +66,18 @@ impl Decision {
             _ => Decision::Rejoin,
         }
     }
+}
+
+/// Whether a cluster is the incomplete standby of an automatic home, and has lost history too. Its
+/// links have then stopped, so only a rejoin can refill it.
+fn needs_refill(snapshot: &Snapshot, cluster: ClusterId) -> bool {
+    let (regions, policies) = (snapshot.regions(), &snapshot.statuses[&cluster].facts.failover);
+    policies.iter().filter(|(_, policy)| policy.automatic).any(|(namespace, _)| {
+        let condition = regions.condition(cluster, namespace);
+        condition.has(Defect::Incomplete)
+            && condition.has(Defect::Standby)
+            && (condition.has(Defect::LostState) || condition.has(Defect::Rewinding))
+    })
 }
 
 /// Whether a cluster must lift its fence of a peer in order to rejoin it: automatic failovers have

@@ -26,6 +26,7 @@ mod members;
 mod namespaces;
 
 mod homes;
+mod incomplete;
 
 pub mod failover;
 
@@ -398,6 +399,8 @@ impl State {
         facts.store_lost = self.behind().is_some();
         facts.expected_returns = self.expected_peers().map(|peer| peer.id).collect();
         facts.spared = self.spared();
+        facts.incomplete = self.incomplete_groups();
+        facts.needs_repair = self.nodes_to_repair();
         facts.groups = self.group_loads();
         facts.rejoining = self.return_reports().any(|report| report.rejoining);
         self.note_failover(&mut facts);

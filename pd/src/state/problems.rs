@@ -47,6 +47,7 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, State::stuck_problems),
     (Topic::Regions, |state, lines| state.peer_problems(lines, true)),
     (Topic::Local, |state, lines| state.peer_problems(lines, false)),
+    (Topic::Regions, State::incomplete_problems),
     (Topic::Regions, State::home_problems),
     (Topic::Regions, State::failover_problems),
     (Topic::Regions, State::level_problems),

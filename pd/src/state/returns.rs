@@ -3,9 +3,12 @@
 //!
 //! The permission is stored with the fence. It ends when the peer is live again, or when an operator
 //! fences the peer. None of the allowed requests moves a home or fences a cluster.
+//!
+//! A peer that is not fenced has the same permission while its copy of an automatic namespace has
+//! gone back, so that an incomplete standby can refill itself.
 
 use super::{Done, Refusal, State, refuse};
-use flotilla_topology::api::{LinkOp, PdRequest, PeerCluster, Standing};
+use flotilla_topology::api::{LinkOp, LinkReason, PdRequest, PeerCluster, Standing};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::expected_return_notice;
 use std::collections::BTreeMap;
@@ -52,7 +55,9 @@ impl State {
         request: PdRequest,
     ) -> Result<Done, Refusal> {
         let own = &self.settings.name;
-        let Some(name) = self.expected_peers().find(|it| it.id == from).map(|it| &it.name) else {
+        let rolled_back = self.rolled_back_peer(from);
+        let peer = self.expected_peers().find(|it| it.id == from).or(rolled_back);
+        let Some(name) = peer.map(|it| &it.name) else {
             refuse!("`{own}` has not fenced cluster {from} in an automatic failover");
         };
         let is_allowed = match &request {
@@ -72,7 +77,28 @@ impl State {
         if !is_allowed {
             refuse!("`{name}` may ask `{own}` only for what its own rejoin needs");
         }
+        if rolled_back.is_some()
+            && matches!(request, PdRequest::Link { op: LinkOp::Return, dry_run: true, .. })
+        {
+            // The peer only checks its permission: there is no fence to lift.
+            return Ok(Done::Plan { lines: Vec::new(), done: false });
+        }
         self.request(0, request)
+    }
+
+    /// A live peer to which the link of an automatic namespace has stopped, because it lost state.
+    fn rolled_back_peer(&self, id: ClusterId) -> Option<&PeerCluster> {
+        let is_automatic = |group| {
+            let namespace = self.durable.groups.get(&group).map(|it| it.namespace);
+            namespace
+                .is_some_and(|id| self.is_automatic(&self.durable.namespaces[&id].info.spec.name))
+        };
+        let is_stopped = self.links().iter().any(|it| {
+            it.peer == id
+                && it.is_stopped_by(LinkReason::ReceiverRolledBack)
+                && is_automatic(it.group)
+        });
+        self.durable.counting_peers().find(|peer| peer.id == id && is_stopped)
     }
 
     pub(super) fn take_return_notices(

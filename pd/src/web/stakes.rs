@@ -99,8 +99,9 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
     let last_copy = all.len() > 1 && synced.iter().any(|info| is_last(&info.spec.name));
     let known = all.iter().filter_map(ClusterView::current).flat_map(|it| &it.map.namespaces);
     let mut defects = known.filter_map(|info| regions.defect(lost.id, &info.spec.name));
-    let outdated =
-        defects.find(|it| matches!(it, Defect::CutOff | Defect::LostState | Defect::Rewinding));
+    let outdated = defects.find(|it| {
+        matches!(it, Defect::CutOff | Defect::LostState | Defect::Rewinding | Defect::Incomplete)
+    });
     let is_safe = exposure.is_some_and(is_within_rpo) && !last_copy && outdated.is_none();
     ClusterStake {
         name: lost.name.clone(),

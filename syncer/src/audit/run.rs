@@ -217,7 +217,9 @@ impl Passes {
                     let now = Instant::now();
                     match pass.answered(&request, &pair, took, now) {
                         Ok(decided) => {
-                            self.report(&decided);
+                            if self.report(&decided) {
+                                self.mark_standby().await;
+                            }
                             let Some(progress) = &mut progress else { continue };
                             progress.decided(&decided);
                             if now >= saved_at + save_interval {
@@ -247,7 +249,18 @@ impl Passes {
         true
     }
 
-    fn report(&self, decided: &[(Slot, SlotVerdict)]) {
+    /// Marks the group as incomplete if the peer from which it differs is its home.
+    async fn mark_standby(&self) {
+        let Audit { route, leaders, .. } = &self.audit;
+        let map = leaders.map().filter(|map| map.level >= FormatLevel::FIVE);
+        let home = map.and_then(|map| Some(map.home_named(&route.namespace)?.home.cluster));
+        if home == Some(route.peer) {
+            leaders.notify(route.group, route.origin.incarnation, Notice::Differs).await;
+        }
+    }
+
+    /// Publishes these results. Returns whether a slot differs that did not before.
+    fn report(&self, decided: &[(Slot, SlotVerdict)]) -> bool {
         let route = &self.audit.route;
         metrics::counter!("flotilla_link_audited_slots_total", "peer" => route.peer_name.clone())
             .increment(decided.len() as u64);
@@ -261,6 +274,7 @@ impl Passes {
                 "audit found slots that differ from the peer's"
             );
         }
+        !new.is_empty()
     }
 
     /// Checks that the link's state allows a meaningful comparison.

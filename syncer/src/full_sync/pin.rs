@@ -72,6 +72,7 @@ mod tests {
             fenced: Vec::new(),
             home: None,
             histories: Vec::new(),
+            holes: None,
         };
         let acked = position(&snapshot, ClusterId(2), 7000);
         let read = AckedPosition::decode(&acked.encode()).unwrap();

@@ -9,12 +9,14 @@ use flotilla_engine::tablet::TabletId;
 use flotilla_group::context::GroupContext;
 use flotilla_group::leader::{Leader, LeaderClock, Work};
 use flotilla_group::proposer::{EntryOutcome, Proposal, Proposer};
-use flotilla_model::Parts;
+use flotilla_group::sync::incomplete::LossNote;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::{Batch, RowWrite};
+use flotilla_model::{Parts, keys};
 use flotilla_raft::{Body, Committed, Outcome};
 use flotilla_topology::ids::{LogId, Origin, ReplicaId};
 use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
+use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
@@ -236,6 +238,23 @@ impl SimGroup {
             Some(applied),
         );
         begun.expect("rows in memory can be read");
+        self.fly();
+        self.commit_all(rng);
+    }
+
+    /// Drops the keys of a slot outside the log and starts again, as after a repair.
+    pub fn drop_slot(&mut self, slot: Slot, clock: LeaderClock, rng: &mut SimRng) {
+        self.commit_all(rng);
+        let hole = SlotRange { first: slot, last: slot };
+        let ranges = [keys::HEAD, keys::ELEMENT].map(|kind| keys::of_slots(kind, hole));
+        self.state.rows.retain(|row, _| !ranges.iter().any(|range| range.contains(row)));
+        let note = LossNote { holes: vec![hole], void_after: None };
+        self.state.rows.insert(LossNote::ROW, note.encode());
+        self.lagging = self.state.clone();
+        self.elect(rng, self.offset_ms);
+        let marked =
+            self.leader.record_loss(&self.state.rows, clock, true, self.state.meta.own.hlc);
+        marked.expect("rows in memory can be read");
         self.fly();
         self.commit_all(rng);
     }

@@ -176,6 +176,7 @@ mod tests {
             fenced: Vec::new(),
             home: None,
             histories: Vec::new(),
+            holes: None,
             vector: vec![(ClusterId(1), stamp)],
         };
         let stretch = || RowRange::of_slot(Slot(7));

@@ -36,12 +36,15 @@ pub struct NodeLoad {
     pub spare_bytes: Option<u64>,
     /// The node has just started, so its moving averages are still too low.
     pub warming_up: bool,
+    /// Its replicas that have lost rows.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub incomplete: Vec<super::IncompleteGroup>,
 }
 
 impl NodeLoad {
     /// The figures of a node that has warmed up.
     pub fn new(groups: Vec<GroupLoad>, spare_bytes: Option<u64>) -> NodeLoad {
-        NodeLoad { groups, spare_bytes, warming_up: false }
+        NodeLoad { groups, spare_bytes, ..NodeLoad::default() }
     }
 }
 

@@ -32,6 +32,23 @@ impl ForcedRecovery {
     }
 }
 
+/// A group that has lost rows, and that no other cluster has refilled yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct IncompleteGroup {
+    /// The group.
+    pub group: GroupId,
+    /// The loss left it without any key.
+    pub emptied: bool,
+}
+
+impl IncompleteGroup {
+    /// A group that has lost some rows, or all.
+    pub fn new(group: GroupId, emptied: bool) -> IncompleteGroup {
+        IncompleteGroup { group, emptied }
+    }
+}
+
 /// What a node reports about the log of one of its running replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLog {

@@ -54,6 +54,10 @@ pub struct Facts {
     pub stalled: Vec<GroupId>,
     /// Groups with an unfinished restore.
     pub restoring: Vec<GroupId>,
+    /// Groups that have lost rows.
+    pub incomplete: Vec<super::IncompleteGroup>,
+    /// The running nodes with damaged replicas whose groups have too few intact ones for a quorum.
+    pub needs_repair: Vec<String>,
     /// The index of the first problem that is not about homes, restores or fenced peers.
     pub first_local_problem: Option<usize>,
     /// The size and load of each group that a node has reported, by id.

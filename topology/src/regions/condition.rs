@@ -46,6 +46,8 @@ pub enum Defect {
     NoLease,
     /// It is a strict home, and refuses writes because no peer confirms them.
     Unconfirmed,
+    /// It has lost rows, as in a repair or a forced recovery, and no peer has refilled it yet.
+    Incomplete,
 }
 
 /// What is asked of a copy.
@@ -94,6 +96,7 @@ impl Defect {
             Defect::Leaderless  => [No,   No,   No,   Yes,  No,   No,   Yes,  No],
             Defect::Rewinding   => [No,   No,   No,   No,   No,   No,   Warn, No],
             Defect::LostState   => [No,   No,   No,   No,   No,   No,   No,   No],
+            Defect::Incomplete  => [No,   No,   No,   No,   Warn, No,   No,   No],
             Defect::Suspect     => [Yes,  Yes,  No,   Yes,  Warn, No,   No,   Warn],
             Defect::Unreported  => [Yes,  Yes,  No,   Yes,  No,   No,   Warn, Yes],
             Defect::Stalled     => [Yes,  No,   No,   Yes,  No,   Yes,  Yes,  Yes],
@@ -127,6 +130,7 @@ impl fmt::Display for Defect {
             Defect::CutOff => "was cut off by a failover",
             Defect::LostState => "was wiped, restored or created again",
             Defect::Rewinding => "has not finished its rejoin",
+            Defect::Incomplete => "has an incomplete copy",
             Defect::Fenced => "is fenced",
             Defect::Absent => "lacks the namespace",
             Defect::Suspect => "was wiped or restored, by the last report of its syncer",

@@ -46,7 +46,7 @@ struct Finding {
 }
 
 impl Finding {
-    fn of(self, namespaces: Vec<String>) -> Crisis {
+    fn of(self, namespaces: Vec<String>, regions: &Regions<'_>) -> Crisis {
         let names = join_names(namespaces.iter().map(String::as_str));
         let state = match self.kind {
             CrisisKind::TwoHomes => format!("Two homes are open for `{names}`"),
@@ -54,7 +54,7 @@ impl Finding {
             CrisisKind::OneCopy => format!("Only one copy of `{names}` is left"),
             CrisisKind::OutOfSync => format!("A copy of `{names}` is out of date"),
         };
-        let (advice, remedy) = self.remedy.worded();
+        let (advice, remedy) = self.remedy.worded(|name| regions.node_to_repair(name));
         let text = format!("{state}: {}. {advice}", self.cause);
         Crisis { kind: self.kind, namespaces, text, remedy }
     }
@@ -73,7 +73,9 @@ impl Regions<'_> {
         let mut found: Vec<(Finding, &str)> =
             namespaces.into_iter().filter_map(|name| Some((self.finding(name)?, name))).collect();
         found.sort_by_key(|(finding, name)| (finding.kind, self.home(name).is_none()));
-        let remedy = found.first().map(|(finding, _)| finding.remedy.clone()).unwrap_or_default();
+        let Some(remedy) = found.first().map(|(it, _)| it.remedy.clone()) else {
+            return Vec::new();
+        };
         let mut folded: Vec<(Finding, Vec<String>)> = Vec::new();
         for (finding, name) in found {
             let finding = Finding { remedy: remedy.clone(), ..finding };
@@ -82,18 +84,25 @@ impl Regions<'_> {
                 None => folded.push((finding, vec![name.to_owned()])),
             }
         }
-        folded.into_iter().map(|(finding, names)| finding.of(names)).collect()
+        folded.into_iter().map(|(finding, names)| finding.of(names, self)).collect()
     }
 
     fn finding(&self, namespace: &str) -> Option<Finding> {
         let home = self.home(namespace).map(|known| known.home.cluster);
         let of_home =
             |home| self.two_homes(home, namespace).or_else(|| self.stopped(home, namespace));
-        home.and_then(of_home).or_else(|| self.fewer_copies(namespace))
+        let found = home.and_then(of_home).or_else(|| self.fewer_copies(namespace))?;
+        let remedy = home.and_then(|home| self.without_whole_copy(home, namespace));
+        Some(Finding { remedy: remedy.unwrap_or(found.remedy), ..found })
+    }
+
+    fn node_to_repair(&self, cluster: &str) -> Option<String> {
+        let own = self.statuses.values().find(|it| it.map.name == cluster)?;
+        self.facts[&own.map.cluster].needs_repair.first().cloned()
     }
 
     /// The clusters that are linked with any other.
-    fn clusters(&self) -> BTreeSet<ClusterId> {
+    pub(super) fn clusters(&self) -> BTreeSet<ClusterId> {
         let linked = self.statuses.values().flat_map(|status| {
             status.map.peers.iter().flat_map(|peer| [peer.id, status.map.cluster])
         });
@@ -132,13 +141,16 @@ impl Regions<'_> {
             Defect::NoLease => self.lacks_votes(home, namespace)?,
             defect @ Defect::Unconfirmed => {
                 let repair = self.fewer_copies(namespace).map(|finding| finding.remedy);
-                (defect.to_string(), repair.unwrap_or_else(|| Steps(self.to_start(|_| true), None)))
+                (
+                    defect.to_string(),
+                    repair.unwrap_or_else(|| Steps::Do(self.to_start(|_| true), None)),
+                )
             }
             defect => (defect.to_string(), self.replace_home(home, defect, namespace)),
         };
         let mut cause = format!("the home `{}` {cause}", self.name(home));
         let was_alone = self.facts.values().flat_map(|it| &it.alone).any(|it| it == namespace);
-        if was_alone && matches!(remedy.1, Some(Action::Failover(..))) {
+        if was_alone && matches!(remedy, Steps::Do(_, Some(Action::Failover(..)))) {
             cause.push_str(", and a failover cuts off the writes that it acknowledged alone");
         }
         Some(Finding { kind: CrisisKind::WritesStopped, cause, remedy })
@@ -152,8 +164,10 @@ impl Regions<'_> {
         let worst = self.worst(awaited.map(|id| (id, self.defect(id, namespace))));
         let (id, defect) = worst.or(unlinked.map(|id| (id, Defect::Unreachable)))?;
         let remedy = match defect {
-            _ if worst.is_none() => Steps(self.to_start(|it| !self.is_fenced(it)), None),
-            Defect::LostState | Defect::Rewinding | Defect::Absent => self.repair(id, namespace),
+            _ if worst.is_none() => Steps::Do(self.to_start(|it| !self.is_fenced(it)), None),
+            Defect::LostState | Defect::Rewinding | Defect::Absent | Defect::Incomplete => {
+                self.repair(id, namespace)
+            }
             _ => self.fail_over(id, [home], namespace),
         };
         Some((format!("waits for `{}`, which {defect}", self.name(id)), remedy))
@@ -171,7 +185,7 @@ impl Regions<'_> {
             true => "although its PD reaches the voters".to_owned(),
             false => format!("and gets no vote from `{}`", absent.join("`, `")),
         };
-        Some((format!("{}, {why}", Defect::NoLease), Steps(Some(start), None)))
+        Some((format!("{}, {why}", Defect::NoLease), Steps::Do(Some(start), None)))
     }
 
     fn replace_home(&self, home: ClusterId, defect: Defect, namespace: &str) -> Steps {
@@ -185,15 +199,19 @@ impl Regions<'_> {
                 if own.is_some_and(|own| !own.map.peers.iter().any(|it| it.counts())) =>
             {
                 match self.to_start(|_| true) {
-                    None => Steps(None, Some(Action::ForcedFailover(self.name(home), Vec::new()))),
-                    start => Steps(start, None),
+                    None => {
+                        Steps::Do(None, Some(Action::ForcedFailover(self.name(home), Vec::new())))
+                    }
+                    start => Steps::Do(start, None),
                 }
             }
             // Each would wait for the other's copy, and the peer's has lost nothing.
             Defect::LostState if peers.len() == 1 && is_unfinished(peers[0]) => {
-                Steps(None, Some(Action::ForcedFailover(self.name(peers[0]), Vec::new())))
+                Steps::Do(None, Some(Action::ForcedFailover(self.name(peers[0]), Vec::new())))
             }
-            Defect::LostState | Defect::Rewinding | Defect::Absent => self.repair(home, namespace),
+            Defect::LostState | Defect::Rewinding | Defect::Absent | Defect::Incomplete => {
+                self.repair(home, namespace)
+            }
             Defect::Fenced if self.facts.get(&home).is_some_and(|it| it.rejoining) => {
                 self.rejoin(home)
             }
@@ -233,7 +251,7 @@ impl Regions<'_> {
         let voter = voters.find(|name| fenced.iter().all(|id| self.name(*id) != **name));
         let start = start.or(voter.cloned());
         let named = fenced.iter().filter(|_| fenced.len() > 1).map(|id| self.name(*id));
-        Steps(start, Some(Action::Failover(self.name(best), named.collect())))
+        Steps::Do(start, Some(Action::Failover(self.name(best), named.collect())))
     }
 
     fn fewer_copies(&self, namespace: &str) -> Option<Finding> {
@@ -265,9 +283,20 @@ impl Regions<'_> {
     fn repair(&self, id: ClusterId, namespace: &str) -> Steps {
         match self.defect(id, namespace) {
             None | Some(Defect::Unreachable | Defect::Leaderless) => {
-                Steps(Some(self.name(id)), None)
+                Steps::Do(Some(self.name(id)), None)
             }
-            Some(Defect::Absent) => Steps(None, self.create(id, namespace)),
+            Some(Defect::Absent) => Steps::Do(None, self.create(id, namespace)),
+            Some(Defect::Incomplete) => {
+                // Without a home, a peer that must rejoin first is a source too.
+                let others = self.clusters().into_iter().filter(|it| *it != id);
+                let defects = Vec::from_iter(others.map(|it| (it, self.defect(it, namespace))));
+                let is_source = |it| matches!(it, None | Some(Defect::Incomplete));
+                let has_source = defects.iter().any(|(_, defect)| is_source(*defect));
+                match self.worst(defects.into_iter()).filter(|_| !has_source) {
+                    Some((peer, _)) => self.repair(peer, namespace),
+                    None => self.await_refill(),
+                }
+            }
             Some(_) => self.rejoin(id),
         }
     }
@@ -276,7 +305,7 @@ impl Regions<'_> {
         let mut homes = self.others(id).flat_map(ClusterStatus::homes);
         let name = self.name(id);
         if let Some(rival) = self.rival(id) {
-            return Steps(None, Some(Action::ForcedFailover(self.name(rival), vec![name])));
+            return Steps::Do(None, Some(Action::ForcedFailover(self.name(rival), vec![name])));
         }
         let start = self.to_start(|it| it == id || !self.is_fenced(it));
         let fencing = || self.others(id).filter(|other| other.has_fenced(id));
@@ -284,26 +313,33 @@ impl Regions<'_> {
             && fencing().all(|it| self.facts[&it.map.cluster].expected_returns.contains(&id));
         let has_begun = self.facts.get(&id).is_some_and(|own| own.rejoining);
         if has_begun || (is_expected && start.is_some()) {
-            return Steps(start, None);
+            return Steps::Do(start, None);
         }
         let is_cut_off = homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some())
             || (!self.unseen_fences(id).is_empty() && !self.statuses[&id].homes().is_empty());
-        Steps(start, Some(if is_cut_off { Action::Failback(name) } else { Action::Rejoin(name) }))
+        Steps::Do(
+            start,
+            Some(if is_cut_off { Action::Failback(name) } else { Action::Rejoin(name) }),
+        )
+    }
+
+    /// Whether a cluster's PD answers, a syncer runs, and its groups have leaders.
+    pub(super) fn runs(&self, id: ClusterId) -> bool {
+        self.statuses.get(&id).is_some_and(|status| {
+            status.map.syncers.iter().any(|syncer| syncer.alive)
+                && status.health.iter().all(|health| health.leaderless.is_empty())
+        })
     }
 
     /// Of the clusters that a command needs, one with a process that is down, or else the one with
     /// the most dead links to the others.
-    fn to_start(&self, is_needed: impl Fn(ClusterId) -> bool) -> Option<String> {
+    pub(super) fn to_start(&self, is_needed: impl Fn(ClusterId) -> bool) -> Option<String> {
         let needed: Vec<_> = self.clusters().into_iter().filter(|id| is_needed(*id)).collect();
-        let runs = |status: &&ClusterStatus| {
-            status.map.syncers.iter().any(|syncer| syncer.alive)
-                && status.health.iter().all(|health| health.leaderless.is_empty())
-        };
         let is_dead = |from, to| self.statuses.get(&from).is_some_and(|it| it.has_lost_link(to));
         let dead_links = |id: &&ClusterId| {
             needed.iter().filter(|peer| is_dead(**id, **peer) || is_dead(**peer, **id)).count()
         };
-        let down = needed.iter().find(|id| !self.statuses.get(id).is_some_and(runs));
+        let down = needed.iter().find(|id| !self.runs(**id));
         let isolated = needed.iter().filter(|id| dead_links(id) > 0);
         let isolated = isolated.max_by_key(|id| (dead_links(id), self.is_fenced(**id)));
         down.or(isolated).map(|id| self.name(*id))

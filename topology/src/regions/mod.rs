@@ -8,6 +8,7 @@ mod after;
 mod condition;
 mod crisis;
 mod history;
+mod incomplete;
 mod observe;
 mod remedy;
 #[cfg(test)]

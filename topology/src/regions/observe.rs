@@ -39,6 +39,7 @@ impl Regions<'_> {
                 || at.map.home_named(namespace).is_none_or(|it| it.home.cluster == at.map.cluster);
             it.note(Defect::Detached, is_paused && writes());
         }
+        it.note(Defect::Incomplete, self.incomplete(id, namespace).next().is_some());
         // A wiped home does not know that it is one.
         let is_unassigned = own.is_some_and(|own| own.map.home_named(namespace).is_none());
         let is_home = || self.home(namespace).is_some_and(|known| known.home.cluster == id);

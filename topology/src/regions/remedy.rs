@@ -89,22 +89,47 @@ pub struct Remedy {
     pub command: Option<Vec<String>>,
 }
 
-/// What to bring back, and what to run then.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Steps(pub Option<String>, pub Option<Action>);
+/// What a crisis advises.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Steps {
+    /// What to bring back, and what to run then.
+    Do(Option<String>, Option<Action>),
+    /// Move the homes to an older copy, which is the only one left.
+    Fallback(Action),
+    /// Each copy lacks something, so any command would give up data.
+    Choose,
+}
 
 impl Steps {
-    /// The steps for people, and for programs.
-    pub(super) fn worded(self) -> (String, Remedy) {
+    /// The steps for people, and for programs. `damaged` names a node that a cluster must repair.
+    pub(super) fn worded(self, damaged: impl Fn(&str) -> Option<String>) -> (String, Remedy) {
+        let bring_back = |name: &str| match damaged(name) {
+            Some(node) => format!(
+                "The storage of node `{node}` in `{name}` is damaged: stop it, run `flotilla node \
+                 repair --config FILE` there, and start it"
+            ),
+            None => format!("Bring `{name}` back"),
+        };
         let text = match &self {
-            Steps(Some(name), Some(action)) => format!("Bring `{name}` back, then run {action}."),
-            Steps(Some(name), None) => format!("Bring `{name}` back."),
-            Steps(None, Some(action @ Action::Failover(..))) => {
+            Steps::Do(Some(name), Some(action)) => {
+                format!("{}, then run {action}.", bring_back(name))
+            }
+            Steps::Do(Some(name), None) => format!("{}.", bring_back(name)),
+            Steps::Do(None, Some(action @ Action::Failover(..))) => {
                 format!("If it is lost, run {action}.")
             }
-            Steps(None, Some(action)) => format!("Run {action}."),
-            Steps(None, None) => "Wait.".to_owned(),
+            Steps::Do(None, Some(action)) => format!("Run {action}."),
+            Steps::Do(None, None) => "Wait.".to_owned(),
+            Steps::Fallback(action) => format!("To go on from the last whole copy, run {action}."),
+            Steps::Choose => {
+                "No copy has everything: see \"Incomplete copies\" in the manual.".to_owned()
+            }
         };
-        (text, Remedy { start: self.0, command: self.1.map(|it| it.words()) })
+        let (start, action) = match self {
+            Steps::Do(start, action) => (start, action),
+            Steps::Fallback(action) => (None, Some(action)),
+            Steps::Choose => (None, None),
+        };
+        (text, Remedy { start, command: action.map(|it| it.words()) })
     }
 }

@@ -2,8 +2,8 @@ mod after;
 
 use super::*;
 use crate::api::{
-    ClusterHealth, ClusterMap, CutOff, Discard, Home, HomeState, HomeStatus, LostLease,
-    PeerCluster, SafeTime, Standing,
+    ClusterHealth, ClusterMap, CutOff, Discard, Home, HomeState, HomeStatus, IncompleteGroup,
+    LostLease, PeerCluster, SafeTime, Standing,
 };
 use crate::ids::{Incarnation, NamespaceId};
 use crate::slot::SlotRange;
@@ -98,6 +98,7 @@ fn every_state_of_a_copy_answers_every_question() {
         Fenced:      "- - - - ? - ? -", west.map.peers[0].standing = Standing::Fenced;
         Leaderless:  "- - - + - - + -", health(&mut east).leaderless.push(GROUP);
         LostState:   "- - - - - - - -", stop_link(&mut east, LinkState::Refused, SenderRolledBack);
+        Incomplete:  "- - - - ? - - -", east.facts.incomplete.push(IncompleteGroup::new(GROUP, false));
         Suspect:     "+ + - + ? - - ?", stop_link(&mut east, LinkState::Disconnected, SenderRolledBack);
         Unreported:  "+ + - + - - ? +", east.facts.store_lost = true;
         Stalled:     "+ - - + - + + +", east.facts.stalled.push(GROUP);
@@ -254,6 +255,25 @@ fn a_failover_is_advised_with_the_voter_that_it_needs_and_the_writes_that_it_cut
          writes that it acknowledged alone. Bring `witness` back, then run `flotilla failover --to \
          west`."
     );
+}
+
+#[test]
+fn an_incomplete_home_awaits_its_refill_and_gives_way_only_if_it_has_nothing() {
+    let [mut east, mut west] = healthy();
+    let advises = |all: &[&Status], end: &str| {
+        let text = Regions::of(all.iter().copied()).crises().remove(0).text;
+        assert!(text.contains("`west` has an incomplete copy") && text.ends_with(end), "{text}");
+    };
+    assign(&mut east, WEST, HomeState::ReadOnly);
+    assign(&mut west, WEST, HomeState::Opening);
+    west.facts.incomplete = vec![IncompleteGroup::new(GROUP, false)];
+    advises(&[&east, &west], "Wait.");
+    take_over(&mut west);
+    health(&mut west).homes[0].state = HomeState::Opening;
+    advises(&[&east, &west], "in the manual.");
+    west.facts.incomplete[0].emptied = true;
+    advises(&[&east, &west], "run `flotilla failover --to east`.");
+    advises(&[&west], "Bring `east` back.");
 }
 
 #[test]

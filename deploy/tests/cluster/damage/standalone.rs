@@ -148,6 +148,8 @@ fn a_standalone_node_stops_on_damaged_rows_and_a_repair_drops_no_more_than_it_mu
     flip(&table, used(&table) / 3, 3);
     node.exits_naming(&table);
     node.exits_naming(&table);
+    let plan = node.repair(&[]);
+    assert!(plan.contains("every write is kept") && !plan.contains("lost"), "{plan}");
     assert_eq!(node.missing_after_repair(), [0; 0]);
 
     restore();

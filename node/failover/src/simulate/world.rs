@@ -256,6 +256,7 @@ impl World {
                 whole: !it.is_cut_off,
                 refusing: it.confirmation.as_ref().is_some_and(Confirmation::refuses),
                 progress: self.reports_progress.then(|| it.progress.clone()),
+                incomplete: false,
                 intact: self.reports_progress
                     && !it.is_cold
                     && it.safe_ms(id(at), (0..count).map(id)) > Some(it.progress.started().ms()),

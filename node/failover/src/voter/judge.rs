@@ -143,6 +143,9 @@ impl Voter {
         if sources().filter_map(|id| watch.clusters.get(id)).any(Activity::is_rolled_back) {
             return Some(Obstacle::RolledBack);
         }
+        if groups.iter().any(|seen| seen.group.incomplete) {
+            return Some(Obstacle::Incomplete);
+        }
         if groups.iter().any(|seen| !seen.group.whole) {
             return Some(Obstacle::CutOff);
         }

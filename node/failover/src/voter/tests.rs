@@ -52,6 +52,7 @@ fn request(from: ClusterId, mark: Option<(bool, u64)>) -> LeaseRequest {
         safe_age_ms: Some(9),
         mark,
         refusing: false,
+        incomplete: false,
         intact: false,
         progress: None,
     };

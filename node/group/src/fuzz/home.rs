@@ -7,6 +7,7 @@ use crate::sync::full::import_request::{OpenFullSync, SyncSnapshotMeta};
 use crate::sync::history::Gap;
 use crate::sync::home::notice::{Dependency, Notice, NoticeRequest};
 use crate::sync::home::{HomeRow, LocalRow, Statement};
+use crate::sync::incomplete::{LossNote, Mark};
 use flotilla_base::fuzz::Target;
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::slot::SlotRange;
@@ -38,12 +39,18 @@ pub(super) fn targets() -> Vec<Target> {
     let locals = vec![LocalRow { closed_at: Hlc(12), ..local.clone() }, local];
     let dependency = Dependency(sample::mark());
     let left = vec![SlotRange::partition(0, 3), SlotRange::partition(2, 3)];
+    let note = LossNote { holes: left.clone(), void_after: Some(Hlc(9)) };
+    let owed = [(ClusterId(2), left.clone())].into();
+    let mark = Mark { holes: left.clone(), emptied: true, written: Hlc(7), owed };
+    let holes = Some(left.clone());
     let checkpoint = AuditCheckpoint { own: origin, peer: origin, saved_ms: 900, left };
     let notices = [
         Notice::Audit(checkpoint.clone()),
         Notice::Assignment(statement.clone()),
         Notice::RolledBack,
         Notice::CutOff,
+        Notice::Differs,
+        Notice::AcceptLoss,
         Notice::StayOpen(Incarnation(3)),
         Notice::Guard(guard),
         Notice::Dependency(dependency),
@@ -52,10 +59,17 @@ pub(super) fn targets() -> Vec<Target> {
         notices.map(|notice| NoticeRequest { group, incarnation: Incarnation(2), notice });
     let merge = OpenFullSync {
         id: 99,
-        cut: SyncSnapshotMeta { home: Some(Box::new(row.clone())), histories, ..sample::cut() },
+        cut: SyncSnapshotMeta {
+            home: Some(Box::new(row.clone())),
+            histories,
+            holes,
+            ..sample::cut()
+        },
     };
     vec![
         Target::new("local home row", locals, |b| LocalRow::decode(b), LocalRow::encode).sealed(),
+        Target::new("loss note", vec![note], |b| LossNote::decode(b), LossNote::encode).sealed(),
+        Target::new("incomplete mark", vec![mark], |b| Mark::decode(b), Mark::encode).sealed(),
         Target::new("notice", notices.into(), |b| NoticeRequest::decode(b), NoticeRequest::encode),
         Target::new(
             "audit checkpoints",

@@ -57,6 +57,7 @@ pub fn cut() -> SyncSnapshotMeta {
         fenced: vec![(ClusterId(4), Incarnation(2))],
         home: None,
         histories: Vec::new(),
+        holes: None,
     }
 }
 

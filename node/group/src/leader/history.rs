@@ -1,11 +1,12 @@
-//! The leader's part in `sync::history`: it records cold starts, and picks the id under which local
-//! commands store counter totals.
+//! The leader's part in `sync::history`: it records cold starts and lost rows, and picks the id
+//! under which local commands store counter totals.
 
 use super::{Leader, LeaderClock};
 use crate::proposer::EntryOutcome;
 use crate::sync::history::record::{Record, passed};
 use crate::sync::history::{Gap, current_id};
-use crate::sync::home::HomeRow;
+use crate::sync::home::{self, HomeRow, Moment};
+use crate::sync::incomplete::{self, LossNote, Mark};
 use flotilla_model::Synced;
 use flotilla_model::view::{Rows, View};
 use flotilla_topology::policy::FormatLevel;
@@ -31,6 +32,28 @@ impl Leader {
     /// Whether [`Leader::begin_history`] has been called.
     pub(crate) fn tracks_history(&self) -> bool {
         self.history != Tracking::Off
+    }
+
+    /// Marks the group as incomplete if this replica has lost rows. Call it before a new leader
+    /// evaluates anything. `written` is the timestamp of the group's last own write.
+    pub fn record_loss(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        has_home: bool,
+        written: Hlc,
+    ) -> io::Result<()> {
+        let note = LossNote::read(&View::new(rows, &mut self.run.overlay), clock.applied)?;
+        let (Some(note), context) = (note, self.context.clone()) else { return Ok(()) };
+        tracing::warn!(group = %context.group, "leading with a replica that may have lost rows");
+        self.entry(clock, oneshot::channel().0, |proposer, stamp| {
+            let moment = Moment::new(proposer, stamp.hlc);
+            let view = &mut View::new(rows, &mut proposer.overlay);
+            incomplete::take_note(view, &note, has_home, written)?;
+            home::settle(view, &context, moment, None)
+        })?;
+        self.close();
+        self.load_home(rows)
     }
 
     /// Brings the history row up to date; the open entry must be empty. After a cold start,
@@ -120,7 +143,9 @@ impl Leader {
         let view = View::new(rows, &mut self.run.overlay);
         let Some(record) = Record::read(&view)? else { return Ok(()) };
         // A restored copy may be older than the first link, so having no peer confirms nothing.
-        let provisional = record.unconfirmed(passed(&view)?.unwrap_or(Hlc::ZERO));
+        // An incomplete group may lack its own totals, and must not begin them again.
+        let passed = if Mark::read(&view)?.is_some() { None } else { passed(&view)? };
+        let provisional = record.unconfirmed(passed.unwrap_or(Hlc::ZERO));
         self.history = provisional.map_or(Tracking::Confirmed, |_| Tracking::Unconfirmed);
         self.run.home.incarnation = provisional.unwrap_or(record.id);
         Ok(())

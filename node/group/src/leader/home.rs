@@ -17,6 +17,7 @@ use crate::proposer::{EntryOutcome, JobId};
 use crate::sync::home::guard::{self, Guarded};
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{self, HomeRow, LocalRow, Moment, Statement};
+use crate::sync::incomplete;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::StreamWait;
 use flotilla_eval::admission::{no_lease, no_region, read_only};
@@ -293,8 +294,11 @@ impl Leader {
         answer: oneshot::Sender<EntryOutcome>,
     ) -> io::Result<()> {
         let context = self.context.clone();
-        let is_audit = matches!(request.notice, Notice::Audit(_));
-        let level = if is_audit { FormatLevel::FOUR } else { FormatLevel::THREE };
+        let level = match request.notice {
+            Notice::Differs | Notice::AcceptLoss => FormatLevel::FIVE,
+            Notice::Audit(_) => FormatLevel::FOUR,
+            _ => FormatLevel::THREE,
+        };
         if request.incarnation != context.origin.incarnation
             || self.policy.level < level
             || !self.run.synced(&context, rows)?.is_on()
@@ -312,6 +316,11 @@ impl Leader {
                 Notice::CutOff => home::cut_off(view, moment),
                 Notice::StayOpen(until) => home::stay_open(view, &context, moment, *until),
                 Notice::Guard(guard) => guard::adopt(view, guard),
+                Notice::Differs => incomplete::differs(view, &context),
+                Notice::AcceptLoss => {
+                    incomplete::clear(view);
+                    home::settle(view, &context, moment, None)
+                }
                 Notice::Audit(checkpoint) => {
                     checkpoint.store(view);
                     Ok(())

@@ -13,6 +13,7 @@
 use crate::replica::backup::BackupFlags;
 use crate::replica::checkpoints::{RewindCheckpoints, expects_rewind, rewind_started_by};
 use crate::replica::feed::Feed;
+use crate::sync::incomplete::{self, LossNote};
 use bytes::Bytes;
 use flotilla_base::threads::may_block;
 use flotilla_engine::meta::GroupMeta;
@@ -22,11 +23,12 @@ use flotilla_engine::snapshot::{RowStream, TabletSink};
 use flotilla_engine::tablet::TabletId;
 use flotilla_engine::throttle::Writes;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
+use flotilla_model::view::{Overlay, View};
 use flotilla_model::{keys, synced};
 use flotilla_raft::{
     Applied, Body, Committed, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine,
 };
-use flotilla_topology::api::RewindStart;
+use flotilla_topology::api::{ClusterMap, RewindStart};
 use flotilla_topology::ids::{GroupId, LogId, Origin, ReplicaId};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -143,6 +145,23 @@ impl Machine {
     /// The feed that receives the messages of applied entries.
     pub fn feed(&self) -> Arc<Feed> {
         self.feed.clone()
+    }
+
+    /// Notes durably that this stopped replica has lost rows, if other clusters have copies of them.
+    pub fn note_loss(&self, map: &ClusterMap, note: LossNote) -> io::Result<()> {
+        let namespace = map.groups.iter().find(|it| it.id == self.group).map(|it| it.namespace);
+        let is_synced = map.namespaces.iter().any(|it| Some(it.id) == namespace && it.spec.synced);
+        let is_marked = is_synced && !map.peers.is_empty() && map.level >= FormatLevel::FIVE;
+        if !is_marked || flotilla_base::flaws::leaves_incomplete_unmarked() {
+            return Ok(());
+        }
+        let rows = TabletRows::new(&self.engine, self.meta.tablet);
+        let earlier = LossNote::read(&View::new(&rows, &mut Overlay::new()), self.meta.clock)?;
+        let holes = incomplete::union(&note.holes, &earlier.map(|it| it.holes).unwrap_or_default());
+        let value = LossNote { holes, ..note }.encode();
+        let row = (self.meta.tablet.key(&LossNote::ROW), Some(value));
+        self.engine.write_rows(self.group, &self.meta, &[row]);
+        Ok(self.engine.flush()?)
     }
 
     /// Writes rows atomically with the group's applied position.

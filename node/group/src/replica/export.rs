@@ -22,6 +22,7 @@ use crate::sync::full::compare::{self, RangeKeys, Step, Wanted};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::{HomeRow, LocalRow};
 use crate::sync::incarnation::IncarnationState;
+use crate::sync::incomplete;
 use crate::sync::live_set::LiveSet;
 use crate::sync::receipts::history_at;
 use flotilla_engine::meta::GroupMeta;
@@ -101,6 +102,13 @@ impl SyncSnapshots {
             snapshot_meta(&group.context, &meta, &rows).map_err(|error| unreadable(&error))?;
         if peer == ClusterId(0) || group.policy.get().shipped_level < FormatLevel::THREE {
             state.histories.clear();
+        }
+        if peer == ClusterId(0) || group.policy.get().shipped_level < FormatLevel::FIVE {
+            // An earlier release cannot read the holes, and would rewind to this snapshot.
+            let would_rewind = state.home.iter().any(|row| row.cut_off.contains_key(&peer));
+            if state.holes.take().is_some() && would_rewind {
+                return Err(flotilla_topology::refusal::incomplete_source());
+            }
         }
         if !keep {
             return Ok(SourceAnswer::Cut { cut: 0, state });
@@ -218,6 +226,7 @@ pub fn snapshot_meta(
         forgotten_ms: gc_horizon::read(&view)?,
         heard: SourceWatermark::of(&cursors),
         fenced: set.barred_now(),
+        holes: incomplete::of_replica(&view, meta.clock)?.map(|mark| mark.holes),
         home: HomeRow::read(&view)?.map(Box::new),
         histories: fenced.map(|(source, cursor)| (*source, history_at(cursor, source.0))).collect(),
     })

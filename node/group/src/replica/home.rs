@@ -6,6 +6,7 @@ use crate::messages::sync::Answer;
 use crate::sync::home::guard::{self, GuardReport};
 use crate::sync::home::notice::NoticeRequest;
 use crate::sync::home::{self, HomeRow};
+use crate::sync::incomplete::{self, Mark};
 use flotilla_model::Synced;
 use flotilla_model::view::{Overlay, View};
 use flotilla_topology::api::{GroupHome, NamespaceHome};
@@ -49,6 +50,12 @@ impl Group {
     pub fn may_have_unconfirmed_writes(&self) -> io::Result<bool> {
         let own = self.context.origin.cluster;
         home::unconfirmed::may_exist(&View::new(&self.rows(), &mut Overlay::new()), own)
+    }
+
+    /// What this replica has lost and its peers have not sent again, if anything.
+    pub fn incomplete(&self) -> io::Result<Option<Mark>> {
+        let clock = self.applied().clock;
+        incomplete::of_replica(&View::new(&self.rows(), &mut Overlay::new()), clock)
     }
 
     /// Since when the log may be shipped: since sync was enabled, or the data was last discarded.

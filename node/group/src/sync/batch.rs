@@ -11,7 +11,7 @@ use crate::proposer::Proposer;
 use crate::sync::cursor::Cursor;
 use crate::sync::full::import;
 use crate::sync::home::{self, Moment, Statement};
-use crate::sync::{conflict_log, live_set, receipts};
+use crate::sync::{conflict_log, incomplete, live_set, receipts};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_base::flaws::{self, Flaw};
@@ -72,6 +72,10 @@ pub(crate) fn evaluate_batch(
     if let Some(reason) =
         home::refuses_log(&view, moment, (source, batch.source_slots), cursor.is_some())?
     {
+        return Ok(Merge::Answer(Answer::Refused { reason }));
+    }
+    if incomplete::needs_full_sync(&view, context, batch)? {
+        let reason = flotilla_topology::refusal::needs_full_sync();
         return Ok(Merge::Answer(Answer::Refused { reason }));
     }
     let position = cursor.as_ref().map_or(LogId::default(), |cursor| cursor.position);

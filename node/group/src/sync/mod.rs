@@ -11,6 +11,7 @@ pub mod full;
 pub mod history;
 pub mod home;
 pub mod incarnation;
+pub mod incomplete;
 #[cfg(test)]
 mod large_string_tests;
 pub mod live_set;

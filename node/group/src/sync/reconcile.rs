@@ -300,6 +300,7 @@ mod tests {
             fenced: vec![(cluster, life)],
             home: None,
             histories: Vec::new(),
+            holes: None,
         }
     }
 

@@ -36,6 +36,7 @@
 //! | 0x7A `STAGED` | | the large key that a restore is staging |
 //! | 0x7B `PIECE`, 0x7C `INSTALL` | see `staged` | |
 //! | 0x7D `AUDIT` | peer cluster | the progress of the anti-entropy check |
+//! | 0x7E `INCOMPLETE` | 0 or 1 | what the group has lost; what one replica has, outside the log |
 //!
 //! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
 //! so rows sort by (slot, key, element) and the row ranges of different keys never overlap. The
@@ -119,6 +120,8 @@ pub const PIECE: u8 = 0x7B;
 pub const INSTALL: u8 = 0x7C;
 /// The progress of the anti-entropy check against each peer. Format level 4.
 pub const AUDIT: u8 = 0x7D;
+/// What the group has lost, until its peers have refilled it. Format level 5.
+pub const INCOMPLETE: u8 = 0x7E;
 
 const ESCAPE: u8 = 0x00;
 const ESCAPED_ZERO: u8 = 0xFF;

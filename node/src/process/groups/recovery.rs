@@ -4,7 +4,8 @@
 use super::GroupKeeper;
 use crate::router::Places;
 use bytes::Bytes;
-use flotilla_group::replica::Group;
+use flotilla_group::replica::{Group, Machine};
+use flotilla_group::sync::incomplete::LossNote;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::{Member, force_sole_voter, is_forced};
 use flotilla_topology::api::{ClusterMap, ForcedRecovery, HostedReplicas};
@@ -92,11 +93,13 @@ impl GroupKeeper {
         map: &ClusterMap,
         group: GroupId,
         replica: ReplicaId,
+        machine: &Machine,
     ) -> anyhow::Result<()> {
         let Some(order) = order(map, group, replica) else { return Ok(()) };
         let log = self.logs.group(group)?;
         if !is_forced(&log, order) {
             tracing::warn!(%group, %replica, "forced recovery: this replica continues alone");
+            machine.note_loss(map, LossNote { holes: Vec::new(), void_after: None })?;
             let applied = self.engine.group(group)?.map(|meta| meta.applied).unwrap_or_default();
             force_sole_voter(&log, applied, order, Member::node(self.places.node.clone())).await?;
         }

@@ -196,6 +196,7 @@ impl Replica {
             version: report.guarded.guard.version,
             open: report.open,
             whole: report.whole,
+            incomplete: report.incomplete,
             reopening: report.reopening,
             blocked: blocked.contains(&group.context.group),
             safe_age_ms: report.safe_ms.map(|safe_ms| wall_ms().saturating_sub(safe_ms)),

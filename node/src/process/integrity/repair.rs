@@ -14,7 +14,6 @@ use crate::config::Config;
 use crate::process::{StartError, identity, standalone};
 use flotilla_net::pd_client::read_map;
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::Origin;
 use plan::{Plan, Source};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -75,6 +74,7 @@ fn run(config: &Config, map: &ClusterMap, apply: bool) -> io::Result<Repair> {
     lines.extend(sources.iter().filter_map(Source::warning));
     lines.extend(plans.iter().map(Plan::describe));
     lines.push(plan::what_it_means(&plans).to_owned());
+    lines.extend(plan::next_step(&plans, map).map(str::to_owned));
     if apply && !plans.is_empty() {
         restore(config, map, &plans)?;
         state.repaired.extend(plans.iter().map(|plan| plan.replica));
@@ -150,14 +150,15 @@ fn plans<'a>(
             plans.push(Plan::new(group, mine.id, sources)?);
         }
     }
+    let is_undamaged = sources.iter().all(|source| plan::damage(source, &plans).is_none());
+    plans.iter_mut().for_each(|plan| plan.is_rolled_back = is_undamaged);
     Ok(plans)
 }
 
 fn restore(config: &Config, map: &ClusterMap, plans: &[Plan<'_>]) -> io::Result<()> {
     let (engine, logs) = stores::open(config).map_err(io::Error::other)?;
-    let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
     for plan in plans {
-        futures::executor::block_on(plan.restore(&engine, &logs, origin))?;
+        futures::executor::block_on(plan.restore(&engine, &logs, map))?;
     }
     engine.finish();
     Ok(())

@@ -3,7 +3,7 @@
 use crate::process::disk::Disk;
 use crate::process::groups::GroupKeeper;
 use flotilla_base::ticks::next_tick;
-use flotilla_topology::api::{GroupLoad, NodeLoad};
+use flotilla_topology::api::{GroupLoad, IncompleteGroup, NodeLoad};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,6 +73,12 @@ impl Meters {
         // After the sizes, so that the free space accounts for all that they include.
         let mut load = NodeLoad::new(groups, self.disk.usage().map(|_| self.disk.spare_bytes()));
         load.warming_up = now < self.started + WARM_UP;
+        for group in keeper.places.groups().iter().filter(|group| group.synced().is_on()) {
+            // A replica whose rows cannot be read is reported as damaged elsewhere.
+            let mark = group.incomplete().ok().flatten();
+            load.incomplete
+                .extend(mark.map(|it| IncompleteGroup::new(group.context.group, it.emptied)));
+        }
         load
     }
 }

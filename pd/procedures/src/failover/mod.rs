@@ -9,15 +9,18 @@ pub use plan::Consent;
 pub(crate) use plan::{Plan, plan};
 
 use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, name_at};
+use crate::rejoin::notices::notify_all;
 use crate::report::Report;
 use crate::switchover::Move;
 use crate::voter::Voter;
 use flotilla_base::clock::wall_ms;
 use flotilla_base::time::format_time;
 use flotilla_client::exit;
+use flotilla_client::leader::NodeClients;
+use flotilla_group::sync::home::notice::Notice;
 use flotilla_topology::api::{Home, HomeState, LinkOp, PdRequest};
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::regions::Action;
+use flotilla_topology::regions::{Action, Defect};
 use std::time::{Duration, Instant};
 
 /// How long a refusal is rechecked. A link shows the loss of its peer after about three seconds.
@@ -78,6 +81,8 @@ pub(super) fn describe(snapshot: &Snapshot, target: ClusterId, plan: &Plan, repo
         let Some(old) = failed_over_from.filter(is_cut_off).or(awaited) else { continue };
         let (time, old) =
             (snapshot.regions().safe_time_ms(target, old, namespace), name_at(own, old));
+        let is_incomplete = is_incomplete(snapshot, target, namespace);
+        let time = time.filter(|_| !is_incomplete);
         times.push(time);
         report.say(match time.map(format_time) {
             Some(time) => format!(
@@ -170,9 +175,22 @@ async fn execute(
                 .await?;
         }
     }
+    // The plan has refused an incomplete target, unless the operator forced it.
+    for (namespace, _) in homes.iter().filter(|(it, _)| is_incomplete(snapshot, target, it)) {
+        let (nodes, own) = (NodeClients::new(clusters.tls(target)?), &snapshot.statuses[&target]);
+        notify_all(&nodes, own, namespace, &Notice::AcceptLoss).await?;
+        report.say(format!(
+            "`{namespace}` goes on without the keys that `{}` has lost",
+            own.map.name
+        ));
+    }
     clusters.wait_until_open(target, &homes, deadline, report).await?;
     report.say("the new home accepts writes");
     Ok(())
+}
+
+fn is_incomplete(snapshot: &Snapshot, cluster: ClusterId, namespace: &str) -> bool {
+    snapshot.regions().condition(cluster, namespace).has(Defect::Incomplete)
 }
 
 /// Gives a cluster that the links do not reach the assignments, and waits until it refuses writes.

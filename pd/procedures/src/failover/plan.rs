@@ -83,12 +83,14 @@ impl Planner<'_> {
         self.own.has_fenced(id) || condition.obstacle(Question::InService).is_some()
     }
 
-    /// Whether the target is the home, and has closed because it started from an older copy.
+    /// Whether the target is the home, and has closed because its copy is older or incomplete.
     fn is_rolled_back_home(&self, namespace: &str) -> bool {
         let target = self.own.map.cluster;
+        let condition = self.regions.condition(target, namespace);
+        let is_older =
+            self.own.cut_off_ms(target, namespace).is_some() && condition.has(Defect::LostState);
         self.regions.home(namespace).is_some_and(|known| known.home.cluster == target)
-            && self.own.cut_off_ms(target, namespace).is_some()
-            && self.regions.condition(target, namespace).has(Defect::LostState)
+            && (is_older || condition.has(Defect::Incomplete))
     }
 
     /// The clusters that keep the target from accepting writes, or did until a failover, each with
@@ -228,6 +230,9 @@ impl Planner<'_> {
                 && !self.is_rolled_back_home(namespace)
         };
         for old in sources.filter(|id| !is_resumed(id)) {
+            if needed_ms.is_none() && self.regions.has_last_keys((target, old), namespace) {
+                continue;
+            }
             let condition = self.regions.condition_to_replace((target, old), namespace, needed_ms);
             let Some(defect) = condition.cause(questions::FAILOVER) else { continue };
             let name = self.regions.name(old);

@@ -6,7 +6,7 @@
 //! again. As a rule it does not fence the cluster: the peers then keep their tombstones until it has
 //! them, and the new incarnation alone makes them refuse the old one.
 
-mod notices;
+pub(crate) mod notices;
 mod plan;
 pub(crate) mod rewind;
 

@@ -42,7 +42,7 @@ pub(super) async fn keep_homes_open(
 }
 
 /// Has every group of a namespace commit a notice.
-pub(super) async fn notify_all(
+pub(crate) async fn notify_all(
     nodes: &NodeClients,
     own: &Status,
     namespace: &str,

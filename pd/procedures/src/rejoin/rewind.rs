@@ -15,7 +15,7 @@ use flotilla_topology::api::{Home, HomeState, LosslessTakeover, PdRequest, Statu
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
-use flotilla_topology::regions::Answer::Warn;
+use flotilla_topology::regions::{Answer::Warn, Defect};
 use std::path::Path;
 
 /// A namespace whose copy in the rejoining cluster must be rewound.
@@ -66,6 +66,14 @@ pub fn due(snapshot: &Snapshot, cluster: ClusterId) -> Vec<Stale> {
     };
     let synced = own.map.namespaces.iter().filter(|info| info.spec.synced);
     synced.filter_map(|info| stale(&info.spec.name)).collect()
+}
+
+/// Why a cluster keeps its copy, if a rewind is due and even the best peer has lost rows.
+pub fn incomplete_survivor(snapshot: &Snapshot, cluster: ClusterId) -> Option<String> {
+    let regions = snapshot.regions();
+    let lacks = |it: &Stale| regions.condition(it.survivor, &it.namespace).has(Defect::Incomplete);
+    let Stale { namespace, survivor, .. } = due(snapshot, cluster).into_iter().find(lacks)?;
+    Some(format!("`{}` {} of `{namespace}`", regions.name(survivor), Defect::Incomplete))
 }
 
 /// Whether every cluster has the namespace. No rejoin or switchover of another one can finish.

@@ -225,6 +225,19 @@ impl State {
         }
     }
 
+    /// The live nodes with a damaged replica that cannot be rebuilt, even if all other nodes start.
+    pub(in crate::state) fn nodes_to_repair(&self) -> Vec<String> {
+        let (led, mut nodes) = (self.led(), std::collections::BTreeSet::new());
+        for group in self.durable.groups.values().filter(|group| !led.contains(&group.id)) {
+            let lost = group.replicas.iter().filter(|replica| self.is_lost(replica));
+            if lost.clone().count() * 2 >= group.replicas.len() {
+                nodes.extend(lost.map(|replica| &replica.node));
+            }
+        }
+        nodes.retain(|it| self.live.shown.nodes.contains(*it) && self.has_lost_replicas(it));
+        nodes.into_iter().cloned().collect()
+    }
+
     /// A line for each node whose storage is damaged or doubtful.
     pub(in crate::state) fn storage_problems(&self, lines: &mut Vec<String>) {
         for (name, reported) in &self.live.storage {

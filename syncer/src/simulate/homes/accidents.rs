@@ -1,11 +1,13 @@
 //! Clusters that lose their state, and what their peers tell them.
 
-use super::super::world::{OFFSET_MAX_MS, World, origin};
+use super::super::world::{OFFSET_MAX_MS, Step, World, origin};
+use super::{CLUSTERS, KEYS, KEYS_USED, SETTLE_ROUNDS};
 use flotilla_group::leader::Work;
 use flotilla_group::sync::cursor;
 use flotilla_group::sync::home::Statement;
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
 use flotilla_topology::ids::Origin;
+use flotilla_topology::slot::Slot;
 use tokio::sync::oneshot;
 
 impl World {
@@ -40,6 +42,31 @@ impl World {
         (homes.maps[cluster], homes.kept) = (None, None);
         homes.lost.push(lost);
         homes.forgetful.insert(cluster);
+    }
+
+    /// Repairs drop a key in one or two clusters of a settled mesh. The home moves and clients write
+    /// before the full syncs that refill them.
+    pub(super) fn lose_rows(&mut self) -> Step {
+        self.clusters.iter_mut().flatten().for_each(|it| it.lagging = it.state.clone());
+        for _ in 0..1 + self.rng.roll(2) {
+            let (cluster, key) = (self.rng.roll(CLUSTERS), KEYS[self.rng.roll(KEYS_USED)]);
+            self.log(|| format!("cluster {cluster} loses {key}"));
+            let at = self.place(cluster, key);
+            let clock = self.clock(at);
+            self.clusters[at.0][at.1].drop_slot(Slot::of(key.as_bytes()), clock, &mut self.rng);
+        }
+        for round in 0..60 {
+            if round == 20 {
+                self.switch_over();
+                self.publish_maps();
+            }
+            self.deliver_some();
+            self.write_somewhere();
+            self.check_homes()?;
+        }
+        self.full_sync_all()?;
+        self.settle(SETTLE_ROUNDS)?;
+        self.check_homes()
     }
 
     /// Lets every peer receive a new entry of each group of a cluster, so that all will notice its

@@ -1,6 +1,6 @@
 //! Histories of a home namespace in three clusters. To the usual faults they add switchovers,
 //! also concurrent and aborted ones, failovers, interrupted and repeated failbacks, and clusters
-//! that lose their state. Every client write adds a field of its own
+//! that lose their state or some rows. Every client write adds a field of its own
 //! to a hash and reads the hash back. The invariants:
 //! * `one_writer`: of the clusters that are not fenced, at most one accepts writes to a slot.
 //! * `no_lost_write`: a write sees every write that was acknowledged before it, and in the end all
@@ -165,6 +165,9 @@ impl World {
         self.publish_maps();
         self.settle(SETTLE_ROUNDS)?;
         self.check_homes()?;
+        if self.rng.chance(30) {
+            self.lose_rows()?;
+        }
         self.check_end()
     }
 

@@ -1,9 +1,11 @@
 //! The digest of one replica at one log position: all its rows and the rest of its applied state.
-//! It leaves out the expired strings that replicas drop at different times (`local_expiry`).
+//! It leaves out the expired strings that replicas drop at different times (`local_expiry`), and
+//! the note of a repaired replica.
 
 use super::{put_sum, take_sum};
 use crate::messages::sync::WireValue;
 use crate::replica::Group;
+use crate::sync::incomplete::LossNote;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_engine::meta::GroupMeta;
@@ -63,7 +65,7 @@ fn replica_state(rows: &dyn Rows, meta: &GroupMeta) -> io::Result<ReplicaState> 
     let all = Bytes::from_static(&[0])..Bytes::from_static(&[KINDS_END]);
     for row in rows.scan(all, false) {
         let (key, value) = row?;
-        if is_disposable(&key, &value, horizon_ms) {
+        if is_disposable(&key, &value, horizon_ms) || key == LossNote::ROW {
             continue;
         }
         for mix in &mut mixes {

@@ -20,20 +20,20 @@ fn statement(epoch: u64, cluster: u8) -> Statement {
 
 impl Solo {
     /// A group of cluster 1 with these live peers.
-    fn linked(peers: &[u8]) -> Solo {
+    pub(crate) fn linked(peers: &[u8]) -> Solo {
         let mut solo = Solo::new(true);
         solo.set_peers(1, peers, &[]);
         solo
     }
 
-    fn set_peers(&mut self, version: u64, live: &[u8], fenced: &[u8]) {
+    pub(crate) fn set_peers(&mut self, version: u64, live: &[u8], fenced: &[u8]) {
         let ids = |ids: &[u8]| ids.iter().map(|id| ClusterId(*id)).collect();
         let set = LiveSet { version, live: ids(live), fenced: ids(fenced), ..LiveSet::default() };
         self.submit(Work::Live { set, answer: oneshot::channel().0 });
         self.land();
     }
 
-    fn assign(&mut self, epoch: u64, cluster: u8) {
+    pub(crate) fn assign(&mut self, epoch: u64, cluster: u8) {
         let Statement { home, name } = statement(epoch, cluster);
         let (namespace, failed_over_from) = (NamespaceId(1), None);
         let order = NamespaceHome { namespace, home, name, failed_over_from, discard: None };
@@ -42,7 +42,7 @@ impl Solo {
     }
 
     /// A peer's statement arrives. Its log index is the epoch.
-    fn hear(&mut self, peer: u8, statement: &Statement) {
+    pub(crate) fn hear(&mut self, peer: u8, statement: &Statement) {
         let index = statement.home.epoch;
         let batch = RemoteBatch {
             target: GROUP,
@@ -83,7 +83,7 @@ impl Solo {
         show(&self.exec(vec![seal_unrestricted(script)])[0])
     }
 
-    fn is_held(&mut self, line: &str) -> bool {
+    pub(crate) fn is_held(&mut self, line: &str) -> bool {
         let (answer, mut outcomes) = oneshot::channel();
         self.submit(Work::Exec { commands: vec![command(line)], answer });
         self.land();

@@ -11,7 +11,7 @@ use crate::sync::full::import_request::{
 use crate::sync::full::merge_id::is_former;
 use crate::sync::home::{LocalRow, Moment, rewind};
 use crate::sync::live_set::{self, LiveSet};
-use crate::sync::{batch, home, incarnation, receipts, reconcile};
+use crate::sync::{batch, home, incarnation, incomplete, receipts, reconcile};
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::{RejoinCursor, STEP_BYTES_MAX, SurvivorRange, Txn};
@@ -94,6 +94,7 @@ pub(crate) fn evaluate(
             };
             end_full_sync(&mut view, row)?;
             reconcile::merged(&mut view, context.slots, &open.cut)?;
+            incomplete::record_full_sync(&mut view, context, &open.cut)?;
             incarnation::record_full_sync(&mut view, &open.cut)?;
             let key = keys::cursor(*origin, *group);
             let cursor = read_cursor(&view, *origin, *group)?;
@@ -316,6 +317,11 @@ fn end_full_sync(view: &mut View<'_>, row: Bytes) -> io::Result<()> {
     number::write(view, keys::MERGES, merges);
     view.delete(row);
     Ok(())
+}
+
+/// Aborts every full sync into the group.
+pub(crate) fn abort_all(view: &mut View<'_>) -> io::Result<()> {
+    all_open(view)?.into_iter().try_for_each(|(row, _)| end_full_sync(view, row))
 }
 
 /// Aborts the full syncs from clusters that are no longer accepted. When the group starts a new

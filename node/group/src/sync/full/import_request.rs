@@ -16,6 +16,7 @@ use crate::messages::sync::{EFFECT_BYTES_MAX, Vector, WireValue, put_vector, tak
 use crate::sync::cursor::{Cursors, SourceGroup};
 use crate::sync::full::export_request::{put_rows, take_rows};
 use crate::sync::home::HomeRow;
+use crate::sync::incarnation::{put_ranges, take_ranges};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_model::entry::SequenceGuard;
@@ -35,6 +36,8 @@ const FENCED_MAX: usize = 254;
 const HOME_FOLLOWS: usize = FENCED_MAX + 1;
 /// The same for the history ids of fenced groups, which need format level 3.
 const HISTORIES_FOLLOW: usize = FENCED_MAX + 2;
+/// The same for the holes of an incomplete group, which need format level 5.
+const HOLES_FOLLOW: usize = FENCED_MAX + 3;
 /// Maximum number of effects in one chunk.
 const CHUNK_EFFECTS_MAX: usize = 1 << 16;
 
@@ -67,6 +70,8 @@ pub struct SyncSnapshotMeta {
     pub home: Option<Box<HomeRow>>,
     /// For source groups of fenced clusters, the id of the history that the watermark belongs to.
     pub histories: Vec<(SourceGroup, Hlc)>,
+    /// Set if the group is incomplete: the slots in which its watermarks may cover lost rows.
+    pub holes: Option<Vec<SlotRange>>,
 }
 
 /// The timestamp up to which all writes of one source group have been received.
@@ -123,6 +128,10 @@ impl SyncSnapshotMeta {
         out.put_varint(self.forgotten_ms);
         out.put_varint(self.heard.len() as u64);
         self.heard.iter().for_each(|heard| heard.put(out));
+        if let Some(holes) = &self.holes {
+            out.put_varint(HOLES_FOLLOW as u64);
+            put_ranges(out, holes);
+        }
         if !self.histories.is_empty() {
             out.put_varint(HISTORIES_FOLLOW as u64);
             out.put_varint(self.histories.len() as u64);
@@ -144,7 +153,7 @@ impl SyncSnapshotMeta {
     }
 
     pub fn take(from: &mut Decoder<'_>) -> Decoded<SyncSnapshotMeta> {
-        let (mut home, mut histories) = (None, Vec::new());
+        let (mut home, mut histories, mut holes) = (None, Vec::new(), None);
         Ok(SyncSnapshotMeta {
             origin: from.origin()?,
             group: from.group()?,
@@ -159,7 +168,11 @@ impl SyncSnapshotMeta {
                 (0..count).map(|_| SourceWatermark::take(from)).collect::<Decoded<_>>()?
             },
             fenced: {
-                let mut count = from.count(HISTORIES_FOLLOW, 0)?;
+                let mut count = from.count(HOLES_FOLLOW, 0)?;
+                if count == HOLES_FOLLOW {
+                    holes = Some(take_ranges(from)?);
+                    count = from.count(HISTORIES_FOLLOW, 0)?;
+                }
                 if count == HISTORIES_FOLLOW {
                     for _ in 0..from.count(WATERMARKS_MAX, 8)? {
                         histories.push(((from.origin()?, from.group()?), from.hlc()?));
@@ -177,6 +190,7 @@ impl SyncSnapshotMeta {
             },
             home,
             histories,
+            holes,
         })
     }
 
@@ -187,8 +201,11 @@ impl SyncSnapshotMeta {
 
     /// Whether the snapshot's group had received the write with this slot and timestamp. A remote
     /// write is checked against the watermarks of the groups that owned the slot, in any
-    /// incarnation.
+    /// incarnation. In a hole no write counts, because a missing row may be lost and not deleted.
     pub fn had(&self, slot: Slot, stamp: Stamp) -> bool {
+        if self.holes.iter().flatten().any(|hole| hole.contains(slot)) {
+            return false;
+        }
         if stamp.cluster == self.origin.cluster {
             return stamp <= self.closed;
         }
@@ -442,6 +459,7 @@ mod tests {
             fenced: vec![(ClusterId(4), Incarnation(2))],
             home: None,
             histories: Vec::new(),
+            holes: None,
         };
         let effects = vec![Bytes::from_static(b"one"), Bytes::new()];
         let steps = [

@@ -6,7 +6,7 @@ use super::{HomeRow, LocalRow};
 use crate::context::GroupContext;
 use crate::sync::history::record::Record;
 use crate::sync::live_set::LiveSet;
-use crate::sync::{incarnation, receipts};
+use crate::sync::{incarnation, incomplete, receipts};
 use flotilla_failover::messages::Terms;
 use flotilla_failover::policy::Guard;
 use flotilla_failover::progress::{GAPS_MAX, Progress};
@@ -37,8 +37,10 @@ pub struct GuardReport {
     pub guarded: Guarded,
     /// The group accepts writes, given a lease.
     pub open: bool,
-    /// Its copy is neither cut off nor rejoining.
+    /// Its copy is not cut off, rejoining or incomplete.
     pub whole: bool,
+    /// It has lost rows, and has not been refilled.
+    pub incomplete: bool,
     /// It was open under this assignment in an earlier incarnation, and has not been cut off.
     pub reopening: bool,
     /// The time before which a standby has every write of the home, or an opening home of all peers.
@@ -65,7 +67,8 @@ pub(crate) fn report(
     let Some(row) = HomeRow::read(view)? else { return Ok(None) };
     let (local, home) = (LocalRow::read(view)?, row.statement.home.cluster);
     let has_rejoined = incarnation::is_current(view, context)? && incarnation::has_rejoined(view)?;
-    let open = row.is_open(context.origin.incarnation);
+    let incomplete = incomplete::of_replica(view, clock)?.is_some();
+    let open = row.is_open(context.origin.incarnation) && !incomplete;
     let mut safe_ms = None;
     if local.guard.automatic && !open {
         let times = receipts::safe_times(view, context)?;
@@ -83,7 +86,8 @@ pub(crate) fn report(
     Ok(Some(GuardReport {
         progress: Progress { incarnation, clock, epoch, gaps, trusted_at },
         open,
-        whole: has_rejoined && !local.is_cut_off() && !local.rewinding,
+        whole: has_rejoined && !local.is_cut_off() && !local.rewinding && !incomplete,
+        incomplete,
         reopening: row.open_in.is_some_and(|it| it < context.origin.incarnation),
         safe_ms,
         guarded: Guarded::of(&row, local.guard),

@@ -28,6 +28,7 @@
 //! 7. A group that replaces one with a statement is refused until it is *vetted*: it had no keys
 //!    when it learned of the home, has passed rule 6, or has been rewound.
 //! 8. An open group answers a rival first assignment with a greater one of its own.
+//! 9. A group that has lost rows is closed until it has been refilled (see `incomplete`).
 
 mod admission;
 pub mod guard;
@@ -48,7 +49,7 @@ use crate::context::GroupContext;
 use crate::proposer::Proposer;
 use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
 use crate::sync::live_set::LiveSet;
-use crate::sync::{incarnation, reconcile};
+use crate::sync::{incarnation, incomplete, reconcile};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys;
 use flotilla_model::view::View;
@@ -176,9 +177,9 @@ impl HomeRow {
     }
 
     /// Applies rules 2 and 4. Returns whether the group has opened by a failover.
-    fn follow(&mut self, local: &LocalRow, peers: &Peers, own: Origin, now_ms: u64) -> bool {
+    fn follow(&mut self, may_open: bool, peers: &Peers, own: Origin, now_ms: u64) -> bool {
         let (home, away) = (self.statement.home.cluster, peers.away());
-        let opens = home == own.cluster && !local.is_cut_off() && peers.awaited(local).is_empty();
+        let opens = home == own.cluster && may_open;
         let is_silent = |cluster: &ClusterId| *cluster != home && !peers.has_stated(*cluster);
         // A fenced cluster that did confirm the home may still hold writes of one that did not.
         let cuts_all = opens && self.open_in.is_none() && away.iter().any(is_silent);
@@ -217,6 +218,7 @@ fn settle_inheriting(
     seen: Option<&Statement>,
     marks: &BTreeMap<ClusterId, u64>,
 ) -> io::Result<()> {
+    let is_incomplete = incomplete::settle(view)?;
     let (known, own) = (HomeRow::read(view)?, context.origin);
     let first = || seen.map(|seen| HomeRow::new(seen.clone(), own.incarnation));
     let Some(mut row) = known.clone().or_else(first) else { return Ok(()) };
@@ -224,6 +226,9 @@ fn settle_inheriting(
     let mut local = known_local.clone();
     if known.is_none() && !has_rows(view, keys::HEAD)? {
         (row.discarded_ms, local.trusted_at) = (VETTED_MS, moment.now);
+    }
+    if is_incomplete && row.open_in.take().is_some() {
+        local.note_closing(moment);
     }
     if let Some(seen) = seen {
         let was_open = row.open_in.is_some();
@@ -249,7 +254,8 @@ fn settle_inheriting(
             // The operator has given up every other copy.
             (local.cut_off_ms, local.trusted_at) = (0, moment.now);
         }
-        if row.follow(&local, &peers, own, moment.now.ms()) {
+        let may_open = !is_incomplete && !local.is_cut_off() && peers.awaited(&local).is_empty();
+        if row.follow(may_open, &peers, own, moment.now.ms()) {
             local.trusted_at = moment.now;
         }
     }
@@ -308,7 +314,7 @@ pub(crate) fn close_full_sync(
     }
 }
 
-fn has_rows(view: &View<'_>, kind: u8) -> io::Result<bool> {
+pub(super) fn has_rows(view: &View<'_>, kind: u8) -> io::Result<bool> {
     Ok(view.scan(keys::of_kind(kind), false).next().transpose()?.is_some())
 }
 

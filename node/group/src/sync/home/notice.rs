@@ -33,6 +33,10 @@ pub enum Notice {
     StayOpen(Incarnation),
     /// The anti-entropy check has got this far. Needs format level 4.
     Audit(AuditCheckpoint),
+    /// The anti-entropy check has found a difference from the home. Needs format level 5.
+    Differs,
+    /// An operator lets an incomplete group go on without what it has lost. Needs format level 5.
+    AcceptLoss,
 }
 
 /// A notice for one group. It is not applied in any other incarnation of the cluster.
@@ -60,6 +64,8 @@ impl NoticeRequest {
             }
             Notice::RolledBack => out.put_u8(2),
             Notice::CutOff => out.put_u8(3),
+            Notice::Differs => out.put_u8(8),
+            Notice::AcceptLoss => out.put_u8(9),
             Notice::Dependency(Dependency(mark)) => {
                 out.put_u8(4);
                 mark.put(&mut out);
@@ -85,7 +91,7 @@ impl NoticeRequest {
         let mut from = Decoder::new(payload);
         from.version(NOTICE_VERSION)?;
         let (group, incarnation) = (from.group()?, Incarnation(from.u32()?));
-        let unknown = from.error("a notice (1 to 7)");
+        let unknown = from.error("a notice (1 to 9)");
         let notice = match from.u8()? {
             1 => Notice::Assignment(Statement::take(&mut from)?),
             2 => Notice::RolledBack,
@@ -94,6 +100,8 @@ impl NoticeRequest {
             5 => Notice::Guard(take_guard(&mut from)?),
             6 => Notice::StayOpen(Incarnation(from.u32()?)),
             7 => Notice::Audit(AuditCheckpoint::take(&mut from)?),
+            8 => Notice::Differs,
+            9 => Notice::AcceptLoss,
             _ => return Err(unknown),
         };
         from.finish()?;

@@ -109,6 +109,9 @@ pub(super) fn refusal(
     if let Some(source) = local.source.filter(|source| *source != cut.origin.cluster) {
         return Some(flotilla_topology::refusal::rewinding_to(source));
     }
+    if cut.holes.is_some() {
+        return Some(flotilla_topology::refusal::incomplete_source());
+    }
     // The syncer has checked the history of a group that we know, but not that of its replacement.
     let mut known = cursors.iter().filter(|((origin, _), _)| origin.cluster == cut.origin.cluster);
     let is_replacement = !cursors.contains_key(&(cut.origin, cut.group))
@@ -123,7 +126,7 @@ pub(super) fn refusal(
         unheard = unheard.iter().flat_map(|slots| slots.without(&heard.slots)).collect();
     }
     (is_replacement && !is_refilled && !went_on && !unheard.is_empty())
-        .then(|| "the receiver keeps its copy, because the sender's may be incomplete".to_owned())
+        .then(flotilla_topology::refusal::incomplete_source)
 }
 
 /// Makes the snapshot's cluster the source, and gives up the claim to writes that it lacks.

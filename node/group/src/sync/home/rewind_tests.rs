@@ -152,6 +152,7 @@ fn a_new_group_replaces_our_copy_only_if_it_is_open_or_has_our_writes() {
         filled.heard.push(SourceWatermark { origin: HOME, group: GROUP, slots, closed });
     }
     assert!(!is_refused(&filled));
+    assert!(is_refused(&SyncSnapshotMeta { holes: Some(Vec::new()), ..filled }));
     let incarnation = empty.origin.incarnation;
     let open =
         HomeRow { open_in: Some(incarnation), ..HomeRow::new(sample::statement(), incarnation) };

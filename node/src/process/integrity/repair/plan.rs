@@ -5,16 +5,20 @@
 //! * A sole replica drops the affected slots.
 //! * Any other replica drops all its rows, since it would differ from its peers at the same index.
 
+use flotilla_base::clock::wall_ms;
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rocks::salvage::{DamagedStore, Unreadable};
 use flotilla_group::replica::Machine;
+use flotilla_group::sync::incomplete::LossNote;
 use flotilla_raft::StateMachine;
 use flotilla_raft::log::salvage::{Continuation, DamagedLog, own_vote};
 use flotilla_raft::log::{Log, LogStore};
-use flotilla_topology::api::GroupInfo;
+use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::{LogId, Origin, ReplicaId};
-use flotilla_topology::slot::Slot;
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::slot::{Slot, SlotRange};
+use flotilla_topology::stamp::Hlc;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -69,6 +73,8 @@ pub struct Plan<'a> {
     rows: Option<(GroupMeta, Unreadable)>,
     log: Continuation,
     damage: Option<String>,
+    /// The stores were condemned although nothing in them is damaged, as for an older copy.
+    pub is_rolled_back: bool,
 }
 
 impl<'a> Plan<'a> {
@@ -78,7 +84,15 @@ impl<'a> Plan<'a> {
         sources: &'a [Source],
     ) -> io::Result<Plan<'a>> {
         let log = Continuation::default();
-        let mut plan = Plan { replica, group, source: None, rows: None, log, damage: None };
+        let mut plan = Plan {
+            replica,
+            group,
+            source: None,
+            rows: None,
+            log,
+            damage: None,
+            is_rolled_back: false,
+        };
         for source in sources {
             let stored = source.rows.as_ref().ok().map(|rows| rows.group(group.id));
             let meta = stored.transpose().unwrap_or_else(|error| {
@@ -118,6 +132,25 @@ impl<'a> Plan<'a> {
         self.group.replicas.len() == 1
     }
 
+    /// What the replica may lack afterwards. `None` if it is known to keep every write.
+    fn loss(&self) -> Option<LossNote> {
+        let (mut holes, mut has_all_rows) = (Vec::new(), true);
+        if let (Some((meta, unreadable)), Some(source)) = (&self.rows, self.source) {
+            let has_vote = source.log.vote_term(self.group.id) >= Some(meta.applied.term);
+            has_all_rows = has_vote && unreadable.error.is_none();
+            holes
+                .extend(unreadable.slots.iter().map(|&slot| SlotRange { first: slot, last: slot }));
+            // A rebuilt list of files does not show whether one is missing.
+            holes.extend(source.warning().map(|_| self.group.slots));
+        }
+        // Damage anywhere in the log may hide the last entries of any group.
+        let has_whole_log = self.source.is_some_and(|source| source.log.damage.is_none())
+            && self.log.highest <= self.log.last.index;
+        let is_lossless = has_whole_log && has_all_rows && holes.is_empty();
+        let void_after = (!self.is_sole()).then(|| Hlc::from_ms(wall_ms()));
+        (!is_lossless || self.is_rolled_back).then_some(LossNote { holes, void_after })
+    }
+
     /// One line on what is kept and dropped.
     pub fn describe(&self) -> String {
         let (kept, highest) = (self.log.last.index, self.log.highest);
@@ -145,8 +178,16 @@ impl<'a> Plan<'a> {
         &self,
         engine: &Arc<Engine>,
         logs: &LogStore,
-        origin: Origin,
+        map: &ClusterMap,
     ) -> io::Result<()> {
+        let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
+        self.copy(engine, logs, origin).await?;
+        // The replica counts as lost until the whole repair has ended, so it never runs unmarked.
+        let Some(note) = self.loss() else { return Ok(()) };
+        Machine::open(engine, self.group.id, self.replica, origin)?.0.note_loss(map, note)
+    }
+
+    async fn copy(&self, engine: &Arc<Engine>, logs: &LogStore, origin: Origin) -> io::Result<()> {
         let id = self.group.id;
         logs.drop_group(id).await.map_err(io::Error::other)?;
         if let Some(meta) = engine.group(id)? {
@@ -212,6 +253,8 @@ impl<'a> Plan<'a> {
 pub fn what_it_means(plans: &[Plan<'_>]) -> &'static str {
     if plans.is_empty() {
         "no replica of this node needs a repair: each has a successor that is being rebuilt"
+    } else if plans.iter().all(|plan| plan.loss().is_none()) {
+        "every write is kept"
     } else if plans.iter().all(Plan::is_sole) {
         "any later writes that were in the unreadable parts are lost too, and cannot be listed"
     } else {
@@ -219,6 +262,23 @@ pub fn what_it_means(plans: &[Plan<'_>]) -> &'static str {
          overwrite those on intact replicas: repair only if `flotilla status` says that too few \
          intact replicas exist, and start all other nodes first"
     }
+}
+
+/// How a linked cluster gets back what these plans drop.
+pub fn next_step(plans: &[Plan<'_>], map: &ClusterMap) -> Option<&'static str> {
+    let is_synced = |id| map.namespaces.iter().any(|info| info.id == id && info.spec.synced);
+    let loses = plans.iter().any(|plan| is_synced(plan.group.namespace) && plan.loss().is_some());
+    (loses && !map.peers.is_empty()).then_some(match map.level >= FormatLevel::FIVE {
+        true => {
+            "after the repair, start the node and follow `flotilla status`: synced namespaces are \
+             incomplete here until another region has refilled them"
+        }
+        false => {
+            "below format level 5 nothing marks this copy as incomplete: after the repair, start \
+             the node, and run `flotilla link merge` with this cluster's name in each other region \
+             before any failover"
+        }
+    })
 }
 
 /// Sorted slots as ranges, such as `3-7, 12`.

@@ -69,6 +69,7 @@ fn cut(group: GroupId, slots: SlotRange) -> SyncSnapshotMeta {
         fenced: Vec::new(),
         home: None,
         histories: Vec::new(),
+        holes: None,
     }
 }
 

@@ -1,0 +1,223 @@
+//! A copy that a repair or a forced recovery has left incomplete never replaces a better one.
+
+use super::{flip, largest_table, missing, newest_log, used, value, write};
+use crate::damaged_members::status_says;
+use crate::harness::{Demo, Process, busy, eventually, flotilla, light, said};
+use std::path::Path;
+
+const KEYS: usize = 2000;
+const STRICT: &[&str] = &["--auto", "--wait-regions", "1", "--strict"];
+const WAITING: &[&str] = &["--auto", "--wait-regions", "1"];
+
+/// Two regions with the keys and a consumer group. With a `policy`, east is the home.
+fn filled(policy: Option<&[&str]>) -> Demo {
+    let demo = Demo::start(&["--nodes", "1", "--partitions", "1", "--witness"]);
+    if let Some(policy) = policy {
+        demo.moves_home(&[&["namespace", "home", "default", "east"], policy].concat());
+    }
+    let mut east = demo.redis("east", 0);
+    write(&mut east, 0..KEYS);
+    east.call(&["XGROUP", "CREATE", "jobs", "workers", "0", "MKSTREAM"]);
+    east.call(&["XADD", "jobs", "*", "job", "1"]);
+    demo.redis("west", 0).becomes(&["XLEN", "jobs"], "1");
+    demo
+}
+
+fn has_all_keys(demo: &Demo, region: &str, node: usize) {
+    let mut redis = demo.redis(region, node);
+    eventually(&format!("{region} has all keys"), || match missing(&mut redis, 0..KEYS).len() {
+        0 => Ok(()),
+        count => Err(format!("{count} are missing: {}", said(&demo.tool(&["status"])))),
+    });
+}
+
+fn becomes_healthy(demo: &Demo) {
+    eventually("the status has no problem", || {
+        let status = demo.tool(&["status"]);
+        status.status.success().then_some(()).ok_or_else(|| said(&status))
+    });
+}
+
+/// Kills a region's node and damages a block of its rows, and an old log entry that could replace it.
+fn damage(demo: &Demo, region: &str) {
+    demo.does(&["namespace", "snapshot", "default", "--cluster", region]);
+    demo.ctl(&["kill", &format!("{region}-n1")]);
+    let dir = Path::new(&demo.state).with_file_name(format!("demo/data/{region}-n1"));
+    let (table, log, first) = (largest_table(&dir), newest_log(&dir), value(0));
+    flip(&table, used(&table) / 3, 3);
+    let bytes = std::fs::read(&log).unwrap();
+    let at = bytes.windows(first.len()).position(|found| found == first.as_bytes()).unwrap();
+    flip(&log, at as u64, 0);
+}
+
+fn repair(demo: &Demo, region: &str) {
+    let config = demo.config(&format!("{region}-n1"));
+    let output = flotilla(&["node", "repair", "--yes", "--config", config.to_str().unwrap()]);
+    let text = said(&output);
+    assert!(output.status.success() && text.contains("drops all keys in"), "{text}");
+    assert!(text.contains("until another region has refilled them"), "{text}");
+}
+
+/// Starts a region's node. The demo would wait for the links, which cannot work in these states.
+fn start(demo: &Demo, region: &str) -> Process {
+    let config = demo.config(&format!("{region}-n1"));
+    let log = Path::new(&demo.state).with_file_name(format!("{region}-n1.log"));
+    Process::start(&["node", "--config", config.to_str().unwrap()], &log)
+}
+
+fn drop_rows(demo: &Demo, region: &str) -> Process {
+    damage(demo, region);
+    repair(demo, region);
+    start(demo, region)
+}
+
+fn recreate_west(demo: &Demo) {
+    let recover = ["member", "force-recover", "west-n1", "--recreate-empty", "--cluster", "west"];
+    eventually("the node counts as lost", || {
+        let plan = demo.tool(&[&recover[..], &["--dry-run"]].concat());
+        plan.status.success().then_some(()).ok_or_else(|| said(&plan))
+    });
+    demo.does(&[&recover[..], &["--yes"]].concat());
+}
+
+fn fail_back(demo: &Demo, region: &str) -> std::process::Output {
+    let out = Path::new(&demo.state).with_file_name("cut-off.jsonl");
+    let out = out.to_str().unwrap();
+    demo.tool(&["failback", "--to", region, "--keep-homes", "--out", out, "--timeout", "80s"])
+}
+
+#[test]
+fn a_repaired_standby_wins_no_takeover_and_refills_itself() {
+    let _machine = busy();
+    let demo = filled(Some(STRICT));
+    damage(&demo, "west");
+    repair(&demo, "west");
+    demo.ctl(&["pause", "east"]);
+    let _west = start(&demo, "west");
+    let status = status_says(&demo, "all data of the home, or has lost some");
+    assert!(!status.contains("failover --to west"), "{status}");
+    assert!(!missing(&mut demo.redis("west", 0), 0..KEYS).is_empty());
+    demo.ctl(&["resume", "east"]);
+    demo.is_protected("east");
+    has_all_keys(&demo, "west", 0);
+    demo.verify_equal();
+    demo.stop();
+}
+
+#[test]
+fn a_home_that_was_created_again_gives_way_to_the_last_whole_copy() {
+    let _machine = busy();
+    let demo = filled(Some(STRICT));
+    demo.ctl(&["add-node", "west"]);
+    demo.is_protected("east");
+    demo.ctl(&["kill", "east"]);
+    status_says(&demo, "the home `west` is strict");
+    demo.ctl(&["kill", "west-n1"]);
+    demo.ctl(&["restart", "east"]);
+    recreate_west(&demo);
+    status_says(&demo, "cannot rejoin as a standby by itself: `west` has an incomplete copy");
+    status_says(&demo, "To go on from the last whole copy, run `flotilla failover --to east`");
+    demo.does(&["failover", "--to", "east"]);
+    status_says(&demo, "Run `flotilla failback --to west`");
+    let failback = fail_back(&demo, "west");
+    assert!(failback.status.success(), "{}", said(&failback));
+    demo.redis("east", 0).becomes(&["SET", "open", "now"], "OK");
+    for (region, node) in [("east", 0), ("west", 1)] {
+        has_all_keys(&demo, region, node);
+        assert!(demo.redis(region, node).call(&["XINFO", "GROUPS", "jobs"]).contains("workers"));
+    }
+    demo.stop();
+}
+
+#[test]
+fn the_crisis_names_a_damaged_node_and_its_repair() {
+    let _machine = light();
+    let demo = filled(Some(WAITING));
+    damage(&demo, "east");
+    let mut damaged = start(&demo, "east");
+    demo.redis("west", 0).becomes(&["SET", "open", "now"], "OK");
+    let status = status_says(&demo, "The storage of node `east-n1` in `east` is damaged: stop it");
+    assert!(!status.contains("Bring `east` back"), "{status}");
+    damaged.terminate();
+    repair(&demo, "east");
+    let _east = start(&demo, "east");
+    demo.is_protected("west");
+    has_all_keys(&demo, "east", 0);
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_repaired_home_accepts_no_write_until_its_standby_has_refilled_it() {
+    let _machine = light();
+    let demo = filled(Some(&[]));
+    demo.ctl(&["cut", "east", "west"]);
+    let _east = drop_rows(&demo, "east");
+    status_says(&demo, "the home `east` has an incomplete copy");
+    let refusal = demo.redis("east", 0).try_call(&["SET", "early", "1"]).unwrap_err();
+    assert!(refusal.starts_with("TRYAGAIN"), "{refusal}");
+    demo.ctl(&["heal"]);
+    demo.redis("east", 0).becomes(&["SET", "open", "now"], "OK");
+    assert_eq!(missing(&mut demo.redis("east", 0), 0..KEYS), [0; 0]);
+    becomes_healthy(&demo);
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_rejoin_without_a_home_does_not_take_lost_keys_for_deleted_ones() {
+    let _machine = light();
+    let demo = filled(None);
+    demo.ctl(&["cut", "east", "west"]);
+    demo.does(&["link", "fence", "east", "--cluster", "west"]);
+    let _west = drop_rows(&demo, "west");
+    status_says(&demo, "here is incomplete");
+    demo.ctl(&["heal"]);
+    status_says(&demo, "Run `flotilla link rejoin east`");
+    demo.does(&["link", "rejoin", "east"]);
+    has_all_keys(&demo, "east", 0);
+    has_all_keys(&demo, "west", 0);
+    becomes_healthy(&demo);
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_standby_that_was_created_again_refills_itself() {
+    let _machine = light();
+    let demo = filled(Some(WAITING));
+    demo.ctl(&["add-node", "west"]);
+    demo.ctl(&["kill", "west-n1"]);
+    recreate_west(&demo);
+    has_all_keys(&demo, "west", 1);
+    demo.is_protected("east");
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn only_an_operator_chooses_between_an_incomplete_home_and_an_older_copy() {
+    let _machine = light();
+    let demo = filled(Some(WAITING));
+    demo.ctl(&["kill", "east"]);
+    demo.redis("west", 0).becomes(&["SET", "later", "1"], "OK");
+    let _west = drop_rows(&demo, "west");
+    status_says(&demo, "the home `west` has an incomplete copy. Bring `east` back");
+    demo.ctl(&["restart", "east"]);
+    status_says(&demo, "No copy has everything");
+    let failback = said(&fail_back(&demo, "east"));
+    assert!(failback.contains("`east` may have the last copy"), "{failback}");
+    for region in ["east", "west"] {
+        let refused = demo.tool(&["failover", "--to", region]);
+        assert!(!refused.status.success() && said(&refused).contains("--force"), "{refused:?}");
+    }
+
+    let backup = Path::new(&demo.state).with_file_name("older");
+    let backup = backup.to_str().unwrap();
+    demo.does(&["backup", "--cluster", "east", "--out", backup, "--allow-incomplete"]);
+    demo.does(&["failover", "--to", "west", "--force"]);
+    demo.does(&["restore", "--cluster", "west", "--from", backup, "--in-place", "--only-missing"]);
+    has_all_keys(&demo, "east", 0);
+    assert_eq!(demo.redis("east", 0).call(&["GET", "later"]), "1");
+    demo.stop();
+}

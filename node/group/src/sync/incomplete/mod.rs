@@ -1,0 +1,172 @@
+//! A group that has lost rows outside its log is *incomplete* until its peers have refilled it.
+//!
+//! A repair or a forced recovery stores a [`LossNote`] in the replica before that runs again. Its
+//! first entry as the leader replaces the note with the group's [`Mark`]. An anti-entropy check
+//! marks a standby directly. An incomplete group:
+//!
+//! 1. does not open as a home, and tells the voters, so that it wins no takeover;
+//! 2. says so in its sync snapshots. A rewind refuses them, and a rejoin does not take a row that
+//!    is missing from their holes for a deleted one;
+//! 3. answers a peer's log with a request for a full sync. It waits with that until the peer has
+//!    the group's own last write, which may survive only in the log that is still being shipped.
+//!
+//! The mark ends with a full sync from the open home, or from every live peer. It also ends when
+//! the last peer is removed, or an operator accepts the loss. A fence does not end it.
+
+mod record;
+#[cfg(test)]
+mod tests;
+
+pub use record::{LossNote, Mark};
+
+use crate::context::GroupContext;
+use crate::messages::sync::{RemoteBatch, Vector};
+use crate::sync::full::import;
+use crate::sync::full::import_request::SyncSnapshotMeta;
+use crate::sync::home::{self, HomeRow};
+use crate::sync::live_set::LiveSet;
+use crate::sync::{cursor, incarnation};
+use flotilla_base::flaws;
+use flotilla_model::keys;
+use flotilla_model::view::View;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::Hlc;
+use std::io;
+
+/// The slots of both lists, as sorted ranges that do not touch.
+pub fn union(some: &[SlotRange], others: &[SlotRange]) -> Vec<SlotRange> {
+    let mut all = [some, others].concat();
+    all.sort_by_key(|range| range.first);
+    all.dedup_by(|next, kept| {
+        let touches = next.first.0 <= kept.last.0 + 1;
+        if touches {
+            kept.last = kept.last.max(next.last);
+        }
+        touches
+    });
+    all
+}
+
+/// What a replica lacks, by its group's mark and by a note that no entry has replaced yet.
+pub fn of_replica(view: &View<'_>, clock: Hlc) -> io::Result<Option<Mark>> {
+    // In this order, because the entry that replaces the note may be applied between the reads.
+    let (note, mark) = (LossNote::read(view, clock)?, Mark::read(view)?);
+    let Some(note) = note else { return Ok(mark) };
+    let mark = mark.unwrap_or_default();
+    Ok(Some(Mark { holes: union(&mark.holes, &note.holes), ..mark }))
+}
+
+/// Replaces a replica's note with the mark, unless no peer could refill the group or be misled.
+pub(crate) fn take_note(
+    view: &mut View<'_>,
+    note: &LossNote,
+    has_home: bool,
+    written: Hlc,
+) -> io::Result<()> {
+    view.delete(LossNote::ROW);
+    let row = HomeRow::read(view)?;
+    let matters = if has_home || row.is_some() {
+        // All that such a home has lost was written after it had fenced its last peer.
+        let was_alone = row.is_some_and(|row| row.open_in.is_some())
+            && LiveSet::read(view)?.is_some_and(|set| set.live.is_empty());
+        !was_alone || !note.holes.is_empty()
+    } else {
+        // Without holes the watermarks are true, and the links find what is missing.
+        !note.holes.is_empty() && !cursor::read_view(view)?.is_empty()
+    };
+    if matters { mark(view, &note.holes, written) } else { Ok(()) }
+}
+
+/// Marks a standby whose rows differ from those of its home.
+pub(crate) fn differs(view: &mut View<'_>, context: &GroupContext) -> io::Result<()> {
+    let home = HomeRow::read(view)?.map(|row| row.statement.home.cluster);
+    let is_standby = home.is_some_and(|home| home != context.origin.cluster);
+    if is_standby && Mark::read(view)?.is_none() && !flaws::leaves_incomplete_unmarked() {
+        mark(view, &[context.slots], Hlc::ZERO)?;
+    }
+    Ok(())
+}
+
+fn mark(view: &mut View<'_>, holes: &[SlotRange], written: Hlc) -> io::Result<()> {
+    let holes = union(&Mark::read(view)?.unwrap_or_default().holes, holes);
+    let emptied = !home::has_rows(view, keys::HEAD)?;
+    Mark { holes, emptied, written, ..Mark::default() }.write(view);
+    // A full sync in progress may have passed the rows that are lost now.
+    import::abort_all(view)
+}
+
+/// Ends the mark, and leaves the rows as they are.
+pub(crate) fn clear(view: &mut View<'_>) {
+    view.delete(Mark::ROW);
+}
+
+impl Mark {
+    /// Whether a peer with this version vector has all that the group wrote before the loss.
+    fn is_covered_by(&self, vector: &Vector, own: ClusterId) -> bool {
+        let heard = vector.iter().find(|(cluster, _)| *cluster == own);
+        heard.map_or(Hlc::ZERO, |(_, stamp)| stamp.hlc) >= self.written
+    }
+
+    fn is_refilled_by(&self, peer: ClusterId) -> bool {
+        self.owed.get(&peer).is_some_and(Vec::is_empty)
+    }
+}
+
+/// Whether the group asks the sender of this batch for a full sync (rule 3).
+pub(crate) fn needs_full_sync(
+    view: &View<'_>,
+    context: &GroupContext,
+    batch: &RemoteBatch,
+) -> io::Result<bool> {
+    let Some(mark) = Mark::read(view)? else { return Ok(false) };
+    let owed = mark.owed.get(&batch.origin.cluster);
+    Ok(owed.is_none_or(|owed| owed.iter().any(|slots| slots.intersects(&batch.source_slots)))
+        && mark.is_covered_by(&batch.vector, context.origin.cluster))
+}
+
+/// Counts a finished full sync. Call it before the rejoin does, and [`settle`] afterwards.
+pub(crate) fn record_full_sync(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    cut: &SyncSnapshotMeta,
+) -> io::Result<()> {
+    let (Some(mut mark), peer) = (Mark::read(view)?, cut.origin.cluster) else { return Ok(()) };
+    // After a rejoin the old log is never shipped, so the peer gets nothing more from it.
+    if !mark.is_covered_by(&cut.vector, context.origin.cluster)
+        && !incarnation::needs_full_sync(view, peer)?
+    {
+        return Ok(());
+    }
+    let is_open_home = cut.holes.is_none()
+        && cut.home.as_ref().is_some_and(|row| row.is_open(cut.origin.incarnation));
+    // An open home has whatever any peer could send.
+    let others = LiveSet::read(view)?.filter(|_| is_open_home).unwrap_or_default().live;
+    for cluster in others.into_iter().chain([peer]) {
+        let owed = mark.owed.entry(cluster).or_insert_with(|| vec![context.slots]);
+        *owed = owed.iter().flat_map(|slots| slots.without(&cut.slots)).collect();
+    }
+    mark.write(view);
+    Ok(())
+}
+
+/// Ends the mark once the peers have refilled the group, or none is left. Returns whether the group
+/// is still incomplete.
+pub(crate) fn settle(view: &mut View<'_>) -> io::Result<bool> {
+    let Some(mark) = Mark::read(view)? else { return Ok(false) };
+    let Some(set) = LiveSet::read(view)? else { return Ok(true) };
+    // Only a namespace with a home must exist in every cluster.
+    let (has_home, cursors) = (HomeRow::read(view)?.is_some(), cursor::read_view(view)?);
+    let shares = |peer: &&ClusterId| {
+        has_home || cursors.is_empty() || cursors.keys().any(|(it, _)| it.cluster == **peer)
+    };
+    let mut sources = set.live.iter().filter(shares).peekable();
+    let is_whole = match sources.peek() {
+        Some(_) => sources.all(|peer| mark.is_refilled_by(*peer)),
+        None => !set.fenced.iter().any(|peer| shares(&peer)),
+    };
+    if is_whole {
+        clear(view);
+    }
+    Ok(!is_whole)
+}
