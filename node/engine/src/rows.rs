@@ -2,7 +2,7 @@
 
 use crate::gap_scan::Source;
 use crate::meta::GroupMeta;
-use crate::rocks::{Caching, Engine, StoredRow};
+use crate::rocks::{Caching, Engine, strip};
 use crate::snapshot::OwnedSnapshot;
 use crate::tablet::TabletId;
 use crate::write_behind::{Kinds, Version};
@@ -71,11 +71,6 @@ impl TabletRows {
     fn source<'a>(&'a self, rows: &'a dyn Rows, note: u64) -> Source<'a> {
         Source { rows, tablet: self.tablet, emptied: &self.engine.row_cache().emptied, note }
     }
-}
-
-pub(crate) fn strip(row: StoredRow) -> io::Result<(Bytes, Bytes)> {
-    let (key, value) = row.map_err(io::Error::other)?;
-    Ok((Bytes::from(key).slice(TabletId::BYTES..), Bytes::from(value)))
 }
 
 impl Rows for TabletRows {

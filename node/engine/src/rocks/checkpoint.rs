@@ -1,8 +1,7 @@
 //! RocksDB checkpoints: read-only copies of the store that share its table files by hard links.
 
-use super::{DATA, Engine, META, decode_meta, family, lazily};
+use super::{DATA, Engine, META, decode_meta, family, lazily, strip};
 use crate::meta::GroupMeta;
-use crate::rows::strip;
 use bytes::Bytes;
 use flotilla_model::view::{RowIter, Rows};
 use flotilla_topology::ids::GroupId;

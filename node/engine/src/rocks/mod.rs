@@ -84,6 +84,12 @@ impl From<EngineError> for io::Error {
 /// A row with its full key, as the store gives it.
 pub type StoredRow = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
 
+/// A stored row without the tablet in its key.
+pub(crate) fn strip(row: StoredRow) -> io::Result<(Bytes, Bytes)> {
+    let (key, value) = row.map_err(io::Error::other)?;
+    Ok((Bytes::from(key).slice(TabletId::BYTES..), Bytes::from(value)))
+}
+
 /// The opened data store of a node.
 pub struct Engine {
     db: DB,
