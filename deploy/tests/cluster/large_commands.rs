@@ -3,7 +3,7 @@
 mod interrupted;
 
 use crate::blocking::leader_of;
-use crate::harness::{Demo, PATIENCE, Redis, alone, busy, light, show};
+use crate::harness::{Demo, PATIENCE, Redis, alone, busy, eventually, light, said, show};
 use crate::limits::peak_mib;
 use flotilla_chaos::resp::{Client, Value};
 use std::time::{Duration, Instant};
@@ -80,6 +80,24 @@ fn trim_rename_and_store(count: usize) {
 fn commands_of_several_steps_reach_another_region() {
     let _machine = light();
     trim_rename_and_store(4_500);
+}
+
+#[test]
+fn verify_sees_no_difference_in_a_large_write_that_is_being_installed() {
+    let _machine = light();
+    let demo = Demo::start(&["--nodes", "1", "--partitions", "1", "--rtt", "2ms"]);
+    let east = &address(&demo, 0);
+    fill(east, ("SADD {k}set", "#"), 20_000, 1000);
+    demo.ctl(&["cut", "east", "west"]);
+    assert_eq!(call(east, "ZUNIONSTORE {k}scores 1 {k}set"), "20000");
+    assert_eq!(call(east, "ZCARD {k}scores"), "20000");
+    demo.ctl(&["heal"]);
+    eventually("the clusters are equal", || {
+        let round = demo.tool(&["verify", "--timeout", "1ms"]);
+        assert!(!said(&round).contains("different in slots"), "{}", said(&round));
+        round.status.success().then_some(()).ok_or_else(|| said(&round))
+    });
+    demo.stop();
 }
 
 #[test]

@@ -294,6 +294,10 @@ impl Group {
             last: mine.last.min(request.slots.last),
         };
         let (rows, meta) = FrozenRows::of_group(engine, self.context.group)?;
+        // The version vector covers a large write before all its changes are in the rows.
+        if flotilla_eval::large::is_installing(&rows)? {
+            return Err(io::Error::other("the group is finishing a large command"));
+        }
         let mut overlay = Overlay::new();
         let synced = self.context.synced_in(&rows)?;
         let at = eval_context(&self.context, synced, Stamp::ZERO, request.at_ms, request.at_ms);
