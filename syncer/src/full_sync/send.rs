@@ -343,7 +343,12 @@ impl Sending<'_> {
         let id = merge_id(self.route.assignment_epoch, ATTEMPTS.fetch_add(1, Ordering::Relaxed));
         let namespace = self.route.namespace.clone();
         match self
-            .ask(FullSyncMessage::Open { namespace, id, cut: state, shape: self.route.shape })
+            .ask(FullSyncMessage::Open {
+                namespace,
+                id,
+                cut: state.into(),
+                shape: self.route.shape,
+            })
             .await?
         {
             FullSyncMessage::Opened { rejoining } => {

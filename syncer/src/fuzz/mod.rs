@@ -153,7 +153,7 @@ fn full_syncs() -> Target {
         FullSyncMessage::Open {
             namespace: "default".into(),
             id: 9,
-            cut: sample::cut(),
+            cut: Box::new(sample::cut()),
             shape: COLOCATED,
         },
         FullSyncMessage::Opened { rejoining: true },

@@ -237,7 +237,7 @@ async fn dispatch(
             host.opened(Opened { origin, from, namespace, group, slots, shape, wire });
         }
         Ok(Message::FullSync(FullSyncMessage::Open { namespace, id, cut, shape })) => {
-            host.full_syncs(OpenedFullSync { origin, from, namespace, id, cut, shape, wire });
+            host.full_syncs(OpenedFullSync { origin, from, namespace, id, cut: *cut, shape, wire });
         }
         Ok(Message::Audit(AuditMessage::Open { namespace })) => {
             host.audits(OpenedAudit { from, namespace, wire });

@@ -25,7 +25,7 @@ pub enum FullSyncMessage {
         /// Identifies this attempt.
         id: u64,
         /// The metadata of the sync snapshot.
-        cut: SyncSnapshotMeta,
+        cut: Box<SyncSnapshotMeta>,
         /// The shape of the namespace in the sending cluster.
         shape: Shape,
     },
@@ -121,7 +121,7 @@ impl FullSyncMessage {
             kind @ (1 | 13) => FullSyncMessage::Open {
                 namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
                 id: from.u64()?,
-                cut: SyncSnapshotMeta::take(from)?,
+                cut: Box::new(SyncSnapshotMeta::take(from)?),
                 shape: if kind == 1 { Shape::default() } else { Shape::take(from)? },
             },
             2 => FullSyncMessage::Opened { rejoining: from.bool()? },
@@ -184,7 +184,7 @@ mod tests {
         let open = |shape| FullSyncMessage::Open {
             namespace: "default".into(),
             id: 9,
-            cut: cut.clone(),
+            cut: Box::new(cut.clone()),
             shape,
         };
         let key = KeyState { key: 1, sum: 2 };
