@@ -94,6 +94,14 @@ impl Drill<'_> {
         self.send(region, namespace, &TAGS.map(|tag| ["SET", tag, "probe"])).await.map(drop)
     }
 
+    /// A strict home counts although it refuses writes for lack of a standby.
+    pub(super) async fn is_home(&self, region: &str, namespace: &str) -> Result<()> {
+        match self.accepts_writes(region, namespace).await {
+            Err(error) if error.to_string().contains("NOREPLICAS") => Ok(()),
+            other => other,
+        }
+    }
+
     /// Tries to write until the future is dropped, and logs each change of the outcome.
     pub(super) async fn keep_writing(&self, region: Name, namespace: Name) {
         let mut last = [String::new(), String::new()];

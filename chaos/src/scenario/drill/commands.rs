@@ -111,7 +111,10 @@ impl Drill<'_> {
                 let names = moved["to"].as_str().zip(moved["namespace"].as_str());
                 let (home, namespace) = names.with_context(|| format!("cannot read {moved}"))?;
                 if self.is_running(home) {
-                    self.accepts_writes(home, namespace).await?;
+                    match line.starts_with("failover") {
+                        true => self.is_home(home, namespace).await?,
+                        false => self.accepts_writes(home, namespace).await?,
+                    }
                     self.has_preloaded(home, namespace).await?;
                 }
             }

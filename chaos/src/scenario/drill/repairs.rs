@@ -53,11 +53,11 @@ impl Drill<'_> {
                     Some(Period { region, namespace: None, from, until });
             }
             RepairStep::AwaitHome(region) => {
-                let opened = eventually(async || self.is_home(region).await).await;
+                let opened = eventually(async || self.is_home(region, AUTOMATIC).await).await;
                 opened.with_context(|| format!("{region} has not become the home"))?;
             }
             RepairStep::CheckTakeover(region) => {
-                if self.is_home(region).await.is_ok() {
+                if self.is_home(region, AUTOMATIC).await.is_ok() {
                     let whole = self.has_preloaded(region, AUTOMATIC).await;
                     self.check(LAST_COPY_SURVIVES, whole.context("an incomplete copy took over"));
                 }
@@ -79,14 +79,6 @@ impl Drill<'_> {
         ensure!(status.success(), "`{line}` ended with {status}");
         let restore = "restore --from older --in-place --only-missing --scratch .";
         self.must_run(&format!("{restore} --cluster {harmed}")).await
-    }
-
-    /// A strict home counts although it refuses writes for lack of a standby.
-    async fn is_home(&self, region: Name) -> Result<()> {
-        match self.accepts_writes(region, AUTOMATIC).await {
-            Err(error) if error.to_string().contains("NOREPLICAS") => Ok(()),
-            other => other,
-        }
     }
 
     /// Checks the consumer groups. If any data is lost, also checks that the loss can be undone.

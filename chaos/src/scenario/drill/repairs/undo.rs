@@ -34,7 +34,7 @@ impl Drill<'_> {
 
     async fn home(&self) -> Result<Name> {
         for &region in self.plan.regions {
-            if self.is_home(region).await.is_ok() {
+            if self.is_home(region, AUTOMATIC).await.is_ok() {
                 return Ok(region);
             }
         }
