@@ -73,7 +73,7 @@ pub async fn run(audit: Audit) {
     let gone = async move { while record.changed().await.is_ok() {} };
     let SlotRange { first, last } = audit.route.slots;
     let start = Slot(rand::random_range(first.0..=last.0));
-    let passes = Passes { audit, wire: None, number: 0, start };
+    let passes = Passes { audit, wire: None, number: 0, start, has_marked: false };
     tokio::select! {
         () = passes.run() => {}
         () = guard.publish() => {}
@@ -109,6 +109,8 @@ struct Passes {
     number: u64,
     /// The first slot of the next whole pass.
     start: Slot,
+    /// The group has been told of the present difference from its home.
+    has_marked: bool,
 }
 
 impl Passes {
@@ -217,9 +219,8 @@ impl Passes {
                     let now = Instant::now();
                     match pass.answered(&request, &pair, took, now) {
                         Ok(decided) => {
-                            if self.report(&decided) {
-                                self.mark_standby().await;
-                            }
+                            self.report(&decided);
+                            self.mark_standby().await;
                             let Some(progress) = &mut progress else { continue };
                             progress.decided(&decided);
                             if now >= saved_at + save_interval {
@@ -249,18 +250,24 @@ impl Passes {
         true
     }
 
-    /// Marks the group as incomplete if the peer from which it differs is its home.
-    async fn mark_standby(&self) {
+    /// Marks the group as incomplete if the peer from which it differs is its home. It does so
+    /// once until all slots are equal again, since no full sync removes what only a standby has.
+    async fn mark_standby(&mut self) {
+        let differs = self.audit.results.status().is_some_and(|it| it.different_slots > 0);
+        self.has_marked &= differs;
+        if !differs || self.has_marked {
+            return;
+        }
         let Audit { route, leaders, .. } = &self.audit;
         let map = leaders.map().filter(|map| map.level >= FormatLevel::FIVE);
         let home = map.and_then(|map| Some(map.home_named(&route.namespace)?.home.cluster));
         if home == Some(route.peer) {
-            leaders.notify(route.group, route.origin.incarnation, Notice::Differs).await;
+            self.has_marked =
+                leaders.notify(route.group, route.origin.incarnation, Notice::Differs).await;
         }
     }
 
-    /// Publishes these results. Returns whether a slot differs that did not before.
-    fn report(&self, decided: &[(Slot, SlotVerdict)]) -> bool {
+    fn report(&self, decided: &[(Slot, SlotVerdict)]) {
         let route = &self.audit.route;
         metrics::counter!("flotilla_link_audited_slots_total", "peer" => route.peer_name.clone())
             .increment(decided.len() as u64);
@@ -274,7 +281,6 @@ impl Passes {
                 "audit found slots that differ from the peer's"
             );
         }
-        !new.is_empty()
     }
 
     /// Checks that the link's state allows a meaningful comparison.

@@ -158,13 +158,15 @@ impl Leaders {
     }
 
     /// Tries for a short time to commit a notice. The caller repeats it while its cause lasts.
-    pub async fn notify(&self, group: GroupId, incarnation: Incarnation, notice: Notice) {
+    /// Returns whether the group has committed it.
+    pub async fn notify(&self, group: GroupId, incarnation: Incarnation, notice: Notice) -> bool {
         if self.map().is_some_and(|map| map.level >= FormatLevel::THREE) {
             let payload = NoticeRequest { group, incarnation, notice }.encode();
             let asked =
                 self.ask_until_answered::<()>(group, kinds::NOTICE, payload, NOTICE_DEADLINE);
-            let _ = tokio::time::timeout(NOTICE_DEADLINE, asked).await;
+            return matches!(tokio::time::timeout(NOTICE_DEADLINE, asked).await, Ok(Ok(())));
         }
+        false
     }
 
     fn target(&self, group: GroupId) -> Option<String> {

@@ -12,6 +12,7 @@ use flotilla_group::sync::home::Statement;
 use flotilla_group::sync::home::notice::Notice;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{ClusterId, GroupId};
+use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -39,7 +40,8 @@ pub(super) fn listener(leaders: Leaders, peer: ClusterId) -> HomesListener {
             let (Some(map), Ok(permit)) = (map, busy.try_acquire_owned()) else { return };
             let all = stream::iter(notices(&map, peer, &theirs));
             tokio::spawn(async move {
-                let send = |(group, notice)| leaders.notify(group, map.incarnation, notice);
+                let send =
+                    |(group, notice)| leaders.notify(group, map.incarnation, notice).map(drop);
                 all.for_each_concurrent(NOTICES_MAX, send).await;
                 drop(permit);
             });

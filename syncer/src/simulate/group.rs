@@ -248,12 +248,11 @@ impl SimGroup {
         let hole = SlotRange { first: slot, last: slot };
         let ranges = [keys::HEAD, keys::ELEMENT].map(|kind| keys::of_slots(kind, hole));
         self.state.rows.retain(|row, _| !ranges.iter().any(|range| range.contains(row)));
-        let note = LossNote { holes: vec![hole], void_after: None };
+        let note = LossNote { holes: vec![hole], ..LossNote::default() };
         self.state.rows.insert(LossNote::ROW, note.encode());
         self.lagging = self.state.clone();
         self.elect(rng, self.offset_ms);
-        let marked =
-            self.leader.record_loss(&self.state.rows, clock, true, self.state.meta.own.hlc);
+        let marked = self.leader.record_loss(&self.state.rows, clock, self.state.meta.own.hlc);
         marked.expect("rows in memory can be read");
         self.fly();
         self.commit_all(rng);

@@ -270,7 +270,7 @@ impl Regions<'_> {
     }
 
     /// The cluster to attend to first. A rejoin needs every peer that is not fenced.
-    fn worst(
+    pub(super) fn worst(
         &self,
         all: impl Iterator<Item = (ClusterId, Option<Defect>)>,
     ) -> Option<(ClusterId, Defect)> {
@@ -286,17 +286,10 @@ impl Regions<'_> {
                 Steps::Do(Some(self.name(id)), None)
             }
             Some(Defect::Absent) => Steps::Do(None, self.create(id, namespace)),
-            Some(Defect::Incomplete) => {
-                // Without a home, a peer that must rejoin first is a source too.
-                let others = self.clusters().into_iter().filter(|it| *it != id);
-                let defects = Vec::from_iter(others.map(|it| (it, self.defect(it, namespace))));
-                let is_source = |it| matches!(it, None | Some(Defect::Incomplete));
-                let has_source = defects.iter().any(|(_, defect)| is_source(*defect));
-                match self.worst(defects.into_iter()).filter(|_| !has_source) {
-                    Some((peer, _)) => self.repair(peer, namespace),
-                    None => self.await_refill(),
-                }
-            }
+            Some(Defect::Incomplete) => match self.blocks_refill(id, namespace) {
+                Some(peer) => self.repair(peer, namespace),
+                None => self.await_refill(),
+            },
             Some(_) => self.rejoin(id),
         }
     }

@@ -40,7 +40,7 @@ impl Regions<'_> {
         }
         // Linked copies that are only incomplete refill each other.
         if defects().filter(|it| *it == Some(Defect::Incomplete)).count() > 1 {
-            return Some(self.await_refill());
+            return None;
         }
         if let Some(down) = all.iter().find(|id| !self.runs(**id)) {
             return Some(Steps::Do(Some(self.name(*down)), None));
@@ -57,7 +57,24 @@ impl Regions<'_> {
         })
     }
 
-    /// A refill needs nothing but working links.
+    /// The peer that needs attention before an incomplete copy can be refilled. The refill needs the
+    /// open home or every peer that is not fenced, and without any of these a fenced one.
+    pub(super) fn blocks_refill(&self, id: ClusterId, namespace: &str) -> Option<ClusterId> {
+        if self.others(id).any(|at| self.is_open(at, namespace)) {
+            return None;
+        }
+        let peers = self.clusters().into_iter().filter(|it| *it != id);
+        let mut peers = Vec::from_iter(peers.map(|it| (it, self.defect(it, namespace))));
+        let has_home = self.home(namespace).is_some();
+        peers.retain(|(_, defect)| has_home || *defect != Some(Defect::Absent));
+        if peers.iter().any(|(it, _)| !self.is_fenced(*it)) {
+            peers.retain(|(it, _)| !self.is_fenced(*it));
+        }
+        peers.retain(|(_, defect)| *defect != Some(Defect::Incomplete));
+        self.worst(peers.into_iter()).map(|(peer, _)| peer)
+    }
+
+    /// Otherwise a refill needs only working links.
     pub(super) fn await_refill(&self) -> Steps {
         Steps::Do(self.to_start(|id| !self.is_fenced(id)), None)
     }

@@ -216,7 +216,10 @@ fn only_an_operator_chooses_between_an_incomplete_home_and_an_older_copy() {
     let backup = backup.to_str().unwrap();
     demo.does(&["backup", "--cluster", "east", "--out", backup, "--allow-incomplete"]);
     demo.does(&["failover", "--to", "west", "--force"]);
-    demo.does(&["restore", "--cluster", "west", "--from", backup, "--in-place", "--only-missing"]);
+    let restore = ["restore", "--cluster", "west", "--from", backup, "--namespace", "default"];
+    demo.does(&[&restore[..], &["--in-place", "--only-missing"]].concat());
+    has_all_keys(&demo, "west", 0);
+    demo.is_protected("west");
     has_all_keys(&demo, "east", 0);
     assert_eq!(demo.redis("east", 0).call(&["GET", "later"]), "1");
     demo.stop();

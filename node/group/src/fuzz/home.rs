@@ -39,7 +39,7 @@ pub(super) fn targets() -> Vec<Target> {
     let locals = vec![LocalRow { closed_at: Hlc(12), ..local.clone() }, local];
     let dependency = Dependency(sample::mark());
     let left = vec![SlotRange::partition(0, 3), SlotRange::partition(2, 3)];
-    let note = LossNote { holes: left.clone(), void_after: Some(Hlc(9)) };
+    let note = LossNote { holes: left.clone(), void_after: Some(Hlc(9)), is_shared: true };
     let owed = [(ClusterId(2), left.clone())].into();
     let mark = Mark { holes: left.clone(), emptied: true, written: Hlc(7), owed };
     let holes = Some(left.clone());

@@ -40,16 +40,15 @@ impl Leader {
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
-        has_home: bool,
         written: Hlc,
     ) -> io::Result<()> {
         let note = LossNote::read(&View::new(rows, &mut self.run.overlay), clock.applied)?;
         let (Some(note), context) = (note, self.context.clone()) else { return Ok(()) };
-        tracing::warn!(group = %context.group, "leading with a replica that may have lost rows");
+        tracing::debug!(group = %context.group, "leading with a replica that may have lost rows");
         self.entry(clock, oneshot::channel().0, |proposer, stamp| {
             let moment = Moment::new(proposer, stamp.hlc);
             let view = &mut View::new(rows, &mut proposer.overlay);
-            incomplete::take_note(view, &note, has_home, written)?;
+            incomplete::take_note(view, &note, written)?;
             home::settle(view, &context, moment, None)
         })?;
         self.close();

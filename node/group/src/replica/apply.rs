@@ -158,7 +158,8 @@ impl Machine {
         let rows = TabletRows::new(&self.engine, self.meta.tablet);
         let earlier = LossNote::read(&View::new(&rows, &mut Overlay::new()), self.meta.clock)?;
         let holes = incomplete::union(&note.holes, &earlier.map(|it| it.holes).unwrap_or_default());
-        let value = LossNote { holes, ..note }.encode();
+        let is_shared = note.is_shared || namespace.is_some_and(|id| map.home_of(id).is_some());
+        let value = LossNote { holes, is_shared, ..note }.encode();
         let row = (self.meta.tablet.key(&LossNote::ROW), Some(value));
         self.engine.write_rows(self.group, &self.meta, &[row]);
         Ok(self.engine.flush()?)

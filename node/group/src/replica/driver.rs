@@ -277,9 +277,9 @@ impl Evaluator {
         }
         let (clock, cold_after) = (self.clock(), self.opened.cold_after(&self.applied.borrow()));
         let Some(leader) = &mut self.leader else { return };
-        let (has_home, written) = (self.home.lock().is_some(), self.applied.borrow().own.hlc);
+        let written = self.applied.borrow().own.hlc;
         let begun = leader
-            .record_loss(&self.rows, clock, has_home, written)
+            .record_loss(&self.rows, clock, written)
             .and_then(|()| leader.begin_history(&self.rows, clock, cold_after));
         self.stop_on_error(begun);
         self.follow_home(clock);

@@ -99,7 +99,7 @@ impl GroupKeeper {
         let log = self.logs.group(group)?;
         if !is_forced(&log, order) {
             tracing::warn!(%group, %replica, "forced recovery: this replica continues alone");
-            machine.note_loss(map, LossNote { holes: Vec::new(), void_after: None })?;
+            machine.note_loss(map, LossNote::default())?;
             let applied = self.engine.group(group)?.map(|meta| meta.applied).unwrap_or_default();
             force_sole_voter(&log, applied, order, Member::node(self.places.node.clone())).await?;
         }

@@ -78,6 +78,10 @@ pub(crate) fn open_full_sync(
     if local.rewinding
         && let Some(reason) = rewind::refusal(&local, context, &cursor::read_view(view)?, cut)
     {
+        if cut.holes.is_some() && local.source == Some(cut.origin.cluster) {
+            // The source has lost rows since it began, so another peer may take its place.
+            LocalRow { source: None, ..local }.write(view);
+        }
         return Ok(Some(reason));
     }
     if let Some(theirs) = &cut.home {

@@ -2,7 +2,7 @@
 //!
 //! A repair or a forced recovery stores a [`LossNote`] in the replica before that runs again. Its
 //! first entry as the leader replaces the note with the group's [`Mark`]. An anti-entropy check
-//! marks a standby directly. An incomplete group:
+//! marks a standby directly, and a full sync may pass holes on. An incomplete group:
 //!
 //! 1. does not open as a home, and tells the voters, so that it wins no takeover;
 //! 2. says so in its sync snapshots. A rewind refuses them, and a rejoin does not take a row that
@@ -58,15 +58,10 @@ pub fn of_replica(view: &View<'_>, clock: Hlc) -> io::Result<Option<Mark>> {
 }
 
 /// Replaces a replica's note with the mark, unless no peer could refill the group or be misled.
-pub(crate) fn take_note(
-    view: &mut View<'_>,
-    note: &LossNote,
-    has_home: bool,
-    written: Hlc,
-) -> io::Result<()> {
+pub(crate) fn take_note(view: &mut View<'_>, note: &LossNote, written: Hlc) -> io::Result<()> {
     view.delete(LossNote::ROW);
     let row = HomeRow::read(view)?;
-    let matters = if has_home || row.is_some() {
+    let matters = if note.is_shared || row.is_some() {
         // All that such a home has lost was written after it had fenced its last peer.
         let was_alone = row.is_some_and(|row| row.open_in.is_some())
             && LiveSet::read(view)?.is_some_and(|set| set.live.is_empty());
@@ -125,13 +120,15 @@ pub(crate) fn needs_full_sync(
         && mark.is_covered_by(&batch.vector, context.origin.cluster))
 }
 
-/// Counts a finished full sync. Call it before the rejoin does, and [`settle`] afterwards.
+/// Counts a finished full sync. Call it before the cursor or the rejoin records that, and
+/// [`settle`] afterwards.
 pub(crate) fn record_full_sync(
     view: &mut View<'_>,
     context: &GroupContext,
     cut: &SyncSnapshotMeta,
 ) -> io::Result<()> {
-    let (Some(mut mark), peer) = (Mark::read(view)?, cut.origin.cluster) else { return Ok(()) };
+    let Some(mut mark) = Mark::read(view)? else { return inherit(view, context, cut) };
+    let peer = cut.origin.cluster;
     // After a rejoin the old log is never shipped, so the peer gets nothing more from it.
     if !mark.is_covered_by(&cut.vector, context.origin.cluster)
         && !incarnation::needs_full_sync(view, peer)?
@@ -147,6 +144,24 @@ pub(crate) fn record_full_sync(
         *owed = owed.iter().flat_map(|slots| slots.without(&cut.slots)).collect();
     }
     mark.write(view);
+    Ok(())
+}
+
+/// Marks a lagging group whose cursor is about to pass writes that the snapshot has lost, if a third
+/// cluster may still have them. An open home has every write already.
+fn inherit(view: &mut View<'_>, context: &GroupContext, cut: &SyncSnapshotMeta) -> io::Result<()> {
+    let holes = cut.holes.iter().flatten().filter_map(|hole| hole.common(&context.slots));
+    let holes = Vec::from_iter(holes);
+    if holes.is_empty() {
+        return Ok(());
+    }
+    let heard = cursor::read_view(view)?.get(&(cut.origin, cut.group)).map(|it| it.closed);
+    let has_third = LiveSet::read(view)?.is_some_and(|set| set.live.len() > 1);
+    let is_open = HomeRow::read(view)?.is_some_and(|row| row.is_open(context.origin.incarnation));
+    if heard.unwrap_or_default() < cut.closed && has_third && !is_open {
+        mark(view, &holes, Hlc::ZERO)?;
+        record_full_sync(view, context, cut)?;
+    }
     Ok(())
 }
 

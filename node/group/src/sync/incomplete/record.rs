@@ -16,13 +16,15 @@ const VERSION: u8 = 1;
 const CLUSTERS_MAX: usize = 254;
 
 /// What one replica has lost. This is the only row that is written outside the log.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LossNote {
     /// See [`Mark::holes`].
     pub holes: Vec<SlotRange>,
     /// When the replica was repaired, if its group has other voters. An entry after this time shows
     /// that one of them leads, with a log that is at least as long, and voids the note.
     pub void_after: Option<Hlc>,
+    /// Peers must be assumed to have copies, although the rows that show it may be lost.
+    pub is_shared: bool,
 }
 
 impl LossNote {
@@ -35,6 +37,7 @@ impl LossNote {
         out.put_u8(VERSION);
         put_ranges(&mut out, &self.holes);
         out.put_option(self.void_after, Encoder::put_hlc);
+        out.put_bool(self.is_shared);
         out.seal(0);
         out.into_bytes()
     }
@@ -43,8 +46,9 @@ impl LossNote {
         let mut from = Decoder::new(unseal(value)?);
         from.version(VERSION)?;
         let (holes, void_after) = (take_ranges(&mut from)?, from.option(Decoder::hlc)?);
+        let is_shared = from.bool()?;
         from.finish()?;
-        Ok(LossNote { holes, void_after })
+        Ok(LossNote { holes, void_after, is_shared })
     }
 
     /// The note of a replica whose group's clock is at `clock`, unless it is void.

@@ -2,8 +2,8 @@ use super::*;
 use crate::fuzz::sample;
 use crate::leader::Work;
 use crate::sync::full::import_request::{StateRequest, StateStep};
-use crate::sync::home::Statement;
 use crate::sync::home::notice::{Notice, NoticeRequest};
+use crate::sync::home::{LocalRow, Statement};
 use crate::testing::{GROUP, HOME, Solo};
 use flotilla_base::codec::unseal;
 use flotilla_model::view::Overlay;
@@ -29,10 +29,11 @@ fn with_home(home: u8) -> Solo {
 }
 
 fn lose(solo: &mut Solo, holes: &[SlotRange]) {
-    solo.rows.insert(LossNote::ROW, LossNote { holes: holes.to_vec(), void_after: None }.encode());
+    solo.rows
+        .insert(LossNote::ROW, LossNote { holes: holes.to_vec(), ..LossNote::default() }.encode());
     assert!(is_incomplete(solo), "the note counts before any entry");
     let clock = solo.clock();
-    solo.leader.record_loss(&solo.rows, clock, true, WRITTEN).unwrap();
+    solo.leader.record_loss(&solo.rows, clock, WRITTEN).unwrap();
     solo.land();
     assert!(!solo.rows.contains_key(&LossNote::ROW));
 }
@@ -100,6 +101,28 @@ fn a_standby_that_differs_is_refilled_by_the_open_home_alone() {
 }
 
 #[test]
+fn a_lagging_standby_inherits_the_holes_of_a_snapshot_until_a_third_cluster_fills_them() {
+    let (mut home, mut standby) = (with_home(1), with_home(2));
+    let cut = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..snapshot(2, WRITTEN) };
+    full_sync(&mut home, cut.clone(), |_| ());
+    full_sync(&mut standby, cut, |_| ());
+    assert_eq!([&home, &standby].map(is_incomplete), [false, true]);
+    full_sync(&mut standby, snapshot(3, WRITTEN), |_| ());
+    assert!(!is_incomplete(&standby));
+}
+
+#[test]
+fn a_rewind_leaves_a_source_that_has_become_incomplete() {
+    let (mut solo, row) = (with_home(2), keys::single(keys::HOME_LOCAL));
+    let local = LocalRow { rewinding: true, source: Some(ClusterId(2)), ..LocalRow::default() };
+    solo.rows.insert(row.clone(), local.encode());
+    solo.restart();
+    let cut = SyncSnapshotMeta { holes: Some(Vec::new()), ..snapshot(2, WRITTEN) };
+    full_sync(&mut solo, cut, |_| ());
+    assert_eq!(LocalRow::decode(&solo.rows[&row]).unwrap(), LocalRow { source: None, ..local });
+}
+
+#[test]
 fn a_fence_accepts_no_loss_but_an_operator_and_the_removal_of_all_peers_do() {
     let accepts: [fn(&mut Solo); 2] =
         [|solo| notify(solo, Notice::AcceptLoss), |solo| solo.set_peers(3, &[], &[])];
@@ -127,7 +150,7 @@ fn a_home_without_live_peers_goes_on_after_losing_only_the_end_of_its_log() {
 #[test]
 fn the_note_of_one_voter_among_several_is_void_once_another_has_led() {
     let mut solo = Solo::linked(&[2]);
-    let note = LossNote { holes: Vec::new(), void_after: Some(solo.clock().applied) };
+    let note = LossNote { void_after: Some(solo.clock().applied), ..LossNote::default() };
     solo.rows.insert(LossNote::ROW, note.encode());
     assert!(is_incomplete(&solo));
     solo.line("SET k v");
@@ -150,8 +173,8 @@ fn the_holes_of_two_losses_are_joined() {
 
 #[test]
 fn the_rows_have_these_bytes() {
-    let note = LossNote { holes: vec![HOLE], void_after: None };
-    assert_eq!(unseal(&note.encode()).unwrap(), [1, 1, 0, 3, 0, 7, 0]);
+    let note = LossNote { holes: vec![HOLE], ..LossNote::default() };
+    assert_eq!(unseal(&note.encode()).unwrap(), [1, 1, 0, 3, 0, 7, 0, 0]);
     let owed = [(ClusterId(2), Vec::new())].into();
     let mark = Mark { holes: vec![HOLE], emptied: true, written: Hlc(9), owed };
     let fields = [1, 1, 0, 3, 0, 7, 1, 0, 0, 0, 0, 0, 0, 0, 9, 1, 2, 0];

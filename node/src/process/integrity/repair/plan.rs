@@ -147,8 +147,10 @@ impl<'a> Plan<'a> {
         let has_whole_log = self.source.is_some_and(|source| source.log.damage.is_none())
             && self.log.highest <= self.log.last.index;
         let is_lossless = has_whole_log && has_all_rows && holes.is_empty();
-        let void_after = (!self.is_sole()).then(|| Hlc::from_ms(wall_ms()));
-        (!is_lossless || self.is_rolled_back).then_some(LossNote { holes, void_after })
+        let is_shared = self.rows.as_ref().is_some_and(|(_, unreadable)| unreadable.other_rows);
+        // Another leader's log fills no hole.
+        let void_after = (!self.is_sole() && holes.is_empty()).then(|| Hlc::from_ms(wall_ms()));
+        (!is_lossless || self.is_rolled_back).then_some(LossNote { holes, void_after, is_shared })
     }
 
     /// One line on what is kept and dropped.
@@ -268,15 +270,16 @@ pub fn what_it_means(plans: &[Plan<'_>]) -> &'static str {
 pub fn next_step(plans: &[Plan<'_>], map: &ClusterMap) -> Option<&'static str> {
     let is_synced = |id| map.namespaces.iter().any(|info| info.id == id && info.spec.synced);
     let loses = plans.iter().any(|plan| is_synced(plan.group.namespace) && plan.loss().is_some());
-    (loses && !map.peers.is_empty()).then_some(match map.level >= FormatLevel::FIVE {
+    let level = map.peer_levels.values().copied().fold(map.level, FormatLevel::min);
+    (loses && !map.peers.is_empty()).then_some(match level >= FormatLevel::FIVE {
         true => {
             "after the repair, start the node and follow `flotilla status`: synced namespaces are \
              incomplete here until another region has refilled them"
         }
         false => {
-            "below format level 5 nothing marks this copy as incomplete: after the repair, start \
+            "a cluster below format level 5 may take this copy for whole: after the repair, start \
              the node, and run `flotilla link merge` with this cluster's name in each other region \
-             before any failover"
+             before any failover or rejoin"
         }
     })
 }
