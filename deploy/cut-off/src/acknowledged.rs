@@ -29,7 +29,11 @@ impl Acknowledged {
 
     /// Reads a file up to its first record that may have been acknowledged, or is invalid.
     pub fn of_file(path: &Path) -> Acknowledged {
-        RecordFile::acknowledged(path).unwrap_or_default()
+        if RecordFile::is_unacknowledged(path).unwrap_or(false) {
+            Self::None
+        } else {
+            Self::Unknown
+        }
     }
 
     /// What an operator should do with such a file.

@@ -1,6 +1,5 @@
 //! Validates a cut-off file, and then reads it key by key, in whatever order its lines are.
 
-use super::Acknowledged;
 use super::plan::SavedKey;
 use super::record::Record;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -85,14 +84,14 @@ impl RecordFile {
         Ok(RecordFile { input: BufReader::new(File::open(path)?), offset: 0, lines: 0 })
     }
 
-    /// See [`Acknowledged::of_file`].
-    pub(super) fn acknowledged(path: &Path) -> anyhow::Result<Acknowledged> {
-        let (mut file, mut found) = (RecordFile::at_start(path)?, Acknowledged::Unknown);
+    /// Whether a file has records, and each says that it was not acknowledged.
+    pub(super) fn is_unacknowledged(path: &Path) -> anyhow::Result<bool> {
+        let (mut file, mut found) = (RecordFile::at_start(path)?, false);
         while let Some((_, record)) = file.next_record()? {
             if !record.unacknowledged {
-                return Ok(Acknowledged::Unknown);
+                return Ok(false);
             }
-            found = Acknowledged::None;
+            found = true;
         }
         Ok(found)
     }
