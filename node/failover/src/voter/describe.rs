@@ -98,7 +98,9 @@ impl Voter {
         let standbys = voters.iter().filter(|voter| !voter.witness && voter.id != home);
         let standbys: Vec<StandbyStatus> = standbys.map(standby).collect();
         let activity = watch.clusters.get(&home).filter(|it| !it.lacks_lease(now_ms));
-        let leased_ms = activity.and_then(|it| it.leased_ms);
+        // A lease that the home got before its groups knew of the fence does not let them write.
+        let awaits_expiry = record.replaced.is_some_and(|old| record.leased.contains(&old));
+        let leased_ms = activity.and_then(|it| it.leased_ms).filter(|_| !awaits_expiry);
         // A voter that the home could not reach has not recorded that it went on alone.
         let recent = watch.heard.values().filter(|heard| now_ms < heard.at_ms + LEASE_MS);
         let records = recent.map(|heard| &heard.entry.record).chain([record]);

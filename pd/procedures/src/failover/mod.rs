@@ -158,6 +158,11 @@ async fn execute(
     // This includes a cluster that an earlier run has fenced, and that may be back.
     for old in plan.lost.iter().filter(|id| !snapshot.silent.contains_key(id)) {
         let name = clusters.name(*old);
+        if !homes.is_empty()
+            && homes.iter().all(|(it, _)| snapshot.regions().has_last_keys((target, *old), it))
+        {
+            continue; // an incomplete home is closed
+        }
         let closed = tokio::time::timeout(CLOSE_WAIT, close(clusters, *old, &homes));
         report.say(match closed.await {
             Ok(Ok(())) => format!("`{name}` has stopped accepting writes"),
@@ -185,7 +190,15 @@ async fn execute(
         ));
     }
     clusters.wait_until_open(target, &homes, deadline, report).await?;
-    report.say("the new home accepts writes");
+    let own = &snapshot.statuses[&target];
+    let has_standby = own.map.peers.iter().any(|it| it.counts() && !plan.lost.contains(&it.id));
+    let is_strict = |name| own.facts.failover.get(name).is_some_and(|policy| policy.strict);
+    report.say(match !has_standby && homes.iter().any(|(name, _)| is_strict(name)) {
+        true => {
+            "the new home accepts writes, but in a strict namespace only once a standby is back"
+        }
+        false => "the new home accepts writes",
+    });
     Ok(())
 }
 
