@@ -14,7 +14,7 @@ use crate::clusters::{Clusters, Snapshot, name_at, plan_in};
 use crate::report::Report;
 use anyhow::bail;
 use flotilla_client::exit::{self, Exit};
-use flotilla_topology::api::{LinkOp, PdRequest, Status};
+use flotilla_topology::api::{HomeState, LinkOp, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Action;
 use plan::{Mesh, Stage, Step, how_to_resume};
@@ -146,7 +146,12 @@ impl Rejoin<'_> {
         let own = snapshot.statuses[&self.cluster].clone();
         let peers = snapshot.statuses.values().filter(|it| it.map.cluster != self.cluster);
         let mesh = Mesh { own, peers: peers.cloned().collect() };
-        let due = rewind::due(snapshot, self.cluster);
+        let mut due = rewind::due(snapshot, self.cluster);
+        if *stage == Stage::Raised {
+            // Until its groups report in the new incarnation, a finished rewind looks due again.
+            let state = |namespace: &str| mesh.own.home(namespace).map(|home| home.state);
+            due.retain(|it| state(&it.namespace) != Some(HomeState::Closing));
+        }
         if *stage == Stage::Raised && !due.is_empty() {
             // A group has found only in its full sync that it had lost history.
             *stage = Stage::Start;
