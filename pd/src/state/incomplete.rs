@@ -1,8 +1,11 @@
 //! The groups that have lost rows, as their leaders report them.
 
 use super::State;
-use flotilla_topology::api::IncompleteGroup;
+use flotilla_topology::api::{IncompleteGroup, LinkStatus};
 use flotilla_topology::database::join_names;
+use flotilla_topology::ids::GroupId;
+use flotilla_topology::refusal::RefusalKind;
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 impl State {
@@ -10,7 +13,16 @@ impl State {
         let reported = self.leaders().into_iter().filter_map(|(group, (node, _))| {
             self.live.loads.get(node)?.incomplete.iter().find(|it| it.group == group).copied()
         });
-        reported.collect()
+        let links = LazyCell::new(|| self.links());
+        reported.filter(|it| self.may_have_copies(it.group, &links)).collect()
+    }
+
+    /// False if every peer has answered that it does not replicate the group's namespace.
+    fn may_have_copies(&self, group: GroupId, links: &[LinkStatus]) -> bool {
+        let refusing = links.iter().filter(|it| {
+            it.group == group && it.refusal().is_some_and(RefusalKind::is_not_replicated)
+        });
+        refusing.count() < self.durable.present_peers().count()
     }
 
     /// The remedy depends on the other clusters' status, so only the crisis names it.

@@ -67,8 +67,9 @@ pub(crate) fn take_note(view: &mut View<'_>, note: &LossNote, written: Hlc) -> i
             && LiveSet::read(view)?.is_some_and(|set| set.live.is_empty());
         !was_alone || !note.holes.is_empty()
     } else {
-        // Without holes the watermarks are true, and the links find what is missing.
-        !note.holes.is_empty() && !cursor::read_view(view)?.is_empty()
+        // A group that has lost only the end of its log is an older copy, which the links find.
+        let is_new = LiveSet::read(view)?.is_none();
+        is_new || (!note.holes.is_empty() && !cursor::read_view(view)?.is_empty())
     };
     if matters { mark(view, &note.holes, written) } else { Ok(()) }
 }

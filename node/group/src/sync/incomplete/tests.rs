@@ -148,6 +148,17 @@ fn a_home_without_live_peers_goes_on_after_losing_only_the_end_of_its_log() {
 }
 
 #[test]
+fn a_group_without_a_home_is_incomplete_when_it_was_created_again() {
+    let (mut new, mut older) = (Solo::new(true), Solo::linked(&[2]));
+    lose(&mut new, &[]);
+    lose(&mut older, &[]);
+    new.set_peers(1, &[2], &[]);
+    assert_eq!([&new, &older].map(is_incomplete), [true, false]);
+    full_sync(&mut new, snapshot(2, WRITTEN), |_| ());
+    assert!(!is_incomplete(&new));
+}
+
+#[test]
 fn the_note_of_one_voter_among_several_is_void_once_another_has_led() {
     let mut solo = Solo::linked(&[2]);
     let note = LossNote { void_after: Some(solo.clock().applied), ..LossNote::default() };
