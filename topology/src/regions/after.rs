@@ -342,6 +342,13 @@ impl Case<'_> {
             " also reaches `{name}`{}, so its copy is no backup",
             delay.unwrap_or_default()
         );
-        finding(Answer::Warn, "the change to", tail)
+        let is_merged_later =
+            condition.has(Defect::Fenced) && self.regions.home(self.namespace).is_none();
+        let more = if is_merged_later {
+            "; a counter that is restored before then may count twice"
+        } else {
+            ""
+        };
+        finding(Answer::Warn, "the change to", tail + more)
     }
 }
