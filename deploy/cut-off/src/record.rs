@@ -122,7 +122,8 @@ impl Record {
             ty,
             name: fields.name(ty)?,
             obsolete: obsolete || (op == Op::Increment && value.is_empty()),
-            unacknowledged: fields.0["acknowledged"] == false,
+            unacknowledged: fields.optional("acknowledged", "true or false", Value::as_bool)?
+                == Some(false),
             item: Item { value, expires_ms },
             amount: fields.optional("amount", "a number", amount)?,
             base: fields.optional("base", "as `flotilla failback` wrote it", base)?,
