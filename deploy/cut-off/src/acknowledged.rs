@@ -5,11 +5,9 @@
 //! acknowledged. A cold start can end that on either side: the survivor may have been wiped,
 //! restored or repaired, and the old home may have forgotten its policy.
 
-use crate::file::RecordFile;
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_group::sync::history::Gap;
 use flotilla_topology::stamp::Hlc;
-use std::path::Path;
 
 /// What clients were told about the writes of a file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
@@ -25,15 +23,6 @@ pub enum Acknowledged {
 impl Acknowledged {
     pub(super) fn of(unacknowledged: u64, records: u64) -> Acknowledged {
         if records > 0 && unacknowledged == records { Self::None } else { Self::Unknown }
-    }
-
-    /// Reads a file up to its first record that may have been acknowledged, or is invalid.
-    pub fn of_file(path: &Path) -> Acknowledged {
-        if RecordFile::is_unacknowledged(path).unwrap_or(false) {
-            Self::None
-        } else {
-            Self::Unknown
-        }
     }
 
     /// What an operator should do with such a file.

@@ -1,5 +1,6 @@
 //! Validates a cut-off file, and then reads it key by key, in whatever order its lines are.
 
+use super::Acknowledged;
 use super::plan::SavedKey;
 use super::record::Record;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -73,6 +74,17 @@ fn other_form(text: &[u8]) -> Option<&'static str> {
     }
 }
 
+impl Acknowledged {
+    /// Reads a file up to its first record that may have been acknowledged, or is invalid.
+    pub fn of_file(path: &Path) -> Acknowledged {
+        if RecordFile::is_unacknowledged(path).unwrap_or(false) {
+            Self::None
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
 pub(super) struct RecordFile {
     input: BufReader<File>,
     offset: u64,
@@ -85,7 +97,7 @@ impl RecordFile {
     }
 
     /// Whether a file has records, and each says that it was not acknowledged.
-    pub(super) fn is_unacknowledged(path: &Path) -> anyhow::Result<bool> {
+    fn is_unacknowledged(path: &Path) -> anyhow::Result<bool> {
         let (mut file, mut found) = (RecordFile::at_start(path)?, false);
         while let Some((_, record)) = file.next_record()? {
             if !record.unacknowledged {
