@@ -33,7 +33,7 @@ pub use homes::{
 pub use links::{
     LinkAudit, LinkOp, LinkReason, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View,
 };
-pub use load::{GroupLoad, NodeLoad};
+pub use load::{GroupLoad, NodeDisk, NodeLoad};
 pub use operations::{
     Operation, OperationKind, OperationState, Placement, PlacementRules, ReplicaMove, SchedulePlan,
     ScheduleRequest, ScheduleStatus,

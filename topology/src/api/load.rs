@@ -39,6 +39,29 @@ pub struct NodeLoad {
     /// Its replicas that have lost rows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub incomplete: Vec<super::IncompleteGroup>,
+    /// Its disk; `None` from releases before 0.5.0, or if the file system cannot be queried.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<NodeDisk>,
+}
+
+/// The disk under a node's data directory.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NodeDisk {
+    /// The data directory, as an absolute path on the node's host.
+    pub dir: String,
+    /// The size of the file system.
+    pub total_bytes: u64,
+    /// The space that the node may still use, including its ballast file.
+    pub free_bytes: u64,
+    /// The node's rows and Raft log.
+    pub stored_bytes: u64,
+    /// `limits.disk_reserve`.
+    pub reserve_bytes: u64,
+    /// The groups whose replica has lately refused entries or a snapshot for lack of space.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stopped: Vec<GroupId>,
 }
 
 impl NodeLoad {
