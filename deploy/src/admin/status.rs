@@ -1,6 +1,7 @@
 //! `flotilla status`: prints the status of each cluster. Exit code 1 when PD reports a problem,
 //! or 5 when `--wait` has timed out.
 
+use crate::admin::disk_status;
 use crate::admin::find::{self, Answers, Told, Where};
 use crate::admin::home_status;
 use crate::admin::option_differences::{self, Difference};
@@ -99,6 +100,8 @@ fn text(
     let mut out = String::new();
     for ((one, failover), transfers) in told.iter().zip(failover).zip(transfers) {
         let groups = group_status::lines(&one.status, all_groups);
+        let groups = [super::namespace_size::status_lines(&one.status), groups].concat();
+        let groups = [disk_status::lines(&one.status), groups].concat();
         cluster(&mut out, &one.status, failover.as_ref(), &groups)?;
         for transfer in &transfers.running {
             writeln!(out, "  {transfer}")?;

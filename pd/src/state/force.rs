@@ -138,7 +138,7 @@ impl State {
         logs: &BTreeMap<ReplicaId, &'a ReplicaLog>,
     ) -> Result<Fate<'a>, Refusal> {
         let is_gone = |replica: &ReplicaInfo| match self.live.shown.nodes.contains(&replica.node) {
-            true => self.is_lost(replica),
+            true => self.is_lost(replica) || group.is_superseded(replica),
             false => lost.contains(&replica.node),
         };
         if !group.all_replicas().any(|replica| lost.contains(&replica.node) && is_gone(replica)) {

@@ -2,9 +2,10 @@
 //! problems that nodes report about themselves. None of it is persisted, except the names of PDs.
 //!
 //! Submodules: replica lag (`replicas`), replication lag of links (`lag`), safe times
-//! (`safe_time`), and standby PDs (`pds`).
+//! (`safe_time`), disk space (`disks`), and standby PDs (`pds`).
 
 mod archives;
+mod disks;
 mod lag;
 mod pds;
 mod replicas;
@@ -180,8 +181,10 @@ impl State {
                 member.unreachable.join("`, `")
             ));
         }
+        self.disk_notices(&mut notices);
         self.schedule_notices(&mut notices);
         self.archive_notices(&mut notices);
+        self.size_limit_notices(&mut notices);
         self.level_notices(&mut notices);
         self.return_notices(&mut notices);
         notices.extend(self.live.definitions.notices.iter().cloned());
@@ -243,12 +246,6 @@ impl State {
             let Some(report) = self.report_of(name) else { continue };
             if report.stopping {
                 lines.push(format!("node `{name}` is shutting down: start it again afterwards"));
-            }
-            if report.disk_full {
-                lines.push(format!(
-                    "node `{name}` refuses writes because its disk is nearly full: delete keys or \
-                     add space (see `limits.disk_reserve`)"
-                ));
             }
             let stalled = report.stalled.iter().copied().filter(|id| leaders.contains_key(id));
             let stalled: Vec<GroupId> = stalled.collect();

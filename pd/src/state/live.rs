@@ -43,7 +43,7 @@ pub(super) struct Shown {
     pub leaders: BTreeMap<GroupId, LeaderHint>,
     /// Peers that have been away beyond their backlog budget for longer than is configured.
     pub overdue: BTreeSet<ClusterId>,
-    /// Preferred leaders that replace the stored ones while some nodes cannot reach those.
+    /// Preferred leaders that replace the stored ones while those are unreachable or nearly full.
     pub leader_overrides: BTreeMap<GroupId, String>,
 }
 
@@ -116,6 +116,8 @@ pub(super) struct Live {
     pub levels: super::levels::Reported,
     /// Nodes that cannot reach each other.
     pub cuts: Cuts,
+    /// Replicas that have stopped for lack of disk space.
+    pub stopped: super::schedule::rebuild::Stopped,
     /// The scheduler's timers.
     pub rounds: super::schedule::operations::Rounds,
     /// Since when each home namespace has been opening or closing.

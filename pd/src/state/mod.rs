@@ -24,6 +24,7 @@ mod live;
 mod members;
 
 mod namespaces;
+mod size_limits;
 
 mod homes;
 mod incomplete;
@@ -189,6 +190,8 @@ pub enum Input {
         /// It is rejoining the cluster, and needs no operator so far. Only a leader does that.
         rejoining: bool,
     },
+    /// An operator sets or removes the size limit of a namespace.
+    SizeLimit { name: String, max_size: flotilla_topology::api::MaxSize, dry_run: bool },
     /// From the replication of definitions.
     Definitions(definitions::DefinitionsInput),
     /// Time passed.
@@ -347,6 +350,9 @@ impl State {
             Input::ReturnNotices { pd, lines, rejoining } => {
                 Ok(Some(next.take_return_notices(pd, &lines, rejoining)))
             }
+            Input::SizeLimit { name, max_size, dry_run } => {
+                next.set_size_limit(&name, max_size, dry_run).map(Some)
+            }
             Input::Definitions(input) => next.take_definitions(input).map(Some),
             Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
             Input::OwnHeartbeat { name, certificate_seconds_left, shared } => {
@@ -402,6 +408,8 @@ impl State {
         facts.incomplete = self.incomplete_groups();
         facts.needs_repair = self.nodes_to_repair();
         facts.groups = self.group_loads();
+        facts.disks = self.node_disks();
+        facts.namespace_sizes = self.map.namespace_sizes(&facts.groups);
         facts.rejoining = self.return_reports().any(|report| report.rejoining);
         self.note_failover(&mut facts);
         self.note_lossless(&mut facts);
@@ -557,6 +565,7 @@ impl State {
         self.fence_together();
         self.level_peers();
         self.notice_lives();
+        self.follow_size_limits();
     }
 
     /// Brings map, epoch, revision and assignments up to date with what changed since `old`.

@@ -36,6 +36,7 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, State::foreign_problems),
     (Topic::Local, State::storage_problems),
     (Topic::Local, State::leader_problems),
+    (Topic::Local, State::disk_problems),
     (Topic::Local, State::node_problems),
     (Topic::Local, State::archive_problems),
     (Topic::Regions, State::restore_problems),
@@ -47,6 +48,7 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, State::stuck_problems),
     (Topic::Regions, |state, lines| state.peer_problems(lines, true)),
     (Topic::Local, |state, lines| state.peer_problems(lines, false)),
+    (Topic::Regions, State::size_limit_problems),
     (Topic::Regions, State::incomplete_problems),
     (Topic::Regions, State::home_problems),
     (Topic::Regions, State::failover_problems),
@@ -116,6 +118,15 @@ impl State {
                 continue;
             }
             let seconds = self.live.nodes.get(name).map_or(0, |node| silent_s(node.heard_ms));
+            if self.is_down_with_full_disk(name) && carries(name) {
+                lines.push(format!(
+                    "node `{name}` in datacenter `{}` has sent no heartbeat for {seconds} s, and \
+                     its disk was nearly full at the last one: {}",
+                    record.info.datacenter,
+                    self.full_disk_remedy(name)
+                ));
+                continue;
+            }
             let gone = match (carries(name), self.former_on(name)) {
                 (true, _) => {
                     format!("if it is permanently lost, run `flotilla member replace {name}`")
@@ -182,6 +193,10 @@ impl State {
             } else if alive.len() < running {
                 "start any node that is down, and follow the remedy for the damaged storage"
                     .to_owned()
+            } else if silent.iter().any(|node| self.is_down_with_full_disk(node)) {
+                let full = silent.iter().copied().filter(|it| self.is_down_with_full_disk(it));
+                let (full, one) = (Vec::from_iter(full).join(" and "), silent.join(" or "));
+                format!("nothing is lost; free disk space on {full}, and start {one}")
             } else {
                 let (one, all) = (silent.join(" or "), silent.join(" "));
                 format!("start {one}; the last resort is `flotilla member force-recover {all}`")

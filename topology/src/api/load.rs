@@ -64,6 +64,18 @@ pub struct NodeDisk {
     pub stopped: Vec<GroupId>,
 }
 
+impl NodeDisk {
+    /// Whether the node has no room for more data.
+    pub fn is_below_reserve(&self) -> bool {
+        self.free_bytes < self.reserve_bytes
+    }
+
+    /// The space that is neither free nor the node's data.
+    pub fn other_bytes(&self) -> u64 {
+        self.total_bytes.saturating_sub(self.free_bytes).saturating_sub(self.stored_bytes)
+    }
+}
+
 impl NodeLoad {
     /// The figures of a node that has warmed up.
     pub fn new(groups: Vec<GroupLoad>, spare_bytes: Option<u64>) -> NodeLoad {

@@ -45,6 +45,11 @@ pub enum OperationKind {
     },
     /// Lets groups that have lost their majority continue from one survivor each.
     ForceRecover,
+    /// Moves replicas off a node whose disk is filling up. Needs format level 5.
+    FreeSpace {
+        /// The node that is short of space.
+        node: String,
+    },
     /// A kind of a later release.
     #[serde(other)]
     Unknown,
@@ -53,7 +58,10 @@ pub enum OperationKind {
 impl OperationKind {
     /// Whether PD starts it by itself, unless automatic moves are paused.
     pub fn is_automatic(&self) -> bool {
-        matches!(self, Self::Rebalance | Self::BalanceLeaders | Self::Replace { .. })
+        matches!(
+            self,
+            Self::Rebalance | Self::BalanceLeaders | Self::Replace { .. } | Self::FreeSpace { .. }
+        )
     }
 }
 
@@ -70,6 +78,7 @@ impl fmt::Display for OperationKind {
                 write!(out, "transfer leader of group {group} to {node}")
             }
             Self::ForceRecover => write!(out, "force-recover groups"),
+            Self::FreeSpace { node } => write!(out, "free space on node {node}"),
             Self::Unknown => write!(out, "unknown operation"),
         }
     }
@@ -317,6 +326,10 @@ mod tests {
         let operation: Operation = serde_json::from_str(text).unwrap();
         assert_eq!(operation.kind, OperationKind::Drain { node: "n1".into() });
         assert_eq!(serde_json::to_string(&operation).unwrap(), text);
+        let freeing = text.replace("drain", "free_space");
+        let operation: Operation = serde_json::from_str(&freeing).unwrap();
+        assert_eq!(operation.kind, OperationKind::FreeSpace { node: "n1".into() });
+        assert_eq!(serde_json::to_string(&operation).unwrap(), freeing);
         let later: Operation = serde_json::from_str(&text.replace("drain", "split")).unwrap();
         assert_eq!((later.kind, later.done), (OperationKind::Unknown, 2));
     }

@@ -62,6 +62,10 @@ pub struct Facts {
     pub first_local_problem: Option<usize>,
     /// The size and load of each group that a node has reported, by id.
     pub groups: Vec<super::GroupLoad>,
+    /// The disk of each node as of its last heartbeat, by name. A node that is down is listed too.
+    pub disks: BTreeMap<String, super::NodeDisk>,
+    /// The size and the size limit of each namespace.
+    pub namespace_sizes: Vec<super::NamespaceSize>,
 }
 
 /// How a namespace fails over, as `flotilla namespace home` has set it. The default is manual.

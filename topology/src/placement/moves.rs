@@ -296,6 +296,7 @@ impl<'a> Planner<'a> {
             let unwanted = |node: &&&str| {
                 let host = self.hosts.get(**node);
                 !host.is_some_and(|host| host.alive && group.placement.allows(&host.datacenter))
+                    || self.disks.is_nearly_full(node)
             };
             let wanted_leader = group.placement.leader_datacenter.as_deref();
             (
@@ -318,6 +319,7 @@ impl<'a> Planner<'a> {
         let counts = self.counts(&group.nodes);
         let nodes = self.datacenters.get(wanted).filter(|_| !counts.contains_key(wanted))?;
         let free = nodes.iter().copied().filter(|node| is_free(group, node));
+        let free = free.filter(|node| !self.disks.is_nearly_full(node));
         let to = free.min_by_key(|&node| (self.rank(node, size), node))?;
         let nodes = group.nodes.iter().copied();
         let from =

@@ -3,6 +3,7 @@
 //! The answer rests on fresh heartbeats (see `fresh`). It is not a lock: two operators who ask
 //! about different nodes at the same time may both be told yes. Exit code 0 for yes and 1 for no.
 
+mod disks;
 mod survey;
 
 use crate::admin::find::{Answers, Known, Where};
@@ -10,7 +11,9 @@ use crate::admin::questions;
 use crate::exit::{self, Exit};
 use crate::serve;
 use clap::{Args, ValueEnum};
-use flotilla_topology::api::{ClusterHealth, ClusterStatus, GroupInfo, MemberHealth, ReplicaInfo};
+use flotilla_topology::api::{
+    ClusterHealth, ClusterStatus, GroupInfo, MemberHealth, ReplicaInfo, Status,
+};
 use flotilla_topology::ids::{GroupId, ReplicaId, Role};
 use flotilla_topology::regions::{Answer, Change, Consequence};
 use flotilla_topology::units::parse_duration;
@@ -133,7 +136,7 @@ pub fn run(args: &OkToStopArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// A member, with the status of its cluster.
-type Found<'a> = (&'a ClusterStatus, &'a ClusterHealth, &'a MemberHealth);
+type Found<'a> = (&'a Status, &'a ClusterHealth, &'a MemberHealth);
 
 async fn answer(args: &OkToStopArgs, mut survey: Survey) -> anyhow::Result<Decision> {
     if !find(args, &survey.answers).is_ok_and(|(.., member)| member.role != Role::Pd) {
@@ -177,6 +180,11 @@ fn decide_across_regions(
     (status, health, member): Found<'_>,
 ) -> Decision {
     let mut decision = decide(status, health, member);
+    if member.role == Role::Node {
+        for line in disks::reasons(status, &member.name, &decision.stopped_groups) {
+            decision.add(Answer::No, line);
+        }
+    }
     let (votes, role) = (survey.votes(), member.role);
     // A syncer that has only missed the fresh heartbeats may still be working.
     let is_syncing = status.map.syncers.iter().any(|it| it.name == member.name && it.alive);
@@ -213,8 +221,8 @@ fn decide_across_regions(
 }
 
 fn find<'a>(args: &OkToStopArgs, answers: &'a Answers) -> anyhow::Result<Found<'a>> {
-    let statuses = answers.told.iter().map(|one| &one.status.cluster);
-    let statuses: Vec<&ClusterStatus> = statuses
+    let statuses = answers.told.iter().map(|one| &one.status);
+    let statuses: Vec<&Status> = statuses
         .filter(|it| args.cluster.as_ref().is_none_or(|name| it.map.name == *name))
         .collect();
     // The member that is meant may belong to the cluster that does not answer.
@@ -372,6 +380,7 @@ mod tests {
     use flotilla_topology::api::{ClusterMap, PeerCluster, ReplicaStatus};
     use flotilla_topology::ids::{ClusterId, LogId, NamespaceId};
     use flotilla_topology::slot::SlotRange;
+    use serde_json::json;
 
     fn member(role: Role, name: &str) -> MemberHealth {
         MemberHealth {
@@ -451,6 +460,25 @@ mod tests {
         five.1.unready_replicas.push(ReplicaId(3));
         assert!(reasons(&five, "n1").contains("`n2` is down, and node `n3` has not"));
         assert!(reasons(&cluster(1), "n1").contains("a majority of 1 replicas needs this node"));
+    }
+
+    #[test]
+    fn a_node_may_not_stop_if_the_majority_with_room_needs_it() {
+        let mut status = Status::from(cluster(3).0);
+        for n in 1..=3 {
+            let addresses = json!({ "resp": "", "cluster_resp": "", "rpc": "", "http": "" });
+            let node = json!({
+                "name": format!("n{n}"), "datacenter": "east", "addresses": addresses, "alive": true,
+            });
+            status.map.nodes.push(serde_json::from_value(node).unwrap());
+        }
+        let reasons = |status: &Status, node| disks::reasons(status, node, &[]).concat();
+        assert_eq!(reasons(&status, "n1"), "");
+        status.facts.disks.entry("n2".into()).or_default().reserve_bytes = 1;
+        assert!(reasons(&status, "n1").contains("the disk of node `n2` is nearly full"));
+        assert_eq!(reasons(&status, "n2"), "", "it is the one that is full");
+        status.facts.disks.entry("n3".into()).or_default().reserve_bytes = 1;
+        assert_eq!(reasons(&status, "n1"), "", "data is refused even now");
     }
 
     #[test]

@@ -86,6 +86,8 @@ impl Progress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Condition {
     NotRunning,
+    /// It refuses entries for lack of disk space, which `disks` reports.
+    Stopped,
     Stuck,
     Lagging,
     /// Its group has a leader, but this replica does not hear from it.
@@ -139,6 +141,9 @@ impl State {
         let Some(progress) = node.and_then(|node| node.progress.get(&replica.id)) else {
             return (Condition::NotRunning, 0);
         };
+        if self.is_stopped(group, &replica.node) {
+            return (Condition::Stopped, 0);
+        }
         let Some(highest) = highest else { return (Condition::Unready, 0) };
         let lacks = highest.saturating_sub(progress.applied);
         let report = self.report_of(&replica.node);
@@ -158,7 +163,7 @@ impl State {
         (condition, lacks)
     }
 
-    pub(super) fn unready_replicas(&self) -> Vec<ReplicaId> {
+    pub(in crate::state) fn unready_replicas(&self) -> Vec<ReplicaId> {
         let highest = self.highest_applied();
         let mut unready = Vec::new();
         for group in self.durable.groups.values() {
@@ -187,7 +192,7 @@ impl State {
         groups.map(|group| group.id).collect()
     }
 
-    /// The number of groups with a replica that is down, not running, or lagging.
+    /// The number of groups with a replica that is down, not running, stopped, or lagging.
     pub fn under_replicated(&self) -> usize {
         let highest = self.highest_applied();
         let is_missing = |group: GroupId, replica: &ReplicaInfo| {
@@ -247,7 +252,7 @@ impl State {
                     "node `{node}` does not hear from the leader of {groups}: wait if it has just \
                      started; otherwise check the network between the nodes"
                 ),
-                Condition::Unready | Condition::Ready => continue,
+                Condition::Stopped | Condition::Unready | Condition::Ready => continue,
             });
         }
     }

@@ -33,6 +33,12 @@ impl State {
                 ended.push((id, operation, None));
             } else if !self.live.shown.nodes.contains(node) {
                 ended.push((id, operation, Some(format!("node `{node}` is down"))));
+            } else if self.is_nearly_full(node)
+                && self.live.shown.leader_overrides.contains_key(&id)
+            {
+                let why =
+                    format!("the disk of node `{node}` is nearly full; it leads once it has room");
+                ended.push((id, operation, Some(why)));
             } else if now_ms - since_ms >= TRANSFER_TIMEOUT_MS {
                 let why = format!(
                     "node `{node}` lags or is unreachable, or the group is rebuilding a \

@@ -3,6 +3,7 @@
 //! Nothing is stored. The nodes keep the averages, so a new PD leader has the same figures as its
 //! predecessor after one heartbeat from each.
 
+use super::space::fixed_margin;
 use crate::state::State;
 use crate::state::durable::GroupRecord;
 use flotilla_topology::api::{GroupLoad, NodeLoad, OperationKind, PdRequest};
@@ -26,6 +27,11 @@ impl State {
         if let Some(mut load) = load {
             load.groups.retain(|it| self.durable.groups.contains_key(&it.group));
             load.groups.sort_by_key(|it| it.group);
+            if let Some(disk) = &mut load.disk {
+                disk.stopped.retain(|group| self.durable.groups.contains_key(group));
+                disk.stopped.sort_unstable();
+                disk.stopped.dedup();
+            }
             self.live.loads.insert(name.clone(), Arc::new(load));
         } else if level < FormatLevel::FOUR {
             self.live.loads.remove(name);
@@ -55,14 +61,14 @@ impl State {
         self.report_of(node).is_some() && self.live.loads.get(node).is_some_and(|it| !it.warming_up)
     }
 
-    fn replica_load(&self, node: &str, group: GroupId) -> Option<GroupLoad> {
+    pub(super) fn replica_load(&self, node: &str, group: GroupId) -> Option<GroupLoad> {
         let groups = &self.live.loads.get(node)?.groups;
         groups.binary_search_by_key(&group, |it| it.group).ok().map(|index| groups[index])
     }
 
     /// A group has one size and one load wherever its replicas and its leader are, so that a move
     /// does not change the figures that caused it.
-    fn group_load(&self, group: &GroupRecord) -> Option<GroupLoad> {
+    pub(in crate::state) fn group_load(&self, group: &GroupRecord) -> Option<GroupLoad> {
         let step = self.schedule().move_of(group.id).filter(|step| !step.rolling_back);
         let (mut sizes, mut commands) = (Vec::new(), 0u64);
         // A replica that is rebuilt in place shares its node's report with its predecessor.
@@ -138,9 +144,9 @@ impl State {
         })
     }
 
-    /// Ranks a node's disk: 2 if it is below its reserve, 1 if it has nothing to spare, or else 0.
+    /// Ranks a node's disk: 2 if it is nearly full, 1 if it has nothing to spare, or else 0.
     pub(in crate::state) fn disk_shortage(&self, node: &str) -> usize {
-        if self.report_of(node).is_some_and(|report| report.disk_full) {
+        if self.is_nearly_full(node) {
             return 2;
         }
         usize::from(self.live.loads.get(node).is_some_and(|load| load.spare_bytes == Some(0)))
@@ -151,8 +157,15 @@ impl State {
         let (mut disks, voters) = (Disks::default(), self.voters());
         for node in self.durable.nodes.keys() {
             let spare = self.live.loads.get(node).and_then(|load| load.spare_bytes);
-            if spare.is_some() || self.awaits_load(node) {
-                disks.insert(node, spare);
+            // A move into a node's margin would be undone.
+            let beyond_margin = self.disk_of(node).map_or(u64::MAX, |disk| {
+                let above_reserve = disk.free_bytes.saturating_sub(disk.reserve_bytes);
+                above_reserve.saturating_sub(fixed_margin(disk.reserve_bytes))
+            });
+            if self.is_nearly_full(node) {
+                disks.insert_nearly_full(node);
+            } else if spare.is_some() || self.awaits_load(node) {
+                disks.insert(node, spare.map(|spare| spare.min(beyond_margin)));
             }
         }
         for group in self.durable.groups.values() {

@@ -12,5 +12,10 @@ pub(super) mod rebuild;
 pub(super) mod reconcile;
 pub(super) mod replace;
 mod requests;
+mod space;
 pub(super) mod stuck;
 mod wiped;
+
+pub(super) use planning::Shortage;
+pub(super) use rebuild::one_line;
+pub(super) use space::Space;

@@ -116,7 +116,8 @@ impl State {
         let is_out_of_reach = |wanted: &[&ReplicaInfo]| {
             let gone = wanted.iter().filter(|replica| self.is_gone(replica));
             let cannot_join = |replica: &&ReplicaInfo| {
-                let is_full = self.report_of(&replica.node).is_some_and(|it| it.disk_full);
+                let is_full = self.report_of(&replica.node).is_some_and(|it| it.disk_full)
+                    || self.is_stopped(group.id, &replica.node);
                 !voters.contains(&replica.id) && (is_full || self.is_gone(replica))
             };
             wanted.iter().any(cannot_join) || gone.count() * 2 >= wanted.len()

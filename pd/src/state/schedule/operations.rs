@@ -175,6 +175,8 @@ pub(in crate::state) struct Rounds {
     /// The move that rebalancing leaves out for lack of disk space. It is no operation, because
     /// with disks of different sizes it would never end.
     pub(super) no_room: Option<String>,
+    /// The replicas whose space their nodes are about to get back.
+    pub(super) departures: super::space::Departures,
 }
 
 /// The steps that one round found and did not start.
@@ -250,6 +252,7 @@ impl State {
         self.follow_moves();
         self.follow_transfers();
         self.plan_moves(&mut backlog);
+        self.note_departures();
         self.plan_leaders(&mut backlog);
         self.count_rebuilds(&mut backlog);
         self.record_progress(&backlog);

@@ -1,11 +1,14 @@
 //! Decides which replica moves start in a round: first those that a group needs because of a dead
-//! node, its namespace's settings or a drain, and then those that even out the nodes.
+//! node, its namespace's settings or a drain, then those that free disk space (`free_space`), and
+//! then those that even out the nodes.
 //!
 //! Invariants:
 //! * A move starts only while a leader and a majority of the group's voters run, and a majority of
 //!   the voters after it will be on live nodes.
 //! * No move starts towards a disk that it would fill, together with the moves in flight.
 //! * Replacements have their own share of the limit on moves, so a long drain cannot delay them.
+
+mod free_space;
 
 use super::operations::Backlog;
 use super::replace::Voters;
@@ -16,6 +19,8 @@ use flotilla_topology::api::{OperationKind, Placement};
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::placement::{CannotMove, Change, Host, Measure, Members, NoRoom, Planner};
 use std::collections::BTreeSet;
+
+pub(in crate::state) use free_space::Shortage;
 
 /// A group whose peer lags by more is not rebalanced. A new replica starts from a snapshot and
 /// lacks the log that the peer needs, so it would cost the peer a full sync if it became the leader.
@@ -60,13 +65,13 @@ struct Round<'a> {
 }
 
 impl State {
-    /// The nodes as the planner sees them. One with a full disk or a doubtful directory gets no
-    /// replicas either.
+    /// The nodes as the planner sees them. One that is shutting down or has a doubtful directory
+    /// gets no replicas either.
     pub(super) fn targets(&self) -> Vec<Host> {
         let mut hosts = self.hosts();
         for host in &mut hosts {
             let report = self.report_of(&host.name);
-            host.alive &= !report.is_some_and(|report| report.disk_full || report.stopping);
+            host.alive &= !report.is_some_and(|report| report.stopping);
             host.alive &= !self.is_doubtful(&host.name);
         }
         hosts
@@ -77,7 +82,9 @@ impl State {
         let (before, hosts) = (self.clone(), self.targets());
         let mut round = Round::new(&before, &hosts);
         let all = 0..round.groups.len();
-        let content: Vec<usize> = all.filter(|index| !round.meet_needs(*index, backlog)).collect();
+        let mut content: Vec<_> = all.filter(|index| !round.meet_needs(*index, backlog)).collect();
+        let leaving = round.free_space(backlog);
+        content.retain(|index| !leaving.contains(index));
         self.live.rounds.no_room =
             if before.balances() { round.rebalance(content, backlog) } else { None };
         for (kind, group, change) in &round.decided {

@@ -1,5 +1,6 @@
 //! Rebuilds the replicas that a live node has lost to damaged or rolled-back storage, and
-//! witnesses the version of each data directory so that an older copy is recognised.
+//! witnesses the version of each data directory so that an older copy is recognised. Replicas
+//! that have stopped for lack of space are rebuilt in the same way (`stale`).
 //!
 //! Invariants:
 //! * A lost replica is never revived. Its node gets a new replica with a new id, which joins as
@@ -7,6 +8,8 @@
 //! * A replica is replaced only while a quorum of its group's other voters is alive and one of them
 //!   leads. Otherwise the group is left unchanged and reported.
 //! * The witnessed version of a directory never decreases within one incarnation of the cluster.
+
+mod stale;
 
 use super::replace::{REPLACED_PER_STEP, Voters};
 use crate::state::durable::{GroupRecord, Witnessed};
@@ -19,7 +22,9 @@ use flotilla_topology::ids::{GroupId, ReplicaId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Characters of a node's description of its damage that are kept.
+pub(in crate::state) use stale::Stopped;
+
+/// Characters of a node's description of its damage, or of its directory, that are kept.
 const CAUSE_CHARS_MAX: usize = 400;
 
 /// The last storage report of a node.
@@ -194,13 +199,25 @@ impl State {
         running.len() * 2 > voters.len() && running.iter().any(|status| status.leads)
     }
 
-    /// Gives each lost replica that can be rebuilt a successor on the same node.
+    /// Gives each lost or stale replica that can be rebuilt a successor on the same node.
     pub(in crate::state) fn rebuild_lost(&mut self) {
+        if self.check_no_foreign_replicas().is_err() {
+            return;
+        }
+        let lost = self.lost_to_rebuild();
+        let count = REPLACED_PER_STEP - lost.len();
+        self.add_successors(lost);
+        let stale = self.take_stale(count);
+        self.add_successors(stale);
+    }
+
+    /// The lost replicas that get a successor now, as groups and places in them.
+    fn lost_to_rebuild(&self) -> Vec<(GroupId, usize)> {
         let reported = self.live.storage.values().any(|reported| !reported.lost.is_empty());
         let is_rebuild = |it: &Operation| matches!(it.kind, OperationKind::Rebuild { .. });
         let wiped = self.operations().iter().any(|it| it.state.is_active() && is_rebuild(it));
-        if !(reported || wiped) || self.check_no_foreign_replicas().is_err() {
-            return;
+        if !(reported || wiped) {
+            return Vec::new();
         }
         let voters = self.voters();
         let due = |group: &GroupRecord| {
@@ -214,8 +231,10 @@ impl State {
             (is_free && self.has_intact_quorum(group, &voters, since_ms.unwrap_or(0)))
                 .then_some((group.id, place))
         };
-        let due: Vec<(GroupId, usize)> =
-            self.durable.groups.values().filter_map(due).take(REPLACED_PER_STEP).collect();
+        self.durable.groups.values().filter_map(due).take(REPLACED_PER_STEP).collect()
+    }
+
+    fn add_successors(&mut self, due: Vec<(GroupId, usize)>) {
         for (group, place) in due {
             let durable = self.durable_mut();
             let group = durable.groups.get_mut(&group).expect("it was found just above");
@@ -285,6 +304,7 @@ impl State {
     }
 }
 
-fn one_line(text: &str) -> String {
+/// Text from a node, made safe for a status line.
+pub(in crate::state) fn one_line(text: &str) -> String {
     text.chars().take(CAUSE_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -93,7 +93,8 @@ impl State {
         for Replacement { group, by, .. } in all {
             let Successor::New(node) = by else { continue };
             let bytes = self.group_size(&self.durable.groups[group]).value();
-            if let Err(why @ NoRoom::Full { .. }) = disks.check(node, bytes) {
+            let room = disks.check(node, bytes);
+            if let Err(why @ (NoRoom::Full { .. } | NoRoom::NearlyFull { .. })) = room {
                 return Some(format!("warning: group {group} may fill a disk: {why}"));
             }
             disks.reserve(node, bytes);
@@ -161,7 +162,10 @@ impl State {
         let alive = |node: &String| self.live.shown.nodes.contains(node);
         let place = |node: &str| Some(self.durable.nodes.get(node)?.info.datacenter.clone());
         let back = |it: &&ReplicaInfo| {
-            voters.contains(&it.id) && alive(&it.node) && place(&it.node) == place(&lost.node)
+            voters.contains(&it.id)
+                && alive(&it.node)
+                && place(&it.node) == place(&lost.node)
+                && !group.is_superseded(it)
         };
         group.former.iter().find(back).cloned()
     }
@@ -197,20 +201,27 @@ impl State {
             return;
         }
         let voters = self.confirmed_voters();
-        let over = |group: &&GroupRecord| {
-            let voters = voters.get(&group.id).map(|(_, voters)| *voters);
-            voters.is_some_and(|all| group.former.iter().any(|former| !all.contains(&former.id)))
+        let over = |group: &GroupRecord| {
+            let (_, voters) = voters.get(&group.id)?;
+            // A node runs the newest replica that the map gives it. Without its successor, a voter
+            // that was deleted for a rebuild would start again, and could vote twice.
+            let hides_voter = |successor: &ReplicaInfo| {
+                let mut here = group.former.iter().filter(|it| it.node == successor.node);
+                !group.is_superseded(successor)
+                    && here.any(|it| voters.contains(&it.id) && !self.is_lost(it))
+            };
+            let kept = group.former.iter().filter(|it| voters.contains(&it.id) || hides_voter(it));
+            let kept: Vec<ReplicaInfo> = kept.cloned().collect();
+            (kept.len() < group.former.len()).then_some((group.id, kept))
         };
-        let over = self.durable.groups.values().filter(over).take(REPLACED_PER_STEP);
-        let over: Vec<(GroupId, Vec<ReplicaId>)> =
-            over.map(|group| (group.id, voters[&group.id].1.to_vec())).collect();
+        let over: Vec<_> =
+            self.durable.groups.values().filter_map(over).take(REPLACED_PER_STEP).collect();
         if over.is_empty() {
             return;
         }
         let durable = self.durable_mut();
-        for (group, voters) in over {
-            let group = durable.groups.get_mut(&group).expect("it was found just above");
-            group.former.retain(|former| voters.contains(&former.id));
+        for (group, kept) in over {
+            durable.groups.get_mut(&group).expect("it was found just above").former = kept;
         }
     }
 
@@ -224,7 +235,13 @@ impl State {
     pub(in crate::state) fn replacement_problems(&self, lines: &mut Vec<String>) {
         let changing = self.durable.groups.values().filter(|group| !group.former.is_empty());
         // A move is an operation, and its group has as many voters as before.
-        let under_way = changing.filter(|it| self.schedule().move_of(it.id).is_none()).count();
+        let changing = changing.filter(|it| self.schedule().move_of(it.id).is_none());
+        // Waiting does not help a new replica that has stopped. Its node's line has the remedy.
+        let has_stopped = |group: &GroupRecord| {
+            let mut new = group.replicas.iter().filter(|it| !group.voting().contains(it));
+            new.any(|it| self.is_stopped(group.id, &it.node))
+        };
+        let under_way = changing.filter(|group| !has_stopped(group)).count();
         if under_way > 0 {
             lines.push(format!(
                 "{under_way} groups are replacing a replica: wait for the new replicas to catch \
@@ -266,6 +283,7 @@ impl State {
             voters.contains(&replica.id)
                 && self.live.shown.nodes.contains(&replica.node)
                 && self.is_intact(replica)
+                && !group.is_superseded(replica)
         });
         alive.count() * 2 > voters.len()
     }

@@ -102,7 +102,7 @@ impl State {
     /// Why a group's voters cannot be changed, if too few of them are up.
     fn check_majority_up(&self, group: &GroupRecord) -> Result<(), String> {
         let voters = group.voting();
-        let up = voters.iter().filter(|replica| self.is_up(replica)).count();
+        let up = voters.iter().filter(|it| self.is_up(it) && !group.is_superseded(it)).count();
         match up * 2 > voters.len() {
             true => Ok(()),
             false => Err(format!(

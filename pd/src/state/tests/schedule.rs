@@ -1,5 +1,6 @@
 //! Operations, against a model of the nodes and their Raft groups.
 
+mod disks;
 mod model;
 mod sizes;
 

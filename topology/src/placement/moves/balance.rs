@@ -1,4 +1,4 @@
-//! Chooses the moves that even out the bytes of the nodes.
+//! Chooses the optional moves: those that even out the bytes of the nodes, or free space on one.
 
 use super::{Change, Members, Planner, SIZE_FLOOR, is_free};
 use crate::placement::disks::{Disks, NoRoom};
@@ -40,6 +40,26 @@ impl<'a> Planner<'a> {
         let groups = groups.map(|(key, group, size)| ((key, size), group, size));
         let ((key, size), change) = self.best_of(groups, &Disks::default())?;
         Some((key, self.check_growth(&self.disks, change.add[0], size).err()?))
+    }
+
+    /// Moves a replica off a node that is short of space, under the datacenter rules of balancing.
+    /// The target keeps room for its data to grow by more than an eighth, so that the move does not
+    /// make it short of space in turn.
+    pub fn free_space(
+        &self,
+        group: &Members<'a>,
+        size: Measure,
+        from: &'a str,
+    ) -> Option<Change<'a>> {
+        let has_room = |node: &str| {
+            let growth = self.weights.total(node).value.unsigned_abs() / 8;
+            self.disks.check(node, size.value().max(SIZE_FLOOR) + growth).is_ok()
+        };
+        let nodes = self.datacenters.values().flatten().copied();
+        let able = nodes.filter(|node| is_free(group, node) && has_room(node));
+        let ranked =
+            able.filter_map(|to| Some((!self.spreads(group, from, to)?, self.rank(to, size), to)));
+        ranked.min().map(|(.., to)| step(from, to))
     }
 
     /// Two opposite moves that even out two nodes whose difference is too small for any one group.

@@ -2,7 +2,7 @@
 //! voter has lost its data, and that each group's voters obey the spread rule.
 
 use super::*;
-use flotilla_topology::api::{GroupLoad, NodeLoad, NodeReport, ReplicaInfo};
+use flotilla_topology::api::{GroupLoad, NodeDisk, NodeLoad, NodeReport, ReplicaInfo};
 
 const TICK_MS: u64 = 250;
 
@@ -11,6 +11,15 @@ pub struct Raft {
     pub voters: Vec<ReplicaInfo>,
     pub leader: Option<ReplicaInfo>,
     term: u64,
+}
+
+/// A disk that its node reports in full.
+#[derive(Clone, Copy)]
+pub struct Disk {
+    pub total: u64,
+    /// The bytes of other programs.
+    pub other: u64,
+    pub reserve: u64,
 }
 
 pub struct Cluster {
@@ -31,12 +40,28 @@ pub struct Cluster {
     pub capacities: BTreeMap<String, u64>,
     /// The nodes that report three times the true sizes, as with much garbage.
     pub bloated: Vec<&'static str>,
+    pub disks: BTreeMap<String, Disk>,
+    /// The replicas that have stopped at index 1 for lack of space, with their sizes.
+    pub stale: BTreeMap<ReplicaId, u64>,
+    /// While set, they are not reported as stopped.
+    pub receives_snapshots: bool,
+    /// The applied index of the other replicas.
+    pub index: u64,
+    /// How long a disk takes to show freed space.
+    pub deletion_ms: u64,
+    /// The bytes that each such disk shows as used, and when that was last true.
+    shown: BTreeMap<String, (u64, u64)>,
     random: u64,
 }
 
 /// The datacenter of a node is the first letter of its name.
 pub fn datacenter(node: &str) -> &str {
     &node[..1]
+}
+
+/// The replica of a group that a node runs: the newest one that the map gives it.
+fn own_replica<'a>(group: &'a GroupInfo, node: &str) -> Option<&'a ReplicaInfo> {
+    group.replicas.iter().chain(&group.former).filter(|it| it.node == node).max_by_key(|it| it.id)
 }
 
 impl Cluster {
@@ -55,6 +80,12 @@ impl Cluster {
             figures: BTreeMap::new(),
             capacities: BTreeMap::new(),
             bloated: Vec::new(),
+            disks: BTreeMap::new(),
+            stale: BTreeMap::new(),
+            receives_snapshots: false,
+            index: 1,
+            deletion_ms: 0,
+            shown: BTreeMap::new(),
             random: seed,
         };
         nodes.split(' ').for_each(|name| cluster.start(name));
@@ -144,9 +175,8 @@ impl Cluster {
 
     fn receive_map(&mut self, node: &str) {
         let map = self.map();
-        let all = map.groups.iter().flat_map(|group| group.replicas.iter().chain(&group.former));
-        let listed: BTreeSet<ReplicaId> =
-            all.filter(|it| it.node == node).map(|it| it.id).collect();
+        let own = map.groups.iter().filter_map(|group| own_replica(group, node));
+        let listed: BTreeSet<ReplicaId> = own.map(|it| it.id).collect();
         let stored = self.started.iter().filter(|(_, owner)| *owner == node).map(|(id, _)| *id);
         self.deleted.extend(stored.filter(|id| !listed.contains(id)));
         self.started.extend(listed.into_iter().map(|id| (id, node.to_owned())));
@@ -205,17 +235,17 @@ impl Cluster {
         let map = self.up[node].clone();
         let mut replicas = Vec::new();
         for info in &map.groups {
-            let mut all = info.replicas.iter().chain(&info.former);
-            let mine = all.find(|it| it.node == node).filter(|it| self.runs(it));
+            let mine = own_replica(info, node).filter(|it| self.runs(it));
             let Some((mine, raft)) = mine.zip(self.groups.get(&info.id)) else { continue };
             let leads = raft.leader.as_ref() == Some(mine);
             let has_data = !self.stalled || raft.voters.contains(mine);
+            let index = if self.stale.contains_key(&mine.id) { 1 } else { self.index };
             replicas.push(ReplicaStatus {
                 group: info.id,
                 replica: mine.id,
                 term: raft.term,
                 leads,
-                applied: LogId { term: 1, index: u64::from(has_data) },
+                applied: LogId { term: 1, index: if has_data { index } else { 0 } },
                 outrun: vec![],
                 voters: raft.voters.iter().filter(|_| leads).map(|voter| voter.id).collect(),
             });
@@ -253,11 +283,36 @@ impl Cluster {
             let per_mille = if joins { 0 } else { 1_000 + self.below(20) as u64 };
             let GroupLoad { bytes, commands_per_second, .. } = self.figures[&group];
             let bytes = if self.bloated.contains(&node) { 3 * bytes } else { bytes };
+            let bytes = self.stale.get(&replica).copied().unwrap_or(bytes);
             let commands = commands_per_second * per_mille / 3_000;
             groups.push(GroupLoad::new(group, bytes * per_mille / 1_000, commands));
         }
         let spare = |bytes: &u64| bytes.checked_sub(self.stored(node)).expect("no disk overflows");
-        NodeLoad::new(groups, self.capacities.get(node).map(spare))
+        let mut load = NodeLoad::new(groups, self.capacities.get(node).map(spare));
+        if let Some(disk) = self.measure_disk(node, replicas) {
+            load.spare_bytes = Some(disk.free_bytes.saturating_sub(disk.reserve_bytes));
+            load.disk = Some(disk);
+        }
+        load
+    }
+
+    fn measure_disk(&mut self, node: &str, replicas: &[ReplicaStatus]) -> Option<NodeDisk> {
+        let Disk { total, other, reserve } = *self.disks.get(node)?;
+        let (mut disk, now_ms) = (NodeDisk::default(), self.world.now_ms);
+        for ReplicaStatus { group, replica, .. } in replicas {
+            let votes = self.groups[group].voters.iter().any(|voter| voter.id == *replica);
+            let (stale, current) = (self.stale.get(replica), self.figures[group].bytes);
+            disk.stored_bytes += stale.copied().unwrap_or(if votes { current } else { 0 });
+            disk.stopped.extend(stale.filter(|_| !self.receives_snapshots).map(|_| *group));
+        }
+        let shown = self.shown.entry(node.to_owned()).or_default();
+        if disk.stored_bytes >= shown.0 || now_ms - shown.1 >= self.deletion_ms {
+            *shown = (disk.stored_bytes, now_ms);
+        }
+        disk.dir = format!("/data/{node}\n`x` <b>");
+        (disk.total_bytes, disk.reserve_bytes) = (total, reserve);
+        disk.free_bytes = total.checked_sub(other + shown.0).expect("no disk overflows");
+        Some(disk)
     }
 
     fn check(&self) {
