@@ -160,15 +160,25 @@ groups:
         annotations:
           summary: "The storage of {{ $labels.instance }} is damaged."
           runbook: docs/operate/alerts.md#flotillastoragedamaged
+      # The forecast for a day needs an hour of samples, or a new node's log would set its rate.
       - alert: FlotillaDiskFillingUp
         expr: >-
           flotilla_disk_free_bytes < 2 * flotilla_disk_reserve_bytes or
-          predict_linear(flotilla_disk_free_bytes[1h], 4 * 3600) < flotilla_disk_reserve_bytes
+          predict_linear(flotilla_disk_free_bytes[1h], 4 * 3600) < flotilla_disk_reserve_bytes or
+          (predict_linear(flotilla_disk_free_bytes[6h], 24 * 3600) < flotilla_disk_reserve_bytes
+          and flotilla_disk_free_bytes offset 1h)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is nearly full, or will be within four hours."
+          summary: "The disk of {{ $labels.instance }} is nearly full, or will be within a day."
           runbook: docs/operate/alerts.md#flotilladiskfillingup
+      - alert: FlotillaReplicasStopped
+        expr: flotilla_replicas_stopped > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Replicas on {{ $labels.instance }} have stopped for lack of disk space."
+          runbook: docs/operate/alerts.md#flotillareplicasstopped
       - alert: FlotillaWritesThrottled
         expr: flotilla_storage_pressure > 0
         for: 10m

@@ -274,7 +274,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
-              summary: "The disk of n1 is nearly full, or will be within four hours."
+              summary: "The disk of n1 is nearly full, or will be within a day."
               runbook: docs/operate/alerts.md#flotilladiskfillingup
   - interval: 1m
     input_series:
@@ -284,6 +284,40 @@ tests:
         values: '500x30'
     alert_rule_test:
       - {eval_time: 25m, alertname: FlotillaDiskFillingUp, exp_alerts: []}
+  # n1 reaches its reserve after 22 hours, and n2 after 33.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_disk_free_bytes{cluster="a",instance="n1"}'
+        values: '20300-15x130'
+      - series: 'flotilla_disk_free_bytes{cluster="a",instance="n2"}'
+        values: '20300-10x130'
+      - series: 'flotilla_disk_reserve_bytes{cluster="a",instance="n1"}'
+        values: '500x130'
+      - series: 'flotilla_disk_reserve_bytes{cluster="a",instance="n2"}'
+        values: '500x130'
+    alert_rule_test:
+      - {eval_time: 30m, alertname: FlotillaDiskFillingUp, exp_alerts: []}
+      - eval_time: 2h
+        alertname: FlotillaDiskFillingUp
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "The disk of n1 is nearly full, or will be within a day."
+              runbook: docs/operate/alerts.md#flotilladiskfillingup
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_replicas_stopped{cluster="a",instance="n1"}'
+        values: '0x10 3x10 0x10'
+    alert_rule_test:
+      - {eval_time: 5m, alertname: FlotillaReplicasStopped, exp_alerts: []}
+      - eval_time: 15m
+        alertname: FlotillaReplicasStopped
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "Replicas on n1 have stopped for lack of disk space."
+              runbook: docs/operate/alerts.md#flotillareplicasstopped
+      - {eval_time: 25m, alertname: FlotillaReplicasStopped, exp_alerts: []}
   - interval: 1m
     input_series:
       - series: 'flotilla_storage_pressure{cluster="a",instance="n1"}'

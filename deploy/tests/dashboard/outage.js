@@ -26,6 +26,7 @@ async function healthy(page) {
     // The demo delays each packet by 30 ms.
     await shows(chart(card, "Lag by stage"), /Network (2[89]|[3-5]\d) ms/);
     await shows(cluster(page, from), /Commands [1-9]\d+.*Write p99 \d.*Disk free \d.*Version \d/);
+    await shows(cluster(page, from), /Stored Disk free .* s [\d.]+ \w*B [\d.]+ \w*B/);
   }
   await screenshot(page, "healthy");
 }

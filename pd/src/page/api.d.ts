@@ -112,7 +112,10 @@ export interface Status {
   links: GroupLink[];
   problems: string[];
   health?: Health | null;
-  facts?: { groups: { group: number; bytes: number; commands_per_second: number }[] };
+  facts?: {
+    groups: { group: number; bytes: number; commands_per_second: number }[];
+    disks?: Record<string, Disk | undefined>;
+  };
 }
 
 export interface Member {
@@ -147,6 +150,12 @@ export interface Health {
   safe_times?: { peer: number; received_ms?: number; delivered_ms?: number }[];
   lags: { group: number; peer: number; seconds: number | null }[];
   notices: string[];
+}
+
+export interface Disk {
+  free_bytes: number;
+  total_bytes: number;
+  stored_bytes: number;
 }
 
 export interface Usage {

@@ -14,7 +14,7 @@ const UNREPORTED = "not reported";
  * @param {Cluster} cluster
  * @param {Status} status
  */
-function members({ leaders }, { map, health }) {
+function members({ leaders }, { map, health, facts }) {
   /** @type {(role: string, name: string) => string} */
   const version = (role, name) =>
     health?.versions?.find((it) => it.role === role && it.name === name)?.version ?? UNREPORTED;
@@ -31,6 +31,7 @@ function members({ leaders }, { map, health }) {
     ...member,
     version: version(member.role, member.name),
     usage: member.role === "node" ? health?.usage?.[member.name] : undefined,
+    disk: member.role === "node" && member.alive ? facts?.disks?.[member.name] : undefined,
   }));
 }
 
@@ -40,8 +41,8 @@ function members({ leaders }, { map, health }) {
  */
 function memberTable(cluster, all) {
   const isStretched = new Set(all.map((it) => it.datacenter).filter(Boolean)).size > 1;
-  const titles = ["Member", "Role", "Version", "#Commands", "#Replica lag", "#Disk free"];
-  return table(`Members of ${cluster}`, titles, all.map(({ usage, ...member }) => [
+  const titles = ["Member", "Role", "Version", "#Commands", "#Replica lag", "#Stored", "#Disk free"];
+  return table(`Members of ${cluster}`, titles, all.map(({ usage, disk, ...member }) => [
     [
       badge(member.alive ? "ok" : "bad", member.alive ? member.name : `${member.name} is down`),
       isStretched && quiet(` ${member.datacenter}`),
@@ -50,7 +51,8 @@ function memberTable(cluster, all) {
     quiet(member.version),
     usage && perSecond(number)(usage.commands_per_second),
     usage && roughSeconds(usage.replica_lag_seconds),
-    usage?.disk && bytes(usage.disk.free_bytes),
+    disk && bytes(disk.stored_bytes),
+    (disk ?? usage?.disk) && bytes((disk ?? usage?.disk)?.free_bytes),
   ]));
 }
 
@@ -89,7 +91,7 @@ function activities({ health }) {
  * @param {Status | null} status
  */
 function facts(current, all, status) {
-  const disks = all.flatMap(({ usage }) => usage?.disk ?? []);
+  const disks = all.flatMap(({ usage, disk }) => disk ?? usage?.disk ?? []);
   const [fullest] = disks.sort((a, b) => a.free_bytes - b.free_bytes);
   const share = fullest && fullest.free_bytes / Math.max(fullest.total_bytes, 1);
   const versions = [...new Set(all.filter((it) => it.alive).map((it) => it.version))];
