@@ -1,5 +1,8 @@
 //! The node's log store: the log engine, its writer thread and its maintenance thread.
 
+mod live;
+mod reclaim;
+
 use super::files::{Engine, Files};
 use super::format::{FileId, Queue};
 use super::group::GroupLog;
@@ -10,6 +13,7 @@ use super::{LogConfig, LogError, check};
 use flotilla_topology::ids::GroupId;
 use parking_lot::{Condvar, Mutex};
 use raft_engine::{ReadableSize, RecoveryMode};
+use reclaim::{Drops, Reclaimer};
 use rustix::fs::Advice;
 use std::collections::HashMap;
 use std::fs::{File, TryLockError};
@@ -45,6 +49,7 @@ pub struct LogStore {
     files: Arc<Files>,
     shared: Arc<Shared>,
     groups: Arc<Mutex<HashMap<GroupId, GroupLog>>>,
+    drops: Arc<Drops>,
     writer: Option<JoinHandle<()>>,
     maintenance: Option<JoinHandle<()>>,
     stop: Arc<(Mutex<bool>, Condvar)>,
@@ -85,6 +90,7 @@ impl LogStore {
         let opened_bytes = engine.get_used_size() as u64;
         let shared = Arc::new(Shared::new(dir, config.clone()));
         let groups: Arc<Mutex<HashMap<GroupId, GroupLog>>> = Arc::default();
+        let drops = Arc::new(Drops { lock: Arc::default(), has_tombstones: (!is_new).into() });
         let stop = Arc::new((Mutex::new(false), Condvar::new()));
         let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(name.to_owned()).spawn(body).map_err(io_error)
@@ -95,13 +101,13 @@ impl LogStore {
         };
         let maintenance = {
             let (engine, shared) = (engine.clone(), shared.clone());
-            let (groups, stop) = (groups.clone(), stop.clone());
+            let (groups, drops, stop) = (groups.clone(), drops.clone(), stop.clone());
             let (dir, files) = (dir.to_owned(), files.clone());
             let body = move || {
                 if is_new && let Err(error) = write_zeros_back(&dir, &stop) {
                     tracing::debug!(%error, "cannot flush new log files; leaving writeback to the kernel");
                 }
-                maintenance(&engine, &files, &shared, &groups, &stop);
+                maintenance(&engine, &files, &shared, &groups, &drops, &stop);
             };
             spawn("flotilla-upkeep", Box::new(body))?
         };
@@ -111,6 +117,7 @@ impl LogStore {
             files,
             shared,
             groups,
+            drops,
             writer,
             maintenance,
             stop,
@@ -202,7 +209,12 @@ impl LogStore {
     pub async fn drop_group(&self, group: GroupId) -> Result<(), LogError> {
         let log = self.group(group)?;
         let (sender, receiver) = tokio::sync::oneshot::channel();
+        // Do not wait for the pauses of a reclaim that holds the lock.
+        self.files.pace_deletions(0);
+        let (dropping, drops) = (self.drops.lock.clone().read_owned().await, self.drops.clone());
         log.drop_group(Box::new(move || {
+            drops.has_tombstones.store(true, Ordering::SeqCst);
+            drop(dropping);
             let _ = sender.send(());
         }));
         let _ = receiver.await;
@@ -211,16 +223,16 @@ impl LogStore {
     }
 
     /// Takes the groups whose entries kept old files from being reclaimed since the last call.
-    /// Unless they are purged within about 45 s, the engine copies all those entries forward at
-    /// once, with an extra sync for every 128 KiB or so.
+    /// Unless they are purged within about 45 s, those entries may be copied forward, with an
+    /// extra sync for every 128 KiB or so.
     pub fn take_in_the_way(&self) -> Vec<GroupId> {
         std::mem::take(&mut *self.shared.pinning_groups.lock())
     }
 
     /// Sets the bytes of entries that all groups retain for lagging replicas and clusters. `former`
     /// means that entries from before the store was opened are retained too; their size is unknown,
-    /// so the store's whole size at that time counts. Files are not reclaimed while they hold
-    /// little else, since that would copy the retained entries and free nothing.
+    /// so the store's whole size at that time counts. While they are more than one file, files
+    /// are freed from the front, and entries are copied only if that frees much more.
     pub fn set_kept(&self, bytes: u64, former: bool) {
         let former = if former { self.opened_bytes } else { 0 };
         self.shared.kept_bytes.store(bytes + former, Ordering::Relaxed);
@@ -336,7 +348,7 @@ fn engine_config(dir: &Path, config: &LogConfig) -> raft_engine::Config {
         recovery_mode: RecoveryMode::TolerateTailCorruption,
         batch_compression_threshold: ReadableSize(0), // measured: costs more than it saves
         target_file_size: ReadableSize(config.file_bytes),
-        // The engine reclaims whenever it is asked to: `is_worth_reclaiming` decides.
+        // The engine reclaims whenever it is asked to: `Reclaimer` decides.
         purge_threshold: ReadableSize(config.file_bytes),
         purge_rewrite_threshold: Some(ReadableSize(rewrite_bytes)),
         enable_log_recycle: false, // see `spares`
@@ -375,9 +387,10 @@ fn maintenance(
     files: &Files,
     shared: &Shared,
     groups: &Mutex<HashMap<GroupId, GroupLog>>,
+    drops: &Drops,
     stop: &(Mutex<bool>, Condvar),
 ) {
-    let mut reclaimed = Instant::now();
+    let (mut reclaimer, mut reclaimed) = (Reclaimer::new(engine, shared, drops), Instant::now());
     loop {
         let is_last = stopped(stop, SWEEP_EVERY);
         files.mark.iter().for_each(|mark| mark.sync());
@@ -396,46 +409,26 @@ fn maintenance(
         let tail_bytes = shared.tail_bytes.load(Ordering::Relaxed);
         metrics::gauge!("flotilla_log_tail_bytes").set(tail_bytes as f64);
         metrics::gauge!("flotilla_log_disk_bytes").set(engine.get_used_size() as f64);
-        if reclaimed.elapsed() >= RECLAIM_EVERY && is_worth_reclaiming(engine, shared) {
+        if reclaimed.elapsed() >= RECLAIM_EVERY && reclaimer.is_due() {
             files.pace_deletions(PACED_DELETIONS_MAX);
-            reclaim(engine, shared);
+            reclaimer.run(free_bytes(&shared.dir), Instant::now());
             reclaimed = Instant::now();
         }
     }
 }
 
-/// Whether the files exceed their limit, and half of that limit can be freed. When disk space is
-/// scarce, any file is worth freeing, unless the retained entries, which might be copied, are as
-/// large.
-fn is_worth_reclaiming(engine: &Engine, shared: &Shared) -> bool {
-    let LogConfig { file_bytes, reclaim_bytes, .. } = shared.config;
-    let (used, kept) = (engine.get_used_size() as u64, shared.kept_bytes.load(Ordering::Relaxed));
-    let scarce = shared.disk_scarce.load(Ordering::Relaxed);
-    // Each of the engine's two queues has at least one file.
-    used > (kept + reclaim_bytes / 2).max(reclaim_bytes + file_bytes)
-        || (scarce && used > 2 * (kept + file_bytes))
+/// The free bytes on the disk of `dir`. If they are unknown, they limit nothing.
+fn free_bytes(dir: &Path) -> u64 {
+    rustix::fs::statvfs(dir).map_or(u64::MAX, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 fn group_id(id: u64) -> Option<GroupId> {
     u32::try_from(id).ok().map(GroupId)
 }
 
-fn reclaim(engine: &Engine, shared: &Shared) {
-    match engine.purge_expired_files() {
-        Ok(groups) => {
-            if !groups.is_empty() {
-                tracing::debug!(?groups, "groups hold old log files");
-            }
-            *shared.pinning_groups.lock() = groups.into_iter().filter_map(group_id).collect();
-        }
-        Err(error) => {
-            shared.note_error(&error);
-            tracing::warn!(%error, "log files could not be reclaimed");
-        }
-    }
-}
-
 #[cfg(test)]
 mod damage_tests;
+#[cfg(test)]
+mod reclaim_tests;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,6 @@
 //! Tests of damaged, truncated and torn log files, and of the space that files take.
 
+use super::reclaim::reclaim;
 use super::*;
 use crate::log::salvage::DamagedLog;
 use crate::log::tests::{signal, small};

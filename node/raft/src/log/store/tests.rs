@@ -1,3 +1,4 @@
+use super::reclaim::reclaim;
 use super::*;
 use crate::log::tests::{signal, small};
 use crate::log::{Log, LogState, Record, RecordKind};
@@ -26,7 +27,7 @@ fn open_again(dir: &TempDir, store: Arc<LogStore>) -> Arc<LogStore> {
     LogStore::open(dir.path(), &small()).unwrap()
 }
 
-async fn append(store: &LogStore, group: u32, index: u64, len: usize) -> GroupLog {
+pub(super) async fn append(store: &LogStore, group: u32, index: u64, len: usize) -> GroupLog {
     append_at(store, group, LogId { term: 1, index }, len).await
 }
 
@@ -144,27 +145,6 @@ async fn a_group_that_pins_old_files_is_reported_until_purged() {
     reclaim(&store.engine, &store.shared);
     assert_eq!(store.take_in_the_way(), []);
     assert!(store.disk_bytes() <= 4 << 20, "{} of {before}", store.disk_bytes());
-}
-
-#[tokio::test]
-async fn retained_entries_are_not_copied() {
-    let dir = tempfile::tempdir().unwrap();
-    // The engine counts whole files: half of this is four.
-    let config = LogConfig { reclaim_bytes: 8 << 20, ..small() };
-    let store = LogStore::open(dir.path(), &config).unwrap();
-    for index in 1..=100 {
-        append(&store, 1, index, 100 << 10).await;
-    }
-    let worth = |store: &LogStore| is_worth_reclaiming(&store.engine, &store.shared);
-    assert!(worth(&store), "nothing is retained");
-    store.set_kept(100 * (100 << 10), false);
-    assert!(!worth(&store));
-    drop(store);
-    let store = LogStore::open(dir.path(), &config).unwrap();
-    store.set_kept(0, true);
-    assert!(!worth(&store), "it is from before this start");
-    store.set_kept(0, false);
-    assert!(worth(&store));
 }
 
 #[test]
