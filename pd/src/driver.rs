@@ -9,6 +9,7 @@
 mod crises;
 mod failover;
 mod safe_time;
+mod sizes;
 
 use crate::state::definitions::DefinitionsRecord;
 use crate::state::durable::Change;
@@ -183,6 +184,7 @@ pub struct Driver {
     lag_gauges: LagGauges,
     safe_gauges: safe_time::SafeTimeGauges,
     crisis_gauges: crises::CrisisGauges,
+    size_gauges: sizes::SizeGauges,
     failover: failover::Publisher,
     stop: CancellationToken,
 }
@@ -211,6 +213,7 @@ impl Driver {
             lag_gauges,
             safe_gauges,
             crisis_gauges,
+            size_gauges: Default::default(),
             failover,
             stop,
         };
@@ -228,6 +231,7 @@ impl Driver {
             self.lag_gauges.set(BTreeMap::new());
             self.safe_gauges.set(Vec::new());
             self.crisis_gauges.set(None);
+            self.size_gauges.set(Vec::new());
             self.failover.resign();
             self.store.resign(reign).await;
             match end {
@@ -287,6 +291,7 @@ impl Driver {
                 measure_troubles(state.troubles(), state.under_replicated());
                 self.lag_gauges.set(state.link_lags());
                 self.safe_gauges.set(state.named_safe_times());
+                self.size_gauges.set(state.namespace_sizes());
                 let is_linked = !state.map().peers.is_empty();
                 self.crisis_gauges.set(is_linked.then(|| state.status()).as_ref());
                 self.failover.measure(&state.failover_status());

@@ -171,6 +171,11 @@ async fn answer(
         PdRequest::WatchAssignments { name, version } => {
             return Ok(watch_assignments(&driver, &name, version, stop).await);
         }
+        PdRequest::ConfigureNamespace { name, dry_run, .. }
+            if let Some(max_size) = call.max_size =>
+        {
+            Input::SizeLimit { name, max_size, dry_run }
+        }
         request => {
             Input::Request { process, certificate_seconds_left, level, load: call.load, request }
         }

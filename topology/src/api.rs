@@ -15,6 +15,7 @@ mod load;
 mod operations;
 mod recovery;
 mod safe_time;
+mod size_limits;
 mod status;
 mod storage;
 mod transfers;
@@ -43,6 +44,7 @@ pub use recovery::{
     LogRequest, RecoveryPlan, RecoveryRequest, ReplicaLog,
 };
 pub use safe_time::{GroupSafeTime, SafeTime};
+pub use size_limits::{MaxSize, NamespaceSize, SizeLimit};
 pub use status::{Facts, FailoverPolicy, LosslessTakeover, LostLease, Spared, Status};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
 pub use transfers::{Outrun, OutrunCause, Transfer, TransferKind};
@@ -139,7 +141,7 @@ pub struct NamespaceInfo {
     #[serde(default)]
     pub switched: bool,
     /// Its settings beyond the spec.
-    #[serde(default, skip_serializing_if = "NamespaceOptions::is_default")]
+    #[serde(flatten, with = "size_limits::beside_options")]
     pub options: NamespaceOptions,
 }
 

@@ -115,7 +115,10 @@ pub fn missing_namespaces(snapshot: &Snapshot, cluster: ClusterId) -> BTreeMap<S
             let fits = usize::from(info.spec.replicas) <= own.nodes.len();
             let replicas = replicas_in_use.filter(|_| !fits).unwrap_or(info.spec.replicas);
             let spec = NamespaceSpec { replicas, ..info.spec.clone() };
-            let (options, home) = (info.options, home.name.clone());
+            let (mut options, home) = (info.options, home.name.clone());
+            options
+                .size_limit
+                .take_if(|_| own.level < flotilla_topology::policy::FormatLevel::FIVE);
             requests.insert(name.clone(), PdRequest::CreateHomeNamespace { spec, options, home });
         }
     }

@@ -24,22 +24,36 @@ pub const NAMESPACES_MAX: usize = 256;
 const NAMED_MAX: usize = 32;
 
 impl State {
-    /// Creates a namespace. A request without `options` accepts whichever an existing one has.
+    /// Creates a namespace. A request without `options` accepts whichever an existing one has,
+    /// and one without a size limit accepts any limit.
     pub(super) fn create_namespace(
         &mut self,
         spec: NamespaceSpec,
-        options: Option<NamespaceOptions>,
+        mut options: Option<NamespaceOptions>,
     ) -> Result<NamespaceInfo, Refusal> {
         check_spec(&spec)?;
+        if let Some(limit) = options.as_mut().and_then(|it| it.size_limit.as_mut()) {
+            *limit = self.checked_size_limit(&spec.name, limit.max_bytes.get())?;
+        }
         self.check_options(&spec, options.unwrap_or_default())?;
         let mut existing = self.durable.namespaces.values().map(|record| &record.info);
         if let Some(existing) = existing.find(|info| info.spec.name == spec.name) {
             options.map_or(Ok(()), |options| check_fixed_options(existing, options))?;
             if existing.spec == spec {
-                if options.is_some_and(|options| options != existing.options) {
+                let others = existing.options.without_size_limit();
+                if options.is_some_and(|options| options.without_size_limit() != others) {
                     refuse!(
                         "namespace `{0}` exists with other options: change them with `flotilla \
                          namespace colocate {0}` or `flotilla namespace publish {0}`",
+                        spec.name
+                    );
+                }
+                let max_bytes = |it: NamespaceOptions| it.size_limit.map(|it| it.max_bytes);
+                let wanted = options.and_then(max_bytes);
+                if wanted.is_some() && wanted != max_bytes(existing.options) {
+                    refuse!(
+                        "namespace `{0}` exists without this size limit: set it with `flotilla \
+                         namespace alter {0} --max-size SIZE`",
                         spec.name
                     );
                 }

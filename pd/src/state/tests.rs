@@ -38,6 +38,8 @@ mod returns;
 
 mod schedule;
 
+mod size_limits;
+
 mod speakers;
 
 mod stuck;

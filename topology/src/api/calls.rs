@@ -30,6 +30,10 @@ pub struct Call<R = PdRequest> {
     /// The sizes and loads that come with a node's heartbeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<super::NodeLoad>,
+    /// The new size limit, with a [`PdRequest::ConfigureNamespace`] that changes nothing else.
+    /// Needs format level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_size: Option<super::MaxSize>,
     /// What every release sends.
     #[serde(flatten)]
     pub base: PdCall<R>,
@@ -47,6 +51,7 @@ impl<R> Call<R> {
             locked_keys: Vec::new(),
             checkpoints: Vec::new(),
             load: None,
+            max_size: None,
             base,
         }
     }
