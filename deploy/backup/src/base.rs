@@ -68,6 +68,7 @@ pub(crate) fn describe(
         stale_since_ms: None,
         before_rewind: None,
         placement: map.placement.namespaces.get(&info.spec.name).cloned(),
+        max_bytes: info.options.size_limit.map(|limit| limit.max_bytes.get()),
         groups,
     }
 }

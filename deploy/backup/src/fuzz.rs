@@ -69,6 +69,7 @@ fn sample_manifest() -> Manifest {
             missing_groups: vec![GroupId(1)],
         }),
         placement: None,
+        max_bytes: Some(1 << 30),
         groups: vec![Snapshot { group, slots, position, time_ms: 5, rows: 1, files }],
     };
     Manifest {

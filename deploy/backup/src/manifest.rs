@@ -89,6 +89,9 @@ pub struct Namespace {
     /// The datacenters of its replicas and leaders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
+    /// Its size limit in the cluster that was backed up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<u64>,
     /// Its groups, in the order of their slots.
     pub groups: Vec<Snapshot>,
 }

@@ -233,6 +233,14 @@ impl Connection {
                  it again with --restart --flush (with --merge: --restart)"
             ));
         }
+        if line.starts_with(b"OOM ") {
+            // In full, because the remedy comes last.
+            return Error::Failed(format!(
+                "{} refused {what}: {}; once it has room, repeat the command to resume",
+                self.peer,
+                flotilla_base::text::printable(line)
+            ));
+        }
         if line.starts_with(b"READONLY ") {
             return Error::Moved(message);
         }

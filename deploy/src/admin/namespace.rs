@@ -8,6 +8,7 @@ use crate::admin::home;
 use crate::admin::lag::columns;
 use crate::admin::namespace_everywhere;
 use crate::admin::namespace_logs;
+use crate::admin::namespace_size;
 use crate::admin::operations::{Submission, submit};
 use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator};
@@ -17,13 +18,14 @@ use crate::exit::Exit;
 use crate::serve;
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_topology::api::{
-    ClusterMap, ClusterStatus, LogAction, NamespaceInfo, NamespaceSpec, PdRequest, PdResponse,
-    Placement, ScheduleRequest,
+    ClusterMap, LogAction, MaxSize, NamespaceInfo, NamespaceSpec, PdRequest, PdResponse, Placement,
+    ScheduleRequest, Status,
 };
 use flotilla_topology::database::{database_number, join_names};
 use flotilla_topology::policy::{Expiration, NamespaceOptions, PublishScope};
 use flotilla_topology::regions::Change;
 use flotilla_topology::routing::{PrefixRule, Routing};
+use flotilla_topology::units::format_size;
 use std::process::ExitCode;
 
 /// What `flotilla namespace` takes.
@@ -45,7 +47,8 @@ enum Command {
     /// Create a namespace. Safe to repeat with the same settings.
     #[command(mut_arg("dry_run", |arg| arg.help("Not supported: `namespace drop` undoes this")))]
     Create(CreateArgs),
-    /// Change the replica count or the placement of a namespace. Returns when its groups match.
+    /// Change the replica count, the placement or the size limit of a namespace. Returns when its
+    /// groups match.
     Alter(AlterArgs),
     /// Start replicating a namespace, including its existing data, with the other clusters. Cannot
     /// be undone.
@@ -103,6 +106,9 @@ struct CreateArgs {
     /// Replicas of each group: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     replicas: u8,
+    /// Refuse commands that add data while the namespace is larger than this, such as 50GiB.
+    #[arg(long, value_name = "SIZE", value_parser = MaxSize::parse, allow_hyphen_values = true)]
+    max_size: Option<MaxSize>,
     /// Replicate the namespace with the other clusters from the start.
     #[arg(long)]
     synced: bool,
@@ -138,6 +144,13 @@ struct AlterArgs {
     /// Spread the leaders over all datacenters.
     #[arg(long, group = "setting", conflicts_with = "leader_datacenter")]
     any_leader_datacenter: bool,
+    /// Refuse commands that add data while the namespace is larger than this in this cluster, such
+    /// as 50GiB. `none` removes the limit. Cannot be combined with the other settings.
+    #[arg(long, group = "setting", value_name = "SIZE", value_parser = MaxSize::parse)]
+    #[arg(allow_hyphen_values = true, conflicts_with_all = [
+        "replicas", "datacenters", "all_datacenters", "leader_datacenter", "any_leader_datacenter",
+    ])]
+    max_size: Option<MaxSize>,
     #[command(flatten)]
     submission: Submission,
 }
@@ -252,6 +265,9 @@ fn change(operator: &Operator, request: PdRequest) -> anyhow::Result<ExitCode> {
 }
 
 fn alter(args: AlterArgs) -> anyhow::Result<ExitCode> {
+    if let Some(max_size) = args.max_size {
+        return namespace_size::alter(&args.submission, &args.name, max_size);
+    }
     let datacenters = args.datacenters.or(args.all_datacenters.then(Vec::new));
     let request = ScheduleRequest::Alter {
         namespace: args.name,
@@ -285,6 +301,7 @@ impl CreateArgs {
             ExpirationPolicy::Consistent => Expiration::Consistent,
             ExpirationPolicy::Local => Expiration::Local,
         };
+        options.size_limit = self.max_size.map_or(Ok(None), MaxSize::limit).map_err(Exit::usage)?;
         Ok(options)
     }
 }
@@ -382,15 +399,16 @@ fn what_goes(map: &ClusterMap, name: &str) -> Option<Vec<String>> {
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
-    let all: Vec<&ClusterStatus> = answers.told.iter().map(|one| &one.status.cluster).collect();
+    let all: Vec<&Status> = answers.told.iter().map(|one| &one.status).collect();
     if args.json {
-        let of = |status: &&ClusterStatus| {
+        let of = |status: &&Status| {
             let (map, homes) = (&status.map, status.homes());
             serde_json::json!({
                 "cluster": map.name,
                 "namespaces": map.namespaces,
                 "placement": map.placement.namespaces,
                 "homes": homes,
+                "sizes": namespace_size::of(status),
             })
         };
         let all: Vec<serde_json::Value> = all.iter().map(of).collect();
@@ -401,11 +419,11 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     Ok(answers.code(true))
 }
 
-fn table(all: &[&ClusterStatus]) -> String {
-    let head = ["cluster", "namespace", "groups", "replicas", "sync", "options"];
+fn table(all: &[&Status]) -> String {
+    let head = ["cluster", "namespace", "groups", "replicas", "sync", "size", "limit", "options"];
     let mut rows = vec![head.map(str::to_owned)];
     for status in all {
-        for namespace in &status.map.namespaces {
+        for (namespace, size) in status.map.namespaces.iter().zip(namespace_size::of(status)) {
             let NamespaceSpec { name, partitions, replicas, .. } = &namespace.spec;
             let (groups, replicas) = (partitions.to_string(), replicas.to_string());
             let sync = sync_in_words(namespace).to_owned();
@@ -413,7 +431,8 @@ fn table(all: &[&ClusterStatus]) -> String {
             let home = status.map.home_of(namespace.id).map(|home| format!("home {}", home.name));
             let options = options.chain(home).chain(placement_in_words(&status.map, name));
             let options = Vec::from_iter(options).join(", ");
-            rows.push([status.map.name.clone(), name.clone(), groups, replicas, sync, options]);
+            let (cluster, [size, limit]) = (status.map.name.clone(), namespace_size::cells(&size));
+            rows.push([cluster, name.clone(), groups, replicas, sync, size, limit, options]);
         }
     }
     columns(&rows)
@@ -421,7 +440,10 @@ fn table(all: &[&ClusterStatus]) -> String {
 
 fn line(namespace: &NamespaceInfo) -> String {
     let NamespaceSpec { name, partitions, replicas, .. } = &namespace.spec;
-    let words = [vec![sync_in_words(namespace).to_owned()], options_in_words(namespace)].concat();
+    let mut words =
+        [vec![sync_in_words(namespace).to_owned()], options_in_words(namespace)].concat();
+    let limit = namespace.options.size_limit;
+    words.extend(limit.map(|it| format!("size limit {}", format_size(it.max_bytes.get()))));
     format!("{name}, {partitions} groups, {replicas} replicas, {}", words.join(", "))
 }
 
@@ -484,6 +506,9 @@ mod tests {
             "publish jobs mesh --state s.json",
             "alter jobs --replicas 5 --datacenters a,b,c --leader-datacenter a --state s.json",
             "create jobs --home east --state s.json --cluster west",
+            "create jobs --max-size 50GiB --state s.json",
+            "alter jobs --max-size 1.5tb --dry-run --json --state s.json",
+            "alter jobs --max-size none --state s.json",
             "home jobs west --dry-run --json --state s.json",
             "drop jobs --state s.json",
             "drop jobs --yes --state s.json --cluster east",
@@ -500,6 +525,9 @@ mod tests {
             "create ts --expiration lazy --state s.json",
             "unsync jobs --state s.json",
             "alter jobs --state s.json",
+            "alter jobs --max-size 50 --state s.json",
+            "alter jobs --max-size 50GiB --replicas 5 --state s.json",
+            "create jobs --max-size -1GiB --state s.json",
             "drop jobs --yes --dry-run --state s.json",
         ] {
             assert!(!parses::<NamespaceArgs>(bad), "{bad}");

@@ -2,6 +2,7 @@
 //! leaders of its groups.
 
 mod identity;
+mod size_limit;
 mod standalone;
 mod users;
 

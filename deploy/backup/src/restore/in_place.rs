@@ -497,6 +497,8 @@ pub async fn restore(
     let brings_nothing_back = namespaces.iter().all(|it| it.created == 0);
     warnings.extend(deletion.filter(|_| request.at_ms.is_none() || brings_nothing_back));
     warnings.extend(others);
+    let map = cluster.map();
+    warnings.extend(all.iter().filter_map(|it| settings::size_warning(&map, &it.source, &it.name)));
     warnings.extend(namespaces.iter().filter(|it| it.gone > 0).map(|it| {
         format!(
             "in `{}`, {} keys of the interrupted run are gone again: the same command with \

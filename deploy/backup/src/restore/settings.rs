@@ -4,9 +4,11 @@ use crate::cluster::{self, Cluster};
 use crate::error::Result;
 use crate::manifest::{Manifest, Namespace};
 use flotilla_topology::api::{
-    ClusterMap, NamespaceInfo, NamespaceSpec, PdRequest, Placement, ScheduleRequest,
+    ClusterMap, MaxSize, NamespaceInfo, NamespaceSpec, PdRequest, Placement, ScheduleRequest,
+    SizeLimit,
 };
-use flotilla_topology::policy::NamespaceOptions;
+use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
+use flotilla_topology::units::format_size;
 
 /// The backup's replica count, or the highest that a smaller cluster can hold.
 fn replicas(map: &ClusterMap, source: &Namespace) -> u8 {
@@ -23,6 +25,11 @@ fn placement<'s>(map: &ClusterMap, source: &'s Namespace) -> Option<&'s Placemen
     named.all(exists).then_some(placement)
 }
 
+/// The backup's size limit, if the cluster can have one.
+fn size_limit(map: &ClusterMap, source: &Namespace) -> Option<SizeLimit> {
+    SizeLimit::new(source.max_bytes?).ok().filter(|_| map.level >= FormatLevel::FIVE)
+}
+
 /// Creates a namespace with the settings of `source`, apart from those that are given.
 pub(super) async fn create(
     cluster: &Cluster,
@@ -35,6 +42,7 @@ pub(super) async fn create(
     let mut options = NamespaceOptions::default();
     (options.colocated, options.publish) = (source.colocated && partitions == 1, source.publish);
     (options.routing, options.expiration) = (source.routing, source.expiration);
+    options.size_limit = size_limit(&cluster.map(), source);
     cluster.change(PdRequest::CreateNamespaceWithOptions { spec, options }).await?;
     alter(cluster, source, name).await
 }
@@ -72,6 +80,10 @@ pub async fn apply(cluster: &Cluster, source: &Namespace) -> Result<()> {
         let request = PdRequest::ConfigureNamespace { name: name(), colocated, publish, dry_run };
         cluster.change(request).await?;
     }
+    // An operator may have chosen another limit for the new cluster.
+    if let Some(limit) = size_limit(&map, source).filter(|_| options.size_limit.is_none()) {
+        cluster.set_size_limit(&source.name, MaxSize::Bytes(limit.max_bytes.get()), false).await?;
+    }
     if source.synced && !spec.synced {
         cluster.change(PdRequest::SyncNamespace { name: name(), dry_run }).await?;
     }
@@ -100,7 +112,24 @@ pub fn differences(cluster: &Cluster, source: &Namespace, name: &str) -> Vec<Str
         let (has, had) = (options.routing, source.routing);
         lines.push(format!("`{name}` is routed by {has}, but its source by {had}"));
     }
+    lines.extend(size_warning(&map, source, name));
     lines
+}
+
+/// A warning if the namespace `name` may be over its size limit once it has the keys of `source`.
+/// A restore itself is not subject to the limit, so that it never stops half way.
+pub(super) fn size_warning(map: &ClusterMap, source: &Namespace, name: &str) -> Option<String> {
+    let limit = find(map, name)?.options.size_limit?;
+    // The files are compressed differently from a node's, so their size is only an estimate.
+    let files = source.groups.iter().flat_map(|group| &group.files);
+    let bytes = files.fold(0u64, |sum, file| sum.saturating_add(file.bytes));
+    (limit.exceeded || bytes >= limit.share(SizeLimit::WARN_PERCENT)).then(|| {
+        format!(
+            "`{name}` may be over its size limit of {} after the restore, and clients then get \
+             -OOM: raise the limit with `flotilla namespace alter {name} --max-size SIZE`",
+            format_size(limit.max_bytes.get())
+        )
+    })
 }
 
 /// The differences in settings that a standalone node does not have.
@@ -131,6 +160,14 @@ fn replication_differences(map: &ClusterMap, source: &Namespace, name: &str) -> 
     {
         lines.push(format!(
             "`{name}` lacks the placement of its source: see `flotilla namespace alter`"
+        ));
+    }
+    if let Some(max_bytes) = source.max_bytes
+        && info.map_or(size_limit(map, source), |it| it.options.size_limit).is_none()
+    {
+        lines.push(format!(
+            "`{name}` lacks the size limit of its source, which `flotilla namespace alter {name} \
+             --max-size {max_bytes}` sets"
         ));
     }
     lines

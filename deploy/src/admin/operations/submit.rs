@@ -26,9 +26,9 @@ pub struct Submission {
     timeout: Option<Duration>,
     /// Print as JSON.
     #[arg(long)]
-    json: bool,
+    pub json: bool,
     #[command(flatten)]
-    operator: Operator,
+    pub operator: Operator,
 }
 
 /// Sends a request, prints PD's plan, and waits for the operation.

@@ -46,6 +46,18 @@ const PLACEMENT_DRIVER: &[Metric] = &[
         "`state`: `alive`, `silent`",
         "Registered syncers. A syncer counts as `silent` after 1 s without a heartbeat.",
     ),
+    gauge(
+        "flotilla_pd_namespace_bytes",
+        "`namespace`",
+        "The [size](../concepts/namespaces.md#size-limit) of one copy of the namespace. NaN if \
+         unknown.",
+    ),
+    gauge("flotilla_pd_namespace_max_bytes", "`namespace`", "Its size limit. NaN if it has none."),
+    gauge(
+        "flotilla_pd_namespace_over_limit",
+        "`namespace`",
+        "1 while its size limit refuses commands that add data.",
+    ),
     gauge("flotilla_pd_groups", "", "Raft groups in the cluster."),
     gauge("flotilla_pd_groups_leaderless", "", "Groups without a leader that has a majority."),
     gauge(

@@ -404,7 +404,14 @@ fn everything(demo: &Demo, cluster: &str, namespaces: &[&str]) -> Json {
         let mut redis = select(demo.redis(cluster, 0), name);
         (contents(&mut redis), send(&mut redis, "FT._LIST"), send(&mut redis, "ACL LIST"))
     });
-    serde_json::json!([demo.does(&["namespace", "list"]), Vec::from_iter(each)])
+    // The column `size` depends on when the nodes flush.
+    let list = demo.does(&["namespace", "list"]);
+    let settings = list.lines().map(|line| {
+        let mut cells = Vec::from_iter(line.split("  ").map(str::trim).filter(|it| !it.is_empty()));
+        cells.remove(5);
+        cells
+    });
+    serde_json::json!([Vec::from_iter(settings), Vec::from_iter(each)])
 }
 
 /// Archives two regions, destroys both, deploys them again and follows the manual.
@@ -416,6 +423,9 @@ pub fn rebuild_all_regions(shell: &Shell) {
         "create cache --partitions 2 --replicas 1 --route-prefix : --expiration local --cluster paris",
         "publish default mesh --cluster paris",
         "publish default mesh --cluster virginia",
+        "alter default --max-size 2GiB --cluster paris",
+        "alter default --max-size 2GiB --cluster virginia",
+        "alter cache --max-size 1GiB --cluster paris",
     ] {
         lost.does(&Vec::from_iter(["namespace"].into_iter().chain(line.split(' '))));
     }
