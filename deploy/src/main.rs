@@ -45,6 +45,7 @@ fn exit_on_closed_stdout() {
 
 fn main() -> ExitCode {
     let cli = Cli::from_arguments();
+    flotilla_script::after_large_call(allocator::release_freed_memory);
     match cli.command.kind() {
         Kind::Server => abort_on_panic(),
         Kind::Command => exit_on_closed_stdout(),

@@ -1,4 +1,4 @@
-//! Recompiles two files of Lua with changes for which it has no build option.
+//! Recompiles three files of Lua with changes for which it has no build option.
 //!
 //! The linker gets these objects before the library that `mlua-sys` builds from the same sources.
 //! They define every symbol of the originals, so it never loads those.
@@ -9,11 +9,20 @@ use std::process::Command;
 use std::{env, fs};
 
 /// A file, a text in it, how often the text occurs, and its replacement.
-const CHANGES: [(&str, &str, usize, &str); 2] = [
+const CHANGES: [(&str, &str, usize, &str); 3] = [
     // Hash every byte. With a sample, similar long strings all collide.
     ("lstring.c", "(l>>5)+1", 1, "1"),
     // A script has 8,000 stack slots in Redis. The rest is for the sandbox.
     ("lapi.c", "LUAI_MAXCSTACK", 2, "8500"),
+    // A heap may have to wait before it grows: see `src/heap.rs`.
+    (
+        "lmem.c",
+        "block = (*g->frealloc)(g->ud, block, osize, nsize);",
+        1,
+        "extern void flotilla_lua_heap_grows(size_t bytes);
+         if (nsize > osize) flotilla_lua_heap_grows(g->totalbytes + (nsize - osize));
+         block = (*g->frealloc)(g->ud, block, osize, nsize);",
+    ),
 ];
 
 /// The argument with which this program only compiles the original sources.

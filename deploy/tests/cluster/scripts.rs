@@ -1,6 +1,7 @@
 //! Scripts and functions in a cluster: the cache across nodes, changes of leader, and the limits.
 
 mod long;
+mod memory;
 
 use crate::harness::{Demo, Redis, eventually, light};
 

@@ -3,8 +3,11 @@
 //! Lua's compiler takes quadratic time on some inputs, and no hook runs inside it. A long text is
 //! therefore fed to it in pieces, with a look at the clock before each one.
 
+use crate::control::TimeLimit;
+use crate::heap::Heap;
 use crate::limits::{Budget, LOAD_TIME_MAX, MEMORY_BYTES_MAX, Stop};
-use crate::native::{Failure, Native, OUT_OF_MEMORY, root_cause};
+use crate::native::{Failure, Native, OUT_OF_MEMORY, Shared, root_cause};
+use crate::pool::POOL;
 use crate::shebang::{self, ScriptFlags};
 use flotilla_protocol::resp::Reply;
 use mlua::{Error, Function, Lua, LuaOptions, StdLib, Value};
@@ -67,7 +70,10 @@ impl Compiler {
             shebang::script(body).map_err(|line| Reply::error(format!("ERR {line}")))?;
         match self.compile(lua, budget, "@user_script", code) {
             Ok(function) => Ok((function, flags)),
-            Err(failure) => Err(load_error("Error compiling script (new function)", failure)),
+            Err(failure) => {
+                let failure = budget.stopped().map_or(failure, Failure::Stop);
+                Err(load_error("Error compiling script (new function)", failure))
+            }
         }
     }
 }
@@ -75,6 +81,7 @@ impl Compiler {
 /// The reply when a script or a library cannot be loaded.
 pub(crate) fn load_error(context: &str, failure: Failure) -> Reply {
     let why = match failure {
+        Failure::Stop(stop @ Stop::MemoryWait) => return stop.reply(LOAD_TIME_MAX),
         Failure::Message(message) => message,
         Failure::Reply(line) => String::from_utf8_lossy(&line).into_owned(),
         Failure::Stop(stop) => stop.reason(LOAD_TIME_MAX),
@@ -95,5 +102,10 @@ pub fn check_script(body: &[u8]) -> Result<(), Reply> {
         Ok((lua, compiler))
     };
     let (lua, compiler) = start().map_err(|error| load_error("cannot start Lua", error.into()))?;
-    compiler.script(&lua, &Budget::new(LOAD_TIME_MAX), body).map(drop)
+    let shared = Shared::new();
+    shared.budget.limit_wait(TimeLimit::DEFAULT);
+    let _charging = Heap::new(&lua, &shared, &POOL).charge();
+    let checked = compiler.script(&lua, &shared.budget, body).map(drop);
+    drop(lua); // before its memory goes back to the pool
+    checked
 }

@@ -2,6 +2,7 @@
 //!
 //! `protocol` is the version that the script chose with `redis.setresp`, not the client's.
 
+use crate::heap::reserve_buffer;
 use crate::limits::{BUFFER_BYTES_MAX, Budget, REPLY_DEPTH_MAX, Stop, VALUE_WORK};
 use crate::native::{Native, field, number_of};
 use bytes::Bytes;
@@ -19,6 +20,7 @@ pub(crate) fn command_args(values: &MultiValue) -> Result<Option<Vec<Bytes>>, St
                 if bytes > BUFFER_BYTES_MAX {
                     return Err(Stop::Memory);
                 }
+                reserve_buffer(bytes)?;
                 Bytes::copy_from_slice(&text)
             }
             Value::Integer(integer) => integer.to_string().into(),

@@ -1,6 +1,7 @@
 //! The limits of a call, and the budget that enforces its time limit.
 
 use crate::control::{CallKind, Control};
+use crate::heap::{STEP_BYTES, reserve_buffer};
 use flotilla_base::threads::{LongWork, cpu_time};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use parking_lot::Mutex;
@@ -45,10 +46,12 @@ pub enum Stop {
     Host,
     /// SCRIPT KILL or FUNCTION KILL.
     Killed,
+    /// Other calls held the node's memory for scripts for too long.
+    MemoryWait,
 }
 
 impl Stop {
-    const ALL: [Stop; 7] = [
+    const ALL: [Stop; 8] = [
         Stop::Time,
         Stop::Memory,
         Stop::Recursion,
@@ -56,6 +59,7 @@ impl Stop {
         Stop::ReplyDepth,
         Stop::Host,
         Stop::Killed,
+        Stop::MemoryWait,
     ];
 
     /// The error for the client, under this time limit.
@@ -64,6 +68,7 @@ impl Stop {
         Reply::error(match self {
             Stop::Killed => format!("ERR {reason}"),
             Stop::Time => format!("ERR script stopped without effect: {reason} (lua-time-limit)"),
+            Stop::MemoryWait => format!("TRYAGAIN script stopped without effect: {reason}"),
             _ => format!("ERR script stopped without effect: {reason}"),
         })
     }
@@ -82,6 +87,9 @@ impl Stop {
             }
             Stop::ReplyDepth => format!("its reply is nested more than {REPLY_DEPTH_MAX} deep"),
             Stop::Killed => "Script killed by user with SCRIPT KILL...".to_owned(),
+            Stop::MemoryWait => "it waited too long for memory that other scripts on its node \
+                                 hold (lua-time-limit)"
+                .to_owned(),
             Stop::Host => "one of its commands could not be executed".to_owned(),
         }
     }
@@ -97,6 +105,9 @@ pub(crate) struct Budget {
     poll_ns: AtomicU64,
     /// In nanoseconds of the CPU time of the call's thread.
     deadline_ns: AtomicU64,
+    /// How long the call may wait for memory in all, and how long it has, in nanoseconds.
+    wait_max_ns: AtomicU64,
+    waited_ns: AtomicU64,
     work: AtomicUsize,
     stop: AtomicU8,
     supervised: Mutex<Option<Supervised>>,
@@ -117,6 +128,8 @@ impl Budget {
             epoch: Instant::now(),
             poll_ns: 0.into(),
             deadline_ns: 0.into(),
+            wait_max_ns: 0.into(),
+            waited_ns: 0.into(),
             work: 0.into(),
             stop: 0.into(),
             supervised: Mutex::default(),
@@ -129,7 +142,45 @@ impl Budget {
     pub(crate) fn restart(&self, time: Duration) {
         self.deadline_ns.store((cpu_time() + time).as_nanos() as u64, Relaxed);
         self.poll_within(time);
+        self.limit_wait(time);
+        self.waited_ns.store(0, Relaxed);
         self.stop.store(0, Relaxed);
+    }
+
+    /// Sets how long the call may wait for memory. By default, as long as it may compute.
+    pub(crate) fn limit_wait(&self, time: Duration) {
+        self.wait_max_ns.store(time.as_nanos() as u64, Relaxed);
+    }
+
+    /// How long the call has waited for memory.
+    pub(crate) fn waited(&self) -> Duration {
+        Duration::from_nanos(self.waited_ns.load(Relaxed))
+    }
+
+    /// Repeats `attempt`, which may block for the time that it is given, until it succeeds or the
+    /// call is stopped. The thread's other tasks go on meanwhile.
+    pub(crate) fn wait_for_memory(
+        &self,
+        mut attempt: impl FnMut(Duration) -> bool,
+    ) -> Result<(), Stop> {
+        let (began, before, mut thread) = (Instant::now(), self.waited(), LongWork::default());
+        loop {
+            // `poll` does this for a supervised call.
+            if self.supervised.lock().is_none() {
+                thread.hand_over_tasks();
+            }
+            self.poll();
+            self.stopped().map_or(Ok(()), Err)?;
+            let has_memory = attempt(POLL_INTERVAL);
+            let waited_ns = (before + began.elapsed()).as_nanos() as u64;
+            self.waited_ns.store(waited_ns, Relaxed);
+            if has_memory {
+                return Ok(());
+            }
+            if waited_ns >= self.wait_max_ns.load(Relaxed) {
+                return Err(self.stop(Stop::MemoryWait));
+            }
+        }
     }
 
     /// From now on, the call can be killed, and does not hold up its thread's other tasks.
@@ -206,8 +257,12 @@ impl Budget {
 
 /// Appends to a buffer outside the Lua heap, within [`BUFFER_BYTES_MAX`].
 pub(crate) fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Stop> {
-    if buffer.len() + bytes.len() > BUFFER_BYTES_MAX {
+    let len = buffer.len() + bytes.len();
+    if len > BUFFER_BYTES_MAX {
         return Err(Stop::Memory);
+    }
+    if len / STEP_BYTES > buffer.len() / STEP_BYTES {
+        reserve_buffer(len)?;
     }
     buffer.extend_from_slice(bytes);
     Ok(())

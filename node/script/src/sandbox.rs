@@ -1,9 +1,10 @@
 //! One Lua state with its compiled scripts, and the calls into it.
 
 use crate::compile::{Compiler, load_error};
-use crate::control::{CallKind, Control};
+use crate::control::{CallKind, Control, TimeLimit};
 use crate::convert::{ToReply, strings};
 use crate::digest::Digest;
+use crate::heap::{Charging, Heap};
 use crate::library::{Library, Registry};
 use crate::libs;
 use crate::libs::redis::{Exchange, Session};
@@ -11,6 +12,7 @@ use crate::limits::{LOAD_TIME_MAX, MEMORY_BYTES_MAX, Stop};
 use crate::native::{
     Call, Failure, Module, Native, PRELUDE_NAME, Shared, caught, position, root_cause, type_name,
 };
+use crate::pool::{POOL, Pool};
 use crate::shebang::{self, ScriptFlags};
 use bytes::Bytes;
 use flotilla_protocol::resp::{Protocol, Reply};
@@ -69,7 +71,7 @@ struct Uncaught {
     position: Option<(String, usize)>,
 }
 
-/// A Lua state. After a [`Stop`] it should be dropped, which frees its memory at once.
+/// A Lua state. After a [`Stop`] it should be dropped, which frees its memory for other calls.
 pub struct Sandbox {
     lua: Lua,
     control: Arc<Control>,
@@ -84,15 +86,18 @@ pub struct Sandbox {
     enter_function: Function,
     chunks: HashMap<Digest, Chunk>,
     chunk_bytes: usize,
+    may_be_kept: bool,
+    /// After `lua`, so that the memory is free when it goes back to the pool.
+    heap: Arc<Heap>,
 }
 
 impl Sandbox {
     /// Starts a Lua state. The error is the reply.
     pub fn new(control: Arc<Control>) -> Result<Sandbox, Reply> {
-        Sandbox::start(control).map_err(|error| load_error("cannot start Lua", error.into()))
+        Sandbox::start(control, &POOL).map_err(|error| load_error("cannot start Lua", error.into()))
     }
 
-    fn start(control: Arc<Control>) -> mlua::Result<Sandbox> {
+    pub(crate) fn start(control: Arc<Control>, pool: &'static Pool) -> mlua::Result<Sandbox> {
         let standard = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(standard, LuaOptions::default())?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
@@ -104,6 +109,7 @@ impl Sandbox {
         let prelude = lua.load(include_str!("prelude.lua")).set_name(PRELUDE_NAME);
         let (enter_script, enter_function) = prelude.call((&environment, libraries, support))?;
         Ok(Sandbox {
+            heap: Heap::new(&lua, &shared, pool),
             lua,
             control,
             shared,
@@ -115,7 +121,19 @@ impl Sandbox {
             enter_function,
             chunks: HashMap::new(),
             chunk_bytes: 0,
+            may_be_kept: true,
         })
+    }
+
+    /// Whether the node's budget has room for this state between calls. If not, it must be dropped
+    /// unless a call follows at once, because other calls may be waiting for its memory.
+    pub fn may_be_kept(&self) -> bool {
+        self.may_be_kept
+    }
+
+    /// How long the last call or load has waited for memory.
+    pub fn waited(&self) -> Duration {
+        self.shared.budget.waited()
     }
 
     /// Whether the script or library with this digest is compiled.
@@ -130,11 +148,14 @@ impl Sandbox {
 
     /// Compiles a script. The error is the reply.
     pub fn load_script(&mut self, digest: Digest, body: &[u8]) -> Result<(), Reply> {
-        self.begin(0, LOAD_TIME_MAX);
+        let _charging = self.begin_load();
         let compiled = self.compiler.script(&self.lua, &self.shared.budget, body);
         let loaded = compiled.and_then(|(function, flags)| {
             let kept = self.keep(digest, body.len(), &function, flags);
-            kept.map_err(|error| load_error("Error compiling script", error.into()))
+            kept.map_err(|error| {
+                let failure = self.shared.budget.stopped().map_or(error.into(), Failure::Stop);
+                load_error("Error compiling script", failure)
+            })
         });
         self.tidy();
         loaded
@@ -142,6 +163,7 @@ impl Sandbox {
 
     /// Compiles a library and executes it, to learn its functions. The error is the reply.
     pub fn load_library(&mut self, text: &[u8]) -> Result<Library, Reply> {
+        let _charging = self.begin_load();
         let library = self.try_library(text);
         self.tidy();
         library
@@ -150,8 +172,11 @@ impl Sandbox {
     fn try_library(&mut self, text: &[u8]) -> Result<Library, Reply> {
         let (name, code) =
             shebang::library(text).map_err(|line| Reply::error(format!("ERR {line}")))?;
-        self.begin(0, LOAD_TIME_MAX);
-        let not_compiled = |failure| load_error("Error compiling function", failure);
+        let shared = self.shared.clone();
+        let not_compiled = |failure| {
+            let failure = shared.budget.stopped().map_or(failure, Failure::Stop);
+            load_error("Error compiling function", failure)
+        };
         let chunk = self.compiler.compile(&self.lua, &self.shared.budget, "@user_function", code);
         let chunk = chunk.map_err(not_compiled)?;
         let kept = self.keep(Digest::of(text), text.len(), &chunk, None);
@@ -194,7 +219,7 @@ impl Sandbox {
         invocation: Invocation<'_>,
         host: &mut dyn Host,
     ) -> Result<Reply, Stop> {
-        self.begin(invocation.seed, invocation.time_max);
+        let _charging = self.begin(invocation.seed, invocation.time_max);
         self.shared.budget.supervise(self.control.clone(), CallKind::Script);
         let result = self
             .chunk(digest)
@@ -211,7 +236,7 @@ impl Sandbox {
         host: &mut dyn Host,
     ) -> Result<Reply, Stop> {
         // With the seed that it was loaded with, the library registers the same functions.
-        self.begin(0, invocation.time_max);
+        let _charging = self.begin(0, invocation.time_max);
         self.shared.budget.supervise(self.control.clone(), CallKind::Function);
         let result = self.chunk(library).and_then(|chunk| {
             let registered = self.register(&chunk)?.0.remove(&name.to_ascii_lowercase());
@@ -227,12 +252,24 @@ impl Sandbox {
         Ok(self.lua.registry_value(&chunk.function)?)
     }
 
-    fn begin(&self, seed: u64, time_max: Duration) {
+    /// A load cannot be killed, so it never waits for memory longer than a call does by default.
+    fn begin_load(&self) -> Charging {
+        let charging = self.begin(0, LOAD_TIME_MAX);
+        self.shared.budget.limit_wait(self.control.time_limit.duration().min(TimeLimit::DEFAULT));
+        charging
+    }
+
+    fn begin(&self, seed: u64, time_max: Duration) -> Charging {
+        if self.shared.budget.stopped().is_some() {
+            // The last call may have been refused memory. This fails only if it did in `start`.
+            let _ = self.lua.set_memory_limit(MEMORY_BYTES_MAX);
+        }
         self.shared.budget.restart(time_max);
         self.shared.call.fetch_add(1, Relaxed);
         libs::random::seed(&self.shared, seed);
         self.session.lock().protocol = Protocol::Resp2;
         *self.uncaught.lock() = None;
+        self.heap.charge()
     }
 
     /// Executes a library's code.
@@ -304,7 +341,7 @@ impl Sandbox {
         Err(Stop::Recursion.into())
     }
 
-    fn finish(&self, result: Native<Reply>, name: &dyn Display) -> Result<Reply, Stop> {
+    fn finish(&mut self, result: Native<Reply>, name: &dyn Display) -> Result<Reply, Stop> {
         self.shared.budget.end_supervision();
         if let Some(stop) = self.shared.budget.stopped() {
             return Err(stop);
@@ -329,12 +366,16 @@ impl Sandbox {
         Ok(reply)
     }
 
-    /// Keeps the garbage of one call from counting against the next one.
-    fn tidy(&self) {
-        if self.lua.used_memory() > IDLE_HEAP_BYTES_MAX + HEAP_PER_TEXT_BYTE * self.chunk_bytes
-            && let Err(error) = self.lua.gc_collect()
-        {
-            tracing::warn!(%error, "cannot collect the garbage of a script");
+    /// Keeps the garbage of one call from counting against the next one, or against other heaps.
+    fn tidy(&mut self) {
+        let used = self.lua.used_memory();
+        self.may_be_kept = used <= IDLE_HEAP_BYTES_MAX + HEAP_PER_TEXT_BYTE * self.chunk_bytes
+            && self.heap.rest(used);
+        if !self.may_be_kept {
+            if let Err(error) = self.lua.gc_collect() {
+                tracing::warn!(%error, "cannot collect the garbage of a script");
+            }
+            self.may_be_kept = self.heap.rest(self.lua.used_memory());
         }
     }
 }

@@ -79,6 +79,12 @@ const CLIENTS_AND_COMMANDS: &[Metric] = &[
          [limit](../develop/scripting.md#errors-and-limits).",
     ),
     counter(
+        "flotilla_scripts_waited_total",
+        "",
+        "Scripts that had to wait for this node's \
+         [memory for scripts](../develop/scripting.md#memory).",
+    ),
+    counter(
         "flotilla_large_write_pieces_total",
         "`phase`: `staged`, `installed`",
         "Pieces of [large commands](../develop/large-commands.md), and of large keys restored in \

@@ -93,7 +93,7 @@ impl Leader {
             // Dropping the sandbox frees whatever the script had allocated.
             Ended::Stopped(_) if draft.is_postponed => {}
             Ended::Stopped(_) => metrics::counter!("flotilla_scripts_stopped_total").increment(1),
-            _ => self.sandbox = Some((sandbox, clock.now)),
+            _ => self.sandbox = sandbox.may_be_kept().then_some((sandbox, clock.now)),
         }
         Ok(ended)
     }
@@ -163,7 +163,11 @@ impl Leader {
             (None, Ok(reply)) => Ended::Replied(reply),
             (None, Err(stop)) => Ended::Stopped(stop.reply(time_limit)),
         };
-        draft.script_time += cpu_time().saturating_sub(began);
+        if !sandbox.waited().is_zero() {
+            metrics::counter!("flotilla_scripts_waited_total").increment(1);
+        }
+        // With the wait, so that a transaction of many scripts cannot wait that long for each.
+        draft.script_time += cpu_time().saturating_sub(began) + sandbox.waited();
         Ok(ended)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::tree::Builder;
 use super::{RESULTS_MAX, msgpack};
+use crate::heap::reserve_buffer;
 use crate::limits::{BUFFER_BYTES_MAX, Budget, Stop, VALUE_WORK, append};
 use crate::native::{Call, Module, Native, Shared};
 use mlua::{Lua, MultiValue, Table, Value};
@@ -67,6 +68,7 @@ fn pack(out: &mut ByteBuf, budget: &Budget, value: &Value, depth: usize) -> Nati
     if out.as_slice().len() > BUFFER_BYTES_MAX {
         return Err(Stop::Memory.into());
     }
+    reserve_buffer(out.as_slice().len())?;
     match value {
         Value::Boolean(truth) => _ = encode::write_bool(out, *truth),
         Value::Integer(integer) => _ = encode::write_sint(out, *integer),

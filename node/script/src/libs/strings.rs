@@ -2,6 +2,7 @@
 //! The prelude builds `gmatch`, and `gsub` with a table or a function, on `search`.
 
 use super::pattern::{Capture, Matcher};
+use crate::heap::reserve_buffer;
 use crate::limits::{BUFFER_BYTES_MAX, Budget, Stop, append};
 use crate::native::{Call, Module, Native, Shared};
 use mlua::{Lua, MultiValue, Table, Value};
@@ -163,6 +164,7 @@ fn rep(call: &Call<'_>) -> Native<Value> {
     if bytes > BUFFER_BYTES_MAX {
         return Err(Stop::Memory.into());
     }
+    reserve_buffer(bytes)?;
     call.budget().spend(bytes)?;
     call.string(text.repeat(if bytes == 0 { 0 } else { count }))
 }

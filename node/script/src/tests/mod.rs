@@ -3,8 +3,10 @@
 mod api;
 mod compatibility;
 mod limits;
+mod memory;
 mod parsers;
 
+use crate::pool::Pool;
 use crate::{Control, Digest, Host, Invocation, Sandbox, Stop};
 use bytes::{Bytes, BytesMut};
 use flotilla_protocol::resp::{Protocol, Reply};
@@ -46,16 +48,22 @@ impl Host for Strings {
 struct Fixture {
     sandbox: Sandbox,
     control: Arc<Control>,
+    pool: &'static Pool,
     host: Strings,
     seed: u64,
     time_max: Duration,
 }
 
 impl Fixture {
+    /// With a pool of its own, so that tests do not wait for each other.
     fn new() -> Fixture {
+        Fixture::in_pool(Box::leak(Box::new(Pool::new())))
+    }
+
+    fn in_pool(pool: &'static Pool) -> Fixture {
         let (control, time_max) = (Arc::<Control>::default(), Duration::from_secs(60));
-        let sandbox = Sandbox::new(control.clone()).unwrap();
-        Fixture { sandbox, control, host: Strings::default(), seed: 1, time_max }
+        let sandbox = Sandbox::start(control.clone(), pool).unwrap();
+        Fixture { sandbox, control, pool, host: Strings::default(), seed: 1, time_max }
     }
 
     fn run(&mut self, body: &str, args: &[Bytes]) -> Result<Reply, Stop> {
