@@ -13,8 +13,8 @@ const LEVEL0: BacklogLimits = BacklogLimits { soft: 32, hard: 88, stall: 96 };
 /// The limits while disk space is low. A level 0 compaction rewrites the whole level before it
 /// deletes anything.
 const LEVEL0_SCARCE: BacklogLimits = BacklogLimits { soft: LEVEL0_TRIGGER, hard: 12, stall: 12 };
-/// Limits on memtables that wait to be flushed.
-const WRITE_BUFFERS: BacklogLimits = BacklogLimits { soft: 3, hard: 8, stall: 8 };
+/// Limits on memtables that wait to be flushed. RocksDB already delays writes at one below `stall`.
+const WRITE_BUFFERS: BacklogLimits = BacklogLimits { soft: 3, hard: 7, stall: 8 };
 /// The space that the largest compaction of level 0 needs, in write buffers: level 0, the memtables
 /// flushed during a stall, and the base level at its target size.
 pub(crate) const COMPACTION_SPACE_BUFFERS: u64 =
@@ -240,6 +240,13 @@ pub(crate) fn level0_stall(scarce: bool) -> [(&'static str, String); 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn throttling_is_at_its_maximum_when_rocksdb_delays_writes_for_memtables() {
+        let delayed = u64::from(WRITE_BUFFERS.stall.unsigned_abs()) - 1;
+        let pressures = [3, 5, delayed - 1, delayed].map(|unflushed| pressure(0, unflushed, false));
+        assert_eq!(pressures, [0.0, 0.5, 0.75, 1.0]);
+    }
 
     #[test]
     fn the_tolerated_debt_follows_the_store_within_limits() {
