@@ -3,7 +3,7 @@
 //! One Lua instruction can allocate a whole heap's worth, so the instruction hook would be too
 //! late. `build.rs` makes Lua's allocation routine call [`flotilla_lua_heap_grows`] instead.
 
-use crate::limits::{MEMORY_BYTES_MAX, Stop};
+use crate::limits::{BUFFER_BYTES_MAX, MEMORY_BYTES_MAX, Stop};
 use crate::native::Shared;
 use crate::pool::{Account, Pool};
 use mlua::{Lua, WeakLua};
@@ -16,7 +16,7 @@ use std::time::Duration;
 const UNCHARGED_BYTES: usize = 2 << 20;
 /// Memory is taken in steps of this size. A heap keeps one in hand between calls, so that a call
 /// that allocates less never waits.
-pub(crate) const STEP_BYTES: usize = 1 << 20;
+const STEP_BYTES: usize = 1 << 20;
 /// A call that took more than this is followed by [`AFTER_LARGE_CALL`].
 const LARGE_BYTES: usize = 32 << 20;
 
@@ -111,6 +111,19 @@ pub(crate) fn reserve_buffer(bytes: usize) -> Result<(), Stop> {
     let Some(heap) = CURRENT.with_borrow(Option::clone) else { return Ok(()) };
     let total = bytes + heap.lua.try_upgrade().map_or(0, |lua| lua.used_memory());
     if total > ALLOWED_BYTES.get() { heap.grow(total) } else { Ok(()) }
+}
+
+/// Appends to a buffer outside the Lua heap, within [`BUFFER_BYTES_MAX`].
+pub(crate) fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Stop> {
+    let len = buffer.len() + bytes.len();
+    if len > BUFFER_BYTES_MAX {
+        return Err(Stop::Memory);
+    }
+    if len / STEP_BYTES > buffer.len() / STEP_BYTES {
+        reserve_buffer(len)?;
+    }
+    buffer.extend_from_slice(bytes);
+    Ok(())
 }
 
 /// Called before any Lua heap of this process grows to `bytes`.

@@ -1,7 +1,6 @@
 //! The limits of a call, and the budget that enforces its time limit.
 
 use crate::control::{CallKind, Control};
-use crate::heap::{STEP_BYTES, reserve_buffer};
 use flotilla_base::threads::{LongWork, cpu_time};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use parking_lot::Mutex;
@@ -253,17 +252,4 @@ impl Budget {
         self.work.store(0, Relaxed);
         self.check()
     }
-}
-
-/// Appends to a buffer outside the Lua heap, within [`BUFFER_BYTES_MAX`].
-pub(crate) fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Stop> {
-    let len = buffer.len() + bytes.len();
-    if len > BUFFER_BYTES_MAX {
-        return Err(Stop::Memory);
-    }
-    if len / STEP_BYTES > buffer.len() / STEP_BYTES {
-        reserve_buffer(len)?;
-    }
-    buffer.extend_from_slice(bytes);
-    Ok(())
 }

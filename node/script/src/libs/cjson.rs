@@ -2,7 +2,8 @@
 
 use super::json;
 use super::tree::Builder;
-use crate::limits::{VALUE_WORK, append};
+use crate::heap::append;
+use crate::limits::VALUE_WORK;
 use crate::native::{Call, Failure, Module, Native, Shared, number_of, type_name};
 use mlua::{Function, Lua, MultiValue, Table, Value};
 use parking_lot::Mutex;

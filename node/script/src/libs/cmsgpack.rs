@@ -2,8 +2,8 @@
 
 use super::tree::Builder;
 use super::{RESULTS_MAX, msgpack};
-use crate::heap::reserve_buffer;
-use crate::limits::{BUFFER_BYTES_MAX, Budget, Stop, VALUE_WORK, append};
+use crate::heap::{append, reserve_buffer};
+use crate::limits::{BUFFER_BYTES_MAX, Budget, Stop, VALUE_WORK};
 use crate::native::{Call, Module, Native, Shared};
 use mlua::{Lua, MultiValue, Table, Value};
 use rmp::encode::{self, ByteBuf};

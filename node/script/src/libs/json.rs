@@ -2,7 +2,8 @@
 //! numbers may be hexadecimal, infinite or NaN unless the reader is strict.
 
 use super::tree::{Event, Sink};
-use crate::limits::{Budget, Stop, append};
+use crate::heap::append;
+use crate::limits::{Budget, Stop};
 use crate::native::{Failure, Native};
 
 #[derive(Debug, Clone, Copy, PartialEq)]

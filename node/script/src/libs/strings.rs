@@ -2,8 +2,8 @@
 //! The prelude builds `gmatch`, and `gsub` with a table or a function, on `search`.
 
 use super::pattern::{Capture, Matcher};
-use crate::heap::reserve_buffer;
-use crate::limits::{BUFFER_BYTES_MAX, Budget, Stop, append};
+use crate::heap::{append, reserve_buffer};
+use crate::limits::{BUFFER_BYTES_MAX, Budget, Stop};
 use crate::native::{Call, Module, Native, Shared};
 use mlua::{Lua, MultiValue, Table, Value};
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! The `struct` library: packs values into binary records. Native sizes are those of x86-64.
 
 use super::RESULTS_MAX;
-use crate::limits::append;
+use crate::heap::append;
 use crate::native::{Call, Failure, Module, Native, Shared};
 use mlua::{Lua, MultiValue, Table, Value};
 use std::sync::Arc;
