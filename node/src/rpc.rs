@@ -35,7 +35,6 @@ use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
 use flotilla_raft::RaftGroups;
 use flotilla_topology::ids::{GroupId, Identity, LogId, Role};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -496,10 +495,7 @@ impl NodeService {
                 let word = self.places.cluster_port.default.get().map_or("", |keys| keys.word());
                 Ok(word.into())
             }
-            kinds::PENALTY => {
-                let penalty = self.places.penalty.load(Ordering::Relaxed);
-                Ok(Bytes::copy_from_slice(&penalty.to_be_bytes()))
-            }
+            kinds::PENALTY => Ok(self.places.probe_answer()),
             kinds::REPLICA_PORT => {
                 let port = self.places.replica_ports.get(&self.places.node).map(u64::from);
                 Ok(encode_applied(port.as_slice()))

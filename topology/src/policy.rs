@@ -5,6 +5,7 @@ use crate::slot::Slot;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 /// The set of stored and transmitted formats that a release can read. A cluster uses a format only
 /// once all its members have reached that format's level.
@@ -94,6 +95,9 @@ pub struct NamespaceOptions {
     /// How expired keys are removed. Fixed at creation.
     #[serde(skip_serializing_if = "Expiration::is_consistent")]
     pub expiration: Expiration,
+    /// Needs format level 5. A [`Policy`] does not carry it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size_limit: Option<crate::api::SizeLimit>,
 }
 
 impl NamespaceOptions {
@@ -103,6 +107,7 @@ impl NamespaceOptions {
         publish: PublishScope::Local,
         routing: Routing::Key,
         expiration: Expiration::Consistent,
+        size_limit: None,
     };
 
     /// The options of a colocated namespace.
@@ -122,18 +127,68 @@ pub enum DiskRoom {
     Enough,
     /// Only for writes that free space: a log entry is small compared with what it deletes.
     ForDeletes,
-    /// None.
+    /// Only for deletes of whole keys.
     None,
 }
 
 impl DiskRoom {
-    /// The room on a disk with `free` bytes. Deletes may use half of the reserve; the rest is for
-    /// the node's own writes.
+    /// The room on a disk with `free` bytes.
     pub fn of(free: u64, reserve: u64) -> DiskRoom {
+        DiskLevel::of(free, reserve).room()
+    }
+}
+
+/// How far a disk has filled into its reserve. Each level adds a restriction to those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[non_exhaustive]
+pub enum DiskLevel {
+    /// Nothing is restricted.
+    #[default]
+    AboveReserve,
+    /// Clients cannot add data.
+    BelowReserve,
+    /// The logs of other clusters cannot add data, and a replica that is not needed stops.
+    BelowHalf,
+    /// Full syncs are refused.
+    BelowQuarter,
+    /// The rest is for deletes of whole keys, and for the flushes that make them free space.
+    Exhausted,
+}
+
+impl DiskLevel {
+    /// A disk is exhausted below a sixteenth of its reserve, or below this size if that is less.
+    pub const EXHAUSTED_BYTES_MAX: u64 = 32 << 20;
+
+    /// The level of a disk with `free` bytes.
+    pub fn of(free: u64, reserve: u64) -> DiskLevel {
         match free {
-            free if free >= reserve => DiskRoom::Enough,
-            free if free >= reserve / 2 => DiskRoom::ForDeletes,
-            _ => DiskRoom::None,
+            free if free >= reserve => DiskLevel::AboveReserve,
+            free if free >= reserve / 2 => DiskLevel::BelowReserve,
+            free if free >= reserve / 4 => DiskLevel::BelowHalf,
+            free if free >= (reserve / 16).min(Self::EXHAUSTED_BYTES_MAX) => {
+                DiskLevel::BelowQuarter
+            }
+            _ => DiskLevel::Exhausted,
+        }
+    }
+
+    /// The level with this number, as `level as u8` gives it. An unknown one is the worst.
+    pub fn from_number(number: u8) -> DiskLevel {
+        match number {
+            0 => DiskLevel::AboveReserve,
+            1 => DiskLevel::BelowReserve,
+            2 => DiskLevel::BelowHalf,
+            3 => DiskLevel::BelowQuarter,
+            _ => DiskLevel::Exhausted,
+        }
+    }
+
+    /// What clients may write at this level.
+    pub fn room(self) -> DiskRoom {
+        match self {
+            DiskLevel::AboveReserve => DiskRoom::Enough,
+            DiskLevel::Exhausted => DiskRoom::None,
+            _ => DiskRoom::ForDeletes,
         }
     }
 }
@@ -176,8 +231,14 @@ pub struct Policy {
     pub key_bytes_max: usize,
     /// The longest argument, in bytes.
     pub value_bytes_max: usize,
-    /// The room on this node's disk.
+    /// The room for clients' writes, on this node's disk and those of the namespace's voters.
     pub disk: DiskRoom,
+    /// The level of this node's disk.
+    pub own_disk: DiskLevel,
+    /// The best level that a majority of the voters has, in every group of the namespace.
+    pub voters_disk: DiskLevel,
+    /// The namespace has exceeded its size limit, so clients cannot add data.
+    pub over_size_limit: bool,
     /// Whether this node runs scripts and functions.
     pub scripts: bool,
     /// The keyspace notifications to publish. A group stores this setting in its rows, so only
@@ -198,11 +259,26 @@ impl Policy {
         key_bytes_max: usize::MAX,
         value_bytes_max: usize::MAX,
         disk: DiskRoom::Enough,
+        own_disk: DiskLevel::AboveReserve,
+        voters_disk: DiskLevel::AboveReserve,
+        over_size_limit: false,
         scripts: true,
         events: KeyspaceEvents { flags: 0, database: 0, transfer: None },
         has_home: false,
         loading: false,
     };
+
+    /// Sets the levels of the disks, and the room that follows from them.
+    pub fn set_disks(&mut self, own: DiskLevel, voters: DiskLevel) {
+        (self.own_disk, self.voters_disk) = (own, voters);
+        self.disk = own.max(voters).room();
+    }
+
+    /// Whether clients cannot add data, because of a disk or the size limit.
+    #[inline]
+    pub fn lacks_space(&self) -> bool {
+        self.disk != DiskRoom::Enough || self.over_size_limit
+    }
 
     /// The slot of a key in this namespace.
     #[inline]
@@ -219,6 +295,7 @@ pub struct SharedPolicy {
     packed: AtomicU64,
     key_bytes_max: AtomicUsize,
     value_bytes_max: AtomicUsize,
+    space_error: Mutex<Option<String>>,
 }
 
 impl SharedPolicy {
@@ -231,16 +308,27 @@ impl SharedPolicy {
 
     /// Replaces the policy.
     pub fn set(&self, policy: Policy) {
-        let NamespaceOptions { colocated, publish, routing, expiration } = policy.options;
+        let NamespaceOptions { colocated, publish, routing, expiration, .. } = policy.options;
         let (level, shipped, disk) = (policy.level.0, policy.shipped_level.0, policy.disk as u8);
         let scripts = u8::from(policy.scripts);
         let flags = u8::from(colocated) | ((publish as u8) << 1) | ((expiration as u8) << 2);
         let (delimiter, parts) = routing.rule().map_or((0, 0), |it| (it.delimiter(), it.parts()));
-        let loading = u8::from(policy.loading);
+        let loading = u8::from(policy.loading) | (u8::from(policy.over_size_limit) << 1);
+        let disk = disk | ((policy.own_disk as u8) << 2) | ((policy.voters_disk as u8) << 5);
         let packed = [level, shipped, flags, disk, scripts, loading, delimiter, parts];
         self.key_bytes_max.store(policy.key_bytes_max, Ordering::Relaxed);
         self.value_bytes_max.store(policy.value_bytes_max, Ordering::Relaxed);
         self.packed.store(u64::from_le_bytes(packed), Ordering::Release);
+    }
+
+    /// Sets the error for writes while the policy [lacks space](Policy::lacks_space).
+    pub fn set_space_error(&self, error: Option<String>) {
+        *self.space_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+    }
+
+    /// The error of [`SharedPolicy::set_space_error`]. This takes a lock.
+    pub fn space_error(&self) -> Option<String> {
+        self.space_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The current policy.
@@ -254,6 +342,7 @@ impl SharedPolicy {
             publish: if flags & 2 == 0 { PublishScope::Local } else { PublishScope::Mesh },
             routing: PrefixRule::new(delimiter, parts).map_or(Routing::Key, Routing::Prefix),
             expiration: if flags & 4 == 0 { Expiration::Consistent } else { Expiration::Local },
+            size_limit: None,
         };
         Policy {
             level: FormatLevel(level),
@@ -261,15 +350,18 @@ impl SharedPolicy {
             options,
             key_bytes_max: self.key_bytes_max.load(Ordering::Relaxed),
             value_bytes_max: self.value_bytes_max.load(Ordering::Relaxed),
-            disk: match disk {
+            disk: match disk & 3 {
                 0 => DiskRoom::Enough,
                 1 => DiskRoom::ForDeletes,
                 _ => DiskRoom::None,
             },
+            own_disk: DiskLevel::from_number((disk >> 2) & 7),
+            voters_disk: DiskLevel::from_number(disk >> 5),
+            over_size_limit: loading & 2 != 0,
             scripts: scripts != 0,
             events: KeyspaceEvents::default(),
             has_home: false,
-            loading: loading != 0,
+            loading: loading & 1 != 0,
         }
     }
 }
@@ -279,10 +371,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_the_disk_reserve_is_for_deletes() {
-        let rooms = [100, 99, 50, 49, 0].map(|free| DiskRoom::of(free, 100));
-        let (deletes, none) = (DiskRoom::ForDeletes, DiskRoom::None);
-        assert_eq!(rooms, [DiskRoom::Enough, deletes, deletes, none, none]);
+    fn most_of_the_disk_reserve_is_for_deletes() {
+        let levels = [160, 159, 80, 79, 40, 39, 10, 9].map(|free| DiskLevel::of(free, 160) as u8);
+        assert_eq!(levels, [0, 1, 1, 2, 2, 3, 3, 4]);
+        let rooms = [160, 159, 10, 9].map(|free| DiskRoom::of(free, 160));
+        let deletes = DiskRoom::ForDeletes;
+        assert_eq!(rooms, [DiskRoom::Enough, deletes, deletes, DiskRoom::None]);
+        assert_eq!(DiskRoom::of(DiskLevel::EXHAUSTED_BYTES_MAX, u64::MAX), deletes);
         assert_eq!(DiskRoom::of(0, 0), DiskRoom::Enough, "no reserve, no refusal");
     }
 
@@ -298,12 +393,16 @@ mod tests {
                     publish: PublishScope::Mesh,
                     routing: Routing::Prefix(PrefixRule::new(b'/', 3).unwrap()),
                     expiration: Expiration::Local,
+                    size_limit: None,
                 },
                 key_bytes_max: 7,
                 value_bytes_max: 9,
                 scripts: false,
-                loading: true,
+                loading: disk == DiskRoom::None,
+                over_size_limit: disk != DiskRoom::None,
                 disk,
+                own_disk: DiskLevel::BelowQuarter,
+                voters_disk: DiskLevel::Exhausted,
                 ..Policy::UNRESTRICTED
             };
             shared.set(policy);

@@ -132,6 +132,13 @@ pub fn installing() -> String {
     format!("the group is finishing a large command: {}", Busy.marker())
 }
 
+/// The line for writes of another cluster that do not fit. It has no kind.
+pub fn disk_full() -> String {
+    "the receiver's disks are nearly full: free space there. If you delete keys in the sending \
+     cluster, `flotilla link merge` there sends the deletes ahead of this backlog"
+        .to_owned()
+}
+
 /// The line for [`RefusalKind::Unfinished`]. `what` names the work that is filling the group.
 pub fn unfinished(what: &str, remedy: &str) -> String {
     format!("{what}{}{remedy}", Unfinished.marker())

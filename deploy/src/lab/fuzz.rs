@@ -44,6 +44,7 @@ fn fuzzer() -> Result<Fuzzer, Finding> {
     targets.extend(flotilla_backup::fuzz::targets());
     targets.extend(flotilla_client::fuzz::targets());
     targets.push(flotilla_cut_off::fuzz_target());
+    targets.push(flotilla_node::router::fuzz_target());
     targets.extend([text_target(), relayed_read_target()]);
     fuzz::fuzzer_with(targets)
 }

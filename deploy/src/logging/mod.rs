@@ -73,6 +73,8 @@ pub fn start(args: &LogArgs, kind: Kind) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(with_quiet_libraries(released::with_current_paths(levels)))
         .map_err(|error| Exit::usage(format!("--log {levels}: {error}")))?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // Standard error may be a file on a full disk. Reporting that to standard error would panic.
+    let log = log.log_internal_errors(false);
     let repeats = args.log.is_none().then(Repeats::default);
     let set_filter = match args.log_format {
         Format::Text => {

@@ -11,6 +11,7 @@ use clap::Args;
 use flotilla_base::threads;
 use flotilla_node::config::{ApiConfig, Config, Scheduling};
 use flotilla_node::{Node, Settings, StartError};
+use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -96,7 +97,10 @@ pub fn run(args: NodeArgs, other_copies: repair::OtherCopies) -> anyhow::Result<
         };
         if standalone {
             let at = node.addresses();
-            println!(
+            // Standard output may be a file on a full disk, which must not stop the node.
+            let mut out = std::io::stdout();
+            let _ = writeln!(
+                out,
                 "Flotilla node at {} (cluster port {}, metrics {}); data in {}",
                 at.resp,
                 at.cluster_resp,
@@ -104,7 +108,7 @@ pub fn run(args: NodeArgs, other_copies: repair::OtherCopies) -> anyhow::Result<
                 dir.display()
             );
             if let Some(address) = node.api_address() {
-                println!("HTTP API at {scheme}://{address}");
+                let _ = writeln!(out, "HTTP API at {scheme}://{address}");
             }
         }
         let damage = tokio::select! {

@@ -1,6 +1,10 @@
-//! Writes through a node that has room do not fill the disks of a majority.
+//! Full disks stop growth, but no node, no read and no delete. A reserve that is larger than the
+//! disk stands in for a full one, except in the slow tests.
 
-use crate::harness::{Demo, Redis, eventually, light};
+use crate::harness::{Demo, Process, Redis, busy, eventually, free_ports, light, metric};
+use flotilla_chaos::disk::SmallDisk;
+use flotilla_chaos::workload::text;
+use std::path::Path;
 
 const MORE_THAN_ANY_DISK: i64 = 1 << 50;
 const FULL: &str = "the disk is nearly full";
@@ -15,11 +19,12 @@ fn restart_with_reserve(demo: &Demo, node: &str, bytes: i64) {
     demo.ctl(&["restart", node]);
 }
 
-fn await_refusal(redis: &mut Redis) {
+/// Waits until SET is refused for lack of space, with an error that contains `cause`.
+fn await_refusal(redis: &mut Redis, cause: &str) -> String {
     eventually("SET is refused", || match redis.try_call(&["SET", "probe", "v"]) {
-        Err(why) if why.contains(FULL) => Ok(()),
+        Err(why) if why.contains(FULL) && why.contains(cause) => Ok(why),
         other => Err(format!("{other:?}")),
-    });
+    })
 }
 
 #[test]
@@ -31,7 +36,7 @@ fn two_full_nodes_of_three_stop_growth_but_not_reads_or_deletes() {
 
     restart_with_reserve(&demo, "east-n2", MORE_THAN_ANY_DISK);
     restart_with_reserve(&demo, "east-n3", MORE_THAN_ANY_DISK);
-    await_refusal(&mut with_room);
+    await_refusal(&mut with_room, "`east-n3`");
     demo.route_answers("east", "/ready", 200, "");
     with_room.becomes(&["GET", "k"], "v");
     eventually("DEL is accepted", || with_room.try_call(&["DEL", "k"]));
@@ -39,7 +44,114 @@ fn two_full_nodes_of_three_stop_growth_but_not_reads_or_deletes() {
 
     restart_with_reserve(&demo, "east-n2", 512 << 20);
     demo.redis("east", 1).becomes_despite(&["SET", "k", "v"], "OK", &[FULL]);
-    await_refusal(&mut demo.redis("east", 2));
+    await_refusal(&mut demo.redis("east", 2), "on node `east-n3`");
     with_room.becomes_despite(&["SET", "k", "v"], "OK", &[FULL]);
     demo.stop();
+}
+
+#[test]
+fn a_full_replica_stops_until_its_group_needs_it_and_then_nothing_grows() {
+    let _machine = light();
+    let demo = Demo::start(&["--datacenters", "east", "--nodes", "3", "--partitions", "1"]);
+    let mut with_room = demo.redis("east", 0);
+    restart_with_reserve(&demo, "east-n2", MORE_THAN_ANY_DISK);
+    let (mut full, process) = (demo.redis("east", 1), demo.cluster("east")["nodes"][1].clone());
+    await_refusal(&mut full, "on node `east-n2` (limits.disk_reserve)");
+    eventually("the replica stops", || {
+        with_room.becomes_despite(&["SET", "k", "old"], "OK", &[FULL]);
+        let stopped = metric(&process, "flotilla_replicas_stopped");
+        if stopped == [1.0] { Ok(()) } else { Err(format!("{stopped:?}")) }
+    });
+    with_room.becomes(&["MSET", "k", "v", "{k}gone", "v"], "OK");
+    assert_eq!(full.call(&["GET", "k"]), "v");
+
+    demo.ctl(&["kill", "east-n3"]);
+    await_refusal(&mut with_room, "`east-n2` (limits.disk_reserve), or until node `east-n3`");
+    let script = "redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[1], 'new')";
+    let refused = with_room.try_call(&["EVAL", script, "1", "k"]).unwrap_err();
+    assert!(refused.contains(FULL) && refused.contains("`east-n2`"), "{refused}");
+    with_room.becomes(&["DEL", "{k}gone"], "1");
+    assert_eq!([with_room.call(&["GET", "k"]), full.call(&["GET", "k"])], ["v", "v"]);
+
+    demo.ctl(&["restart", "east-n3"]);
+    with_room.becomes_despite(&["SET", "k", "new"], "OK", &[FULL]);
+    demo.stop();
+}
+
+/// Starts a standalone node that logs to its own disk.
+fn start_standalone(disk: &Path, port: u16) -> (Process, Redis) {
+    let (dir, number) = (disk.join("data").display().to_string(), port.to_string());
+    let args = ["node", "--standalone", "--dir", &dir, "--port", &number];
+    let process = Process::start(&args, &disk.join("log"));
+    let mut redis = Redis::new(&format!("127.0.0.1:{port}"));
+    redis.becomes(&["PING"], "PONG");
+    (process, redis)
+}
+
+#[test]
+#[ignore = "mounts a file system, which needs root"]
+fn a_standalone_node_deletes_its_way_out_of_a_disk_that_another_program_has_filled() {
+    const VALUES: u64 = 1_600;
+    let _machine = busy();
+    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
+    let disk = SmallDisk::mount(&temp.path().join("disk"), 2 << 30).unwrap();
+    let (mut node, mut redis) = start_standalone(disk.path(), port);
+    let value = |number| text(number, 256 << 10);
+    for number in 0..VALUES {
+        redis.becomes(&["SET", &number.to_string(), &value(number)], "OK");
+    }
+
+    disk.squeeze(0).unwrap();
+    let error = await_refusal(&mut redis, "delete keys");
+    assert!(!error.contains("limits."), "a standalone node has no such setting: {error}");
+    node.kill();
+    disk.squeeze(0).unwrap();
+
+    let (mut node, mut redis) = start_standalone(disk.path(), port);
+    for number in 0..VALUES {
+        redis.becomes(&["GET", &number.to_string()], &value(number));
+    }
+    redis.becomes(&["FLUSHALL"], "OK");
+    redis.becomes(&["DBSIZE"], "0");
+    eventually("the space is freed", || match disk.free().unwrap() {
+        free if free > VALUES << 17 => Ok(()),
+        free => Err(format!("{free} bytes are free")),
+    });
+    assert!(node.terminate().success());
+}
+
+#[test]
+#[ignore = "mounts a file system, which needs root"]
+fn a_node_outlasts_a_program_that_takes_every_freed_block() {
+    let _machine = busy();
+    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
+    let disk = SmallDisk::mount(&temp.path().join("disk"), 2 << 30).unwrap();
+    let (mut node, mut redis) = start_standalone(disk.path(), port);
+    let value = |number| text(number, 256 << 10);
+    for number in 0..64 {
+        redis.becomes(&["SET", &number.to_string(), &value(number)], "OK");
+    }
+    let ballast = disk.path().join("data").join(flotilla_base::ballast::FILE);
+    let take_everything = || {
+        eventually("the ballast is used up", || {
+            disk.squeeze(0).unwrap();
+            let left = ballast.metadata().unwrap().len();
+            (left <= flotilla_base::ballast::START_BYTES).then_some(()).ok_or(left.to_string())
+        });
+        disk.squeeze(0).unwrap();
+    };
+    take_everything();
+    await_refusal(&mut redis, "delete keys");
+    assert_eq!(redis.call(&["GET", "7"]), value(7));
+    node.kill();
+    take_everything();
+
+    let (mut node, mut redis) = start_standalone(disk.path(), port);
+    redis.becomes(&["GET", "7"], &value(7));
+    disk.give_back().unwrap();
+    redis.becomes_despite(&["SET", "k", "v"], "OK", &[FULL]);
+    for number in 0..64 {
+        assert_eq!(redis.call(&["GET", &number.to_string()]), value(number));
+    }
+    assert!(node.terminate().success());
 }

@@ -1,5 +1,6 @@
 //! Atomic, durable replacement of the small state files that a process reads at its next start.
 
+use crate::ballast::with_room;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write};
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// once the new content is durable. Only one writer may replace a file at a time.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = beside(path);
-    write_and_rename(File::create(&temporary)?, &temporary, path, bytes)
+    with_room(path, || write_and_rename(File::create(&temporary)?, &temporary, path, bytes))
 }
 
 /// Like [`replace`], but the content never has more permissions than `mode`, less the umask. The
@@ -20,10 +21,12 @@ pub fn replace_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()>
     name.push(path.file_name().ok_or(io::ErrorKind::InvalidInput)?);
     name.push(".partial");
     let temporary = path.with_file_name(name);
-    // A file left by a crash would keep its permissions. If it stays, `create_new` fails.
-    let _ = std::fs::remove_file(&temporary);
-    let file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
-    write_and_rename(file, &temporary, path, bytes)
+    with_room(path, || {
+        // A file left by a crash would keep its permissions. If it stays, `create_new` fails.
+        let _ = std::fs::remove_file(&temporary);
+        let file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+        write_and_rename(file, &temporary, path, bytes)
+    })
 }
 
 fn write_and_rename(mut file: File, temporary: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {

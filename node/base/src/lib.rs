@@ -5,6 +5,7 @@
 //! This crate is internal to Flotilla: its API may change in any release.
 
 pub mod backoff;
+pub mod ballast;
 pub mod cgroup;
 pub mod checked_json;
 pub mod clock;

@@ -30,6 +30,8 @@ pub(crate) enum Load {
     Idle,
     /// Writes are refused for lack of space.
     DiskFull,
+    /// Writes to a namespace are refused until it has shrunk by a twentieth.
+    OverSizeLimit,
 }
 
 impl Load {
@@ -39,6 +41,7 @@ impl Load {
             Load::Busy => 2,
             Load::Idle => 4,
             Load::DiskFull => 16,
+            Load::OverSizeLimit => 32,
         }
     }
 }
@@ -73,6 +76,14 @@ pub(crate) struct Plan {
     pub(crate) unpaid_bytes: u64,
 }
 
+impl Plan {
+    /// The free space that one compaction needs, if it reads at most `input_bytes_max`.
+    pub(crate) fn space_needed(&self, input_bytes_max: u64) -> u64 {
+        let input = self.output_bytes.saturating_add(self.garbage_bytes).max(1);
+        (self.output_bytes as f64 * (input_bytes_max as f64 / input as f64).min(1.0)) as u64
+    }
+}
+
 /// What a decision depends on.
 pub(crate) struct Planner<'a> {
     pub(crate) files: &'a [File],
@@ -98,7 +109,7 @@ impl Planner<'_> {
                 let bytes = BUSY_MIN_BUFFERS * self.write_buffer_bytes;
                 (Garbage { bytes, tombstones: u64::MAX }, 0)
             }
-            Load::Idle | Load::DiskFull => (IDLE_MIN, self.allowance_bytes),
+            Load::Idle | Load::DiskFull | Load::OverSizeLimit => (IDLE_MIN, self.allowance_bytes),
         };
         let unpaid = |cost: u64, garbage: Garbage| {
             cost.saturating_sub(garbage.bytes.saturating_mul(self.load.ratio()))

@@ -6,12 +6,23 @@ use flotilla_protocol::command::{Command, Family, Flags, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy};
 
-pub(crate) const DISK_FULL: &str =
-    "ERR the disk is nearly full: writes are refused until space is freed (limits.disk_reserve)";
+/// How every refusal for lack of disk space begins.
+pub const DISK_FULL: &str = "ERR the disk is nearly full: writes are refused until space is freed";
+const OVER_SIZE_LIMIT: &str = "OOM this namespace has exceeded its size limit";
 
 /// Checks a command against the format levels, the disk and the size limits.
 #[inline]
 pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
+    admit_explained(policy, command, || None)
+}
+
+/// As [`admit`]. `space_error` names the node or the limit that leaves no space for the command.
+#[inline]
+pub fn admit_explained(
+    policy: &Policy,
+    command: &Command,
+    space_error: impl FnOnce() -> Option<String>,
+) -> Result<(), Reply> {
     let spec = command.spec;
     if policy.loading {
         return Err(Reply::error("LOADING this namespace is being copied from another cluster"));
@@ -33,13 +44,8 @@ pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
     if matches!(spec.id, Id::Zrank | Id::ZrevRank) && command.args.len() > 3 {
         require_level_2(policy, "withscore", false)?;
     }
-    if spec.is_write() && policy.disk != DiskRoom::Enough {
-        let grows = spec.flags.has(Flags::DENYOOM);
-        // The commands of a script are checked one by one.
-        let is_script = spec.family == Family::Scripting && spec.id != Id::Function;
-        if grows || (policy.disk == DiskRoom::None && !is_script) {
-            return Err(Reply::error(DISK_FULL));
-        }
+    if policy.lacks_space() && needs_space(policy, command) {
+        return Err(no_space(policy, space_error()));
     }
     command.keys().try_for_each(|key| admit_key(policy, key))?;
     let value_max = policy.value_bytes_max;
@@ -50,6 +56,28 @@ pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
             arg.len()
         ))),
     }
+}
+
+/// Whether a command can add data.
+pub fn adds_data(command: &Command) -> bool {
+    command.spec.is_write() && command.spec.flags.has(Flags::DENYOOM)
+}
+
+/// Whether a policy that lacks space refuses a command.
+fn needs_space(policy: &Policy, command: &Command) -> bool {
+    let spec = command.spec;
+    // The commands of a script are checked one by one.
+    let is_script = spec.family == Family::Scripting && spec.id != Id::Function;
+    // Nothing else would ever free an exhausted disk.
+    let deletes_keys = matches!(spec.id, Id::Del | Id::Unlink | Id::FlushDb | Id::FlushAll);
+    adds_data(command)
+        || (policy.disk == DiskRoom::None && spec.is_write() && !is_script && !deletes_keys)
+}
+
+/// The refusal of a write under a policy that lacks space: `error`, if the node has provided one.
+pub fn no_space(policy: &Policy, error: Option<String>) -> Reply {
+    let general = if policy.disk == DiskRoom::Enough { OVER_SIZE_LIMIT } else { DISK_FULL };
+    Reply::error(error.unwrap_or_else(|| general.to_owned()))
 }
 
 /// The reply to a write in a namespace whose home is another cluster.

@@ -144,6 +144,13 @@ fn element_delta(element: Element, origin: Origin, parts: Parts) -> Element {
 }
 
 impl Effect {
+    /// Whether it carries a value or a counter, and not only a removal or an expiry.
+    pub fn adds_data(&self) -> bool {
+        let (Effect::Head { head: Head { string: element, .. }, .. }
+        | Effect::Element { element, .. }) = self;
+        element.register.as_ref().is_some_and(|it| it.value.is_some()) || !element.sums.is_empty()
+    }
+
     /// The slot that decides which group it belongs to.
     pub fn slot(&self) -> Slot {
         match self {

@@ -6,7 +6,7 @@ use crate::follower_lease::LeaseWaits;
 use crate::types::Member;
 use bytes::Bytes;
 use flotilla_net::transport::{Class, Client, RpcError};
-use flotilla_topology::ids::ReplicaId;
+use flotilla_topology::ids::{GroupId, ReplicaId};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Peer for Client {
     }
 }
 
-/// The address book.
+/// The address book, and what else the groups of a process share.
 pub trait Network: Send + Sync + 'static {
     /// The client that reaches a replica; `None` while its address is unknown. Called for every
     /// message, so an address may change. The same process must always map to the same peer,
@@ -47,6 +47,12 @@ pub trait Network: Send + Sync + 'static {
     /// The catch-up rate limit of all groups together; `None` is no limit.
     fn catch_up(&self) -> Option<&Pace> {
         None
+    }
+
+    /// Whether the local replica of a group may store this many more bytes from its leader. If not,
+    /// it refuses them, and still answers heartbeats and votes. Must not block.
+    fn has_room(&self, _group: GroupId, _bytes: usize) -> bool {
+        true
     }
 
     /// The read lease state that all groups share. By default each group has its own.

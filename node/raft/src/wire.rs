@@ -41,7 +41,16 @@ pub(crate) struct Address {
     pub(crate) from: ReplicaId,
 }
 
+/// The code with which a replica refuses entries or a snapshot for lack of disk space. Releases
+/// before 0.5.0 treat it like any other refusal.
+pub(crate) const NO_ROOM: u16 = flotilla_net::transport::RpcRefused::FIRST_FREE + 1;
+
 impl Address {
+    /// An append that ends after its address. It asks whether the replica has room again.
+    pub(crate) fn room_probe(&self) -> Bytes {
+        self.start(0).into_bytes()
+    }
+
     fn start(&self, capacity: usize) -> Encoder {
         let mut out = Encoder::with_capacity(capacity + 32);
         out.put_u8(VERSION);

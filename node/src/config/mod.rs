@@ -174,8 +174,8 @@ pub struct Limits {
     /// each. Default: a quarter of [`available_memory_bytes`], from 32 MiB to 1 GiB.
     #[serde(deserialize_with = "lenient::size")]
     pub clients_memory_max: usize,
-    /// Client writes are refused when the data directory's disk has fewer free bytes than this.
-    /// Writes that only delete data are accepted down to half of it.
+    /// Commands that add data are refused when the data directory's disk has fewer free bytes than
+    /// this. The reserve is for deletes, and for the node's own work.
     #[serde(deserialize_with = "lenient::size")]
     pub disk_reserve: u64,
 }

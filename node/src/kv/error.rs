@@ -44,7 +44,7 @@ pub enum Reason {
     NotFound,
     /// Another cluster is the namespace's home, and takes its writes.
     ReadOnly,
-    /// The disk is nearly full.
+    /// The disk is nearly full, or the namespace has exceeded its size limit.
     DiskFull,
     /// The cluster's state or mode does not allow it, such as a join on a standalone node.
     Refused,
@@ -101,6 +101,7 @@ impl Error {
             "NOPERM" | "DENIED" => Reason::Forbidden,
             "WRONGTYPE" => Reason::WrongType,
             "READONLY" => Reason::ReadOnly,
+            "OOM" => Reason::DiskFull,
             _ => {
                 let known = FRAGMENTS.iter().find(|(fragment, _)| text.contains(fragment));
                 known.map_or(Reason::Refused, |(_, reason)| *reason)

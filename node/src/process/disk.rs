@@ -1,17 +1,36 @@
-//! Monitors free disk space and limits client writes, compactions and log preallocation by it.
+//! Monitors free disk space, keeps the ballast, and limits writes, compactions and log
+//! preallocation.
 //!
 //! While free space exceeds [`Disk::reserve`] plus the size of the largest compaction, nothing is
 //! limited. Below that, compactions are kept small and new log files are not zero-filled. Below the
-//! reserve, client writes are rejected. The node's background work, including at startup, therefore
-//! fits in the remaining space. Each check also lets the engine free the space of deleted data.
+//! reserve, writes are refused by [level](flotilla_topology::policy::DiskLevel). The node's
+//! background work, including at startup, therefore fits in the remaining space. Part of that space
+//! is held in the ballast, so that it is there even if another program fills the disk.
 
 use crate::config::Config;
+use crate::process::StartError;
+use crate::process::groups::GroupKeeper;
 use crate::router::Router;
+use flotilla_base::ballast::{self, Ballast, PIECE_BYTES, START_BYTES, Space};
+use flotilla_base::ticks::next_tick;
 use flotilla_engine::rocks::{DiskSpace, Engine};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use flotilla_topology::api::{DiskUsage, NodeDisk};
+use flotilla_topology::units::format_size;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 
+/// How often free space is checked, and how often while it is scarce.
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+const WATCH_INTERVAL_SCARCE: Duration = Duration::from_millis(50);
+/// The size of the ballast in small write buffers, unless half of the reserve is less. That fits
+/// the output of a compaction, and the flushes meanwhile.
+const BALLAST_BUFFERS: u64 = 32;
+/// After a compaction has run out of space, RocksDB resumes only once all of that compaction's
+/// input would fit. The whole ballast is released for this long, which covers several of its checks.
+const RECOVERY_TIME: Duration = Duration::from_secs(20);
 /// After a mass delete the log is kept small for this long, which covers the 45 s that the log
 /// engine may wait before it copies the last entries out of old files.
 const SHRINK_LOG_FOR: Duration = Duration::from_secs(60);
@@ -26,6 +45,9 @@ pub struct Disk {
     reserve: u64,
     /// Temporary space that the largest compaction needs, in bytes.
     compaction: u64,
+    ballast: Ballast,
+    /// What a running node can take from a whole ballast.
+    ballast_bytes: u64,
 }
 
 impl Disk {
@@ -33,41 +55,168 @@ impl Disk {
     pub fn of(config: &Config) -> Disk {
         let engine = config.storage.engine(config.memory_bytes());
         let (reserve, compaction) = (config.limits.disk_reserve, engine.compaction_bytes());
-        Disk { dir: config.dir.clone(), reserve, compaction }
+        let buffers = BALLAST_BUFFERS * engine.small_write_buffer_bytes() as u64;
+        let (dir, ballast) = (config.dir.clone(), Ballast::of(&config.dir));
+        Disk { dir, reserve, compaction, ballast, ballast_bytes: buffers.min(reserve / 2) }
+    }
+
+    /// What the node may still use; `None` if the file system cannot be queried.
+    fn free_bytes(&self) -> Option<u64> {
+        self.ballast.space().ok().map(Space::free_bytes)
     }
 
     /// Whether free space is so low that compactions and log preallocation must be limited. False
     /// if the free space is unknown.
     pub fn is_scarce(&self) -> bool {
-        free_bytes(&self.dir).is_some_and(|free| self.is_scarce_with(free))
+        self.free_bytes().is_some_and(|free| self.is_scarce_with(free))
     }
 
     /// The free bytes above the point at which space [is scarce](Disk::is_scarce); 0 if unknown.
     pub fn spare_bytes(&self) -> u64 {
         let needed = self.reserve.saturating_add(self.compaction);
-        free_bytes(&self.dir).map_or(0, |free| free.saturating_sub(needed))
+        self.free_bytes().map_or(0, |free| free.saturating_sub(needed))
     }
 
     /// The size and free space of the file system.
-    pub fn usage(&self) -> Option<flotilla_topology::api::DiskUsage> {
-        let stat = rustix::fs::statvfs(&self.dir).ok()?;
-        let [free_bytes, total_bytes] =
-            [stat.f_bavail, stat.f_blocks].map(|blocks| blocks.saturating_mul(stat.f_frsize));
-        Some(flotilla_topology::api::DiskUsage { free_bytes, total_bytes })
+    pub fn usage(&self) -> Option<DiskUsage> {
+        let space = self.ballast.space().ok()?;
+        Some(DiskUsage { free_bytes: space.free_bytes(), total_bytes: space.total_bytes })
+    }
+
+    fn absolute_dir(&self) -> String {
+        std::path::absolute(&self.dir).as_ref().unwrap_or(&self.dir).display().to_string()
+    }
+
+    /// The disk for a heartbeat. Also exports the number of stopped replicas.
+    pub fn report(&self, keeper: &GroupKeeper) -> Option<NodeDisk> {
+        let (usage, groups, mut disk) =
+            (self.usage()?, keeper.places.groups(), NodeDisk::default());
+        let stopped = groups.iter().filter(|group| group.raft.lacks_room());
+        disk.stopped = stopped.map(|group| group.context.group).collect();
+        metrics::gauge!("flotilla_replicas_stopped").set(disk.stopped.len() as f64);
+        disk.dir = self.absolute_dir();
+        (disk.total_bytes, disk.free_bytes) = (usage.total_bytes, usage.free_bytes);
+        disk.stored_bytes =
+            keeper.engine.property("rocksdb.live-sst-files-size") + keeper.logs.disk_bytes() as u64;
+        disk.reserve_bytes = self.reserve;
+        Some(disk)
+    }
+
+    /// The cause and the remedy for a disk below its reserve. A standalone node has no other status.
+    pub fn shortage(&self) -> String {
+        format!(
+            "the disk is nearly full, so writes are refused: {} has {} free and needs {}; delete \
+             keys, or other files on that disk",
+            self.absolute_dir(),
+            format_size(self.free_bytes().unwrap_or(0)),
+            format_size(self.reserve)
+        )
     }
 
     fn is_scarce_with(&self, free: u64) -> bool {
         free < self.reserve.saturating_add(self.compaction)
     }
 
-    /// Passes the free space on to the router and the engine, and starts the engine's next step of
-    /// reclaiming space in the background.
-    pub fn look(&self, engine: &Arc<Engine>, router: &Router) {
-        let free = free_bytes(&self.dir);
+    /// The size that the ballast should have: whole, unless that leaves less than half as much
+    /// unallocated for the flushes and compactions of the next moments.
+    fn wanted_ballast(&self, space: Space) -> u64 {
+        let available = space.unallocated_bytes.saturating_add(space.ballast_bytes);
+        available.saturating_sub(self.ballast_bytes / 2).min(self.ballast_bytes + START_BYTES)
+    }
+
+    /// Releases as much of the ballast as a start needs. Call it before anything is written.
+    pub fn make_room_to_start(&self) {
+        let Ok(space) = self.ballast.space() else { return }; // a new directory
+        let excess = space.ballast_bytes.saturating_sub(self.wanted_ballast(space));
+        if let Err(error) = self.ballast.release(excess, 0) {
+            tracing::warn!(%error, "cannot shrink the ballast file");
+        }
+    }
+
+    /// Says what to do if a start has failed on a full disk.
+    pub fn explain(&self, error: StartError) -> StartError {
+        if !ballast::is_disk_full(&error.to_string()) {
+            return error;
+        }
+        let text = format!(
+            "its disk is full, and no acknowledged write is lost. Free {} on that disk, outside this \
+             directory, and start the node again; it then lets you delete keys ({error})",
+            format_size(self.ballast_bytes)
+        );
+        let source = io::Error::new(io::ErrorKind::StorageFull, text);
+        StartError::Directory { dir: self.absolute_dir(), source }
+    }
+
+    /// Passes the free space on to the router, and returns it.
+    fn publish(&self, keeper: &GroupKeeper, router: &Router) -> Option<Space> {
+        let space = self.ballast.space().ok()?;
+        let is_scarce = self.is_scarce_with(space.free_bytes());
+        router.set_disk_free(space.free_bytes(), self.reserve);
+        if keeper.places.disks().own.is_scarce != is_scarce {
+            keeper.places.update_disks(|disks| disks.own.is_scarce = is_scarce);
+        }
+        Some(space)
+    }
+
+    /// Grows or shrinks the ballast, by at least a piece.
+    async fn resize_ballast(&self, held: u64, wanted: u64) -> io::Result<()> {
+        let shrinks = wanted + PIECE_BYTES <= held && held > START_BYTES;
+        if !shrinks && wanted < held + PIECE_BYTES {
+            return Ok(());
+        }
+        let ballast = self.ballast.clone();
+        let resize = move || match shrinks {
+            true => ballast.release(held - wanted, START_BYTES).map(drop),
+            false => ballast.grow_to(wanted),
+        };
+        tokio::task::spawn_blocking(resize).await?
+    }
+
+    /// Follows the free space until `stop`, in a task that never waits for the stores. Until then,
+    /// they wait for space instead of failing on a full disk.
+    pub fn watch(self, keeper: &Arc<GroupKeeper>, router: &Arc<Router>, stop: CancellationToken) {
+        let wait_for_space = |keeper: &GroupKeeper, waits| {
+            keeper.engine.wait_for_space(waits);
+            keeper.logs.wait_for_space(waits);
+        };
+        wait_for_space(keeper, true);
+        self.publish(keeper, router);
+        // Weak, because a start that fails later does not cancel `stop`.
+        let (keeper, router) = (Arc::downgrade(keeper), Arc::downgrade(router));
+        tokio::spawn(async move {
+            stop.run_until_cancelled(self.keep_watching(&keeper, &router)).await;
+            keeper.upgrade().inspect(|keeper| wait_for_space(keeper, false));
+        });
+    }
+
+    async fn keep_watching(&self, keeper: &Weak<GroupKeeper>, router: &Weak<Router>) {
+        let (mut errors, mut recovers_until, mut interval) = (0, Instant::now(), Duration::ZERO);
+        loop {
+            next_tick(interval).await;
+            let Some((keeper, router)) = keeper.upgrade().zip(router.upgrade()) else { return };
+            interval = WATCH_INTERVAL;
+            let Some(space) = self.publish(&keeper, &router) else { continue };
+            if self.is_scarce_with(space.free_bytes()) {
+                interval = WATCH_INTERVAL_SCARCE;
+                if std::mem::replace(&mut errors, keeper.engine.background_errors()) < errors {
+                    recovers_until = Instant::now() + RECOVERY_TIME;
+                }
+            }
+            let recovers = Instant::now() < recovers_until;
+            let wanted = if recovers { 0 } else { self.wanted_ballast(space) };
+            if let Err(error) = self.resize_ballast(space.ballast_bytes, wanted).await {
+                tracing::warn!(%error, "cannot resize the ballast file");
+            }
+        }
+    }
+
+    /// Passes the free space on to the engine, and starts its next step of reclaiming space in the
+    /// background.
+    pub fn look(&self, engine: &Arc<Engine>) {
+        let free = self.free_bytes();
         if let Some(free) = free {
             metrics::gauge!("flotilla_disk_free_bytes").set(free as f64);
             metrics::gauge!("flotilla_disk_reserve_bytes").set(self.reserve as f64);
-            router.set_disk_free(free, self.reserve);
             let fitted = engine.fit_write_buffers(free.saturating_sub(self.reserve));
             if let Err(error) = engine.set_disk_scarce(self.is_scarce_with(free)).and(fitted) {
                 tracing::warn!(%error, "cannot adjust compactions to the free disk space");
@@ -109,12 +258,6 @@ impl MassDeletes {
     }
 }
 
-/// Free bytes on the disk of `dir`; `None` if `statvfs` fails.
-fn free_bytes(dir: &Path) -> Option<u64> {
-    let stat = rustix::fs::statvfs(dir).ok()?;
-    Some(stat.f_bavail.saturating_mul(stat.f_frsize))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,9 +278,25 @@ mod tests {
         assert!(!is_recent(200, 100, 62));
     }
 
+    fn root_disk(ballast_bytes: u64) -> Disk {
+        let dir = PathBuf::from("/");
+        Disk { ballast: Ballast::of(&dir), dir, reserve: 100, compaction: 50, ballast_bytes }
+    }
+
+    #[test]
+    fn the_ballast_gives_way_only_when_the_disk_runs_out() {
+        let wanted = |unallocated: u64, held: u64| {
+            let (unallocated_bytes, ballast_bytes) = (unallocated << 20, held << 20);
+            let space = Space { total_bytes: 0, unallocated_bytes, ballast_bytes };
+            root_disk(64 << 20).wanted_ballast(space) >> 20
+        };
+        assert_eq!([wanted(900, 0), wanted(32, 72), wanted(50, 40)], [72, 72, 58]);
+        assert_eq!([wanted(0, 72), wanted(0, 8)], [40, 0]);
+    }
+
     #[test]
     fn the_largest_compaction_must_fit_above_the_reserve() {
-        let disk = Disk { dir: PathBuf::from("/"), reserve: 100, compaction: 50 };
+        let disk = root_disk(0);
         assert!(disk.is_scarce_with(149));
         assert!(!disk.is_scarce_with(150));
         assert!(!disk.is_scarce(), "the root's disk has more than 150 bytes");

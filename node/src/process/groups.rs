@@ -28,11 +28,14 @@ use flotilla_group::replica::{Group, Machine};
 use flotilla_net::http::Health;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::LogStore;
-use flotilla_raft::{ChangeError, Member, Membership, RaftGroup, RaftGroups, Settings, Start};
+use flotilla_raft::{
+    ChangeError, Member, Membership, RaftGroup, RaftGroups, RaftStatus, Settings, Start,
+};
 use flotilla_topology::api::{
     ClusterMap, GroupInfo, Outrun, ReplicaInfo, ReplicaStatus, Transfer, TransferKind,
 };
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Origin, ReplicaId, Role};
+use flotilla_topology::policy::DiskLevel;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -188,9 +191,11 @@ impl GroupKeeper {
         self.drop_gone(map).await;
     }
 
-    /// The replica of a group that the map places on this node.
+    /// The replica of a group that the map places on this node. If it lists several, the newest has
+    /// replaced the others, which must never run again.
     fn own_replica<'a>(&self, info: &'a GroupInfo) -> Option<&'a ReplicaInfo> {
-        info.replicas.iter().chain(&info.former).find(|replica| replica.node == self.places.node)
+        let all = info.replicas.iter().chain(&info.former);
+        all.filter(|replica| replica.node == self.places.node).max_by_key(|replica| replica.id)
     }
 
     /// Starts and stops the replicas of `groups` according to the map, and has leaders adjust
@@ -345,21 +350,30 @@ impl GroupKeeper {
             tracing::debug!(group = %info.id, %error, "membership not changed yet");
         }
         let is_leaving = info.replicas.iter().all(|replica| replica.id != group.replica);
-        if info.preferred_leader == self.places.node && !is_leaving {
+        let own_disk = self.places.disk_level(&self.places.node);
+        let lacks_room = own_disk >= DiskLevel::BelowHalf;
+        if info.preferred_leader == self.places.node && !is_leaving && !lacks_room {
             return;
         }
-        let next = members::next_leader(map, info, &group.raft.status(), group.replica);
-        let Some(preferred) = next else { return };
+        let status = group.raft.status();
+        let with_room = lacks_room.then(|| self.voter_with_room(info, &status)).flatten();
+        let is_urgent = is_leaving || with_room.is_some();
+        // A leader cannot stop appending, so leadership does not move to a fuller disk.
+        let fits = |it: &&ReplicaInfo| {
+            is_leaving || self.places.disk_level(&it.node) <= own_disk.max(DiskLevel::BelowReserve)
+        };
+        let next = || members::next_leader(map, info, &status, group.replica).filter(fits);
+        let Some(preferred) = with_room.or_else(next) else { return };
         {
             let mut transfers = self.transfers.lock();
             let last = transfers.entry(info.id).or_insert_with(Instant::now);
             // A leader whose transfer has begun but not completed accepts no writes, so retry at
             // once.
             let stuck = group.raft.has_handed_over(group.term());
-            let interval = if is_leaving { KEEP_INTERVAL } else { TRANSFER_INTERVAL };
+            let interval = if is_urgent { KEEP_INTERVAL } else { TRANSFER_INTERVAL };
             // A transfer would risk more elections, or start a rebuild over.
             let stays = || group.raft.elections_back_off() || members::is_rebuilding(map, group);
-            if (last.elapsed() < interval || (!is_leaving && stays())) && !stuck {
+            if (last.elapsed() < interval || (!is_urgent && stays())) && !stuck {
                 return;
             }
             *last = Instant::now();
@@ -367,6 +381,23 @@ impl GroupKeeper {
         if let Err(error) = self.hand_over_to(group, preferred.id, &preferred.node).await {
             tracing::debug!(group = %info.id, %error, "leadership not transferred yet");
         }
+    }
+
+    /// The best successor for a leader that is below half of its disk reserve, if any is not.
+    fn voter_with_room<'a>(
+        &self,
+        info: &'a GroupInfo,
+        status: &RaftStatus,
+    ) -> Option<&'a ReplicaInfo> {
+        let disks = self.places.disks();
+        let able = info.replicas.iter().filter_map(|replica| {
+            let disk = disks.others.get(&replica.node).filter(|it| it.counts_in(info.id))?;
+            (disk.level < DiskLevel::BelowHalf && status.membership.is_voter(replica.id))
+                .then_some((replica, disk.level))
+        });
+        let is_preferred = |replica: &ReplicaInfo| replica.node == info.preferred_leader;
+        let best = able.min_by_key(|(replica, level)| (*level, !is_preferred(replica)));
+        best.map(|(replica, _)| replica)
     }
 
     /// Transfers a group's leadership to the replica `to` on `node`, provided that it catches up

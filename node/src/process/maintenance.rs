@@ -19,7 +19,7 @@ use crate::process::group_metrics::GroupMetrics;
 use crate::process::groups::GroupKeeper;
 use crate::process::holds::{self, Holds};
 use crate::process::mesh;
-use crate::router::{Places, Router};
+use crate::router::Places;
 use flotilla_base::ticks::next_tick;
 use flotilla_engine::rocks::Engine;
 use flotilla_group::replica::Group;
@@ -55,12 +55,7 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 const LOGS_BYTES_MIN: u64 = 8 << 30;
 
 /// Starts the maintenance tasks, which run until `stop`.
-pub fn start(
-    config: &Config,
-    keeper: Arc<GroupKeeper>,
-    router: Arc<Router>,
-    stop: CancellationToken,
-) {
+pub fn start(config: &Config, keeper: Arc<GroupKeeper>, stop: CancellationToken) {
     let (disk, mut holds) = (Disk::of(config), Holds::new(config.memory_bytes()));
     tokio::spawn(stop.clone().run_until_cancelled_owned(follow_pressure(keeper.engine.clone())));
     tokio::spawn(async move {
@@ -75,10 +70,12 @@ pub fn start(
                 () = stop.cancelled() => return,
                 _ = tick.tick() => {}
             }
-            disk.look(&keeper.engine, &router);
             let synced =
                 keeper.places.map().map(|map| mesh::wanted_synced(&map)).unwrap_or_default();
             let groups = keeper.places.groups();
+            let is_over = |group: &Arc<Group>| group.policy.get().over_size_limit;
+            keeper.engine.set_over_size_limit(groups.iter().any(is_over));
+            disk.look(&keeper.engine);
             let now = Instant::now();
             group_metrics.sample(&keeper, &groups, now);
             groups.iter().for_each(|group| group.trim_feed(now));

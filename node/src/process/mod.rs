@@ -32,6 +32,7 @@ pub use integrity::repair::{Repair, repair};
 use crate::config::{Config, Options, Settings};
 use crate::kv::Kv;
 use crate::process::access::{Access, ApiPort};
+use crate::process::disk::Disk;
 use crate::process::groups::GroupKeeper;
 use crate::process::integrity::Integrity;
 use crate::process::member::Member;
@@ -175,7 +176,10 @@ impl Node {
         standalone: bool,
         embedding: Option<&Embedding>,
     ) -> BoxFuture<'_, Result<Node, StartError>> {
-        Box::pin(Node::open(settings, standalone, embedding))
+        let disk = Disk::of(&settings.config);
+        Box::pin(async move {
+            Node::open(settings, standalone, embedding).await.map_err(|error| disk.explain(error))
+        })
     }
 
     async fn open(
@@ -186,6 +190,8 @@ impl Node {
         settings.validate(standalone)?;
         let (settings, open_files) = fit_to_host(settings);
         let config = &settings.config;
+        let disk = Disk::of(config);
+        disk.make_room_to_start();
         let identity = open_directory(config, standalone)?;
         let tls = load_tls(config, standalone)?;
         let client_tls = security::client_tls(config)?;
@@ -224,6 +230,10 @@ impl Node {
         raft.park_idle(&raft_handle, stop.clone());
         let keeper = GroupKeeper::new(config, places.clone(), raft, engine, logs, raft_handle);
         keeper.integrity.get_or_init(|| integrity.clone());
+        if standalone || embedding.is_some() {
+            places.update_disks(|disks| disks.fixed_reserve = Some(config.limits.disk_reserve));
+        }
+        disk.watch(&keeper, &router, stop.clone());
         if let Some(embedding) = embedding {
             embedding.attach(&keeper, &integrity);
         }
@@ -257,7 +267,7 @@ impl Node {
         let access = Access::start(config, api_port, (&server, &router, &keeper), own_pd);
         report::start(config, &keeper, &router, server.activity(), &stop);
         checkpoints::keep_trimming(&places, &stop);
-        maintenance::start(config, keeper.clone(), router, stop.clone());
+        maintenance::start(config, keeper.clone(), stop.clone());
         tracing::info!(
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,
             cluster_resp = %addresses.cluster_resp, http = %addresses.http, "node started"

@@ -58,7 +58,8 @@ pub struct Monitor(Mutex<Observed>);
 struct Observed {
     stopping: bool,
     users_unknown: bool,
-    disk_full: bool,
+    /// The cause and the remedy, while the disk is below its reserve.
+    disk_full: Option<String>,
     failures: Failures,
     usage: Option<NodeUsage>,
     load: Option<NodeLoad>,
@@ -152,21 +153,38 @@ async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>, mut activity: Act
     loop {
         {
             let safe_times = reader.read(&keeper.places);
+            let disk_full = router.is_disk_full().then(|| disk.shortage());
             let (disk, conflicts) = (disk.usage(), conflict_counts::totals());
             let usage = NodeUsage { disk, conflicts, ..activity.sample(Instant::now()) };
             let mut observed = keeper.monitor.0.lock();
             observed.safe_times = safe_times;
             observed.usage = Some(usage);
-            observed.disk_full = router.is_disk_full();
+            observed.disk_full = disk_full;
             observed.failures.observe(router.failed_requests(), Instant::now());
         }
         serving::sample(&keeper);
+        sample_absent_voters(&keeper);
         let readiness = keeper.readiness();
         metrics::gauge!("flotilla_node_ready").set(f64::from(u8::from(readiness.ok)));
         let leaderless = keeper.monitor.leaderless(&keeper.places).len();
         metrics::gauge!("flotilla_groups_without_leader").set(leaderless as f64);
         next_tick(INTERVAL).await;
     }
+}
+
+/// Publishes to the other nodes which groups cannot count on this node for a majority.
+fn sample_absent_voters(keeper: &GroupKeeper) {
+    let places = &keeper.places;
+    let Some(map) = places.map() else { return };
+    let observed = keeper.monitor.sampled(places);
+    let is_absent = |info: &&GroupInfo| {
+        let mut local =
+            info.replicas.iter().chain(&info.former).filter(|it| it.node == places.node);
+        local.any(|it| observed.replicas.get(&(info.id, it.id)).is_none_or(ReplicaWatch::is_behind))
+    };
+    let absent = map.groups.iter().filter(is_absent).map(|info| info.id).collect();
+    drop(observed);
+    places.update_disks(|disks| disks.own.absent = absent);
 }
 
 impl GroupKeeper {
@@ -183,7 +201,7 @@ impl GroupKeeper {
             leaderless: observed.groups_where(ReplicaWatch::is_leaderless),
             stalled: observed.groups_where(ReplicaWatch::is_stalled),
             unreachable: observed.unreachable.iter().cloned().collect(),
-            disk_full: observed.disk_full,
+            disk_full: observed.disk_full.is_some(),
             throttled,
             usage: observed.usage.clone().map(Box::new),
             homes,
@@ -219,7 +237,7 @@ fn reasons_not_ready(node: &str, map: Option<&ClusterMap>, observed: &Observed) 
     let conditions = [
         (observed.stopping, "the node is shutting down"),
         (observed.users_unknown, "the ACL users have not been received from PD yet"),
-        (observed.disk_full, "the disk is nearly full, so writes are refused"),
+        (observed.disk_full.is_some(), observed.disk_full.as_deref().unwrap_or_default()),
         (observed.failures.persist(), "client requests keep failing with TRYAGAIN or UNKNOWN"),
     ];
     let mut reasons: Vec<String> =
@@ -335,7 +353,7 @@ mod tests {
         sample.is_current = true;
         observe(&mut observed, sample);
         assert_eq!(reasons(&observed), "");
-        (observed.disk_full, observed.stopping) = (true, true);
+        (observed.disk_full, observed.stopping) = (Some("the disk is nearly full".into()), true);
         assert!(reasons(&observed).contains("shutting down;the disk is nearly full"));
     }
 

@@ -1,7 +1,7 @@
 //! The router's input to the node's health report: failed requests and refused writes.
 
 use crate::router::Router;
-use flotilla_topology::policy::DiskRoom;
+use flotilla_topology::policy::DiskLevel;
 
 impl Router {
     /// Requests that no leader completed, since the process started.
@@ -11,6 +11,6 @@ impl Router {
 
     /// Whether writes are refused because this node's disk is nearly full.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.places.disk_room() != DiskRoom::Enough
+        self.places.disk_level(&self.places.node) >= DiskLevel::BelowReserve
     }
 }

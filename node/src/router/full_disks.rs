@@ -1,47 +1,236 @@
-//! The disk room of each namespace, from this node's disk and those of the voters.
+//! Decides what may be written, from the disks of this node and of each group's voters.
 //!
-//! A replica stores what its group commits, and its node exits when the disk is full. A group
-//! survives that on a minority, so a namespace stops growing once it could happen to more.
+//! A voter *counts* if its node answers and its replica runs and is current. Rules:
+//! * A namespace grows only while, in each of its groups, the voters that count and are above their
+//!   reserve are a majority. Without a full disk, a lost majority is no concern of this module.
+//! * Below half of its reserve a replica stops appending, unless its group would then lose its
+//!   majority. In that case the group has stopped growing, and needs the replica for deletes.
 
+use flotilla_eval::admission::DISK_FULL;
 use flotilla_topology::api::{ClusterMap, GroupInfo};
-use flotilla_topology::ids::NamespaceId;
-use flotilla_topology::policy::DiskRoom;
-use std::collections::BTreeSet;
+use flotilla_topology::ids::{GroupId, NamespaceId};
+use flotilla_topology::policy::DiskLevel;
+use flotilla_topology::units::format_size;
+use std::collections::{BTreeMap, BTreeSet};
 
+/// A replica that its group needs takes appends of this size even on an exhausted disk: those that
+/// elect a leader, serve reads and delete keys.
+const SMALL_APPEND_BYTES: usize = 16 << 10;
+/// An error names at most this many nodes for one reason.
+const NAMED_NODES_MAX: usize = 5;
+
+/// What is known of one node.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct DiskState {
+    pub(crate) level: DiskLevel,
+    /// The disk is close to its reserve, or below it.
+    pub(crate) is_scarce: bool,
+    /// The last probe failed, so the other fields are those of an earlier one.
+    pub(crate) is_silent: bool,
+    /// The groups whose voter on that node is not running or is behind.
+    pub(crate) absent: BTreeSet<GroupId>,
+}
+
+impl DiskState {
+    fn is_full(&self) -> bool {
+        self.level >= DiskLevel::BelowReserve
+    }
+
+    /// Whether a group can count on this node for a majority.
+    pub(crate) fn counts_in(&self, group: GroupId) -> bool {
+        !self.is_silent && !self.absent.contains(&group)
+    }
+}
+
+/// The disks of a cluster, as one node sees them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Disks {
+    pub(crate) own: DiskState,
+    /// A node that has not been probed yet is not listed, and counts as having room.
+    pub(crate) others: BTreeMap<String, DiskState>,
+    /// This node's reserve, if its operator cannot configure it.
+    pub(crate) fixed_reserve: Option<u64>,
+}
+
+impl Disks {
+    pub(super) fn any_is_full(&self) -> bool {
+        self.others.values().chain([&self.own]).any(DiskState::is_full)
+    }
+}
+
+/// What follows from the disks and the map.
+#[derive(Default)]
 pub(super) struct DiskRooms {
-    /// The room on this node's disk.
-    pub(super) own: DiskRoom,
-    /// The namespaces with a group in which the voters that have room are no majority.
-    restricted: BTreeSet<NamespaceId>,
+    own: DiskLevel,
+    /// The error while this node's own disk refuses writes.
+    own_error: Option<String>,
+    /// The namespaces that cannot grow, each with the level of its worst group and the error.
+    restricted: BTreeMap<NamespaceId, (DiskLevel, String)>,
+    /// The groups that commit without this node, if it is below half of its reserve.
+    stopped: BTreeSet<GroupId>,
 }
 
 impl DiskRooms {
-    pub(super) fn new(own: DiskRoom) -> DiskRooms {
-        DiskRooms { own, restricted: BTreeSet::new() }
-    }
-
-    /// Restricts the namespaces that depend on `full_nodes`. All other nodes count as having room.
-    pub(super) fn restrict(&mut self, map: &ClusterMap, full_nodes: &BTreeSet<String>) {
-        let lacks_room = |group: &&GroupInfo| {
-            let replicas = group.replicas.iter().chain(&group.former);
-            let voters = replicas.filter(|it| !map.placement.joining.contains(&it.id));
-            let full = voters.clone().filter(|it| full_nodes.contains(&it.node)).count();
-            full > 0 && full * 2 >= voters.count()
+    /// The rooms on the node `me`.
+    pub(super) fn derive(me: &str, disks: &Disks, map: Option<&ClusterMap>) -> DiskRooms {
+        let mut rooms = DiskRooms { own: disks.own.level, ..DiskRooms::default() };
+        rooms.own_error = disks.own.is_full().then(|| refusal(disks, &[me], &[]));
+        let Some(map) = map.filter(|_| disks.any_is_full()) else { return rooms };
+        let unknown = DiskState::default();
+        let state = |node: &str| match node == me {
+            true => &disks.own,
+            false => disks.others.get(node).unwrap_or(&unknown),
         };
-        self.restricted.extend(map.groups.iter().filter(lacks_room).map(|group| group.namespace));
+        for group in &map.groups {
+            let voters = voters(map, group).into_iter().map(|node| (node, state(node)));
+            let voters: Vec<_> = voters.collect();
+            let counting = voters.iter().filter(|(_, it)| it.counts_in(group.id));
+            let mut levels: Vec<_> = counting.map(|(_, it)| it.level).collect();
+            levels.sort_unstable();
+            let of_majority = levels.get(map.fewest_voters(group) / 2).copied();
+            if rooms.own >= DiskLevel::BelowHalf
+                && of_majority.is_some_and(|level| level < DiskLevel::BelowHalf)
+            {
+                rooms.stopped.insert(group.id);
+            }
+            // Without a majority that counts, any voter may turn out to be part of the next one.
+            let level = of_majority.or_else(|| voters.iter().map(|(_, it)| it.level).max());
+            if let Some(level) = level.filter(|level| *level > rooms.voters(group.namespace)) {
+                let nodes = |is_so: &dyn Fn(&DiskState) -> bool| -> Vec<&str> {
+                    voters.iter().filter(|(_, it)| is_so(it)).map(|(node, _)| *node).collect()
+                };
+                let away = nodes(&|it| !it.is_full() && !it.counts_in(group.id));
+                let error = refusal(disks, &nodes(&DiskState::is_full), &away);
+                rooms.restricted.insert(group.namespace, (level, error));
+            }
+        }
+        rooms
     }
 
-    pub(super) fn of(&self, namespace: NamespaceId) -> DiskRoom {
-        self.room(self.restricted.contains(&namespace))
+    /// The level of this node's disk.
+    pub(super) fn own(&self) -> DiskLevel {
+        self.own
     }
 
-    /// The room that every namespace has.
-    pub(super) fn least(&self) -> DiskRoom {
-        self.room(!self.restricted.is_empty())
+    /// The best level that a majority has in every group of the namespace.
+    pub(super) fn voters(&self, namespace: NamespaceId) -> DiskLevel {
+        self.restricted.get(&namespace).map(|(level, _)| *level).unwrap_or_default()
     }
 
-    /// The disks of other nodes never forbid deletes, which are the way to free them.
-    fn room(&self, is_restricted: bool) -> DiskRoom {
-        if is_restricted && self.own == DiskRoom::Enough { DiskRoom::ForDeletes } else { self.own }
+    /// The same for the worst namespace.
+    pub(super) fn worst_voters(&self) -> DiskLevel {
+        self.restricted.values().map(|(level, _)| *level).max().unwrap_or_default()
+    }
+
+    /// The error that names the full disks, if any keeps the namespace from growing.
+    pub(super) fn error(&self, namespace: NamespaceId) -> Option<String> {
+        self.restricted.get(&namespace).map(|(_, error)| error).or(self.own_error.as_ref()).cloned()
+    }
+
+    /// Whether the local replica of a group may store this many bytes from its leader.
+    pub(super) fn has_room(&self, group: GroupId, bytes: usize) -> bool {
+        !self.stopped.contains(&group)
+            && (self.own < DiskLevel::Exhausted || bytes <= SMALL_APPEND_BYTES)
+    }
+}
+
+/// The nodes that may vote in a group. A replica that a move is adding does not vote yet, and a
+/// node whose replica is being rebuilt is listed twice.
+fn voters<'m>(map: &'m ClusterMap, group: &'m GroupInfo) -> BTreeSet<&'m str> {
+    let replicas = group.replicas.iter().chain(&group.former);
+    let voting = replicas.filter(|it| !map.placement.joining.contains(&it.id));
+    voting.map(|it| it.node.as_str()).collect()
+}
+
+/// The error for writes that the disks of the nodes `full` refuse, while those `away` do not count.
+fn refusal(disks: &Disks, full: &[&str], away: &[&str]) -> String {
+    let names =
+        |nodes: &[&str]| format!("`{}`", nodes[..nodes.len().min(NAMED_NODES_MAX)].join("`, `"));
+    let limit = match disks.fixed_reserve {
+        Some(bytes) => format!("delete keys, or leave it {} of disk space", format_size(bytes)),
+        None => "limits.disk_reserve".to_owned(),
+    };
+    let mut error = format!("{DISK_FULL} on node {} ({limit})", names(full));
+    if !away.is_empty() {
+        error += &format!(", or until node {} is up and current", names(away));
+    }
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use DiskLevel::{AboveReserve, BelowHalf, BelowReserve, Exhausted};
+    use flotilla_topology::api::ReplicaInfo;
+    use flotilla_topology::ids::{ClusterId, ReplicaId};
+    use flotilla_topology::slot::SlotRange;
+
+    const GROUP: GroupId = GroupId(1);
+    const NAMESPACE: NamespaceId = NamespaceId(1);
+
+    fn at(level: DiskLevel) -> DiskState {
+        DiskState { level, ..DiskState::default() }
+    }
+
+    fn silent(level: DiskLevel) -> DiskState {
+        DiskState { is_silent: true, ..at(level) }
+    }
+
+    /// The rooms on `n1`, for a group on `n1` to `n3`.
+    fn rooms([own, n2, n3]: [DiskState; 3]) -> DiskRooms {
+        let group = GroupInfo {
+            id: GROUP,
+            namespace: NAMESPACE,
+            slots: SlotRange::ALL,
+            birth: Vec::new(),
+            replicas: (1..=3)
+                .map(|n| ReplicaInfo { id: ReplicaId(n), node: format!("n{n}") })
+                .collect(),
+            former: Vec::new(),
+            learners: Vec::new(),
+            preferred_leader: "n1".into(),
+            leader: None,
+        };
+        let map = ClusterMap { groups: vec![group], ..ClusterMap::new(ClusterId(1), "east") };
+        let others = [("n2".to_owned(), n2), ("n3".to_owned(), n3)].into();
+        DiskRooms::derive("n1", &Disks { own, others, fixed_reserve: None }, Some(&map))
+    }
+
+    #[test]
+    fn a_voter_that_is_silent_or_behind_has_no_room() {
+        let (free, full) = (at(AboveReserve), at(BelowReserve));
+        let behind = DiskState { absent: [GROUP].into(), ..free.clone() };
+        let level = |n2, n3| rooms([free.clone(), n2, n3]).voters(NAMESPACE);
+        assert_eq!(level(at(Exhausted), free.clone()), AboveReserve);
+        assert_eq!(level(silent(Exhausted), free.clone()), AboveReserve);
+        assert_eq!(level(at(Exhausted), full.clone()), BelowReserve);
+        assert_eq!(level(full.clone(), silent(AboveReserve)), BelowReserve);
+        assert_eq!(level(full.clone(), behind), BelowReserve);
+        assert_eq!(level(silent(BelowHalf), silent(AboveReserve)), BelowHalf);
+        assert_eq!(level(silent(AboveReserve), silent(AboveReserve)), AboveReserve);
+    }
+
+    #[test]
+    fn a_replica_stops_only_if_its_group_commits_without_it() {
+        let takes = |states| {
+            let rooms = rooms(states);
+            [100, 1 << 20].map(|bytes| rooms.has_room(GROUP, bytes))
+        };
+        let (free, down) = (|| at(AboveReserve), || silent(AboveReserve));
+        assert_eq!(takes([at(BelowReserve), free(), free()]), [true, true]);
+        assert_eq!(takes([at(BelowHalf), free(), at(BelowReserve)]), [false, false]);
+        assert_eq!(takes([at(BelowHalf), free(), at(BelowHalf)]), [true, true]);
+        assert_eq!(takes([at(BelowHalf), free(), down()]), [true, true]);
+        assert_eq!(takes([at(Exhausted), free(), down()]), [true, false]);
+    }
+
+    #[test]
+    fn an_error_names_the_nodes_and_only_settings_that_exist() {
+        let error = rooms([at(AboveReserve), at(BelowHalf), silent(AboveReserve)]).error(NAMESPACE);
+        let cause = "on node `n2` (limits.disk_reserve), or until node `n3` is up and current";
+        assert_eq!(error, Some(format!("{DISK_FULL} {cause}")));
+        let disks = Disks { own: at(BelowHalf), fixed_reserve: Some(1 << 29), ..Disks::default() };
+        let error = DiskRooms::derive("n1", &disks, None).error(NAMESPACE).unwrap();
+        assert!(error.ends_with("`n1` (delete keys, or leave it 512.0 MiB of disk space)"));
     }
 }

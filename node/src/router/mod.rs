@@ -29,6 +29,7 @@ mod leaders;
 mod leases;
 mod peer_nodes;
 mod policies;
+pub(crate) mod probe;
 mod replica_reads;
 mod routes;
 mod split;
@@ -41,7 +42,11 @@ mod write_batching;
 pub(crate) use commands::marks::arrival_requests;
 pub(crate) use directory::has_working_leader;
 pub use feed::accept as accept_poll;
+pub(crate) use full_disks::DiskState;
 pub use leaders::FORWARD_DEADLINE;
+#[cfg(feature = "lab")]
+#[doc(hidden)]
+pub use probe::fuzz_target;
 pub(crate) use replica_reads::ReplicaReads;
 pub use routes::{Places, Target};
 pub use wait::POLLS_FORWARDED_MAX;
@@ -67,7 +72,7 @@ use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
-use flotilla_topology::policy::DiskRoom;
+use flotilla_topology::policy::DiskLevel;
 use flotilla_topology::routing::Routing;
 use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
@@ -127,14 +132,14 @@ impl Router {
 
     /// Records that the disk has `free` bytes left, of which client writes may not use `reserve`.
     pub fn set_disk_free(&self, free: u64, reserve: u64) {
-        let room = DiskRoom::of(free, reserve);
-        if self.places.disk_room() != room {
-            self.places.set_disk_room(room);
+        let level = DiskLevel::of(free, reserve);
+        if self.places.disk_level(&self.places.node) != level {
+            self.places.update_disks(|disks| disks.own.level = level);
             tracing::warn!(
                 free,
                 reserve,
-                ?room,
-                "free disk space crossed a threshold: the limits on client writes changed"
+                ?level,
+                "free disk space crossed a threshold: the limits on writes changed"
             );
         }
     }
@@ -147,11 +152,12 @@ impl Router {
     }
 
     /// A namespace may allow more than the others: if it is unsynced while a peer is at a lower
-    /// format level, or if only the voters of others lack disk space.
+    /// format level, or if only the others lack space.
     #[cold]
     fn admit_in_namespace(&self, namespace: NamespaceId, command: &Command) -> Result<(), Reply> {
         let map = self.places.map().ok_or_else(no_map)?;
-        admission::admit(&self.places.policy(&map, namespace), command)
+        let space_error = || self.places.space_error(&map, namespace);
+        admission::admit_explained(&self.places.policy(&map, namespace), command, space_error)
     }
 
     fn admit_key(&self, key: &Bytes) -> Result<(), Reply> {

@@ -7,26 +7,26 @@
 
 use crate::config::Limits;
 use crate::router::Places;
-use crate::router::full_disks::DiskRooms;
+use crate::router::full_disks::{DiskRooms, Disks};
 use arc_swap::ArcSwap;
 use flotilla_group::replica::Group;
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::NamespaceId;
-use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy, SharedPolicy};
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_topology::ids::{GroupId, NamespaceId};
+use flotilla_topology::policy::{DiskLevel, FormatLevel, Policy, SharedPolicy};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The node-wide inputs of all policies.
 pub(super) struct Policies {
-    /// The node's format level, limits and free disk space. Locked while policies are published, so
-    /// that an older one never overwrites a newer one.
+    /// The node's format level and limits. Locked while policies are published, so that an
+    /// older one never overwrites a newer one.
     node: Mutex<Policy>,
     /// The most restrictive policy: every namespace allows what it allows.
     common: SharedPolicy,
-    /// The other nodes that are known to be below their disk reserve. Locked after `node`.
-    full_nodes: Mutex<BTreeSet<String>>,
-    /// Derived from `node`, `full_nodes` and the map.
+    /// Locked after `node`.
+    disks: Mutex<Disks>,
+    /// Derived from `disks` and the map.
     rooms: ArcSwap<DiskRooms>,
 }
 
@@ -37,8 +37,8 @@ impl Default for Policies {
         Policies {
             node: Mutex::new(node),
             common: SharedPolicy::new(node),
-            full_nodes: Mutex::default(),
-            rooms: ArcSwap::from_pointee(DiskRooms::new(node.disk)),
+            disks: Mutex::default(),
+            rooms: ArcSwap::default(),
         }
     }
 }
@@ -56,8 +56,14 @@ fn of_namespace(
     policy.shipped_level = peers.map_or(policy.level, |peers| peers.min(policy.level));
     policy.options = of_map.options;
     policy.loading = of_map.loading;
-    policy.disk = rooms.of(namespace);
+    policy.set_disks(rooms.own(), rooms.voters(namespace));
+    policy.over_size_limit = map.is_over_size_limit(namespace);
     policy
+}
+
+/// The error for writes to a namespace that lacks space. A full disk refuses more than a size limit.
+fn space_error(rooms: &DiskRooms, map: &ClusterMap, namespace: NamespaceId) -> Option<String> {
+    rooms.error(namespace).or_else(|| map.size_limit_refusal(namespace))
 }
 
 impl Places {
@@ -90,45 +96,68 @@ impl Places {
         });
     }
 
-    /// The room on this node's own disk.
-    pub(super) fn disk_room(&self) -> DiskRoom {
-        self.policies.rooms.load().own
+    /// The error for writes to a namespace whose policy lacks space.
+    pub(super) fn space_error(&self, map: &ClusterMap, namespace: NamespaceId) -> Option<String> {
+        space_error(&self.policies.rooms.load(), map, namespace)
     }
 
-    /// Records which other nodes are known to be below their disk reserve.
-    pub(crate) fn set_full_nodes(&self, nodes: BTreeSet<String>) {
-        if *self.policies.full_nodes.lock() == nodes {
-            return;
+    /// What is known of the disks. Release it before any call that changes a policy.
+    pub(crate) fn disks(&self) -> MutexGuard<'_, Disks> {
+        self.policies.disks.lock()
+    }
+
+    /// The last known level of a node's disk.
+    pub(crate) fn disk_level(&self, node: &str) -> DiskLevel {
+        match node == self.node {
+            true => self.policies.rooms.load().own(),
+            false => self.disks().others.get(node).map(|it| it.level).unwrap_or_default(),
         }
-        tracing::info!(?nodes, "the set of other nodes with a nearly full disk changed");
-        self.update_policies(|_| *self.policies.full_nodes.lock() = nodes);
     }
 
-    pub(super) fn set_disk_room(&self, room: DiskRoom) {
-        self.update_policies(|node| node.disk = room);
+    /// Whether the local replica of a group may store this many bytes from its leader.
+    pub(super) fn has_disk_room(&self, group: GroupId, bytes: usize) -> bool {
+        self.policies.rooms.load().has_room(group, bytes)
+    }
+
+    /// Records news of the disks.
+    pub(crate) fn update_disks(&self, change: impl FnOnce(&mut Disks)) {
+        let mut disks = self.disks();
+        let before = disks.clone();
+        change(&mut disks);
+        let matters = *disks != before && (before.any_is_full() || disks.any_is_full());
+        drop(disks);
+        if matters {
+            self.update_policies(|_| ());
+        }
     }
 
     /// Changes the node-wide inputs, and derives all policies again from the current map.
     pub(super) fn update_policies(&self, change: impl FnOnce(&mut Policy)) {
         let mut node = self.policies.node.lock();
         change(&mut node);
-        let mut rooms = DiskRooms::new(node.disk);
-        if let Some(map) = self.map() {
-            rooms.restrict(&map, &self.policies.full_nodes.lock());
+        let map = self.map();
+        let rooms = DiskRooms::derive(&self.node, &self.disks(), map.as_deref());
+        if let Some(map) = map {
             node.level = node.level.max(map.level);
             node.shipped_level =
                 map.lowest_peer_level().map_or(node.level, |it| it.min(node.level));
             node.loading = map.homes.iter().any(|home| home.is_loading(map.incarnation));
+            let mut limits = map.namespaces.iter().filter_map(|info| info.options.size_limit);
+            node.over_size_limit = limits.any(|limit| limit.exceeded);
             let mut derived = BTreeMap::new();
             for info in &map.groups {
                 let Some(group) = self.group(info.id) else { continue };
-                let derive = || of_namespace(*node, &rooms, &map, info.namespace);
-                group.policy.set(*derived.entry(info.namespace).or_insert_with(derive));
+                let (policy, error) = derived.entry(info.namespace).or_insert_with(|| {
+                    let error = space_error(&rooms, &map, info.namespace);
+                    (of_namespace(*node, &rooms, &map, info.namespace), error)
+                });
+                group.policy.set_space_error(error.clone());
+                group.policy.set(*policy);
                 group.set_home(map.home_of(info.namespace));
             }
         }
         let mut common = *node;
-        common.disk = rooms.least();
+        common.set_disks(rooms.own(), rooms.worst_voters());
         self.policies.rooms.store(Arc::new(rooms));
         self.policies.common.set(common);
     }
@@ -139,6 +168,7 @@ impl Places {
         let Some(map) = self.map() else { return };
         if let Some(info) = map.groups.iter().find(|info| info.id == group.context.group) {
             let rooms = self.policies.rooms.load();
+            group.policy.set_space_error(space_error(&rooms, &map, info.namespace));
             group.policy.set(of_namespace(*node, &rooms, &map, info.namespace));
             group.set_home(map.home_of(info.namespace));
         }

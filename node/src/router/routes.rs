@@ -296,6 +296,10 @@ impl Network for Places {
         self.lease_waits.clone()
     }
 
+    fn has_room(&self, group: GroupId, bytes: usize) -> bool {
+        self.has_disk_room(group, bytes)
+    }
+
     fn catch_up(&self) -> Option<&Pace> {
         Some(&self.catch_up)
     }

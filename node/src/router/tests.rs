@@ -57,7 +57,9 @@ async fn a_namespace_grows_only_while_a_majority_of_its_voters_has_room() {
     map.groups[0].replicas = (1..=3).map(replica).collect();
     router.places.set_map(Arc::new(map.clone()));
     let fill = |nodes: &[u64]| {
-        router.places.set_full_nodes(nodes.iter().map(|n| replica(*n).node).collect());
+        let full = DiskState { level: DiskLevel::BelowReserve, ..DiskState::default() };
+        let others = nodes.iter().map(|n| (replica(*n).node, full.clone())).collect();
+        router.places.update_disks(|disks| disks.others = others);
     };
     let admits = |id: u32, line: &str| router.admit(NamespaceId(id), &command(line)).is_ok();
 
@@ -68,7 +70,7 @@ async fn a_namespace_grows_only_while_a_majority_of_its_voters_has_room() {
     assert!(admits(2, "SET k v"), "another namespace");
     assert!(!router.is_disk_full(), "nodes would keep each other full");
     router.set_disk_free(0, 100);
-    assert!(!admits(1, "DEL k") && !admits(2, "SET k v"));
+    assert!(admits(1, "DEL k") && !admits(1, "EXPIRE k 9") && !admits(2, "SET k v"));
     router.set_disk_free(100, 100);
 
     map.groups[0].replicas = (1..=5).map(replica).collect();

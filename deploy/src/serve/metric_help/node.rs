@@ -234,7 +234,16 @@ const LOG_AND_STORAGE: &[Metric] = &[
         "",
         "Log reads that went to disk because the entries were no longer in memory.",
     ),
-    gauge("flotilla_disk_free_bytes", "", "Free space on the file system of the data directory."),
+    gauge(
+        "flotilla_disk_free_bytes",
+        "",
+        "Free space on the file system of the data directory, including the node's ballast file.",
+    ),
+    gauge(
+        "flotilla_replicas_stopped",
+        "",
+        "Replicas that refuse entries or a snapshot for lack of disk space.",
+    ),
     gauge(
         "flotilla_disk_reserve_bytes",
         "",

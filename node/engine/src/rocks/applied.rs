@@ -158,17 +158,20 @@ impl Engine {
     /// need this, because they do not see the write-behind buffer.
     pub fn settle(&self, tablet: TabletId, kinds: Kinds) -> Result<(), EngineError> {
         self.write_behind.settle(tablet, kinds, |layer| {
-            let (mut batch, data) = (WriteBatch::with_capacity_bytes(layer.size()), self.data());
             let rows: Vec<Written> = layer.sorted().collect();
             self.account_rows(&rows);
-            for (key, value) in rows {
-                match value {
-                    Some(value) => batch.put_cf(data, key, value),
-                    None => batch.delete_cf(data, key),
+            self.with_space(|| {
+                let (mut batch, data) =
+                    (WriteBatch::with_capacity_bytes(layer.size()), self.data());
+                for (key, value) in &rows {
+                    match value {
+                        Some(value) => batch.put_cf(data, key, value),
+                        None => batch.delete_cf(data, key),
+                    }
                 }
-            }
-            self.put_group(&mut batch, layer.group, &layer.meta);
-            self.write(batch)
+                self.put_group(&mut batch, layer.group, &layer.meta);
+                self.write_once(batch)
+            })
         })
     }
 

@@ -4,7 +4,7 @@
 //! decision.
 
 use super::{Engine, EngineError};
-use rocksdb::{ReadOptions, WriteBatch};
+use rocksdb::ReadOptions;
 
 /// Extra bytes that a scrub charges per row, for its CPU cost.
 const ROW_COST_BYTES: usize = 64;
@@ -50,12 +50,10 @@ impl Engine {
 
     /// The first damage that a read, flush or compaction has met. Takes RocksDB's lock.
     pub fn damage(&self) -> Option<&str> {
-        let failures = self.db.property_int_value("rocksdb.background-errors");
-        if self.damage.get().is_none() && failures.is_ok_and(|count| count > Some(0)) {
-            // RocksDB reveals the cause of a background error only by refusing writes with it.
-            if let Err(EngineError::Rocks(error)) = self.write(WriteBatch::default()) {
-                self.note_error(&error);
-            }
+        if self.damage.get().is_none()
+            && let Some(EngineError::Rocks(error)) = self.write_refusal()
+        {
+            self.note_error(&error);
         }
         self.damage.get().map(String::as_str)
     }
@@ -105,6 +103,7 @@ pub(super) mod tests {
     use flotilla_model::keys;
     use flotilla_topology::ids::{GroupId, ReplicaId};
     use flotilla_topology::slot::Slot;
+    use rocksdb::WriteBatch;
     use std::path::{Path, PathBuf};
     use std::sync::Arc;
 

@@ -13,6 +13,7 @@
 mod applied;
 pub mod checkpoint;
 mod damage;
+mod full_disk;
 pub(crate) mod ingest;
 mod prefetch;
 mod pressure;
@@ -112,6 +113,8 @@ pub struct Engine {
     /// rises.
     next_tablet: Mutex<u32>,
     disk_scarce: AtomicBool,
+    /// See [`Engine::wait_for_space`].
+    waits_for_space: AtomicBool,
     reclaimer: Reclaimer,
     ingestion: Ingestion,
 }
@@ -155,6 +158,7 @@ impl Engine {
             prefetcher: Prefetcher::default(),
             next_tablet,
             disk_scarce,
+            waits_for_space: AtomicBool::new(false),
             reclaimer: Reclaimer::default(),
             ingestion,
         });
@@ -270,6 +274,11 @@ impl Engine {
     /// of a new or dropped tablet. A small batch is written inline. A large one, or one that meets
     /// a write stall, lets the runtime's other tasks run meanwhile (`threads::may_block`).
     pub fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
+        self.with_space(|| self.write_once(WriteBatch::from_data(batch.data())))
+    }
+
+    /// As [`Engine::write`], but fails on a full disk.
+    fn write_once(&self, batch: WriteBatch) -> Result<(), EngineError> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         if batch.size_in_bytes() > INLINE_BYTES_MAX {
@@ -292,14 +301,14 @@ impl Engine {
         self.settle_from(0)?;
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.db.flush_cfs_opt(&[self.data(), self.meta()], &options)?;
-        Ok(())
+        self.with_space(|| Ok(self.db.flush_cfs_opt(&[self.data(), self.meta()], &options)?))
     }
 
     /// Cancels running compactions and waits until they stop. Process exit would otherwise wait for
     /// them, however slowly they are paced. This is final: no later [flush](Engine::flush)
     /// succeeds.
     pub fn finish(&self) {
+        self.wait_for_space(false);
         self.stop_reclaiming(|| self.db.cancel_all_background_work(true));
     }
 

@@ -106,6 +106,8 @@ pub(super) struct Reclaimer {
     /// Held for a whole step.
     progress: Mutex<Progress>,
     compacting: AtomicBool,
+    /// See [`Engine::set_over_size_limit`].
+    over_size_limit: AtomicBool,
     stopped: AtomicBool,
 }
 
@@ -136,6 +138,7 @@ impl Default for Reclaimer {
                 settled_at: now,
             }),
             compacting: AtomicBool::new(false),
+            over_size_limit: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
         }
     }
@@ -290,6 +293,7 @@ impl Engine {
         let before = std::mem::replace(&mut progress.garbage, garbage);
         let is_growing = garbage.saturating_sub(before) > before / GROWTH_PARTS;
         let load = match self.is_busy(now) {
+            _ if self.reclaimer.over_size_limit.load(Ordering::Relaxed) => Load::OverSizeLimit,
             _ if disk.is_full => Load::DiskFull,
             true => Load::Busy,
             false => Load::Idle,
@@ -298,7 +302,7 @@ impl Engine {
             self.plan(progress, load, now)?;
         }
         let Some(plan) = &mut progress.plan else { return Ok(()) };
-        let needed = plan.output_bytes.min(COMPACTION_BUFFERS * self.write_buffer_bytes() as u64);
+        let needed = plan.space_needed(COMPACTION_BUFFERS * self.write_buffer_bytes() as u64);
         if disk.free_bytes < needed {
             // Running out of space would stop RocksDB. A later plan may need less.
             tracing::debug!(needed, free = disk.free_bytes, "no room to compact deleted data");
@@ -306,8 +310,10 @@ impl Engine {
             progress.plan = None;
             return Ok(());
         }
-        if let Some(slice) = plan.slices.pop_front() {
-            self.compact(&slice);
+        if plan.slices.pop_front().is_some_and(|slice| !self.compact(&slice)) {
+            // The garbage stays in the ledger, for the next plan.
+            progress.plan = None;
+            return Ok(());
         }
         if plan.slices.is_empty() && !self.reclaimer.stopped.load(Ordering::SeqCst) {
             self.reclaimer.accounts.lock().ledger.subtract(&plan.entries);
@@ -384,9 +390,10 @@ impl Engine {
         Ok(files.collect())
     }
 
-    /// Flushes and compacts a range down to the last level. A failure becomes RocksDB's background
-    /// error, as for any other compaction.
-    fn compact(&self, range: &Range<Vec<u8>>) {
+    /// Flushes and compacts a range down to the last level, and returns whether that worked. A
+    /// failure becomes RocksDB's background error, as for any other compaction.
+    fn compact(&self, range: &Range<Vec<u8>>) -> bool {
+        let (errors, was_refused) = (self.background_errors(), self.write_refusal().is_some());
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         // A file of tombstones can reach the last level by a move, which drops nothing.
@@ -395,6 +402,7 @@ impl Engine {
         self.db.compact_range_cf_opt(self.data(), Some(&range.start), Some(&range.end), &options);
         self.reclaimer.compacting.store(false, Ordering::Relaxed);
         metrics::counter!("flotilla_storage_reclaim_compactions_total").increment(1);
+        !was_refused && self.background_errors() == errors
     }
 
     /// Deletes the files that lie within dropped tablets, which takes no free space. Files that a
@@ -431,6 +439,12 @@ impl Engine {
             accounts.ledger.add(&prefix, left as i64, 0);
         }
         Ok(())
+    }
+
+    /// Sets whether a namespace is above its size limit. Its writes resume only once its files have
+    /// shrunk, so even a little garbage is then compacted.
+    pub fn set_over_size_limit(&self, is_over: bool) {
+        self.reclaimer.over_size_limit.store(is_over, Ordering::Relaxed);
     }
 
     /// Estimated bytes of deleted data that [`Engine::reclaim`] has freed since the store was

@@ -209,7 +209,8 @@ impl Leader {
         pieces: &[Piece],
     ) -> Option<String> {
         if self.policy.disk != DiskRoom::Enough {
-            return Some("the disk is nearly full (limits.disk_reserve)".to_owned());
+            let error = self.space_error.as_deref().unwrap_or(flotilla_eval::admission::DISK_FULL);
+            return Some(error.trim_start_matches("ERR ").to_owned());
         }
         let txn = self.txn(rows, at);
         pieces.iter().find_map(|piece| {

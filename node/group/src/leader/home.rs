@@ -353,7 +353,11 @@ impl Leader {
         self.record_refusal((job, index), refusal)
     }
 
-    fn record_refusal(&mut self, (job, index): (JobId, usize), refusal: Reply) -> Admission {
+    pub(super) fn record_refusal(
+        &mut self,
+        (job, index): (JobId, usize),
+        refusal: Reply,
+    ) -> Admission {
         self.run.record(job, index, refusal);
         self.run.add(job, index, None, false);
         Admission::Refused

@@ -25,6 +25,7 @@ mod overdue;
 pub(crate) mod pacing;
 mod policy;
 pub(crate) mod script;
+mod space;
 pub(crate) mod transaction;
 mod write_and_watch;
 
@@ -47,6 +48,7 @@ use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{Moment, Statement, settle};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{cursor, enable, incarnation, reconcile};
+use flotilla_eval::admission::DISK_FULL;
 use flotilla_eval::{EvalContext, MeteredRows, ScanCache, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Effect, Parts, keys};
@@ -55,7 +57,7 @@ use flotilla_protocol::command::{Command, Family};
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{Control, Sandbox};
 use flotilla_topology::api::NamespaceHome;
-use flotilla_topology::policy::Policy;
+use flotilla_topology::policy::{DiskRoom, Policy};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -214,6 +216,8 @@ pub struct Leader {
     pub run: Proposer,
     /// What commands may do.
     pub policy: Policy,
+    /// The error that names the node or the limit, while the policy lacks space.
+    pub(crate) space_error: Option<String>,
     proposals: Vec<Proposal>,
     pub(crate) maintenance: Maintenance,
     /// Clients blocked on keys.
@@ -240,6 +244,7 @@ impl Leader {
             namespace: Arc::default(),
             run: proposer,
             policy: Policy::UNRESTRICTED,
+            space_error: None,
             proposals: Vec::new(),
             maintenance,
             wait_queue,
@@ -273,6 +278,10 @@ impl Leader {
     ) -> io::Result<()> {
         if self.loading {
             let Some(admitted) = self.admit_while_loading(work) else { return Ok(()) };
+            work = admitted;
+        }
+        if self.policy.disk != DiskRoom::Enough {
+            let Some(admitted) = self.admit_merge_to_disk(work) else { return Ok(()) };
             work = admitted;
         }
         let is_tracked = self.gate.tracks(&work);
@@ -385,12 +394,17 @@ impl Leader {
             if self.run.is_stopped() || bytes > REPLY_BYTES_MAX {
                 break; // the remaining commands are not applied, and will be retried
             }
+            let mut admission = Admission::Evaluate;
             if self.gate.is_closed() {
-                match self.admit_closed((job, index), [command]) {
-                    Admission::Evaluate => {}
-                    Admission::Refused => continue,
-                    Admission::NotApplied => break,
-                }
+                admission = self.admit_closed((job, index), [command]);
+            }
+            if admission == Admission::Evaluate {
+                admission = self.admit_to_disk((job, index), [command]);
+            }
+            match admission {
+                Admission::Evaluate => {}
+                Admission::Refused => continue,
+                Admission::NotApplied => break,
             }
             let evaluated = if command.spec.family != Family::Scripting {
                 self.command(rows, clock, (job, index), command)
@@ -444,7 +458,10 @@ impl Leader {
             if plan.has_failed() {
                 View::new(rows, &mut self.run.overlay).delete_range(plan.id().pieces());
             }
-            refusal = plan.refusal();
+            refusal = match plan.refusal() {
+                Some(DISK_FULL) => Some(self.no_space()),
+                line => line.map(Reply::error),
+            };
         }
         let (proposer, stamp) = (&mut self.run, at.stamp);
         let rows = MeteredRows::new(rows);
@@ -461,8 +478,8 @@ impl Leader {
             proposer.postpone(job, index);
             return Ok(POSTPONED_BYTES);
         }
-        if let Some(line) = refusal.filter(|_| reply.is_error()) {
-            reply = Reply::error(line);
+        if let Some(refusal) = refusal.filter(|_| reply.is_error()) {
+            reply = refusal;
         }
         rows.detach(&mut reply);
         let (tick, wrote) = (txn.needs_tick(), txn.wrote());

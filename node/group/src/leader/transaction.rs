@@ -158,6 +158,9 @@ impl Leader {
         if self.gate.is_closed() && self.admit_ask_closed(rows, job, ask)? != Admission::Evaluate {
             return Ok(());
         }
+        if self.admit_ask_to_disk(job, ask) != Admission::Evaluate {
+            return Ok(());
+        }
         match ask {
             Ask::Events(setting) => self.configure_events(rows, clock, *setting, job),
             Ask::Transfer(step, ask) => {

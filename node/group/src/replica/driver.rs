@@ -267,6 +267,7 @@ impl Evaluator {
             // An earlier leader may have had a newer map, and have written rows of its level.
             policy.level = policy.level.max(self.applied.borrow().level);
         }
+        leader.space_error = policy.lacks_space().then(|| self.policy.space_error()).flatten();
         leader.set_policy(policy);
     }
 

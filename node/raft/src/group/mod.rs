@@ -431,6 +431,11 @@ impl RaftGroup {
         self.inner.inbound.handle(kind, payload, reply);
     }
 
+    /// Whether this replica has lately refused entries or a snapshot for lack of disk space.
+    pub fn lacks_room(&self) -> bool {
+        self.inner.inbound.space.is_stopped()
+    }
+
     /// Whether this replica is parked (quiesced): its group is idle, so it neither sends nor
     /// expects heartbeats.
     pub fn is_parked(&self) -> bool {

@@ -14,6 +14,7 @@ use crate::network::Links;
 use crate::parking::Parking;
 use crate::peer::Network;
 use crate::purge::Transfers;
+use crate::server::space::SpaceGuard;
 use crate::server::{Inbound, VoteGuard};
 use crate::staleness::Freshness;
 use crate::storage::{self, Storage};
@@ -119,8 +120,8 @@ pub(super) async fn start<L: Log>(
     let guard =
         VoteGuard::new(settings.clone(), parking.clone(), timer.clone(), grants.clone(), silence);
     let inward = (receiver, freshness.clone());
-    let inbound =
-        Inbound::new(group, me, raft.clone(), inward, runtime.clone(), guard.refusing(expelled));
+    let (guard, space) = (guard.refusing(expelled), SpaceGuard::new(group, network.clone()));
+    let inbound = Inbound::new(group, me, raft.clone(), inward, runtime.clone(), guard, space);
     if let Some(silence) = silence {
         let raft = raft.clone();
         runtime.spawn(async move {

@@ -8,6 +8,8 @@
 //!   pads the last with zeros, which is safe because the engine only appends. It never extends the
 //!   file.
 //! * Each sync advances the high-water mark (`mark`) before it returns.
+//! * An append that finds the disk full is repeated at the same offset, with space from the ballast
+//!   or after a wait. Unlike a failed sync, it leaves no doubt about what the file holds.
 //!
 //! Reads use the page cache for its read-ahead; the kernel invalidates the pages that a direct
 //! write replaces. Large writes also use the page cache, as do all writes on a file system without
@@ -16,6 +18,7 @@
 use super::format::{FILE_HEADER_BYTES, FileId, Queue};
 use super::mark::HighWaterMark;
 use super::spares::Spares;
+use flotilla_base::ballast::with_room;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
@@ -43,6 +46,9 @@ const SMALL_BYTES_MAX: usize = AHEAD_BYTES / 16;
 /// the same moment.
 const DELETE_PAUSE: Duration = Duration::from_millis(100);
 
+/// How often an append that waits for disk space is repeated.
+const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The log engine over these files.
 pub(super) type Engine = raft_engine::Engine<Files>;
 
@@ -52,6 +58,8 @@ pub(super) struct Files {
     pauses: AtomicU32,
     pub(super) spares: Spares,
     pub(super) mark: Option<Arc<HighWaterMark>>,
+    /// See `LogStore::wait_for_space`.
+    pub(super) waits_for_space: Arc<AtomicBool>,
 }
 
 thread_local! {
@@ -61,6 +69,30 @@ thread_local! {
 
 fn is_of_append_queue(path: &Path) -> bool {
     FileId::of(path).is_some_and(|file| file.queue == Queue::Append)
+}
+
+/// Runs a write to a log file. Only appends get more space: copying old entries can be put off.
+fn with_space<T>(
+    path: &Path,
+    waits: &AtomicBool,
+    mut write: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    let is_full = |written: &io::Result<T>| {
+        written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
+    };
+    let mut written = write();
+    if !is_full(&written) || !is_of_append_queue(path) {
+        return written;
+    }
+    written = with_room(path, &mut write);
+    if is_full(&written) && waits.load(Ordering::Relaxed) {
+        tracing::error!("the disk is full: the log waits for space, and nothing is lost");
+    }
+    while is_full(&written) && waits.load(Ordering::Relaxed) {
+        std::thread::sleep(SPACE_POLL_INTERVAL);
+        written = with_room(path, &mut write);
+    }
+    written
 }
 
 impl Files {
@@ -147,7 +179,8 @@ impl FileSystem for Files {
         }
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(false).mode(0o644);
-        self.handle(options.open(&path)?, path.as_ref())
+        let file = with_space(path.as_ref(), &self.waits_for_space, || options.open(&path))?;
+        self.handle(file, path.as_ref())
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, may: Permission) -> io::Result<LogFile> {
@@ -176,7 +209,8 @@ impl FileSystem for Files {
 
     fn new_writer(&self, of: Arc<LogFile>) -> io::Result<Appender> {
         let (len, direct) = (of.file_size()?, Direct::open(&of.path));
-        Ok(Appender { cursor: Cursor { of, at: 0 }, len, filled: len, direct })
+        let waits_for_space = self.waits_for_space.clone();
+        Ok(Appender { cursor: Cursor { of, at: 0 }, len, filled: len, direct, waits_for_space })
     }
 }
 
@@ -265,9 +299,19 @@ pub(super) struct Appender {
     /// The blocks after this offset are allocated but were never written.
     filled: usize,
     direct: Option<Direct>,
+    waits_for_space: Arc<AtomicBool>,
 }
 
 impl Appender {
+    /// Writes at the cursor, without moving it.
+    fn write_at_cursor(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.write_direct(bytes)? {
+            return Ok(());
+        }
+        let Cursor { of, at } = &self.cursor;
+        of.change(|file| file.write_all_at(bytes, *at as u64))
+    }
+
     /// False if the bytes must go through the page cache.
     fn write_direct(&mut self, bytes: &[u8]) -> io::Result<bool> {
         let mut until = (self.cursor.at + bytes.len()).next_multiple_of(BLOCK);
@@ -301,10 +345,8 @@ fn tag_disk_full(error: io::Error) -> io::Error {
 
 impl Write for Appender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if !self.write_direct(bytes).map_err(tag_disk_full)? {
-            let Cursor { of, at } = &self.cursor;
-            of.change(|file| file.write_all_at(bytes, *at as u64)).map_err(tag_disk_full)?;
-        }
+        let (file, waits) = (self.cursor.of.clone(), self.waits_for_space.clone());
+        with_space(&file.path, &waits, || self.write_at_cursor(bytes)).map_err(tag_disk_full)?;
         self.cursor.at += bytes.len();
         self.cursor.of.written.store(self.cursor.at, Ordering::Relaxed);
         self.cursor.of.len.fetch_max(self.cursor.at, Ordering::Relaxed);
@@ -351,6 +393,23 @@ mod tests {
     fn new_file(dir: &tempfile::TempDir) -> (Arc<LogFile>, Appender) {
         let file = Arc::new(Files::default().create(dir.path().join("log")).unwrap());
         (file.clone(), Files::default().new_writer(file).unwrap())
+    }
+
+    #[test]
+    fn an_append_waits_for_space_until_waiting_is_turned_off() {
+        let attempts = |queue, waits_until: u32| {
+            let path = FileId { queue, number: 1 }.path(Path::new("/no/such/directory"));
+            let (waits, mut attempts) = (AtomicBool::new(true), 0);
+            let written = with_space(&path, &waits, || {
+                attempts += 1;
+                waits.store(attempts < waits_until, Ordering::Relaxed);
+                if attempts < 4 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+            });
+            (attempts, written.is_ok())
+        };
+        assert_eq!(attempts(Queue::Append, 9), (4, true));
+        assert_eq!(attempts(Queue::Append, 3), (3, false));
+        assert_eq!(attempts(Queue::Rewrite, 9), (1, false));
     }
 
     #[test]

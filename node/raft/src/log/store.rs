@@ -164,6 +164,12 @@ impl LogStore {
         self.shared.disk_scarce.store(scarce, Ordering::Relaxed);
     }
 
+    /// Whether an append that finds the disk full waits for space instead of failing. Turn it off
+    /// before the store is dropped, which waits for all appends.
+    pub fn wait_for_space(&self, waits: bool) {
+        self.files.waits_for_space.store(waits, Ordering::Relaxed);
+    }
+
     /// Whether the log has more files than the two that are being written.
     pub fn can_shrink(&self) -> bool {
         self.engine.get_used_size() as u64 > 2 * self.shared.config.file_bytes

@@ -20,6 +20,7 @@ use flotilla_topology::ids::{GroupId, LogId};
 use parking_lot::{Condvar, Mutex};
 use raft_engine::{Command, LogBatch};
 use std::collections::VecDeque;
+use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -251,8 +252,15 @@ impl Shared {
 }
 
 fn stop_process(reason: &str) -> ! {
-    tracing::error!(reason, "stopping this process: its log can no longer be trusted");
-    eprintln!("flotilla: {reason}; stopping this process: its log can no longer be trusted");
+    let meaning = match flotilla_base::ballast::is_disk_full(reason) {
+        true => {
+            "its disk is full, and no acknowledged write is lost; free space and start it again"
+        }
+        false => "its log can no longer be trusted",
+    };
+    tracing::error!(reason, "stopping this process: {meaning}");
+    // Standard error may be a file on that disk.
+    let _ = writeln!(std::io::stderr(), "flotilla: {reason}; stopping this process: {meaning}");
     std::process::abort()
 }
 

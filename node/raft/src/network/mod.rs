@@ -88,6 +88,7 @@ impl Links {
             timer: self.timer.clone(),
             not_before: None,
             away: None,
+            lacks_room: false,
             responses: Arc::default(),
             guesses: Guesses::new(self.log.clone()),
         }
@@ -127,6 +128,8 @@ pub(crate) struct Link {
     not_before: Option<Instant>,
     /// The backoff of [`Link::probe`], if the last append could not be delivered.
     away: Option<Backoff>,
+    /// The member refused that append for lack of disk space.
+    lacks_room: bool,
     guesses: Guesses,
     responses: Arc<parking_lot::Mutex<slow_member::Responses>>,
 }
@@ -142,6 +145,15 @@ fn rpc_error(error: RpcError) -> RPCError<C> {
             RPCError::Unreachable(Unreachable::from_string(error))
         }
     }
+}
+
+fn is_no_room(error: &RpcError) -> bool {
+    matches!(error, RpcError::Refused(RpcRefused { code: wire::NO_ROOM, .. }))
+}
+
+/// Whether an append was not taken, and the next one would fare no better.
+fn is_away(error: &RpcError) -> bool {
+    matches!(error, RpcError::Unreachable(_)) || is_no_room(error)
 }
 
 /// Never 0, which is reserved for standalone appends.
@@ -176,14 +188,15 @@ impl Link {
         self.network.catch_up().map(|pace| pace.of(self.member.role))
     }
 
-    /// Fails, after a pause, if the member is still unreachable. OpenRaft would read a mebibyte of
-    /// entries from disk for each attempt. An empty message is enough, since a reachable member
-    /// rejects it.
+    /// Fails, after a pause, if the member is still unreachable or without disk space. OpenRaft
+    /// would read a mebibyte of entries from disk for each attempt. An empty message is enough,
+    /// since a reachable member rejects it.
     async fn probe(&mut self) -> Result<(), RpcError> {
         let Some(mut backoff) = self.away.clone() else { return Ok(()) };
         let within = Duration::from_millis(self.settings.append_stall_ms);
-        let answer = self.call(self.class, kinds::RAFT_APPEND, Bytes::new(), within).await;
-        if let Err(error @ RpcError::Unreachable(_)) = answer {
+        let probe = if self.lacks_room { self.address.room_probe() } else { Bytes::new() };
+        let answer = self.call(self.class, kinds::RAFT_APPEND, probe, within).await;
+        if let Some(error) = answer.err().filter(is_away) {
             tokio::time::sleep(backoff.next_pause()).await;
             self.away = Some(backoff);
             return Err(error);
@@ -393,8 +406,9 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         if old {
             self.sent_old(len, &answer);
         }
-        if let Err(RpcError::Unreachable(_)) = answer {
+        if let Some(error) = answer.as_ref().err().filter(|error| is_away(error)) {
             self.link.away = Some(Backoff::new(AWAY_PAUSE_MIN, AWAY_PAUSE_MAX));
+            self.link.lacks_room = is_no_room(error);
         }
         let bytes = answer.map_err(rpc_error)?;
         wire::decode_append_answer(&bytes).map_err(garbage)

@@ -56,6 +56,8 @@ pub(crate) async fn send(
             address = ?link.address, chunks, %error,
             "snapshot not sent: the log after it is no longer retained, and a new one will follow"
         ),
+        // The leader asks again several times a second, and the receiver logs that it has stopped.
+        Err(_) if transfer.lacks_room => {}
         Err(error) => tracing::warn!(address = ?link.address, chunks, %error, "snapshot not sent"),
     }
     result
@@ -81,6 +83,8 @@ struct Transfer<'a> {
     due: Instant,
     started: Instant,
     progress: Instant,
+    /// The receiver has refused it for lack of disk space.
+    lacks_room: bool,
 }
 
 impl<'a> Transfer<'a> {
@@ -105,6 +109,7 @@ impl<'a> Transfer<'a> {
             due: now,
             started: now,
             progress: now,
+            lacks_room: false,
         }
     }
 
@@ -172,12 +177,13 @@ impl<'a> Transfer<'a> {
 
     /// Decodes a response. The inner error can be retried; the outer one cannot.
     fn answer(
-        &self,
+        &mut self,
         answer: Result<Bytes, RpcError>,
     ) -> Result<Result<SnapshotAnswer, String>, StreamingError<C>> {
         match answer {
             Ok(bytes) => SnapshotAnswer::decode(&bytes).map(Ok).map_err(give_up),
             Err(RpcError::Refused(refused)) if refused.code != RpcRefused::DROPPED => {
+                self.lacks_room = refused.code == crate::wire::NO_ROOM;
                 Err(give_up(refused))
             }
             Err(error) => Ok(Err(error.to_string())),

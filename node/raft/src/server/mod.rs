@@ -8,6 +8,7 @@
 //! messages are independent of each other.
 
 pub(crate) mod recv_snapshot;
+pub(crate) mod space;
 
 use crate::adapter::Machine;
 use crate::config::C;
@@ -18,6 +19,7 @@ use crate::force::Expelled;
 use crate::machine::SnapshotReceiver;
 use crate::parking::{Ballot, Parking};
 use crate::server::recv_snapshot::Part;
+use crate::server::space::SpaceGuard;
 use crate::staleness::Freshness;
 use crate::types::Settings;
 use crate::wire::{self, Address, Append, SnapshotPart};
@@ -40,7 +42,7 @@ const APPENDS_WAITING_MAX: usize = 128;
 
 type Raft = openraft::Raft<C, Machine>;
 
-/// The code of every Raft refusal: the sender reacts alike to all reasons.
+/// The code of every Raft refusal but [`wire::NO_ROOM`].
 const REFUSED: u16 = RpcRefused::FIRST_FREE;
 
 pub(crate) fn refused(reason: impl ToString) -> RpcRefused {
@@ -57,6 +59,7 @@ pub(crate) struct Inbound {
     snapshots: mpsc::Sender<Part>,
     freshness: Arc<Freshness>,
     guard: VoteGuard,
+    pub(crate) space: Arc<SpaceGuard>,
 }
 
 /// The checks that a vote request must pass before it reaches OpenRaft.
@@ -112,10 +115,12 @@ impl Inbound {
         (receiver, freshness): (Arc<dyn SnapshotReceiver>, Arc<Freshness>),
         runtime: Handle,
         guard: VoteGuard,
+        space: SpaceGuard,
     ) -> Inbound {
         let (snapshots, parts) = mpsc::channel(recv_snapshot::PARTS_WAITING_MAX);
-        runtime.spawn(recv_snapshot::run(raft.clone(), receiver, parts));
-        Inbound { group, me, raft, runtime, stream: Mutex::default(), snapshots, freshness, guard }
+        let (stream, space) = (Mutex::default(), Arc::new(space));
+        runtime.spawn(recv_snapshot::run(raft.clone(), receiver, space.clone(), parts));
+        Inbound { group, me, raft, runtime, stream, snapshots, freshness, guard, space }
     }
 
     /// Handles one message. Never blocks.
@@ -133,6 +138,9 @@ impl Inbound {
         }
         if self.has_expelled(address.from) {
             return reply.send(Err(refused("a forced recovery has expelled the sender")));
+        }
+        if kind == kinds::RAFT_APPEND && input.is_empty() {
+            return reply.send(self.space.admit(0).map(|()| Bytes::new()));
         }
         if let Err((reply, error)) = self.dispatch(kind, address, input, reply) {
             reply.send(Err(refused(error)));
@@ -164,8 +172,9 @@ impl Inbound {
         }
         match kind {
             kinds::RAFT_APPEND => {
+                let bytes = input.remaining();
                 let append = take!(Append::take(input));
-                return self.append(append, reply);
+                return self.append(append, bytes, reply);
             }
             kinds::RAFT_VOTE | kinds::RAFT_PRE_VOTE => {
                 let request = take!(wire::take_vote_request(input));
@@ -229,10 +238,22 @@ impl Inbound {
         }
     }
 
-    fn append(&self, append: Append, reply: ReplyTo) -> Result<(), (ReplyTo, String)> {
+    fn append(
+        &self,
+        append: Append,
+        bytes: usize,
+        reply: ReplyTo,
+    ) -> Result<(), (ReplyTo, String)> {
         let Append { stream, seq, request } = append;
         let term = request.vote.leader_id.term;
         self.guard.timer.hear(term, Instant::now());
+        if !request.entries.is_empty()
+            && let Err(no_room) = self.space.admit(bytes)
+        {
+            // The stream's next append is then out of order, which ends the stream.
+            reply.send(Err(no_room));
+            return Ok(());
+        }
         if stream == 0 {
             self.freshness.hear(term, convert::log_id(request.leader_commit.as_ref()).index);
             self.append_alone(request, reply);

@@ -6,6 +6,7 @@
 //! again.
 
 use super::refused;
+use super::space::SpaceGuard;
 use crate::adapter::{Machine, SnapshotData};
 use crate::config::{C, Vote};
 use crate::convert;
@@ -13,6 +14,7 @@ use crate::machine::{SnapshotReceiver, SnapshotSink};
 use crate::types::Applied;
 use crate::wire::{IDLE_MAX, SnapshotAnswer, SnapshotPart};
 use bytes::Bytes;
+use flotilla_base::ballast::is_disk_full;
 use flotilla_net::transport::ReplyTo;
 use openraft::storage::Snapshot;
 use std::io;
@@ -46,6 +48,7 @@ struct Receiver {
 pub(crate) async fn run(
     raft: Raft,
     target: Arc<dyn SnapshotReceiver>,
+    space: Arc<SpaceGuard>,
     mut parts: mpsc::Receiver<Part>,
 ) {
     let mut receiver = Receiver { raft, target, incoming: None, done: None };
@@ -62,8 +65,24 @@ pub(crate) async fn run(
             },
         };
         let Some((part, reply)) = part else { return };
+        // The end of a snapshot frees the state that it replaces.
+        if !matches!(part, SnapshotPart::End { .. })
+            && let Err(no_room) = space.admit_snapshot()
+        {
+            receiver.incoming = None;
+            reply.send(Err(no_room));
+            continue;
+        }
         match receiver.take(part).await {
             Ok(answer) => reply.send(Ok(answer.encode())),
+            Err(error)
+                if error.kind() == io::ErrorKind::StorageFull
+                    || is_disk_full(&error.to_string()) =>
+            {
+                tracing::warn!(%error, "a snapshot does not fit on the disk");
+                receiver.incoming = None;
+                reply.send(Err(space.snapshot_outgrew_disk()));
+            }
             Err(error) => {
                 tracing::error!(%error, "receiving a snapshot failed");
                 receiver.incoming = None;

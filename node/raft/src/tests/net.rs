@@ -7,7 +7,7 @@ use crate::registry::RaftGroups;
 use crate::types::Member;
 use bytes::Bytes;
 use flotilla_net::transport::{Class, ReplyTo, RpcError, RpcRefused, kinds};
-use flotilla_topology::ids::ReplicaId;
+use flotilla_topology::ids::{GroupId, ReplicaId};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -35,6 +35,8 @@ struct NetState {
     cut: Mutex<HashSet<(ReplicaId, ReplicaId)>>,
     /// Replicas that reject coalesced heartbeats, like an older version.
     older: Mutex<HashSet<ReplicaId>>,
+    /// Replicas without disk space.
+    full: Mutex<HashSet<ReplicaId>>,
     lanes: Mutex<HashMap<(ReplicaId, ReplicaId, Class), mpsc::UnboundedSender<Delivery>>>,
     bulk: Mutex<BulkFaults>,
     /// Limits on the bytes of entries per second that reach a replica.
@@ -128,6 +130,11 @@ impl TestNet {
     /// Makes a replica reject coalesced heartbeats.
     pub(super) fn make_older(&self, replica: ReplicaId) {
         self.inner.older.lock().insert(replica);
+    }
+
+    /// Leaves exactly these replicas without disk space.
+    pub(super) fn fill_disks(&self, replicas: &[ReplicaId]) {
+        *self.inner.full.lock() = replicas.iter().copied().collect();
     }
 
     /// Drops the next `n` leadership transfer requests.
@@ -281,6 +288,10 @@ pub(super) struct NodeNet {
 }
 
 impl Network for NodeNet {
+    fn has_room(&self, _group: GroupId, _bytes: usize) -> bool {
+        !self.net.inner.full.lock().contains(&self.me)
+    }
+
     fn catch_up(&self) -> Option<&Pace> {
         self.net.inner.pace.get()
     }

@@ -126,6 +126,31 @@ async fn a_replica_behind_the_purge_gets_a_snapshot_over_a_bad_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replica_without_room_takes_nothing_and_catches_up_once_it_has_some() {
+    let mut cluster = Cluster::of_three().await;
+    let leader = cluster.leader().await;
+    let full = *ALL.iter().find(|node| **node != leader).unwrap();
+    let rest: Vec<ReplicaId> = ALL.into_iter().filter(|node| *node != full).collect();
+    for (writes, snapshots) in [(0..100, 0), (100..3000, 1)] {
+        cluster.settle(leader, &ALL).await;
+        let (last, term) = (cluster.status(full).last_index, cluster.status(leader).term);
+        cluster.net.fill_disks(&[full]);
+        cluster.write(leader, writes).await;
+        cluster.settle(leader, &rest).await;
+        if snapshots > 0 {
+            purge(&cluster, &rest, 2900).await;
+        }
+        until("the replica has stopped", || cluster.raft(full).lacks_room()).await;
+        assert_eq!((cluster.status(full).last_index, cluster.status(full).term), (last, term));
+        assert_eq!(cluster.disks[&full].state().sinks_opened, 0);
+        cluster.net.fill_disks(&[]);
+        cluster.settle(leader, &[full]).await;
+        assert_eq!(cluster.disks[&full].state().installs, snapshots);
+    }
+    assert!(cluster.disks[&full].payloads() == (0..3000).map(payload).collect::<Vec<_>>());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_persistently_slow_member_gets_a_snapshot_and_the_log_is_purged() {
     let mut cluster = Cluster::of_three_in_memory().await;
     let leader = cluster.leader().await;

@@ -72,6 +72,7 @@ impl Meters {
         let groups = self.replicas.iter().map(|((id, _), meter)| meter.load(*id)).collect();
         // After the sizes, so that the free space accounts for all that they include.
         let mut load = NodeLoad::new(groups, self.disk.usage().map(|_| self.disk.spare_bytes()));
+        load.disk = self.disk.report(keeper);
         load.warming_up = now < self.started + WARM_UP;
         for group in keeper.places.groups().iter().filter(|group| group.synced().is_on()) {
             // A replica whose rows cannot be read is reported as damaged elsewhere.

@@ -6,7 +6,8 @@
 
 use super::{GroupFault, Observed, group_faults};
 use crate::process::groups::GroupKeeper;
-use crate::router::Places;
+use crate::router::probe::ProbeAnswer;
+use crate::router::{DiskState, Places};
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -17,6 +18,7 @@ use flotilla_net::http::Health;
 use flotilla_net::transport::{Class, RpcError, kinds};
 use flotilla_topology::api::{ClusterMap, NodeInfo};
 use flotilla_topology::ids::Role;
+use flotilla_topology::policy::DiskLevel;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,7 +40,7 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(700);
 fn penalty(node: &str, map: Option<&ClusterMap>, observed: &Observed) -> u64 {
     let is_up = !observed.stopping && !observed.users_unknown;
     let Some(map) = map.filter(|map| is_up && !map.groups.is_empty()) else { return UNUSABLE };
-    let disk = if observed.disk_full { DISK_FULL } else { 0 };
+    let disk = if observed.disk_full.is_some() { DISK_FULL } else { 0 };
     group_faults(node, map, observed).fold(disk, |penalty, (_, fault)| match fault {
         GroupFault::NoMajority | GroupFault::NoLeader => penalty + GROUP_UNAVAILABLE,
         GroupFault::NotRunning | GroupFault::Behind => penalty | CATCHING_UP,
@@ -94,23 +96,31 @@ struct OtherNode<'m> {
 }
 
 async fn ask<'m>(places: &Places, node: &'m NodeInfo) -> OtherNode<'m> {
-    let penalty = penalty_of(places, &node.name, ASK_TIMEOUT).await;
+    let penalty = probe(places, &node.name, ASK_TIMEOUT).await.map(|answer| answer.penalty);
     OtherNode { name: &node.name, alive: node.alive, penalty }
 }
 
-/// Asks another node for its penalty. `None` if it does not answer.
-pub(super) async fn penalty_of(places: &Places, node: &str, timeout: Duration) -> Option<u64> {
+/// Asks another node for its penalty and its disk. `None` if it does not answer.
+pub(super) async fn probe(places: &Places, node: &str, timeout: Duration) -> Option<ProbeAnswer> {
     let client = places.client(Role::Node, node)?;
     match client.call(Class::Control, kinds::PENALTY, Bytes::new(), timeout).await {
-        Ok(answer) => answer.first_chunk().copied().map(u64::from_be_bytes),
+        Ok(answer) => ProbeAnswer::decode(&answer).ok(),
         // An earlier release counts as faultless, so that an upgrade waits for this node.
-        Err(RpcError::Refused(_)) => Some(0),
+        Err(RpcError::Refused(_)) => Some(ProbeAnswer::default()),
         Err(_) => None,
     }
 }
 
+/// The disk of the node that sent this answer. Releases before 0.5.0 show it only in their penalty.
+pub(super) fn disk_of(answer: ProbeAnswer) -> DiskState {
+    answer.disk.unwrap_or_else(|| match shows_full_disk(answer.penalty) {
+        true => DiskState { level: DiskLevel::BelowReserve, ..DiskState::default() },
+        false => DiskState::default(),
+    })
+}
+
 /// Whether a node with this penalty is known to be below its disk reserve.
-pub(super) fn shows_full_disk(penalty: u64) -> bool {
+fn shows_full_disk(penalty: u64) -> bool {
     penalty != UNUSABLE && penalty & DISK_FULL != 0
 }
 

@@ -340,7 +340,7 @@ fn a_disk_that_fills_up_ends_staging() {
     solo.attempt(&rename);
     solo.step();
     solo.leader.policy.disk = DiskRoom::None;
-    assert!(commit(solo, &rename).contains("limits.disk_reserve"));
+    assert!(commit(solo, &rename).contains("the disk is nearly full"));
     assert_eq!(solo.rows, before);
 }
 

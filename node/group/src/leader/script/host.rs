@@ -131,11 +131,11 @@ impl Commands<'_> {
     }
 
     fn check_policy(&self, command: &Command) -> Result<(), Refusal> {
-        let Err(error) = admit(&self.leader.policy, command) else { return Ok(()) };
+        let Err(error) = self.leader.admit(command) else { return Ok(()) };
         // A full disk allows the removal from one list and refuses the push to the next. Scripts
         // do not expect that, because Redis checks its memory only before the first write.
         let mut with_room: Policy = self.leader.policy;
-        with_room.disk = DiskRoom::Enough;
+        (with_room.disk, with_room.over_size_limit) = (DiskRoom::Enough, false);
         match self.draft.has_writes() && admit(&with_room, command).is_ok() {
             true => Err(Refusal::End(Ok(error))),
             false => Err(Refusal::Error(error)),
