@@ -152,8 +152,9 @@ drain: $(LAB_BUILD) ## stops a node gracefully ROUNDS times and measures the wri
 steady: $(LAB_BUILD) ## runs MINUTES of mixed load at half the maximum, with compactions and restarts; reports p99.9
 	@$(LAB_BINARY) chaos --scenario steady --minutes $(MINUTES) $(LARGE)
 
-disk-full: $(LAB_BUILD) ## fills small disks to their reserve and to the last block (needs root)
-	@$(LAB_BINARY) chaos --scenario disk-full $(if $(SEED),--seed $(SEED))
+disk-full: $(LAB_BUILD) ## fills small disks, with and without a node down and an automatic home (needs root)
+	@first=$(or $(SEED),$$RANDOM); for home in '' --auto; do for seed in $$first $$((first + 1)); do \
+		$(LAB_BINARY) chaos --scenario disk-full $$home --seed $$seed; done; done
 
 power-cut: $(LAB_BUILD) ## cuts the power of all nodes ROUNDS times; synced writes must survive (needs root)
 	@$(LAB_BINARY) chaos --scenario power-cut --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))

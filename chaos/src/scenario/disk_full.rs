@@ -1,391 +1,328 @@
-//! `disk-full`: a disk that is nearly full refuses writes and serves everything else; one that is full
-//! stops its node; and nothing that was acknowledged is lost by either.
+//! `disk-full`: disks of unequal sizes fill up, first with writes and then with another program's
+//! file. No node may exit, no read may fail, and no acknowledged write may be lost. Following the
+//! status must lead back to health, although no disk ever gets space back.
 //!
-//! Each node has a small disk of its own. Part of it is taken away at first (`World::squeeze_disk`), so that
-//! it can be given back later.
+//! The seed chooses the sizes, the order of the nodes that are written through, and the disks that
+//! the other program fills. With an odd seed, one node is down while the writes fill the disks. With
+//! two clusters, the namespace has an automatic home, and the writes follow it.
+
+mod values;
 
 use super::Report;
 use super::trial::{Settings, Trial};
-use super::world::{self, World};
+use super::world::World;
 use crate::checkers::Violation;
-use crate::resp::{Client, RespError, Value};
-use crate::workload::{Bulk, DISK_FULL, text};
-use flotilla_topology::ids::Role;
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use crate::checkers::status_is_true::Health;
+use crate::resp::Client;
+use flotilla_topology::api::LinkOp;
+use rand::rngs::SmallRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{Rng, SeedableRng};
 use std::time::{Duration, Instant};
+use values::{Filler, Readers, SMALL_KEYS, TIMEOUT, WriteOutcome};
 
 const INVARIANT: &str = "disk_full";
-/// The initial free space of each disk.
-const SPACE: u64 = 320 << 20;
-/// Bytes of each value that fills.
-const VALUE_BYTES: usize = 64 << 10;
-/// Values that are written at most until writes are refused: several times what fits.
-const FILL_MAX: u64 = 4 * SPACE / VALUE_BYTES as u64;
-/// The most values written through the other nodes while one disk is full. They must fit there.
-const THROUGH_MAX: u64 = 1600;
-/// How long a command may take.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// How long refusing must last at least.
-const REFUSED_MIN: Duration = Duration::from_secs(5);
-/// How long a node whose disk is full may go on, while others send it what they write.
-const STOPS_WITHIN: Duration = Duration::from_secs(60);
-/// How long all disks stay full. A node that has not exited by then refuses writes.
-const ALL_FULL_FOR: Duration = Duration::from_secs(15);
-/// The number of values that a probe reads, which probably covers all groups.
-const PROBED: usize = 64;
-/// How long a node may act on a stale free-space figure. It checks every second.
-const LOOKS_WITHIN: Duration = Duration::from_secs(3);
+/// The space above the reserve of a cluster's three disks, in MiB, and what a seed may add.
+const ROOM_MIB: [u64; 3] = [150, 240, 300];
+const ROOM_JITTER_MIB: u64 = 40;
+/// What the second cluster's disks have more. It goes on writing after the first is full.
+const SECOND_CLUSTER_MIB: u64 = 130;
+/// Connections that write through one node.
+const WRITERS: usize = 16;
+/// The disks are full once no node has accepted a write for this long, which outlasts a takeover.
+const REFUSED_MIN: Duration = Duration::from_secs(15);
+/// How long the status must stay healthy.
+const HEALTHY_MIN: Duration = Duration::from_secs(8);
+/// How long filling the disks, or recovering from it, may take.
+const PHASE_MAX: Duration = Duration::from_secs(600);
+/// What is stored when the other program takes the rest: enough to win back the reserve.
+const STORED_BYTES_MIN: u64 = 110 << 20;
+/// The operator deletes in this many rounds, and waits this long after each for the status to clear.
+const DELETE_ROUNDS: usize = 3;
+const DELETE_WAIT: Duration = Duration::from_secs(20);
+/// Keys in one `DEL`.
+const DELETE_KEYS: usize = 64;
 /// The polling interval.
-const PERIOD: Duration = Duration::from_millis(100);
+const PERIOD: Duration = Duration::from_millis(250);
 
-/// Fills disks from inside and from outside, and gives them back.
+/// Fills disks from inside and from outside.
 pub async fn disk_full(world: &dyn World, seed: u64, settings: &Settings) -> Report {
-    let mut trial = Trial::begin(world, "disk-full", seed, settings).await;
-    let Some(cluster) = trial.cluster_of_three() else { return trial.finish().await };
-    let nodes = world::of_role(&world.members(), Role::Node, std::slice::from_ref(&cluster));
-    let filler = Filler::new(format!("fill:{}", trial.mark));
-    trial.fill_disks(&cluster, &nodes, &filler).await;
-    if trial.is_sound() {
-        trial.read_filled(&cluster, &filler).await;
+    let has_home = super::world::clusters(&world.members()).len() > 1;
+    let name = if has_home { "disk-full --auto" } else { "disk-full" };
+    let mut trial = Trial::idle(world, name, seed, settings).await;
+    // The recorded clients write to every cluster, which a home does not allow.
+    if !has_home {
+        trial.start_loads().await;
     }
-    for node in &nodes {
-        trial.squeeze(node, None);
+    if let Err(what) = Filling::run(&mut trial).await {
+        trial.violation(Violation { invariant: INVARIANT, what });
     }
     trial.finish().await
 }
 
-/// The outcome of a write.
-#[derive(Debug, PartialEq, Eq)]
-enum Said {
-    Done,
-    /// Refused because the disk is nearly full, with the error text.
-    Full(String),
-    /// Any other failure, including an unknown outcome.
-    Other(String),
+#[derive(Clone)]
+struct Node {
+    name: String,
+    address: String,
 }
 
-fn understood(reply: Result<Value, RespError>) -> Said {
-    match reply {
-        Ok(Value::Error(error)) => {
-            let line = String::from_utf8_lossy(&error).into_owned();
-            if line.starts_with(DISK_FULL) { Said::Full(line) } else { Said::Other(line) }
-        }
-        Ok(_) => Said::Done,
-        Err(error) => Said::Other(error.to_string()),
-    }
-}
-
-/// A node that is written through, and whose disk is sampled.
-#[derive(Clone, Copy)]
-struct Node<'a> {
-    world: &'a dyn World,
-    name: &'a str,
-    address: &'a str,
-}
-
-impl Node<'_> {
+impl Node {
     async fn connect(&self) -> Result<Client, String> {
-        Client::connect(self.address, PATIENCE).await.map_err(told)
+        let connected = Client::connect(&self.address, TIMEOUT).await;
+        connected.map_err(|error| format!("{}: {error}", self.name))
     }
 }
 
-fn told(error: RespError) -> String {
-    error.to_string()
+struct Filling<'t, 'w> {
+    trial: &'t mut Trial<'w>,
+    rng: SmallRng,
+    /// The nodes of each cluster, from the smallest disk to the largest. The home is first.
+    clusters: Vec<(String, Vec<Node>)>,
+    down: Option<Node>,
+    filler: Filler,
+    small_prefix: String,
+    readers: Readers,
 }
 
-/// Writes large values, each once, and remembers which were acknowledged.
-struct Filler {
-    prefix: String,
-    next: AtomicU64,
-    acked: Mutex<BTreeSet<u64>>,
-}
-
-impl Filler {
-    fn new(prefix: String) -> Filler {
-        Filler { prefix, next: AtomicU64::new(0), acked: Mutex::default() }
-    }
-
-    fn key(&self, number: u64) -> String {
-        format!("{}:{number}", self.prefix)
-    }
-
-    async fn write(&self, client: &mut Client) -> Said {
-        let number = self.next.fetch_add(1, Relaxed);
-        let value = text(number, VALUE_BYTES);
-        let said = understood(client.call(&["SET", &self.key(number), &value]).await);
-        if said == Said::Done {
-            self.acked.lock().insert(number);
+impl Filling<'_, '_> {
+    async fn run(trial: &mut Trial<'_>) -> Result<(), String> {
+        let mut rng = SmallRng::seed_from_u64(trial.report.seed);
+        let mut clusters = Vec::new();
+        for cluster in trial.clusters() {
+            let nodes = trial.nodes_of(&cluster).into_iter();
+            let mut nodes: Vec<_> = nodes.map(|(name, address)| Node { name, address }).collect();
+            nodes.shuffle(&mut rng);
+            clusters.push((cluster, nodes));
         }
-        said
-    }
-
-    /// Writes through one node until it refuses for lack of space, and returns that error. The node
-    /// must refuse as soon as it can know that less than its reserve is free.
-    async fn until_refused(&self, node: Node<'_>, patience: Duration) -> Result<String, String> {
-        let address = node.address;
-        let deadline = Instant::now() + patience;
-        let reserve = node.connect().await?.setting("disk-reserve").await.map_err(told)?;
-        let mut last = "nothing was written".to_owned();
-        let (mut client, mut had_enough) = (None, Instant::now());
-        while Instant::now() < deadline && self.next.load(Relaxed) < FILL_MAX {
-            let mut line: Client = match client.take() {
-                Some(line) => line,
-                None => node.connect().await?,
-            };
-            let free = node.world.disk_free(node.name).map_err(|error| error.to_string())?;
-            if free >= reserve {
-                had_enough = Instant::now();
-            }
-            // Measured before sending, because a correctly accepted write may be slow.
-            let age = had_enough.elapsed();
-            match self.write(&mut line).await {
-                Said::Full(line) => return Ok(line),
-                Said::Done if age > LOOKS_WITHIN => {
-                    return Err(format!(
-                        "{address} still accepts writes with {free} bytes free, {age:.1?} after \
-                         dropping below its disk reserve"
-                    ));
-                }
-                Said::Done => client = Some(line),
-                Said::Other(why) => last = why,
-            }
+        let (home, small_prefix) = (trial.clusters()[0].clone(), format!("small:{}", trial.mark));
+        let set =
+            |number| vec!["SET".to_owned(), format!("{small_prefix}:{number}"), "v".to_owned()];
+        trial.bulk(&home).write(0..SMALL_KEYS, set).await?;
+        let readers = Readers::start(&trial.addresses[&home], &small_prefix);
+        let filler = Filler::new(format!("fill:{}", trial.mark));
+        let mut filling =
+            Filling { trial, rng, clusters, down: None, filler, small_prefix, readers };
+        let outcome = filling.phases().await;
+        let (served, failed) = filling.readers.results();
+        filling.log(format!("{served} reads were served meanwhile"));
+        for what in failed {
+            filling.trial.violation(Violation { invariant: INVARIANT, what });
         }
-        let written = self.next.load(Relaxed);
-        Err(format!(
-            "{address} never refused a write, after {written} values in total; last error: {last}"
-        ))
+        outcome
     }
 
-    fn acked(&self) -> u64 {
-        self.acked.lock().len() as u64
-    }
-}
+    async fn phases(&mut self) -> Result<(), String> {
+        self.size_disks().await?;
+        if self.trial.report.seed % 2 == 1 {
+            let node = self.clusters[0].1.choose(&mut self.rng).cloned().ok_or("no node")?;
+            self.kill(node).await?;
+        }
+        self.fill(u64::MAX).await?;
+        self.follow_status().await?;
 
-impl Trial<'_> {
-    fn broken(&mut self, what: String) {
-        self.violation(Violation { invariant: INVARIANT, what });
+        self.fill(STORED_BYTES_MIN).await?;
+        let (mut victims, count) = (self.clusters[0].1.clone(), self.rng.random_range(1..=3));
+        victims.shuffle(&mut self.rng);
+        victims.truncate(count);
+        for node in &victims {
+            self.trial.world.squeeze_disk(&node.name, Some(0)).map_err(|it| format!("{it:#}"))?;
+            self.log(format!("another program fills the disk of {}", node.name));
+        }
+        self.fill(self.filler.stored_bytes() + (16 << 20)).await?;
+        self.kill(victims[0].clone()).await?;
+        self.trial.world.squeeze_disk(&victims[0].name, Some(0)).map_err(|it| format!("{it:#}"))?;
+        self.follow_status().await
     }
 
-    fn squeeze(&mut self, node: &str, leave: Option<u64>) {
-        let done = self.world.squeeze_disk(node, leave);
-        self.done(done);
-    }
-
-    fn free(&self, nodes: &[String]) -> String {
-        let each = nodes.iter().map(|node| match self.world.disk_free(node) {
-            Ok(bytes) => format!("{node} {} MiB", bytes >> 20),
-            Err(error) => format!("{node} {error}"),
+    /// Adds a line to the event log, with the space that no file takes on each disk.
+    fn log(&mut self, what: String) {
+        let nodes = self.clusters.iter().flat_map(|(_, nodes)| nodes);
+        let free = nodes.map(|node| {
+            format!("{} {}", node.name, self.trial.world.disk_free(&node.name).unwrap_or(0) >> 20)
         });
-        each.collect::<Vec<_>>().join(", ")
+        let free = free.collect::<Vec<_>>().join(", ");
+        self.trial.tell(format!("{what} (MiB unallocated: {free})"));
     }
 
-    async fn fill_disks(&mut self, cluster: &str, nodes: &[String], filler: &Filler) {
-        for node in nodes {
-            self.squeeze(node, Some(SPACE));
-        }
-        self.tell(format!("small disks; free: {}", self.free(nodes)));
-        self.reserve(cluster, nodes, filler).await;
-        self.tell("release the space withheld from the disks");
-        for node in nodes {
-            self.squeeze(node, None);
-        }
-        self.more_writes(&[cluster.to_owned()], self.settings.writes).await;
-        self.tell(format!("writes resumed; free: {}", self.free(nodes)));
-        if !self.is_sound() {
-            return;
-        }
-        let victim = match self.world.leader(cluster).await {
-            Ok(leader) => leader,
-            Err(error) => return self.violated(format!("{error:#}")),
-        };
-        self.fill_from_outside(cluster, &[victim], nodes, filler).await;
-        if self.is_sound() {
-            self.fill_from_outside(cluster, nodes, nodes, filler).await;
-        }
+    fn running(&self) -> Vec<Node> {
+        let nodes = self.clusters.iter().flat_map(|(_, nodes)| nodes);
+        let is_up = |node: &&Node| self.down.as_ref().is_none_or(|down| down.name != node.name);
+        nodes.filter(is_up).cloned().collect()
     }
 
-    /// Up to the reserve: writes are refused, and everything else goes on.
-    async fn reserve(&mut self, cluster: &str, nodes: &[String], filler: &Filler) {
-        let addresses = self.addresses[cluster].clone();
-        let began = Instant::now();
-        let patience = self.settings.patience * 4;
-        let world = self.world;
-        let all = nodes.iter().zip(&addresses).map(|(name, address)| Node { world, name, address });
-        let all: Vec<Node<'_>> = all.collect();
-        let fills = all.iter().map(|node| filler.until_refused(*node, patience));
-        let said = futures::future::join_all(fills).await;
-        for (node, said) in nodes.iter().zip(&said) {
-            match said {
-                Ok(line) => self.tell(format!("{node} refuses writes: {line}")),
-                Err(why) => self.broken(why.clone()),
-            }
-        }
-        let (mib, took) = ((filler.acked() * VALUE_BYTES as u64) >> 20, began.elapsed());
-        self.tell(format!("{mib} MiB written in {took:.1?}; free: {}", self.free(nodes)));
-        if !self.is_sound() {
-            return;
-        }
-        let until = Instant::now() + REFUSED_MIN.max(self.settings.fault);
-        self.probe(&all, filler).await;
-        // Raft goes on: groups elect other leaders, who serve reads.
-        match self.world.leader(cluster).await {
-            Err(error) => self.violated(format!("{error:#}")),
-            Ok(leader) => {
-                self.tell(format!("kill -9 {leader}"));
-                let killed = self.world.kill(&leader).await;
-                self.done(killed);
-                let others = all.iter().copied().filter(|node| node.name != leader);
-                self.probe(&others.collect::<Vec<_>>(), filler).await;
-                self.restart(&leader).await;
-                self.settle().await;
-            }
-        }
-        tokio::time::sleep_until(until.into()).await;
-        self.probe(&all, filler).await;
-        self.tell(format!("writes still refused; free: {}", self.free(nodes)));
-        self.expect_deaths(&[]);
+    fn check_no_exit(&self) -> Result<(), String> {
+        let deaths = self.trial.world.unexpected_deaths();
+        if deaths.is_empty() { Ok(()) } else { Err(deaths.join("; ")) }
     }
 
-    /// Each node must serve reads, and refuse writes before its disk is full. The outcome of
-    /// deletes goes to the event log.
-    async fn probe(&mut self, nodes: &[Node<'_>], filler: &Filler) {
-        let numbers: Vec<u64> = filler.acked.lock().iter().copied().take(PROBED).collect();
-        if numbers.is_empty() {
-            return self.broken("nothing was written".to_owned());
-        }
-        for node in nodes {
-            match ask(*node, filler, &numbers).await {
-                Ok(line) => self.tell(format!("{}: {line}", node.name)),
-                Err(why) => self.broken(format!("{}: {why}", node.name)),
+    async fn size_disks(&mut self) -> Result<(), String> {
+        for (extra, (_, nodes)) in [0, SECOND_CLUSTER_MIB].into_iter().zip(&self.clusters) {
+            for (room, node) in ROOM_MIB.into_iter().zip(nodes) {
+                // A node's ballast holds about half of its reserve.
+                let reserve = node.connect().await?.setting("disk-reserve").await;
+                let room = room + extra + self.rng.random_range(0..ROOM_JITTER_MIB);
+                let leave = reserve.map_err(|it| it.to_string())? / 2 + (room << 20);
+                let sized = self.trial.world.squeeze_disk(&node.name, Some(leave));
+                sized.map_err(|error| format!("{error:#}"))?;
             }
         }
+        self.log("small disks".to_owned());
+        Ok(())
     }
 
-    /// Disks are filled to the last block while values are written through the other nodes, or through all
-    /// when there are none: the nodes stop, or do not write. Then they get their space back.
-    async fn fill_from_outside(
-        &mut self,
-        cluster: &str,
-        victims: &[String],
-        nodes: &[String],
-        filler: &Filler,
-    ) {
-        self.tell(format!("fill the disks of {} from outside", victims.join(" ")));
-        let mut through = self.addresses[cluster].clone();
-        if victims.len() < nodes.len() {
-            let mut all = nodes.iter();
-            through.retain(|_| !all.next().is_some_and(|node| victims.contains(node)));
-        }
-        let (mut dead, began) = (BTreeSet::new(), Instant::now());
-        let (before, end) = (filler.acked(), filler.next.load(Relaxed) + THROUGH_MAX);
-        let patience = if victims.len() < nodes.len() { STOPS_WITHIN } else { ALL_FULL_FOR };
-        while dead.len() < victims.len() && began.elapsed() < patience {
-            for node in victims {
-                self.squeeze(node, Some(0));
+    async fn kill(&mut self, node: Node) -> Result<(), String> {
+        self.readers.expect_up(&node.address, false);
+        self.trial.world.kill(&node.name).await.map_err(|error| format!("{error:#}"))?;
+        self.log(format!("kill -9 {}", node.name));
+        self.down = Some(node);
+        Ok(())
+    }
+
+    /// Starts the node that is down, and waits until it serves reads.
+    async fn restart(&mut self) -> Result<(), String> {
+        let Some(node) = self.down.take() else { return Ok(()) };
+        self.trial.world.restart(&node.name).await.map_err(|error| format!("{error:#}"))?;
+        let deadline = Instant::now() + self.trial.settings.patience;
+        while let Err(why) = values::read(&node.address, &self.small_prefix, 0).await {
+            self.check_no_exit()?;
+            if Instant::now() > deadline {
+                return Err(format!("{} serves no reads after its restart: {why}", node.name));
             }
-            if filler.next.load(Relaxed) < end {
-                for address in &through {
-                    if let Ok(mut client) = Client::connect(address, PATIENCE).await {
-                        filler.write(&mut client).await;
+            tokio::time::sleep(PERIOD).await;
+        }
+        self.readers.expect_up(&node.address, true);
+        self.log(format!("{} has started, and serves reads", node.name));
+        Ok(())
+    }
+
+    /// Writes through one node after the other, each until it refuses, until `bytes` are stored or
+    /// all nodes keep refusing.
+    async fn fill(&mut self, bytes: u64) -> Result<(), String> {
+        let (began, mut accepted) = (Instant::now(), Instant::now());
+        let mut refusal = String::new();
+        while self.filler.stored_bytes() < bytes && accepted.elapsed() < REFUSED_MIN {
+            let (before, mut nodes) = (self.filler.stored_bytes(), self.running());
+            nodes.shuffle(&mut self.rng);
+            for node in &nodes {
+                let writers = (0..WRITERS).map(|_| write_until_refused(&self.filler, node, bytes));
+                for outcome in futures::future::join_all(writers).await {
+                    if let WriteOutcome::Full(line) = outcome? {
+                        refusal = line;
                     }
                 }
-            } else {
+                self.check_no_exit()?;
+            }
+            if self.filler.stored_bytes() > before {
+                accepted = Instant::now();
+            }
+            if began.elapsed() > PHASE_MAX {
+                return Err(format!("writes are still accepted after {PHASE_MAX:?}"));
+            }
+            tokio::time::sleep(PERIOD).await;
+        }
+        self.log(format!("{} MiB are stored; {refusal}", self.filler.stored_bytes() >> 20));
+        if self.filler.stored_bytes() < bytes && refusal.is_empty() {
+            return Err("writes stopped without an error that names a disk".to_owned());
+        }
+        Ok(())
+    }
+
+    /// The problems of each cluster that has any.
+    async fn problems(&self) -> Result<Vec<(String, String)>, String> {
+        let status = self.trial.world.status_source().ok_or("this world has no status")?;
+        let mut problems = Vec::new();
+        for (cluster, _) in &self.clusters {
+            if let Health::Problem(text) = status(cluster).await {
+                problems.push((cluster.clone(), text));
+            }
+        }
+        Ok(problems)
+    }
+
+    /// Does what the status says until it is healthy, and checks all values.
+    async fn follow_status(&mut self) -> Result<(), String> {
+        let (began, mut stored) = (Instant::now(), self.filler.stored());
+        stored.shuffle(&mut self.rng);
+        let mut rounds = stored.chunks(stored.len().div_ceil(DELETE_ROUNDS).max(1));
+        // A delete must work before the node that is down returns.
+        if self.trial.report.seed % 2 == 1 {
+            self.delete(&stored[..stored.len().min(DELETE_KEYS)]).await?;
+        }
+        self.restart().await?;
+        let (mut due, mut healthy_since) = (Instant::now(), None);
+        // A node that has just started may yet run out of space while it catches up.
+        while healthy_since.is_none_or(|since: Instant| since.elapsed() < HEALTHY_MIN) {
+            self.check_no_exit()?;
+            let problems = self.problems().await?;
+            healthy_since = problems.is_empty().then(|| healthy_since.unwrap_or_else(Instant::now));
+            if problems.iter().any(|(_, text)| text.contains("force-recover")) {
+                return Err(format!("the status offers a forced recovery: {problems:?}"));
+            }
+            if began.elapsed() > PHASE_MAX {
+                return Err(format!("the status is not healthy after {PHASE_MAX:?}: {problems:?}"));
+            }
+            if Instant::now() >= due && problems.iter().any(|(_, text)| text.contains("disk")) {
+                self.log(format!("status: {problems:?}"));
+                if let Some(numbers) = rounds.next() {
+                    self.delete(numbers).await?;
+                }
+                for (cluster, _) in problems.iter().filter(|it| it.1.contains("link merge")) {
+                    let peers = self.clusters.iter().filter(|(peer, _)| peer != cluster);
+                    for peer in peers.map(|(peer, _)| peer.clone()).collect::<Vec<_>>() {
+                        self.trial.operate(cluster, &peer, LinkOp::Merge).await;
+                    }
+                }
+                due = Instant::now() + DELETE_WAIT;
+            }
+            tokio::time::sleep(PERIOD).await;
+        }
+        self.log(format!("healthy with {} MiB stored", self.filler.stored_bytes() >> 20));
+        for (cluster, _) in self.clusters.clone() {
+            for what in self.filler.check(&self.trial.addresses[&cluster]).await? {
+                let what = format!("{cluster}: {what}");
+                self.trial.violation(Violation { invariant: INVARIANT, what });
+            }
+        }
+        self.trial.more_writes(&self.trial.clusters(), self.trial.settings.writes).await;
+        Ok(())
+    }
+
+    /// Deletes values through any node of the home.
+    async fn delete(&mut self, numbers: &[u64]) -> Result<(), String> {
+        let mut nodes = self.running();
+        nodes.shuffle(&mut self.rng);
+        let (mut through, deadline) = (0, Instant::now() + self.trial.settings.patience);
+        for some in numbers.chunks(DELETE_KEYS) {
+            loop {
+                let node = &nodes[through % nodes.len()];
+                match self.filler.delete(&mut node.connect().await?, some).await {
+                    WriteOutcome::Done => break,
+                    failed
+                        if Instant::now() > deadline || matches!(failed, WriteOutcome::Full(_)) =>
+                    {
+                        return Err(format!("{} does not delete: {failed:?}", node.name));
+                    }
+                    _ => through += 1,
+                }
                 tokio::time::sleep(PERIOD).await;
             }
-            dead.extend(self.expect_deaths(victims));
         }
-        let written = filler.acked() - before;
-        self.tell(format!(
-            "{} of {} nodes stopped within {:.1?}, {written} values were acknowledged meanwhile; free: {}",
-            dead.len(),
-            victims.len(),
-            began.elapsed(),
-            self.free(nodes)
-        ));
-        if victims.len() < nodes.len() {
-            if dead.len() < victims.len() {
-                self.broken(format!("a full disk did not stop {}", victims.join(" ")));
-            }
-            self.more_writes(&[cluster.to_owned()], self.settings.writes).await;
-        }
-        for node in victims {
-            self.squeeze(node, None);
-        }
-        // Writes in flight may have made more nodes exit.
-        dead.extend(self.expect_deaths(victims));
-        for node in &dead {
-            self.restart(node).await;
-        }
-        self.settle().await;
-        self.more_writes(&[cluster.to_owned()], self.settings.writes).await;
-        self.tell(format!("writes resumed on all nodes; free: {}", self.free(nodes)));
-    }
-
-    /// The processes in `may` that have exited since the last call. Any other exit is a violation.
-    fn expect_deaths(&mut self, may: &[String]) -> Vec<String> {
-        let mut found = Vec::new();
-        for death in self.world.unexpected_deaths() {
-            match world::who_died(&death, may) {
-                Some(name) => {
-                    found.push(name.clone());
-                    self.tell(death);
-                }
-                None => self.violated(death),
-            }
-        }
-        found
-    }
-
-    /// Everything that was acknowledged must be there.
-    async fn read_filled(&mut self, cluster: &str, filler: &Filler) {
-        let acked = filler.acked.lock().clone();
-        let bulk = Bulk::new(&self.addresses[cluster], self.settings.patience).sized(VALUE_BYTES);
-        let get = |number| vec!["GET".to_owned(), filler.key(number)];
-        let judge = |number: u64, reply: &Value| {
-            let right = !acked.contains(&number) || reply.text() == Some(text(number, VALUE_BYTES));
-            (!right).then(|| format!("value {number} was acknowledged but is missing"))
-        };
-        match bulk.each(0..filler.next.load(Relaxed), get, judge).await {
-            Ok(complaints) => complaints.into_iter().for_each(|what| self.broken(what)),
-            Err(why) => self.violated(why),
-        }
-        self.tell(format!("checked all {} acknowledged large values", acked.len()));
+        self.log(format!("deleted {} MiB", (numbers.len() * values::VALUE_BYTES) >> 20));
+        Ok(())
     }
 }
 
-/// What one node says to reads, to writes and to a delete, while its disk is nearly full.
-async fn ask(node: Node<'_>, filler: &Filler, numbers: &[u64]) -> Result<String, String> {
+/// Writes through a node until a write fails or `bytes` are stored. Returns the last outcome.
+async fn write_until_refused(
+    filler: &Filler,
+    node: &Node,
+    bytes: u64,
+) -> Result<WriteOutcome, String> {
     let mut client = node.connect().await?;
-    for number in numbers {
-        let read = client.call(&["GET", &filler.key(*number)]).await.map_err(told)?;
-        if read.text() != Some(text(*number, VALUE_BYTES)) {
-            let read: String = format!("{read:?}").chars().take(80).collect();
-            return Err(format!("an acknowledged value reads back as {read}"));
+    loop {
+        let outcome = filler.write(&mut client).await;
+        if outcome != WriteOutcome::Done || filler.stored_bytes() >= bytes {
+            return Ok(outcome);
         }
-    }
-    // A compaction may have freed more than the reserve: then it takes some more until writes are refused.
-    filler.until_refused(node, PATIENCE).await?;
-    let delete = client.call(&["DEL", &format!("{}:none", filler.prefix)]).await;
-    let delete = match understood(delete) {
-        Said::Full(_) => "refused".to_owned(),
-        said => format!("{said:?}"),
-    };
-    let count = numbers.len();
-    Ok(format!("{count} reads served, writes refused, DEL: {delete}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn refusals_for_lack_of_disk_are_told_from_others() {
-        let error = |line: &str| Ok(Value::Error(line.to_owned().into()));
-        let full = "ERR the disk is nearly full: writes are refused";
-        assert_eq!(understood(error(full)), Said::Full(full.to_owned()));
-        assert_eq!(understood(error("TRYAGAIN no")), Said::Other("TRYAGAIN no".to_owned()));
-        assert_eq!(understood(Ok(Value::Int(0))), Said::Done);
     }
 }

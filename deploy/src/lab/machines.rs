@@ -95,22 +95,26 @@ impl Machines for Fleet {
     }
 
     fn rejoin<'a>(&'a self, cluster: &'a str) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let (state, log) = (save_state(self)?, self.log_file("link-rejoin"));
-            let output = File::options().create(true).append(true).open(&log)?;
-            let mut command = tokio::process::Command::new(fleet::program(&self.layout)?);
-            command.args(["link", "rejoin", cluster, "--state"]).arg(&state).kill_on_drop(true);
-            command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-            let status = command.status().await.context("cannot run `link rejoin`")?;
-            ensure!(
-                status.success(),
-                "`link rejoin {cluster}` failed ({status}): {}; its output is in {}",
-                last_lines(&log, COMMAND_LINES),
-                log.display()
-            );
-            Ok(())
-        })
+        Box::pin(async move { run_tool(self, &["link", "rejoin", cluster]).await })
     }
+}
+
+/// Runs an operator's command, which must succeed. Dropping the future kills it.
+pub async fn run_tool(fleet: &Fleet, words: &[&str]) -> Result<()> {
+    let line = words.join(" ");
+    let (state, log) = (save_state(fleet)?, fleet.log_file(&words[..words.len().min(2)].join("-")));
+    let output = File::options().create(true).append(true).open(&log)?;
+    let mut command = tokio::process::Command::new(fleet::program(&fleet.layout)?);
+    command.args(words).arg("--state").arg(&state).kill_on_drop(true);
+    command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+    let status = command.status().await.with_context(|| format!("cannot run `{line}`"))?;
+    ensure!(
+        status.success(),
+        "`{line}` failed ({status}): {}; its output is in {}",
+        last_lines(&log, COMMAND_LINES),
+        log.display()
+    );
+    Ok(())
 }
 
 fn last_lines(log: &Path, count: usize) -> String {

@@ -91,7 +91,8 @@ pub struct ChaosArgs {
     /// `drill` disturbs a failover or another procedure, and follows the remedies of `status`.
     #[arg(long)]
     scenario: Option<String>,
-    /// In drill, lose an automatic home and bring it back, with no operator command.
+    /// In drill, lose an automatic home and bring it back, with no operator command. In disk-full,
+    /// fill the disks of an automatic home and of its standby.
     #[arg(long)]
     auto: bool,
     /// In drill, damage a disk, syncer, PD, witness or link. Implies --auto. Needs strace.
@@ -354,7 +355,7 @@ pub fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
     let ChaosArgs { auto, damage, tools, repairs, .. } = args;
     let flags = [("auto", auto), ("damage", damage), ("tools", tools), ("repairs", repairs)];
     for (flag, is_set) in flags {
-        if is_set && !args.is(DRILL) {
+        if is_set && !args.is(DRILL) && (flag, args.one()) != ("auto", Some(One::DiskFull)) {
             return Err(Exit::usage(format!("--{flag} applies only to --scenario drill")));
         }
     }
@@ -387,6 +388,12 @@ async fn hunt(args: &ChaosArgs, wanted: Option<Scenario>, dir: &Path) -> anyhow:
     }
     println!("starting the clusters; seed {seed}, logs in {}", dir.join("logs").display());
     let mut world = DemoWorld::start(args.wish(), args.rtt, dir).await?;
+    if args.auto
+        && let Err(error) = super::machines::run_tool(&world.fleet, &one::MAKE_HOME).await
+    {
+        world.fleet.stop().await;
+        return Err(error);
+    }
     if args.is_long() {
         world.verify_patience = LONG_VERIFY;
     }

@@ -18,8 +18,12 @@ const STEADY_MINUTES: u64 = 30;
 const STEADY_MEMORY: u64 = 512 << 20;
 /// Each node's disk size in `disk-full` (which fills part of it) and `power-cut`, and the node's
 /// reserve. The reserve covers compaction output and the seconds until low space is noticed.
-const DISK: u64 = 768 << 20;
+const DISK: u64 = 896 << 20;
 const DISK_RESERVE: u64 = 128 << 20;
+/// The clusters of `disk-full --auto`, and the command that makes the first one the home.
+const REGIONS: [&str; 2] = ["east", "west"];
+pub(super) const MAKE_HOME: [&str; 7] =
+    ["namespace", "home", "default", REGIONS[0], "--auto", "--wait-regions", "1"];
 /// Memory of a node in `flood` for caches, buffers and logs; clients have a limit of their own.
 const FLOOD_MEMORY: u64 = 128 << 20;
 /// How long clients flood: longer than a node waits for one that takes nothing of a reply (60 s).
@@ -74,7 +78,9 @@ impl One {
             One::Flood => Make { memory: Some(FLOOD_MEMORY), ..usual },
         };
         let (program, overrides) = (args.program.clone(), args.overrides.clone());
-        Wish { datacenters: vec!["one".to_owned()], make, program, overrides, ..Wish::default() }
+        let names = if args.auto { &REGIONS[..] } else { &["one"] };
+        let datacenters = names.iter().map(|name| (*name).to_owned()).collect();
+        Wish { datacenters, witness: args.auto, make, program, overrides, ..Wish::default() }
     }
 
     pub(super) async fn run(
