@@ -8,7 +8,7 @@
 //!   pads the last with zeros, which is safe because the engine only appends. It never extends the
 //!   file.
 //! * Each sync advances the high-water mark (`mark`) before it returns.
-//! * An append that finds the disk full is repeated at the same offset, with space from the ballast
+//! * A write that finds the disk full is repeated at the same offset, with space from the ballast
 //!   or after a wait. Unlike a failed sync, it leaves no doubt about what the file holds.
 //!
 //! Reads use the page cache for its read-ahead; the kernel invalidates the pages that a direct
@@ -46,7 +46,7 @@ const SMALL_BYTES_MAX: usize = AHEAD_BYTES / 16;
 /// the same moment.
 const DELETE_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often an append that waits for disk space is repeated.
+/// How often a write that waits for disk space is repeated.
 const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The log engine over these files.
@@ -71,7 +71,8 @@ fn is_of_append_queue(path: &Path) -> bool {
     FileId::of(path).is_some_and(|file| file.queue == Queue::Append)
 }
 
-/// Runs a write to a log file. Only appends get more space: copying old entries can be put off.
+/// Runs a write to a log file, and repeats it while the disk is full. The engine would panic if a
+/// copy of old entries failed.
 fn with_space<T>(
     path: &Path,
     waits: &AtomicBool,
@@ -80,11 +81,7 @@ fn with_space<T>(
     let is_full = |written: &io::Result<T>| {
         written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
     };
-    let mut written = write();
-    if !is_full(&written) || !is_of_append_queue(path) {
-        return written;
-    }
-    written = with_room(path, &mut write);
+    let mut written = with_room(path, &mut write);
     if is_full(&written) && waits.load(Ordering::Relaxed) {
         tracing::error!("the disk is full: the log waits for space, and nothing is lost");
     }
@@ -396,20 +393,19 @@ mod tests {
     }
 
     #[test]
-    fn an_append_waits_for_space_until_waiting_is_turned_off() {
-        let attempts = |queue, waits_until: u32| {
-            let path = FileId { queue, number: 1 }.path(Path::new("/no/such/directory"));
+    fn a_write_waits_for_space_until_waiting_is_turned_off() {
+        let attempts = |waits_until: u32| {
+            let path = Path::new("/no/such/directory/1.raftlog");
             let (waits, mut attempts) = (AtomicBool::new(true), 0);
-            let written = with_space(&path, &waits, || {
+            let written = with_space(path, &waits, || {
                 attempts += 1;
                 waits.store(attempts < waits_until, Ordering::Relaxed);
                 if attempts < 4 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
             });
             (attempts, written.is_ok())
         };
-        assert_eq!(attempts(Queue::Append, 9), (4, true));
-        assert_eq!(attempts(Queue::Append, 3), (3, false));
-        assert_eq!(attempts(Queue::Rewrite, 9), (1, false));
+        assert_eq!(attempts(9), (4, true));
+        assert_eq!(attempts(3), (3, false));
     }
 
     #[test]
