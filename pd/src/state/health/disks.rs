@@ -165,24 +165,23 @@ impl State {
             return format!("lower `limits.disk_reserve`, which exceeds the disk's {total}");
         }
         let (wanted, other) = (space.lacking_with_margin(), disk.other_bytes());
-        let others_suffice = other >= space.lacking();
-        let to_delete = space.to_delete().filter(|_| !others_suffice || other <= disk.stored_bytes);
-        let Some(bytes) = to_delete else {
-            return match others_suffice {
-                true => format!(
-                    "free about {} of the {} that other files take on that disk",
-                    format_size(wanted.min(other)),
-                    format_size(other)
-                ),
-                false => format!("add about {} of disk space", format_size(wanted)),
-            };
+        let free_others = (other >= space.lacking()).then(|| {
+            let [wanted, other] = [wanted.min(other), other].map(format_size);
+            format!("free about {wanted} of the {other} that other files take on that disk")
+        });
+        let Some(bytes) = space.to_delete() else {
+            return free_others
+                .unwrap_or_else(|| format!("add about {} of disk space", format_size(wanted)));
         };
+        // The other files may not be the operator's to delete.
+        let first = free_others.filter(|_| other > disk.stored_bytes).map(|it| it + ", or ");
         // The margin also makes the deletion large enough for the node to compact it at once.
         let bytes = format_size(bytes.saturating_add(space.margin()));
         let largest =
             self.largest_namespace(node).map(|it| format!(" (the largest there is `{it}`)"));
         format!(
-            "delete about {bytes} of keys in its groups, or drop a namespace{}",
+            "{}delete about {bytes} of keys in its groups, or drop a namespace{}",
+            first.unwrap_or_default(),
             largest.unwrap_or_default()
         )
     }

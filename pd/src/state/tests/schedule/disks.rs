@@ -179,7 +179,10 @@ fn stopped_replicas_that_fit_only_together_are_rebuilt_once_after_the_advised_de
     cluster.stop_replicas("a3");
     cluster.assert_nothing_moves();
     let problem = cluster.only_problem();
-    assert_says(&problem, &["replicas of 8 groups", "have stopped", "delete about 29.", "`default`"]);
+    assert_says(
+        &problem,
+        &["replicas of 8 groups", "have stopped", "delete about 29.", "`default`"],
+    );
     assert_eq!(cluster.world.state.health().unready_replicas.len(), 8);
     assert_eq!(cluster.world.state.under_replicated(), 8);
 
@@ -297,8 +300,8 @@ fn the_remedy_depends_on_what_fills_the_disk() {
         "node `a1` refuses writes because its disk is nearly full"
     );
     let others = problem(281, 200, RESERVE);
-    assert_says(&others, &["of the 200.0 GiB that other files take"]);
-    assert!(!others.contains("delete"), "{others}");
+    assert_says(&others, &["of the 200.0 GiB that other files take on that disk, or delete about"]);
+    assert!(!own.contains("other files"), "{own}");
     assert_says(&problem(91, 10, 100 * GIB), &["lower `limits.disk_reserve`"]);
     assert_eq!(cluster.world.state.status().facts.disks["a2"].stored_bytes, 80 * GIB);
 }
