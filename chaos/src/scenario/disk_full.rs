@@ -98,7 +98,13 @@ impl Filling<'_, '_> {
         let set =
             |number| vec!["SET".to_owned(), format!("{small_prefix}:{number}"), "v".to_owned()];
         trial.bulk(&home).write(0..SMALL_KEYS, set).await?;
-        let readers = Readers::start(&trial.addresses[&home], &small_prefix);
+        let addresses: Vec<_> = trial.addresses.values().flatten().cloned().collect();
+        for (address, number) in
+            addresses.iter().flat_map(|it| (0..SMALL_KEYS).map(move |n| (it, n)))
+        {
+            await_read(address, &small_prefix, number).await?;
+        }
+        let readers = Readers::start(&addresses, &small_prefix);
         let filler = Filler::new(format!("fill:{}", trial.mark));
         let mut filling =
             Filling { trial, rng, clusters, down: None, filler, small_prefix, readers };
@@ -182,14 +188,7 @@ impl Filling<'_, '_> {
     async fn restart(&mut self) -> Result<(), String> {
         let Some(node) = self.down.take() else { return Ok(()) };
         self.trial.world.restart(&node.name).await.map_err(|error| format!("{error:#}"))?;
-        let deadline = Instant::now() + self.trial.settings.patience;
-        while let Err(why) = values::read(&node.address, &self.small_prefix, 0).await {
-            self.check_no_exit()?;
-            if Instant::now() > deadline {
-                return Err(format!("{} serves no reads after its restart: {why}", node.name));
-            }
-            tokio::time::sleep(PERIOD).await;
-        }
+        await_read(&node.address, &self.small_prefix, 0).await?;
         self.readers.expect_up(&node.address, true);
         self.log(format!("{} has started, and serves reads", node.name));
         Ok(())
@@ -249,6 +248,8 @@ impl Filling<'_, '_> {
             self.delete(&stored[..stored.len().min(DELETE_KEYS)]).await?;
         }
         self.restart().await?;
+        // The former home is rewound as soon as the deletes have made room for that.
+        self.readers.allow_loading(self.clusters.len() > 1);
         let (mut due, mut healthy_since) = (Instant::now(), None);
         // A node that has just started may yet run out of space while it catches up.
         while healthy_since.is_none_or(|since: Instant| since.elapsed() < HEALTHY_MIN) {
@@ -276,6 +277,7 @@ impl Filling<'_, '_> {
             }
             tokio::time::sleep(PERIOD).await;
         }
+        self.readers.allow_loading(false);
         self.log(format!("healthy with {} MiB stored", self.filler.stored_bytes() >> 20));
         for (cluster, _) in self.clusters.clone() {
             for what in self.filler.check(&self.trial.addresses[&cluster]).await? {
@@ -310,6 +312,18 @@ impl Filling<'_, '_> {
         self.log(format!("deleted {} MiB", (numbers.len() * values::VALUE_BYTES) >> 20));
         Ok(())
     }
+}
+
+/// Waits until a node has a small value.
+async fn await_read(address: &str, prefix: &str, number: u64) -> Result<(), String> {
+    let deadline = Instant::now() + 2 * TIMEOUT;
+    while let Err(why) = values::read(address, prefix, number).await {
+        if Instant::now() > deadline {
+            return Err(format!("{address} serves no reads: {why}"));
+        }
+        tokio::time::sleep(PERIOD).await;
+    }
+    Ok(())
 }
 
 /// Writes through a node until a write fails or `bytes` are stored. Returns the last outcome.

@@ -17,6 +17,7 @@ pub mod policy;
 pub mod questions;
 pub mod rejoin;
 pub mod report;
+mod room;
 pub mod standby;
 pub mod switchover;
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use crate::clusters::{Snapshot, name_at};
 use crate::rejoin::rewind;
+use crate::room::lack_of_room;
 use flotilla_topology::api::{HomeState, NamespaceSpec, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Defect;
@@ -52,7 +53,7 @@ impl Decision {
         };
         match snapshot.statuses.values().find(is_moving) {
             Some(at) => Decision::Wait(format!("`{}` has not finished the failover", at.map.name)),
-            None => Decision::Rejoin,
+            None => lack_of_room(snapshot, cluster).map_or(Decision::Rejoin, Decision::Wait),
         }
     }
 

@@ -361,6 +361,38 @@ fn a_cluster_rejoins_by_itself_only_if_every_fence_is_that_of_a_finished_automat
 }
 
 #[test]
+fn a_cluster_rejoins_by_itself_only_if_the_survivors_copy_fits_on_its_disks() {
+    use standby::Decision;
+    let decide = |free_gib: u64, west_gib: u64, strict: bool| {
+        let mut all = Snapshot::after_takeover();
+        for (id, gib) in [(EAST, 50), (WEST, west_gib)] {
+            let size = json!([{ "namespace": "jobs", "bytes": gib << 30 }]);
+            all.at(id).facts.namespace_sizes = serde_json::from_value(size).unwrap();
+        }
+        all.at(WEST).facts.failover.entry("jobs".into()).or_default().strict = strict;
+        let east = all.at(EAST);
+        east.map.groups[0].replicas =
+            serde_json::from_value(json!([{ "id": 1, "node": "n1" }])).unwrap();
+        let addresses = json!({ "resp": "", "cluster_resp": "", "rpc": "", "http": "" });
+        let node =
+            json!({ "name": "n1", "datacenter": "east", "addresses": addresses, "alive": true });
+        east.map.nodes.push(serde_json::from_value(node).unwrap());
+        let disk = json!({ "n1": { "free_bytes": free_gib << 30, "reserve_bytes": 2u64 << 30 } });
+        east.facts.disks = serde_json::from_value(disk).unwrap();
+        Decision::of(&all, EAST)
+    };
+    for (free_gib, west_gib) in [(1, 50), (10, 59)] {
+        let waits = decide(free_gib, west_gib, false);
+        let says =
+            |why: &str| why.contains("in `west`") && why.contains("`n1` lacks about 1.2 GiB");
+        assert!(matches!(&waits, Decision::Wait(why) if says(why)), "{waits:?}");
+    }
+    for rejoins in [decide(10, 55, false), decide(1, 40, false), decide(1, 50, true)] {
+        assert_eq!(rejoins, Decision::Rejoin);
+    }
+}
+
+#[test]
 fn the_status_names_a_failback_only_if_the_cluster_does_not_rejoin_by_itself() {
     let command = |all: &Snapshot| all.regions().crises()[0].remedy.command.clone();
     let mut all = Snapshot::after_takeover();

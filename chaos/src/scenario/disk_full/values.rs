@@ -117,6 +117,8 @@ impl Filler {
 struct Reads {
     /// The addresses of nodes that the scenario has stopped.
     down: BTreeSet<String>,
+    /// A region may be rewinding its copy, which cannot be read meanwhile.
+    may_load: bool,
     served: u64,
     /// The first failure through each node.
     failed: BTreeMap<String, String>,
@@ -144,6 +146,11 @@ impl Readers {
         _ = if is_up { down.remove(address) } else { down.insert(address.to_owned()) };
     }
 
+    /// Sets whether `-LOADING` is an expected reply.
+    pub(super) fn allow_loading(&self, may_load: bool) {
+        self.reads.lock().may_load = may_load;
+    }
+
     /// The number of reads that were served, and the failures.
     pub(super) fn results(&self) -> (u64, Vec<String>) {
         let reads = self.reads.lock();
@@ -167,7 +174,7 @@ pub(super) async fn read(address: &str, prefix: &str, number: u64) -> Result<(),
     };
     match get.await.map_err(|error| error.to_string())?.text() {
         Some(value) if value == "v" => Ok(()),
-        other => Err(format!("{other:?}")),
+        other => Err(other.unwrap_or_else(|| "nil".to_owned())),
     }
 }
 
@@ -182,6 +189,7 @@ async fn keep_reading(address: String, prefix: String, reads: Arc<Mutex<Reads>>)
         match read {
             Ok(()) => reads.served += 1,
             Err(_) if reads.down.contains(&address) => {}
+            Err(why) if reads.may_load && why.starts_with("LOADING") => {}
             Err(why) => _ = reads.failed.entry(address.clone()).or_insert(why),
         }
     }
