@@ -128,7 +128,10 @@ pub(crate) fn samples<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = 
     })
 }
 
-/// The total size of a process's data directory.
+/// The file in which a node holds free space.
+const BALLAST: &str = "flotilla.ballast";
+
+/// The total size of a process's data directory, without its ballast.
 pub fn data_bytes(vital: &Vital) -> u64 {
     directory_bytes(&vital.data, DEPTH_MAX)
 }
@@ -138,7 +141,7 @@ pub(crate) fn directory_bytes(path: &Path, depth: usize) -> u64 {
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
         Ok(meta) if meta.is_dir() && depth > 0 => directory_bytes(&entry.path(), depth - 1),
-        Ok(meta) if meta.is_file() => meta.len(),
+        Ok(meta) if meta.is_file() && entry.file_name() != BALLAST => meta.len(),
         _ => 0,
     });
     sizes.sum()

@@ -13,8 +13,8 @@ use flotilla_topology::policy::DiskLevel;
 use flotilla_topology::units::format_size;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A replica that its group needs takes appends of this size even on an exhausted disk: those that
-/// elect a leader, serve reads and delete keys.
+/// A replica that its group needs takes appends of this size however full its disk is: those that
+/// elect a leader and serve reads.
 const SMALL_APPEND_BYTES: usize = 16 << 10;
 /// An error names at most this many nodes for one reason.
 const NAMED_NODES_MAX: usize = 5;
@@ -68,12 +68,17 @@ pub(super) struct DiskRooms {
     restricted: BTreeMap<NamespaceId, (DiskLevel, String)>,
     /// The groups that commit without this node, if it is below half of its reserve.
     stopped: BTreeSet<GroupId>,
+    /// The groups in which it is behind, if its disk is exhausted.
+    behind: BTreeSet<GroupId>,
 }
 
 impl DiskRooms {
     /// The rooms on the node `me`.
     pub(super) fn derive(me: &str, disks: &Disks, map: Option<&ClusterMap>) -> DiskRooms {
         let mut rooms = DiskRooms { own: disks.own.level, ..DiskRooms::default() };
+        if rooms.own == DiskLevel::Exhausted {
+            rooms.behind.clone_from(&disks.own.absent);
+        }
         rooms.own_error = disks.own.is_full().then(|| refusal(disks, &[me], &[]));
         let Some(map) = map.filter(|_| disks.any_is_full()) else { return rooms };
         let unknown = DiskState::default();
@@ -87,14 +92,15 @@ impl DiskRooms {
             let counting = voters.iter().filter(|(_, it)| it.counts_in(group.id));
             let mut levels: Vec<_> = counting.map(|(_, it)| it.level).collect();
             levels.sort_unstable();
-            let of_majority = levels.get(map.fewest_voters(group) / 2).copied();
-            if rooms.own >= DiskLevel::BelowHalf
-                && of_majority.is_some_and(|level| level < DiskLevel::BelowHalf)
-            {
+            let of_majority = levels.get(voters.len() / 2).copied();
+            if of_majority.is_some_and(|level| stops(me, &disks.own, group, level)) {
                 rooms.stopped.insert(group.id);
             }
-            // Without a majority that counts, any voter may turn out to be part of the next one.
-            let level = of_majority.or_else(|| voters.iter().map(|(_, it)| it.level).max());
+            // Without a majority that counts, any voter may turn out to be part of the next one,
+            // except a silent one that is being replaced.
+            let stays = |node: &str| group.replicas.iter().any(|it| it.node == node);
+            let possible = voters.iter().filter(|(node, it)| !it.is_silent || stays(node));
+            let level = of_majority.or_else(|| possible.map(|(_, it)| it.level).max());
             if let Some(level) = level.filter(|level| *level > rooms.voters(group.namespace)) {
                 let nodes = |is_so: &dyn Fn(&DiskState) -> bool| -> Vec<&str> {
                     voters.iter().filter(|(_, it)| is_so(it)).map(|(node, _)| *node).collect()
@@ -128,14 +134,28 @@ impl DiskRooms {
     }
 
     /// Whether the local replica of a group may store this many bytes from its leader.
-    pub(super) fn has_room(&self, group: GroupId, bytes: usize) -> bool {
+    pub(super) fn has_room(&self, group: GroupId, bytes: usize, free_bytes: u64) -> bool {
+        // What a current replica gets on an exhausted disk is deletes, and not a backlog.
+        let fits = || !self.behind.contains(&group) && bytes as u64 <= free_bytes / 2;
         !self.stopped.contains(&group)
-            && (self.own < DiskLevel::Exhausted || bytes <= SMALL_APPEND_BYTES)
+            && (self.own < DiskLevel::Exhausted || bytes <= SMALL_APPEND_BYTES || fits())
     }
 }
 
-/// The nodes that may vote in a group. A replica that a move is adding does not vote yet, and a
-/// node whose replica is being rebuilt is listed twice.
+/// Whether the replica on the node `me` stops, in a group whose majority has the level `of_majority`.
+fn stops(me: &str, own: &DiskState, group: &GroupInfo, of_majority: DiskLevel) -> bool {
+    // It is needed also while the others of a shrinking group still vote.
+    let is_indispensable =
+        group.replicas.len() <= 2 && group.replicas.iter().any(|it| it.node == me);
+    // The others commit without it, and its backlog must not take the rest of its reserve.
+    let is_stale = own.level >= DiskLevel::BelowQuarter && !own.counts_in(group.id);
+    let is_spare = own.level >= DiskLevel::BelowHalf && of_majority < DiskLevel::BelowHalf;
+    !is_indispensable && (is_spare || is_stale)
+}
+
+/// The nodes that may vote in a group, before or after a change of its members. A majority of them
+/// is one of the old voters too. A replica that a move is adding does not vote yet, and a node whose
+/// replica is being rebuilt is listed twice.
 fn voters<'m>(map: &'m ClusterMap, group: &'m GroupInfo) -> BTreeSet<&'m str> {
     let replicas = group.replicas.iter().chain(&group.former);
     let voting = replicas.filter(|it| !map.placement.joining.contains(&it.id));
@@ -177,16 +197,24 @@ mod tests {
     }
 
     /// The rooms on `n1`, for a group on `n1` to `n3`.
-    fn rooms([own, n2, n3]: [DiskState; 3]) -> DiskRooms {
+    fn rooms(states: [DiskState; 3]) -> DiskRooms {
+        rooms_in_change(states, &[1, 2, 3], &[])
+    }
+
+    /// The same for a group with these members. `n4` is current and has room.
+    fn rooms_in_change(
+        [own, n2, n3]: [DiskState; 3],
+        replicas: &[u64],
+        former: &[u64],
+    ) -> DiskRooms {
+        let replica = |n: &u64| ReplicaInfo { id: ReplicaId(*n), node: format!("n{n}") };
         let group = GroupInfo {
             id: GROUP,
             namespace: NAMESPACE,
             slots: SlotRange::ALL,
             birth: Vec::new(),
-            replicas: (1..=3)
-                .map(|n| ReplicaInfo { id: ReplicaId(n), node: format!("n{n}") })
-                .collect(),
-            former: Vec::new(),
+            replicas: replicas.iter().map(replica).collect(),
+            former: former.iter().map(replica).collect(),
             learners: Vec::new(),
             preferred_leader: "n1".into(),
             leader: None,
@@ -214,14 +242,35 @@ mod tests {
     fn a_replica_stops_only_if_its_group_commits_without_it() {
         let takes = |states| {
             let rooms = rooms(states);
-            [100, 1 << 20].map(|bytes| rooms.has_room(GROUP, bytes))
+            [100, 1 << 20].map(|bytes| rooms.has_room(GROUP, bytes, 4 << 20))
         };
         let (free, down) = (|| at(AboveReserve), || silent(AboveReserve));
         assert_eq!(takes([at(BelowReserve), free(), free()]), [true, true]);
         assert_eq!(takes([at(BelowHalf), free(), at(BelowReserve)]), [false, false]);
         assert_eq!(takes([at(BelowHalf), free(), at(BelowHalf)]), [true, true]);
         assert_eq!(takes([at(BelowHalf), free(), down()]), [true, true]);
-        assert_eq!(takes([at(Exhausted), free(), down()]), [true, false]);
+        assert_eq!(takes([at(Exhausted), free(), down()]), [true, true]);
+        assert!(!rooms([at(Exhausted), free(), down()]).has_room(GROUP, 1 << 20, 1 << 20));
+        let behind = |level| DiskState { absent: [GROUP].into(), ..at(level) };
+        assert_eq!(takes([behind(Exhausted), free(), down()]), [true, false]);
+        assert_eq!(takes([behind(DiskLevel::BelowQuarter), free(), at(BelowHalf)]), [false, false]);
+    }
+
+    #[test]
+    fn a_replica_that_a_change_of_members_needs_does_not_stop() {
+        let (free, half) = (|| at(AboveReserve), || at(BelowHalf));
+        for (states, replicas, former) in [
+            ([half(), half(), free()], &[3][..], &[1, 2][..]),
+            ([half(), free(), free()], &[1], &[2, 3]),
+            ([half(), silent(AboveReserve), free()], &[1, 3, 4], &[2]),
+        ] {
+            assert!(
+                rooms_in_change(states, replicas, former).has_room(GROUP, 100, 0),
+                "{replicas:?}"
+            );
+        }
+        let replaced = [free(), silent(Exhausted), silent(AboveReserve)];
+        assert_eq!(rooms_in_change(replaced, &[1, 3, 4], &[2]).voters(NAMESPACE), AboveReserve);
     }
 
     #[test]

@@ -77,7 +77,7 @@ use flotilla_topology::routing::Routing;
 use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long commands that were not applied are retried before the client gets an error.
@@ -132,6 +132,7 @@ impl Router {
 
     /// Records that the disk has `free` bytes left, of which client writes may not use `reserve`.
     pub fn set_disk_free(&self, free: u64, reserve: u64) {
+        self.places.policies.free_bytes.store(free, Ordering::Relaxed);
         let level = DiskLevel::of(free, reserve);
         if self.places.disk_level(&self.places.node) != level {
             self.places.update_disks(|disks| disks.own.level = level);

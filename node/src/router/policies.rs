@@ -16,6 +16,7 @@ use flotilla_topology::policy::{DiskLevel, FormatLevel, Policy, SharedPolicy};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The node-wide inputs of all policies.
 pub(super) struct Policies {
@@ -26,6 +27,8 @@ pub(super) struct Policies {
     common: SharedPolicy,
     /// Locked after `node`.
     disks: Mutex<Disks>,
+    /// The free space on this node's disk.
+    pub(super) free_bytes: AtomicU64,
     /// Derived from `disks` and the map.
     rooms: ArcSwap<DiskRooms>,
 }
@@ -38,6 +41,7 @@ impl Default for Policies {
             node: Mutex::new(node),
             common: SharedPolicy::new(node),
             disks: Mutex::default(),
+            free_bytes: AtomicU64::new(u64::MAX),
             rooms: ArcSwap::default(),
         }
     }
@@ -116,7 +120,8 @@ impl Places {
 
     /// Whether the local replica of a group may store this many bytes from its leader.
     pub(super) fn has_disk_room(&self, group: GroupId, bytes: usize) -> bool {
-        self.policies.rooms.load().has_room(group, bytes)
+        let free_bytes = self.policies.free_bytes.load(Ordering::Relaxed);
+        self.policies.rooms.load().has_room(group, bytes, free_bytes)
     }
 
     /// Records news of the disks.

@@ -7,12 +7,20 @@
 use super::{Engine, EngineError};
 use flotilla_base::ballast::is_disk_full;
 use flotilla_base::threads::may_block;
-use rocksdb::WriteBatch;
+use rocksdb::{ColumnFamilyDescriptor, DEFAULT_COLUMN_FAMILY_NAME, Options, WriteBatch};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How often a refused write is repeated.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// RocksDB's default column family, which holds nothing. RocksDB resumes once the largest write
+/// buffer of any family fits on the disk, and this one would otherwise have 64 MiB.
+pub(super) fn unused_family() -> ColumnFamilyDescriptor {
+    let mut options = Options::default();
+    options.set_write_buffer_size(64 << 10);
+    ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, options)
+}
 
 impl EngineError {
     fn is_disk_full(&self) -> bool {

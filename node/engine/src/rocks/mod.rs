@@ -129,6 +129,7 @@ impl Engine {
         let filters = Filters::default();
         let families = [DATA, META]
             .map(|name| ColumnFamilyDescriptor::new(name, config.family_options(&cache, &filters)));
+        let families = families.into_iter().chain([full_disk::unused_family()]);
         let threads = Threads::of_process();
         let open = || DB::open_cf_descriptors(&config.store_options(threads), dir, families);
         let db = with_compaction_pool(threads.compactions, open).map_err(|error| {
