@@ -73,8 +73,8 @@ pub fn start(config: &Config, keeper: Arc<GroupKeeper>, stop: CancellationToken)
             let synced =
                 keeper.places.map().map(|map| mesh::wanted_synced(&map)).unwrap_or_default();
             let groups = keeper.places.groups();
-            let is_over = |group: &Arc<Group>| group.policy.get().over_size_limit;
-            keeper.engine.set_over_size_limit(groups.iter().any(is_over));
+            let over_limit = groups.iter().filter(|group| group.policy.get().over_size_limit);
+            keeper.engine.set_over_size_limit(over_limit.map(|group| group.applied().tablet));
             disk.look(&keeper.engine);
             let now = Instant::now();
             group_metrics.sample(&keeper, &groups, now);

@@ -6,6 +6,7 @@
 //! which is never held during I/O.
 
 mod expired;
+mod size_limit;
 
 use super::{DATA, Engine, EngineError};
 use crate::garbage::{Entry, Ledger, Probes, SECTION_BYTES, SLOT_BYTES, Sample, range_of};
@@ -106,8 +107,7 @@ pub(super) struct Reclaimer {
     /// Held for a whole step.
     progress: Mutex<Progress>,
     compacting: AtomicBool,
-    /// See [`Engine::set_over_size_limit`].
-    over_size_limit: AtomicBool,
+    over_size_limit: Mutex<size_limit::OverLimit>,
     stopped: AtomicBool,
 }
 
@@ -138,7 +138,7 @@ impl Default for Reclaimer {
                 settled_at: now,
             }),
             compacting: AtomicBool::new(false),
-            over_size_limit: AtomicBool::new(false),
+            over_size_limit: Mutex::default(),
             stopped: AtomicBool::new(false),
         }
     }
@@ -286,6 +286,7 @@ impl Engine {
         self.settle_garbage(progress, now)?;
         self.delete_dropped_files()?;
         self.follow_horizons(&mut progress.expired)?;
+        let is_over_limit = self.account_size_limits();
         let deleted = self.reclaimer.accounts.lock().ledger.total();
         let total = deleted.plus(progress.expired.ledger.total());
         metrics::gauge!("flotilla_storage_garbage_bytes").set(total.bytes as f64);
@@ -293,7 +294,7 @@ impl Engine {
         let before = std::mem::replace(&mut progress.garbage, garbage);
         let is_growing = garbage.saturating_sub(before) > before / GROWTH_PARTS;
         let load = match self.is_busy(now) {
-            _ if self.reclaimer.over_size_limit.load(Ordering::Relaxed) => Load::OverSizeLimit,
+            _ if is_over_limit => Load::OverSizeLimit,
             _ if disk.is_full => Load::DiskFull,
             true => Load::Busy,
             false => Load::Idle,
@@ -439,12 +440,6 @@ impl Engine {
             accounts.ledger.add(&prefix, left as i64, 0);
         }
         Ok(())
-    }
-
-    /// Sets whether a namespace is above its size limit. Its writes resume only once its files have
-    /// shrunk, so even a little garbage is then compacted.
-    pub fn set_over_size_limit(&self, is_over: bool) {
-        self.reclaimer.over_size_limit.store(is_over, Ordering::Relaxed);
     }
 
     /// Estimated bytes of deleted data that [`Engine::reclaim`] has freed since the store was

@@ -205,6 +205,24 @@ fn a_full_disk_frees_less_garbage_but_only_if_the_compaction_fits() {
 }
 
 #[test]
+fn overwritten_rows_are_compacted_once_above_a_size_limit() {
+    let mut store = Store::new();
+    store.write(HEAD, 0..500, Some(10_000));
+    let live = store.age();
+    store.write(HEAD, 0..500, Some(10_000));
+    store.engine.flush().unwrap();
+    store.pass(15, ROOMY);
+    assert!(store.bytes() > live / 2 * 3);
+    store.engine.set_over_size_limit([store.meta.tablet]);
+    store.pass(15, ROOMY);
+    assert!(store.bytes() < live / 10 * 11, "{} of {live} bytes", store.bytes());
+    let files = store.file_names();
+    store.engine.set_over_size_limit([store.meta.tablet]);
+    store.pass(15, ROOMY);
+    assert_eq!(store.file_names(), files);
+}
+
+#[test]
 fn a_dropped_tablet_is_freed_after_its_last_snapshot_and_across_a_restart() {
     for restart in [false, true] {
         let mut store = Store::new();
