@@ -31,6 +31,7 @@ const BALLAST_BUFFERS: u64 = 32;
 /// After a compaction has run out of space, RocksDB resumes only once all of that compaction's
 /// input would fit. The whole ballast is released for this long, which covers several of its checks.
 const RECOVERY_TIME: Duration = Duration::from_secs(20);
+const _: () = assert!(NodeDisk::RESTART_BELOW_BYTES <= START_BYTES);
 /// After a mass delete the log is kept small for this long, which covers the 45 s that the log
 /// engine may wait before it copies the last entries out of old files.
 const SHRINK_LOG_FOR: Duration = Duration::from_secs(60);
@@ -104,11 +105,16 @@ impl Disk {
 
     /// The cause and the remedy for a disk below its reserve. A standalone node has no other status.
     pub fn shortage(&self) -> String {
+        let free = self.free_bytes().unwrap_or(0);
+        let first = match free < NodeDisk::RESTART_BELOW_BYTES {
+            true => "stop what fills that disk, and restart this node; then ",
+            false => "",
+        };
         format!(
-            "the disk is nearly full, so writes are refused: {} has {} free and needs {}; delete \
-             keys, or other files on that disk",
+            "the disk is nearly full, so writes are refused: {} has {} free and needs {}; \
+             {first}delete keys, or other files on that disk",
             self.absolute_dir(),
-            format_size(self.free_bytes().unwrap_or(0)),
+            format_size(free),
             format_size(self.reserve)
         )
     }

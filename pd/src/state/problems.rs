@@ -121,7 +121,8 @@ impl State {
             if self.is_down_with_full_disk(name) && carries(name) {
                 lines.push(format!(
                     "node `{name}` in datacenter `{}` has sent no heartbeat for {seconds} s, and \
-                     its disk was nearly full at the last one: {}",
+                     its disk was nearly full at the last one: {}; if it is permanently lost, run \
+                     `flotilla member replace {name}`",
                     record.info.datacenter,
                     self.full_disk_remedy(name)
                 ));

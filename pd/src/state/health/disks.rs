@@ -86,6 +86,15 @@ impl State {
             let ids: Vec<GroupId> = refusing.iter().map(|group| group.id).collect();
             parts.push(format!("no node can add data to {}", named_groups(&ids)));
         }
+        if let Some(remedy) = self.remedy_for_stalled_groups(node, &shortage.space) {
+            parts.push(remedy);
+            return parts.join("; ");
+        }
+        if disk.free_bytes < NodeDisk::RESTART_BELOW_BYTES {
+            let first = "first stop what fills that disk and restart the node, which releases the \
+                         rest of its ballast";
+            parts.push(first.to_owned());
+        }
         parts.push(self.disk_remedy(node, disk, shortage));
         let has_room =
             |node: &str| !self.is_below_reserve(node) && !self.is_down_with_full_disk(node);
@@ -101,6 +110,33 @@ impl State {
             parts.push(format!("starting `{names}` also lets the other nodes add data again"));
         }
         parts.join("; ")
+    }
+
+    /// The remedy if groups have no majority without this node's stopped replicas. Deletes, moves
+    /// and rebuilds all need a commit.
+    fn remedy_for_stalled_groups(&self, node: &str, space: &Space) -> Option<String> {
+        let groups = self.durable.groups.values();
+        let stalled =
+            groups.filter(|it| self.is_stopped(it.id, node) && self.needs_stopped_replica(it));
+        let (mut ids, mut down) = (Vec::new(), BTreeSet::new());
+        for group in stalled {
+            ids.push(group.id);
+            down.extend(
+                group.voting().into_iter().filter(|it| !self.is_up(it)).map(|it| &*it.node),
+            );
+        }
+        let start = match down.is_empty() {
+            true => String::new(),
+            false => format!("start `{}`, or ", Vec::from_iter(down).join("`, `")),
+        };
+        (!ids.is_empty()).then(|| {
+            format!(
+                "without it, {} can commit nothing, not even deletes: {start}make room for about {} \
+                 on that disk",
+                named_groups(&ids),
+                format_size(space.lacking_with_margin())
+            )
+        })
     }
 
     /// The groups of a node in which the live voters that have room are no majority.
@@ -175,10 +211,13 @@ impl State {
         };
         // The other files may not be the operator's to delete.
         let first = free_others.filter(|_| other > disk.stored_bytes).map(|it| it + ", or ");
-        // The margin also makes the deletion large enough for the node to compact it at once.
-        let bytes = format_size(bytes.saturating_add(space.margin()));
-        let largest =
-            self.largest_namespace(node).map(|it| format!(" (the largest there is `{it}`)"));
+        let bytes = format_size(bytes);
+        let largest = self.largest_namespace(node).map(|it| {
+            let home =
+                self.map.home_named(it).filter(|at| at.home.cluster != self.settings.cluster);
+            let home = home.map(|at| format!(", whose keys are deleted in `{}`", at.name));
+            format!(" (the largest there is `{it}`{})", home.unwrap_or_default())
+        });
         format!(
             "{}delete about {bytes} of keys in its groups, or drop a namespace{}",
             first.unwrap_or_default(),

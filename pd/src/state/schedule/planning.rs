@@ -185,6 +185,9 @@ impl<'a> Round<'a> {
         if !state.has_intact_quorum(group, &self.voters, 0) {
             return Err("it has no leader with a majority".to_owned());
         }
+        if state.needs_stopped_replica(group) {
+            return Err("its majority includes a replica that has no disk space".to_owned());
+        }
         let (staying, leaving): (Vec<_>, Vec<_>) =
             group.replicas.iter().partition(|it| !change.remove.contains(&it.node.as_str()));
         // A successor that died before it could vote would keep its group unsettled for ever.

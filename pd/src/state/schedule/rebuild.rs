@@ -162,7 +162,7 @@ impl State {
     }
 
     /// Whether a replica is intact and on a live node.
-    pub(super) fn is_up(&self, replica: &ReplicaInfo) -> bool {
+    pub(in crate::state) fn is_up(&self, replica: &ReplicaInfo) -> bool {
         self.live.shown.nodes.contains(&replica.node) && self.is_intact(replica)
     }
 

@@ -15,6 +15,8 @@ use std::sync::Arc;
 const FIXED_MARGIN_MAX: u64 = 256 << 20;
 /// The rest is one part in this many of its data. Moves leave more than that on their targets.
 const MARGIN_PARTS: u64 = 10;
+/// A node below its reserve compacts deleted data once it is one part in this many of a range.
+const COMPACTED_PARTS: u64 = 16;
 /// A replica that has left a node counts as free space for this long, while its files are deleted.
 const DELETION_MS: u64 = 15_000;
 
@@ -106,14 +108,21 @@ impl Space {
         sum([needed, kept_free]).saturating_sub(sum([self.free, freed]))
     }
 
-    /// How much data must be deleted for the node to recover; `None` if all of it is too little.
+    /// How much data to delete for the node to recover; `None` if all of it is too little.
     pub fn to_delete(&self) -> Option<u64> {
         if self.stale.is_empty() {
-            return Some(self.lacking()).filter(|it| *it <= sum([self.rows, self.log]));
+            // The margin also makes the deletion large enough for the node to compact it at once.
+            let is_enough = self.rows > 0 && self.lacking() <= sum([self.rows, self.log]);
+            return is_enough.then(|| sum([self.lacking(), self.margin()]).min(self.rows));
         }
-        let current = sum(self.stale.iter().map(|it| Disks::needed_for(it.current_bytes)));
+        let current = sum(self.stale.iter().map(|it| it.current_bytes));
         let running = self.rows.saturating_sub(sum(self.stale.iter().map(|it| it.bytes)));
-        Some(self.lacking_after(|_| true)).filter(|it| *it <= sum([current, running]))
+        // A rebuild needs headroom, so it gains more than is deleted from a stopped group.
+        let lacking = self.lacking_after(|_| true);
+        let of_stopped = Disks::without_headroom(lacking).min(current);
+        let bytes = sum([of_stopped, lacking.saturating_sub(Disks::needed_for(current))]);
+        let all = sum([current, running]);
+        (bytes <= all).then(|| sum([bytes, all / COMPACTED_PARTS]).min(all))
     }
 
     /// Counts a replica of `bytes` as gone. Its group has the size `group_bytes`.
@@ -152,6 +161,15 @@ impl State {
     pub(in crate::state) fn is_stopped(&self, group: GroupId, node: &str) -> bool {
         self.disk_of(node).is_some_and(|disk| disk.stopped.binary_search(&group).is_ok())
             && self.live.shown.nodes.contains(node)
+    }
+
+    /// Whether a group has a stopped replica, and no majority without it.
+    pub(in crate::state) fn needs_stopped_replica(&self, group: &GroupRecord) -> bool {
+        let voters = group.voting();
+        let up = voters.iter().filter(|it| self.is_up(it));
+        let (stopped, running): (Vec<&&ReplicaInfo>, Vec<_>) =
+            up.partition(|it| self.is_stopped(group.id, &it.node));
+        !stopped.is_empty() && running.len() * 2 <= voters.len()
     }
 
     pub(super) fn replica_bytes(&self, node: &str, group: GroupId) -> u64 {

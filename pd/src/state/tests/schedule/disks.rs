@@ -181,7 +181,7 @@ fn stopped_replicas_that_fit_only_together_are_rebuilt_once_after_the_advised_de
     let problem = cluster.only_problem();
     assert_says(
         &problem,
-        &["replicas of 8 groups", "have stopped", "delete about 29.", "`default`"],
+        &["replicas of 8 groups", "have stopped", "delete about 22.", "`default`"],
     );
     assert_eq!(cluster.world.state.health().unready_replicas.len(), 8);
     assert_eq!(cluster.world.state.under_replicated(), 8);
@@ -235,6 +235,25 @@ fn a_stopped_replica_is_kept_while_its_group_needs_it_or_moves_are_paused() {
         cluster.resize([1; 8]);
         cluster.assert_nothing_moves();
     }
+}
+
+#[test]
+fn groups_that_need_a_stopped_replica_get_a_remedy_that_needs_no_commit() {
+    let mut cluster = Cluster::with_disks("a1 a2 a3", 7);
+    cluster.stop_replicas("a3");
+    cluster.kill("a2");
+    cluster.run(SILENCE_MS + 2_000);
+    let problems = cluster.problems().concat();
+    assert_says(&problems, &["not even deletes: start `a2`, or make room for about"]);
+    assert!(!problems.contains("delete about") && !problems.contains("wait for"), "{problems}");
+}
+
+#[test]
+fn a_node_whose_ballast_is_gone_is_to_be_restarted_first() {
+    let mut cluster = Cluster::with_disks("a1 a2 a3", 14);
+    cluster.leave_free("a2", 0);
+    cluster.run(1_000);
+    assert_says(&cluster.only_problem(), &["first stop what fills that disk and restart the node"]);
 }
 
 #[test]
@@ -330,7 +349,7 @@ fn nodes_that_died_of_full_disks_are_to_be_started_and_not_given_up() {
     cluster.run(SILENCE_MS + 2_000);
     let problems = cluster.problems();
     assert_says(&problems[0], &["`a2`", "nearly full", "had 0.0 MiB free", "nothing is lost"]);
-    assert!(!problems[0].contains("replace") && problems[1].contains("member replace a3"));
+    assert!(problems[0].contains("member replace a2") && problems[1].contains("member replace a3"));
     assert_says(&problems[2], &["has no leader", "free disk space on a2, and start a"]);
     assert!(!problems.concat().contains("force-recover"), "{problems:#?}");
 }
