@@ -1,5 +1,9 @@
 //! Format levels, namespace options, and the policy that a group derives from them.
 
+mod size_limit;
+
+pub use size_limit::SizeLimit;
+
 use crate::routing::{PrefixRule, Routing};
 use crate::slot::Slot;
 use serde::{Deserialize, Serialize};
@@ -97,7 +101,7 @@ pub struct NamespaceOptions {
     pub expiration: Expiration,
     /// Needs format level 5. A [`Policy`] does not carry it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub size_limit: Option<crate::api::SizeLimit>,
+    pub size_limit: Option<SizeLimit>,
 }
 
 impl NamespaceOptions {

@@ -3,8 +3,8 @@
 //! status must lead back to health, although no disk ever gets space back.
 //!
 //! The seed chooses the sizes, the order of the nodes that are written through, and the disks that
-//! the other program fills. With an odd seed, one node is down while the writes fill the disks. With
-//! two clusters, the namespace has an automatic home, and the writes follow it.
+//! the other program fills. With an odd seed, one node is down while the writes fill the disks.
+//! With two clusters, the namespace has an automatic home, and the writes follow it.
 
 mod values;
 
@@ -37,7 +37,7 @@ const HEALTHY_MIN: Duration = Duration::from_secs(8);
 const PHASE_MAX: Duration = Duration::from_secs(600);
 /// What is stored when the other program takes the rest: enough to win back the reserve.
 const STORED_BYTES_MIN: u64 = 110 << 20;
-/// The operator deletes in this many rounds, and waits this long after each for the status to clear.
+/// The operator deletes in this many rounds, and waits this long after each for a healthy status.
 const DELETE_ROUNDS: usize = 3;
 const DELETE_WAIT: Duration = Duration::from_secs(20);
 /// Keys in one `DEL`.

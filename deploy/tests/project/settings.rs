@@ -7,7 +7,9 @@ use crate::sources;
 const SETTINGS: &[(&str, &str, &[&str])] = &[
     // `partitions` is the number of stored groups.
     ("topology", "NamespaceSpec", &["partitions"]),
-    ("topology", "NamespaceOptions", &[]),
+    // The limit is stored as `max_bytes`. The rest of it is PD's verdict on the present size.
+    ("topology", "NamespaceOptions", &["size_limit"]),
+    ("topology", "SizeLimit", &["exceeded", "waits_for"]),
     // `switched` describes the groups' logs, and the others are listed above.
     ("topology", "NamespaceInfo", &["spec", "options", "switched"]),
     // The state of a failover and of a failback.

@@ -29,7 +29,7 @@ const WATCH_INTERVAL_SCARCE: Duration = Duration::from_millis(50);
 /// the output of a compaction, and the flushes meanwhile.
 const BALLAST_BUFFERS: u64 = 32;
 /// After a compaction has run out of space, RocksDB resumes only once all of that compaction's
-/// input would fit. The whole ballast is released for this long, which covers several of its checks.
+/// input would fit. The whole ballast is released for this long, to cover several of its checks.
 const RECOVERY_TIME: Duration = Duration::from_secs(20);
 const _: () = assert!(NodeDisk::RESTART_BELOW_BYTES <= START_BYTES);
 /// After a mass delete the log is kept small for this long, which covers the 45 s that the log
@@ -103,7 +103,7 @@ impl Disk {
         Some(disk)
     }
 
-    /// The cause and the remedy for a disk below its reserve. A standalone node has no other status.
+    /// The cause and the remedy for a disk below its reserve: a standalone node's only status.
     pub fn shortage(&self) -> String {
         let free = self.free_bytes().unwrap_or(0);
         let first = match free < NodeDisk::RESTART_BELOW_BYTES {

@@ -142,7 +142,7 @@ impl DiskRooms {
     }
 }
 
-/// Whether the replica on the node `me` stops, in a group whose majority has the level `of_majority`.
+/// Whether the replica on the node `me` stops, in a group whose majority is at `of_majority`.
 fn stops(me: &str, own: &DiskState, group: &GroupInfo, of_majority: DiskLevel) -> bool {
     // It is needed also while the others of a shrinking group still vote.
     let is_indispensable =
@@ -154,8 +154,8 @@ fn stops(me: &str, own: &DiskState, group: &GroupInfo, of_majority: DiskLevel) -
 }
 
 /// The nodes that may vote in a group, before or after a change of its members. A majority of them
-/// is one of the old voters too. A replica that a move is adding does not vote yet, and a node whose
-/// replica is being rebuilt is listed twice.
+/// is one of the old voters too. A replica that a move is adding does not vote yet, and a node
+/// whose replica is being rebuilt is listed twice.
 fn voters<'m>(map: &'m ClusterMap, group: &'m GroupInfo) -> BTreeSet<&'m str> {
     let replicas = group.replicas.iter().chain(&group.former);
     let voting = replicas.filter(|it| !map.placement.joining.contains(&it.id));

@@ -65,7 +65,7 @@ fn of_namespace(
     policy
 }
 
-/// The error for writes to a namespace that lacks space. A full disk refuses more than a size limit.
+/// The error for writes to a namespace that lacks space. A full disk comes before a size limit.
 fn space_error(rooms: &DiskRooms, map: &ClusterMap, namespace: NamespaceId) -> Option<String> {
     rooms.error(namespace).or_else(|| map.size_limit_refusal(namespace))
 }

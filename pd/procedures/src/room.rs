@@ -9,7 +9,7 @@ use flotilla_topology::ids::ClusterId;
 use flotilla_topology::units::format_size;
 use std::collections::BTreeMap;
 
-/// A node must keep half of its reserve above it, up to this, for what is written during the return.
+/// A node's margin for what is written during the return is half of its reserve, up to this.
 const MARGIN_BYTES_MAX: u64 = 256 << 20;
 
 fn size_of(status: &Status, namespace: &str) -> Option<u64> {

@@ -65,8 +65,8 @@ pub struct NodeDisk {
 }
 
 impl NodeDisk {
-    /// With less free space a node may be unable to flush, and so to free what is deleted. A restart
-    /// releases this much more of its ballast.
+    /// With less free space a node may be unable to flush, and so to free what is deleted. A
+    /// restart releases this much more of its ballast.
     pub const RESTART_BELOW_BYTES: u64 = 8 << 20;
 
     /// Whether the node has no room for more data.

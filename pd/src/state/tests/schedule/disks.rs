@@ -181,7 +181,7 @@ fn stopped_replicas_that_fit_only_together_are_rebuilt_once_after_the_advised_de
     let problem = cluster.only_problem();
     assert_says(
         &problem,
-        &["replicas of 8 groups", "have stopped", "delete about 22.", "`default`"],
+        &["replicas of 8 groups", "have stopped", "delete about 21.9 GiB", "`default`"],
     );
     assert_eq!(cluster.world.state.health().unready_replicas.len(), 8);
     assert_eq!(cluster.world.state.under_replicated(), 8);
