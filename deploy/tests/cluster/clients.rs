@@ -44,6 +44,7 @@ fn run(program: &str, script: &str, path_variable: &str, path: &Path, ports: &[S
 fn client_libraries_work_on_both_ports_and_over_both_protocols() {
     let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
+    demo.wait_for_preferred_leaders(); // a move makes a scan over all masters miss keys
     let cluster = demo.cluster("east");
     let node = &cluster["nodes"][1];
     let ports = [port(&node["resp"]), port(&node["cluster_resp"])];
