@@ -59,7 +59,7 @@ impl Row {
 }
 
 /// Concatenates key and value. A short row shares its allocation with the reference count.
-fn in_one_piece(key: &[u8], value: &[u8]) -> Bytes {
+pub(crate) fn in_one_piece(key: &[u8], value: &[u8]) -> Bytes {
     fn piece<const SIZE: usize>(key: &[u8], value: &[u8]) -> Bytes {
         let (mut piece, len) = ([0; SIZE], key.len() + value.len());
         piece[..key.len()].copy_from_slice(key);

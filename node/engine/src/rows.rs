@@ -1,18 +1,21 @@
 //! A group's rows as the evaluator and reads see them: the node's store, restricted to one tablet.
 
+mod optimistic;
+
+pub use optimistic::{OptimisticRows, read_consistently};
+
 use crate::gap_scan::Source;
 use crate::meta::GroupMeta;
-use crate::rocks::{Caching, Engine, strip};
+use crate::rocks::{Caching, Engine};
 use crate::snapshot::OwnedSnapshot;
 use crate::tablet::TabletId;
-use crate::write_behind::{Kinds, Version};
+use crate::write_behind::Kinds;
 use bytes::Bytes;
 use flotilla_model::keys::{self, ELEMENT, EXPIRY, FIELD_DUE, GARBAGE};
 use flotilla_model::view::hidden::HiddenRows;
 use flotilla_model::view::{RowIter, Rows};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
@@ -84,7 +87,7 @@ impl Rows for TabletRows {
         }
         let caching = self.caching_of_scan(&range.start);
         let (Range { start, end }, engine) = (self.tablet.range(&range), &self.engine);
-        Box::new(engine.iterate_with(engine.db(), (&start, &end), reverse, caching).map(strip))
+        engine.scan(engine.db(), (&start, &end), reverse, caching)
     }
 
     /// Unlike `scan`, this may show some of the writes that are applied while it runs. A leader has
@@ -106,49 +109,6 @@ impl Rows for TabletRows {
         hidden: Option<HiddenRows>,
     ) -> RowIter<'a> {
         self.source(self, self.engine.row_cache().emptied.note()).scan(all, part, reverse, hidden)
-    }
-}
-
-/// Reads rows of a tablet as of one moment during the call. `read` may be called twice.
-///
-/// The first attempt is optimistic, through the row cache and the write-behind buffer. Only if it
-/// scans or races with a write is it repeated on a snapshot, which requires draining the buffer.
-pub fn read_consistently<T>(
-    engine: &Arc<Engine>,
-    tablet: TabletId,
-    read: impl Fn(&dyn Rows) -> T,
-) -> io::Result<T> {
-    let (live, version) = (TabletRows::new(engine, tablet), engine.version(tablet));
-    let rows = OptimisticRows { live, version, aborted: Cell::new(false) };
-    match Some(read(&rows)).filter(|_| !rows.aborted.get()) {
-        Some(found) => Ok(found),
-        None => Ok(read(&FrozenRows::new(engine, tablet)?)),
-    }
-}
-
-/// Point reads as of one moment. A scan or a concurrent write causes an error, so the reader never
-/// sees inconsistent rows.
-struct OptimisticRows {
-    live: TabletRows,
-    version: Version,
-    aborted: Cell<bool>,
-}
-
-impl OptimisticRows {
-    fn abort<T>(&self) -> io::Result<T> {
-        self.aborted.set(true);
-        Err(io::ErrorKind::Interrupted.into())
-    }
-}
-
-impl Rows for OptimisticRows {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        let row = self.live.get(key);
-        if self.version.is_current() { row } else { self.abort() }
-    }
-
-    fn scan<'a>(&'a self, _range: Range<Bytes>, _reverse: bool) -> RowIter<'a> {
-        Box::new(std::iter::once(self.abort()))
     }
 }
 
@@ -191,7 +151,7 @@ impl FrozenRows {
     fn between(&self, range: &Range<Bytes>, reverse: bool, caching: Caching) -> RowIter<'_> {
         self.snapshot.with_dependent(|engine, snapshot| -> RowIter<'_> {
             let bounds = (&range.start[..], &range.end[..]);
-            Box::new(engine.iterate_with(snapshot, bounds, reverse, caching).map(strip))
+            engine.scan(snapshot, bounds, reverse, caching)
         })
     }
 }
@@ -252,52 +212,15 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    fn row(key: u8) -> Bytes {
+    pub(super) fn row(key: u8) -> Bytes {
         Bytes::copy_from_slice(&[ELEMENT, key])
     }
 
-    fn open() -> (tempfile::TempDir, Arc<Engine>, TabletId) {
+    pub(super) fn open() -> (tempfile::TempDir, Arc<Engine>, TabletId) {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
         let tablet = engine.new_tablet().unwrap();
         (dir, engine, tablet)
-    }
-
-    /// Gives the rows 1 and 2 one value, or deletes them as a range.
-    fn write_both(engine: &Arc<Engine>, tablet: TabletId, value: Option<Bytes>) {
-        if value.is_some() {
-            let changes = [1, 2].map(|key| (tablet.key(&row(key)), value.clone()));
-            return engine.write_rows(GroupId(1), &GroupMeta::new(tablet, ReplicaId(1)), &changes);
-        }
-        let mut batch = rocksdb::WriteBatch::default();
-        batch.delete_range_cf(engine.data(), tablet.key(&row(1)), tablet.key(&row(3)));
-        engine.write_ranges(tablet, batch).unwrap();
-    }
-
-    /// Reads the value of rows 1 and 2, which must be equal even in a discarded attempt.
-    fn read_both(engine: &Arc<Engine>, tablet: TabletId, between: impl Fn()) -> Option<Bytes> {
-        let read = |rows: &dyn Rows| {
-            let first = rows.get(&row(1))?;
-            between();
-            assert_eq!(rows.get(&row(2))?, first);
-            io::Result::Ok(first)
-        };
-        read_consistently(engine, tablet, read).unwrap().unwrap()
-    }
-
-    #[test]
-    fn only_a_read_that_scans_or_meets_a_write_takes_a_snapshot() {
-        let (_dir, engine, tablet) = open();
-        write_both(&engine, tablet, Some(row(0)));
-        assert_eq!(read_both(&engine, tablet, || ()), Some(row(0)));
-        assert!(engine.groups().unwrap().is_empty(), "the rows are still buffered");
-        let count = |rows: &dyn Rows| rows.scan(row(0)..row(9), false).flatten().count();
-        assert_eq!(read_consistently(&engine, tablet, count).unwrap(), 2);
-        for value in [Some(row(5)), None, Some(row(6))] {
-            let write = || write_both(&engine, tablet, value.clone());
-            assert_eq!(read_both(&engine, tablet, write), value);
-        }
-        assert_eq!(read_both(&engine, tablet, || engine.drop_tablet(tablet).unwrap()), None);
     }
 
     #[test]
@@ -353,21 +276,6 @@ mod tests {
         assert!(usage() < before + 8 * 4096, "{} bytes after {before}", usage());
         assert_eq!(count(&client), usize::from(ROWS));
         assert!(usage() > before + 150 * u64::from(ROWS), "a client's scan is cached");
-    }
-
-    #[test]
-    fn rows_that_another_thread_writes_together_are_read_together() {
-        let (_dir, engine, tablet) = open();
-        std::thread::scope(|scope| {
-            let writer = scope.spawn(|| {
-                for number in 0..100_000_u32 {
-                    write_both(&engine, tablet, (number % 500 > 0).then(|| row(number as u8)));
-                }
-            });
-            while !writer.is_finished() {
-                read_both(&engine, tablet, || ());
-            }
-        });
     }
 
     proptest! {

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The approximate memory of a row, besides its key and value.
-const ROW_OVERHEAD_BYTES: usize = 48;
+const ROW_OVERHEAD_BYTES: usize = 56;
 
 /// A set of row kinds, which are the first bytes of row keys. It may have false positives.
 #[derive(Debug, Clone, Copy, Default)]
@@ -40,6 +40,19 @@ impl Kinds {
         Kinds(kinds.fold(0, |kinds, kind| kinds | Kinds::bit(kind)))
     }
 
+    /// The kind of a row key.
+    pub(crate) fn of(row: &[u8]) -> Kinds {
+        row.first().map_or(Kinds::ALL, |kind| Kinds(Kinds::bit(*kind)))
+    }
+
+    pub(crate) fn overlaps(self, other: Kinds) -> bool {
+        self.0 & other.0 != 0
+    }
+
+    pub(crate) fn without(self, other: Kinds) -> Kinds {
+        Kinds(self.0 & !other.0)
+    }
+
     /// A kind's bit. The lowest bit is reserved for the group's meta row.
     fn bit(kind: u8) -> u64 {
         2 << (kind % 63)
@@ -51,6 +64,8 @@ struct Span {
     key: Range<usize>,
     /// The end of the value, which follows the key; `None` for a delete.
     end: Option<usize>,
+    /// The tablet's version after this write.
+    version: u64,
 }
 
 /// The buffered writes of consecutive entries of one group.
@@ -76,22 +91,27 @@ impl Layer {
         self.bytes.len() + self.spans.len() * ROW_OVERHEAD_BYTES
     }
 
-    fn add(&mut self, (key, value): &Change) {
+    fn add(&mut self, (key, value): &Change, version: u64) {
         self.kinds.0 |= key.get(TabletId::BYTES).map_or(u64::MAX, |kind| Kinds::bit(*kind));
         self.last.insert(self.last.hasher().hash_one(&key[..]), self.spans.len());
         let at = self.bytes.len();
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value.as_deref().unwrap_or_default());
         let end = value.is_some().then_some(self.bytes.len());
-        self.spans.push(Span { key: at..at + key.len(), end });
+        self.spans.push(Span { key: at..at + key.len(), end, version });
     }
 
     fn row(&self, span: &Span) -> (&[u8], Option<&[u8]>) {
         (&self.bytes[span.key.clone()], span.end.map(|end| &self.bytes[span.key.end..end]))
     }
 
+    /// The position of the last row whose key has the same hash.
+    fn last_like(&self, key: &[u8]) -> Option<usize> {
+        self.last.get(&self.last.hasher().hash_one(key)).copied()
+    }
+
     fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        let last = *self.last.get(&self.last.hasher().hash_one(key))?;
+        let last = self.last_like(key)?;
         // The first candidate matches, unless hashes collide.
         let mut rows = self.spans[..=last].iter().rev().map(|span| self.row(span));
         rows.find(|row| row.0 == key).map(|(_, value)| value.map(Bytes::copy_from_slice))
@@ -117,11 +137,18 @@ struct Layers {
     closed: Option<Arc<Layer>>,
     /// See [`WriteBehind::seal`].
     sealed: bool,
+    /// RocksDB has no write after this version. The open layer has all of those.
+    released: u64,
 }
 
 impl Layers {
     fn newest_first(&self) -> impl Iterator<Item = &Layer> {
         self.open.iter().chain(self.closed.as_deref())
+    }
+
+    /// Call it before a write of this version may reach RocksDB.
+    fn release(&mut self, version: u64) {
+        self.released = self.released.max(version);
     }
 }
 
@@ -141,13 +168,35 @@ impl Tablet {
     }
 }
 
-/// A reading of a tablet's sequence lock, which validates optimistic reads.
-pub(crate) struct Version(Arc<Tablet>, u64);
+/// A reading of a tablet's sequence lock: the moment that an optimistic read shows.
+pub(crate) struct Version {
+    tablet: Arc<Tablet>,
+    number: u64,
+}
 
 impl Version {
-    /// Whether the tablet is unchanged, so that all reads since this version are consistent.
-    pub(crate) fn is_current(&self) -> bool {
-        self.1.is_multiple_of(2) && self.0.version.load(Ordering::SeqCst) == self.1
+    /// Whether the row with this full key has not been written since.
+    pub(crate) fn holds_for(&self, key: &[u8]) -> bool {
+        let is_unwritten = || {
+            let layers = self.tablet.layers.read();
+            let last = layers.open.as_ref().and_then(|open| open.spans.get(open.last_like(key)?));
+            layers.released <= self.number && last.is_none_or(|last| last.version <= self.number)
+        };
+        self.number.is_multiple_of(2)
+            && (self.tablet.version.load(Ordering::SeqCst) == self.number || is_unwritten())
+    }
+
+    /// Whether RocksDB has no later write.
+    pub(crate) fn holds_for_store(&self) -> bool {
+        self.number.is_multiple_of(2) && self.tablet.layers.read().released <= self.number
+    }
+
+    /// The kinds of which RocksDB may lack rows of this version.
+    pub(crate) fn buffered(&self) -> Kinds {
+        let is_older = |span: &Span| span.version <= self.number;
+        let layers = self.tablet.layers.read();
+        let older = layers.newest_first().filter(|layer| layer.spans.first().is_some_and(is_older));
+        Kinds(older.fold(0, |kinds, layer| kinds | layer.kinds.0))
     }
 }
 
@@ -176,13 +225,14 @@ impl WriteBehind {
     pub(crate) fn version(&self, id: TabletId) -> Version {
         let tablet = self.tablet_or_new(id);
         let number = tablet.version.load(Ordering::SeqCst);
-        Version(tablet, number)
+        Version { tablet, number }
     }
 
     /// Runs `write`, which changes the tablet's rows directly in RocksDB.
     pub(crate) fn bypass<T>(&self, id: TabletId, write: impl FnOnce() -> T) -> T {
         let tablet = self.tablet_or_new(id);
-        tablet.version.fetch_add(1, Ordering::SeqCst);
+        let before = tablet.version.fetch_add(1, Ordering::SeqCst);
+        tablet.layers.write().release(before + 2);
         let written = write();
         tablet.version.fetch_add(1, Ordering::SeqCst);
         written
@@ -196,11 +246,11 @@ impl WriteBehind {
             return 0;
         }
         // A reader that sees the new version waits for the lock, and so finds all of these rows.
-        tablet.version.fetch_add(2, Ordering::SeqCst);
+        let version = tablet.version.fetch_add(2, Ordering::SeqCst) + 2;
         let layer = layers.open.get_or_insert_with(|| Layer::new(group, meta.clone()));
         layer.meta.follow(meta);
         let before = layer.size();
-        changes.iter().for_each(|change| layer.add(change));
+        changes.iter().for_each(|change| layer.add(change, version));
         self.bytes.fetch_add(layer.size() - before, Ordering::Relaxed);
         layer.size()
     }
@@ -231,7 +281,7 @@ impl WriteBehind {
         write: impl Fn(&Layer) -> Result<(), E>,
     ) -> Result<(), E> {
         let Some(tablet) = self.tablet(id) else { return Ok(()) };
-        if tablet.layers.read().newest_first().all(|layer| layer.kinds.0 & kinds.0 == 0) {
+        if tablet.layers.read().newest_first().all(|layer| !layer.kinds.overlaps(kinds)) {
             return Ok(());
         }
         let _writer = flotilla_base::threads::lock_blocking(&tablet.writer);
@@ -245,6 +295,7 @@ impl WriteBehind {
         write_closed()?;
         {
             let mut layers = tablet.layers.write();
+            layers.release(tablet.version.load(Ordering::SeqCst));
             layers.closed = layers.open.take().map(Arc::new);
         }
         write_closed()
@@ -254,8 +305,11 @@ impl WriteBehind {
     /// applying its last entries, which would recreate it.
     pub(crate) fn seal(&self, id: TabletId) {
         let tablet = self.tablet_or_new(id);
-        tablet.layers.write().sealed = true;
-        tablet.version.fetch_or(1, Ordering::SeqCst); // its rows are about to be deleted
+        let mut layers = tablet.layers.write();
+        layers.sealed = true;
+        // Its rows are about to be deleted.
+        layers.release(u64::MAX);
+        tablet.version.fetch_or(1, Ordering::SeqCst);
     }
 }
 

@@ -70,6 +70,6 @@ impl Rows for CheckpointRows {
         options.set_iterate_upper_bound(self.meta.tablet.key(&range.end));
         let mode = if reverse { IteratorMode::End } else { IteratorMode::Start };
         let rows = self.db.iterator_cf_opt(family(&self.db, DATA), options, mode);
-        Box::new(lazily(rows.into(), reverse).map(strip))
+        Box::new(lazily(rows.into(), reverse, strip).map(|row| row.map_err(io::Error::other)))
     }
 }

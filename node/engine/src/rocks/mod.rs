@@ -27,15 +27,16 @@ use crate::compaction_pacing::Pacing;
 use crate::expiry_filter::{Filters, Horizons};
 use crate::meta::GroupMeta;
 use crate::name_index::NameIndexes;
-use crate::row_cache::RowCache;
+use crate::row_cache::{RowCache, in_one_piece};
 use crate::tablet::TabletId;
 use crate::throttle::Throttle;
 use crate::tuning::EngineConfig;
 use crate::write_behind::WriteBehind;
 use crate::write_buffer::BufferSizes;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_base::threads::{INLINE_BYTES_MAX, may_block};
+use flotilla_model::view::{Row, RowIter};
 use flotilla_topology::ids::GroupId;
 use ingest::Ingestion;
 use parking_lot::Mutex;
@@ -56,6 +57,9 @@ use std::time::Instant;
 const DATA: &str = "data";
 const META: &str = "meta";
 const NEXT_TABLET: &[u8] = b"\0next-tablet";
+/// A scanned row of up to this size is one allocation. In a larger one, a reader that keeps only the
+/// key or the value would hold too much memory that it does not count.
+const ONE_PIECE_BYTES_MAX: usize = 248;
 
 /// The data store cannot be opened, or failed.
 #[derive(Debug, thiserror::Error)]
@@ -85,10 +89,16 @@ impl From<EngineError> for io::Error {
 /// A row with its full key, as the store gives it.
 pub type StoredRow = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
 
-/// A stored row without the tablet in its key.
-pub(crate) fn strip(row: StoredRow) -> io::Result<(Bytes, Bytes)> {
-    let (key, value) = row.map_err(io::Error::other)?;
-    Ok((Bytes::from(key).slice(TabletId::BYTES..), Bytes::from(value)))
+/// A copy of a stored row, without the tablet in its key.
+fn strip(key: &[u8], value: &[u8]) -> Row {
+    let key = &key[TabletId::BYTES..];
+    if key.len() + value.len() > ONE_PIECE_BYTES_MAX {
+        return (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+    }
+    let mut row = in_one_piece(key, value);
+    let first = row.slice(..key.len());
+    row.advance(key.len());
+    (first, row)
 }
 
 /// The opened data store of a node.
@@ -378,22 +388,35 @@ impl Engine {
         bounds: (&[u8], &[u8]),
         reverse: bool,
     ) -> impl Iterator<Item = StoredRow> + 'a {
-        self.iterate_with(source, bounds, reverse, Caching::Fill)
+        let copy = |key: &[u8], value: &[u8]| (Box::from(key), Box::from(value));
+        self.iterate_with(source, bounds, reverse, Caching::Fill, copy)
     }
 
-    /// Like [`Engine::iterate`], with a choice of whether to fill the block cache.
-    pub(crate) fn iterate_with<'a>(
+    /// Like [`Engine::iterate`] within one tablet, whose prefix the rows' keys lack.
+    pub(crate) fn scan<'a>(
+        &'a self,
+        source: &'a impl Iterate,
+        bounds: (&[u8], &[u8]),
+        reverse: bool,
+        caching: Caching,
+    ) -> RowIter<'a> {
+        let rows = self.iterate_with(source, bounds, reverse, caching, strip);
+        Box::new(rows.map(|row| row.map_err(io::Error::other)))
+    }
+
+    fn iterate_with<'a, T: 'a>(
         &'a self,
         source: &'a impl Iterate,
         (from, to): (&[u8], &[u8]),
         reverse: bool,
         caching: Caching,
-    ) -> impl Iterator<Item = StoredRow> + 'a {
+        copy: impl Fn(&[u8], &[u8]) -> T + 'a,
+    ) -> impl Iterator<Item = Result<T, rocksdb::Error>> + 'a {
         let mut options = caching.read_options();
         options.set_iterate_lower_bound(from);
         options.set_iterate_upper_bound(to);
         let mode = if reverse { IteratorMode::End } else { IteratorMode::Start };
-        let rows = lazily(source.iterate(self.data(), options, mode).into(), reverse);
+        let rows = lazily(source.iterate(self.data(), options, mode).into(), reverse, copy);
         rows.inspect(|row| row.as_ref().err().into_iter().for_each(|error| self.note_error(error)))
     }
 
@@ -424,10 +447,11 @@ impl Caching {
 
 /// The rows from an iterator's position on. The crate's own iterator moves on before it returns a
 /// row, and so crosses all tombstones after the last row that the caller wants.
-fn lazily(
-    mut rows: rocksdb::DBRawIterator<'_>,
+fn lazily<'a, T>(
+    mut rows: rocksdb::DBRawIterator<'a>,
     reverse: bool,
-) -> impl Iterator<Item = StoredRow> + '_ {
+    copy: impl Fn(&[u8], &[u8]) -> T + 'a,
+) -> impl Iterator<Item = Result<T, rocksdb::Error>> + 'a {
     let (mut started, mut ended) = (false, false);
     std::iter::from_fn(move || {
         match (ended, std::mem::replace(&mut started, true)) {
@@ -436,7 +460,7 @@ fn lazily(
             (_, true) => rows.next(),
             (_, false) => {}
         }
-        let row = rows.item().map(|(key, value)| Ok((key.into(), value.into())));
+        let row = rows.item().map(|(key, value)| Ok(copy(key, value)));
         ended = row.is_none();
         row.or_else(|| rows.status().err().map(Err))
     })

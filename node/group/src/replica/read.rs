@@ -11,7 +11,7 @@ use crate::messages::exec::{Barrier, REPLY_BYTES_MAX};
 use crate::replica::{AppliedState, Group};
 use bytes::Bytes;
 use flotilla_base::threads::may_block;
-use flotilla_engine::rows::{FrozenRows, TabletRows, read_consistently};
+use flotilla_engine::rows::{FrozenRows, OptimisticRows, TabletRows};
 use flotilla_eval::large::KeyLocked;
 use flotilla_eval::{MeteredRows, Txn};
 use flotilla_model::view::{Overlay, RowIter, Rows, View};
@@ -88,6 +88,23 @@ impl Rows for WithoutChunks {
     }
 }
 
+/// A batch of reads, with the replies to its first commands. Each reply shows one moment, but the
+/// batch need not, so an aborted attempt keeps the replies that it has completed.
+struct Reads<'a> {
+    commands: &'a [Command],
+    applied: AppliedState,
+    now_ms: u64,
+    replies: Vec<Reply>,
+    bytes: usize,
+}
+
+impl Reads<'_> {
+    fn answer(&mut self, reply: Reply) {
+        self.bytes += reply.size();
+        self.replies.push(reply);
+    }
+}
+
 impl Group {
     /// Answers reads from this replica's applied state, as of a barrier: all of them, or as many as
     /// [`REPLY_BYTES_MAX`] allows.
@@ -133,96 +150,104 @@ impl Group {
         self.prefetch_reads(commands);
         loop {
             let applied = self.applied();
-            let clock_ms = clock_ms.max(applied.clock.ms());
-            let replies = self.evaluate_reads(commands, applied, clock_ms);
+            let now_ms = clock_ms.max(applied.clock.ms());
+            let replies = Vec::with_capacity(commands.len());
+            let mut reads = Reads { commands, applied, now_ms, replies, bytes: 0 };
+            let result = self.evaluate_reads(&mut reads);
             let after = self.applied();
             if applied.backup.loading || after.backup.loading {
                 return Ok(vec![crate::leader::backup::loading(); commands.len()]);
             }
             if after.tablet == applied.tablet {
-                return replies;
+                return result.map(|()| reads.replies);
             }
             // A snapshot was installed during the read, so its rows may have been dropped. Retry.
         }
     }
 
-    fn evaluate_reads(
-        &self,
-        commands: &[Command],
-        applied: AppliedState,
-        now_ms: u64,
-    ) -> Result<Vec<Reply>, ReadError> {
-        // Single-row commands need no snapshot, since a batch need not be read atomically. A
-        // command that reads several rows needs one.
-        let known = self.context.synced_since(applied.since);
-        if commands.iter().all(is_of_one_row) {
+    fn evaluate_reads(&self, reads: &mut Reads<'_>) -> Result<(), ReadError> {
+        let tablet = reads.applied.tablet;
+        let known = self.context.synced_since(reads.applied.since);
+        if reads.commands.iter().all(is_of_one_row) {
             // Before sync is enabled, a single row holds the whole state of its key.
-            let rows = TabletRows::new(&self.engine, applied.tablet);
+            let rows = TabletRows::new(&self.engine, tablet);
             let rows = WithoutChunks { rows, refused: Cell::new(false) };
-            let replies = self.evaluate_in(&rows, known, commands, applied, now_ms);
+            let result = self.evaluate_in(&rows, &|| rows.refused.get(), known, reads);
             if !rows.refused.get() {
-                return replies;
+                return result;
             }
         }
-        let read = |rows: &dyn Rows| {
+        let read = |rows: &dyn Rows, is_aborted: &dyn Fn() -> bool, reads: &mut Reads<'_>| {
             let synced = match known {
                 Synced::No => self.context.synced_in(rows)?,
                 known => known,
             };
-            self.evaluate_in(rows, synced, commands, applied, now_ms)
+            self.evaluate_in(rows, is_aborted, synced, reads)
         };
-        if matches!(commands, [one] if one.spec.id == Id::DbSize) {
+        if matches!(reads.commands, [one] if one.spec.id == Id::DbSize) {
             // It visits every key, so it must neither hold up this thread nor fill the block cache.
-            return may_block(|| read(&FrozenRows::uncached(&self.engine, applied.tablet)?));
+            return may_block(|| {
+                read(&FrozenRows::uncached(&self.engine, tablet)?, &|| false, reads)
+            });
         }
-        read_consistently(&self.engine, applied.tablet, read)?
+        loop {
+            let (rows, answered) = (OptimisticRows::new(&self.engine, tablet), reads.replies.len());
+            let result = read(&rows, &|| rows.is_aborted(), reads);
+            if !rows.is_aborted() {
+                return result;
+            }
+            if reads.replies.len() == answered {
+                break;
+            }
+        }
+        read(&FrozenRows::new(&self.engine, tablet)?, &|| false, reads)
     }
 
+    /// Answers the remaining commands, until the read of `rows` is aborted.
     fn evaluate_in(
         &self,
         rows: &dyn Rows,
+        is_aborted: &dyn Fn() -> bool,
         synced: Synced,
-        commands: &[Command],
-        applied: AppliedState,
-        now_ms: u64,
-    ) -> Result<Vec<Reply>, ReadError> {
+        reads: &mut Reads<'_>,
+    ) -> Result<(), ReadError> {
+        let (commands, now_ms, applied_ms) =
+            (reads.commands, reads.now_ms, reads.applied.clock.ms());
         let mut overlay = None;
-        let mut replies = Vec::with_capacity(commands.len());
-        let mut bytes = 0;
         let policy = self.policy.get();
-        for command in commands {
-            if bytes > REPLY_BYTES_MAX {
+        for command in &commands[reads.replies.len()..] {
+            if reads.bytes > REPLY_BYTES_MAX {
                 break;
             }
             // A failed attempt costs a second read, so a batch makes none after the first.
             if overlay.is_none()
                 && let Some(reply) = flotilla_eval::plain_get(rows, &policy, command, now_ms)?
             {
-                bytes += reply.size();
-                replies.push(reply);
+                reads.answer(reply);
                 continue;
             }
-            let applied_ms = applied.clock.ms();
             let mut context = eval_context(&self.context, synced, Stamp::ZERO, now_ms, applied_ms);
             context.chance = rand::random();
             let rows = MeteredRows::new(rows);
             let view = View::new(&rows, overlay.get_or_insert_with(Overlay::new));
             let mut txn = Txn::new(view, context).with_marks(&self.scans).with_policy(&policy);
             let mut reply = flotilla_eval::command(&mut txn, command)?;
+            if is_aborted() {
+                break;
+            }
             if txn.is_postponed() {
-                if replies.is_empty() {
+                if reads.replies.is_empty() {
                     return Err(io::Error::other(KeyLocked).into());
                 }
                 break;
             }
             rows.detach(&mut reply);
-            bytes += reply.size();
-            replies.push(reply);
+            reads.answer(reply);
             if txn.needs_tick() {
                 return Err(ReadError::NeedsTick(now_ms));
             }
         }
-        Ok(replies)
+        Ok(())
     }
 }
 
