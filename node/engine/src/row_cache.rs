@@ -40,12 +40,21 @@ struct Row {
     key_len: u32,
     /// False if the row is cached as absent.
     exists: bool,
+    /// Whether a write caches its new value. A row that was only found absent is usually being
+    /// created, and may never be read.
+    follows_writes: bool,
 }
 
 impl Row {
     fn new(key: &[u8], value: Option<&Bytes>, cached_at: u64) -> Row {
         let all = in_one_piece(key, value.map_or(&[], |value| &value[..]));
-        Row { all, cached_at, key_len: key.len() as u32, exists: value.is_some() }
+        Row {
+            all,
+            cached_at,
+            key_len: key.len() as u32,
+            exists: value.is_some(),
+            follows_writes: true,
+        }
     }
 
     /// The cached result for `key`; `None` after a hash collision with another key.
@@ -143,7 +152,8 @@ impl RowCache {
         let hash = self.hash(key);
         let stripe = self.stripe(hash).lock();
         if note.0 == Some(stripe.begun) {
-            self.rows.insert(hash, Row::new(key, value, self.deleted.latest()));
+            let row = Row::new(key, value, self.deleted.latest());
+            self.rows.insert(hash, Row { follows_writes: row.exists, ..row });
         }
     }
 
@@ -215,12 +225,12 @@ impl RowCache {
         (self.rows.hits(), self.rows.misses())
     }
 
-    /// Evicts a row that is about to be written. Returns whether it was cached.
+    /// Evicts a row that is about to be written. Returns whether to cache its new value.
     fn begin(&self, hash: u64) -> bool {
         let mut stripe = self.stripe(hash).lock();
         stripe.begun += 1;
         stripe.in_flight += 1;
-        self.rows.remove(&hash).is_some()
+        self.rows.remove(&hash).is_some_and(|(_, row)| row.follows_writes)
     }
 
     fn hash(&self, key: &[u8]) -> u64 {
@@ -261,6 +271,15 @@ mod tests {
             cache.write(&[(b"a".to_vec(), value("3")), (b"a".to_vec(), last)], || {});
             assert_eq!(cache.get(b"a"), known, "the last write counts");
         }
+    }
+
+    #[test]
+    fn creating_a_row_does_not_cache_it() {
+        let cache = RowCache::new(1 << 20);
+        cache.fill(b"a", None, cache.note(b"a"));
+        assert_eq!(cache.get(b"a"), Some(None));
+        written(&cache, "a", value("1"), || {});
+        assert_eq!((cache.get(b"a"), cache.bytes()), (None, 0));
     }
 
     #[test]

@@ -24,6 +24,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The approximate memory of a row, besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 56;
+/// The buffer keeps a value of this size without copying it. Such a value must therefore not be a
+/// slice of much more memory than the buffer's other shared values account for.
+pub const SHARED_BYTES_MIN: usize = 2048;
 
 /// A set of row kinds, which are the first bytes of row keys. It may have false positives.
 #[derive(Debug, Clone, Copy, Default)]
@@ -59,11 +62,19 @@ impl Kinds {
     }
 }
 
+/// Where a row's value is.
+enum Value {
+    Deleted,
+    /// It follows the key, up to this position.
+    Until(usize),
+    /// An index into [`Layer::shared`].
+    Shared(usize),
+}
+
 /// A row's position in [`Layer::bytes`].
 struct Span {
     key: Range<usize>,
-    /// The end of the value, which follows the key; `None` for a delete.
-    end: Option<usize>,
+    value: Value,
     /// The tablet's version after this write.
     version: u64,
 }
@@ -74,6 +85,9 @@ pub(crate) struct Layer {
     /// The group's applied state after those entries.
     pub(crate) meta: GroupMeta,
     bytes: Vec<u8>,
+    /// The large values, and their total size.
+    shared: Vec<Bytes>,
+    shared_bytes: usize,
     /// The rows, in write order.
     spans: Vec<Span>,
     /// Maps a key's hash to the last row with that hash.
@@ -83,12 +97,12 @@ pub(crate) struct Layer {
 
 impl Layer {
     fn new(group: GroupId, meta: GroupMeta) -> Layer {
-        let (bytes, spans, last) = Default::default();
-        Layer { group, meta, bytes, spans, last, kinds: Kinds(1) }
+        let (bytes, shared, spans, last) = Default::default();
+        Layer { group, meta, bytes, shared, shared_bytes: 0, spans, last, kinds: Kinds(1) }
     }
 
     pub(crate) fn size(&self) -> usize {
-        self.bytes.len() + self.spans.len() * ROW_OVERHEAD_BYTES
+        self.bytes.len() + self.shared_bytes + self.spans.len() * ROW_OVERHEAD_BYTES
     }
 
     fn add(&mut self, (key, value): &Change, version: u64) {
@@ -96,13 +110,28 @@ impl Layer {
         self.last.insert(self.last.hasher().hash_one(&key[..]), self.spans.len());
         let at = self.bytes.len();
         self.bytes.extend_from_slice(key);
-        self.bytes.extend_from_slice(value.as_deref().unwrap_or_default());
-        let end = value.is_some().then_some(self.bytes.len());
-        self.spans.push(Span { key: at..at + key.len(), end, version });
+        let value = match value {
+            None => Value::Deleted,
+            Some(value) if value.len() < SHARED_BYTES_MIN => {
+                self.bytes.extend_from_slice(value);
+                Value::Until(self.bytes.len())
+            }
+            Some(value) => {
+                self.shared_bytes += value.len();
+                self.shared.push(value.clone());
+                Value::Shared(self.shared.len() - 1)
+            }
+        };
+        self.spans.push(Span { key: at..at + key.len(), value, version });
     }
 
     fn row(&self, span: &Span) -> (&[u8], Option<&[u8]>) {
-        (&self.bytes[span.key.clone()], span.end.map(|end| &self.bytes[span.key.end..end]))
+        let value = match span.value {
+            Value::Deleted => None,
+            Value::Until(end) => Some(&self.bytes[span.key.end..end]),
+            Value::Shared(index) => Some(&self.shared[index][..]),
+        };
+        (&self.bytes[span.key.clone()], value)
     }
 
     /// The position of the last row whose key has the same hash.

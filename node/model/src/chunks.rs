@@ -118,13 +118,14 @@ pub fn read_range(
     let size = chunk_bytes(key);
     let indexes = (range.start / size) as u32..range.end.div_ceil(size) as u32;
     let row_of = |index| row(slot, key, version.origin, index);
-    let mut out = vec![0; range.len()];
+    // Chunks arrive in order, so only the holes between them have to be zeroed.
+    let mut out = Vec::with_capacity(range.len());
     let mut copy = |index: u32, chunk: &[u8]| {
         let start = index as usize * size;
         let (from, to) = (start.max(range.start), (start + chunk.len()).min(range.end));
         if from < to {
-            out[from - range.start..to - range.start]
-                .copy_from_slice(&chunk[from - start..to - start]);
+            out.resize(from - range.start, 0);
+            out.extend_from_slice(&chunk[from - start..to - start]);
         }
     };
     if indexes.len() <= POINT_READS_MAX {
@@ -138,6 +139,7 @@ pub fn read_range(
             copy(u32::from_be_bytes(*index), &chunk);
         }
     }
+    out.resize(range.len(), 0);
     Ok(out.into())
 }
 

@@ -133,6 +133,8 @@ const OP_PUT: u8 = 1;
 const OP_DELETE: u8 = 2;
 const OP_DELETE_RANGE: u8 = 3;
 const OP_MESSAGE: u8 = 4;
+/// What an operation takes besides its byte strings: its type, two lengths, and flags.
+const OP_FRAME_BYTES_MAX: usize = 12;
 
 impl Header {
     fn encode(&self, out: &mut Encoder) {
@@ -165,6 +167,17 @@ impl Header {
 }
 
 impl RowOp {
+    /// An upper bound on the encoded size.
+    fn bytes_max(&self) -> usize {
+        OP_FRAME_BYTES_MAX
+            + match self {
+                RowOp::Put { key, value, .. } => key.len() + value.len(),
+                RowOp::Delete { key } => key.len(),
+                RowOp::DeleteRange { from, to } => from.len() + to.len(),
+                RowOp::Message(message) => message.bytes(),
+            }
+    }
+
     fn encode(&self, out: &mut Encoder) {
         match self {
             RowOp::Put { key, value, parts } => {
@@ -231,7 +244,8 @@ impl Entry {
     /// Its bytes: version, header, operations, crc32c. The version is `level` whatever the entry
     /// holds, so that an earlier release stops at it instead of misreading its rows.
     pub fn encode_at(&self, level: FormatLevel) -> Bytes {
-        let mut out = Encoder::with_capacity(128 + self.ops.len() * 64);
+        let mut out =
+            Encoder::with_capacity(128 + self.ops.iter().map(RowOp::bytes_max).sum::<usize>());
         out.put_u8(level.0);
         self.header.encode(&mut out);
         out.put_varint(self.ops.len() as u64);

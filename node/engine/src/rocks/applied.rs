@@ -22,6 +22,8 @@ const TABLET_PART: usize = 4;
 const DRAIN_ALL_UNITS: usize = 2;
 /// At this many units, applying entries waits until the buffers are drained.
 const BUFFERED_UNITS_MAX: usize = 3;
+/// The room for a group's meta row in a batch, so that adding it does not move the batch.
+const META_BYTES: usize = 256;
 
 impl Engine {
     /// Applies changes in order, by their full keys, and records the group's position after them.
@@ -160,9 +162,9 @@ impl Engine {
         self.write_behind.settle(tablet, kinds, |layer| {
             let rows: Vec<Written> = layer.sorted().collect();
             self.account_rows(&rows);
-            self.with_space(|| {
+            let build = || {
                 let (mut batch, data) =
-                    (WriteBatch::with_capacity_bytes(layer.size()), self.data());
+                    (WriteBatch::with_capacity_bytes(layer.size() + META_BYTES), self.data());
                 for (key, value) in &rows {
                     match value {
                         Some(value) => batch.put_cf(data, key, value),
@@ -170,8 +172,9 @@ impl Engine {
                     }
                 }
                 self.put_group(&mut batch, layer.group, &layer.meta);
-                self.write_once(batch)
-            })
+                batch
+            };
+            self.with_space(|| self.write_once(build))
         })
     }
 

@@ -65,6 +65,6 @@ impl Engine {
     /// The error with which RocksDB refuses all writes, if it does. It reveals the cause of a
     /// background error in no other way.
     pub(super) fn write_refusal(&self) -> Option<EngineError> {
-        (self.background_errors() > 0).then(|| self.write_once(WriteBatch::default()).err())?
+        (self.background_errors() > 0).then(|| self.write_once(WriteBatch::default).err())?
     }
 }

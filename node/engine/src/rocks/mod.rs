@@ -285,23 +285,23 @@ impl Engine {
     /// of a new or dropped tablet. A small batch is written inline. A large one, or one that meets
     /// a write stall, lets the runtime's other tasks run meanwhile (`threads::may_block`).
     pub fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
-        self.with_space(|| self.write_once(WriteBatch::from_data(batch.data())))
+        self.with_space(|| self.write_once(|| WriteBatch::from_data(batch.data())))
     }
 
-    /// As [`Engine::write`], but fails on a full disk.
-    fn write_once(&self, batch: WriteBatch) -> Result<(), EngineError> {
+    /// As [`Engine::write`], but fails on a full disk. The `rocksdb` crate consumes a batch even if
+    /// it is refused, so it is built again after a write stall.
+    fn write_once(&self, build: impl Fn() -> WriteBatch) -> Result<(), EngineError> {
+        let batch = build();
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         if batch.size_in_bytes() > INLINE_BYTES_MAX {
             return Ok(may_block(|| self.db.write_opt(batch, &options))?);
         }
         options.set_no_slowdown(true);
-        let copy = batch.data().to_vec();
         match self.db.write_opt(batch, &options) {
             Err(error) if error.kind() == ErrorKind::Incomplete => {
                 options.set_no_slowdown(false);
-                let batch = WriteBatch::from_data(&copy);
-                Ok(may_block(|| self.db.write_opt(batch, &options))?)
+                Ok(may_block(|| self.db.write_opt(build(), &options))?)
             }
             written => Ok(written?),
         }

@@ -60,7 +60,7 @@ proptest! {
                 }
                 _ => {
                     meta.applied.index += 1;
-                    let value = (what > 7).then(|| Bytes::from(vec![what; usize::from(what - 8)]));
+                    let value = (what > 7).then(|| Bytes::from(vec![what; usize::from(what - 8) * SHARED_BYTES_MIN / 4]));
                     engine.write_rows(GROUP, &meta, &[(tablet.key(&key), value.clone())]);
                     match value {
                         Some(value) => wanted.insert(key.clone(), value),

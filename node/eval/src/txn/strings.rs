@@ -173,8 +173,9 @@ impl Txn<'_> {
             }
             _ => {
                 let old = self.string(&key)?.unwrap_or_default();
-                let mut value = vec![0; len.max(old.len())];
-                value[..old.len()].copy_from_slice(&old);
+                let mut value = Vec::with_capacity(len.max(old.len()));
+                value.extend_from_slice(&old);
+                value.resize(len.max(old.len()), 0);
                 for (offset, part) in parts {
                     value[offset..offset + part.len()].copy_from_slice(part);
                 }

@@ -22,6 +22,7 @@ use flotilla_engine::rows::TabletRows;
 use flotilla_engine::snapshot::{RowStream, TabletSink};
 use flotilla_engine::tablet::TabletId;
 use flotilla_engine::throttle::Writes;
+use flotilla_engine::write_behind::SHARED_BYTES_MIN;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::view::{Overlay, View};
 use flotilla_model::{keys, synced};
@@ -195,6 +196,21 @@ impl Machine {
     }
 }
 
+/// The write-behind buffer shares large values with their entries, and counts only those values.
+/// Copies them if they would keep much else of entries with `entry_bytes` in memory.
+fn detach_sparse_values(ops: &mut [RowOp], entry_bytes: usize) {
+    fn shared(op: &mut RowOp) -> Option<&mut Bytes> {
+        match op {
+            RowOp::Put { value, .. } if value.len() >= SHARED_BYTES_MIN => Some(value),
+            _ => None,
+        }
+    }
+    let shared_bytes: usize = ops.iter_mut().filter_map(shared).map(|value| value.len()).sum();
+    if (1..entry_bytes / 8 * 7).contains(&shared_bytes) {
+        ops.iter_mut().filter_map(shared).for_each(|value| *value = Bytes::copy_from_slice(value));
+    }
+}
+
 /// The timestamp of the entry that enabled sync for this tablet's group, if there is one.
 fn since(engine: &Engine, tablet: TabletId) -> io::Result<Option<Stamp>> {
     synced::read(engine.get(&tablet.key(&[keys::SYNCED]))?)
@@ -220,7 +236,7 @@ impl StateMachine for Machine {
     }
 
     fn apply(&mut self, entries: Vec<Committed>) -> io::Result<Vec<Outcome>> {
-        let mut all = Vec::new();
+        let (mut all, bytes_before) = (Vec::new(), self.bytes);
         let AppliedState { mut level, mut backup, .. } = *self.published.borrow();
         let mut outcomes = Vec::with_capacity(entries.len());
         let (term, mut has_events) = (self.meta.fence.term, false);
@@ -255,6 +271,7 @@ impl StateMachine for Machine {
             all.extend(ops);
             outcomes.push(outcome);
         }
+        detach_sparse_values(&mut all, (self.bytes - bytes_before) as usize);
         self.write(&self.meta, all, backup)?;
         if self.expects_rewind {
             self.expects_rewind = expects_rewind(&self.rows(), self.home.incarnation);
@@ -343,5 +360,21 @@ struct Receiver {
 impl SnapshotReceiver for Receiver {
     fn open(&self, _applied: &Applied) -> io::Result<Box<dyn SnapshotSink>> {
         Ok(Box::new(TabletSink::open(&self.engine, self.group, self.replica)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_copied_only_if_it_would_keep_a_much_larger_entry_in_memory() {
+        let value = Bytes::from(vec![7; 8192]);
+        for (entry_bytes, is_shared) in [(8300, true), (16_384, false)] {
+            let mut ops = [RowOp::Put { key: Bytes::new(), value: value.clone(), parts: 0 }];
+            detach_sparse_values(&mut ops, entry_bytes);
+            let [RowOp::Put { value: kept, .. }] = ops else { panic!("the put is gone") };
+            assert_eq!((kept == value, kept.as_ptr() == value.as_ptr()), (true, is_shared));
+        }
     }
 }
