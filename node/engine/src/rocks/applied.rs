@@ -101,7 +101,7 @@ impl Engine {
                 }
                 RowOp::DeleteRange { from, to } => {
                     let range = tablet.key(&from)..tablet.key(&to);
-                    batch.delete_range_cf(data, &range.start, &range.end);
+                    self.delete_range(&mut batch, &range);
                     ranges.push(range);
                 }
                 RowOp::Message(_) => {}

@@ -17,6 +17,7 @@ mod full_disk;
 pub(crate) mod ingest;
 mod prefetch;
 mod pressure;
+mod range_delete;
 mod reclaim;
 pub mod salvage;
 
@@ -224,7 +225,7 @@ impl Engine {
         self.seal(tablet)?;
         let (from, to) = tablet.bounds();
         let mut batch = WriteBatch::default();
-        batch.delete_range_cf(self.data(), from, to);
+        self.delete_range(&mut batch, &(from..to));
         self.write(batch)?;
         self.names.forget(tablet);
         self.account_drop(tablet);
