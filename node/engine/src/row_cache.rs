@@ -23,7 +23,7 @@ use std::ops::Range;
 /// Lock stripes that order cache fills and writes. A write prevents fills only in its own stripe.
 const STRIPES: usize = 256;
 /// Larger values are not cached: copying them costs as much as reading them from the store.
-const VALUE_BYTES_MAX: usize = 16 << 10;
+pub(crate) const VALUE_BYTES_MAX: usize = 16 << 10;
 /// The approximate memory of a row, besides its key and value.
 const OVERHEAD_BYTES: usize = 128;
 /// The typical row size, for estimating how many rows the cache holds.

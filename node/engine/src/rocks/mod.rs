@@ -42,6 +42,7 @@ use flotilla_topology::ids::GroupId;
 use ingest::Ingestion;
 use parking_lot::Mutex;
 use prefetch::Prefetcher;
+pub use prefetch::{KeyReads, PREFETCH_ROWS_MAX, Prefetch};
 pub use reclaim::DiskSpace;
 use reclaim::Reclaimer;
 use rocksdb::{

@@ -1,16 +1,25 @@
 //! Reads rows into the caches on other threads, before the single thread of an evaluator needs
-//! them. It would otherwise wait for the disk once per command.
+//! them. It would otherwise search RocksDB, and perhaps wait for the disk, once per row.
 //!
-//! A prefetch is an ordinary read whose result is dropped, so it cannot change any result. It
-//! costs CPU time, and so happens only while reads are seen to be expensive. Many threads read
-//! while the disk is the cause, and one while it is the search of many cached files.
+//! A prefetch is an ordinary read whose result is dropped, so it cannot change any result. It takes
+//! the place of the evaluator's lookup, and is withdrawn once its work has been evaluated. Handing
+//! a row over costs CPU time, and so happens only while reads are seen to be expensive. Many
+//! threads read while the disk is the cause, and the spare cores while it is the search of many
+//! cached files.
+
+mod queue;
 
 use super::Engine;
+use crate::row_cache::VALUE_BYTES_MAX;
+use crate::tablet::TabletId;
+use bytes::Bytes;
+use flotilla_model::{Type, keys};
+use flotilla_topology::slot::Slot;
 use parking_lot::Mutex;
-use std::collections::VecDeque;
+use queue::{Job, Queue};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// A read that takes this long has probably waited for the disk: one from the page cache takes a
@@ -29,20 +38,48 @@ const ROWS_PER_COSTLY_READER: usize = 64;
 /// longer read, so nothing else would end it.
 const NEEDLESS_CALLS_MAX: u64 = 1024;
 /// Rows that wait to be prefetched. Beyond this, the oldest are left to their evaluator.
-const QUEUE_MAX: usize = 4096;
-/// Rows that have not got a reader in this time are dropped: their evaluator has read them.
-const STALE_AFTER: Duration = Duration::from_millis(10);
-/// Longer keys are not prefetched, which limits the queue's memory.
-const KEY_BYTES_MAX: usize = 1024;
+pub const PREFETCH_ROWS_MAX: usize = 4096;
+/// The most elements that a reader takes at once, so that several readers share a large command.
+const JOB_ELEMENTS_MAX: usize = 16;
 /// Concurrent prefetches, which is the queue depth that the disk sees.
 const READERS_MAX: usize = 16;
+
+/// The rows of one key that some work will read: its metadata, and perhaps elements.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyReads {
+    /// The key's slot in its namespace.
+    pub slot: Slot,
+    /// The key's name.
+    pub key: Bytes,
+    /// The type and the name of each element.
+    pub elements: Vec<(Type, Bytes)>,
+    /// Whether the elements are read even if the key has no metadata.
+    pub even_if_new: bool,
+}
+
+/// The rows that were queued for one piece of work. Dropping it withdraws those that no reader has
+/// taken.
+#[must_use]
+pub struct Prefetch {
+    queue: Arc<Mutex<Queue>>,
+    number: u64,
+}
+
+impl Drop for Prefetch {
+    fn drop(&mut self) {
+        // The jobs are freed after the lock is released.
+        let _jobs = self.queue.lock().withdraw(self.number);
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Prefetcher {
     slow_reads: History,
     costly_reads: History,
     needless_calls: AtomicU64,
-    queue: Mutex<Queue>,
+    /// The most readers while reads are costly, but not slow.
+    spare_cores: AtomicUsize,
+    queue: Arc<Mutex<Queue>>,
 }
 
 /// One bit for each of the last 64 reads. Concurrent updates may lose one of their bits.
@@ -60,29 +97,6 @@ impl History {
 
     fn count(&self) -> u32 {
         self.0.load(Ordering::Relaxed).count_ones()
-    }
-}
-
-#[derive(Default)]
-struct Queue {
-    /// Readers take the newest key and the evaluator needs the oldest, so they do not race for the
-    /// same rows.
-    keys: VecDeque<Vec<u8>>,
-    readers: usize,
-    /// When the queue was last empty.
-    since: Option<Instant>,
-}
-
-impl Queue {
-    fn push(&mut self, keys: Vec<Vec<u8>>, now: Instant) {
-        let is_stale = self.since.is_some_and(|since| now > since + STALE_AFTER);
-        if self.keys.is_empty() || (self.readers == 0 && is_stale) {
-            self.keys.clear();
-            self.since = Some(now);
-        }
-        let excess = (self.keys.len() + keys.len()).saturating_sub(QUEUE_MAX);
-        self.keys.drain(..excess);
-        self.keys.extend(keys);
     }
 }
 
@@ -109,20 +123,18 @@ impl Prefetcher {
     fn readers_for(&self, rows: usize) -> usize {
         match self.waits_for_disk() {
             true => rows.div_ceil(ROWS_PER_SLOW_READER).min(READERS_MAX),
-            false => usize::from(rows >= ROWS_PER_COSTLY_READER),
+            false => (rows / ROWS_PER_COSTLY_READER).min(self.spare_cores.load(Ordering::Relaxed)),
         }
-    }
-
-    /// The next key for a reader. After `None` that reader must stop.
-    fn next(&self) -> Option<Vec<u8>> {
-        let mut queue = self.queue.lock();
-        let key = queue.keys.pop_back();
-        queue.readers -= usize::from(key.is_none());
-        key
     }
 }
 
 impl Engine {
+    /// Lets half of this many command threads' cores prefetch. With one, which is the default, only
+    /// reads that wait for the disk are prefetched.
+    pub fn set_command_threads(&self, threads: usize) {
+        self.prefetcher.spare_cores.store((threads / 2).min(READERS_MAX), Ordering::Relaxed);
+    }
+
     /// Whether reads have recently waited for the disk, so that [`Engine::prefetch`] pays.
     pub fn is_cold(&self) -> bool {
         self.prefetcher.waits_for_disk()
@@ -130,87 +142,99 @@ impl Engine {
 
     /// Whether [`Engine::prefetch`] pays for work that waits in a queue before it reads its rows.
     pub fn has_costly_reads(&self) -> bool {
-        self.is_cold() || self.prefetcher.costly_reads.count() >= COSTLY_READS_MIN
+        let Prefetcher { spare_cores, costly_reads, .. } = &self.prefetcher;
+        self.is_cold()
+            || (spare_cores.load(Ordering::Relaxed) > 0 && costly_reads.count() >= COSTLY_READS_MIN)
     }
 
-    /// Starts reading the rows with these full keys into the caches. Never waits.
-    pub fn prefetch(self: &Arc<Engine>, keys: impl Iterator<Item = Vec<u8>>) {
-        let Ok(runtime) = Handle::try_current() else { return };
-        let keys = keys.take(QUEUE_MAX).filter(|key| key.len() <= KEY_BYTES_MAX);
-        let keys: Vec<_> = keys.filter(|key| !self.rows.has(key)).collect();
-        if keys.is_empty() {
-            return self.prefetcher.note_needless_call();
+    /// Starts reading rows of a tablet into the caches, unless all are cached. Never waits.
+    pub fn prefetch(
+        self: &Arc<Engine>,
+        tablet: TabletId,
+        reads: impl Iterator<Item = KeyReads>,
+    ) -> Option<Prefetch> {
+        let runtime = Handle::try_current().ok()?;
+        let jobs = self.jobs_for(tablet, reads);
+        if jobs.is_empty() {
+            self.prefetcher.note_needless_call();
+            return None;
         }
         self.prefetcher.needless_calls.store(0, Ordering::Relaxed);
         let mut queue = self.prefetcher.queue.lock();
-        let count = keys.len();
-        queue.push(keys, Instant::now());
-        let readers = self.prefetcher.readers_for(queue.keys.len()).saturating_sub(queue.readers);
+        let number = queue.push(jobs);
+        let readers = self.prefetcher.readers_for(queue.rows()).saturating_sub(queue.readers);
         queue.readers += readers;
         drop(queue);
-        metrics::counter!("flotilla_storage_prefetched_rows_total").increment(count as u64);
         for _ in 0..readers {
             let engine = self.clone();
-            runtime.spawn_blocking(move || {
-                while let Some(key) = engine.prefetcher.next() {
-                    // An error is left to the read that needs the row.
-                    let _ = engine.get(&key);
+            runtime.spawn_blocking(move || engine.read_queued());
+        }
+        Some(Prefetch { queue: self.prefetcher.queue.clone(), number })
+    }
+
+    /// The jobs that load those rows that are not cached, up to about [`PREFETCH_ROWS_MAX`].
+    fn jobs_for(&self, tablet: TabletId, reads: impl Iterator<Item = KeyReads>) -> Vec<Job> {
+        let (mut jobs, mut rows) = (Vec::new(), 0);
+        for mut reads in reads {
+            if self.rows.has(&head_row(tablet, &reads)) {
+                let mut elements = std::mem::take(&mut reads.elements);
+                elements.retain(|element| !self.rows.has(&element_row(tablet, &reads, element)));
+                if elements.is_empty() {
+                    continue;
                 }
-            });
+                reads.elements = elements;
+            }
+            rows += 1 + reads.elements.len();
+            if reads.elements.len() <= JOB_ELEMENTS_MAX {
+                jobs.push(Job { tablet, reads });
+            } else {
+                let elements = std::mem::take(&mut reads.elements);
+                jobs.extend(elements.chunks(JOB_ELEMENTS_MAX).map(|part| Job {
+                    tablet,
+                    reads: KeyReads { elements: part.to_vec(), ..reads.clone() },
+                }));
+            }
+            if rows >= PREFETCH_ROWS_MAX {
+                break;
+            }
+        }
+        jobs
+    }
+
+    /// Runs one reader, until the queue is empty. An error is left to the read that needs the row.
+    fn read_queued(&self) {
+        let loaded = metrics::counter!("flotilla_storage_prefetched_rows_total");
+        let load = |row: &[u8]| {
+            loaded.increment(u64::from(!self.rows.has(row)));
+            self.get(row).ok().flatten()
+        };
+        let next = || self.prefetcher.queue.lock().next();
+        while let Some((number, Job { tablet, reads })) = next() {
+            let is_too_large = |value: &Bytes| value.len() > VALUE_BYTES_MAX;
+            let head = load(&head_row(tablet, &reads));
+            let mut in_vain = head.as_ref().is_some_and(is_too_large);
+            if head.is_some() || reads.even_if_new {
+                in_vain |= reads.elements.iter().rev().any(|element| {
+                    let value = load(&element_row(tablet, &reads, element));
+                    value.as_ref().is_some_and(is_too_large) && !self.is_cold()
+                });
+            }
+            // The evaluator looks up a row again if it is too large for the row cache. Only a saved
+            // wait for the disk is worth that, and the work's other rows are probably alike.
+            if in_vain && !self.is_cold() {
+                let _jobs = self.prefetcher.queue.lock().withdraw(number);
+            }
         }
     }
+}
+
+fn head_row(tablet: TabletId, reads: &KeyReads) -> Vec<u8> {
+    tablet.key(&keys::head(reads.slot, &reads.key))
+}
+
+fn element_row(tablet: TabletId, reads: &KeyReads, (ty, name): &(Type, Bytes)) -> Vec<u8> {
+    tablet.key(&keys::element(reads.slot, &reads.key, *ty, name))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tuning::EngineConfig;
-    use rocksdb::WriteBatch;
-
-    #[test]
-    fn a_store_is_cold_while_many_reads_are_slow() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
-        let after = |reads, took| {
-            (0..reads).for_each(|_| engine.prefetcher.note_read(took));
-            engine.is_cold()
-        };
-        assert!(!after(SLOW_READS_MIN - 1, SLOW_READ), "a preempted thread is no cold disk");
-        assert!(after(1, SLOW_READ) && after(50, SLOW_READ / 5));
-        assert_eq!([1, 16, 999].map(|rows| engine.prefetcher.readers_for(rows)), [1, 4, 16]);
-        assert!(!after(14, SLOW_READ / 5) && engine.has_costly_reads());
-        assert_eq!([1, 16, 999].map(|rows| engine.prefetcher.readers_for(rows)), [0, 0, 1]);
-    }
-
-    #[test]
-    fn a_light_load_never_queues_enough_rows_for_a_reader() {
-        let (mut queue, began) = (Queue::default(), Instant::now());
-        for ms in 0..1000 {
-            queue.push(vec![vec![1], vec![2]], began + Duration::from_millis(ms));
-            assert!(queue.keys.len() < ROWS_PER_COSTLY_READER);
-        }
-    }
-
-    #[test]
-    fn prefetched_rows_are_cached_and_the_queue_is_bounded() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(dir.path(), &EngineConfig::for_memory(256 << 20)).unwrap();
-        let tablet = engine.new_tablet().unwrap();
-        let keys = || (0..2 * QUEUE_MAX).map(|number| tablet.key(&number.to_be_bytes()));
-        let mut batch = WriteBatch::default();
-        keys().for_each(|key| batch.put_cf(engine.data(), &key, &key));
-        engine.write(batch).unwrap();
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(async { engine.prefetch(keys()) });
-        while engine.prefetcher.queue.lock().readers > 0 {
-            std::thread::yield_now();
-        }
-        let cached = keys().filter(|key| engine.rows.get(key) == Some(Some(key.clone().into())));
-        assert_eq!(cached.count(), QUEUE_MAX);
-        (0..64).for_each(|_| engine.prefetcher.note_read(SLOW_READ));
-        runtime.block_on(async {
-            (0..=NEEDLESS_CALLS_MAX).for_each(|_| engine.prefetch(keys().take(1)));
-        });
-        assert!(!engine.has_costly_reads(), "prefetching ends when it finds nothing to do");
-    }
-}
+mod tests;

@@ -472,13 +472,14 @@ impl Evaluator {
     }
 
     async fn evaluate(&mut self, queued: Queued) {
-        let Queued { mut work, provisional, .. } = queued;
+        let Queued { mut work, provisional, prefetch, .. } = queued;
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };
         if leader.needs_permission() {
             self.lease.admit(leader, &mut work, provisional, &self.applied);
         }
         let evaluated = leader.evaluate(&self.rows, clock, work);
+        drop(prefetch);
         if leader.has_proposals() && clock.now.elapsed() >= LONG_EVALUATION {
             self.completed_at = Instant::now();
         }

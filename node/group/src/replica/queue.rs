@@ -2,6 +2,7 @@
 //! (backpressure).
 
 use crate::leader::Work;
+use flotilla_engine::rocks::Prefetch;
 use flotilla_engine::throttle::{Throttle, Writes};
 use flotilla_protocol::resp::Reply;
 use std::time::{Duration, Instant};
@@ -19,12 +20,14 @@ pub(crate) struct Queued {
     pub(crate) work: Work,
     /// Receives the reply ahead of its release, if it has to wait for a peer cluster.
     pub(super) provisional: Option<oneshot::Sender<Reply>>,
+    /// The rows that other threads are loading for it, until this is dropped.
+    pub(super) prefetch: Option<Prefetch>,
     since: Instant,
 }
 
 impl From<Work> for Queued {
     fn from(work: Work) -> Queued {
-        Queued { work, provisional: None, since: Instant::now() }
+        Queued { work, provisional: None, prefetch: None, since: Instant::now() }
     }
 }
 

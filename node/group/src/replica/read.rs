@@ -147,7 +147,7 @@ impl Group {
     /// Answers reads from applied state, at the later of `clock_ms` and the applied clock.
     fn read_applied(&self, commands: &[Command], clock_ms: u64) -> Result<Vec<Reply>, ReadError> {
         self.count_served(commands.len());
-        self.prefetch_reads(commands);
+        let _prefetch = self.prefetch_reads(commands);
         loop {
             let applied = self.applied();
             let now_ms = clock_ms.max(applied.clock.ms());

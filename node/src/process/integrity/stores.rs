@@ -79,6 +79,7 @@ fn open_once(config: &Config, must_exist: bool) -> Result<Stores, StartError> {
         return Err(super::damaged(dir, true, &format!("{} is missing", current.display())));
     }
     let engine = Engine::open(&data, &config.storage.engine(memory))?;
+    engine.set_command_threads(config.command_threads());
     let log_dir = dir.join(LOG);
     // Before the log is opened: that creates a file, which would hide the loss from the next start.
     if must_exist && !has_log_file(&log_dir).map_err(failed(dir))? {
