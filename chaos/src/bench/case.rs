@@ -233,19 +233,26 @@ fn mixed(dice: &mut SmallRng) -> Command {
     chosen.expect("the weights are above zero").0
 }
 
-struct Words<'a> {
+pub(super) struct Words<'a> {
     out: &'a mut Vec<u8>,
-    user_bytes: usize,
+    pub(super) user_bytes: usize,
 }
 
-impl Words<'_> {
+impl<'a> Words<'a> {
+    /// Begins a command of `count` words, including its name.
+    pub(super) fn array(out: &'a mut Vec<u8>, count: usize) -> Words<'a> {
+        // Writing to memory cannot fail.
+        let _ = write!(out, "*{count}\r\n");
+        Words { out, user_bytes: 0 }
+    }
+
     fn head(&mut self, count: usize, command: Command) -> &mut Self {
         // Writing to memory cannot fail.
         let _ = write!(self.out, "*{count}\r\n${}\r\n{}\r\n", command.name().len(), command.name());
         self
     }
 
-    fn word(&mut self, word: impl AsRef<[u8]>) -> &mut Self {
+    pub(super) fn word(&mut self, word: impl AsRef<[u8]>) -> &mut Self {
         let word = word.as_ref();
         self.user_bytes += word.len();
         let _ = write!(self.out, "${}\r\n", word.len());

@@ -8,12 +8,14 @@ use super::case::{Case, Command, Material};
 use super::etcd;
 use super::keys::Keys;
 use super::open::Schedule;
+use super::steps::Steps;
 use super::timeline::Timeline;
 use super::usage;
 use super::worker::{Line, Worker};
 use anyhow::{Context, Result, anyhow};
 use hdrhistogram::Histogram;
 use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use std::ops::Range;
 use std::sync::Arc;
@@ -76,12 +78,14 @@ pub(super) enum Pace {
 /// The keys of a load whose values are wholly random. Loads with different seeds are independent.
 #[derive(Debug, Clone)]
 pub(super) enum Bulk {
-    /// Each of these once, in about ascending order.
+    /// Each of these once, in random order. Ascending keys would spare some stores all compaction.
     Each(Range<u32>),
     /// `count` uniformly random ones below `keys`.
     Random { keys: u32, count: u32, seed: u64 },
     /// A closed loop in which the share `writes` of the requests are SETs.
     Mix { keys: Keys, writes: f64, duration: Duration, seed: u64 },
+    /// Commands of any kind in the place of the case's.
+    Steps(Steps),
 }
 
 impl Bulk {
@@ -90,6 +94,7 @@ impl Bulk {
         let seed = match self {
             Bulk::Each(keys) => !u64::from(keys.start),
             Bulk::Random { seed, .. } | Bulk::Mix { seed, .. } => *seed,
+            Bulk::Steps(steps) => steps.seed,
         };
         (seed << 16) + number as u64
     }
@@ -97,10 +102,15 @@ impl Bulk {
     /// The keys of one of the connections, last first; `None` if it chooses them as it goes.
     fn share(&self, number: usize, connections: usize) -> Option<Vec<u32>> {
         let mine = |all: Range<u32>| all.skip(number).step_by(connections);
+        let mut dice = SmallRng::seed_from_u64(self.seed(number));
         match self {
-            Bulk::Each(keys) => Some(mine(keys.clone()).rev().collect()),
+            Bulk::Each(keys) => {
+                let mut keys: Vec<u32> = mine(keys.clone()).collect();
+                keys.shuffle(&mut dice);
+                Some(keys)
+            }
+            Bulk::Steps(steps) => Some(mine(0..steps.count).rev().collect()),
             Bulk::Random { keys, count, .. } => {
-                let mut dice = SmallRng::seed_from_u64(self.seed(number));
                 Some(mine(0..*count).map(|_| dice.random_range(0..*keys)).collect())
             }
             Bulk::Mix { .. } => None,
@@ -118,6 +128,9 @@ pub(super) struct Measured {
     pub(super) errors: u64,
     /// Replies, or parts of them, that were empty.
     pub(super) nothing: u64,
+    /// Strings and integers in all replies, and how many of them were the integer 0.
+    pub(super) values: u64,
+    pub(super) zeros: u64,
     pub(super) first_error: Option<String>,
     pub(super) took: Duration,
     /// Microseconds per batch.
@@ -132,8 +145,8 @@ struct Seat {
     load: Load,
     /// Keys to write once, in this order from the end.
     in_order: Option<Vec<u32>>,
-    /// In a bulk load: its seed, and its share of extra writes.
-    bulk: Option<(u64, f64)>,
+    /// The bulk load that it is part of.
+    bulk: Option<Bulk>,
 }
 
 /// Measures one case. With fewer connections than targets, each `round` uses different targets.
@@ -179,13 +192,11 @@ pub(super) async fn bulk(
     value_bytes: usize,
     bulk: Bulk,
 ) -> Result<Measured> {
-    let (keys, writes, pace) = match &bulk {
-        Bulk::Each(Range { end: keys, .. }) | Bulk::Random { keys, .. } => {
-            (Keys::Below(*keys), 0.0, Pace::Once)
-        }
-        Bulk::Mix { keys, writes, duration, .. } => {
-            (keys.clone(), *writes, Pace::Closed(*duration))
-        }
+    let (keys, pace) = match &bulk {
+        Bulk::Each(Range { end: keys, .. })
+        | Bulk::Random { keys, .. }
+        | Bulk::Steps(Steps { count: keys, .. }) => (Keys::Below(*keys), Pace::Once),
+        Bulk::Mix { keys, duration, .. } => (keys.clone(), Pace::Closed(*duration)),
     };
     let load = Load { case, keys, value_bytes, timeline: None };
     let seat = |number: usize| Seat {
@@ -193,7 +204,7 @@ pub(super) async fn bulk(
         target: target.clone(),
         load: load.clone(),
         in_order: bulk.share(number, case.connections),
-        bulk: Some((bulk.seed(number), writes)),
+        bulk: Some(bulk.clone()),
     };
     on_own_thread((0..case.connections).map(seat).collect(), pace).await
 }
@@ -237,7 +248,9 @@ async fn drive(seats: Vec<Seat>, pace: Pace) -> Result<Measured> {
         measured.unsent += worker.unsent;
         measured.user_bytes += worker.user_bytes;
         measured.errors += worker.replies.errors;
-        if worker.load.case.command.finds() {
+        measured.values += worker.replies.values;
+        measured.zeros += worker.replies.zeros;
+        if worker.steps.is_some() || worker.load.case.command.finds() {
             measured.nothing += worker.replies.nothing;
         }
         measured.first_error = measured.first_error.or(worker.replies.first_error);
@@ -256,6 +269,8 @@ impl Measured {
             user_bytes: 0,
             errors: 0,
             nothing: 0,
+            values: 0,
+            zeros: 0,
             first_error: None,
             took: Duration::ZERO,
             latency: Histogram::new_with_bounds(1, LATENCY_MAX_US, 3)?,
@@ -272,7 +287,8 @@ impl Seat {
             self;
         load.keys = keys.map_or(load.keys, Keys::These);
         let worker = |line, load: Load, number: usize| {
-            let dice = SmallRng::seed_from_u64(bulk.map_or(number as u64, |(seed, _)| seed));
+            let seed = bulk.as_ref().map_or(number as u64, |bulk| bulk.seed(number));
+            let dice = SmallRng::seed_from_u64(seed);
             let with = Material::new(dice, load.value_bytes);
             Worker::new(address.clone(), line, load, with, in_order.clone())
         };
@@ -295,8 +311,8 @@ impl Seat {
         }
         let mut worker = worker(Line::Resp(stream), load, number);
         worker.waits_for_aof = door == Door::WaitAof;
-        if let Some((_, writes)) = bulk {
-            worker.for_bulk(writes);
+        if let Some(bulk) = &bulk {
+            worker.for_bulk(bulk);
         }
         Ok(vec![worker])
     }
@@ -317,6 +333,8 @@ mod tests {
         for range in [0..7, 100..1234] {
             assert!(keys_of(&Bulk::Each(range.clone())).into_iter().eq(range));
         }
+        let fill = Bulk::Each(0..5000).share(0, 50).unwrap();
+        assert!(!fill.is_sorted() && !fill.iter().rev().is_sorted());
         let [writes, reads] =
             [1, 2].map(|seed| keys_of(&Bulk::Random { keys: 1_000_000, count: 1001, seed }));
         assert_eq!((writes.len(), reads.len()), (1001, 1001));

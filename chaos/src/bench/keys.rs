@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 /// How steep: the exponent of YCSB.
 pub(super) const EXPONENT: f64 = 0.99;
-/// Spreads ranks over the keys: a prime above any number of keys, so that each rank has its own key.
-const SCATTER: u64 = 4_294_967_311;
+/// A prime above any number of keys, so that multiplying by it permutes them.
+pub(super) const SCATTER: u64 = 4_294_967_311;
 
 /// A choice of keys.
 #[derive(Debug, Clone)]

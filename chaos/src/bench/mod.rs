@@ -13,7 +13,7 @@
 //! | module | owns |
 //! |---|---|
 //! | `kind`, `peers`, `etcd`, `servers` | server names; servers started here; cluster endpoints |
-//! | `case`, `keys` | commands and their encoding; key distributions |
+//! | `case`, `steps`, `keys` | commands and their encoding; key distributions |
 //! | `generator`, `worker`, `replies`, `open` | load: connections, replies, open-loop schedule |
 //! | `mixed`, `timeline` | fixed-rate mixed load on given nodes; latency per interval |
 //! | `usage`, `canary`, `idle` | process resource usage; disk baseline; memory per connection |
@@ -40,6 +40,7 @@ mod sample;
 pub mod sections;
 mod servers;
 mod session;
+mod steps;
 mod subscriber;
 mod table;
 mod timeline;

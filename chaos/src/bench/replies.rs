@@ -14,6 +14,18 @@ pub(super) struct Replies {
     pub(super) first_error: Option<String>,
     /// Null strings and arrays, including array elements.
     pub(super) nothing: u64,
+    /// Strings and integers, including array elements.
+    pub(super) values: u64,
+    /// Those of the values that are the integer 0.
+    pub(super) zeros: u64,
+}
+
+/// The same counts for one reply.
+#[derive(Default)]
+struct Counts {
+    nothing: u64,
+    values: u64,
+    zeros: u64,
 }
 
 impl Replies {
@@ -43,9 +55,11 @@ impl Replies {
     /// Where the reply that starts at `at` ends; `None` when it is incomplete. A reply is counted
     /// once, when it is whole.
     pub(super) fn skip(&mut self, at: usize) -> std::io::Result<Option<usize>> {
-        let mut nothing = 0;
-        let Some(end) = end_of(&self.buffer, at, &mut nothing)? else { return Ok(None) };
-        self.nothing += nothing;
+        let mut counts = Counts::default();
+        let Some(end) = end_of(&self.buffer, at, &mut counts)? else { return Ok(None) };
+        self.nothing += counts.nothing;
+        self.values += counts.values;
+        self.zeros += counts.zeros;
         if self.buffer[at] == b'-' {
             let text = String::from_utf8_lossy(&self.buffer[at..end]).trim_end().to_owned();
             self.failed(text);
@@ -65,7 +79,7 @@ impl Replies {
     }
 }
 
-fn end_of(buffer: &[u8], at: usize, nothing: &mut u64) -> std::io::Result<Option<usize>> {
+fn end_of(buffer: &[u8], at: usize, counts: &mut Counts) -> std::io::Result<Option<usize>> {
     let mut at = at;
     // One reply is expected, and each array adds its elements.
     let mut wanted = 1usize;
@@ -75,16 +89,24 @@ fn end_of(buffer: &[u8], at: usize, nothing: &mut u64) -> std::io::Result<Option
         let end = at + line + 1;
         wanted -= 1;
         at = match rest[0] {
-            b'+' | b':' | b'-' => end,
+            b'-' => end,
+            b'+' | b':' => {
+                counts.values += 1;
+                counts.zeros += u64::from(rest.starts_with(b":0\r"));
+                end
+            }
             b'_' => {
-                *nothing += 1;
+                counts.nothing += 1;
                 end
             }
             b'$' | b'*' if rest[1] == b'-' => {
-                *nothing += 1;
+                counts.nothing += 1;
                 end
             }
-            b'$' => end.saturating_add(number(&rest[1..line])).saturating_add(2),
+            b'$' => {
+                counts.values += 1;
+                end.saturating_add(number(&rest[1..line])).saturating_add(2)
+            }
             b'*' => {
                 wanted = wanted.saturating_add(number(&rest[1..line]));
                 end
@@ -120,17 +142,17 @@ mod tests {
         }
         assert_eq!(ends, [5, 14, 19, 28, 32]);
         assert_eq!((replies.errors, replies.first_error.as_deref()), (1, Some("-ERR no")));
-        assert_eq!(replies.nothing, 1);
+        assert_eq!((replies.nothing, replies.values, replies.zeros), (1, 3, 0));
         assert!(Replies::over(b"?\r\n").skip(0).is_err());
         assert_eq!(Replies::over(b"$99999999999999999999999\r\n").skip(0).unwrap(), None);
     }
 
     #[test]
     fn an_array_ends_with_its_last_element() {
-        let whole = b"*3\r\n$1\r\na\r\n$-1\r\n*1\r\n:7\r\n";
+        let whole = b"*3\r\n$1\r\na\r\n$-1\r\n*1\r\n:0\r\n";
         let mut replies = Replies::over(whole);
         assert_eq!(replies.skip(0).unwrap(), Some(whole.len()));
-        assert_eq!(replies.nothing, 1);
+        assert_eq!((replies.nothing, replies.values, replies.zeros), (1, 2, 1));
         for cut in 0..whole.len() {
             let mut replies = Replies::over(&whole[..cut]);
             assert_eq!((replies.skip(0).unwrap(), replies.nothing), (None, 0), "{cut}");

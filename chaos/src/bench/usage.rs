@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Linux reports CPU time to user space in hundredths of a second on every machine.
-const TICKS_PER_SECOND: f64 = 100.0;
+pub(super) const TICKS_PER_SECOND: f64 = 100.0;
 /// A sector of /proc/diskstats, whatever those of the disk are (kernel: Documentation/admin-guide/iostats).
 const SECTOR_BYTES: u64 = 512;
 

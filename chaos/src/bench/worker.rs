@@ -2,9 +2,10 @@
 
 use super::case::{self, Command, Material};
 use super::etcd::{self, KvClient};
-use super::generator::{LATENCY_MAX_US, Load, Pace};
+use super::generator::{Bulk, LATENCY_MAX_US, Load, Pace};
 use super::open::{Schedule, Timer};
 use super::replies::Replies;
+use super::steps::Steps;
 use hdrhistogram::Histogram;
 use rand::Rng;
 use std::time::{Duration, Instant};
@@ -37,6 +38,8 @@ pub(super) struct Worker {
     pub(super) waits_for_aof: bool,
     /// The share of requests that are a SET instead of the case's command.
     writes: f64,
+    /// Replaces the case's command. `in_order` then has the numbers of its commands.
+    pub(super) steps: Option<Steps>,
     patience: Duration,
     pub(super) replies: Replies,
     pub(super) operations: u64,
@@ -64,6 +67,7 @@ impl Worker {
             request: Vec::new(),
             waits_for_aof: false,
             writes: 0.0,
+            steps: None,
             patience: PATIENCE,
             replies: Replies::default(),
             operations: 0,
@@ -73,9 +77,14 @@ impl Worker {
         }
     }
 
-    /// Makes it part of a bulk load, with incompressible values and this share of extra writes.
-    pub(super) fn for_bulk(&mut self, writes: f64) {
-        (self.with.is_fresh, self.writes, self.patience) = (true, writes, BULK_PATIENCE);
+    /// Makes it part of a bulk load, with incompressible values.
+    pub(super) fn for_bulk(&mut self, bulk: &Bulk) {
+        (self.with.is_fresh, self.patience) = (true, BULK_PATIENCE);
+        match bulk {
+            Bulk::Mix { writes, .. } => self.writes = *writes,
+            Bulk::Steps(steps) => self.steps = Some(*steps),
+            Bulk::Each(_) | Bulk::Random { .. } => {}
+        }
     }
 
     /// Runs until `pace` ends or the connection fails. `place` is this worker's index and the
@@ -193,6 +202,10 @@ impl Worker {
                     None => return count,
                 },
             };
+            if let Some((steps, number)) = self.steps.zip(given) {
+                self.user_bytes += steps.append(number, &mut self.with, &mut self.request) as u64;
+                continue;
+            }
             let choose = |dice: &mut _| given.unwrap_or_else(|| keys.choose(dice));
             let is_write = self.writes > 0.0 && self.with.dice.random_bool(self.writes);
             let command = if is_write { Command::Set } else { case.command };

@@ -4,6 +4,7 @@ use super::super::gates::GateResult;
 use super::super::sample::{shown, spread};
 use super::super::table::NONE;
 use super::super::{Config, canary};
+use super::types;
 use crate::processors::Processors;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
@@ -100,7 +101,7 @@ impl Figure {
 }
 
 /// About three significant digits, and the range if there is one.
-fn cell(numbers: Option<[f64; 3]>) -> String {
+pub(super) fn cell(numbers: Option<[f64; 3]>) -> String {
     let Some(numbers @ [median, least, most]) = numbers else { return NONE.to_owned() };
     let digits = usize::from(median < 100.0) + usize::from(median < 10.0);
     if least < most { shown(numbers, digits) } else { format!("{median:.digits$}") }
@@ -180,6 +181,9 @@ impl Section {
             "### {title}\n\n{description}\nSync canary: p50 {canary_p50_us:.0} us. CPU steal: \
              {stolen} %.\n\n"
         );
+        if name == types::NAME {
+            return text + &types::table(&self.figures);
+        }
         text.push_str("| figure | measured | control | ratio | target | result |\n");
         text.push_str("|---|---|---|---|---|---|\n");
         for figure in &self.figures {

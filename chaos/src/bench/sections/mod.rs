@@ -4,6 +4,7 @@
 //! | module | measures | control |
 //! |---|---|---|
 //! | `peers` | SET and GET in one cluster | three Valkey nodes with `WAITAOF`; one Redis |
+//! | `types` | the common commands of every type on one node | Kvrocks; the same, unsynced |
 //! | `ingest`, `ycsb` | a bulk load and YCSB's mixes on one `store` | Kvrocks |
 //! | `growth` | CPU and restart times of a large `store` | the same when it was small |
 //! | `idle` | CPU without clients | none |
@@ -32,6 +33,7 @@ mod settle;
 mod stages;
 mod store;
 mod stretched;
+mod types;
 mod valkey;
 mod wait_regions;
 mod ycsb;
@@ -48,6 +50,7 @@ pub use linked::linked;
 pub use peers::peers;
 pub use store::Store;
 pub use stretched::{Leading, stretched};
+pub use types::{Deployment, Selection, types, workload_names};
 pub use wait_regions::wait_regions;
 pub use ycsb::ycsb;
 

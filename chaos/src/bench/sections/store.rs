@@ -20,7 +20,8 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 const RESTART_POLL: Duration = Duration::from_millis(2);
 /// Keys that are read and written after a restart: enough to reach each of a few groups.
 const RESTART_KEYS: u32 = 32;
-const NO_KVROCKS: &str = "Kvrocks is not installed: run .ci/setup-kvrocks, or give --kvrocks";
+pub(super) const NO_KVROCKS: &str =
+    "Kvrocks is not installed: run .ci/setup-kvrocks, or give --kvrocks";
 
 /// A running server with its data.
 pub struct Store {
@@ -73,6 +74,10 @@ impl Store {
             State::Running { pid } => Ok(pid),
             State::Ended { status, .. } => bail!("{} has exited: {status}", self.name),
         }
+    }
+
+    pub(super) fn address(&self) -> &str {
+        &self.address
     }
 
     pub(super) fn dir(&self) -> &Path {

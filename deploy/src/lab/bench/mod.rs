@@ -4,14 +4,16 @@ mod cluster;
 mod plan;
 mod sections;
 mod single;
+mod types;
 
 use crate::demo::layout::Make;
 use crate::demo::overrides::Overrides;
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
+use clap::builder::PossibleValuesParser;
 use clap::{ArgGroup, Args};
 use cluster::Cluster;
-use flotilla_chaos::bench::sections::Section;
+use flotilla_chaos::bench::sections::{Section, workload_names};
 use flotilla_chaos::bench::{
     Case, Config, Gate, Kind, OpenRow, Report, STANDALONE_GROUPS, Samples, Session, Table,
     Variation, check_idle,
@@ -46,8 +48,8 @@ pub struct BenchArgs {
     /// Default: redis, standalone, flotilla, flotilla-one; for matrices: redis, flotilla-one.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = Kind::parse)]
     servers: Vec<Kind>,
-    /// Measure kvrocks too, with this executable. Without it, the sections `ingest` and `ycsb` use
-    /// the one that .ci/setup-kvrocks installs.
+    /// Measure kvrocks too, with this executable. Without it, the sections `types`, `ingest` and
+    /// `ycsb` use the one that .ci/setup-kvrocks installs.
     #[arg(long, value_name = "PATH")]
     kvrocks: Option<PathBuf>,
     /// The flotilla executable to measure, such as a packaged one. Default: this one.
@@ -155,7 +157,15 @@ pub struct BenchArgs {
     #[arg(long, value_name = "MIB", default_value_t = 256, requires = "sections",
         value_parser = node_memory)]
     ycsb_memory: u64,
-    /// Groups of the node in the sections `ingest`, `growth` and `ycsb`.
+    /// Workloads of the section `types`. Default: all.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "sections",
+        value_parser = PossibleValuesParser::new(workload_names()))]
+    workloads: Vec<String>,
+    /// Target of the section `types` for Kvrocks' CPU time divided by Flotilla's. Default: 1, or
+    /// 0.85 if the build for measuring measures itself.
+    #[arg(long, value_name = "RATIO", requires = "sections", value_parser = ratio)]
+    cpu_target: Option<f64>,
+    /// Groups of the node in the sections `types`, `ingest`, `growth` and `ycsb`.
     #[arg(long, value_name = "GROUPS", default_value_t = 1, requires = "sections",
         value_parser = clap::value_parser!(u32).range(1..=64))]
     node_groups: u32,
@@ -177,6 +187,11 @@ fn replicas(text: &str) -> Result<u8, String> {
         "5" => Ok(5),
         _ => Err("the replica count must be 1, 3 or 5".to_owned()),
     }
+}
+
+fn ratio(text: &str) -> Result<f64, String> {
+    let ratio = text.parse().ok().filter(|ratio: &f64| ratio.is_normal() && *ratio > 0.0);
+    ratio.ok_or_else(|| "it must be a number above 0".to_owned())
 }
 
 fn node_memory(text: &str) -> Result<u64, String> {

@@ -1,13 +1,14 @@
 //! Starts the clusters that `--sections` needs, setup by setup, and runs the sections on them.
 
 use super::cluster::Clusters;
+use super::types::{self, OneNode};
 use super::{BenchArgs, single};
 use crate::demo::layout::{Make, Mode, Wish};
 use crate::demo::overrides::Setting;
 use crate::exit::Exit;
 use clap::ValueEnum;
 use flotilla_chaos::bench::Config;
-use flotilla_chaos::bench::sections::{self, Figure, Method, Section, Store};
+use flotilla_chaos::bench::sections::{self, Figure, Method, Section, Selection, Store};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -47,6 +48,8 @@ pub(super) enum Name {
     WaitRegions,
     /// CPU per node of the default demo without clients.
     Idle,
+    /// The common commands of every type on one node, beside Kvrocks, and synced beside unsynced.
+    Types,
     /// Fill, overwrite and read 3 GB on one node, beside Kvrocks.
     Ingest,
     /// YCSB's mixes A and B on data four times a node's memory, beside Kvrocks.
@@ -100,6 +103,10 @@ pub(super) fn check(args: &BenchArgs) -> anyhow::Result<()> {
         let line = format!("`{}` runs in none of these setups: add pair to --setups", word(*name));
         return Err(Exit::usage(line));
     }
+    let has_types = args.sections.iter().any(|name| matches!(name, Name::Types | Name::All));
+    if !has_types && (!args.workloads.is_empty() || args.cpu_target.is_some()) {
+        return Err(Exit::usage("--workloads and --cpu-target need `types` in --sections"));
+    }
     if args.backlog_mib <= args.backlog_syncer_mib {
         return Err(Exit::usage("--backlog-mib must exceed --backlog-syncer-mib"));
     }
@@ -142,6 +149,10 @@ pub(super) async fn run(args: &BenchArgs, config: &Config, dir: &Path) -> Vec<Se
             let failed = |error| Section::failed(&word(name), "", &error);
             done.push(Box::pin(run.single(name)).await.unwrap_or_else(failed));
         }
+    }
+    if run.wants(Name::Types) {
+        let failed = |error| Section::failed(&word(Name::Types), "", &error);
+        done.push(Box::pin(run.types()).await.unwrap_or_else(failed));
     }
     done
 }
@@ -382,6 +393,27 @@ impl<'a> Run<'a> {
         let description =
             format!("{what}, {groups} group(s); random 1 KiB values, 50 connections, {load}.");
         Section::measure(&method.config, [&word(name), "", &description], Box::pin(figures)).await
+    }
+
+    async fn types(&self) -> anyhow::Result<Section> {
+        let (args, method, groups) = (self.args, &self.method, self.args.node_groups);
+        let program = &method.config.flotilla;
+        let start = async |is_synced| {
+            let datacenters = if is_synced { &DATACENTERS[..2] } else { &["alone"] };
+            let wish = single::wish(program, &args.overrides, groups, None);
+            let clusters = Box::pin(self.start_with(wish, datacenters, RTT)).await?;
+            OneNode::new(clusters, program, self.dir).await
+        };
+        let usual = || types::cpu_target(args.program.as_deref());
+        let cpu_target = args.cpu_target.unwrap_or_else(usual);
+        let selection = Selection { workloads: &args.workloads, cpu_target };
+        let description = format!(
+            "A cluster of one node with {groups} group(s), and the same with a peer {RTT:?} away; \
+             --keys {}, 50 connections, pipeline 16, or 1 with large values.",
+            args.keys
+        );
+        let figures = Box::pin(sections::types(method, selection, start));
+        Section::measure(&method.config, [&word(Name::Types), "", &description], figures).await
     }
 
     async fn wait_regions(&self) -> anyhow::Result<Section> {

@@ -17,14 +17,24 @@ pub(super) async fn cluster_of_one(
     memory: Option<u64>,
     dir: &Path,
 ) -> anyhow::Result<Clusters> {
+    let wish = wish(program, overrides, groups, memory);
+    Clusters::start(wish, Duration::ZERO, &dir.join("single")).await
+}
+
+/// The layout of [`cluster_of_one`].
+pub(super) fn wish(
+    program: &Path,
+    overrides: &Overrides,
+    groups: u32,
+    memory: Option<u64>,
+) -> Wish {
     let memory = memory.or(Some(flotilla_node::config::available_memory_bytes() / 4));
-    let wish = Wish {
+    Wish {
         datacenters: vec!["single".to_owned()],
         nodes: Some(1),
         make: Make { partitions: Some(groups), memory, ..Make::default() },
         program: Some(program.to_owned()),
         overrides: overrides.clone(),
         ..Wish::default()
-    };
-    Clusters::start(wish, Duration::ZERO, &dir.join("single")).await
+    }
 }
