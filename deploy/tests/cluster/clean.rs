@@ -192,7 +192,7 @@ fn users_clean_only_their_own_keys(address: &str, file: &std::path::Path) {
 fn a_clean_of_a_million_keys_spares_their_neighbours_and_both_regions_end_equal() {
     const NEIGHBOURS: u64 = 10_000;
     let (_alone, keys) = (alone(), keys_from("FLOTILLA_CLEAN_KEYS"));
-    let demo = Demo::start(&["--nodes", "1", "--rtt", "10ms"]);
+    let demo = Demo::start_timed(&["--nodes", "1", "--rtt", "10ms"]);
     let address = demo.cluster("east")["nodes"][0]["resp"].as_str().unwrap().to_owned();
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     east.becomes(&["DBSIZE"], "0");

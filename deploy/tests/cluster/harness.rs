@@ -186,12 +186,26 @@ pub struct Demo {
     dir: TempDir,
 }
 
+/// The memory of a timed test's nodes, if it is not the demo's.
+pub fn node_memory() -> Option<String> {
+    std::env::var("FLOTILLA_NODE_MEMORY").ok()
+}
+
 impl Demo {
     /// Starts one whose only namespace has four groups, and waits until it is ready.
     pub fn start(args: &[&str]) -> Demo {
         let partitions =
             if args.contains(&"--partitions") { &[][..] } else { &["--partitions", "4"] };
         Demo::start_colocated(&[args, partitions].concat())
+    }
+
+    /// As [`Demo::start`], for a test whose times are published: its nodes have the memory that
+    /// [`node_memory`] asks for.
+    pub fn start_timed(args: &[&str]) -> Demo {
+        match node_memory() {
+            Some(size) => Demo::start(&[args, &["--set", &format!("memory={size}")]].concat()),
+            None => Demo::start(args),
+        }
     }
 
     /// Starts one with the colocated databases 0 to 15.
