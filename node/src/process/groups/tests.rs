@@ -298,6 +298,33 @@ async fn a_starting_node_waits_for_its_predecessor_to_time_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pipeline_of_reads_resumes_at_the_command_that_was_aborted() {
+    let home = Home::new().await;
+    let keeper = home.keeper();
+    keeper.reconcile(&home.map(5, 2, 3)).await;
+    home.both_groups_start().await;
+    let group = keeper.places.group(GroupId(1)).unwrap();
+    let mut status = group.raft.watch();
+    let ready = status.wait_for(|status| status.ready());
+    tokio::time::timeout(Duration::from_secs(30), ready).await.expect("elected").unwrap();
+    let commands = |lines: &[&str]| -> Vec<Command> {
+        let words = |line: &str| line.split(' ').map(|word| word.to_owned().into()).collect();
+        lines.iter().map(|line| Command::parse(words(line)).unwrap()).collect()
+    };
+    let large = "x".repeat(40_000);
+    group.exec(commands(&["SET {b}1 one", &format!("SET {{b}}2 {large}"), "RPUSH {b}3 two"])).await;
+    let barrier = group.tick(1).await.unwrap();
+    let (one, large) = (Reply::Bulk("one".into()), Reply::Bulk(large.into()));
+    // The first attempt at a pipeline of GETs is aborted by the chunks of a large string.
+    let reads = commands(&["GET {b}1", "GET {b}2", "STRLEN {b}1"]);
+    assert_eq!(group.read(&reads, barrier).await.unwrap(), [one, large.clone(), Reply::Int(3)]);
+    let reads = commands(&["LRANGE {b}3 0 -1", "GET {b}2"]);
+    let list = Reply::Array(vec![Reply::Bulk("two".into())]);
+    assert_eq!(group.read(&reads, barrier).await.unwrap(), [list, large]);
+    keeper.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn under_pressure_writes_are_delayed_then_refused_and_reads_go_on() {
     let home = Home::new().await;
     let keeper = home.keeper();
