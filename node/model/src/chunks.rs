@@ -21,6 +21,7 @@ pub use crate::version::{PREFIX_BYTES, Role, Version};
 
 use crate::floor::Floor;
 use crate::head::Head;
+use crate::hyperloglog::base_row::BaseRow;
 use crate::keys::{self, CHUNK};
 use crate::view::Rows;
 use bytes::Bytes;
@@ -99,6 +100,11 @@ pub fn read_string(
     floor: Floor,
 ) -> io::Result<Option<Bytes>> {
     match head.chunked_under(floor) {
+        None if head.string.needs_base_row() => {
+            let mut string = head.string.clone();
+            BaseRow::restore(rows, slot, key, &mut string)?;
+            Ok(string.value(floor))
+        }
         None => Ok(head.string.value(floor)),
         Some(version) => read_range(rows, slot, key, version, 0..version.len as usize).map(Some),
     }
@@ -151,6 +157,7 @@ pub fn inline(rows: &dyn Rows, slot: Slot, key: &[u8], head: &mut Head) -> io::R
             register.value = Some(value);
         }
     }
+    BaseRow::restore(rows, slot, key, &mut head.string)?;
     head.versions.clear();
     Ok(())
 }

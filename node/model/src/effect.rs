@@ -7,8 +7,9 @@ use crate::chunks::{self, Role, Version};
 use crate::element::Element;
 use crate::element::expiry::ElementExpiry;
 use crate::head::Head;
+use crate::hyperloglog::base_row;
 use crate::keys::{self, RowKey};
-use crate::row::{decode_element, decode_head, encode_element, encode_head};
+use crate::row::{decode_element, decode_head, decode_shipped_head, encode_element, encode_head};
 use crate::staged::{Install, WriteId, decode_piece};
 use crate::stream::is_of_shared_group;
 use crate::{Parts, Type};
@@ -68,18 +69,22 @@ pub fn effect_of(
     if !Parts::ALL.contains(parts) {
         return unknown("parts of a row that this release knows");
     }
+    let of_head = |slot, key| {
+        let head = head_delta(decode_head(row_value)?, origin, parts);
+        Ok::<_, DecodeError>((!head.is_empty()).then_some(Effect::Head { slot, key, head }))
+    };
     Ok(match keys::decode(row_key)? {
-        RowKey::Head { slot, key } => {
-            let head = head_delta(decode_head(row_value)?, origin, parts);
-            (!head.is_empty()).then_some(Effect::Head { slot, key, head })
-        }
+        RowKey::Head { slot, key } => of_head(slot, key)?,
         RowKey::Element { slot, key, ty, name } => {
             let element = element_delta(decode_element(row_value)?, origin, parts);
             (!element.is_empty()).then_some(Effect::Element { slot, key, ty, name, element })
         }
         RowKey::Other { kind: keys::CHUNK } => {
             let (slot, key, name) = chunks::decode_row(row_key)?;
-            Some(chunk_effect(slot, key, name, row_value.clone()))
+            match chunks::parse_name(&name) {
+                Some(base_row::CHUNK) => of_head(slot, key)?,
+                _ => Some(chunk_effect(slot, key, name, row_value.clone())),
+            }
         }
         RowKey::Other { kind: keys::PIECE | keys::INSTALL } => {
             Some(staged_effect(Bytes::copy_from_slice(row_key), row_value.clone())?)
@@ -257,7 +262,7 @@ impl Effect {
         let key = input.bytes(usize::MAX)?;
         match kind {
             KIND_HEAD => {
-                let mut head = decode_head(&input.bytes(usize::MAX)?)?;
+                let mut head = decode_shipped_head(&input.bytes(usize::MAX)?)?;
                 head.count = None; // a count means nothing in another cluster
                 head.expiring = Default::default();
                 Ok(Effect::Head { slot, key, head })

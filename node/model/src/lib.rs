@@ -54,7 +54,7 @@ pub use head::{Count, ExpiringFields, Expiry, Head, TypeRegister};
 pub use message::{Audience, Message, MessageKind, ShippedMessage};
 pub use row::{
     decode_element, decode_element_since, decode_head, decode_head_since, encode_element,
-    encode_head, plain_string,
+    encode_head, encode_head_compactly, plain_string,
 };
 pub use stability::{Stability, VersionVector};
 pub use synced::Synced;

@@ -22,6 +22,7 @@
 //! that it can share the row's buffer. An element row is a version byte followed by an element with
 //! base zero. Expiring fields and versions need format level 2; level 1 refuses their flags.
 //! Float amounts and reserved origins need level 4, and set a flag for the same purpose.
+//! From level 5, a small dense HyperLogLog may be stored as the list of its registers.
 //!
 //! In an unsynced namespace all timestamps are zero, so rows store none. If sync is enabled later,
 //! such rows are read with the timestamp of the enabling entry as their base, and are equivalent to
@@ -32,6 +33,7 @@ use crate::Type;
 use crate::element::{Element, Register, Reset, Sum};
 use crate::floor::Floor;
 use crate::head::{Count, ExpiringFields, Expiry, Head, TypeRegister};
+use crate::hyperloglog::{pack_small, unpack_small};
 use crate::version;
 use bytes::{Buf, Bytes};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -88,8 +90,9 @@ mod element_flag {
     pub const EXPIRES: u8 = 32;
     /// A total or reset needs format level 4. Earlier releases would misread it, and refuse this.
     pub const LEVEL_4: u8 = 64;
-    /// The mask of all known flags.
-    pub const ALL: u8 = 127;
+    /// The value is a dense HyperLogLog, stored as the list of its registers. Only in a metadata
+    /// row, from format level 5, and never shipped.
+    pub const LISTED: u8 = 128;
 }
 
 /// Encodings of the key tombstone for which the element count is valid.
@@ -106,7 +109,19 @@ mod count_floor {
 
 /// Encodes a metadata row.
 pub fn encode_head(head: &Head) -> Bytes {
-    let value = head.string.register.as_ref().and_then(|r| r.value.as_ref()).map_or(0, Bytes::len);
+    encode_head_with(head, None)
+}
+
+/// As [`encode_head`], with a small HyperLogLog in a few bytes. Needs format level 5.
+pub fn encode_head_compactly(head: &Head) -> Bytes {
+    let value = head.string.register.as_ref().and_then(|r| r.value.as_deref());
+    encode_head_with(head, value.and_then(pack_small).as_ref())
+}
+
+/// `listed` takes the place of the string's value.
+fn encode_head_with(head: &Head, listed: Option<&Bytes>) -> Bytes {
+    let value = listed.or(head.string.register.as_ref().and_then(|r| r.value.as_ref()));
+    let value = value.map_or(0, Bytes::len);
     let mut out = Encoder::with_capacity(64 + value);
     let base = head.claim.map_or(Stamp::ZERO, |claim| claim.stamp);
     out.put_u8(VERSION);
@@ -145,7 +160,7 @@ pub fn encode_head(head: &Head) -> Bytes {
     if versions != 0 {
         version::put_versions(&mut out, &head.versions);
     }
-    put_element(&mut out, &head.string, base);
+    put_element(&mut out, &head.string, base, listed);
     out.into_bytes()
 }
 
@@ -186,6 +201,15 @@ pub fn decode_head(row: &Bytes) -> Result<Head, DecodeError> {
 
 /// Decodes a metadata row. A row without timestamps counts as written at `since`.
 pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError> {
+    take_head(row, since, true)
+}
+
+/// Decodes the metadata in an effect, which has none of the forms that are local to a cluster.
+pub(crate) fn decode_shipped_head(row: &Bytes) -> Result<Head, DecodeError> {
+    take_head(row, Stamp::ZERO, false)
+}
+
+fn take_head(row: &Bytes, since: Stamp, is_stored: bool) -> Result<Head, DecodeError> {
     let mut input = Decoder::shared(row);
     input.version(VERSION)?;
     let first = input.u8()?;
@@ -230,8 +254,8 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
     if first & VERSIONS != 0 {
         head.versions = version::take_versions(&mut input)?;
     }
-    head.string = take_element(&mut input, base)?;
-    if !head.string.has_valid_layers() {
+    head.string = take_element(&mut input, base, is_stored)?;
+    if !head.string.has_valid_layers() || (!is_stored && head.string.needs_base_row()) {
         return Err(input.error("the layers of a HyperLogLog"));
     }
     if first & VERSIONS != 0 && !version::link(&mut head.versions, &head.string) {
@@ -241,12 +265,16 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
 }
 
 /// The expiry time in the metadata row of an unsynced string that has no other rows. `None` for
-/// any other row, including one with a flag that is not known here. Does not copy the value.
+/// any other row, including one with a flag that is not known here.
 pub(crate) fn plain_string_expiry(row: &[u8]) -> Option<u64> {
     let flags = head_flag::EXPIRY | head_flag::EXPIRY_AT_BASE;
     let mut input = Decoder::new(row.strip_prefix(&[VERSION, Type::String.number(), flags])?);
     let (at, _low) = (input.varint().ok()?, input.varint().ok()?);
-    (input.u8().ok()? == element_flag::REGISTER | element_flag::AT_BASE).then_some(at)
+    let is_plain = match input.u8().ok()? ^ (element_flag::REGISTER | element_flag::AT_BASE) {
+        element_flag::LISTED => unpack_small(input.rest_bytes()).is_some(),
+        other_flags => other_flags == 0,
+    };
+    is_plain.then_some(at)
 }
 
 /// The value in a metadata row as one `SET` writes it, unless it has expired at `now_ms`. `None`
@@ -305,7 +333,7 @@ pub fn encode_element(element: &Element) -> Bytes {
     let value = element.register.as_ref().and_then(|r| r.value.as_ref()).map_or(0, Bytes::len);
     let mut out = Encoder::with_capacity(16 + value);
     out.put_u8(VERSION);
-    put_element(&mut out, element, Stamp::ZERO);
+    put_element(&mut out, element, Stamp::ZERO, None);
     out.into_bytes()
 }
 
@@ -319,14 +347,14 @@ pub fn decode_element(row: &Bytes) -> Result<Element, DecodeError> {
 pub fn decode_element_since(row: &Bytes, since: Stamp) -> Result<Element, DecodeError> {
     let mut input = Decoder::shared(row);
     input.version(VERSION)?;
-    let element = take_element(&mut input, since)?;
+    let element = take_element(&mut input, since, false)?;
     if element.has_layers() {
         return Err(input.error("an element without the layers of a HyperLogLog"));
     }
     Ok(element)
 }
 
-fn put_element(out: &mut Encoder, element: &Element, base: Stamp) {
+fn put_element(out: &mut Encoder, element: &Element, base: Stamp, listed: Option<&Bytes>) {
     let mut flags = 0;
     let mut set = |flag, on| flags |= if on { flag } else { 0 };
     if let Some(register) = &element.register {
@@ -338,6 +366,7 @@ fn put_element(out: &mut Encoder, element: &Element, base: Stamp) {
     set(element_flag::SUMS, !element.sums.is_empty());
     set(element_flag::RESETS, !element.resets.is_empty());
     set(element_flag::LEVEL_4, element.has_level_4_parts());
+    set(element_flag::LISTED, listed.is_some());
     out.put_u8(flags);
     if let Some(register) = &element.register {
         if register.stamp != base {
@@ -366,18 +395,23 @@ fn put_element(out: &mut Encoder, element: &Element, base: Stamp) {
         }
     }
     if let Some(value) = element.register.as_ref().and_then(|register| register.value.as_ref()) {
-        out.put_raw(value);
+        out.put_raw(listed.unwrap_or(value));
     }
 }
 
 /// Reads an element to the end of the input.
-fn take_element(input: &mut Decoder<'_>, base: Stamp) -> Result<Element, DecodeError> {
+fn take_element(
+    input: &mut Decoder<'_>,
+    base: Stamp,
+    may_be_listed: bool,
+) -> Result<Element, DecodeError> {
     let unknown = input.error("flags of an element that this release knows");
     let flags = input.u8()?;
-    if flags & !element_flag::ALL != 0 {
+    let has = |flag| flags & flag != 0;
+    let has_value = has(element_flag::REGISTER) && !has(element_flag::TOMBSTONE);
+    if has(element_flag::LISTED) && !(may_be_listed && has_value) {
         return Err(unknown);
     }
-    let has = |flag| flags & flag != 0;
     let stamp = match has(element_flag::REGISTER) {
         true if has(element_flag::AT_BASE) => Some(base),
         true => Some(input.stamp()?),
@@ -394,6 +428,11 @@ fn take_element(input: &mut Decoder<'_>, base: Stamp) -> Result<Element, DecodeE
         None => None,
         Some(stamp) if has(element_flag::TOMBSTONE) => {
             Some(Register { stamp, value: None, expires_ms })
+        }
+        Some(stamp) if has(element_flag::LISTED) => {
+            let invalid = input.error("the registers of a HyperLogLog");
+            let value = unpack_small(input.rest_bytes()).ok_or(invalid)?;
+            Some(Register { stamp, value: Some(value), expires_ms })
         }
         Some(stamp) => Some(Register { stamp, value: Some(input.rest_bytes()), expires_ms }),
     };
@@ -444,6 +483,23 @@ mod tests {
     use super::*;
     use flotilla_topology::ids::ClusterId;
     use flotilla_topology::stamp::Hlc;
+
+    #[test]
+    fn a_small_hyperloglog_has_these_bytes_in_a_stored_row_only() {
+        let sparse = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x04\x89\x7F\xF8";
+        let dense = crate::hyperloglog::Sketch::read(sparse).unwrap().into_bytes();
+        let (stamp, ty) = (Stamp::ZERO, Type::String);
+        let claim = Some(TypeRegister { stamp, ty });
+        let mut head = Head { claim, string: Element::of(stamp, dense), ..Head::default() };
+        let row = encode_head_compactly(&head);
+        assert_eq!(row[..], [1, 1, 0, 0x85, 0, 0, 5, 3, 0, 6, 3]);
+        assert_eq!(decode_head(&row).as_ref(), Ok(&head));
+        assert!(decode_shipped_head(&row).is_err());
+        assert!(decode_element(&[&[VERSION], &row[3..]].concat().into()).is_err());
+        assert_eq!(plain_string(row, 0), None);
+        head.expiry = Some(Expiry { stamp, ty, at: 51, low: 0 });
+        assert_eq!(plain_string_expiry(&encode_head_compactly(&head)), Some(51));
+    }
 
     #[test]
     fn a_plain_string_is_what_the_decoded_row_shows_whichever_byte_differs() {

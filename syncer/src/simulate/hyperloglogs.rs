@@ -8,7 +8,7 @@ use super::world::{Broken, Step, World};
 use bytes::Bytes;
 use flotilla_group::leader::Work;
 use flotilla_model::hyperloglog::Sketch;
-use flotilla_model::{Effect, Floor, Head, Type, decode_head, expiry_stamp, keys};
+use flotilla_model::{Effect, Floor, Head, Type, chunks, decode_head, expiry_stamp, keys};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,7 +130,9 @@ impl World {
             for (place, groups) in self.clusters.iter().enumerate() {
                 let rows = &groups[self.group_of(place, slot)].state.rows;
                 let row = rows.get(&keys::head(slot, key));
-                let head = row.map(|row| decode_head(row).expect("readable")).unwrap_or_default();
+                let mut head =
+                    row.map(|row| decode_head(row).expect("readable")).unwrap_or_default();
+                chunks::inline(rows, slot, key, &mut head).expect("readable");
                 let floor = head.floor_at(self.now_ms);
                 let shown = registers(&head, floor);
                 for (index, &(added, created)) in &history.additions {

@@ -10,6 +10,7 @@ use flotilla_eval::{EvalContext, SlotDigest, Txn};
 use flotilla_group::inspect::census;
 use flotilla_group::sync::cursor;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
+use flotilla_model::hyperloglog::base_row::BaseRow;
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_model::{
     Effect, ElementExpiry, Floor, Head, Parts, Register, Synced, Type, decode_element, decode_head,
@@ -192,8 +193,9 @@ fn registers(rows: &MemoryRows, ms: u64) -> BTreeMap<bytes::Bytes, (Floor, Optio
     let mut found = BTreeMap::new();
     for (row, value) in rows {
         let (key, ty, element) = match keys::decode(row) {
-            Ok(RowKey::Head { key, .. }) => {
-                let head = decode_head(value).expect(readable);
+            Ok(RowKey::Head { slot, key }) => {
+                let mut head = decode_head(value).expect(readable);
+                BaseRow::restore(rows, slot, &key, &mut head.string).expect(readable);
                 heads.insert(key.clone(), head.clone());
                 (key, Type::String, head.string)
             }

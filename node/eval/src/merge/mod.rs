@@ -254,6 +254,7 @@ fn join_head(
         return Ok(());
     }
     large::convert(txn, &mut key);
+    txn.renew_base_row(&mut key, flotilla_model::Parts::NONE);
     if detector.is_full_sync() && key.head.is_bare() {
         // A full sync may bring metadata without elements, so the garbage collector must check the
         // key.

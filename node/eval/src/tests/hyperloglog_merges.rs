@@ -1,6 +1,6 @@
 //! HyperLogLogs between clusters. The expected bytes come from an unsynced namespace.
 
-use super::large_strings::chunk_rows;
+use super::hyperloglog_rows::base_rows;
 use super::redis::Rng;
 use super::rejoin::covered;
 use super::world::World;
@@ -22,7 +22,7 @@ fn pair() -> (World, World) {
     (World::new(1, true), World::new(2, true))
 }
 
-fn bulk(world: &mut World, line: &str) -> Bytes {
+pub(super) fn bulk(world: &mut World, line: &str) -> Bytes {
     match world.ship(line).0 {
         Reply::Bulk(bytes) => bytes,
         other => panic!("{line}: {other:?}"),
@@ -30,23 +30,23 @@ fn bulk(world: &mut World, line: &str) -> Bytes {
 }
 
 /// The string of a HyperLogLog with these members.
-fn string_of(members: &str) -> Bytes {
+pub(super) fn string_of(members: &str) -> Bytes {
     let mut world = World::new(9, false);
     world.cmd(&format!("PFADD p {members}"));
     bulk(&mut world, "GET p")
 }
 
-fn numbers(range: Range<u32>) -> String {
+pub(super) fn numbers(range: Range<u32>) -> String {
     range.map(|number| number.to_string()).collect::<Vec<_>>().join(" ")
 }
 
-fn wire_bytes(effects: &[Effect]) -> usize {
+pub(super) fn wire_bytes(effects: &[Effect]) -> usize {
     effects.iter().map(|effect| encode_effect(effect).len()).sum()
 }
 
 /// Runs a command in east and a later one in west, and then delivers both. Returns the conflicts,
 /// east's first.
-fn concurrently(east: &mut World, west: &mut World, lines: [&str; 2]) -> Vec<LoserKind> {
+pub(super) fn concurrently(east: &mut World, west: &mut World, lines: [&str; 2]) -> Vec<LoserKind> {
     let ms = east.clock.max(west.clock).ms() + 10;
     let (first, second) = (east.at(ms).ship(lines[0]).1, west.at(ms + 10).ship(lines[1]).1);
     let losers = [east.take(&second).told, west.take(&first).told].concat();
@@ -224,7 +224,7 @@ fn an_addition_ships_less_than_the_string_however_large_the_row_is() {
     let effects = world.ship(&format!("PFADD p {}", numbers(0..2000))).1;
     assert!((1..DENSE_BYTES).contains(&wire_bytes(&effects)));
     assert!(wire_bytes(&world.state()) > INLINE_BYTES);
-    assert_eq!(chunk_rows(&mut world), 0);
+    assert_eq!(base_rows(&mut world), 1);
     assert_eq!(bulk(&mut world, "GET p"), string_of(&numbers(0..12_000)));
 }
 

@@ -16,6 +16,7 @@ mod float_totals;
 mod geo;
 mod growth;
 mod hyperloglog_merges;
+mod hyperloglog_rows;
 mod keyspace;
 mod large_string_merges;
 mod large_strings;

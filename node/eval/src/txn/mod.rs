@@ -24,6 +24,7 @@ mod rival_expiry;
 pub(crate) mod sample_index;
 pub(crate) mod scan_cursors;
 pub(crate) mod secondary;
+mod sketches;
 mod split_scores;
 pub(crate) mod stream;
 pub(crate) mod strings;
@@ -34,13 +35,14 @@ use crate::txn::scan_cursors::ScanCache;
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;
 use flotilla_base::flaws::{self, Flaw};
+use flotilla_model::hyperloglog::base_row::BaseRow;
 use flotilla_model::keys::fields::FieldIndex;
 use flotilla_model::keys::order::Span;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::View;
 use flotilla_model::{
     Count, Element, Expiry, Floor, Head, Message, MessageKind, Parts, Synced, Type, TypeRegister,
-    decode_element_since, decode_head_since, encode_head,
+    decode_element_since, decode_head_since,
 };
 use flotilla_topology::ids::Origin;
 use flotilla_topology::policy::{FormatLevel, Policy, PublishScope};
@@ -130,6 +132,8 @@ pub(crate) struct Key {
     garbage_at: Option<Hlc>,
     /// A new key tombstone hides element rows, which the garbage collector must remove.
     sweep: bool,
+    /// The stored base row of a HyperLogLog, whose registers `head` includes.
+    base_row: Option<Box<BaseRow>>,
 }
 
 impl Key {
@@ -278,6 +282,7 @@ impl<'a> Txn<'a> {
     /// As [`Txn::load`], for a key whose metadata has already been read.
     pub(crate) fn open(&self, name: Bytes, slot: Slot, head: Option<Head>) -> io::Result<Key> {
         let mut key = self.key_with_metadata(name, slot, head);
+        self.read_base_row(&mut key)?;
         // The elements that are installed so far may all have expired or been removed.
         if self.has_elements(&key)?
             || (key.head.is_locked() && installs::has_pending_changes(self, &key)?)
@@ -291,7 +296,9 @@ impl<'a> Txn<'a> {
     pub(crate) fn load_metadata(&self, slot: Slot, name: &Bytes) -> io::Result<Key> {
         let row = self.view.get(&keys::head(slot, name))?;
         let head = row.as_ref().map(|row| self.read_head(row)).transpose()?;
-        Ok(self.key_with_metadata(name.clone(), slot, head))
+        let mut key = self.key_with_metadata(name.clone(), slot, head);
+        self.read_base_row(&mut key)?;
+        Ok(key)
     }
 
     fn key_with_metadata(&self, name: Bytes, slot: Slot, head: Option<Head>) -> Key {
@@ -320,6 +327,7 @@ impl<'a> Txn<'a> {
             earliest_is_stale: false,
             garbage_at,
             sweep: false,
+            base_row: None,
         }
     }
 
@@ -400,13 +408,15 @@ impl<'a> Txn<'a> {
             self.touch_hash(key.slot, &key.name);
         }
         let row = keys::head(key.slot, &key.name);
-        self.put_row(row, encode_head(&key.head), key.parts);
+        self.subtract_base_row(&mut key);
+        self.put_row(row, self.encode_head(&key.head), key.parts);
     }
 
     /// Deletes the metadata row of an empty key, and its expiry index rows.
     pub(crate) fn drop_head(&mut self, key: &Key) {
         self.reindex(key, 0);
         self.move_due_row(key, 0);
+        self.drop_base_row(key);
         if key.was_hash {
             self.touch_hash(key.slot, &key.name);
         }

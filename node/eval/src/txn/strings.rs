@@ -12,7 +12,6 @@ use super::{Key, Txn};
 use crate::limits::STEP_BYTES_MAX;
 use bytes::Bytes;
 use flotilla_model::chunks::{self, CHUNK_BYTES, INLINE_BYTES, PREFIX_BYTES, Role, Version};
-use flotilla_model::hyperloglog::Sketch;
 use flotilla_model::{Head, Parts, Type};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
@@ -206,13 +205,6 @@ impl Txn<'_> {
             start.iter_mut().skip(offset).zip(part).for_each(|(old, new)| *old = *new);
         }
         self.merges_at_level_4() && !start.starts_with(SKETCH_MAGIC)
-    }
-
-    /// Adds to the layers of a HyperLogLog. If the key is a plain string, `members` must include
-    /// its members. Call [`Txn::claim`] first.
-    pub(crate) fn add_to_layers(&self, key: &mut Key, members: Sketch) {
-        key.head.string.add_to_layers(self.stamp(), members, key.floor);
-        key.parts |= Parts::REGISTER;
     }
 
     /// Changes a version that this cluster wrote, in place.

@@ -73,6 +73,12 @@ fn rows() -> Vec<Target> {
     let record = |record: &Record| Bytes::from(record.encode());
     vec![
         Target::new("head row", sample::heads(), decode_head, encode_head),
+        Target::new(
+            "compact head row",
+            sample::compact_heads(),
+            decode_head,
+            flotilla_model::encode_head_compactly,
+        ),
         Target::new("element row", sample::elements(), decode_element, encode_element),
         Target::of_bytes("float base", vec!["-10.25".into(), "+.5E3".into()], |text| {
             let invalid = DecodeError { expected: "a decimal number", offset: 0 };

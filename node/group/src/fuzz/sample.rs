@@ -10,6 +10,7 @@ use flotilla_model::chunks::{self, Role, Version};
 use flotilla_model::entry::SequenceGuard;
 use flotilla_model::full_state::{Resume, RowRange};
 use flotilla_model::hyperloglog::Sketch;
+use flotilla_model::hyperloglog::base_row::BaseRow;
 use flotilla_model::{
     Count, Effect, Element, Expiry, Floor, Head, Register, Reset, Sum, Type, TypeRegister,
 };
@@ -153,6 +154,18 @@ pub fn heads() -> Vec<Head> {
     let string = hyperloglog(stamp(4, 2), b"a").join(hyperloglog(stamp(5, 1), b"b"));
     heads.push(Head { claim: claim(Type::String), string, ..Head::default() });
     heads
+}
+
+/// HyperLogLogs in the forms that are stored but never shipped.
+pub fn compact_heads() -> Vec<Head> {
+    let claim = Some(TypeRegister { stamp: stamp(5, 1), ty: Type::String });
+    let (mut layered, mut sketch) = (Head { claim, ..Head::default() }, Sketch::empty());
+    (0..100).for_each(|member| _ = sketch.add(&[member]));
+    let string = Element::of(stamp(5, 1), sketch.clone().into_bytes());
+    layered.string.add_to_layers(stamp(5, 1), sketch, Floor::NONE);
+    let (base, _) = BaseRow::renewed(None, &layered).expect("100 members need a base row");
+    base.subtract_from(&mut layered.string);
+    vec![Head { claim, string, ..Head::default() }, layered]
 }
 
 /// A HyperLogLog with one layer and one member.

@@ -68,7 +68,7 @@ impl Element {
             (None, Some(plain)) => Layers::of_string(plain.stamp, Some(&Sketch::empty())),
             (None, None) => Layers::default(),
         };
-        layers.add(stamp, members, floor);
+        layers.add(stamp, &members, floor);
         self.write(stamp, None);
         self.put_layers(&layers);
     }
@@ -87,7 +87,18 @@ impl Element {
 
     /// Reduces the layers to the only one that a command changes.
     pub(crate) fn keep_written_layer(&mut self) {
-        self.change_layers(|layers| layers.keep_newest(1));
+        self.change_layers(|layers| {
+            layers.keep_newest(1);
+            // Other clusters got the registers of the base row from the entries that raised them.
+            layers.restore(&Layers::default());
+        });
+    }
+
+    /// Whether it has layers whose other registers are in a [base row](crate::hyperloglog::base_row).
+    #[inline]
+    pub fn needs_base_row(&self) -> bool {
+        let value = || self.register.as_ref()?.value.as_deref();
+        self.has_layers() && value().is_some_and(Layers::needs_base)
     }
 
     /// The start of the oldest visible layer, and the last addition to any visible one.
@@ -99,7 +110,7 @@ impl Element {
     }
 
     #[inline]
-    fn stored_layers(&self) -> Option<Layers> {
+    pub(crate) fn stored_layers(&self) -> Option<Layers> {
         if !self.has_layers() {
             return None;
         }
@@ -114,7 +125,7 @@ impl Element {
     }
 
     /// Replaces the register. None is left if there is no layer.
-    fn put_layers(&mut self, layers: &Layers) {
+    pub(crate) fn put_layers(&mut self, layers: &Layers) {
         self.clear_register();
         if let Some(stamp) = layers.last_addition() {
             self.register = Some(Register::new(stamp, Some(layers.encode())));
@@ -125,7 +136,7 @@ impl Element {
 
     /// Changes the layers, if it has any.
     #[inline]
-    pub(super) fn change_layers(&mut self, change: impl FnOnce(&mut Layers)) {
+    pub(crate) fn change_layers(&mut self, change: impl FnOnce(&mut Layers)) {
         let Some(before) = self.stored_layers() else { return };
         let mut after = before.clone();
         change(&mut after);

@@ -9,7 +9,8 @@
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 1, or 11 | whether older layers were replaced; if so, a timestamp and whether it is included |
+//! | 1 | 1 if older layers were replaced; plus 2 if a [base row](super::base_row) has more registers |
+//! | 0, or 10 | if layers were replaced, a timestamp and whether it is included |
 //! | 1 | the number of layers |
 //! | rest | each layer, oldest first: start (9), last addition (9), length, packed registers |
 
@@ -25,6 +26,11 @@ pub const LAYERS_MAX: usize = 32;
 /// An encoded layer without members.
 const LAYER_BYTES_MIN: usize = 9 + 9 + 1 + 1;
 
+/// Set in the first byte: older layers were replaced.
+const REPLACED: u8 = 1;
+/// Set in the first byte: the base row has more registers. Format level 5.
+const NEEDS_BASE: u8 = 2;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Layer {
     start: Stamp,
@@ -36,12 +42,7 @@ struct Layer {
 impl Layer {
     fn join(&mut self, other: &Layer) {
         self.last = self.last.max(other.last);
-        if self.registers != other.registers {
-            let mut union = Sketch::empty();
-            self.registers.add_to(&mut union);
-            other.registers.add_to(&mut union);
-            self.registers = Packed::of(&union);
-        }
+        self.registers = self.registers.union(&other.registers);
     }
 }
 
@@ -52,6 +53,8 @@ pub struct Layers {
     replaced: Floor,
     /// Sorted by start. `replaced` hides none of them.
     layers: Vec<Layer>,
+    /// Whether the registers that the key's base row has are left out.
+    needs_base: bool,
 }
 
 impl Layers {
@@ -59,7 +62,11 @@ impl Layers {
     /// it is a sketch.
     pub(crate) fn of_string(stamp: Stamp, sketch: Option<&Sketch>) -> Layers {
         let layer = sketch.map(|it| Layer { start: stamp, last: stamp, registers: Packed::of(it) });
-        Layers { replaced: Floor::below(stamp), layers: layer.into_iter().collect() }
+        Layers {
+            replaced: Floor::below(stamp),
+            layers: layer.into_iter().collect(),
+            needs_base: false,
+        }
     }
 
     /// The timestamps of each layer's start and last addition, oldest layer first.
@@ -89,19 +96,20 @@ impl Layers {
 
     /// Adds to the newest layer. If `floor` hides it, a new layer replaces all others, so that a
     /// key that expires again and again does not grow.
-    pub(crate) fn add(&mut self, stamp: Stamp, mut members: Sketch, floor: Floor) {
+    pub(crate) fn add(&mut self, stamp: Stamp, members: &Sketch, floor: Floor) {
+        let mut registers = Packed::of(members);
         let start = match self.layers.pop() {
             Some(newest) if floor.hides(newest.start) => {
-                *self = Layers { replaced: Floor::through(newest.start), layers: Vec::new() };
+                *self = Layers { replaced: Floor::through(newest.start), ..Layers::default() };
                 stamp
             }
             Some(newest) => {
-                newest.registers.add_to(&mut members);
+                registers = registers.union(&newest.registers);
                 newest.start
             }
             None => stamp,
         };
-        self.layers.push(Layer { start, last: stamp, registers: Packed::of(&members) });
+        self.layers.push(Layer { start, last: stamp, registers });
     }
 
     /// The CRDT join.
@@ -137,10 +145,47 @@ impl Layers {
         }
     }
 
+    fn layer(&self, start: Stamp) -> Option<&Layer> {
+        self.layers.iter().find(|layer| layer.start == start)
+    }
+
+    /// The size of the packed registers.
+    pub(crate) fn register_bytes(&self) -> usize {
+        self.layers.iter().map(|layer| layer.registers.as_bytes().len() - 1).sum()
+    }
+
+    /// Leaves out the registers that `base` has. `None` if it has none of these layers, or if
+    /// [`Layers::restore`] could not undo that.
+    pub(crate) fn above(mut self, base: &Layers) -> Option<Layers> {
+        for layer in &mut self.layers {
+            if let Some(old) = base.layer(layer.start) {
+                layer.registers = layer.registers.above(&old.registers)?;
+                self.needs_base = true;
+            }
+        }
+        self.needs_base.then_some(self)
+    }
+
+    /// Adds the registers that `base` has of these layers.
+    pub(crate) fn restore(&mut self, base: &Layers) {
+        for layer in &mut self.layers {
+            if let Some(old) = base.layer(layer.start) {
+                layer.registers = layer.registers.union(&old.registers);
+            }
+        }
+        self.needs_base = false;
+    }
+
+    /// Whether encoded layers are a result of [`Layers::above`].
+    pub(crate) fn needs_base(encoded: &[u8]) -> bool {
+        encoded.first().is_some_and(|flags| flags & NEEDS_BASE != 0)
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let sizes = self.layers.iter().map(|it| LAYER_BYTES_MIN + it.registers.as_bytes().len());
         let mut out = Encoder::with_capacity(12 + sizes.sum::<usize>());
-        out.put_bool(!self.replaced.is_none());
+        let replaced = u8::from(!self.replaced.is_none()) * REPLACED;
+        out.put_u8(replaced | (u8::from(self.needs_base) * NEEDS_BASE));
         if !self.replaced.is_none() {
             out.put_stamp(self.replaced.stamp);
             out.put_bool(self.replaced.inclusive);
@@ -157,7 +202,8 @@ impl Layers {
     /// Reads what [`Layers::encode`] wrote, without unpacking any registers.
     pub(crate) fn decode(bytes: &Bytes) -> Option<Layers> {
         let mut input = Decoder::shared(bytes);
-        let replaced = match input.bool().ok()? {
+        let flags = input.u8().ok().filter(|flags| flags & !(REPLACED | NEEDS_BASE) == 0)?;
+        let replaced = match flags & REPLACED != 0 {
             true => Floor { stamp: input.stamp().ok()?, inclusive: input.bool().ok()? },
             false => Floor::NONE,
         };
@@ -171,6 +217,6 @@ impl Layers {
             let registers = Packed::parse(input.bytes(DENSE_BYTES).ok()?)?;
             layers.push(Layer { start, last, registers });
         }
-        input.is_empty().then_some(Layers { replaced, layers })
+        input.is_empty().then_some(Layers { replaced, layers, needs_base: flags & NEEDS_BASE != 0 })
     }
 }

@@ -1,4 +1,4 @@
-//! The registers of a sketch as a layer stores and ships them.
+//! The registers of a sketch as a layer stores and ships them, and as a small plain one is stored.
 //!
 //! | first byte | the rest |
 //! |---|---|
@@ -7,13 +7,16 @@
 //!
 //! The shortest form is written, so equal registers give equal bytes.
 
-use super::sketch::{OCTETS, REGISTER_BITS, REGISTERS, Sketch, little_endian};
+use super::sketch::{DENSE_BYTES, OCTETS, REGISTER_BITS, REGISTERS, Sketch, little_endian};
 use bytes::Bytes;
 
 /// The first byte of a list.
 const LIST: u8 = 0;
 /// The most registers in a list, which every read of the row validates.
 const LISTED_MAX: usize = 256;
+
+/// Two packed sketches are compared in runs of this many octets, most of which are equal.
+const COMPARED_OCTETS: usize = 8;
 
 /// Valid packed registers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,16 +37,39 @@ fn resize(octet: u64, from: usize, to: usize) -> u64 {
     (0..8usize).map(|at| register(octet, from, at) << (at * to)).sum()
 }
 
+/// The list of a string's registers, if it is a dense sketch that [`unpack_small`] restores exactly.
+#[inline]
+pub(crate) fn pack_small(value: &[u8]) -> Option<Bytes> {
+    if value.len() != DENSE_BYTES {
+        return None;
+    }
+    Packed::list_of(Sketch::exactly(value)?.registers()).map(|list| list.0)
+}
+
+/// The dense sketch of a list of registers.
+pub(crate) fn unpack_small(list: Bytes) -> Option<Bytes> {
+    let mut sketch = Sketch::empty();
+    Packed::parse(list).filter(|it| it.list().is_some())?.add_to(&mut sketch);
+    Some(sketch.into_bytes())
+}
+
 impl Packed {
-    pub(super) fn of(sketch: &Sketch) -> Packed {
-        let used: Vec<(usize, u8)> = sketch.registers().take(LISTED_MAX + 1).collect();
-        if used.len() <= LISTED_MAX {
-            let mut out = vec![LIST];
-            for (index, count) in used {
-                out.extend_from_slice(&(index as u16).to_be_bytes());
-                out.push(count);
+    /// The list of some registers, which must be in order, unless they are too many.
+    fn list_of(registers: impl Iterator<Item = (usize, u8)>) -> Option<Packed> {
+        let mut out = vec![LIST];
+        for (listed, (index, count)) in registers.enumerate() {
+            if listed == LISTED_MAX {
+                return None;
             }
-            return Packed(out.into());
+            out.extend_from_slice(&(index as u16).to_be_bytes());
+            out.push(count);
+        }
+        Some(Packed(out.into()))
+    }
+
+    pub(super) fn of(sketch: &Sketch) -> Packed {
+        if let Some(list) = Packed::list_of(sketch.registers()) {
+            return list;
         }
         let any = sketch.octets().fold(0u64, |any, octet| any | octet);
         let widest = (0..8).map(|at| register(any, REGISTER_BITS, at)).fold(1u64, u64::max);
@@ -89,6 +115,65 @@ impl Packed {
         register(octet, bits, index % 8) as u8
     }
 
+    /// The maximum of each register.
+    pub(super) fn union(&self, other: &Packed) -> Packed {
+        if self == other {
+            return self.clone();
+        }
+        self.raised_by(other).or_else(|| other.raised_by(self)).unwrap_or_else(|| {
+            let mut union = Sketch::empty();
+            self.add_to(&mut union);
+            other.add_to(&mut union);
+            Packed::of(&union)
+        })
+    }
+
+    /// The union of all registers with a list whose values fit, without unpacking the others.
+    fn raised_by(&self, list: &Packed) -> Option<Packed> {
+        let (bits, items) = (usize::from(self.0[0]), list.list()?);
+        if self.list().is_some() || items.iter().any(|item| listed(item).1 >> bits != 0) {
+            return None;
+        }
+        let mut out = self.0.to_vec();
+        for (index, count) in items.iter().map(listed) {
+            let bytes = &mut out[1 + index / 8 * bits..][..bits];
+            let octet = little_endian(bytes);
+            let rise = u64::from(count).saturating_sub(register(octet, bits, index % 8));
+            bytes.copy_from_slice(&(octet + (rise << (index % 8 * bits))).to_le_bytes()[..bits]);
+        }
+        Some(Packed(out.into()))
+    }
+
+    /// The list whose union with `base` gives these registers. `None` if there is none, or if the
+    /// two have different forms.
+    pub(super) fn above(&self, base: &Packed) -> Option<Packed> {
+        if self.0[0] != base.0[0] {
+            return None;
+        }
+        let mut indexes = Vec::new();
+        if let Some((ours, theirs)) = self.list().zip(base.list()) {
+            indexes.extend(ours.iter().chain(theirs).map(|item| listed(item).0));
+            indexes.sort();
+            indexes.dedup();
+        } else {
+            let (bytes, registers) =
+                (COMPARED_OCTETS * usize::from(self.0[0]), COMPARED_OCTETS * 8);
+            let runs = self.0[1..].chunks(bytes).zip(base.0[1..].chunks(bytes)).enumerate();
+            for (run, _) in runs.filter(|(_, (ours, theirs))| ours != theirs) {
+                indexes.extend(run * registers..(run + 1) * registers);
+            }
+        }
+        let mut raised = Vec::new();
+        for index in indexes {
+            match (self.get(index), base.get(index)) {
+                (ours, theirs) if ours < theirs => return None,
+                (ours, theirs) if ours > theirs => raised.push((index, ours)),
+                _ => {}
+            }
+        }
+        Packed::list_of(raised.into_iter())
+    }
+
     /// Raises the registers of `sketch` to these.
     pub(super) fn add_to(&self, sketch: &mut Sketch) {
         if let Some(items) = self.list() {
@@ -131,6 +216,33 @@ mod tests {
             let mut union = sketch_of(&ours);
             packed.add_to(&mut union);
             prop_assert_eq!(union, sketch_of(&[ours, theirs].concat()));
+        }
+
+        #[test]
+        fn a_union_has_the_shortest_form_and_can_be_undone(old in registers(), new in registers()) {
+            let new = &new[..new.len() % 100];
+            let (base, added) = (Packed::of(&sketch_of(&old)), Packed::of(&sketch_of(new)));
+            let whole = Packed::of(&sketch_of(&[&old[..], new].concat()));
+            prop_assert_eq!(&base.union(&added), &whole);
+            prop_assert_eq!(&added.union(&base), &whole);
+            let restored = whole.above(&base).map(|rest| base.union(&rest));
+            prop_assert_eq!(restored.as_ref(), (whole.0[0] == base.0[0]).then_some(&whole));
+            prop_assert_eq!(base.above(&whole).is_some(), base == whole);
+        }
+
+        #[test]
+        fn a_small_string_is_packed_only_if_it_can_be_restored(
+            registers in registers(),
+            (at, byte) in (0..32usize, any::<u8>()),
+        ) {
+            let sketch = sketch_of(&registers);
+            let is_small = sketch.registers().count() <= LISTED_MAX;
+            let mut value = sketch.into_bytes().to_vec();
+            prop_assert_eq!(pack_small(&value).is_some(), is_small);
+            value[at] = byte;
+            if let Some(list) = pack_small(&value) {
+                prop_assert_eq!(unpack_small(list), Some(value.into()));
+            }
         }
     }
 

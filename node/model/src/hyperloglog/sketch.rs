@@ -7,6 +7,8 @@ use bytes::Bytes;
 
 const MAGIC: &[u8] = b"HYLL";
 const HEADER_BYTES: usize = 16;
+/// The header of a dense sketch without a cached count.
+const EMPTY_HEADER: &[u8; HEADER_BYTES] = b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80";
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
 /// The hash bits that select the register. The lowest set bit among the others gives its value.
 const INDEX_BITS: u32 = 14;
@@ -32,8 +34,7 @@ impl Sketch {
     /// A sketch without members.
     pub fn empty() -> Sketch {
         let mut bytes = vec![0; DENSE_BYTES];
-        bytes[..MAGIC.len()].copy_from_slice(MAGIC);
-        bytes[HEADER_BYTES - 1] = STALE;
+        bytes[..HEADER_BYTES].copy_from_slice(EMPTY_HEADER);
         Sketch(bytes)
     }
 
@@ -56,6 +57,12 @@ impl Sketch {
     /// The string that clients read.
     pub fn into_bytes(self) -> Bytes {
         self.0.into()
+    }
+
+    /// A dense sketch whose header is that of [`Sketch::empty`], so that its registers say it all.
+    pub(super) fn exactly(value: &[u8]) -> Option<Sketch> {
+        (value.len() == DENSE_BYTES && value.starts_with(EMPTY_HEADER))
+            .then(|| Sketch(value.to_vec()))
     }
 
     /// Decodes a string in either encoding; `None` if it is not a valid sketch.

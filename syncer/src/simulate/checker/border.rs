@@ -124,7 +124,8 @@ pub fn writes(entry: &Entry) -> Vec<KeyUpdate> {
         let effect = flotilla_model::effect_of(entry.header.origin, key, value, Parts(*parts));
         let Some(effect) = effect.expect(READABLE) else { continue };
         let mut incoming = update(&effect);
-        for name in incoming.written.delta.elements.keys() {
+        // The base row of a HyperLogLog has no totals.
+        for name in incoming.written.delta.elements.keys().filter(|_| key[0] != keys::CHUNK) {
             incoming.written.holds.insert(name.clone(), holds(key, value));
         }
         match all.iter_mut().find(|update| update.key == incoming.key) {

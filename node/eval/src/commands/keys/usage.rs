@@ -6,7 +6,7 @@ use crate::txn::Txn;
 use crate::txn::stream::ENTRY;
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
-use flotilla_model::{Type, encode_head, keys};
+use flotilla_model::{Type, keys};
 use flotilla_protocol::command::{Id, subcommand};
 use flotilla_protocol::resp::Reply;
 
@@ -21,7 +21,7 @@ pub(crate) fn memory_usage(txn: &Txn<'_>, args: &[Bytes]) -> CommandResult {
     let samples = samples(&args[3..])?;
     let key = txn.load(name)?;
     let Some(ty) = key.ty else { return Ok(Reply::Null) };
-    let mut bytes = (keys::head(key.slot, name).len() + encode_head(&key.head).len()) as u64;
+    let mut bytes = (keys::head(key.slot, name).len() + txn.encode_head(&key.head).len()) as u64;
     bytes += key.chunked().map_or(0, |version| u64::from(version.len));
     let prefix = keys::element(key.slot, name, ty, b"").len();
     let (mut sampled, mut sampled_bytes) = (0, 0);
