@@ -23,6 +23,7 @@
 //! This crate is internal to Flotilla: its API may change in any release.
 
 mod amount;
+mod block_count;
 pub mod chunks;
 mod effect;
 mod element;
@@ -46,6 +47,7 @@ mod version;
 pub mod view;
 
 pub use amount::{Amount, WideFloat};
+pub use block_count::BlockCount;
 pub use effect::{Effect, effect_of};
 pub use element::expiry::ElementExpiry;
 pub use element::{Element, Register, Reset, Sum};

@@ -26,6 +26,7 @@ mod merge_cases;
 mod part_cases;
 mod parts;
 mod ranges;
+mod ranks;
 mod redis;
 mod redis8;
 mod rejoin;

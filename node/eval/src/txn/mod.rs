@@ -9,6 +9,7 @@
 //! * A write that creates a key voids any expiry left over from an emptied key of that name.
 //! * A passed expiry is never converted to a key tombstone: it hides older writes by itself.
 
+mod blocks;
 mod clear;
 pub(crate) mod elements;
 mod expiry_index;
@@ -19,7 +20,7 @@ pub(crate) mod mix;
 pub(crate) mod order;
 mod origin_index;
 pub(crate) mod plan;
-pub(crate) mod ranks;
+mod ranks;
 mod rival_expiry;
 pub(crate) mod sample_index;
 pub(crate) mod scan_cursors;
@@ -102,7 +103,6 @@ pub struct Txn<'a> {
     postponed: Cell<bool>,
     steps: Option<plan::StepLimits>,
     plan: Option<Box<plan::Plan>>,
-    block_cache: ranks::BlockCache,
 }
 
 /// A key as a command sees it.
@@ -175,7 +175,6 @@ impl<'a> Txn<'a> {
             postponed: Cell::new(false),
             steps: None,
             plan: None,
-            block_cache: ranks::BlockCache::default(),
         }
     }
 
@@ -212,7 +211,6 @@ impl<'a> Txn<'a> {
         self.view.undo_command();
         self.wrote = false;
         self.touched.clear();
-        self.block_cache.clear();
     }
 
     /// Whether the command wrote anything.
@@ -484,7 +482,7 @@ impl<'a> Txn<'a> {
                 let order = order_of(key, ty);
                 let [entries, blocks] = order.all();
                 self.erase_rows(entries.clone(), [entries], few);
-                let levels = (1..=ranks::LEVELS).map(|level| order.rows(level, &Span::ALL));
+                let levels = (1..=blocks::LEVELS).map(|level| order.rows(level, &Span::ALL));
                 self.erase_rows(blocks, levels, few);
             }
             self.wrote = true;

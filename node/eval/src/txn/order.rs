@@ -6,6 +6,7 @@
 //! second read. A removed element has no value and no index row. A score with counter totals has
 //! several timestamps: see `split_scores`.
 
+use super::blocks::depth;
 use super::stream::is_entry;
 use super::{Key, Txn, corrupt, split_scores};
 use bytes::Bytes;
@@ -109,20 +110,24 @@ impl<'a> Txn<'a> {
         if old == new {
             return Ok(());
         }
-        let order = order_of(key, ty);
-        let (from, to) = (old.map(|(place, ..)| place), new.as_ref().map(|(place, ..)| place));
-        let moves = from.as_ref() != to;
-        let ranked = ty != Type::Stream;
-        if let Some(place) = from.filter(|_| moves) {
-            self.drop_row(order.at(0, &place));
-            if ranked {
-                self.leave(order, &place)?;
+        let (index, is_ranked) = (self.index_to_write(key, ty), ty != Type::Stream);
+        let [from, to] =
+            [&old, &new].map(|it| it.as_ref().map(|(place, stamp, _)| (place, *stamp)));
+        let stays = from.zip(to).is_some_and(|(from, to)| from.0 == to.0);
+        // Whether the same blocks exist before and after.
+        let shift = from.zip(to).filter(|(from, to)| stays || depth(from.0).max(depth(to.0)) == 0);
+        if let Some(from) = from.filter(|_| !stays) {
+            self.drop_row(index.order.at(0, from.0));
+            if is_ranked && shift.is_none() {
+                self.leave(index, from)?;
             }
         }
-        if let Some((place, stamp, score)) = new {
-            self.put_row(order.at(0, &place), encode(ty, stamp, score), Parts::NONE);
-            if moves && ranked {
-                self.enter(order, &place)?;
+        if let Some((place, stamp, score)) = &new {
+            self.put_row(index.order.at(0, place), encode(ty, *stamp, *score), Parts::NONE);
+            match shift {
+                _ if !is_ranked => {}
+                Some((from, to)) => self.shift(index, from, to)?,
+                None => self.enter(index, (place, *stamp))?,
             }
         }
         Ok(())

@@ -23,7 +23,8 @@ use flotilla_engine::tablet::TabletId;
 use flotilla_eval::{Loser, LoserKind, LoserRow};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::{
-    Amount, Effect, Type, decode_element, decode_head, encode_element, encode_head,
+    Amount, BlockCount, Effect, Floor, Type, decode_element, decode_head, encode_element,
+    encode_head,
 };
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Limits, Reply, RequestReader};
@@ -70,6 +71,8 @@ fn rows() -> Vec<Target> {
         meta.encode(&mut out);
         out.into_bytes()
     };
+    let counts = [Floor::NONE, Floor::below(sample::stamp(5, 1))]
+        .map(|floor| BlockCount::new(600, 7, floor));
     let record = |record: &Record| Bytes::from(record.encode());
     vec![
         Target::new("head row", sample::heads(), decode_head, encode_head),
@@ -80,6 +83,7 @@ fn rows() -> Vec<Target> {
             flotilla_model::encode_head_compactly,
         ),
         Target::new("element row", sample::elements(), decode_element, encode_element),
+        Target::new("block row", counts.into(), |row| BlockCount::decode(row), BlockCount::encode),
         Target::of_bytes("float base", vec!["-10.25".into(), "+.5E3".into()], |text| {
             let invalid = DecodeError { expected: "a decimal number", offset: 0 };
             Amount::of_value(Type::String, text).map(|_| text.clone()).ok_or(invalid)

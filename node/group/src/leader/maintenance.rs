@@ -178,7 +178,8 @@ impl Maintenance {
         if txn.wrote() {
             proposer.observe(stamp);
         }
-        let mut txn = Txn::new(View::new(rows, &mut proposer.overlay), at);
+        let mut txn =
+            Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
         self.has_garbage = flotilla_eval::garbage_waits(&txn)?;
         (self.gc_unfinished, self.pressing) = (more_fields, more_fields);
         let view = txn.view();

@@ -4,7 +4,7 @@
 //! | first byte | rest of the key | value |
 //! |---|---|---|
 //! | 0x32 | slot, escaped key, type, place | timestamp of the element's value; a member's score |
-//! | 0x33 | slot, escaped key, type, level, place of the first entry | entries in the block |
+//! | 0x33 | slot, escaped key, type, level, place of the first entry | a [`BlockCount`](crate::BlockCount) |
 //! | 0x33 | slot, escaped key, type, [`SCORE_PARTS`], earliest timestamp, member | the latest one |
 //!
 //! A *place* is an element's sort key, compared bytewise: for a sorted set member, its

@@ -167,6 +167,7 @@ pub(super) const SUITES: &[Suite] = &[
         constant: "EXISTS k; TYPE k; EXPIRE k 100; UNLINK k; SET k v; MEMORY USAGE k;
             ZADD k <middle> new; ZINCRBY k 5 <middle>; ZREM k <middle>; ZCARD k; ZSCORE k <middle>;
             ZMSCORE k <middle> new; ZRANK k 200001; ZREVRANK k <last>; ZRANGE k 0 9;
+            ZRANK k <middle>; ZREVRANK k <middle>; ZCOUNT k -inf <middle>; ZRANGE k <half> <half>;
             ZRANGE k -10 -1; ZREVRANGE k 0 9; ZRANGEBYSCORE k <middle> +inf LIMIT 0 3;
             ZREVRANGEBYSCORE k <middle> -inf LIMIT 0 3; ZRANGESTORE new k 0 2;
             ZREMRANGEBYRANK k -2 -1; ZREMRANGEBYSCORE k -inf 200001; ZPOPMIN k; ZPOPMAX k;
@@ -174,42 +175,27 @@ pub(super) const SUITES: &[Suite] = &[
             ZINTERSTORE new 2 k few; ZINTERCARD 2 k few; ZDIFF 2 few k; ZDIFFSTORE new 2 few k",
         linear: "ZRANGE k 0 -1; ZUNION 2 k few; ZUNIONSTORE new 2 k few;
             ZRANGEBYSCORE k -inf +inf LIMIT <half> 1",
-        exceptions: &[Exception {
-            cases: "ZRANK k <middle>; ZREVRANK k <middle>; ZCOUNT k -inf <middle>;
-                ZRANGE k <half> <half>",
-            after: &[Rebuilt],
-            reason: "Block counts include the deleted rows",
-        }],
+        exceptions: &[],
     },
     Suite {
         shape: Shape::SortedSet,
         size: ABOVE_A_PAGE,
-        constant: "",
+        constant: "ZRANDMEMBER k -5",
         linear: "",
-        exceptions: &[
-            Exception {
-                cases: "ZRANDMEMBER k -5",
-                after: &[Rebuilt],
-                reason: "Block counts include the deleted rows",
-            },
-            Exception {
-                cases: "ZSCAN k 0",
-                after: &[Removed, Deleted, Rebuilt],
-                reason: "A page visits tombstones too",
-            },
-        ],
+        exceptions: &[Exception {
+            cases: "ZSCAN k 0",
+            after: &[Removed, Deleted, Rebuilt],
+            reason: "A page visits tombstones too",
+        }],
     },
     Suite {
         shape: Shape::LexicalSet,
         size: SIZE,
-        constant: "ZRANGEBYLEX k [200050 + LIMIT 0 3; ZREVRANGEBYLEX k + - LIMIT 0 3;
+        constant: "ZLEXCOUNT k - +;
+            ZRANGEBYLEX k [200050 + LIMIT 0 3; ZREVRANGEBYLEX k + - LIMIT 0 3;
             ZREMRANGEBYLEX k - [200001",
         linear: "",
-        exceptions: &[Exception {
-            cases: "ZLEXCOUNT k - +",
-            after: &[Rebuilt],
-            reason: "Block counts include the deleted rows",
-        }],
+        exceptions: &[],
     },
     Suite {
         shape: Shape::Geo,

@@ -238,7 +238,8 @@ fn each_range(
     let now = proposer.clock_at(wall_ms);
     let synced = proposer.synced(context, rows)?;
     let at = eval_context(context, synced, context.stamp(now), now.ms(), now.ms());
-    let mut txn = Txn::new(View::new(rows, &mut proposer.overlay), at);
+    let mut txn =
+        Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
     let (mut budget, mut effects) = (REJOIN_ROWS_MAX, effects);
     let bytes_max = txn.view().entry_bytes() + STEP_BYTES_MAX;
     for (done, RangeRows { stretch, effects: here }) in stretches.iter().enumerate() {
