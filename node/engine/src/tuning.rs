@@ -89,7 +89,7 @@ impl BacklogLimits {
 pub struct EngineConfig {
     /// Block cache.
     pub block_cache_bytes: usize,
-    /// The cache of hot rows.
+    /// The cache of hot rows, together with the range caches of leaders.
     pub row_cache_bytes: usize,
     /// The largest size of one write buffer. A store that is small, or short of disk space, uses
     /// at most 8 MiB.
@@ -113,6 +113,11 @@ impl EngineConfig {
             background_bytes_per_second: BACKGROUND_BYTES_PER_SECOND,
             open_files_max: 4096,
         }
+    }
+
+    /// The part of `row_cache_bytes` that the range caches of all leaders share.
+    pub fn range_cache_bytes(&self) -> usize {
+        self.row_cache_bytes / 5
     }
 
     /// The size of a write buffer while the store is small, or short of disk space.

@@ -37,6 +37,7 @@ use crate::write_buffer::BufferSizes;
 use bytes::{Buf, Bytes};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_base::threads::{INLINE_BYTES_MAX, may_block};
+use flotilla_model::view::RangeCacheBudget;
 use flotilla_model::view::{Row, RowIter};
 use flotilla_topology::ids::GroupId;
 use ingest::Ingestion;
@@ -108,6 +109,7 @@ pub struct Engine {
     db: DB,
     rows: RowCache,
     pub(crate) names: NameIndexes,
+    range_caches: Arc<RangeCacheBudget>,
     write_behind: WriteBehind,
     throttle: Throttle,
     /// See [`Engine::damage`].
@@ -153,12 +155,13 @@ impl Engine {
             }
         })?;
         let ingestion = Ingestion::new(dir, config.family_options(&cache, &filters));
-        let rows = RowCache::new(config.row_cache_bytes);
+        let rows = RowCache::new(config.row_cache_bytes - config.range_cache_bytes());
         let (next_tablet, disk_scarce) = (Mutex::new(1), AtomicBool::new(false));
         let engine = Arc::new(Engine {
             db,
             rows,
             names: NameIndexes::new(config.row_cache_bytes),
+            range_caches: RangeCacheBudget::new(config.range_cache_bytes()),
             write_behind: WriteBehind::default(),
             damage: std::sync::OnceLock::new(),
             pacing: filters.pacing,
@@ -375,6 +378,11 @@ impl Engine {
         };
         self.rows.fill(key, row.as_ref(), note);
         Ok(row)
+    }
+
+    /// The memory that the leaders on this node share for their range caches.
+    pub fn range_cache_budget(&self) -> Arc<RangeCacheBudget> {
+        self.range_caches.clone()
     }
 
     /// The cache of hot rows and empty ranges.

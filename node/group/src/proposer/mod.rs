@@ -21,7 +21,7 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::Synced;
 use flotilla_model::entry::{Entry, Evaluation, Header, RowOp, SequenceGuard};
 use flotilla_model::keys::HOME;
-use flotilla_model::view::{Batch, Overlay, Rows, View};
+use flotilla_model::view::{Batch, Overlay, RangeCacheBudget, Rows, View};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{GroupId, LogId, Origin};
 use flotilla_topology::policy::Policy;
@@ -42,6 +42,9 @@ pub const ENTRY_BYTES_SOFT_MAX: usize = 1 << 20;
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 /// No further job is evaluated while replies of this many bytes wait for their entries.
 pub const PENDING_REPLY_BYTES_MAX: usize = 16 << 20;
+
+/// The range cache of a proposer that no node has given its budget, as in the simulator.
+const OWN_RANGE_CACHE_BYTES: usize = 16 << 10;
 
 /// Numbers the proposers of this process. Term and number identify a proposer, because a term has
 /// one leader and a restarted process can lead only in a later term.
@@ -187,6 +190,7 @@ impl Proposer {
     ) -> Proposer {
         assert_eq!(fence.term, term, "a proposer starts after its term's blank entry");
         let mut overlay = Overlay::new();
+        overlay.cache_ranges(RangeCacheBudget::new(OWN_RANGE_CACHE_BYTES));
         overlay.begin(fence.next_seq);
         Proposer {
             term,

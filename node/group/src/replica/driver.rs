@@ -241,6 +241,7 @@ impl Evaluator {
             let proposer =
                 Proposer::start_with_timer(term, state.fence, state.clock, origin, Instant::now);
             let leader = self.leader.insert(Leader::new(self.context.clone(), proposer));
+            leader.run.overlay.cache_ranges(self.engine.range_cache_budget());
             leader.scripts = self.scripts.clone();
             leader.large.limits = Some(StepLimits::DEFAULT);
             leader.large.snapshot_refused = Arc::clone(&self.snapshot_refused);
@@ -585,6 +586,7 @@ impl Evaluator {
         if is_stalled && let Some(deadline) = clock.now.checked_sub(UNKNOWN_AFTER) {
             leader.run.give_up(deadline);
         }
+        leader.run.overlay.fit_range_cache();
         let has_backlog = leader.maintenance.pressing;
         let kept = leader.housekeep(&self.rows.for_maintenance(has_backlog), clock);
         self.stop_on_error(kept);

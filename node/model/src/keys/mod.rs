@@ -33,6 +33,7 @@
 //! | 0x71, 5 | 0 or 1 | the versions of the function libraries, or of the indexes |
 //! | 0x72 | | the first expiry index row without an `expired` event |
 //! | 0x77 `DEPENDENCY` | | writes of another group that peers must get first |
+//! | 0x79 | | empty: the search for earlier expiries has ended |
 //! | 0x7A `STAGED` | | the large key that a restore is staging |
 //! | 0x7B `PIECE`, 0x7C `INSTALL` | see `staged` | |
 //! | 0x7D `AUDIT` | peer cluster | the progress of the anti-entropy check |
@@ -388,17 +389,20 @@ pub fn owner(row: &[u8]) -> Option<&[u8]> {
     match *kind {
         // The bound of a slot range has this kind too, but names no key.
         HEAD => (rest.len() >= 4 && rest.ends_with(&[ESCAPE, TERMINATOR])).then_some(rest),
-        ELEMENT => {
-            let mut end = 2;
-            loop {
-                let step = rest.get(end..)?.iter().position(|&byte| byte == ESCAPE)?;
-                end += step + 2;
-                if rest.get(end - 1) == Some(&TERMINATOR) {
-                    return Some(&rest[..end]);
-                }
-            }
-        }
+        ELEMENT => collection_prefix(row).map(|prefix| &row[1..prefix]),
         _ => None,
+    }
+}
+
+/// The length of the kind, slot and escaped key with which the rows of a collection start.
+#[inline]
+pub(crate) fn collection_prefix(row: &[u8]) -> Option<usize> {
+    let mut end = 3;
+    loop {
+        end += row.get(end..)?.iter().position(|&byte| byte == ESCAPE)? + 2;
+        if row.get(end - 1) == Some(&TERMINATOR) {
+            return Some(end);
+        }
     }
 }
 

@@ -62,7 +62,12 @@ impl EndGaps {
 
 impl View<'_> {
     /// As [`View::scan`] of `part`, but caches the empty sub-ranges at both ends of `all`.
-    pub fn scan_part(&self, all: Range<Bytes>, part: Range<Bytes>, reverse: bool) -> RowIter<'_> {
+    pub(super) fn scan_between_gaps(
+        &self,
+        all: Range<Bytes>,
+        part: Range<Bytes>,
+        reverse: bool,
+    ) -> RowIter<'_> {
         let Overlay { ends, .. } = &*self.overlay;
         let left = ends.narrow(&all, part.clone());
         let began = Instant::now();

@@ -4,12 +4,11 @@
 //! with healthy links and has no bound while a peer is unreachable. A scan for visible elements
 //! describes those rows with [`HiddenRows`], so that storage can cache where they are.
 
-use super::{RowIter, Rows, View};
+use super::Rows;
 use crate::{Floor, decode_head_since};
 use bytes::Bytes;
 use flotilla_topology::stamp::Stamp;
 use std::io;
-use std::ops::Range;
 
 /// Recognises the rows of one key that stay invisible unless they are written again.
 #[derive(Debug, Clone)]
@@ -29,18 +28,5 @@ impl HiddenRows {
     pub fn floor_in(&self, rows: &dyn Rows) -> io::Result<Floor> {
         let head = rows.get(&self.head)?.map(|row| decode_head_since(&row, self.unstamped));
         Ok(head.transpose().map_err(io::Error::other)?.map_or(Floor::NONE, |head| head.floor))
-    }
-}
-
-impl View<'_> {
-    /// See [`Rows::scan_collection`].
-    pub fn scan_collection(
-        &self,
-        all: Range<Bytes>,
-        part: Range<Bytes>,
-        reverse: bool,
-        hidden: Option<HiddenRows>,
-    ) -> RowIter<'_> {
-        self.rows_in(part, reverse, |part| self.rows.scan_collection(all, part, reverse, hidden))
     }
 }

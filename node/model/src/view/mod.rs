@@ -12,12 +12,16 @@
 
 mod deleted;
 mod ends;
+mod entry_rows;
 pub mod gaps;
 pub mod hidden;
 mod indexes;
+mod range_cache;
 mod undo;
 pub mod waited;
 pub mod watch;
+
+pub use range_cache::RangeCacheBudget;
 
 use crate::Parts;
 use crate::index::Catalog;
@@ -28,8 +32,11 @@ use crate::view::watch::Watches;
 use bytes::Bytes;
 use deleted::RangeDeletes;
 use ends::EndGaps;
+use entry_rows::{EntryRows, Place};
 use flotilla_topology::slot::Slot;
-use std::cell::OnceCell;
+use range_cache::RangeCache;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::iter::Peekable;
@@ -181,12 +188,13 @@ impl Batch {
 struct Pending {
     value: Option<Bytes>,
     seq: u64,
+    place: Place,
 }
 
 #[derive(Debug, Default)]
 struct OpenEntry {
     range_deletes: Vec<Range<Bytes>>,
-    rows: BTreeMap<Bytes, Parts>,
+    rows: EntryRows,
     messages: Vec<Message>,
     bytes: usize,
 }
@@ -201,6 +209,7 @@ pub struct Overlay {
     seq: u64,
     bytes: usize,
     ends: EndGaps,
+    ranges: RefCell<RangeCache>,
     undo: Undo,
     catalog: OnceCell<Arc<Catalog>>,
     /// The keys under WATCH. They are tracked here because every write passes through the overlay.
@@ -225,6 +234,27 @@ impl Overlay {
         overlay
     }
 
+    /// Caches the ranges of collections that are scanned through this overlay. Every write to its
+    /// stored rows must pass through it.
+    pub fn cache_ranges(&mut self, budget: Arc<RangeCacheBudget>) {
+        self.ranges = RefCell::new(RangeCache::new(budget, true));
+    }
+
+    /// As [`Overlay::cache_ranges`], for tests that count reads: no answer is checked by one.
+    pub fn cache_ranges_unchecked(&mut self, budget: Arc<RangeCacheBudget>) {
+        self.ranges = RefCell::new(RangeCache::new(budget, false));
+    }
+
+    /// Shrinks the range cache to its part of the budget, which falls when other caches fill.
+    pub fn fit_range_cache(&mut self) {
+        self.ranges.get_mut().evict();
+    }
+
+    /// The approximate memory of the range cache.
+    pub fn range_cache_bytes(&self) -> usize {
+        self.ranges.borrow().bytes()
+    }
+
     /// Starts the entry `seq`: what is written from now on belongs to it.
     ///
     /// # Panics
@@ -237,31 +267,35 @@ impl Overlay {
 
     /// Returns the writes since [`Overlay::begin`]. They stay visible until they are retired.
     pub fn finish(&mut self) -> Batch {
-        let entry = std::mem::take(&mut self.entry);
-        let mut rows = Vec::with_capacity(entry.rows.len());
-        let mut keys = Vec::with_capacity(entry.rows.len());
-        for (key, parts) in entry.rows {
-            debug_assert!(self.rows.contains_key(&key), "rows of the open entry are never retired");
-            let value = self.rows.get(&key).and_then(|pending| pending.value.clone());
-            rows.push(RowWrite { key: key.clone(), value, parts });
-            keys.push(key);
-        }
-        self.written.push_back((self.seq, keys));
-        Batch { range_deletes: entry.range_deletes, rows, messages: entry.messages }
+        let OpenEntry { range_deletes, rows, messages, bytes } = &mut self.entry;
+        let (range_deletes, messages) = (std::mem::take(range_deletes), std::mem::take(messages));
+        let rows = rows.take_sorted();
+        *bytes = 0;
+        self.written.push_back((self.seq, rows.iter().map(|row| row.key.clone()).collect()));
+        Batch { range_deletes, rows, messages }
     }
 
     /// Drops what entries up to `seq` wrote, unless a later one wrote it again. Call it only
     /// after a new view would read those rows from storage.
     pub fn retire(&mut self, seq: u64) {
+        if self.entry.rows.len() == 0 && self.written.back().is_some_and(|(last, _)| *last <= seq) {
+            self.written.clear();
+            self.rows.clear();
+            self.bytes = 0;
+        }
         while self.written.front().is_some_and(|(written, _)| *written <= seq) {
             let Some((_, keys)) = self.written.pop_front() else { break };
             for key in keys {
-                if self.rows.get(&key).is_some_and(|pending| pending.seq <= seq) {
-                    self.remove(&key);
+                if let Entry::Occupied(row) = self.rows.entry(key)
+                    && row.get().seq <= seq
+                {
+                    let (key, pending) = row.remove_entry();
+                    self.bytes -= Self::cost(&key, &pending.value);
                 }
             }
         }
         self.range_deletes.retire(seq);
+        self.ranges.get_mut().retire(seq);
     }
 
     /// The approximate memory of the entry being built.
@@ -272,7 +306,7 @@ impl Overlay {
     /// Whether the entry being built has written and published nothing.
     pub fn entry_is_empty(&self) -> bool {
         let OpenEntry { rows, range_deletes, messages, .. } = &self.entry;
-        rows.is_empty() && range_deletes.is_empty() && messages.is_empty()
+        rows.len() == 0 && range_deletes.is_empty() && messages.is_empty()
     }
 
     /// The approximate memory of all pending rows.
@@ -301,15 +335,25 @@ impl Overlay {
         if value.is_some() {
             self.ends.shrink(&key);
         }
+        self.ranges.get_mut().write(&key, value.as_ref());
         let cost = Self::cost(&key, &value);
         self.bytes += cost;
         self.entry.bytes += cost;
-        let of_entry = self.entry.rows.insert(key.clone(), parts);
-        if let Some(before) = of_entry {
-            self.entry.rows.insert(key.clone(), before | parts);
-        }
-        let pending = Pending { value, seq: self.seq };
-        let old = self.rows.insert(key.clone(), pending);
+        let (rows, seq) = (&mut self.entry.rows, self.seq);
+        let (old, of_entry, place) = match self.rows.entry(key.clone()) {
+            Entry::Vacant(vacant) => {
+                let place = rows.new_place();
+                vacant.insert(Pending { value: value.clone(), seq, place });
+                (None, None, place)
+            }
+            Entry::Occupied(mut row) => {
+                let of_entry = rows.remove(row.get().place);
+                let place = if of_entry.is_some() { row.get().place } else { rows.new_place() };
+                (Some(row.insert(Pending { value: value.clone(), seq, place })), of_entry, place)
+            }
+        };
+        let parts = of_entry.map_or(parts, |before| before | parts);
+        rows.put(place, RowWrite { key: key.clone(), value, parts });
         if let Some(old) = &old {
             let old_cost = Self::cost(&key, &old.value);
             self.bytes -= old_cost;
@@ -323,6 +367,7 @@ impl Overlay {
     fn delete_range(&mut self, range: Range<Bytes>) {
         self.watches.touch_range(&range);
         self.waited.touch_range(&range);
+        self.ranges.get_mut().forget_range(&range);
         let covered: Vec<Bytes> =
             self.rows.range(range.clone()).map(|(key, _)| key.clone()).collect();
         for key in covered {
@@ -330,7 +375,7 @@ impl Overlay {
             if let Some(old) = old.as_ref().filter(|old| old.seq == self.seq) {
                 self.entry.bytes -= Self::cost(&key, &old.value);
             }
-            let of_entry = self.entry.rows.remove(&key);
+            let of_entry = old.as_ref().and_then(|old| self.entry.rows.remove(old.place));
             self.undo.row(key, old, of_entry);
         }
         self.entry.bytes += range.start.len() + range.end.len() + ROW_OVERHEAD_BYTES;
@@ -344,23 +389,44 @@ impl Overlay {
 pub struct View<'a> {
     rows: &'a dyn Rows,
     overlay: &'a mut Overlay,
+    /// The stored row that [`View::get_to_change`] read last.
+    last_read: Cell<Option<(Bytes, Option<Bytes>)>>,
 }
 
 impl<'a> View<'a> {
     /// A view of `rows` with the in-flight writes of `overlay` applied.
     pub fn new(rows: &'a dyn Rows, overlay: &'a mut Overlay) -> View<'a> {
-        View { rows, overlay }
+        View { rows, overlay, last_read: Cell::new(None) }
     }
 
     /// The value of a row.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        if let Some(pending) = self.overlay.rows.get(key) {
-            return Ok(pending.value.clone());
+        match self.get_pending(key).or_else(|| self.cached(key)) {
+            Some(value) => Ok(value),
+            None => self.rows.get(key),
         }
-        if self.overlay.range_deletes.covers(key) {
-            return Ok(None);
+    }
+
+    /// As [`View::get`], for a row that is often read again at once, to be changed.
+    pub fn get_to_change(&self, key: Bytes) -> io::Result<Option<Bytes>> {
+        if let Some(value) = self.get_pending(&key).or_else(|| self.cached(&key)) {
+            return Ok(value);
         }
-        self.rows.get(key)
+        let value = match self.last_read.take() {
+            Some((last, value)) if last == key => value,
+            _ => self.rows.get(&key)?,
+        };
+        self.last_read.set(Some((key, value.clone())));
+        Ok(value)
+    }
+
+    /// The value of a row, if an entry in the overlay has written or deleted it.
+    #[inline]
+    pub fn get_pending(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        match self.overlay.rows.get(key) {
+            Some(pending) => Some(pending.value.clone()),
+            None => self.overlay.range_deletes.covers(key).then_some(None),
+        }
     }
 
     /// The rows of a range, from its start, or from its end if `reverse`.
@@ -401,7 +467,7 @@ impl<'a> View<'a> {
     /// The number of rows in the current entry that will be shipped to other clusters. Takes linear
     /// time, so it is meant for debug assertions.
     pub fn shipped_rows(&self) -> usize {
-        self.overlay.entry.rows.values().filter(|parts| !parts.is_none()).count()
+        self.overlay.entry.rows.iter().filter(|row| !row.parts.is_none()).count()
     }
 
     /// Writes a row in the current entry.

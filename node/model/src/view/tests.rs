@@ -34,6 +34,8 @@ fn row(key: u8) -> Bytes {
 /// All that a command changes, as text.
 fn state(overlay: &Overlay) -> String {
     let Overlay { rows, range_deletes, entry, bytes, .. } = overlay;
+    let OpenEntry { range_deletes: ranges, rows: written, messages, bytes: entry_bytes } = entry;
+    let entry = (ranges, written.iter().collect::<Vec<_>>(), written.len(), messages, entry_bytes);
     format!("{rows:?} {range_deletes:?} {entry:?} {bytes}")
 }
 

@@ -3,7 +3,7 @@
 
 use super::deleted::Replaced;
 use super::ends::EndGaps;
-use super::{OP_OVERHEAD_BYTES, Overlay, Pending, ROW_OVERHEAD_BYTES, View};
+use super::{OP_OVERHEAD_BYTES, Overlay, Pending, ROW_OVERHEAD_BYTES, RowWrite, View};
 use crate::Parts;
 use bytes::Bytes;
 use std::ops::Range;
@@ -54,17 +54,22 @@ impl Overlay {
     fn roll_back(&mut self, change: Change) {
         match change {
             Change::Row { key, pending, of_entry } => {
-                self.remove(&key);
-                match of_entry {
-                    Some(parts) => self.entry.rows.insert(key.clone(), parts),
-                    None => self.entry.rows.remove(&key),
-                };
+                self.ranges.get_mut().forget(&key);
+                if let Some(written) = self.remove(&key) {
+                    self.entry.rows.remove(written.place);
+                }
                 if let Some(pending) = pending {
+                    if let Some(parts) = of_entry {
+                        let row =
+                            RowWrite { key: key.clone(), value: pending.value.clone(), parts };
+                        self.entry.rows.put(pending.place, row);
+                    }
                     self.bytes += Self::cost(&key, &pending.value);
                     self.rows.insert(key, pending);
                 }
             }
             Change::Range { range, replaced } => {
+                self.ranges.get_mut().forget_range(&range);
                 self.entry.range_deletes.pop();
                 self.range_deletes.roll_back(&range, replaced);
             }
