@@ -67,6 +67,7 @@ pub use commands::streams::{stream_entry_fields, stream_entry_id};
 pub use commands::strings::compare::{Comparison, Condition, end_of_key, is_met, type_of_key};
 pub use commands::strings::plain::plain_get;
 pub use commands::{command, too_large};
+pub use gc::earlier_expiry::EarlierExpirySearch;
 pub use gc::expire::expire_due;
 pub use gc::fields::expire_fields;
 pub use gc::horizon::advance_horizon;

@@ -6,7 +6,8 @@
 //! timestamp from which it can be collected (`Head::garbage` and similar); keys with a TTL are in
 //! the expiry index. The collector therefore never scans live data, except the elements of a key
 //! whose tombstone or expiry it is collecting. It scans those once, `budget` rows at a time, and
-//! saves its position in the index row. A step ends early when rows are large.
+//! saves its position in the index row. A step ends early when rows are large. `earlier_expiry`
+//! does the same for a key that has a new expiry before the passed one was collected.
 //!
 //! Invariants:
 //! * Collection changes nothing visible, and is never replicated to other clusters.
@@ -18,19 +19,23 @@
 //! * Collection never runs while a full sync is being merged into the group. The caller ensures
 //!   this.
 
+pub(crate) mod earlier_expiry;
 pub(crate) mod expire;
 pub(crate) mod fields;
 pub(crate) mod horizon;
+pub(crate) mod progress;
+mod read_ahead;
 
 use crate::limits::{STEP_BYTES_MAX, step};
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
-use flotilla_base::codec::{Decoder, Encoder};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::{Element, Expiry, Floor, Head, Parts, Stability, Type};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::{Hlc, Stamp};
+use progress::ElementScan;
+use read_ahead::{ReadAhead, are_adjacent};
 use std::io;
 use std::ops::Range;
 
@@ -66,40 +71,13 @@ pub struct GcStep {
     pub forgotten_ms: u64,
 }
 
-/// The progress of a scan over a key's elements, stored as the value of the key's index row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct ElementScan {
-    floor: Floor,
-    expired: u64,
-    merges: u64,
-    after: Bytes,
-}
-
-const SCAN_VERSION: u8 = 1;
-
-impl ElementScan {
-    fn encode(&self) -> Bytes {
-        let mut out = Encoder::with_capacity(32 + self.after.len());
-        out.put_u8(SCAN_VERSION);
-        out.put_stamp(self.floor.stamp);
-        out.put_bool(self.floor.inclusive);
-        out.put_varint(self.expired);
-        out.put_varint(self.merges);
-        out.put_bytes(&self.after);
-        out.into_bytes()
-    }
-
-    /// `None` if no progress is stored or this release cannot read it. The scan then restarts.
-    fn decode(value: &Bytes) -> Option<ElementScan> {
-        let mut input = Decoder::shared(value);
-        input.version(SCAN_VERSION).ok()?;
-        Some(ElementScan {
-            floor: Floor { stamp: input.stamp().ok()?, inclusive: input.bool().ok()? },
-            expired: input.varint().ok()?,
-            merges: input.varint().ok()?,
-            after: input.bytes(usize::MAX).ok()?,
-        })
-    }
+/// The result of scanning some of a key's elements.
+#[derive(Default)]
+struct Scanned {
+    /// The row to resume at, if the budget ran out.
+    rest: Option<Bytes>,
+    /// Whether the key still has element rows, if the scan shows that.
+    has_rows: Option<bool>,
 }
 
 /// Runs one GC step over the garbage index and the expiry index.
@@ -114,8 +92,8 @@ pub fn clean(txn: &mut Txn<'_>, from: &mut GcCursor, rules: &GcRules<'_>) -> io:
     );
     let shipped_before = cfg!(debug_assertions).then(|| txn.view.shipped_rows());
     let (left, done) = (rules.budget / 2, GcStep::default());
-    let mut collector =
-        Collector { txn, rules, left, bytes_max: STEP_BYTES_MAX, done, scanning: None };
+    let (bytes_max, ahead) = (STEP_BYTES_MAX, ReadAhead::default());
+    let mut collector = Collector { txn, rules, left, bytes_max, done, scanning: None, ahead };
     if let Some(row) = from.scanning.take() {
         let next = keys::behind(&row);
         collector.round(row..next, None)?;
@@ -193,6 +171,7 @@ struct Collector<'c, 't> {
     done: GcStep,
     /// See [`GcCursor`].
     scanning: Option<Bytes>,
+    ahead: ReadAhead,
 }
 
 impl Collector<'_, '_> {
@@ -208,35 +187,58 @@ impl Collector<'_, '_> {
         let all = keys::of_kind(range.end[0]);
         let rows = self.txn.view.scan_part(all, start..range.end, false);
         let (rows, next) = step(rows, self.left.max(1))?;
-        for (row, value) in rows {
-            if self.left == 0 || self.txn.view.entry_bytes() >= self.bytes_max {
-                self.done.more = true;
-                return Ok(Some(row));
-            }
-            self.left -= 1;
-            let stays = match keys::decode(&row).map_err(corrupt)? {
-                // The note of a rival expiry: see `txn::rival_expiry`.
-                RowKey::Garbage { slot, key, element: Some((Type::String, _)), .. } => {
-                    let expiry = self.txn.load_metadata(slot, &key)?.head.expiry;
-                    expiry.is_some_and(|expiry| !self.stable(expiry.stamp))
+        let decoded = rows.into_iter().map(|(row, value)| Ok((keys::decode(&row)?, row, value)));
+        let rows: Vec<_> = decoded.collect::<Result<_, _>>().map_err(corrupt)?;
+        for adjacent in rows.chunk_by(|one, next| are_adjacent(&one.0, &next.0)) {
+            for (place, (decoded, row, value)) in adjacent.iter().enumerate() {
+                if self.left == 0 || self.txn.view.entry_bytes() >= self.bytes_max {
+                    self.done.more = true;
+                    return Ok(Some(row.clone()));
                 }
-                RowKey::Garbage { at, slot, key, element: Some((ty, name)) } => {
-                    self.element(at, slot, &key, ty, &name)?
+                if place == 0 {
+                    let ends = (decoded, &adjacent[adjacent.len() - 1].0);
+                    self.ahead = ReadAhead::of(self.txn, ends, adjacent.len())?;
                 }
-                RowKey::Garbage { at, slot, key, element: None } => {
-                    self.key(Some(at), slot, &key, &row, &value)?
+                self.left -= 1;
+                match self.visit(decoded, row, value)? {
+                    true => self.done.waiting += 1,
+                    false => self.txn.drop_row(row.clone()),
                 }
-                RowKey::Expiry { slot, key, .. } => self.key(None, slot, &key, &row, &value)?,
-                _ => false,
-            };
-            match stays {
-                true => self.done.waiting += 1,
-                false if self.txn.view.get(&row)?.is_some() => self.txn.drop_row(row),
-                false => {}
             }
         }
         self.done.more |= next.is_some();
         Ok(next)
+    }
+
+    /// Collects what an index row names. Returns whether the row must stay.
+    fn visit(&mut self, decoded: &RowKey, row: &Bytes, value: &Bytes) -> io::Result<bool> {
+        match decoded {
+            RowKey::Garbage { slot, key, element: Some((Type::String, name)), .. } => {
+                match name[..] {
+                    [ty] => self.earlier_expiry((*slot, key, ty), row, value),
+                    // The note of a rival expiry: see `txn::rival_expiry`.
+                    _ => {
+                        let expiry = self.txn.load_metadata(*slot, key)?.head.expiry;
+                        Ok(expiry.is_some_and(|expiry| !self.stable(expiry.stamp)))
+                    }
+                }
+            }
+            RowKey::Garbage { at, slot, key, element: Some((ty, name)) } => {
+                self.element(*at, *slot, key, *ty, name)
+            }
+            RowKey::Garbage { at, slot, key, element: None } => {
+                self.key(Some(*at), *slot, key, row, value)
+            }
+            RowKey::Expiry { slot, key, .. } => self.key(None, *slot, key, row, value),
+            _ => Ok(false),
+        }
+    }
+
+    /// Saves the position of an unfinished scan in its index row. The next step continues it first.
+    fn interrupt(&mut self, row: &Bytes, scan: &ElementScan) {
+        self.txn.put_row(row.clone(), scan.encode(), Parts::NONE);
+        self.done.more = true;
+        self.scanning = Some(row.clone());
     }
 
     fn stable(&self, stamp: Stamp) -> bool {
@@ -265,7 +267,7 @@ impl Collector<'_, '_> {
         let gone = after.is_empty();
         self.replace(&mut key, (ty, field), &before, after)?;
         if gone {
-            self.finish(key, &loaded)?;
+            self.finish(key, &loaded, None)?;
         } else if key.head.count != loaded.count || key.expiring_changed(loaded.expiring) {
             self.txn.save(key);
         }
@@ -337,9 +339,12 @@ impl Collector<'_, '_> {
         row: &Bytes,
         value: &Bytes,
     ) -> io::Result<bool> {
-        let mut key = self.txn.load_metadata(slot, name)?;
+        let mut key = self.ahead.load(self.txn, slot, name)?;
         if key.head.is_locked() {
             return Ok(true); // older changes have yet to be installed
+        }
+        if !key.is_stored() {
+            return Ok(false); // collected through another index row, after all its elements
         }
         let loaded = key.head.clone();
         let expired = self.collectable_expiry(&key);
@@ -355,16 +360,16 @@ impl Collector<'_, '_> {
             after: Bytes::new(),
         };
         let hides = expired.is_some() || !key.head.floor.is_none();
-        let rest = if hides {
-            self.scan_elements(&mut key, &whole, expired.as_ref(), value)?
-        } else {
-            None
+        let same =
+            |scan: &ElementScan| ElementScan { after: Bytes::new(), ..scan.clone() } == whole;
+        let from = ElementScan::decode(value).filter(same).map_or(Bytes::new(), |scan| scan.after);
+        let Scanned { rest, has_rows } = match hides {
+            true => self.scan_elements(&mut key, expired.as_ref(), &from)?,
+            false => Scanned::default(),
         };
         if let Some(after) = rest {
-            self.txn.put_row(row.clone(), ElementScan { after, ..whole }.encode(), Parts::NONE);
+            self.interrupt(row, &ElementScan { after, ..whole });
             self.txn.save(key);
-            self.done.more = true;
-            self.scanning = Some(row.clone());
             return Ok(true);
         }
         assert!(
@@ -402,8 +407,11 @@ impl Collector<'_, '_> {
         let waits = key.head.garbage().zip(at).is_some_and(|(stamp, at)| stamp.hlc <= at);
         self.done.collected += u64::from(key.head != before);
         self.assert_collected(&before, &key);
-        let bare = self.finish(key, &loaded)?;
-        Ok(waits || (at.is_some() && bare))
+        Ok(match self.finish(key, &loaded, has_rows)? {
+            Remains::Nothing => false,
+            Remains::TypeRegister => at.is_some(),
+            Remains::More => waits,
+        })
     }
 
     /// Asserts the module's invariants for key metadata that was `before` until it was collected.
@@ -439,24 +447,28 @@ impl Collector<'_, '_> {
         (passed && seen && !void).then_some(expiry)
     }
 
-    /// Scans a key's elements and removes what the tombstone and expiry in `whole` hide. Returns
-    /// the row to resume at if the budget ran out.
+    /// Removes the elements that the key tombstone and `expired` hide, starting at the row `from` or,
+    /// if that is empty, at the first.
     fn scan_elements(
         &mut self,
         key: &mut Key,
-        whole: &ElementScan,
         expired: Option<&Expiry>,
-        value: &Bytes,
-    ) -> io::Result<Option<Bytes>> {
+        from: &Bytes,
+    ) -> io::Result<Scanned> {
+        if self.ahead.rules_out_elements(self.txn, key)? {
+            return Ok(Scanned { rest: None, has_rows: Some(false) });
+        }
         let all = keys::elements(key.slot, &key.name);
-        let same =
-            |scan: &ElementScan| ElementScan { after: Bytes::new(), ..scan.clone() } == *whole;
-        let start = match ElementScan::decode(value).filter(same) {
-            Some(scan) => scan.after,
-            None => all.start.clone(),
+        let part = from.clone().max(all.start.clone())..all.end.clone();
+        // Only a collection that was written again is worth a place in the caches of ranges.
+        let rows = match key.head.claim {
+            Some(claim) if claim.ty.has_elements() && !key.floor.hides(claim.stamp) => {
+                self.txn.view.scan_part(all, part, false)
+            }
+            _ => self.txn.view.scan(part, false),
         };
-        let rows = self.txn.view.scan_part(all.clone(), start..all.end, false);
-        let (rows, next) = step(rows, self.left.max(1))?;
+        let (rows, rest) = step(rows, self.left.max(1))?;
+        let mut has_rows = rest.is_some();
         for (row, value) in rows {
             self.left = self.left.saturating_sub(1);
             let RowKey::Element { ty, name, .. } = keys::decode(&row).map_err(corrupt)? else {
@@ -464,18 +476,18 @@ impl Collector<'_, '_> {
             };
             let before = self.txn.read_element(&value)?;
             let after = self.collected(key, ty, &before, expired)?;
+            has_rows |= !after.is_empty();
             self.replace(key, (ty, &name), &before, after)?;
         }
-        Ok(next)
+        Ok(Scanned { rest, has_rows: (has_rows || from.is_empty()).then_some(has_rows) })
     }
 
     /// Saves a key's metadata, or deletes it if the key is empty and its type register is stable.
-    /// Returns whether an empty key still waits for that. Metadata that equals `loaded` is not
-    /// rewritten, because waiting keys are visited every second.
-    fn finish(&mut self, key: Key, loaded: &Head) -> io::Result<bool> {
+    /// Metadata that equals `loaded` is not rewritten, because waiting keys are visited every second.
+    fn finish(&mut self, key: Key, loaded: &Head, has_rows: Option<bool>) -> io::Result<Remains> {
         let shows = key.head.known_count(self.txn.context.now_ms).is_some_and(|count| count > 0);
-        let mut bare = key.head.is_bare() && !shows;
-        if bare {
+        let mut bare = key.head.is_bare() && !shows && has_rows != Some(true);
+        if bare && has_rows.is_none() {
             let all = keys::elements(key.slot, &key.name);
             let mut rows = self.txn.view.scan_part(all.clone(), all, false);
             bare = rows.next().transpose()?.is_none();
@@ -485,7 +497,7 @@ impl Collector<'_, '_> {
         if bare && known {
             self.done.collected += 1;
             self.txn.drop_head(&key);
-            return Ok(false);
+            return Ok(Remains::Nothing);
         }
         if bare {
             self.txn.queue_bare(&key)?;
@@ -493,6 +505,14 @@ impl Collector<'_, '_> {
         if key.head != *loaded {
             self.txn.save(key);
         }
-        Ok(bare)
+        Ok(if bare { Remains::TypeRegister } else { Remains::More })
     }
+}
+
+/// What is left of a key after a visit.
+enum Remains {
+    Nothing,
+    /// Only a type register, which is not stable yet.
+    TypeRegister,
+    More,
 }

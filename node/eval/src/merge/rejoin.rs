@@ -126,6 +126,7 @@ pub(super) fn change(
     }
     txn.store(key, (ty, name), before, after, Parts::NONE)?;
     txn.queue_element(key, ty, name, before, after);
+    txn.note_late_element(key, after);
     txn.queue_bare(key)
 }
 

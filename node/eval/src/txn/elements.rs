@@ -401,6 +401,7 @@ impl Txn<'_> {
         key.lower_gc_horizon(ty, joined.earliest_in_effect(key.floor));
         self.store(key, (ty, name), &ours, &joined, Parts::NONE)?;
         self.queue_element(key, ty, name, &ours, &joined);
+        self.note_late_element(key, &joined);
         Ok((ours, joined))
     }
 }

@@ -11,6 +11,7 @@
 
 mod blocks;
 mod clear;
+pub(crate) mod earlier_expiry;
 pub(crate) mod elements;
 mod expiry_index;
 pub(crate) mod field_expiry;
@@ -137,6 +138,11 @@ pub(crate) struct Key {
 }
 
 impl Key {
+    /// Whether it had a metadata row when it was loaded.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.stored
+    }
+
     /// Whether a restore has written only some of its pieces.
     pub(crate) fn is_partial(&self) -> bool {
         self.ty.is_some_and(Type::has_elements)
@@ -292,7 +298,16 @@ impl<'a> Txn<'a> {
 
     /// Reads a key without checking whether it is visible, which merges do not need to know.
     pub(crate) fn load_metadata(&self, slot: Slot, name: &Bytes) -> io::Result<Key> {
-        let row = self.view.get(&keys::head(slot, name))?;
+        self.open_metadata(slot, name, self.view.get(&keys::head(slot, name))?)
+    }
+
+    /// As [`Txn::load_metadata`], for a metadata row that has already been read.
+    pub(crate) fn open_metadata(
+        &self,
+        slot: Slot,
+        name: &Bytes,
+        row: Option<Bytes>,
+    ) -> io::Result<Key> {
         let head = row.as_ref().map(|row| self.read_head(row)).transpose()?;
         let mut key = self.key_with_metadata(name.clone(), slot, head);
         self.read_base_row(&mut key)?;
@@ -594,7 +609,9 @@ impl<'a> Txn<'a> {
     /// As [`Txn::set_expiry`], for a restore, which may mark the key as partial.
     pub(crate) fn set_expiry_or_mark(&mut self, key: &mut Key, at: u64) {
         let Some(ty) = key.head.ty() else { return };
-        let low = key.head.low(self.context.now_ms);
+        let now = self.context.now_ms;
+        let low = key.head.low(now);
+        let had_expired = key.head.standing_expiry().is_some_and(|old| (1..=now).contains(&old.at));
         key.head.expiry = match at {
             0 if !self.is_synced() => None,
             at => Some(Expiry { stamp: self.stamp(), ty, at, low }),
@@ -603,6 +620,9 @@ impl<'a> Txn<'a> {
         let forgotten = self.gc_horizon_of(key);
         let before = std::mem::replace(&mut key.floor, key.head.floor_at(self.context.now_ms));
         key.head.keep_count((before, key.floor), forgotten);
+        if had_expired {
+            self.note_earlier_expiry(key);
+        }
     }
 
     /// A time, in milliseconds since 1970, that no visible write of the key precedes. The key's own
@@ -638,6 +658,16 @@ impl<'a> Txn<'a> {
     /// Joins key metadata from another cluster, and updates the cluster-local fields.
     pub(crate) fn join_head(&mut self, key: &mut Key, theirs: Head) -> io::Result<()> {
         self.note_rival(key, theirs.expiry)?;
+        self.limit_noted_expiry(key, theirs.expiry)?;
+        let before = theirs.expiry.and_then(|_| self.before_join(key));
+        self.join_metadata(key, theirs)?;
+        if let Some(before) = before {
+            self.note_joined_expiry(key, &before);
+        }
+        Ok(())
+    }
+
+    fn join_metadata(&mut self, key: &mut Key, theirs: Head) -> io::Result<()> {
         let (claim_before, type_before) = (key.head.claim, key.head.ty());
         let known_before = key.head.known_count(self.context.now_ms).is_some();
         let (shown_before, forgotten) = (key.floor, self.gc_horizon_of(key));
@@ -672,6 +702,7 @@ impl<'a> Txn<'a> {
         self.drop_versions(key, |_| true);
         let count = key.head.count.filter(|_| key.head.ty() == theirs.ty());
         key.head = Head { count, expiring: key.head.expiring, versions: Vec::new(), ..theirs };
+        self.note_earlier_expiry(key);
         key.floor = key.head.floor_at(self.context.now_ms);
         match key.head.ty().filter(|ty| ty.has_elements()) {
             Some(ty) => self.settle_count_of(key, ty),

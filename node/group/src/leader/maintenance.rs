@@ -21,7 +21,7 @@ use crate::sync::full::import;
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::{cursor, incarnation, reconcile};
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_eval::{EvalContext, GcCursor, GcRules, Txn, notify};
+use flotilla_eval::{EarlierExpirySearch, EvalContext, GcCursor, GcRules, Txn, notify};
 use flotilla_model::Synced;
 use flotilla_model::view::{Rows, View};
 use flotilla_topology::policy::Expiration;
@@ -66,6 +66,7 @@ pub struct Maintenance {
     pub(crate) pacing: Pacing,
     pub(super) gauges: OverdueGauges,
     from: GcCursor,
+    search: EarlierExpirySearch,
 }
 
 impl Maintenance {
@@ -175,6 +176,9 @@ impl Maintenance {
         let mut txn =
             Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
         let more_fields = flotilla_eval::expire_fields(&mut txn, GC_STEP_ROWS)?.more;
+        if !self.gc_unfinished {
+            self.search.step(&mut txn, GC_STEP_ROWS)?;
+        }
         if txn.wrote() {
             proposer.observe(stamp);
         }

@@ -29,7 +29,10 @@ impl Overdue {
             true => first_time(rows, Horizon::read(rows)?.next..index_after(now_ms))?,
             false => None,
         };
-        let garbage = first_time(rows, keys::garbage_until(Hlc::from_ms(now_ms)))?;
+        // The notes about a key's expiries come first, and have no time.
+        let timed =
+            keys::garbage_until(Hlc::ZERO).end..keys::garbage_until(Hlc::from_ms(now_ms)).end;
+        let garbage = first_time(rows, timed)?;
         let age = |ms: Option<u64>| ms.map_or(0, |ms| now_ms.saturating_sub(ms));
         Ok(Overdue {
             expiry_ms: age(key).max(age(field)).max(age(string)),
