@@ -26,6 +26,7 @@ use flotilla_group::sync::cursor::{self, Cursors};
 use flotilla_group::sync::history;
 use flotilla_group::sync::home::HomeRow;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
+use flotilla_model::hyperloglog::base_row;
 use flotilla_model::{Effect, Parts, ShippedMessage, effect_of, keys};
 use flotilla_raft::{
     Applied, Body, Committed, Membership, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink,
@@ -206,7 +207,7 @@ impl ChangeCapture {
                 if let Some(effect) = effect.map(|effect| portable(id, &effect)) {
                     // The receiver writes the whole row, however little of it is sent: a batch of
                     // new expiries on large values must still fit into one entry there.
-                    to.bytes += effect.body.len().max(value.len()) + 64;
+                    to.bytes += effect.body.len().max(base_row::merged_bytes(key, value)) + 64;
                     to.effects.push(effect);
                 }
             }

@@ -20,12 +20,14 @@ use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::{Expiry, Floor, Parts};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use std::io;
 
-/// Present once [`EarlierExpirySearch`] has ended in a group that needed several steps.
-const SEARCHED_ROW: Bytes = Bytes::from_static(&[0x79]);
+/// Where [`EarlierExpirySearch`] goes on, or empty once it has ended. A group that needs only one
+/// step has no such row.
+const SEARCH_ROW: Bytes = Bytes::from_static(&[0x79]);
+/// The search stores its position after this many steps.
+const STEPS_PER_POSITION: u32 = if cfg!(test) { 2 } else { 64 };
 
 impl Collector<'_, '_> {
     /// Works on the note for the rows of the type with the number `ty`. Returns whether it must stay.
@@ -82,42 +84,49 @@ impl Collector<'_, '_> {
     }
 }
 
-/// One pass over the expiry index, which notes the keys that were written below format level 5.
-/// Each leader starts it again until a leader has finished it.
+/// One pass over a group's keys, which notes those that were written below format level 5. It does
+/// not use the expiry index, in which keys move, and which may grow faster than it is read.
 #[derive(Debug, Default)]
 pub struct EarlierExpirySearch {
+    /// The next metadata row, once the stored position has been read; empty at the end.
     from: Option<Bytes>,
-    is_done: bool,
+    steps: u32,
 }
 
 impl EarlierExpirySearch {
     /// Examines up to `budget` keys. The transaction needs its group's policy.
     pub fn step(&mut self, txn: &mut Txn<'_>, budget: usize) -> io::Result<()> {
-        if self.is_done || txn.policy.level < FormatLevel::FIVE {
+        if !txn.notes_earlier_expiries() {
             return Ok(());
         }
-        if txn.view.get(&SEARCHED_ROW)?.is_some() {
-            self.is_done = true;
+        let all = keys::of_kind(keys::HEAD);
+        let from = match self.from.take() {
+            Some(from) => from,
+            None => txn.view.get(&SEARCH_ROW)?.unwrap_or(all.start.clone()),
+        };
+        if from.is_empty() {
+            self.from = Some(from);
             return Ok(());
         }
-        let pending = keys::expiries_until(txn.context.now_ms).end;
-        let start = self.from.clone().unwrap_or(pending);
-        let (rows, next) =
-            step(txn.view.scan(start..keys::of_kind(keys::EXPIRY).end, false), budget)?;
-        for (row, _) in rows {
-            let RowKey::Expiry { slot, key, .. } = keys::decode(&row).map_err(corrupt)? else {
-                continue;
-            };
-            let key = txn.load_metadata(slot, &key)?;
-            if key.head.expiry.is_some_and(|expiry| expiry.low > key.head.forgotten) {
-                txn.note_earlier_expiry(&key);
+        let (rows, next) = step(txn.view.scan(from.clone()..all.end, false), budget)?;
+        for (row, value) in rows {
+            let head = txn.read_head(&value)?;
+            if head.expiry.is_some_and(|expiry| expiry.low > head.forgotten)
+                && let RowKey::Head { slot, key } = keys::decode(&row).map_err(corrupt)?
+            {
+                txn.note_earlier_expiry(&txn.open_metadata(slot, &key, Some(value))?);
             }
         }
-        self.is_done = next.is_none();
-        if self.is_done && self.from.is_some() {
-            txn.put_row(SEARCHED_ROW, Bytes::new(), Parts::NONE);
+        self.steps += 1;
+        let next = next.unwrap_or_default();
+        let is_due = match next.is_empty() {
+            true => from != all.start,
+            false => self.steps.is_multiple_of(STEPS_PER_POSITION),
+        };
+        if is_due {
+            txn.put_row(SEARCH_ROW, next.clone(), Parts::NONE);
         }
-        self.from = next;
+        self.from = Some(next);
         Ok(())
     }
 }

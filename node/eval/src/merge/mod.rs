@@ -190,7 +190,7 @@ fn join_each(
     seen: &VersionVector,
 ) -> io::Result<Losers> {
     let shipped_before = cfg!(debug_assertions).then(|| txn.view.shipped_rows());
-    let mut detector = ConflictDetector { seen, losers: Losers::default() };
+    let mut detector = ConflictDetector { seen, losers: Losers::default(), last_layers: None };
     for (at, effect) in effects.iter().enumerate() {
         if let Some((row, value)) = effect.staged() {
             if !staged::receive(txn, row, value, &mut detector.losers)? {
@@ -296,7 +296,8 @@ pub(crate) fn join_staged(
     let (ours, joined) = txn.join_element(key, (ty, name), theirs.clone())?;
     if !is_group_activity(ty, name) {
         let seen = VersionVector::new();
-        let mut detector = ConflictDetector { seen: &seen, losers: std::mem::take(losers) };
+        let mut detector =
+            ConflictDetector { seen: &seen, losers: std::mem::take(losers), last_layers: None };
         detector.element_arrived(key, name, theirs, &joined);
         detector.element_replaced(key, name, &ours, &joined);
         *losers = detector.losers;
@@ -311,6 +312,8 @@ type Stamps = (Stamp, Stamp);
 struct ConflictDetector<'s> {
     seen: &'s VersionVector,
     losers: Losers,
+    /// The last lost addition to a HyperLogLog. One that renews a base row has two effects.
+    last_layers: Option<(Bytes, Stamps)>,
 }
 
 impl ConflictDetector<'_> {
@@ -379,7 +382,10 @@ impl ConflictDetector<'_> {
     fn element_arrived(&mut self, key: &Key, name: &[u8], theirs: &Element, joined: &Element) {
         let floor = key.head.floor;
         if layers::are_involved(theirs, joined) {
-            if let Some((kind, stamps)) = layers::lost(theirs, joined, floor) {
+            if let Some((kind, stamps)) = layers::lost(theirs, joined, floor)
+                && self.last_layers != Some((key.name.clone(), stamps))
+            {
+                self.last_layers = Some((key.name.clone(), stamps));
                 self.arrived(kind, key, name, stamps, theirs.value(Floor::NONE).as_ref());
             }
         } else if let Some(register) = &theirs.register

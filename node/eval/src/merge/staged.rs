@@ -179,12 +179,7 @@ fn advance(txn: &mut Txn<'_>, mut install: Install, losers: &mut Losers) -> io::
 fn unlock(txn: &mut Txn<'_>, mut key: Key) -> io::Result<()> {
     let has_others = !installs_of(txn, &key)?.is_empty();
     key.head.set_locked(has_others);
-    if key.floor.is_none() {
-        return txn.save_or_drop(key);
-    }
-    // An expired key only looks empty. Active expiry needs its metadata to delete its rows.
-    txn.save(key);
-    Ok(())
+    txn.save_or_drop(key)
 }
 
 /// The writes that install one more piece in a copy of a group's rows, such as a backup; `None` if

@@ -131,15 +131,18 @@ fn keys_from_below_level_5_are_found_once() {
         world.at(110).cmd(&format!("SADD {key} new"));
         world.cmd(&format!("PEXPIREAT {key} 90000"));
     }
-    let mut search = EarlierExpirySearch::default();
-    let mut run = |world: &mut World| {
-        (0..3).for_each(|_| world.entry(|txn| search.step(txn, 4).unwrap()).0);
+    // Each run is that of a new leader.
+    let run = |world: &mut World| {
+        let mut search = EarlierExpirySearch::default();
+        (0..2).for_each(|_| world.entry(|txn| search.step(txn, 4).unwrap()).0);
         collect(world.at(200), 200, 0);
         rows(world, keys::ELEMENT)
     };
     assert_eq!(run(&mut world), 20);
-    world.policy.level = FormatLevel::FIVE;
-    assert_eq!(run(&mut world), 10);
+    (world.policy.level, world.policy.shipped_level) = (FormatLevel::FIVE, FormatLevel::FOUR);
+    assert_eq!(run(&mut world), 20, "a peer would keep these rows");
+    world.policy.shipped_level = FormatLevel::FIVE;
+    assert_eq!([run(&mut world), run(&mut world)], [12, 10]);
     assert_eq!(world.rows[&b"\x79"[..]], "");
     world.entry(|txn| EarlierExpirySearch::default().step(txn, 4).unwrap());
     assert_eq!(world.rows_read, 1, "the next leader does not search again");

@@ -46,6 +46,15 @@ pub(super) fn maintain(world: &mut World) {
     }
 }
 
+#[test]
+fn a_field_that_expires_before_active_expiry_reaches_its_expired_key_leaves_no_row() {
+    let [mut world, _] = both(&["HSET h keep 1 tmp 2", "HPEXPIREAT h 200 FIELDS 1 tmp"]);
+    world.cmd("PEXPIREAT h 200");
+    world.at(300).entry(|txn| expire_fields(txn, 100).unwrap());
+    maintain(&mut world);
+    assert!(world.rows.is_empty(), "{:?}", world.rows);
+}
+
 fn index_rows(world: &World) -> usize {
     world.rows.keys().filter(|row| matches!(row[0], keys::FIELD_EXPIRY | keys::FIELD_DUE)).count()
 }
@@ -338,7 +347,7 @@ fn hlen_counts_the_fewer_of_the_expired_and_the_expiring_fields() {
         }
         world.cmd("HSETEX h PXAT 300 FIELDS 1 last v");
         for (ms, others) in [(200, 2), (300, 1)] {
-            assert_eq!(world.at(ms).cmd("HLEN h"), (later + others).to_string());
+            assert_eq!(world.uncached().at(ms).cmd("HLEN h"), (later + others).to_string());
             assert!(world.needs_tick, "the reply depends on the expiry at {ms}");
             let most = 40 + 2 * usize::min(expired, later);
             assert!(world.rows_read <= most, "{} rows", world.rows_read);

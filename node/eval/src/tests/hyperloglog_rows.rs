@@ -22,7 +22,8 @@ pub(super) fn base_rows(world: &mut World) -> usize {
 
 /// Ends the open entry. Returns its size and its effects.
 fn commit(world: &mut World) -> (usize, Vec<Effect>) {
-    (world.act(|txn| txn.view().log_bytes()), world.commit())
+    let effects = world.commit();
+    (world.logged, effects)
 }
 
 /// Two clusters that have the key `p` with 1,000 members.
@@ -30,6 +31,19 @@ fn filled() -> (World, World) {
     let (mut east, mut west) = (World::new(1, true), World::new(2, true));
     west.take(&east.ship(&format!("PFADD p {}", numbers(0..1000))).1);
     (east, west)
+}
+
+#[test]
+fn the_base_row_counts_once_towards_an_entry_since_a_peer_may_write_it() {
+    let (mut east, _) = filled();
+    let base = east.rows.range(keys::of_kind(keys::CHUNK)).next().unwrap().1.len();
+    east.begin();
+    for _ in 0..10 {
+        assert_eq!(east.act_line("PEXPIRE p 9000"), "1");
+    }
+    let (bytes, effects) = (east.act(|txn| txn.view().log_bytes()), east.commit());
+    assert!((base..base + 500).contains(&bytes), "{bytes} of {base}");
+    assert!(wire_bytes(&effects) < 100);
 }
 
 #[test]

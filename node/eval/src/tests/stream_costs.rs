@@ -29,7 +29,10 @@ fn the_summary_of_pending_entries_skips_idle_consumers() {
             for number in 0..consumers {
                 world.cmd(&format!("XGROUP CREATECONSUMER s g {number}"));
             }
-            assert_eq!(world.cmd("XPENDING s g").replace('"', ""), "[3 1-0 3-0 [[aa 1] [b 2]]]");
+            assert_eq!(
+                world.uncached().cmd("XPENDING s g").replace('"', ""),
+                "[3 1-0 3-0 [[aa 1] [b 2]]]"
+            );
             world.rows_read
         });
         assert!(many < 100 && many <= 2 * few, "{few} and {many} rows");

@@ -8,7 +8,7 @@ use crate::txn::{EvalContext, Txn};
 use bytes::Bytes;
 use flotilla_model::full_state::{Resume, Units};
 use flotilla_model::synced;
-use flotilla_model::view::{Batch, Overlay, RowIter, Rows, View};
+use flotilla_model::view::{Batch, Overlay, RangeCacheBudget, RowIter, Rows, View};
 use flotilla_model::{Effect, Parts, Synced, effect_of, keys};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
@@ -28,15 +28,25 @@ struct Counted<'r> {
     read: Cell<usize>,
     stepped: Cell<usize>,
     order_scans: Cell<usize>,
+    calls: Cell<Calls>,
+}
+
+/// Calls that reach storage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Calls {
+    pub(super) lookups: usize,
+    pub(super) iterators: usize,
 }
 
 impl Rows for Counted<'_> {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         self.read.set(self.read.get() + 1);
+        self.calls.update(|calls| Calls { lookups: calls.lookups + 1, ..calls });
         Rows::get(self.rows, key)
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
+        self.calls.update(|calls| Calls { iterators: calls.iterators + 1, ..calls });
         let is_order = range.start.first() == Some(&keys::ORDER);
         self.order_scans.set(self.order_scans.get() + usize::from(is_order));
         let mut left = range.clone();
@@ -69,6 +79,10 @@ pub(super) struct World {
     pub(super) stepped: usize,
     /// How many scans of a stored order index the last command opened.
     pub(super) order_scans: usize,
+    /// The lookups and iterators of the last command.
+    pub(super) calls: Calls,
+    /// The size of the last entry.
+    pub(super) logged: usize,
     /// Rows that were deleted, and not written again.
     pub(super) tombstones: BTreeSet<Bytes>,
     /// How many ranges were deleted.
@@ -90,6 +104,8 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(cluster: u8, synced: bool) -> World {
+        let mut overlay = Overlay::tracking_every_scan();
+        overlay.cache_ranges_unchecked(RangeCacheBudget::new(1 << 20));
         World {
             rows: BTreeMap::new(),
             clock: Hlc::from_ms(1),
@@ -100,9 +116,11 @@ impl World {
             rows_read: 0,
             stepped: 0,
             order_scans: 0,
+            calls: Calls::default(),
+            logged: 0,
             tombstones: BTreeSet::new(),
             ranges_deleted: 0,
-            overlay: Overlay::tracking_every_scan(),
+            overlay,
             in_flight: VecDeque::new(),
             flight_max: 0,
             chance: 0,
@@ -112,6 +130,13 @@ impl World {
             seq: 0,
             applied_ms: 0,
         }
+    }
+
+    /// Drops the leader's range cache, so that reads take the rows that they do on a replica.
+    pub(super) fn uncached(&mut self) -> &mut World {
+        self.land(0);
+        self.overlay = Overlay::tracking_every_scan();
+        self
     }
 
     /// Advances the clock to at least `ms`.
@@ -152,8 +177,14 @@ impl World {
         let empty = self.overlay.entry_is_empty();
         let context = self.context(self.clock.ms());
         let (read, stepped, order_scans) = (Cell::new(0), Cell::new(0), Cell::new(0));
-        let rows =
-            Counted { rows: &self.rows, tombstones: &self.tombstones, read, stepped, order_scans };
+        let rows = Counted {
+            rows: &self.rows,
+            tombstones: &self.tombstones,
+            read,
+            stepped,
+            order_scans,
+            calls: Cell::default(),
+        };
         let mut txn =
             Txn::new(View::new(&rows, &mut self.overlay), context).with_policy(&self.policy);
         if let Some(marks) = &self.marks {
@@ -164,7 +195,7 @@ impl World {
         let wrote = txn.wrote();
         self.needs_tick = txn.needs_tick();
         (self.rows_read, self.stepped) = (rows.read.get(), rows.stepped.get());
-        self.order_scans = rows.order_scans.get();
+        (self.order_scans, self.calls) = (rows.order_scans.get(), rows.calls.get());
         if empty {
             let writes = !self.overlay.entry_is_empty();
             assert_eq!(wrote, writes, "a transaction knows whether it wrote");
@@ -175,6 +206,7 @@ impl World {
     /// Closes the open entry, and returns the effects that it ships.
     pub(super) fn commit(&mut self) -> Vec<Effect> {
         let batch = self.overlay.finish();
+        self.logged = batch.bytes();
         let effects = self.effects(&batch);
         self.in_flight.push_back((self.seq, batch));
         self.land(self.flight_max);

@@ -34,9 +34,15 @@ pub(super) struct BeforeJoin {
 }
 
 impl Txn<'_> {
+    /// Whether this cluster and all its peers collect what earlier expiries hide. If only some did,
+    /// a fenced cluster that returns with a renewal would revive rows in the others alone.
+    pub(crate) fn notes_earlier_expiries(&self) -> bool {
+        self.is_synced() && self.policy.level.min(self.policy.shipped_level) >= FormatLevel::FIVE
+    }
+
     /// Adds the note if an earlier expiry can hide rows. A note that exists keeps its progress.
     pub(crate) fn note_earlier_expiry(&mut self, key: &Key) {
-        if !self.is_synced() || self.policy.level < FormatLevel::FIVE {
+        if !self.notes_earlier_expiries() {
             return;
         }
         let Some(expiry) = with_earlier_expiry(&key.head) else { return };

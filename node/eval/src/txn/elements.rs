@@ -41,8 +41,24 @@ impl Txn<'_> {
 
     /// The state of an element, empty if there is none.
     pub(crate) fn element(&self, key: &Key, ty: Type, name: &[u8]) -> io::Result<Element> {
-        let row = self.view.get(&keys::element(key.slot, &key.name, ty, name))?;
+        let row = keys::element(key.slot, &key.name, ty, name);
+        let row = match key.is_new {
+            true => self.view.get_pending(&row).unwrap_or_else(|| {
+                self.check_absent(|| row);
+                None
+            }),
+            false => self.view.get_to_change(row)?,
+        };
         Ok(row.as_ref().map(|row| self.read_element(row)).transpose()?.unwrap_or_default())
+    }
+
+    /// Reads a sample of the rows that are taken to be absent without a lookup.
+    #[inline]
+    fn check_absent(&self, row: impl FnOnce() -> Bytes) {
+        if self.view.takes_sample() {
+            let row = row();
+            assert!(!matches!(self.view.get(&row), Ok(Some(_))), "{row:?} was taken to be absent");
+        }
     }
 
     /// The value of a field or a member, if it and its key are visible.
@@ -295,6 +311,21 @@ impl Txn<'_> {
         self.set_field_with(key, name, value, FieldExpiry::Never)
     }
 
+    /// As [`Txn::set_field`] without a lookup, for an element that has no row, not even a tombstone.
+    pub(crate) fn add_element(
+        &mut self,
+        key: &mut Key,
+        name: &[u8],
+        value: Bytes,
+    ) -> io::Result<()> {
+        let ty = Self::type_of(key);
+        self.check_absent(|| keys::element(key.slot, &key.name, ty, name));
+        let (before, mut element) = (Element::default(), Element::default());
+        element.write(self.stamp(), Some(value));
+        Self::recount(key, &before, &element);
+        self.put_element(key, (ty, name), &before, element, Parts::REGISTER)
+    }
+
     /// As [`Txn::set_field`], for a hash field that may expire.
     pub(crate) fn set_field_with(
         &mut self,
@@ -366,8 +397,10 @@ impl Txn<'_> {
     }
 
     /// Saves a key after elements were removed. In an unsynced namespace, an empty key is deleted.
+    /// An expired key only looks empty, and active expiry needs its metadata to delete its rows.
     pub(crate) fn save_or_drop(&mut self, mut key: Key) -> io::Result<()> {
-        if !self.is_synced() && !key.head.is_locked() && !self.has_elements(&key)? {
+        let may_drop = !self.is_synced() && !key.head.is_locked() && key.floor.is_none();
+        if may_drop && !self.has_elements(&key)? {
             if key.head.expiring.count != 0 {
                 self.erase(&mut key); // only expired fields are left
             }

@@ -13,6 +13,7 @@ mod blocks;
 mod clear;
 pub(crate) mod earlier_expiry;
 pub(crate) mod elements;
+mod erase;
 mod expiry_index;
 pub(crate) mod field_expiry;
 mod float_totals;
@@ -31,15 +32,12 @@ mod split_scores;
 pub(crate) mod stream;
 pub(crate) mod strings;
 
-use crate::limits::STEP_BYTES_MAX;
 use crate::txn::order::order_of;
 use crate::txn::scan_cursors::ScanCache;
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::hyperloglog::base_row::BaseRow;
-use flotilla_model::keys::fields::FieldIndex;
-use flotilla_model::keys::order::Span;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::View;
 use flotilla_model::{
@@ -54,10 +52,6 @@ use std::cell::Cell;
 use std::io;
 use std::ops::Range;
 
-/// A key with at most this many elements is deleted row by row...
-const FEW_ELEMENTS: u64 = 64;
-/// ...provided that its rows take at most this many bytes and the entry is not large.
-const ERASED_BYTES_MAX: usize = 64 << 10;
 /// The expiry, in the year 9955, that marks a key of which a restore has written only some pieces.
 /// An expiry is replicated with its key, and a delete voids it, so every cluster knows such keys.
 pub const PARTIAL_KEY_EXPIRY_MS: u64 = 251_987_654_321_013;
@@ -119,6 +113,8 @@ pub(crate) struct Key {
     parts: Parts,
     /// Whether a metadata row is stored.
     stored: bool,
+    /// This command has created the key in an unsynced namespace, so it has written all its rows.
+    is_new: bool,
     /// Whether the stored row is that of a hash.
     was_hash: bool,
     /// The time of the key's row in the expiry index; 0 if it has none.
@@ -336,6 +332,7 @@ impl<'a> Txn<'a> {
             floor,
             parts: Parts::NONE,
             stored,
+            is_new: false,
             indexed,
             earliest_is_stale: false,
             garbage_at,
@@ -422,6 +419,7 @@ impl<'a> Txn<'a> {
         }
         let row = keys::head(key.slot, &key.name);
         self.subtract_base_row(&mut key);
+        self.reserve_base_row(&key, &row);
         self.put_row(row, self.encode_head(&key.head), key.parts);
     }
 
@@ -482,73 +480,6 @@ impl<'a> Txn<'a> {
         key.ty = None;
     }
 
-    /// Deletes a key's contents physically. Only for unsynced namespaces.
-    fn erase(&mut self, key: &mut Key) {
-        debug_assert!(!self.is_synced(), "a synced key is deleted by a key tombstone");
-        if let Some(ty) = key.head.ty().filter(|ty| ty.has_elements()) {
-            let few = key.head.count.is_some_and(|count| count.live <= FEW_ELEMENTS);
-            let elements = keys::elements(key.slot, &key.name);
-            self.erase_rows(elements.clone(), [elements], few);
-            if key.head.expiring.count != 0 {
-                let index = FieldIndex::of(key.slot, &key.name).all();
-                self.erase_rows(index.clone(), [index], few);
-            }
-            if ty.has_order() {
-                let order = order_of(key, ty);
-                let [entries, blocks] = order.all();
-                self.erase_rows(entries.clone(), [entries], few);
-                let levels = (1..=blocks::LEVELS).map(|level| order.rows(level, &Span::ALL));
-                self.erase_rows(blocks, levels, few);
-            }
-            self.wrote = true;
-        }
-        if !key.head.versions.is_empty() {
-            self.drop_versions(key, |_| true);
-        }
-        key.head = Head::default();
-        key.floor = Floor::NONE;
-        key.ty = None;
-    }
-
-    /// Deletes a range, row by row if its rows are `few`: a range tombstone slows all reads of the
-    /// store until it is compacted, and clears the row cache. `parts` hold all its rows, and are
-    /// the ranges by which other scans read them.
-    fn erase_rows(
-        &mut self,
-        range: Range<Bytes>,
-        parts: impl IntoIterator<Item = Range<Bytes>>,
-        few: bool,
-    ) {
-        match few.then(|| self.few_rows(&range, parts)).flatten() {
-            Some(rows) => rows.into_iter().for_each(|row| self.drop_row(row)),
-            None => self.view.delete_range(range),
-        }
-    }
-
-    /// The row keys of a range, if its rows are small. Each goes into the entry, so an entry that
-    /// is already large takes no more of them than the range delete would need.
-    fn few_rows(
-        &self,
-        range: &Range<Bytes>,
-        parts: impl IntoIterator<Item = Range<Bytes>>,
-    ) -> Option<Vec<Bytes>> {
-        let most = match self.view.log_bytes() < STEP_BYTES_MAX {
-            true => ERASED_BYTES_MAX,
-            false => range.start.len() + range.end.len(),
-        };
-        let (mut rows, mut bytes) = (Vec::new(), 0);
-        let scan = |part: Range<Bytes>| self.view.scan_collection(part.clone(), part, false, None);
-        for row in parts.into_iter().flat_map(scan) {
-            let (row, value) = row.ok()?;
-            bytes += row.len() + value.len();
-            if bytes > most {
-                return None;
-            }
-            rows.push(row);
-        }
-        Some(rows)
-    }
-
     /// Empties a key, whatever it holds, for a value that replaces all of it.
     pub(crate) fn overwrite(&mut self, key: &mut Key) {
         if self.is_synced() {
@@ -567,6 +498,9 @@ impl<'a> Txn<'a> {
             self.erase(key); // the key has expired
         } else if creates {
             self.void_inherited_expiry(key, ty);
+        }
+        if creates && !self.is_synced() && ty.has_elements() {
+            self.start_collection(key, ty);
         }
         // Expired fields stay in the count for as long as they are stored.
         let keeps_count = creates
@@ -587,6 +521,22 @@ impl<'a> Txn<'a> {
             // No element was visible, so the count starts at zero.
             key.head.count = Self::zero_count(key, ty);
         }
+    }
+
+    /// Spares the writes to a new collection their search for rows. Only for unsynced namespaces:
+    /// in a synced one, tombstones of elements may exist without their key's metadata.
+    fn start_collection(&mut self, key: &mut Key, ty: Type) {
+        key.is_new = true;
+        if !ty.has_order() {
+            return;
+        }
+        let [entries, blocks] = order_of(key, ty).all();
+        let scanned_by_writes = match ty {
+            Type::List => [Some(entries), Some(blocks)],
+            Type::Stream => [Some(entries), Some(keys::elements_of_type(key.slot, &key.name, ty))],
+            _ => [None, Some(blocks)],
+        };
+        scanned_by_writes.into_iter().flatten().for_each(|range| self.view.assume_empty(range));
     }
 
     /// An emptied key keeps its expiry register, and a created one must not inherit it.
@@ -700,6 +650,9 @@ impl<'a> Txn<'a> {
     /// a join, this may lower the key tombstone.
     pub(crate) fn replace_head(&mut self, key: &mut Key, theirs: Head) -> io::Result<()> {
         self.drop_versions(key, |_| true);
+        if theirs.floor < key.head.floor {
+            self.view.lower_tombstone();
+        }
         let count = key.head.count.filter(|_| key.head.ty() == theirs.ty());
         key.head = Head { count, expiring: key.head.expiring, versions: Vec::new(), ..theirs };
         self.note_earlier_expiry(key);

@@ -55,7 +55,7 @@ pub(crate) fn order_of(key: &Key, ty: Type) -> OrderOf<'_> {
 }
 
 /// An element's index entry: its sort key, the timestamp of its value, and a member's score.
-fn indexed(ty: Type, name: &[u8], element: &Element) -> Option<(Bytes, Stamp, f64)> {
+pub(super) fn indexed(ty: Type, name: &[u8], element: &Element) -> Option<(Bytes, Stamp, f64)> {
     if ty == Type::SortedSet && !element.sums.is_empty() {
         let score = score_of(&element.value(Floor::NONE)?)?;
         return Some((place_of(score, name), element.earliest_visible(Floor::NONE)?, score));

@@ -49,6 +49,17 @@ impl Txn<'_> {
         }
     }
 
+    /// Counts the base row towards the entry's size, before the key's metadata `row` is written.
+    #[inline]
+    pub(super) fn reserve_base_row(&mut self, key: &Key, row: &[u8]) {
+        if let Some(bytes) = key.head.string.base_row_bytes().filter(|_| !key.parts.is_none())
+            && !self.view.has_written(row)
+            && !self.view.has_written(&base_row::row(key.slot, &key.name))
+        {
+            self.view.reserve(bytes);
+        }
+    }
+
     #[inline]
     pub(super) fn drop_base_row(&mut self, key: &Key) {
         if key.base_row.is_some() {

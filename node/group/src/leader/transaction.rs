@@ -253,13 +253,16 @@ impl Leader {
         if draft.is_postponed {
             return Err(key_locked());
         }
+        let bytes = View::new(rows, &mut draft.overlay).log_bytes();
         let batch = draft.overlay.finish();
-        if batch.bytes() > WRITE_BYTES_MAX {
+        if bytes > WRITE_BYTES_MAX {
             return Err(draft.discard(too_much()));
         }
         self.maintenance.moved |= !batch.is_empty();
         self.run.overlay.watches.mute(true);
-        batch.write_to(&mut View::new(rows, &mut self.run.overlay));
+        let mut view = View::new(rows, &mut self.run.overlay);
+        view.reserve(bytes.saturating_sub(batch.bytes()));
+        batch.write_to(&mut view);
         self.run.overlay.watches.adopt(std::mem::take(&mut draft.overlay.watches));
         Ok(())
     }

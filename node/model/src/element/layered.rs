@@ -97,8 +97,13 @@ impl Element {
     /// Whether it has layers whose other registers are in a [base row](crate::hyperloglog::base_row).
     #[inline]
     pub fn needs_base_row(&self) -> bool {
-        let value = || self.register.as_ref()?.value.as_deref();
-        self.has_layers() && value().is_some_and(Layers::needs_base)
+        self.base_row_bytes().is_some()
+    }
+
+    /// The size of the registers in that base row.
+    #[inline]
+    pub fn base_row_bytes(&self) -> Option<usize> {
+        Layers::base_bytes(self.register.as_ref().filter(|_| self.has_layers())?.value.as_deref()?)
     }
 
     /// The start of the oldest visible layer, and the last addition to any visible one.

@@ -7,10 +7,12 @@
 //! * Each cluster decides by itself when to do that. Merges, digests and full syncs see whole layers.
 //! * The entry of a command ships every register that it raises: in the metadata row or, if it
 //!   writes that, in the base row. Both become ordinary effects on the key's metadata.
+//! * A peer may write the whole layers for any such effect. So the base row counts towards the size
+//!   of an entry and of a batch wherever the metadata row does, or that peer could not merge them.
 
 use super::Layers;
 use crate::view::Rows;
-use crate::{Element, Head, chunks, decode_head, encode_head};
+use crate::{Element, Head, chunks, decode_head, encode_head, keys};
 use bytes::Bytes;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::Slot;
@@ -26,6 +28,12 @@ pub(crate) const CHUNK: (ClusterId, u32) = (ClusterId(0), u32::MAX);
 /// The row key.
 pub fn row(slot: Slot, key: &[u8]) -> Bytes {
     chunks::row(slot, key, CHUNK.0, CHUNK.1)
+}
+
+/// The bytes that a peer may write for an effect of this row: those of the row and its base row.
+pub fn merged_bytes(row: &[u8], value: &Bytes) -> usize {
+    let head = (row.first() == Some(&keys::HEAD)).then(|| decode_head(value).ok()).flatten();
+    value.len() + head.and_then(|head| head.string.base_row_bytes()).unwrap_or(0)
 }
 
 /// The layers in a base row.
@@ -120,7 +128,12 @@ mod tests {
         assert_eq!(value, encode_head(&head));
         assert!(base.subtract_from(&mut head.string));
         let at = b"\0\0\0\0\0\x01\0\0\x01";
-        assert!(encode_head(&head).ends_with(&[&b"\x02\x01"[..], at, at, b"\x01\0"].concat()));
+        assert!(
+            encode_head(&head)
+                .ends_with(&[&b"\x02\0\0\x01\x2C\x01"[..], at, at, b"\x01\0"].concat())
+        );
+        let stored = encode_head(&head);
+        assert_eq!(merged_bytes(&keys::head(Slot(1), b"k"), &stored), stored.len() + 300);
         let mut wire = Encoder::new();
         Effect::Head { slot: Slot(1), key: "k".into(), head }.to_wire(&mut wire);
         assert!(Effect::from_wire(&mut Decoder::new(wire.as_slice())).is_err());

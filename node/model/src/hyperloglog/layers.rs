@@ -10,6 +10,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 1 | 1 if older layers were replaced; plus 2 if a [base row](super::base_row) has more registers |
+//! | 0, or 4 | with a base row, the size of its registers |
 //! | 0, or 10 | if layers were replaced, a timestamp and whether it is included |
 //! | 1 | the number of layers |
 //! | rest | each layer, oldest first: start (9), last addition (9), length, packed registers |
@@ -53,8 +54,8 @@ pub struct Layers {
     replaced: Floor,
     /// Sorted by start. `replaced` hides none of them.
     layers: Vec<Layer>,
-    /// Whether the registers that the key's base row has are left out.
-    needs_base: bool,
+    /// The size of the registers that are left out because the key's base row has them.
+    base_bytes: Option<u32>,
 }
 
 impl Layers {
@@ -65,7 +66,7 @@ impl Layers {
         Layers {
             replaced: Floor::below(stamp),
             layers: layer.into_iter().collect(),
-            needs_base: false,
+            base_bytes: None,
         }
     }
 
@@ -160,10 +161,10 @@ impl Layers {
         for layer in &mut self.layers {
             if let Some(old) = base.layer(layer.start) {
                 layer.registers = layer.registers.above(&old.registers)?;
-                self.needs_base = true;
+                self.base_bytes = Some(base.register_bytes() as u32);
             }
         }
-        self.needs_base.then_some(self)
+        self.base_bytes.is_some().then_some(self)
     }
 
     /// Adds the registers that `base` has of these layers.
@@ -173,19 +174,22 @@ impl Layers {
                 layer.registers = layer.registers.union(&old.registers);
             }
         }
-        self.needs_base = false;
+        self.base_bytes = None;
     }
 
-    /// Whether encoded layers are a result of [`Layers::above`].
-    pub(crate) fn needs_base(encoded: &[u8]) -> bool {
-        encoded.first().is_some_and(|flags| flags & NEEDS_BASE != 0)
+    /// The size of the base row's registers, if encoded layers are a result of [`Layers::above`].
+    pub(crate) fn base_bytes(encoded: &[u8]) -> Option<usize> {
+        let mut input = Decoder::new(encoded);
+        input.u8().ok().filter(|flags| flags & NEEDS_BASE != 0)?;
+        Some(input.u32().ok()? as usize)
     }
 
     pub(crate) fn encode(&self) -> Bytes {
         let sizes = self.layers.iter().map(|it| LAYER_BYTES_MIN + it.registers.as_bytes().len());
         let mut out = Encoder::with_capacity(12 + sizes.sum::<usize>());
         let replaced = u8::from(!self.replaced.is_none()) * REPLACED;
-        out.put_u8(replaced | (u8::from(self.needs_base) * NEEDS_BASE));
+        out.put_u8(replaced | (u8::from(self.base_bytes.is_some()) * NEEDS_BASE));
+        self.base_bytes.into_iter().for_each(|bytes| out.put_u32(bytes));
         if !self.replaced.is_none() {
             out.put_stamp(self.replaced.stamp);
             out.put_bool(self.replaced.inclusive);
@@ -203,6 +207,7 @@ impl Layers {
     pub(crate) fn decode(bytes: &Bytes) -> Option<Layers> {
         let mut input = Decoder::shared(bytes);
         let flags = input.u8().ok().filter(|flags| flags & !(REPLACED | NEEDS_BASE) == 0)?;
+        let base_bytes = (flags & NEEDS_BASE != 0).then(|| input.u32()).transpose().ok()?;
         let replaced = match flags & REPLACED != 0 {
             true => Floor { stamp: input.stamp().ok()?, inclusive: input.bool().ok()? },
             false => Floor::NONE,
@@ -217,6 +222,6 @@ impl Layers {
             let registers = Packed::parse(input.bytes(DENSE_BYTES).ok()?)?;
             layers.push(Layer { start, last, registers });
         }
-        input.is_empty().then_some(Layers { replaced, layers, needs_base: flags & NEEDS_BASE != 0 })
+        input.is_empty().then_some(Layers { replaced, layers, base_bytes })
     }
 }

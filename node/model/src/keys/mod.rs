@@ -33,7 +33,7 @@
 //! | 0x71, 5 | 0 or 1 | the versions of the function libraries, or of the indexes |
 //! | 0x72 | | the first expiry index row without an `expired` event |
 //! | 0x77 `DEPENDENCY` | | writes of another group that peers must get first |
-//! | 0x79 | | empty: the search for earlier expiries has ended |
+//! | 0x79 | | the position of the search for earlier expiries; empty at its end |
 //! | 0x7A `STAGED` | | the large key that a restore is staging |
 //! | 0x7B `PIECE`, 0x7C `INSTALL` | see `staged` | |
 //! | 0x7D `AUDIT` | peer cluster | the progress of the anti-entropy check |
@@ -396,7 +396,7 @@ pub fn owner(row: &[u8]) -> Option<&[u8]> {
 
 /// The length of the kind, slot and escaped key with which the rows of a collection start.
 #[inline]
-pub(crate) fn collection_prefix(row: &[u8]) -> Option<usize> {
+pub fn collection_prefix(row: &[u8]) -> Option<usize> {
     let mut end = 3;
     loop {
         end += row.get(end..)?.iter().position(|&byte| byte == ESCAPE)? + 2;
@@ -404,6 +404,17 @@ pub(crate) fn collection_prefix(row: &[u8]) -> Option<usize> {
             return Some(end);
         }
     }
+}
+
+/// Whether all rows of a range share the first `prefix` bytes of its start.
+#[inline]
+pub fn stays_under(range: &Range<Bytes>, prefix: usize) -> bool {
+    let Some((last, rest)) = range.start[..prefix].split_last() else { return false };
+    let next = last.checked_add(1);
+    range.end.strip_prefix(rest).is_some_and(|end| match end {
+        [byte] if Some(*byte) == next => true,
+        _ => end.first() == Some(last),
+    })
 }
 
 /// All element rows of one type of a key.

@@ -45,6 +45,18 @@ impl EntryRows {
         Place(self.first + self.rows.len() as u64 - 1)
     }
 
+    /// The number of places, vacant or not.
+    pub(super) fn places(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Frees the places after the first `places`, which must be vacant.
+    pub(super) fn truncate(&mut self, places: usize) {
+        debug_assert!(self.rows[places..].iter().all(Option::is_none), "only vacant places go");
+        self.rows.truncate(places);
+        self.rows.shrink_to(2 * places);
+    }
+
     /// Finishes the entry, and returns its rows in key order.
     pub(super) fn take_sorted(&mut self) -> Vec<RowWrite> {
         self.first += self.rows.len() as u64;

@@ -470,6 +470,16 @@ impl<'a> View<'a> {
         self.overlay.entry.rows.iter().filter(|row| !row.parts.is_none()).count()
     }
 
+    /// Counts bytes towards the size of the current entry that a peer may write when it merges it.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.overlay.entry.bytes += bytes;
+    }
+
+    /// Whether the current entry has written a row.
+    pub fn has_written(&self, key: &[u8]) -> bool {
+        self.overlay.rows.get(key).is_some_and(|pending| pending.seq == self.overlay.seq)
+    }
+
     /// Writes a row in the current entry.
     pub fn put(&mut self, key: Bytes, value: Bytes, parts: Parts) {
         self.overlay.write(key, Some(value), parts);

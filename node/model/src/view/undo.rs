@@ -28,6 +28,7 @@ pub(super) struct Undo {
     changes: Vec<Change>,
     /// The size of the open entry when the command began.
     entry_bytes: usize,
+    entry_places: usize,
 }
 
 impl Undo {
@@ -85,6 +86,7 @@ impl View<'_> {
         let undo = &mut self.overlay.undo;
         undo.changes.clear();
         (undo.is_on, undo.entry_bytes) = (true, entry_bytes);
+        undo.entry_places = self.overlay.entry.rows.places();
     }
 
     /// Ends the command and keeps its writes.
@@ -100,6 +102,7 @@ impl View<'_> {
         let changes = std::mem::take(&mut self.overlay.undo.changes);
         changes.into_iter().rev().for_each(|change| self.overlay.roll_back(change));
         self.overlay.entry.bytes = self.overlay.undo.entry_bytes;
+        self.overlay.entry.rows.truncate(self.overlay.undo.entry_places);
         self.overlay.ends = EndGaps::default(); // restored rows may lie in cached gaps
         self.overlay.catalog.take();
         self.end_command();

@@ -22,7 +22,8 @@ fn put(txn: &mut Txn<'_>, key: &mut Key, side: Side, values: &[Bytes]) -> Result
             Side::Left => position::before(last.as_deref(), txn.own_stamp()),
             Side::Right => position::after(last.as_deref(), txn.own_stamp()),
         };
-        txn.set_field(key, &position, value.clone())?;
+        // The position is beyond all elements, and in a synced namespace no other command had it.
+        txn.add_element(key, &position, value.clone())?;
         last = Some(position);
     }
     Ok(())

@@ -43,7 +43,7 @@ pub(super) fn xadd(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         None => return Ok(Reply::Null),
     };
     let id = choose(txn, new_id, shares.total().last_id)?;
-    stream.put(txn, &rows::entry_name(id), &fields)?;
+    stream.add(txn, &rows::entry_name(id), &fields)?;
     let entries_added = shares.own.entries_added.saturating_add(1);
     stream.put_share(txn, CounterShare { last_id: id, entries_added, ..shares.own })?;
     if let Some(trim) = trim {

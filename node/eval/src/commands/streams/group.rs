@@ -210,6 +210,12 @@ impl OpenGroup {
         (WRITE_BYTES_MAX + listed * owned) / (pending + owned)
     }
 
+    /// Scans for a pending entry from `first` on. Usually there is none, and the view then answers
+    /// the lookups of all later deliveries from its cache.
+    pub(super) fn read_ahead_pending(&self, txn: &Txn<'_>, first: StreamId) -> io::Result<()> {
+        self.pending_in(txn, None, first..=StreamId::MAX).next().transpose().map(drop)
+    }
+
     /// Makes a newly delivered entry pending. `producer` is the cluster that wrote it.
     pub(super) fn assign_new(
         &mut self,
@@ -250,7 +256,7 @@ impl OpenGroup {
         self.consumer(txn, &after.consumer)?.pending += 1;
         let name = self.owned_name(&after.consumer, id);
         self.budget.take(name.len())?;
-        Ok(self.stream.put(txn, &name, &Owned)?)
+        Ok(self.stream.add(txn, &name, &Owned)?)
     }
 
     /// Removes a pending entry.

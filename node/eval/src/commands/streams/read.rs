@@ -275,6 +275,7 @@ fn deliver(
     }
     if !read.no_ack {
         group.activate(txn, consumer)?;
+        group.read_ahead_pending(txn, ids[0].0)?;
     }
     let counters = Counters::of(txn, &mut group.stream)?;
     let delivered_ms = txn.context.now_ms;

@@ -99,6 +99,21 @@ impl Stream {
         txn.set_field(&mut self.key, name, value.encode()).map(drop)
     }
 
+    /// As [`Stream::put`], for an element that is not visible. Only a synced namespace, where it may
+    /// have a tombstone, looks it up.
+    pub(super) fn add(
+        &mut self,
+        txn: &mut Txn<'_>,
+        name: &Bytes,
+        value: &impl Value,
+    ) -> io::Result<()> {
+        if txn.is_synced() {
+            return self.put(txn, name, value);
+        }
+        txn.claim(&mut self.key, Type::Stream);
+        txn.add_element(&mut self.key, name, value.encode())
+    }
+
     /// Removes an element, and returns whether it was there.
     pub(crate) fn remove(&mut self, txn: &mut Txn<'_>, name: &Bytes) -> io::Result<bool> {
         txn.remove_field(&mut self.key, name)

@@ -1,6 +1,7 @@
 //! Walks the command table, and compares the rows that each command reads and writes at two sizes
 //! with the complexity that Redis documents. Logarithmic cost counts as constant.
 
+mod calls;
 mod cases;
 mod data;
 mod meter;

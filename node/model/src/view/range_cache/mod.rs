@@ -15,7 +15,7 @@ mod segments;
 mod tests;
 
 use crate::Type;
-use crate::keys::{self, BLOCK, ELEMENT, FIELD_EXPIRY, ORDER};
+use crate::keys::{self, BLOCK, ELEMENT, FIELD_EXPIRY, ORDER, stays_under};
 use bytes::Bytes;
 use segments::Segments;
 use std::collections::{HashMap, VecDeque};
@@ -60,16 +60,6 @@ fn cached_prefix(row: &[u8]) -> Option<usize> {
 
 fn is_of_stream(row: &[u8], prefix: usize) -> bool {
     row.get(prefix) == Some(&Type::Stream.number())
-}
-
-/// Whether all rows of a range share the first `prefix` bytes of its start.
-fn stays_under(range: &Range<Bytes>, prefix: usize) -> bool {
-    let Some((last, rest)) = range.start[..prefix].split_last() else { return false };
-    let next = last.checked_add(1);
-    range.end.strip_prefix(rest).is_some_and(|end| match end {
-        [byte] if Some(*byte) == next => true,
-        _ => end.first() == Some(last),
-    })
 }
 
 /// As [`cached_prefix`], for a range that must lie within one collection.

@@ -9,8 +9,8 @@ use std::ops::Range;
 
 /// Rows with longer values are not cached.
 const VALUE_BYTES_MAX: usize = 1024;
-/// The approximate memory of a segment, besides its keys and its value.
-const SEGMENT_OVERHEAD_BYTES: usize = 192;
+/// About what the allocations of a segment's key and value take, besides their bytes.
+const SEGMENT_OVERHEAD_BYTES: usize = 80;
 
 /// Whether a row is small enough to be cached.
 pub(super) fn fits(key: &[u8], value: &[u8]) -> bool {
@@ -67,7 +67,7 @@ pub(super) struct Segments {
 
 impl Segments {
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.segments.capacity() * size_of::<Segment>()
     }
 
     /// Whether segments were dropped for lack of space.
@@ -147,12 +147,18 @@ impl Segments {
         self.accesses += 1;
         let segment = Segment { range, value, coverage: of, used: self.accesses };
         self.bytes += segment.bytes();
+        if self.segments.capacity() == 0 {
+            self.segments.reserve_exact(1); // most collections never need a second one
+        }
         self.segments.insert(index, segment);
     }
 
     fn remove(&mut self, index: usize) -> Option<Segment> {
         let segment = self.segments.remove(index)?;
         self.bytes -= segment.bytes();
+        if self.segments.capacity() > 4 * (self.segments.len() + 1) {
+            self.segments.shrink_to(2 * self.segments.len());
+        }
         Some(segment)
     }
 
@@ -233,6 +239,7 @@ impl Segments {
         let median = *uses.select_nth_unstable(middle).1;
         self.segments.retain(|segment| segment.used > median);
         self.bytes = self.segments.iter().map(Segment::bytes).sum();
+        self.segments.shrink_to_fit();
         self.was_halved = true;
     }
 }

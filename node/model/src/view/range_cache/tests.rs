@@ -170,6 +170,18 @@ fn a_queue_opens_one_iterator_for_many_pops_and_none_for_pushes() {
 }
 
 #[test]
+fn an_emptied_queue_gives_its_memory_back() {
+    let (storage, mut overlay) = (Storage::default(), leader(&RangeCacheBudget::new(1 << 20)));
+    let mut view = View::new(&storage, &mut overlay);
+    view.assume_empty(all(0));
+    let rows: Vec<Bytes> = (0..100).map(|place| index(0).0.at(0, &[place])).collect();
+    rows.iter().for_each(|row| view.put(row.clone(), Bytes::new(), Parts::NONE));
+    assert!(view.overlay.range_cache_bytes() > 100 * 200);
+    rows.into_iter().for_each(|row| view.delete(row));
+    assert!(overlay.range_cache_bytes() < 1500, "{}", overlay.range_cache_bytes());
+}
+
+#[test]
 fn leaders_share_the_budget() {
     const BYTES: usize = 100_000;
     let (storage, budget) = (Storage::default(), RangeCacheBudget::new(BYTES));
