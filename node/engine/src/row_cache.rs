@@ -9,6 +9,9 @@
 //! Each row has a single writer at a time: the task of the group that owns its tablet.
 
 mod deleted_ranges;
+mod scans;
+
+pub(crate) use scans::ScanKey;
 
 use crate::empty_ranges::EmptyRanges;
 use crate::tablet::Change;
@@ -17,6 +20,7 @@ use deleted_ranges::DeletedRanges;
 use parking_lot::Mutex;
 use quick_cache::DefaultHashBuilder;
 use quick_cache::sync::Cache;
+use scans::LastWrites;
 use std::hash::BuildHasher;
 use std::ops::Range;
 
@@ -35,7 +39,7 @@ const ROW_BYTES: usize = 256;
 struct Row {
     /// The full key, followed by the value.
     all: Bytes,
-    /// The latest range delete when the row was cached.
+    /// The latest range delete when the row was cached; for a scan, the watermark of its read.
     cached_at: u64,
     key_len: u32,
     /// False if the row is cached as absent.
@@ -114,6 +118,7 @@ pub struct RowCache {
     /// Rows by the hash of their key. Of two colliding rows, only one is cached.
     rows: Cache<u64, Row, Weight>,
     deleted: DeletedRanges,
+    last_writes: LastWrites,
     stripes: Box<[Mutex<Stripe>]>,
     hasher: DefaultHashBuilder,
 }
@@ -124,7 +129,8 @@ impl RowCache {
         let rows = Cache::with_weighter(bytes / ROW_BYTES, bytes as u64, Weight);
         let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
         let (emptied, hasher) = (EmptyRanges::default(), DefaultHashBuilder::default());
-        RowCache { emptied, rows, deleted: DeletedRanges::new(), stripes, hasher }
+        let (deleted, last_writes) = (DeletedRanges::new(), LastWrites::new());
+        RowCache { emptied, rows, deleted, last_writes, stripes, hasher }
     }
 
     /// Looks up a row: `None` for a miss, and `Some(None)` for a row that is cached as absent.
@@ -163,6 +169,7 @@ impl RowCache {
         // In reverse, so that the last of several writes to a row evicts it and then reinserts it.
         let known: Vec<bool> = hashes.iter().rev().map(|hash| self.begin(*hash)).collect();
         let number = self.emptied.begin(changes);
+        self.last_writes.record(changes, number);
         let written = write();
         self.emptied.end(number);
         for (((key, value), hash), known) in changes.iter().zip(hashes).zip(known.into_iter().rev())
@@ -209,6 +216,7 @@ impl RowCache {
             stripe.in_flight += 1;
         }
         let number = invalidate();
+        self.last_writes.record_ranges(number);
         let written = write();
         self.emptied.end(number);
         self.stripes.iter().for_each(|stripe| stripe.lock().in_flight -= 1);

@@ -1,5 +1,6 @@
 //! A group's rows as the evaluator and reads see them: the node's store, restricted to one tablet.
 
+mod cached_scan;
 mod optimistic;
 
 pub use optimistic::{OptimisticRows, read_consistently};

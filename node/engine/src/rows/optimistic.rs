@@ -6,6 +6,7 @@
 //! valid unless RocksDB already has a later write. That snapshot serves all further scans, and the
 //! rows that are written meanwhile, so writes seldom abort a read that has started to scan.
 
+use super::cached_scan::CachedScan;
 use super::{FrozenRows, TabletRows};
 use crate::rocks::{Caching, Engine};
 use crate::snapshot::OwnedSnapshot;
@@ -131,7 +132,16 @@ impl Rows for OptimisticRows {
         reverse: bool,
         hidden: Option<HiddenRows>,
     ) -> RowIter<'a> {
-        self.live.source(self, self.note).scan(all, part, reverse, hidden)
+        let hiding = match hidden.as_ref().map(|hidden| hidden.floor_in(self)).transpose() {
+            Ok(hiding) => hiding,
+            Err(error) => return Box::new(std::iter::once(Err(error))),
+        };
+        let (cache, source) = (self.live.engine.row_cache(), self.live.source(self, self.note));
+        let open = move |part| source.scan(all.clone(), part, reverse, hidden.clone());
+        match cache.scan_key(self.live.tablet, &part, reverse, hiding) {
+            Some(key) => Box::new(CachedScan::new((cache, key, self.note), part, reverse, open)),
+            None => open(part),
+        }
     }
 
     /// The index of names is built from [`FrozenRows`].

@@ -149,3 +149,75 @@ proptest! {
         }
     }
 }
+
+fn field(key: u8, name: u8) -> Bytes {
+    keys::element(Slot(1), &[key], flotilla_model::Type::Hash, &[name])
+}
+
+#[test]
+fn a_short_scan_is_cached_until_its_collection_is_written() {
+    let (_dir, engine, tablet) = open();
+    let all = keys::elements(Slot(1), &[1]);
+    // The rows, and whether a read had to open the store. Reads that are checked always do.
+    let scan = || {
+        let runs = [(); 3].map(|()| {
+            let rows = OptimisticRows::new(&engine, tablet);
+            let count = rows.scan_part(all.clone(), all.clone(), false).count();
+            (count, rows.snapshots[0].get().is_some())
+        });
+        (runs[2].0, runs[0].1, runs[1].1 && runs[2].1)
+    };
+    write(&engine, tablet, &[field(1, 1), field(1, 2)], Some(row(0)));
+    assert_eq!(scan(), (2, true, false));
+    write(&engine, tablet, &[field(1, 3)], Some(row(0)));
+    assert_eq!(scan(), (3, true, false));
+    delete(&engine, tablet, field(1, 3)..field(1, 4));
+    assert_eq!(scan(), (2, true, false));
+    write(&engine, tablet, &[field(1, 1)], Some(Bytes::from(vec![0; 9000])));
+    assert_eq!(scan(), (2, true, true));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// Older and newer reads share the cache, and take different numbers of rows.
+    #[test]
+    fn cached_scans_show_the_moment_of_each_read(
+        steps in proptest::collection::vec((0..24_u8, 0..2_u8, 0..8_u8), 1..300)
+    ) {
+        let (_dir, engine, tablet) = open();
+        let mut wanted = BTreeMap::new();
+        let mut reads = vec![(OptimisticRows::new(&engine, tablet), wanted.clone())];
+        for (step, (what, key, number)) in steps.into_iter().enumerate() {
+            let (all, row) = (keys::elements(Slot(1), &[key]), field(key, number));
+            match what {
+                0 | 1 => {
+                    let value = Bytes::from(step.to_string());
+                    write(&engine, tablet, std::slice::from_ref(&row), Some(value.clone()));
+                    wanted.insert(row, value);
+                }
+                2 => {
+                    write(&engine, tablet, std::slice::from_ref(&row), None);
+                    wanted.remove(&row);
+                }
+                3 if number == 0 => {
+                    wanted.retain(|row, _| !all.contains(row));
+                    delete(&engine, tablet, all);
+                }
+                3..=7 => reads.push((OptimisticRows::new(&engine, tablet), wanted.clone())),
+                _ => {
+                    let (rows, then) = &reads[reads.len() - 1 - step % reads.len().min(3)];
+                    let (reverse, count) = (what % 2 == 0, usize::from(number) + 1);
+                    let found = rows.scan_part(all.clone(), all.clone(), reverse).take(count);
+                    match found.collect::<io::Result<Vec<_>>>() {
+                        Ok(found) => {
+                            let then: Vec<_> = then.scan(all, reverse).take(count).flatten().collect();
+                            prop_assert_eq!(found, then);
+                        }
+                        Err(_) => prop_assert!(rows.is_aborted()),
+                    }
+                }
+            }
+        }
+    }
+}
