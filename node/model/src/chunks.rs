@@ -17,13 +17,15 @@
 //!
 //! Full syncs and digests see whole values and no versions.
 
+pub mod base_row;
+
 pub use crate::version::{PREFIX_BYTES, Role, Version};
 
 use crate::floor::Floor;
 use crate::head::Head;
-use crate::hyperloglog::base_row::BaseRow;
 use crate::keys::{self, CHUNK};
 use crate::view::Rows;
+use base_row::BaseRow;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder};
 use flotilla_topology::ids::ClusterId;

@@ -3,11 +3,10 @@
 //! An effect is a row reduced to the parts that an entry wrote. It carries state rather than
 //! differences, so applying it is a join, and applying it twice changes nothing.
 
-use crate::chunks::{self, Role, Version};
+use crate::chunks::{self, Role, Version, base_row};
 use crate::element::Element;
 use crate::element::expiry::ElementExpiry;
 use crate::head::Head;
-use crate::hyperloglog::base_row;
 use crate::keys::{self, RowKey};
 use crate::row::{decode_element, decode_head, decode_shipped_head, encode_element, encode_head};
 use crate::staged::{Install, WriteId, decode_piece};

@@ -25,8 +25,8 @@ use flotilla_group::messages::sync::{AckedPosition, RemoteEffect, Vector};
 use flotilla_group::sync::cursor::{self, Cursors};
 use flotilla_group::sync::history;
 use flotilla_group::sync::home::HomeRow;
+use flotilla_model::chunks::base_row;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
-use flotilla_model::hyperloglog::base_row;
 use flotilla_model::{Effect, Parts, ShippedMessage, effect_of, keys};
 use flotilla_raft::{
     Applied, Body, Committed, Membership, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink,

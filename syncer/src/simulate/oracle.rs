@@ -9,8 +9,8 @@ use super::world::{Broken, Step, World};
 use flotilla_eval::{EvalContext, SlotDigest, Txn};
 use flotilla_group::inspect::census;
 use flotilla_group::sync::cursor;
+use flotilla_model::chunks::base_row::BaseRow;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
-use flotilla_model::hyperloglog::base_row::BaseRow;
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_model::{
     Effect, ElementExpiry, Floor, Head, Parts, Register, Synced, Type, decode_element, decode_head,

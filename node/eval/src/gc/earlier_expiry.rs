@@ -13,9 +13,9 @@
 //! it, so a row is scanned only a few times before it is removed.
 
 use super::Collector;
-use super::progress::ElementScan;
 use crate::limits::step;
 use crate::txn::earlier_expiry::with_earlier_expiry;
+use crate::txn::gc_progress::ElementScan;
 use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::{self, RowKey};

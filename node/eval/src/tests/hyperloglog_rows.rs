@@ -4,7 +4,8 @@ use super::hyperloglog_merges::{bulk, concurrently, numbers, string_of, wire_byt
 use super::large_strings::set_level;
 use super::rejoin::covered;
 use super::world::World;
-use flotilla_model::hyperloglog::{DENSE_BYTES, base_row};
+use flotilla_model::chunks::base_row;
+use flotilla_model::hyperloglog::DENSE_BYTES;
 use flotilla_model::{Effect, chunks, decode_head, keys};
 use flotilla_topology::policy::FormatLevel;
 

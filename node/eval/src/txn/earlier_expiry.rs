@@ -5,8 +5,8 @@
 //! keep this invariant: every register that has arrived here and is not older than the noted one
 //! hides at least the noted time.
 
+use super::gc_progress::ElementScan;
 use super::{Key, Txn};
-use crate::gc::progress::ElementScan;
 use bytes::Bytes;
 use flotilla_model::{Element, Expiry, Floor, Head, Parts, Type, expiry_stamp, keys};
 use flotilla_topology::policy::FormatLevel;

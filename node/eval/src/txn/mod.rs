@@ -17,6 +17,7 @@ mod erase;
 mod expiry_index;
 pub(crate) mod field_expiry;
 mod float_totals;
+pub(crate) mod gc_progress;
 pub(crate) mod installs;
 pub(crate) mod mix;
 pub(crate) mod order;
@@ -37,7 +38,7 @@ use crate::txn::scan_cursors::ScanCache;
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_model::hyperloglog::base_row::BaseRow;
+use flotilla_model::chunks::base_row::BaseRow;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::View;
 use flotilla_model::{

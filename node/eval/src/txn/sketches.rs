@@ -5,8 +5,8 @@
 
 use super::{Key, Txn};
 use bytes::Bytes;
+use flotilla_model::chunks::base_row::{self, BaseRow};
 use flotilla_model::hyperloglog::Sketch;
-use flotilla_model::hyperloglog::base_row::{self, BaseRow};
 use flotilla_model::{Head, Parts, encode_head, encode_head_compactly};
 use flotilla_topology::policy::FormatLevel;
 use std::io;

@@ -6,11 +6,11 @@ use crate::messages::token::WriteMark;
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::Statement;
 use bytes::Bytes;
+use flotilla_model::chunks::base_row::BaseRow;
 use flotilla_model::chunks::{self, Role, Version};
 use flotilla_model::entry::SequenceGuard;
 use flotilla_model::full_state::{Resume, RowRange};
 use flotilla_model::hyperloglog::Sketch;
-use flotilla_model::hyperloglog::base_row::BaseRow;
 use flotilla_model::{
     Count, Effect, Element, Expiry, Floor, Head, Register, Reset, Sum, Type, TypeRegister,
 };

@@ -94,7 +94,7 @@ impl Element {
         });
     }
 
-    /// Whether it has layers whose other registers are in a [base row](crate::hyperloglog::base_row).
+    /// Whether it has layers whose other registers are in a [base row](crate::chunks::base_row).
     #[inline]
     pub fn needs_base_row(&self) -> bool {
         self.base_row_bytes().is_some()

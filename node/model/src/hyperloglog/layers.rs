@@ -9,7 +9,7 @@
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 1 | 1 if older layers were replaced; plus 2 if a [base row](super::base_row) has more registers |
+//! | 1 | 1 if older layers were replaced; plus 2 if a [base row](crate::chunks::base_row) has more registers |
 //! | 0, or 4 | with a base row, the size of its registers |
 //! | 0, or 10 | if layers were replaced, a timestamp and whether it is included |
 //! | 1 | the number of layers |

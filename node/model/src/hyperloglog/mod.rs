@@ -1,7 +1,6 @@
 //! HyperLogLogs: the string that clients read ([`Sketch`]), and the CRDT that a synced namespace
 //! stores in its place from format level 4 ([`Layers`]).
 
-pub mod base_row;
 mod layers;
 mod packed;
 mod sketch;

@@ -53,6 +53,9 @@ const ROW_OVERHEAD_BYTES: usize = 128;
 /// The approximate size of a row in an entry, besides its key and value.
 const OP_OVERHEAD_BYTES: usize = 12;
 
+/// A longer value is not kept by [`View::get_to_change`], since it would count as held by the reply.
+const LAST_READ_BYTES_MAX: usize = 255;
+
 /// A row key and its value.
 pub type Row = (Bytes, Bytes);
 
@@ -416,7 +419,9 @@ impl<'a> View<'a> {
             Some((last, value)) if last == key => value,
             _ => self.rows.get(&key)?,
         };
-        self.last_read.set(Some((key, value.clone())));
+        if value.as_ref().is_none_or(|value| value.len() <= LAST_READ_BYTES_MAX) {
+            self.last_read.set(Some((key, value.clone())));
+        }
         Ok(value)
     }
 

@@ -1,4 +1,5 @@
-//! The progress of a scan over a key's elements, stored as the value of the key's index row.
+//! The progress of the garbage collector's scan over a key's elements, stored as the value of the
+//! key's index row.
 
 use bytes::Bytes;
 use flotilla_base::codec::{Decoder, Encoder};

@@ -10,7 +10,7 @@
 //! * A peer may write the whole layers for any such effect. So the base row counts towards the size
 //!   of an entry and of a batch wherever the metadata row does, or that peer could not merge them.
 
-use super::Layers;
+use crate::hyperloglog::Layers;
 use crate::view::Rows;
 use crate::{Element, Head, chunks, decode_head, encode_head, keys};
 use bytes::Bytes;
