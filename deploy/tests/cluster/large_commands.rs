@@ -1,6 +1,7 @@
 //! Commands that proceed in steps, with real processes.
 
 mod interrupted;
+mod remote_writes;
 
 use crate::blocking::leader_of;
 use crate::harness::{

@@ -1,6 +1,10 @@
 //! The plan of a command that is too large for one entry: it stages the command's changes, a piece
 //! at a time. A plan lives in the leader's memory, and changes no key. See `large` for the rest.
 
+mod revisions;
+
+pub(crate) use revisions::{Order, Selection};
+
 use super::stream::is_entry;
 use super::{Key, Txn};
 use crate::metered::HoldsTooMuch;
@@ -10,6 +14,7 @@ use flotilla_model::staged::{Change, Staged, WriteId, encode_piece};
 use flotilla_model::{Effect, Floor, Parts, Type};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{DiskRoom, FormatLevel};
+use revisions::Revisions;
 use std::{fmt, io};
 
 /// A piece is full at this size, in which each change counts with the name of its key.
@@ -106,6 +111,21 @@ impl PieceBuilder {
 pub(crate) type Producer =
     Box<dyn FnMut(&Txn<'_>, &[Key], &mut PieceBuilder) -> io::Result<()> + Send>;
 
+/// How a command derives its changes.
+pub(crate) struct Recipe {
+    pub(crate) producer: Producer,
+    /// With it, the command need not start again when another cluster changes an element.
+    pub(crate) selection: Option<Selection>,
+    /// Whether it removes elements rather than writing them.
+    pub(crate) removes: bool,
+}
+
+impl From<Producer> for Recipe {
+    fn from(producer: Producer) -> Recipe {
+        Recipe { producer, selection: None, removes: false }
+    }
+}
+
 /// Why a plan must not be committed.
 enum Failure {
     Outdated,
@@ -126,8 +146,9 @@ pub struct Plan {
     staged: Staged,
     /// `None` once all changes are staged.
     producer: Option<Producer>,
-    /// Whether it writes elements rather than removing them; `None` before its first change.
-    copies: Option<bool>,
+    /// `None` if no other cluster writes, or the command cannot revise its changes.
+    revisions: Option<Revisions>,
+    removes: bool,
     failure: Option<Failure>,
     restarts: u32,
 }
@@ -139,7 +160,7 @@ impl Plan {
 
     /// Whether no step is left, so that the command is to be evaluated again with this plan.
     pub fn is_ready(&self) -> bool {
-        self.producer.is_none()
+        self.producer.is_none() && !self.revisions.as_ref().is_some_and(Revisions::is_behind)
     }
 
     /// The keys that it reads.
@@ -157,24 +178,39 @@ impl Plan {
         self.patterns.iter().any(|(before, after)| key.starts_with(before) && key.ends_with(after))
     }
 
-    /// Whether the commit could lose this effect, which is about to be merged. Changes of key
-    /// metadata are found by each step.
-    pub fn conflicts_with(&self, txn: &Txn<'_>, effect: &Effect) -> io::Result<bool> {
-        if self.matches(effect.key()) {
-            return Ok(true);
+    /// Call it before an effect is merged. If the commit could lose that effect, the plan notes the
+    /// element for a revision, or else is outdated. Changes of key metadata are found by each step.
+    pub fn note(&mut self, txn: &Txn<'_>, effect: &Effect) -> io::Result<()> {
+        if !self.has_failed() && !self.allows(txn, effect)? {
+            self.outdate();
         }
-        let Effect::Element { key, ty, name, .. } = effect else { return Ok(false) };
-        if !self.sources().any(|source| source == key) {
+        Ok(())
+    }
+
+    fn allows(&mut self, txn: &Txn<'_>, effect: &Effect) -> io::Result<bool> {
+        if self.matches(effect.key()) {
             return Ok(false);
         }
-        Ok(match ty {
-            Type::String => true, // the commit of another large write
-            Type::Stream if !is_entry(name) => false,
-            _ if self.copies != Some(false) => true,
+        let Effect::Element { key, ty, name, .. } = effect else { return Ok(true) };
+        let Some((_, source_type, _)) = self.sources.iter().find(|it| it.0 == *key) else {
+            return Ok(true);
+        };
+        match ty {
+            Type::String => return Ok(false), // the commit of another large write
+            Type::Stream if !is_entry(name) => return Ok(true),
             // The removal of a list's element wins against any concurrent write.
-            Type::List => false,
-            _ => txn.field(&txn.load(key)?, name)?.is_some(),
-        })
+            Type::List => return Ok(self.removes),
+            _ => {}
+        }
+        let source = txn.load(key)?;
+        if let Some(revisions) = &mut self.revisions
+            && *source_type == Some(*ty)
+            && revisions.note(txn, &source, name)?
+        {
+            return Ok(true);
+        }
+        // A removal may leave a new element alone, as if it had arrived after the commit.
+        Ok(self.removes && txn.field(&source, name)?.is_none())
     }
 
     /// Makes the command start again, because a key that it reads has changed.
@@ -193,6 +229,7 @@ impl Plan {
     fn fail(&mut self, failure: Failure) {
         self.failure = Some(failure);
         self.producer = None;
+        self.revisions = None;
     }
 
     /// Whether its pieces will never be committed.
@@ -233,14 +270,16 @@ impl Plan {
         let (Some(limits), Some(sources)) = (txn.step_limits(), self.load_sources(txn)?) else {
             return Ok(false);
         };
-        let Some(producer) = &mut self.producer else { return Ok(true) };
-        let mut piece = PieceBuilder {
-            changes: Vec::new(),
-            name_bytes: self.name_bytes,
-            reads_left: limits.piece_elements * READS_PER_WRITE,
-            bytes_left: PIECE_BYTES_MAX,
-            expires_ms: self.expires_ms,
-            failure: None,
+        let mut piece = self.new_piece(limits);
+        let Some(producer) = &mut self.producer else {
+            if let Some(revisions) = self.revisions.as_mut().filter(|it| it.is_behind()) {
+                if txn.policy.disk == DiskRoom::None {
+                    self.fail(Failure::DiskFull);
+                } else if !revisions.step(txn, &sources, (&mut self.staged, piece))? {
+                    self.outdate();
+                }
+            }
+            return Ok(true);
         };
         producer(txn, &sources, &mut piece)?;
         if let Some(failure) = piece.failure.take() {
@@ -251,14 +290,47 @@ impl Plan {
         if !piece.is_full() {
             self.producer = None;
         }
-        self.copies = self.copies.or(piece.changes.first().map(|it| it.value().is_some()));
+        if let Some(revisions) = &mut self.revisions {
+            revisions.admit(txn, &sources, (self.staged.pieces, &mut piece.changes))?;
+        }
+        let copies = !self.removes && (self.staged.pieces > 0 || !piece.changes.is_empty());
         let disk = txn.policy.disk;
-        if disk == DiskRoom::None || (disk != DiskRoom::Enough && self.copies == Some(true)) {
+        if disk == DiskRoom::None || (disk != DiskRoom::Enough && copies) {
             self.fail(Failure::DiskFull);
         } else {
             txn.stage(&mut self.staged, &piece.changes);
         }
         Ok(true)
+    }
+
+    fn new_piece(&self, limits: StepLimits) -> PieceBuilder {
+        PieceBuilder {
+            changes: Vec::new(),
+            name_bytes: self.name_bytes,
+            reads_left: limits.piece_elements * READS_PER_WRITE,
+            bytes_left: PIECE_BYTES_MAX,
+            expires_ms: self.expires_ms,
+            failure: None,
+        }
+    }
+
+    /// Brings the pieces up to date for the commit. If that takes more steps, or the plan fails, this
+    /// writes nothing and returns false.
+    fn catch_up(
+        &mut self,
+        txn: &mut Txn<'_>,
+        sources: &[Key],
+        selection: Option<Selection>,
+    ) -> io::Result<bool> {
+        let piece = txn.step_limits().map(|limits| self.new_piece(limits));
+        let Some(revisions) = &mut self.revisions else { return Ok(true) };
+        if let (Some(selection), Some(piece)) = (selection, piece)
+            && revisions.follow(txn, &sources[0], selection)?
+        {
+            return revisions.finish(txn, sources, (&mut self.staged, piece));
+        }
+        self.outdate();
+        Ok(false)
     }
 
     /// `None` if a source has expired, or a flush or another cluster has changed it as a whole.
@@ -348,20 +420,24 @@ impl Txn<'_> {
         &mut self,
         (target, ty): (&Key, Type),
         sources: &[Key],
-        producer: Producer,
+        recipe: impl Into<Recipe>,
     ) -> io::Result<Staged> {
+        let Recipe { producer, selection, removes } = recipe.into();
         if self.found_partial.get() {
             // The command is about to be refused.
             return Ok(Staged::new(target.slot, self.context.stamp, ty));
         }
         let restarts = self.plan.as_ref().map_or(0, |plan| plan.restarts + 1);
-        let copies = self.plan.as_ref().and_then(|plan| plan.copies);
-        if let Some(plan) = self.plan.take()
+        if let Some(mut plan) = self.plan.take()
             && plan.is_ready()
             && !plan.has_failed()
-            && plan.load_sources(self)?.is_some()
+            && let Some(sources) = plan.load_sources(self)?
         {
-            return Ok(plan.staged);
+            if plan.catch_up(self, &sources, selection)? {
+                return Ok(plan.staged);
+            }
+            self.plan = Some(plan);
+            return Err(self.postpone());
         }
         self.plan = Some(Box::new(Plan {
             sources: sources.iter().map(|key| (key.name.clone(), key.ty, key.floor)).collect(),
@@ -370,7 +446,8 @@ impl Txn<'_> {
             name_bytes: escaped_len(&target.name),
             staged: Staged::new(target.slot, self.context.stamp, ty),
             producer: Some(producer),
-            copies,
+            revisions: selection.filter(|_| self.is_synced()).map(Revisions::new),
+            removes,
             failure: None,
             restarts,
         }));

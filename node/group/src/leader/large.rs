@@ -228,7 +228,7 @@ impl Leader {
         Ok(())
     }
 
-    /// Restarts the commands that could lose a write of this batch, which is about to be merged.
+    /// Shows the plans a batch that is about to be merged, so that no commit loses a write of it.
     pub(super) fn outdate_plans(
         &mut self,
         rows: &dyn Rows,
@@ -246,9 +246,7 @@ impl Leader {
                 continue;
             };
             for Staging { plan, .. } in &mut self.large.staging {
-                if plan.conflicts_with(&txn, &effect)? {
-                    plan.outdate();
-                }
+                plan.note(&txn, &effect)?;
             }
         }
         Ok(())

@@ -16,7 +16,7 @@ use crate::commands::shared::stepwise;
 use crate::commands::streams::image::StreamImage;
 use crate::commands::streams::rows::ENTRIES;
 use crate::large;
-use crate::txn::plan::{PieceBuilder, Producer};
+use crate::txn::plan::{Order, PieceBuilder, Producer, Recipe};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -25,6 +25,7 @@ use flotilla_model::keys::order::Span;
 use flotilla_model::staged::Change;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::stamp::Stamp;
+use std::io;
 
 /// Overwrites `target` with a copy of a visible key.
 fn copy_over(txn: &mut Txn<'_>, source: &Key, target: Key, command: &str) -> Result<(), Stop> {
@@ -55,8 +56,8 @@ fn copy_in_steps(
         }
         _ => None,
     };
-    let producer = copying(ty, txn.own_stamp());
-    let staged = txn.staged((&target, ty), std::slice::from_ref(source), producer)?;
+    let recipe = copying(ty, txn.own_stamp());
+    let staged = txn.staged((&target, ty), std::slice::from_ref(source), recipe)?;
     txn.overwrite(&mut target);
     txn.claim(&mut target, ty);
     if let Some(mut stream) = stream {
@@ -72,32 +73,47 @@ fn copy_in_steps(
 }
 
 /// Writes the elements of the only source. Those of a list get new positions, made with `stamp`.
-fn copying(ty: Type, stamp: Stamp) -> Producer {
+fn copying(ty: Type, stamp: Stamp) -> Recipe {
     let mut start = if ty == Type::Stream { Bytes::from_static(ENTRIES) } else { Bytes::new() };
     let mut copied = 0;
-    Box::new(move |txn: &Txn<'_>, keys: &[Key], piece: &mut PieceBuilder| {
-        let source = &keys[0];
-        for row in txn.element_rows(source, Span { start: start.clone(), end: None }, false) {
-            if piece.is_full() {
-                break;
+    let producer: Producer =
+        Box::new(move |txn: &Txn<'_>, keys: &[Key], piece: &mut PieceBuilder| {
+            let source = &keys[0];
+            for row in txn.element_rows(source, Span { start: start.clone(), end: None }, false) {
+                if piece.is_full() {
+                    break;
+                }
+                let (mut name, value) = row?;
+                start = behind(&name);
+                let Some(value) = value else {
+                    piece.pass(name.len());
+                    continue;
+                };
+                if ty == Type::List {
+                    name = lists::position_of_index(copied, stamp);
+                    copied += 1;
+                }
+                piece.push(copy_of(txn, source, name, value)?);
             }
-            let (mut name, value) = row?;
-            start = behind(&name);
-            let Some(value) = value else {
-                piece.pass(name.len());
-                continue;
-            };
-            let mut expires_ms = None;
-            if ty == Type::List {
-                name = lists::position_of_index(copied, stamp);
-                copied += 1;
-            } else if ty == Type::Hash && source.head.expiring.count != 0 {
-                expires_ms = txn.timed_field(source, &name)?.and_then(|field| field.expires_ms);
-            }
-            piece.push(Change::write(name, value, expires_ms.unwrap_or(0)));
-        }
-        Ok(())
+            Ok(())
+        });
+    if ty == Type::List {
+        // An element's new position depends on the elements before it.
+        return producer.into();
+    }
+    stepwise::revisable(producer, (Order::Name, Span::ALL), |txn, keys, name| {
+        let value = txn.field(&keys[0], name)?;
+        value.map(|value| copy_of(txn, &keys[0], name.clone(), value)).transpose()
     })
+}
+
+/// Writes an element of `source`, with its expiry if it is a hash field.
+fn copy_of(txn: &Txn<'_>, source: &Key, name: Bytes, value: Bytes) -> io::Result<Change> {
+    let field = match source.head.expiring.count {
+        0 => None,
+        _ => txn.timed_field(source, &name)?,
+    };
+    Ok(Change::write(name, value, field.and_then(|field| field.expires_ms).unwrap_or(0)))
 }
 
 /// The error for COPY's option DB. The router executes that form, so a group sees it only in a

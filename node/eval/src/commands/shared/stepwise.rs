@@ -8,7 +8,7 @@ use super::collection;
 use super::set_algebra::{Algebra, Streams};
 use crate::large;
 use crate::txn::order::Entry;
-use crate::txn::plan::{PieceBuilder, Producer, READS_PER_WRITE};
+use crate::txn::plan::{Order, PieceBuilder, Producer, READS_PER_WRITE, Recipe, Selection};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -24,9 +24,10 @@ pub(crate) fn remove(
     txn: &mut Txn<'_>,
     key: &mut Key,
     ty: Type,
-    producer: Producer,
+    recipe: impl Into<Recipe>,
 ) -> io::Result<u64> {
-    let staged = txn.staged((&*key, ty), std::slice::from_ref(&*key), producer)?;
+    let recipe = Recipe { removes: true, ..recipe.into() };
+    let staged = txn.staged((&*key, ty), std::slice::from_ref(&*key), recipe)?;
     large::commit(txn, key, staged)?;
     Ok(staged.count)
 }
@@ -36,12 +37,12 @@ pub(crate) fn store(
     txn: &mut Txn<'_>,
     (mut target, ty): (Key, Type),
     sources: &[Key],
-    producer: Producer,
+    recipe: impl Into<Recipe>,
 ) -> CommandResult {
     if let Some(error) = txn.error_of_steps() {
         return Err(Stop::Reply(error));
     }
-    let staged = txn.staged((&target, ty), sources, producer)?;
+    let staged = txn.staged((&target, ty), sources, recipe)?;
     if staged.count == 0 {
         return collection::store(txn, target, ty, Vec::new());
     }
@@ -50,6 +51,16 @@ pub(crate) fn store(
     large::commit(txn, &mut target, staged)?;
     txn.save(target);
     Ok(Reply::Int(staged.count as i64))
+}
+
+/// A producer whose changes can be revised. `derive` must agree with it on each element in `span`.
+pub(crate) fn revisable(
+    producer: Producer,
+    (order, span): (Order, Span),
+    derive: impl Fn(&Txn<'_>, &[Key], &Bytes) -> io::Result<Option<Change>> + Send + 'static,
+) -> Recipe {
+    let selection = Some(Selection { order, span, derive: Box::new(derive) });
+    Recipe { selection, ..producer.into() }
 }
 
 /// A producer for [`store`] that has one source, and may end its command with an error reply.
@@ -90,10 +101,10 @@ pub(crate) fn reads_much(txn: &Txn<'_>, keys: &[Key], algebra: Algebra) -> bool 
 /// Writes the result of a set operation. `value` is given [`Streams::found`] for each member.
 pub(crate) fn combining(
     algebra: Algebra,
-    value: impl Fn(&[(usize, Bytes)]) -> Bytes + Send + 'static,
-) -> Producer {
-    let mut start = Bytes::new();
-    Box::new(move |txn: &Txn<'_>, keys: &[Key], piece: &mut PieceBuilder| {
+    value: impl Fn(&[(usize, Bytes)]) -> Bytes + Clone + Send + 'static,
+) -> Recipe {
+    let (mut start, value_of_one) = (Bytes::new(), value.clone());
+    let producer = Box::new(move |txn: &Txn<'_>, keys: &[Key], piece: &mut PieceBuilder| {
         let mut streams = Streams::starting_at(txn, keys, algebra, start.clone())?;
         while !piece.is_full()
             && let Some((name, is_in)) = streams.candidate()?
@@ -105,6 +116,11 @@ pub(crate) fn combining(
             }
         }
         Ok(())
+    });
+    revisable(producer, (Order::Name, Span::ALL), move |txn, keys, name| {
+        let mut streams = Streams::starting_at(txn, keys, algebra, name.clone())?;
+        let is_in = streams.candidate()?.is_some_and(|(first, is_in)| is_in && first == *name);
+        Ok(is_in.then(|| Change::write(name.clone(), value_of_one(streams.found()), 0)))
     })
 }
 

@@ -14,10 +14,12 @@ use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::stepwise::{self, Walk};
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::Txn;
+use crate::txn::plan::{Order, Recipe};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
 use flotilla_model::keys::order::Span;
+use flotilla_model::staged::Change;
 use flotilla_protocol::resp::Reply;
 
 /// The most entries in a block: Redis' default `stream-node-max-entries`.
@@ -28,6 +30,8 @@ pub(crate) const BLOCK_BYTES: usize = 4096;
 const DEFAULT_LIMIT: usize = 100 * BLOCK_ENTRIES_MAX;
 /// A removal writes the element, its order index row and a garbage index row.
 const ROWS_PER_REMOVAL: usize = 3;
+/// A large trim by length that keeps at most this many entries looks up the oldest of them.
+const KEPT_READ_MAX: u64 = 65_536;
 
 /// Which entries stay.
 #[derive(Debug, Clone, Copy)]
@@ -127,17 +131,21 @@ impl Trim {
     /// not exist before the commit.
     fn apply_in_steps(self, txn: &mut Txn<'_>, stream: &mut Stream) -> Result<usize, Stop> {
         let Some(newest) = stream.edge(txn, true)? else { return Ok(0) };
-        let below = |id: StreamId| Walk::over(vec![Span::before(rows::entry_name(id))]);
-        let (walk, takes_newest) = match self.keep {
-            Keep::From(id) => (below(id.min(newest)), newest < id),
-            Keep::Newest(0) => (below(newest), true),
+        let (recipe, takes_newest) = match self.keep {
+            Keep::From(id) => (removing_below(id.min(newest)), newest < id),
+            Keep::Newest(0) => (removing_below(newest), true),
+            Keep::Newest(kept @ ..=KEPT_READ_MAX) => {
+                let mut kept = stream.ids(txn, ALL, true).take(kept as usize);
+                (removing_below(kept.try_fold(newest, |_, id| id)?), false)
+            }
             Keep::Newest(kept) => {
                 // The command starts again if another cluster removes an entry meanwhile.
                 let most = stream.length(txn)?.saturating_sub(kept);
-                (Walk { most, ..below(newest) }, false)
+                let walk = Walk::over(vec![Span::before(rows::entry_name(newest))]);
+                (Walk { most, ..walk }.removing().into(), false)
             }
         };
-        let staged = stepwise::remove(txn, &mut stream.key, Type::Stream, walk.removing())?;
+        let staged = stepwise::remove(txn, &mut stream.key, Type::Stream, recipe)?;
         let took_newest = takes_newest && stream.remove(txn, &rows::entry_name(newest))?;
         Ok(staged as usize + usize::from(took_newest))
     }
@@ -176,6 +184,15 @@ impl Trim {
         ids.truncate(whole_blocks(ids.len()));
         Ok(ids)
     }
+}
+
+/// Removes the entries below an ID.
+fn removing_below(id: StreamId) -> Recipe {
+    let span = Span::before(rows::entry_name(id));
+    let producer = Walk::over(vec![span.clone()]).removing();
+    stepwise::revisable(producer, (Order::Name, span), |txn, keys, name| {
+        Ok(txn.field(&keys[0], name)?.map(|_| Change::removal(name.clone(), Vec::new())))
+    })
 }
 
 /// The number of entries in a block, estimated from the size of the oldest one.

@@ -180,9 +180,9 @@ pub(crate) fn combine_store(
         }
     }
     let Query { keys, weights, aggregate, .. } = query;
-    let producer =
+    let recipe =
         stepwise::combining(algebra, move |found| value_of(aggregate.score(found, &weights)));
-    stepwise::store(txn, (target, Type::SortedSet), &keys, producer)
+    stepwise::store(txn, (target, Type::SortedSet), &keys, recipe)
 }
 
 pub(crate) fn zintercard(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> CommandResult {

@@ -156,6 +156,11 @@ impl Section {
         Section { span, names: None }
     }
 
+    /// Whether every member within the span is in the section.
+    pub(super) fn is_whole_span(&self) -> bool {
+        self.names.is_none()
+    }
+
     /// Whether a member within the span is in the section.
     pub(super) fn has(&self, member: &[u8]) -> bool {
         self.names.as_ref().is_none_or(|names| names.has(member))

@@ -5,14 +5,18 @@ use super::{answer, load, load_to_write};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::commands::shared::stepwise::{self, Walk};
-use crate::txn::order::{Entry, value_of};
-use crate::txn::plan::Producer;
+use crate::txn::order::{Entry, place_of, value_of};
+use crate::txn::plan::{Order, Recipe};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
+use flotilla_model::keys::order::Span;
 use flotilla_model::staged::Change;
 use flotilla_protocol::resp::Reply;
 use std::io;
+
+/// The offset and count of a range without LIMIT.
+const NO_LIMIT: (u64, u64) = (0, u64::MAX);
 
 /// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,13 +119,13 @@ impl Range {
     }
 
     /// Makes a change for each member in the range, in steps.
-    fn producer(
+    fn recipe(
         &self,
         txn: &Txn<'_>,
         key: &Key,
-        change: impl Fn(&Txn<'_>, &Key, &Entry) -> io::Result<Change> + Send + 'static,
-    ) -> io::Result<Producer> {
-        let (section, (offset, count)) = match &self.ends {
+        change: fn(&Txn<'_>, &Key, &Entry) -> io::Result<Change>,
+    ) -> io::Result<Recipe> {
+        let (mut section, (offset, count)) = match &self.ends {
             Ends::Ranks(start, stop) => {
                 let count = txn.count(key)?;
                 let mut ranks = places(*start, *stop, count);
@@ -133,10 +137,31 @@ impl Range {
             Ends::Scores(scores) => (Section::of_scores(*scores), self.limit),
             Ends::Names(names) => (Section::of_names(txn, key, names.clone())?, self.limit),
         };
-        let [skipped, most] = [offset, count].map(|it: i64| u64::try_from(it).unwrap_or(u64::MAX));
+        let [mut skipped, mut most] =
+            [offset, count].map(|it: i64| u64::try_from(it).unwrap_or(u64::MAX));
+        if (skipped, most) != NO_LIMIT && section.is_whole_span() {
+            let below = txn.count_in(key, &Span::before(section.span.start.clone()))?;
+            let all = section.count(txn, key)?;
+            let (from, to) = (skipped.min(all), skipped.saturating_add(most).min(all));
+            let (from, to) = if self.reverse { (all - to, all - from) } else { (from, to) };
+            section =
+                Section::of_span(stepwise::span_of_ranks(txn, key, below + from..below + to)?);
+            (skipped, most) = NO_LIMIT;
+        }
         let walk = Walk { spans: vec![section.span.clone()], reverse: self.reverse, skipped, most };
-        Ok(walk.producing(move |txn, key, entry, _| {
+        let span = section.span.clone();
+        let select = move |txn: &Txn<'_>, key: &Key, entry: Entry| {
             section.has(&entry.member()).then(|| change(txn, key, &entry)).transpose()
+        };
+        let select_one = select.clone();
+        let producer = walk.producing(move |txn, key, entry, _| select(txn, key, entry));
+        if (skipped, most) != NO_LIMIT {
+            // A member's change depends on the members before it.
+            return Ok(producer.into());
+        }
+        Ok(stepwise::revisable(producer, (Order::Score, span), move |txn, keys, member| {
+            let Some(score) = txn.score(&keys[0], member)? else { return Ok(None) };
+            select_one(txn, &keys[0], Entry { place: place_of(score, member), score })
         }))
     }
 
@@ -191,10 +216,10 @@ pub(crate) fn zrange_store(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let target = txn.load(&args[1])?;
     let members = match range.members(txn, &source, Budget::inline(txn, &target)) {
         Err(Stop::Reply(_)) if txn.takes_steps() => {
-            let producer = range.producer(txn, &source, |_, _, entry| {
+            let recipe = range.recipe(txn, &source, |_, _, entry| {
                 Ok(Change::write(entry.member(), value_of(entry.score), 0))
             })?;
-            return stepwise::store(txn, (target, Type::SortedSet), &[source], producer);
+            return stepwise::store(txn, (target, Type::SortedSet), &[source], recipe);
         }
         members => members?,
     };
@@ -226,8 +251,8 @@ pub(crate) fn rem_range(txn: &mut Txn<'_>, args: &[Bytes], by: By) -> CommandRes
     let mut key = load_to_write(txn, &args[1])?;
     let members = match range.members(txn, &key, Budget::inline(txn, &key)) {
         Err(Stop::Reply(_)) if txn.takes_steps() => {
-            let producer = range.producer(txn, &key, removal)?;
-            let removed = stepwise::remove(txn, &mut key, Type::SortedSet, producer)?;
+            let recipe = range.recipe(txn, &key, removal)?;
+            let removed = stepwise::remove(txn, &mut key, Type::SortedSet, recipe)?;
             txn.save(key);
             return Ok(Reply::Int(removed as i64));
         }

@@ -1,3 +1,4 @@
+mod remote_writes;
 mod sorted_stores;
 
 use super::{ABANDONED_AFTER, SCRIPT_GRACE_MAX, SNAPSHOT_WAIT, SWEEP_INTERVAL};
