@@ -7,9 +7,10 @@ use flotilla_eval::load::{self, Item, Piece};
 use flotilla_eval::{STREAM_ENTRIES, notify, portable_stream_elements};
 use flotilla_group::messages::backup::{DEFINITIONS, Definitions};
 use flotilla_model::keys::{self, RowKey};
-use flotilla_model::staged::Change;
 use flotilla_model::view::{Overlay, Row, Rows, View};
-use flotilla_model::{Floor, Head, Type, chunks, decode_element_since, decode_head_since, synced};
+use flotilla_model::{
+    Element, Floor, Head, Type, chunks, decode_element_since, decode_head_since, synced,
+};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
@@ -86,6 +87,13 @@ impl Key {
             _ => self.head.claim.is_none_or(|claim| self.floor.hides(claim.stamp)),
         }
     }
+
+    /// What clients see of one of its elements, whose own expiry is judged at `at_ms`.
+    pub fn item(&self, name: Bytes, mut element: Element, at_ms: u64) -> Option<Item> {
+        element.expire(at_ms);
+        let expires_ms = element.deadline(self.floor, at_ms);
+        element.value(self.floor).map(|value| Item { name, value, expires_ms })
+    }
 }
 
 impl<'r> Visible<'r> {
@@ -127,31 +135,17 @@ impl<'r> Visible<'r> {
     }
 
     fn item(&self, key: &Key, (name, value): Row, at_ms: u64) -> io::Result<Option<Item>> {
-        let mut element = decode_element_since(&value, self.unstamped).map_err(io::Error::other)?;
-        element.expire(at_ms);
-        let expires_ms = element.deadline(key.floor, at_ms);
-        Ok(element.value(key.floor).map(|value| Item { name, value, expires_ms }))
+        Ok(key.item(name, self.decode_element(&value)?, at_ms))
     }
 
-    /// An element of a key that is not hidden. Its own expiry is judged at `at_ms`.
-    pub fn element_at(&self, key: &Key, name: &Bytes, at_ms: u64) -> io::Result<Option<Item>> {
+    fn decode_element(&self, value: &Bytes) -> io::Result<Element> {
+        decode_element_since(value, self.unstamped).map_err(io::Error::other)
+    }
+
+    /// The stored state of an element, empty if it has no row.
+    pub fn element(&self, key: &Key, name: &Bytes) -> io::Result<Element> {
         let value = self.rows.get(&keys::element(key.slot, &key.name, key.ty, name))?;
-        value.map_or(Ok(None), |value| self.item(key, (name.clone(), value), at_ms))
-    }
-
-    /// An element as it will be once a large write with this timestamp has installed `change`.
-    pub fn changed(&self, key: &Key, change: &Change, stamp: Stamp) -> io::Result<Option<Item>> {
-        let mut element = change.effect(key.ty, stamp);
-        let row = keys::element(key.slot, &key.name, key.ty, &change.name);
-        if !stamp.is_zero()
-            && let Some(value) = self.rows.get(&row)?
-        {
-            let stored = decode_element_since(&value, self.unstamped).map_err(io::Error::other)?;
-            element = stored.join(element);
-        }
-        element.expire(self.at_ms);
-        let (name, expires_ms) = (change.name.clone(), element.deadline(key.floor, self.at_ms));
-        Ok(element.value(key.floor).map(|value| Item { name, value, expires_ms }))
+        value.map_or(Ok(Element::default()), |value| self.decode_element(&value))
     }
 
     /// The visible elements of a key, in order. A list's elements are named by their positions.

@@ -7,13 +7,19 @@
 //! * The caller's times never fall. Otherwise an entry could change a key that was left out as
 //!   expired.
 
+mod elements;
+mod pieces;
 mod touched;
+
+pub(crate) use pieces::PieceIndex;
 
 use crate::record::{Op, Record, element_name};
 use bytes::Bytes;
+use elements::Collection;
 use flotilla_backup::visible::{Key, Visible, warn_of_partial};
+use flotilla_eval::large;
+use flotilla_eval::load::Item;
 use flotilla_model::entry::RowOp;
-use flotilla_model::staged::{Install, decode_piece};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_model::{Parts, Type, chunks, keys};
 use flotilla_topology::slot::SlotRange;
@@ -21,6 +27,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use touched::{KeyRows, Touched};
+
+/// The memory for the names that the range deletes of an installation remove from one key in one
+/// entry. Beyond it, the key is exported whole.
+const DELETED_NAMES_BYTES_MAX: usize = 32 << 20;
+/// What each of these names takes besides its row key.
+const NAME_OVERHEAD_BYTES: usize = 128;
 
 /// Receives records, until it fails.
 pub(crate) type Emit<'a> = &'a mut dyn FnMut(Record) -> io::Result<()>;
@@ -33,7 +45,22 @@ pub(crate) fn snapshot(rows: &dyn Rows, at_ms: u64, emit: Emit<'_>) -> io::Resul
         let key = key?;
         if exists(&visible, &key)? {
             whole_key(&visible, &key, emit)?;
-            pending(&visible, &key, None, emit)?;
+        }
+    }
+    Ok(())
+}
+
+/// The records that replace the keys which have large writes to install.
+pub(crate) fn locked_keys(rows: &dyn Rows, at_ms: u64, emit: Emit<'_>) -> io::Result<()> {
+    let (visible, mut previous) = (Visible::at(rows, at_ms)?, None);
+    for install in large::installs(rows) {
+        let install = install?;
+        if previous.replace(install.key.clone()).as_ref() != Some(&install.key)
+            && let Some(key) = visible.key(install.staged.id.slot, &install.key)?
+            && key.head.is_locked()
+            && exists(&visible, &key)?
+        {
+            whole_key(&visible, &key, emit)?;
         }
     }
     Ok(())
@@ -55,6 +82,7 @@ pub(crate) fn apply(view: &mut View<'_>, ops: &[RowOp]) {
 pub(crate) fn entry(
     (rows, slots): (&dyn Rows, SlotRange),
     (ops, at_ms): (&[RowOp], u64),
+    index: &mut PieceIndex,
     emit: Emit<'_>,
 ) -> io::Result<()> {
     let mut overlay = Overlay::new();
@@ -67,10 +95,7 @@ pub(crate) fn entry(
     let step = Step { before, after, deleted: &touched.ranges };
     for ((slot, name), rows) in &touched.keys {
         let (old, new) = (step.before.key(*slot, name)?, step.after.key(*slot, name)?);
-        step.key(old.as_ref(), new.as_ref(), rows, emit)?;
-        if let Some(new) = &new {
-            pending(&step.after, new, Some(step.before.rows), emit)?;
-        }
+        step.key((old.as_ref(), new.as_ref()), rows, index, emit)?;
     }
     Ok(())
 }
@@ -78,12 +103,13 @@ pub(crate) fn entry(
 /// Whether a key has records. A collection whose count is unknown, or whose fields have all
 /// expired, may have no visible element: readers hide it.
 fn exists(visible: &Visible<'_>, key: &Key) -> io::Result<bool> {
-    match (key.ty, key.head.known_count(visible.at_ms)) {
-        _ if key.is_hidden() => Ok(false),
-        (Type::String, _) => Ok(true),
-        (Type::Stream, None | Some(0)) => Ok(visible.elements(key).next().transpose()?.is_some()),
-        (_, count) => Ok(count != Some(0)),
-    }
+    let is_stored = match (key.ty, key.head.known_count(visible.at_ms)) {
+        _ if key.is_hidden() => return Ok(false),
+        (Type::String, _) => true,
+        (Type::Stream, None | Some(0)) => visible.elements(key).next().transpose()?.is_some(),
+        (_, count) => count != Some(0),
+    };
+    Ok(is_stored || Collection::of(visible, key)?.will_grow()?)
 }
 
 fn start_key(visible: &Visible<'_>, key: &Key, emit: Emit<'_>) -> io::Result<()> {
@@ -96,39 +122,8 @@ fn whole_key(visible: &Visible<'_>, key: &Key, emit: Emit<'_>) -> io::Result<()>
     for item in visible.elements(key) {
         Record::put(key, item?)?.map_or(Ok(()), &mut *emit)?;
     }
-    Ok(())
-}
-
-/// The records of the changes that a key's large writes have yet to install, so that each takes
-/// effect at its commit. Writes that the `known` rows have are left out. Their installation repeats
-/// these records, which also corrects them after concurrent writes.
-fn pending(
-    visible: &Visible<'_>,
-    key: &Key,
-    known: Option<&dyn Rows>,
-    emit: Emit<'_>,
-) -> io::Result<()> {
-    if !key.head.is_locked() || !exists(visible, key)? {
-        return Ok(());
-    }
-    for found in visible.rows.scan(Install::rows_of(key.slot, &key.name), false) {
-        let (row, value) = found?;
-        let Install { staged, stamp, .. } = Install::decode(&value).map_err(io::Error::other)?;
-        if staged.ty != key.ty || known.map_or(Ok(None), |rows| rows.get(&row))?.is_some() {
-            continue;
-        }
-        for piece in visible.rows.scan(staged.id.pieces(), false) {
-            for change in decode_piece(&piece?.1).map_err(io::Error::other)? {
-                let record = match visible.changed(key, &change, stamp)? {
-                    Some(item) => Record::put(key, item)?,
-                    None => element_name(key.ty, &change.name)
-                        .map(|it| Record { element: Some(it), ..Record::of(Op::Remove, key) }),
-                };
-                record.map_or(Ok(()), &mut *emit)?;
-            }
-        }
-    }
-    Ok(())
+    let (stored, whole) = (Collection::stored(visible, key), Collection::of(visible, key)?);
+    elements::compare((Some(&stored), &whole), &BTreeSet::new(), &mut PieceIndex::default(), emit)
 }
 
 /// The rows before and after one entry.
@@ -142,9 +137,9 @@ struct Step<'a> {
 impl Step<'_> {
     fn key(
         &self,
-        old: Option<&Key>,
-        new: Option<&Key>,
+        (old, new): (Option<&Key>, Option<&Key>),
         rows: &KeyRows,
+        index: &mut PieceIndex,
         emit: Emit<'_>,
     ) -> io::Result<()> {
         let was_partial = old.is_some_and(Key::is_partial);
@@ -166,20 +161,31 @@ impl Step<'_> {
                 return start_key(&self.after, new, emit);
             }
         } else {
-            // Under another key tombstone, rows that the entry leaves alone may show differently.
-            if let Some(old) = old
-                && (was_partial
-                    || (old.ty, old.floor) != (new.ty, new.floor)
-                    || self.loses_range(old)?)
-            {
+            let names = rows.elements.iter().filter(|(ty, _)| *ty == new.ty).map(|it| it.1.clone());
+            let mut touched = names.filter(|name| element_name(new.ty, name).is_some()).collect();
+            let before = shown.map(|old| Collection::of(&self.before, old)).transpose()?;
+            let is_replaced = match old {
+                None => false,
+                Some(old) if was_partial || old.ty != new.ty => true,
+                Some(old) if before.as_ref().is_some_and(Collection::is_installing) => {
+                    old.floor != new.floor || !self.add_deleted(old, &mut touched)?
+                }
+                Some(old) if self.loses_range(old)? => true,
+                // Under another key tombstone, rows that the entry leaves alone may show
+                // differently. They do not if the tombstone was garbage-collected.
+                Some(old) if existed && new.floor < old.floor => {
+                    self.differs(old, new, &touched)?
+                }
+                Some(old) => old.floor != new.floor,
+            };
+            if is_replaced {
                 return whole_key(&self.after, new, emit);
             }
             if !existed {
                 start_key(&self.after, new, emit)?;
             }
-            for (_, name) in rows.elements.iter().filter(|(ty, _)| *ty == new.ty) {
-                self.element(shown, new, name, emit)?;
-            }
+            let after = Collection::of(&self.after, new)?;
+            elements::compare((before.as_ref(), &after), &touched, index, emit)?;
         }
         let at_ms = self.after.at_ms;
         match (shown.map(|old| old.head.deadline(at_ms)), new.head.deadline(at_ms)) {
@@ -213,23 +219,34 @@ impl Step<'_> {
         Ok(false)
     }
 
-    fn element(
-        &self,
-        old: Option<&Key>,
-        new: &Key,
-        name: &Bytes,
-        emit: Emit<'_>,
-    ) -> io::Result<()> {
-        let Some(element) = element_name(new.ty, name) else { return Ok(()) };
-        // The old field is read as it was before it expired: a counter total that outlives the
-        // expiry has no record until the entry that replaces the expired value.
-        let was = old.map_or(Ok(None), |old| self.before.element_at(old, name, 0))?;
-        match self.after.element_at(new, name, self.after.at_ms)? {
-            // The records of a locked key are ahead of its rows.
-            item if item == was && !old.is_some_and(|old| old.head.is_locked()) => Ok(()),
-            Some(item) => Record::put(new, item)?.map_or(Ok(()), emit),
-            None => emit(Record { element: Some(element), ..Record::of(Op::Remove, new) }),
+    /// Adds the elements of a key that range deletes remove. Returns false if they are too many.
+    fn add_deleted(&self, key: &Key, names: &mut BTreeSet<Bytes>) -> io::Result<bool> {
+        let all = keys::elements_of_type(key.slot, &key.name, key.ty);
+        let (prefix, mut bytes) = (all.start.len(), 0);
+        for row in self.deleted_in(all).flat_map(|range| self.before.rows.scan(range, false)) {
+            let (row, _) = row?;
+            bytes += row.len() + NAME_OVERHEAD_BYTES;
+            if bytes > DELETED_NAMES_BYTES_MAX {
+                return Ok(false);
+            }
+            names.insert(row.slice(prefix..));
         }
+        Ok(true)
+    }
+
+    /// Whether the rows of a key show differently in any element but the `touched` ones.
+    fn differs(&self, old: &Key, new: &Key, touched: &BTreeSet<Bytes>) -> io::Result<bool> {
+        let counts = |item: &io::Result<Item>| {
+            let Ok(Item { name, .. }) = item else { return true };
+            !touched.contains(name) && element_name(new.ty, name).is_some()
+        };
+        let mut after = self.after.elements(new).filter(counts);
+        for item in self.before.elements(old).filter(counts) {
+            if Some(item?) != after.next().transpose()? {
+                return Ok(true);
+            }
+        }
+        Ok(after.next().transpose()?.is_some())
     }
 
     /// Emits the patches that turn one string into another, if it differs. Returns false, without

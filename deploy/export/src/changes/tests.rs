@@ -1,3 +1,5 @@
+mod large;
+
 use super::*;
 use crate::testing::seeded;
 use flotilla_eval::load::{Item, Piece};
@@ -53,6 +55,7 @@ struct Follower {
     entries: usize,
     clock_ms: u64,
     records: Vec<Record>,
+    index: PieceIndex,
 }
 
 impl Follower {
@@ -61,17 +64,22 @@ impl Follower {
         let known = self.records.len();
         for logged in &solo.log[self.entries..] {
             self.clock_ms = self.clock_ms.max(logged.header.clock.ms());
-            let mut emit = |record| {
-                self.records.push(record);
-                Ok(())
-            };
-            entry((&self.rows, SlotRange::ALL), (&logged.ops, self.clock_ms), &mut emit).unwrap();
-            let mut overlay = Overlay::new();
-            apply(&mut View::new(&self.rows, &mut overlay), &logged.ops);
-            overlay.finish().apply_to(&mut self.rows);
+            self.entry(&logged.ops);
         }
         self.entries = solo.log.len();
         &self.records[known..]
+    }
+
+    fn entry(&mut self, ops: &[RowOp]) {
+        let mut emit = |record| {
+            self.records.push(record);
+            Ok(())
+        };
+        entry((&self.rows, SlotRange::ALL), (ops, self.clock_ms), &mut self.index, &mut emit)
+            .unwrap();
+        let mut overlay = Overlay::new();
+        apply(&mut View::new(&self.rows, &mut overlay), ops);
+        overlay.finish().apply_to(&mut self.rows);
     }
 
     fn snapshot(&self, at_ms: u64) -> Vec<Record> {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use flotilla_model::entry::RowOp;
 use flotilla_model::keys::{self, RowKey};
+use flotilla_model::staged::Install;
 use flotilla_model::view::Rows;
 use flotilla_model::{Type, chunks};
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -34,6 +35,11 @@ impl Touched {
         let mut touched = Touched::default();
         for op in ops {
             match op {
+                // A commit need not change the metadata row of a key that is already locked.
+                RowOp::Put { key, value, .. } if key.first() == Some(&keys::INSTALL) => {
+                    let install = Install::decode(value).map_err(io::Error::other)?;
+                    touched.keys.entry((install.staged.id.slot, install.key)).or_default();
+                }
                 RowOp::Put { key, .. } | RowOp::Delete { key } => {
                     if key[..] == [keys::SYNCED] {
                         return Ok(None);

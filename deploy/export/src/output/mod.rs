@@ -13,7 +13,7 @@ mod state;
 
 pub(crate) use state::{Cursor, State};
 
-use crate::changes;
+use crate::changes::{self, PieceIndex};
 use crate::directory::{Directory, VERSION, failed};
 use crate::files::{Listing, Name};
 use crate::format::{Format, Writer};
@@ -56,6 +56,7 @@ pub(crate) struct Output {
     format: Format,
     line_limit: LineLimit,
     activity: Arc<Activity>,
+    pieces: PieceIndex,
     /// At least the number of files that can be merged.
     unmerged: usize,
     /// When to delete the files that were replaced.
@@ -169,8 +170,17 @@ impl Output {
         };
         let files = [files_in(&work, format)?, files_in(&data, format)?].concat();
         let line_limit = LineLimit::open(&work, files.iter().map(|it| it.1).max().unwrap_or(0))?;
-        let mut output =
-            Output { rows, state, dir, format, line_limit, activity, unmerged: 0, delete_at: None };
+        let mut output = Output {
+            rows,
+            state,
+            dir,
+            format,
+            line_limit,
+            activity,
+            pieces: PieceIndex::default(),
+            unmerged: 0,
+            delete_at: None,
+        };
         // It exists only after a crash, and the next file would truncate it.
         let _ = fs::remove_file(output.partial());
         for (name, _) in files_in(&work, format)? {
@@ -264,25 +274,32 @@ impl Output {
 
     /// Writes one file with the changes of these entries, if they have any, and moves the cursors.
     pub(crate) fn changes(&mut self, tails: Vec<(GroupId, Tail)>) -> Result<()> {
+        let mut pieces = std::mem::take(&mut self.pieces);
         let (work, mut draft) = (self.dir.work(), self.draft());
         let (mut cursors, mut ops, mut moved) = (Vec::new(), Vec::new(), false);
         for (group, Tail { end, entries, .. }) in tails {
-            let Cursor { slots, last, mut clock_ms, .. } = self.state.groups[&group];
+            let Cursor { slots, last, mut clock_ms, is_exact, .. } = self.state.groups[&group];
             let (stored, mut overlay) = (self.rows.rows(group), Overlay::new());
             let mut rows = View::new(&stored, &mut overlay);
+            if !is_exact {
+                let source = Source { group, index: last.index, time_ms: clock_ms };
+                changes::locked_keys(&rows, clock_ms, &mut |record| draft.add(record, source))
+                    .map_err(failed(&work))?;
+            }
             for (index, entry) in entries {
                 let source = Source { group, index, time_ms: entry.header.clock.ms() };
                 clock_ms = clock_ms.max(source.time_ms);
                 let mut emit = |record| draft.add(record, source);
-                changes::entry((&rows, slots), (&entry.ops, clock_ms), &mut emit)
+                changes::entry((&rows, slots), (&entry.ops, clock_ms), &mut pieces, &mut emit)
                     .map_err(failed(&work))?;
                 changes::apply(&mut rows, &entry.ops);
                 ops.extend(entry.ops.into_iter().map(|op| (group, op)));
             }
-            moved |= end.log_id != last;
+            moved |= end.log_id != last || !is_exact;
             cursors.push((group, Cursor::new(slots, end, clock_ms)));
         }
         let file = draft.finish(false).map_err(failed(&work))?;
+        self.pieces = pieces;
         self.state.groups.extend(cursors);
         self.unmerged += usize::from(file.is_some());
         if moved { self.commit(ops, file) } else { Ok(()) }

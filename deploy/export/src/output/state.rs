@@ -40,12 +40,16 @@ pub(crate) struct Cursor {
     pub(crate) complete_ms: u64,
     /// The latest time at which rows were turned into records.
     pub(crate) clock_ms: u64,
+    /// Whether the records are exact for the keys that have large writes to install. Releases
+    /// before 0.5.0 relied on the installation to correct them, and do not write this.
+    #[serde(default)]
+    pub(crate) is_exact: bool,
 }
 
 impl Cursor {
     pub(crate) fn new(slots: SlotRange, at: Position, clock_ms: u64) -> Cursor {
         let guard = (at.guard.term, at.guard.next_seq);
-        Cursor { slots, last: at.log_id, guard, complete_ms: at.time_ms, clock_ms }
+        Cursor { slots, last: at.log_id, guard, complete_ms: at.time_ms, clock_ms, is_exact: true }
     }
 
     pub(crate) fn position(&self) -> Position {

@@ -17,9 +17,13 @@ fn start(dir: &Path) -> Output {
 
 fn write(output: &mut Output, solo: &mut Solo, line: &str) {
     solo.line(line);
-    let index = solo.log.len() as u64;
+    follow(output, solo);
+}
+
+fn follow(output: &mut Output, solo: &Solo) {
+    let (known, index) = (output.state.groups[&GROUP].last.index, solo.log.len() as u64);
     let end = Position { log_id: LogId { term: 1, index }, ..Position::default() };
-    let entries = vec![(index, solo.log.last().unwrap().clone())];
+    let entries = (1..).zip(solo.log.iter().cloned()).skip(known as usize).collect();
     output.changes(vec![(GROUP, Tail { end, entries, ..Tail::default() })]).unwrap();
 }
 
@@ -46,6 +50,30 @@ fn after_a_crash_a_file_is_published_only_if_its_rows_were_committed() {
     write(&mut output, &mut solo, "HSET k b 2");
     assert_eq!(ranges(&output), [(1, 1), (2, 3), (4, 4)]);
     assert_eq!(files_in(&work, Format::Jsonl), Ok(Vec::new()));
+}
+
+#[test]
+fn restarts_repeat_a_large_command_only_after_an_earlier_release() {
+    for is_upgrade in [false, true] {
+        let (dir, mut solo) = (tempfile::tempdir().unwrap(), Solo::new(false));
+        let mut output = start(dir.path());
+        write(&mut output, &mut solo, "SADD k 0 1 2 3 4 5 6 7 8 9");
+        let (known, mut is_committed) = (output.state.last_seq, false);
+        for _ in 0..12 {
+            solo.step();
+            let commits = !is_committed && solo.attempt("COPY k n").is_some();
+            is_committed |= commits;
+            follow(&mut output, &solo);
+            if commits && is_upgrade {
+                let mut state = serde_json::to_value(&output.state).unwrap();
+                state["groups"]["1"].as_object_mut().unwrap().remove("is_exact").unwrap();
+                output.rows.commit([], &to_json(&state)).unwrap();
+            }
+            drop(output);
+            output = open(dir.path());
+        }
+        assert_eq!(output.state.last_seq - known, if is_upgrade { 22 } else { 11 });
+    }
 }
 
 #[test]
