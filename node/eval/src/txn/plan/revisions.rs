@@ -240,7 +240,7 @@ impl Revisions {
         self.is_behind = !revision.is_whole;
         if revision.is_whole {
             self.apply(txn, staged, revision);
-            end_with_a_change(txn, staged)?;
+            fill_ends(txn, staged)?;
         }
         Ok(!self.is_behind)
     }
@@ -315,19 +315,36 @@ fn put_piece(txn: &mut Txn<'_>, staged: &Staged, number: u32, changes: &[Change]
     txn.put_row(staged.id.piece(number), encode_piece(changes), Parts::REGISTER);
 }
 
-/// Makes sure that the last piece is not empty: an installation tells from it whether the write
-/// removes elements. A write without any change is left without pieces, and those are swept.
-fn end_with_a_change(txn: &mut Txn<'_>, staged: &mut Staged) -> io::Result<()> {
-    for number in (0..staged.pieces).rev() {
-        let (mut changes, _) = read_piece(txn, staged, number)?;
-        let Some(last) = changes.pop() else { continue };
-        if number + 1 < staged.pieces {
-            put_piece(txn, staged, number, &changes);
-            staged.count -= 1;
-            txn.stage(staged, &[last]);
-        }
+/// Moves a change into the first and the last piece, if they are empty. The commit applies the first
+/// change, and the last piece tells an installation whether the write removes elements. A write
+/// without any change is left without pieces, and those are swept.
+fn fill_ends(txn: &mut Txn<'_>, staged: &mut Staged) -> io::Result<()> {
+    if staged.count == 0 {
+        staged.pieces = 0;
         return Ok(());
     }
-    staged.pieces = 0;
+    for (number, least) in [(0, 1), (staged.pieces - 1, 2)] {
+        if staged.count >= least && read_piece(txn, staged, number)?.0.is_empty() {
+            let moved = take_last_change(txn, staged)?;
+            if number == 0 {
+                put_piece(txn, staged, 0, moved.as_slice());
+            } else {
+                // That piece may mark a step, and must stay as it is.
+                put_piece(txn, staged, staged.pieces, moved.as_slice());
+                staged.pieces += 1;
+            }
+        }
+    }
     Ok(())
+}
+
+fn take_last_change(txn: &mut Txn<'_>, staged: &Staged) -> io::Result<Option<Change>> {
+    for number in (0..staged.pieces).rev() {
+        let (mut changes, _) = read_piece(txn, staged, number)?;
+        if let Some(last) = changes.pop() {
+            put_piece(txn, staged, number, &changes);
+            return Ok(Some(last));
+        }
+    }
+    Ok(None)
 }

@@ -7,7 +7,7 @@ use flotilla_model::Effect;
 use flotilla_model::staged::{WriteId, decode_piece};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot;
 
 /// The number of elements that a source starts with.
@@ -201,13 +201,13 @@ fn with_members_moved_out(line: &str, moved: u32) -> Regions {
 }
 
 #[test]
-fn a_write_whose_last_changes_are_taken_back_ends_with_a_change() {
+fn a_write_whose_changes_are_taken_back_begins_and_ends_with_a_change() {
     let line = "ZREMRANGEBYSCORE a 0 10";
     let mut regions = with_members_moved_out(line, 7);
     let reply = commit(&mut regions.east, line);
     assert_eq!(reply, ":2");
-    let last = regions.pieces().into_iter().rev().max_by_key(|(_, number, _)| *number);
-    assert_eq!(last.map(|(.., changes)| changes), Some(1));
+    let sizes: BTreeMap<_, _> = regions.pieces().into_iter().map(|it| (it.1, it.2)).collect();
+    assert_eq!([sizes.values().next(), sizes.values().last()], [Some(&1); 2]);
     regions.check(line, &reply, line);
 }
 
