@@ -188,6 +188,23 @@ fn collecting_the_tombstone_of_a_copy_has_no_record() {
     assert_eq!(follower.records[known..], []);
 }
 
+#[test]
+fn a_copy_whose_first_members_are_removed_during_staging_is_whole_at_its_commit() {
+    let (mut here, mut there, mut batches) = (Solo::new(true), Solo::new(true), 0);
+    fill(&mut there);
+    ship(&there, 0, &mut here, &mut batches);
+    let (mut follower, shipped) = (Follower::default(), there.log.len());
+    assert_eq!(here.attempt("COPY s n"), None);
+    (0..3).for_each(|_| here.step());
+    there.line("SREM s 10 11 12 13 14 15");
+    ship(&there, shipped, &mut here, &mut batches);
+    follower.follow(&here);
+    commit(&mut here, "COPY s n");
+    assert_eq!(counts(follower.follow(&here)), [1, 6, 0, 0]);
+    here.finish_steps();
+    assert_eq!(follower.follow(&here), []);
+}
+
 const CONCURRENT_COMMANDS: [&str; 6] = [
     "ZREMRANGEBYRANK z 1 -1",
     "ZREMRANGEBYRANK z 0 -3",
