@@ -290,10 +290,11 @@ pub(crate) fn join_staged(
     txn: &mut Txn<'_>,
     key: &mut Key,
     (ty, name): (Type, &Bytes),
+    ours: Element,
     theirs: &Element,
     losers: &mut Losers,
 ) -> io::Result<()> {
-    let (ours, joined) = txn.join_element(key, (ty, name), theirs.clone())?;
+    let (ours, joined) = txn.join_onto(key, (ty, name), ours, theirs.clone())?;
     if !is_group_activity(ty, name) {
         let seen = VersionVector::new();
         let mut detector =

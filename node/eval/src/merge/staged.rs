@@ -17,7 +17,7 @@ use crate::txn::installs::{installs_in, installs_of};
 pub use crate::txn::plan::{KeyLocked, Plan, StepLimits};
 use crate::txn::{EvalContext, Key, Txn, corrupt};
 use bytes::Bytes;
-use flotilla_model::staged::{Change, Install, Staged, WriteId, decode_piece};
+use flotilla_model::staged::{Change, Install, Staged, WriteId, decode_piece, encode_piece};
 use flotilla_model::view::{Batch, Overlay, Rows, View};
 use flotilla_model::{Element, Parts, Synced, keys, synced};
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
@@ -62,11 +62,43 @@ fn lock(
     txn.put_row(install.row(), install.encode(), parts);
     // With one element, a new key exists for SCAN and DBSIZE, which do not wait for locks.
     let changes = next_piece(txn, install)?;
-    changes.first().map_or(Ok(()), |change| apply(txn, key, install, change, losers))
+    apply_all(txn, key, install, changes.get(..1).unwrap_or_default(), losers)
+}
+
+/// Locks the source of a rename with an empty write, until `release_guard` or, after a change of
+/// leader, its turn. `rename` is the committed write of its target.
+pub fn guard(txn: &mut Txn<'_>, source: &Bytes, rename: &Install) -> io::Result<Install> {
+    let mut key = txn.load_metadata(txn.slot(source), source)?;
+    let staged = Staged { pieces: 1, ..Staged::new(key.slot, txn.context.stamp, rename.staged.ty) };
+    // The source's tombstone hides that timestamp, so the lock does not make the key exist.
+    let stamp = if txn.is_synced() { rename.staged.id.began } else { rename.stamp };
+    let install = Install { key: source.clone(), staged, stamp, next: 0 };
+    txn.put_row(staged.id.piece(0), encode_piece(&[]), Parts::NONE);
+    lock(txn, &mut key, &install, Parts::NONE, &mut Losers::default())?;
+    txn.save(key);
+    txn.update_indexes()?;
+    Ok(install)
+}
+
+/// Ends a [`guard`].
+pub fn release_guard(txn: &mut Txn<'_>, guard: Install) -> io::Result<()> {
+    if txn.view.get(&guard.row())?.is_some() {
+        advance(txn, guard, &mut Losers::default())?;
+    }
+    txn.update_indexes()
+}
+
+/// Whether a committed write still locks its key.
+pub fn is_locking(txn: &Txn<'_>, install: &Install) -> io::Result<bool> {
+    Ok(txn.view.get(&install.row())?.is_some()
+        && txn.load_metadata(install.staged.id.slot, &install.key)?.head.is_locked())
 }
 
 fn cancel(txn: &mut Txn<'_>, install: &Install) {
-    txn.view.delete_range(install.staged.id.pieces());
+    match install.staged.pieces - install.next {
+        1 => txn.drop_row(install.staged.id.piece(install.next)),
+        _ => txn.view.delete_range(install.staged.id.pieces()),
+    }
     txn.drop_row(install.row());
 }
 
@@ -76,23 +108,34 @@ fn next_piece(txn: &Txn<'_>, install: &Install) -> io::Result<Vec<Change>> {
     piece.map_or(Ok(Vec::new()), |piece| decode_piece(&piece).map_err(corrupt))
 }
 
-/// Applies one change. Doing so twice changes nothing.
+fn apply_all(
+    txn: &mut Txn<'_>,
+    key: &mut Key,
+    install: &Install,
+    changes: &[Change],
+    losers: &mut Losers,
+) -> io::Result<()> {
+    txn.apply_in_bulk(key, install.staged.ty, changes, |txn, key, change, before| {
+        apply(txn, key, install, (change, before), losers)
+    })
+}
+
+/// Applies one change to an element that has the state `before`. Doing so twice changes nothing.
 fn apply(
     txn: &mut Txn<'_>,
     key: &mut Key,
     install: &Install,
-    change: &Change,
+    (change, before): (&Change, Element),
     losers: &mut Losers,
 ) -> io::Result<()> {
     let ty = install.staged.ty;
     let effect = change.effect(ty, install.stamp);
     if txn.is_synced() && install.stamp.cluster != txn.context.origin.cluster {
-        return join_staged(txn, key, (ty, &change.name), &effect, losers);
+        return join_staged(txn, key, (ty, &change.name), before, &effect, losers);
     }
     if txn.is_synced() {
-        return txn.join_element(key, (ty, &change.name), effect).map(drop);
+        return txn.join_onto(key, (ty, &change.name), before, effect).map(drop);
     }
-    let before = txn.element(key, ty, &change.name)?;
     let after = if change.value().is_some() { effect } else { Element::default() };
     Txn::recount(key, &before, &after);
     txn.store(key, (ty, &change.name[..]), &before, &after, Parts::NONE)
@@ -126,9 +169,22 @@ pub(crate) fn receive(
 /// Installs one piece. Writes take turns: `turn` is the row of the previous one, and starts empty.
 /// Returns false if there was nothing to install.
 pub fn install_step(txn: &mut Txn<'_>, turn: &mut Bytes, losers: &mut Losers) -> io::Result<bool> {
+    install_step_except(txn, turn, losers, &[])
+}
+
+/// As [`install_step`], but passes over some [guards](guard).
+pub fn install_step_except(
+    txn: &mut Txn<'_>,
+    turn: &mut Bytes,
+    losers: &mut Losers,
+    guards: &[WriteId],
+) -> io::Result<bool> {
+    let is_due =
+        |it: &io::Result<Install>| !it.as_ref().is_ok_and(|it| guards.contains(&it.staged.id));
     let all = keys::of_kind(keys::INSTALL);
     let later = keys::behind(turn).max(all.start)..all.end;
-    let found = installs_in(&txn.view, later).chain(installs(&txn.view)).next().transpose()?;
+    let found =
+        installs_in(&txn.view, later).chain(installs(&txn.view)).find(is_due).transpose()?;
     let Some(install) = found else { return Ok(false) };
     *turn = install.row();
     advance(txn, install, losers)?;
@@ -150,9 +206,8 @@ fn advance(txn: &mut Txn<'_>, mut install: Install, losers: &mut Losers) -> io::
     }
     let changes = next_piece(txn, &install)?;
     // The first change was applied with the lock.
-    for change in changes.iter().skip(usize::from(install.next == 0)) {
-        apply(txn, &mut key, &install, change, losers)?;
-    }
+    let rest = changes.get(usize::from(install.next == 0)..).unwrap_or_default();
+    apply_all(txn, &mut key, &install, rest, losers)?;
     txn.drop_row(id.piece(install.next));
     install.next += 1;
     if install.next < pieces {

@@ -3,6 +3,7 @@
 
 mod blocking;
 mod bulk_clean;
+mod bulk_install;
 mod cases;
 mod conflicts;
 mod costs;

@@ -67,10 +67,23 @@ impl Index<'_> {
     fn entry(self, stamp: Stamp) -> Tally {
         Tally { all: 1, visible: u64::from(!self.floor.hides(stamp)) }
     }
+
+    /// Whether no count changes when an entry gets another timestamp. An earlier one may be hidden
+    /// by the tombstone that a block has counted for.
+    fn counts_alike(self, old: Stamp, new: Stamp) -> bool {
+        self.entry(old) == self.entry(new) && old <= new
+    }
 }
 
 /// An entry's sort key and timestamp.
 pub(super) type Stamped<'p> = (&'p Bytes, Stamp);
+
+/// A sort key, and the timestamps of its entry before and after a change, where it has one.
+pub(super) struct Restamp<'p> {
+    pub(super) place: &'p Bytes,
+    pub(super) old: Option<Stamp>,
+    pub(super) new: Option<Stamp>,
+}
 
 /// A block's row key and counts.
 type Block = (Bytes, BlockCount);
@@ -163,8 +176,7 @@ impl Txn<'_> {
         to: Stamped<'_>,
     ) -> io::Result<()> {
         let (none, taken, given) = (Tally::default(), index.entry(from.1), index.entry(to.1));
-        // An earlier timestamp may be hidden by the tombstone that a block has counted for.
-        if from.0 == to.0 && taken == given && from.1 <= to.1 {
+        if from.0 == to.0 && index.counts_alike(from.1, to.1) {
             return Ok(());
         }
         let mut ends = [(from.0, none, taken), (to.0, given, none)];
@@ -184,6 +196,33 @@ impl Txn<'_> {
             } else if taken == given && resized(index, block.1, none, none) == block.1 {
                 break; // the blocks above this one stay as they are too
             } else {
+                self.resize(index, block, given, taken);
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates the block counts after changes at ascending sort keys that start no block.
+    pub(super) fn recount_blocks<'p>(
+        &mut self,
+        index: Index<'_>,
+        changes: impl Iterator<Item = Restamp<'p>>,
+    ) -> io::Result<()> {
+        let counts = |it: &Restamp<'_>| {
+            it.old.zip(it.new).is_none_or(|(old, new)| !index.counts_alike(old, new))
+        };
+        let changes: Vec<_> = changes.filter(counts).collect();
+        let add = |sum: Tally, stamp: Stamp| sum + index.entry(stamp);
+        for level in 1..=LEVELS {
+            let (all, mut rest) = (index.order.rows(level, &Span::ALL), &changes[..]);
+            while let Some(last) = rest.last()
+                && let Some(block) = self.block_before(&all, index.order.at(level, last.place))?
+            {
+                let first = &block.0[all.start.len()..];
+                let within;
+                (rest, within) = rest.split_at(rest.partition_point(|it| it.place[..] < *first));
+                let given = within.iter().filter_map(|it| it.new).fold(Tally::default(), add);
+                let taken = within.iter().filter_map(|it| it.old).fold(Tally::default(), add);
                 self.resize(index, block, given, taken);
             }
         }

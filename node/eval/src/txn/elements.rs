@@ -419,6 +419,17 @@ impl Txn<'_> {
         theirs: Element,
     ) -> io::Result<(Element, Element)> {
         let ours = self.element(key, ty, name)?;
+        self.join_onto(key, (ty, name), ours, theirs)
+    }
+
+    /// As [`Txn::join_element`], for a local state that has already been read.
+    pub(crate) fn join_onto(
+        &mut self,
+        key: &mut Key,
+        (ty, name): (Type, &Bytes),
+        ours: Element,
+        theirs: Element,
+    ) -> io::Result<(Element, Element)> {
         let mut joined = ours.clone().join(theirs);
         debug_assert!(
             joined.clone().join(ours.clone()) == joined,

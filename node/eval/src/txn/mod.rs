@@ -10,6 +10,7 @@
 //! * A passed expiry is never converted to a key tombstone: it hides older writes by itself.
 
 mod blocks;
+mod bulk;
 mod clear;
 pub(crate) mod earlier_expiry;
 pub(crate) mod elements;
@@ -90,6 +91,8 @@ pub struct Txn<'a> {
     wrote: bool,
     /// The hashes whose secondary index rows have yet to be updated.
     touched: Vec<(Slot, Bytes)>,
+    /// The changes of an order index that [`Txn::apply_in_bulk`] has yet to make.
+    deferred: Option<Vec<bulk::Deferred>>,
     /// How often [`Txn::load`] missed a key, and found one.
     pub(crate) lookups: Cell<[u64; 2]>,
     /// Whether [`Txn::load`] has found a partial key.
@@ -172,6 +175,7 @@ impl<'a> Txn<'a> {
             needs_tick: Cell::new(false),
             wrote: false,
             touched: Vec::new(),
+            deferred: None,
             lookups: Cell::default(),
             found_partial: Cell::new(false),
             obeys_locks: false,

@@ -7,6 +7,7 @@
 //! several timestamps: see `split_scores`.
 
 use super::blocks::depth;
+use super::bulk::Deferred;
 use super::stream::is_entry;
 use super::{Key, Txn, corrupt, split_scores};
 use bytes::Bytes;
@@ -54,8 +55,11 @@ pub(crate) fn order_of(key: &Key, ty: Type) -> OrderOf<'_> {
     OrderOf { slot: key.slot, key: &key.name, ty }
 }
 
-/// An element's index entry: its sort key, the timestamp of its value, and a member's score.
-pub(super) fn indexed(ty: Type, name: &[u8], element: &Element) -> Option<(Bytes, Stamp, f64)> {
+/// An element's sort key, the timestamp of its value, and a member's score.
+pub(super) type IndexEntry = (Bytes, Stamp, f64);
+
+/// The entry that an element has in the index.
+pub(super) fn indexed(ty: Type, name: &[u8], element: &Element) -> Option<IndexEntry> {
     if ty == Type::SortedSet && !element.sums.is_empty() {
         let score = score_of(&element.value(Floor::NONE)?)?;
         return Some((place_of(score, name), element.earliest_visible(Floor::NONE)?, score));
@@ -110,6 +114,24 @@ impl<'a> Txn<'a> {
         if old == new {
             return Ok(());
         }
+        let Some(deferred) = &mut self.deferred else { return self.move_entry(key, ty, old, new) };
+        Deferred::push(deferred, old, new);
+        Ok(())
+    }
+
+    /// Writes the row of an entry, and leaves the block counts alone.
+    pub(super) fn put_entry(&mut self, order: OrderOf<'_>, (place, stamp, score): &IndexEntry) {
+        self.put_row(order.at(0, place), encode(order.ty, *stamp, *score), Parts::NONE);
+    }
+
+    /// Inserts, replaces or removes an entry, and updates the block counts.
+    pub(super) fn move_entry(
+        &mut self,
+        key: &Key,
+        ty: Type,
+        old: Option<IndexEntry>,
+        new: Option<IndexEntry>,
+    ) -> io::Result<()> {
         let (index, is_ranked) = (self.index_to_write(key, ty), ty != Type::Stream);
         let [from, to] =
             [&old, &new].map(|it| it.as_ref().map(|(place, stamp, _)| (place, *stamp)));
@@ -122,8 +144,8 @@ impl<'a> Txn<'a> {
                 self.leave(index, from)?;
             }
         }
-        if let Some((place, stamp, score)) = &new {
-            self.put_row(index.order.at(0, place), encode(ty, *stamp, *score), Parts::NONE);
+        if let Some(entry @ (place, stamp, _)) = &new {
+            self.put_entry(index.order, entry);
             match shift {
                 _ if !is_ranked => {}
                 Some((from, to)) => self.shift(index, from, to)?,

@@ -57,6 +57,13 @@ impl Txn<'_> {
         Ok(self.origin_header(key)?.map(|header| header.unindexed))
     }
 
+    /// Lets the range cache learn whether the index is empty, as it is without shared groups. That
+    /// saves a lookup for each entry that is removed.
+    pub(super) fn probe_origin_index(&self, key: &Key) -> io::Result<()> {
+        let all = order_of(key, Type::Stream).rows(BY_ORIGIN, &Span::ALL);
+        self.view.scan_part(all.clone(), all, false).next().transpose().map(drop)
+    }
+
     /// Updates the index after an element of a synced stream has changed.
     pub(super) fn index_by_origin(
         &mut self,
