@@ -39,14 +39,26 @@ fn median(section: &Json, id: &str, column: &str) -> f64 {
 fn every_benchmark_section_has_its_controls_and_targets() {
     let _machine = alone();
     let (report, sections) = bench("all", "pair", &["--workloads", "hgetall,del"]);
-    let [peers, linked, lag, link_bytes, catch_up, stretched, waiting, idle, ingest, ycsb, types] =
-        &sections[..]
+    let [
+        peers,
+        linked,
+        lag,
+        link_bytes,
+        catch_up,
+        stretched,
+        waiting,
+        idle,
+        ingest,
+        ycsb,
+        types,
+        large,
+    ] = &sections[..]
     else {
         panic!("{sections:?}")
     };
     let all = sections.iter().flat_map(figures);
     let with_target: Vec<&Json> = all.filter(|figure| !figure["target"].is_null()).collect();
-    assert_eq!(with_target.len(), 24);
+    assert_eq!(with_target.len(), 32);
     // Only the lag may be missing, on a machine that is too slow for its load.
     for figure in with_target.iter().filter(|figure| figure["target"]["at_most"].is_null()) {
         assert!(figure["ratio"][0].as_f64().is_some_and(|ratio| ratio > 0.0), "{figure}");
@@ -72,6 +84,8 @@ fn every_benchmark_section_has_its_controls_and_targets() {
         assert!(median(ycsb, id, "ratio") > 0.0);
     }
     assert!(median(types, "del_synced_cpu", "measured") > 0.0 && report.contains("| hgetall | "));
+    assert!(median(large, "rename_synced", "ratio") > 0.0);
+    assert!(median(large, "xtrim_wait", "measured") > 0.0);
     assert!(report.contains("### catch-up, pair") && report.contains("| ratio >= 0.42 |"));
 }
 

@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | `peers` | SET and GET in one cluster | three Valkey nodes with `WAITAOF`; one Redis |
 //! | `types` | the common commands of every type on one node | Kvrocks; the same, unsynced |
+//! | `large_commands` | renames and trims of large collections | Kvrocks |
 //! | `ingest`, `ycsb` | a bulk load and YCSB's mixes on one `store` | Kvrocks |
 //! | `growth` | CPU and restart times of a large `store` | the same when it was small |
 //! | `idle` | CPU without clients | none |
@@ -26,6 +27,7 @@ mod growth;
 mod idle;
 mod ingest;
 mod lag;
+mod large_commands;
 mod link_bytes;
 mod linked;
 mod peers;
@@ -45,6 +47,7 @@ pub use growth::growth;
 pub use idle::idle;
 pub use ingest::ingest;
 pub use lag::lag;
+pub use large_commands::large_commands;
 pub use link_bytes::link_bytes;
 pub use linked::linked;
 pub use peers::peers;

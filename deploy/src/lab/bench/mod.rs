@@ -48,8 +48,8 @@ pub struct BenchArgs {
     /// Default: redis, standalone, flotilla, flotilla-one; for matrices: redis, flotilla-one.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = Kind::parse)]
     servers: Vec<Kind>,
-    /// Measure kvrocks too, with this executable. Without it, the sections `types`, `ingest` and
-    /// `ycsb` use the one that .ci/setup-kvrocks installs.
+    /// Measure kvrocks too, with this executable. Without it, the sections use the one
+    /// that .ci/setup-kvrocks installs.
     #[arg(long, value_name = "PATH")]
     kvrocks: Option<PathBuf>,
     /// The flotilla executable to measure, such as a packaged one. Default: this one.

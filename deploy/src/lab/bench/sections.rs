@@ -50,6 +50,8 @@ pub(super) enum Name {
     Idle,
     /// The common commands of every type on one node, beside Kvrocks, and synced beside unsynced.
     Types,
+    /// RENAME, ZREMRANGEBYSCORE, LTRIM and XTRIM of --keys elements on one node, beside Kvrocks.
+    LargeCommands,
     /// Fill, overwrite and read 3 GB on one node, beside Kvrocks.
     Ingest,
     /// YCSB's mixes A and B on data four times a node's memory, beside Kvrocks.
@@ -153,6 +155,10 @@ pub(super) async fn run(args: &BenchArgs, config: &Config, dir: &Path) -> Vec<Se
     if run.wants(Name::Types) {
         let failed = |error| Section::failed(&word(Name::Types), "", &error);
         done.push(Box::pin(run.types()).await.unwrap_or_else(failed));
+    }
+    if run.wants(Name::LargeCommands) {
+        let failed = |error| Section::failed(&word(Name::LargeCommands), "", &error);
+        done.push(Box::pin(run.large_commands()).await.unwrap_or_else(failed));
     }
     done
 }
@@ -395,15 +401,29 @@ impl<'a> Run<'a> {
         Section::measure(&method.config, [&word(name), "", &description], Box::pin(figures)).await
     }
 
+    async fn one_node(&self, is_synced: bool, groups: u32) -> anyhow::Result<OneNode<'_>> {
+        let program = &self.method.config.flotilla;
+        let datacenters = if is_synced { &DATACENTERS[..2] } else { &["alone"] };
+        let wish = single::wish(program, &self.args.overrides, groups, None);
+        let clusters = Box::pin(self.start_with(wish, datacenters, RTT)).await?;
+        OneNode::new(clusters, program, self.dir).await
+    }
+
+    async fn large_commands(&self) -> anyhow::Result<Section> {
+        let start = async |is_synced| self.one_node(is_synced, 1).await;
+        let description = format!(
+            "A cluster of one node with one group, and the same with a peer {RTT:?} away; \
+             collections of {} elements.",
+            self.args.keys
+        );
+        let (method, name) = (&self.method, word(Name::LargeCommands));
+        let figures = Box::pin(sections::large_commands(method, start));
+        Section::measure(&method.config, [&name, "", &description], figures).await
+    }
+
     async fn types(&self) -> anyhow::Result<Section> {
         let (args, method, groups) = (self.args, &self.method, self.args.node_groups);
-        let program = &method.config.flotilla;
-        let start = async |is_synced| {
-            let datacenters = if is_synced { &DATACENTERS[..2] } else { &["alone"] };
-            let wish = single::wish(program, &args.overrides, groups, None);
-            let clusters = Box::pin(self.start_with(wish, datacenters, RTT)).await?;
-            OneNode::new(clusters, program, self.dir).await
-        };
+        let start = async |is_synced| self.one_node(is_synced, groups).await;
         let usual = || types::cpu_target(args.program.as_deref());
         let cpu_target = args.cpu_target.unwrap_or_else(usual);
         let selection = Selection { workloads: &args.workloads, cpu_target };

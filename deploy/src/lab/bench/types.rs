@@ -1,4 +1,4 @@
-//! The clusters of the section `types`.
+//! The clusters of the sections `types` and `large-commands`.
 
 use super::cluster::Clusters;
 use flotilla_chaos::bench::Node;
