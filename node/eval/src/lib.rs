@@ -45,6 +45,7 @@ pub use commands::keys::dump::fuzz::target as fuzz_target;
 #[cfg(feature = "lab")]
 pub use commands::keys::dump::libraries::libraries_fuzz_target;
 pub use commands::keys::dump::libraries::{LIBRARIES_MAX, dump_libraries, read_libraries};
+pub use commands::keys::dump::parts::RdbParts;
 pub use commands::keys::dump::rdb::{
     RdbGroup, RdbItem, RdbPending, RdbReader, RdbSource, RdbStreamEnd, seal_payload,
 };

@@ -159,12 +159,28 @@ impl Solo {
 
     /// Sends a command once, with steps of a few elements from now on. `None` if it is postponed.
     pub fn attempt(&mut self, line: &str) -> Option<String> {
+        self.attempt_command(command(line)).as_ref().map(show)
+    }
+
+    /// Sends a command until it is answered, with a step after each attempt but the last.
+    pub fn insist(&mut self, args: Vec<Bytes>) -> Reply {
+        let command = Command::parse(args).expect("a command");
+        for _ in 0..1000 {
+            if let Some(reply) = self.attempt_command(command.clone()) {
+                return reply;
+            }
+            self.step();
+        }
+        panic!("a command stays postponed");
+    }
+
+    fn attempt_command(&mut self, command: Command) -> Option<Reply> {
         self.leader.large.limits = Some(StepLimits { inline_elements: 4, piece_elements: 3 });
         let (answer, mut outcomes) = oneshot::channel();
-        self.submit(Work::Exec { commands: vec![command(line)], answer });
+        self.submit(Work::Exec { commands: vec![command], answer });
         self.land();
         let outcome = outcomes.try_recv().unwrap().remove(0);
-        (!outcome.is_postponed()).then(|| show(&done(outcome)))
+        (!outcome.is_postponed()).then(|| done(outcome))
     }
 
     /// Takes one step of the large commands.

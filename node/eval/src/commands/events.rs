@@ -139,6 +139,7 @@ impl Report<'_, '_> {
             Events::Expiry => self.expiry(),
             Events::Rename => self.rename(),
             Events::Copy => self.replaced(1, "copy_to"),
+            Events::Restore if matches!(reply, Reply::Bulk(_)) => {} // it has only staged a part
             Events::Restore => self.restore(),
             Events::Sort => self.stored(last, Class::LIST, "sortstore"),
             Events::StringSet => self.set(),

@@ -454,6 +454,17 @@ impl Txn<'_> {
         Err(self.postpone())
     }
 
+    /// As [`Txn::staged`], for pieces that a client has staged. The plan has nothing to add, but
+    /// makes their commit a large command.
+    pub(crate) fn adopt_staged(&mut self, target: &Key, staged: Staged) -> io::Result<()> {
+        let nothing: Producer = Box::new(|_: &Txn<'_>, _: &[Key], _: &mut PieceBuilder| Ok(()));
+        let result = self.staged((target, staged.ty), &[], nothing);
+        if let Some(plan) = &mut self.plan {
+            plan.staged = staged;
+        }
+        result.map(drop)
+    }
+
     /// Stores the next piece of a write, unless it is empty.
     pub(crate) fn stage(&mut self, staged: &mut Staged, changes: &[Change]) {
         if changes.is_empty() {

@@ -1,6 +1,6 @@
 //! Restores a key of several pieces into a live group as one large write. Format level 4.
 
-use super::load::{self, Piece, Tally};
+use super::load::{self, Item, Piece, Tally};
 use crate::commands::lists;
 use crate::commands::streams::load as stream;
 use crate::large;
@@ -19,6 +19,23 @@ pub struct StagedKey {
     pub rest: Piece,
 }
 
+/// Stages the next items of a key as one piece. Fields that have expired are left out.
+pub(super) fn stage_items<'i>(
+    txn: &mut Txn<'_>,
+    staged: &mut Staged,
+    items: impl Iterator<Item = &'i Item>,
+) {
+    let live = items.filter(|item| !(1..=txn.context.now_ms).contains(&item.expires_ms));
+    let changes = Vec::from_iter((staged.count as i64..).zip(live).map(|(index, item)| {
+        let name = match staged.ty {
+            Type::List => lists::position_of_index(index, staged.id.began),
+            _ => item.name.clone(),
+        };
+        Change::write(name, item.value.clone(), item.expires_ms)
+    }));
+    txn.stage(staged, &changes);
+}
+
 impl StagedKey {
     /// Prepares for the first piece of a key.
     pub fn new(txn: &Txn<'_>, first: &Piece) -> StagedKey {
@@ -34,19 +51,9 @@ impl StagedKey {
 
     /// Stages the next piece, which [`load::refusal`] must accept.
     pub fn append(&mut self, txn: &mut Txn<'_>, piece: &Piece) {
-        let mut changes = Vec::new();
-        for (index, item) in (piece.offset as i64..).zip(&piece.items) {
-            let name = match piece.ty {
-                Type::List => lists::position_of_index(index, self.staged.id.began),
-                _ => item.name.clone(),
-            };
-            if piece.ty == Type::Stream && stream::is_adapted(&name) {
-                self.rest.items.push(item.clone());
-            } else if !(1..=txn.context.now_ms).contains(&item.expires_ms) {
-                changes.push(Change::write(name, item.value.clone(), item.expires_ms));
-            }
-        }
-        txn.stage(&mut self.staged, &changes);
+        let is_adapted = |item: &&Item| piece.ty == Type::Stream && stream::is_adapted(&item.name);
+        self.rest.items.extend(piece.items.iter().filter(is_adapted).cloned());
+        stage_items(txn, &mut self.staged, piece.items.iter().filter(|it| !is_adapted(it)));
         self.rest.offset += piece.items.len() as u64;
     }
 

@@ -12,6 +12,7 @@ pub(crate) mod flush;
 pub(crate) mod key_range;
 pub mod load;
 pub(crate) mod load_staged;
+mod load_upload;
 mod ordered_scan;
 pub(crate) mod page;
 pub(crate) mod range;

@@ -3,7 +3,7 @@
 use super::carried::{self, GAPS_MAX};
 use super::positions::shares_groups;
 use super::rows::{self, Consumer, CounterShare, Fields, Group, Owned, Pending, Progress, Value};
-use super::stream::Stream;
+use super::stream::{Entry, Stream};
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::stream::is_carried_progress;
@@ -79,6 +79,16 @@ pub(crate) fn write<'e>(
     }
     stream.put_share(txn, share)?;
     Ok(stream.key)
+}
+
+/// The name and the value of an entry's element.
+pub(crate) fn element_of((id, fields): &Entry) -> (Bytes, Bytes) {
+    (rows::entry_name(*id), fields.encode())
+}
+
+/// The number of entries in a visible stream.
+pub(crate) fn length(txn: &Txn<'_>, name: &Bytes) -> io::Result<u64> {
+    Stream { key: txn.load(name)? }.length(txn)
 }
 
 /// Whether [`write()`] adapts an element to this cluster, rather than storing it as it is.

@@ -1,5 +1,6 @@
 mod remote_writes;
 mod sorted_stores;
+mod uploads;
 
 use super::{ABANDONED_AFTER, SCRIPT_GRACE_MAX, SNAPSHOT_WAIT, SWEEP_INTERVAL};
 use crate::leader::Work;

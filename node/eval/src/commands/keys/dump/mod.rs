@@ -24,10 +24,12 @@ mod input;
 pub(crate) mod libraries;
 mod lzf;
 mod packed;
+pub(crate) mod parts;
 pub(crate) mod rdb;
 mod stream;
 
 use super::contents::{self, Contents};
+use super::load_upload::{self, Upload};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::Budget;
 use crate::limits::{VALUE_BYTES_MAX, WRITE_BYTES_MAX};
@@ -35,6 +37,7 @@ use crate::txn::Txn;
 use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::stamp::Hlc;
 
 /// The largest payload that DUMP produces: RESTORE must take it as one argument.
 pub const PAYLOAD_BYTES_MAX: usize = VALUE_BYTES_MAX;
@@ -69,18 +72,21 @@ fn without_footer(payload: &Bytes) -> Option<(Bytes, u16)> {
     right.then(|| (payload.slice(..body.len()), u16::from_le_bytes(*version)))
 }
 
+fn payload_of(contents: &Contents) -> Bytes {
+    let version = match contents {
+        Contents::ExpiringHash(_) => expiring::VERSION_WRITTEN,
+        Contents::Stream(_) => VERSION_OF_STREAMS,
+        _ => VERSION_WRITTEN,
+    };
+    with_footer(encode::body(contents), version)
+}
+
 pub(crate) fn dump(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let key = txn.load(&args[1])?;
     if key.ty.is_none() {
         return Ok(Reply::Null);
     }
-    let contents = contents::read(txn, &key, &key.name, "dump")?;
-    let version = match contents {
-        contents::Contents::ExpiringHash(_) => expiring::VERSION_WRITTEN,
-        contents::Contents::Stream(_) => VERSION_OF_STREAMS,
-        _ => VERSION_WRITTEN,
-    };
-    let payload = with_footer(encode::body(&contents), version);
+    let payload = payload_of(&contents::read(txn, &key, &key.name, "dump")?);
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(Stop::error(format!(
             "ERR 'dump' of this key would take more than {PAYLOAD_BYTES_MAX} bytes: copy it in parts"
@@ -94,6 +100,11 @@ struct Options {
     replace: bool,
     /// Whether the time is Unix time.
     absolute: bool,
+    /// The token of STAGE or COMMIT: see `load_upload`.
+    token: Option<Bytes>,
+    commits: bool,
+    /// The timestamp and the count of UNCHANGED.
+    unchanged: Option<(Hlc, u64)>,
 }
 
 /// IDLETIME and FREQ are validated and then ignored, since nothing is evicted.
@@ -116,6 +127,15 @@ fn options(args: &[Bytes]) -> Result<Options, Stop> {
                 return error("ERR Invalid FREQ value, must be >= 0 and <= 255");
             }
             frequency = true;
+        } else if (is(option, "STAGE") || is(option, "COMMIT")) && found.token.is_none() {
+            found.token = Some(rest.next().ok_or_else(Stop::syntax)?.clone());
+            found.commits = is(option, "COMMIT");
+        } else if is(option, "UNCHANGED") && found.commits {
+            let mut number = || {
+                let word = rest.next().and_then(|word| std::str::from_utf8(word).ok());
+                word.and_then(|word| word.parse::<u64>().ok()).ok_or_else(Stop::syntax)
+            };
+            found.unchanged = Some((Hlc(number()?), number()?));
         } else {
             return Err(Stop::syntax());
         }
@@ -126,7 +146,21 @@ fn options(args: &[Bytes]) -> Result<Options, Stop> {
 pub(crate) fn restore(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let error = |line: &str| Stop::error(line.to_owned());
     let options = options(&args[4..])?;
+    if (options.token.is_some() && !load_upload::is_possible(txn))
+        || (options.unchanged.is_some() && !txn.is_synced())
+    {
+        // As earlier releases answer, so that a tool needs only one test.
+        return Err(Stop::syntax());
+    }
     let target = txn.load(&args[1])?;
+    if let Some(seen) = options.unchanged
+        && !load_upload::is_unchanged(txn, &target, seen)?
+    {
+        return Ok(Reply::Null);
+    }
+    if options.token.is_some() {
+        txn.found_partial.set(false); // it replaces such a key, as DEL may
+    }
     if target.ty.is_some() && !options.replace {
         return Err(error("BUSYKEY Target key name already exists."));
     }
@@ -142,14 +176,21 @@ pub(crate) fn restore(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let now = txn.context.now_ms;
     let base = if options.absolute { 0 } else { now };
     let end = (ttl > 0).then(|| ttl.checked_add(base).filter(|end| i64::try_from(*end).is_ok()));
+    let end = end.map(|end| end.ok_or_else(|| Stop::invalid_expire("restore"))).transpose()?;
+    if let Some(token) = &options.token {
+        let upload = Upload::of(txn, &target, token, contents)?;
+        return match options.commits {
+            true => upload.commit(txn, target, end),
+            false => Ok(upload.stage(txn, &target)),
+        };
+    }
     match end {
-        Some(None) => return Err(Stop::invalid_expire("restore")),
-        Some(Some(end)) if end <= now => {
+        Some(end) if end <= now => {
             if target.ty.is_some() {
                 txn.delete(target);
             }
         }
-        end => contents::write_over(txn, target, contents, end.flatten())?,
+        end => contents::write_over(txn, target, contents, end)?,
     }
     Ok(Reply::Ok)
 }
