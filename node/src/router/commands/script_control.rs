@@ -10,6 +10,10 @@ use flotilla_script::CallKind;
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::policy::FormatLevel;
 use futures::StreamExt;
+use std::time::Duration;
+
+/// How long a node may take to answer. One that runs a long script may be short of CPU.
+const CONTROL_DEADLINE: Duration = Duration::from_secs(3);
 
 impl Places {
     /// Answers another node's request about scripts.
@@ -49,10 +53,7 @@ impl Router {
     /// SCRIPT KILL or FUNCTION KILL, in one namespace or in all.
     pub(super) async fn kill_calls(&self, kind: CallKind, namespace: Option<NamespaceId>) -> Reply {
         let replies = self.ask_every_node(CacheRequest::Kill(kind, namespace)).await;
-        match replies.iter().any(|reply| matches!(reply, Reply::Int(1..))) {
-            true => Reply::Ok,
-            false => Reply::error("NOTBUSY No scripts in execution right now."),
-        }
+        kill_reply(&replies, self.places.map().map_or(1, |map| map.nodes.len()))
     }
 
     /// Sets `lua-time-limit` on every node. The error is the reply.
@@ -73,11 +74,43 @@ impl Router {
     async fn ask_every_node(&self, request: CacheRequest) -> Vec<Reply> {
         let mut replies = vec![self.places.script_reply(&request)];
         if self.places.map().is_some_and(|map| map.level >= FormatLevel::FOUR) {
-            let mut answers = self.ask_other_nodes(&request);
+            let mut answers = self.ask_other_nodes(&request, CONTROL_DEADLINE);
             while let Some(answer) = answers.next().await {
                 replies.extend(answer);
             }
         }
         replies
+    }
+}
+
+/// The reply to a kill, given those of the `nodes` that have answered. A node that has not may
+/// still run a script, or have killed it.
+fn kill_reply(replies: &[Reply], nodes: usize) -> Reply {
+    let idle = replies.iter().filter(|reply| matches!(reply, Reply::Int(0))).count();
+    if replies.iter().any(|reply| matches!(reply, Reply::Int(1..))) {
+        Reply::Ok
+    } else if idle >= nodes {
+        Reply::error("NOTBUSY No scripts in execution right now.")
+    } else {
+        Reply::error(format!(
+            "UNKNOWN outcome: only {idle} of {nodes} nodes answered, and they run no script: \
+             repeat the command, or below format level 4 send it to each node"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kill_finds_no_script_only_if_every_node_says_so() {
+        let reply = |killed: &[i64]| {
+            let replies: Vec<Reply> = killed.iter().copied().map(Reply::Int).collect();
+            flotilla_group::testing::show(&kill_reply(&replies, 3))
+        };
+        assert!(reply(&[0, 0, 0]).starts_with("-NOTBUSY"));
+        assert!(reply(&[0, 0]).starts_with("-UNKNOWN outcome: only 2 of 3 nodes"));
+        assert_eq!(reply(&[0, 1]), "+OK");
     }
 }

@@ -140,7 +140,7 @@ impl Router {
                 Err(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))
             }
             ("flush", _) => {
-                self.ask_other_nodes(&CacheRequest::Flush).count().await;
+                self.ask_other_nodes(&CacheRequest::Flush, CACHE_DEADLINE).count().await;
                 self.places.scripts.flush();
                 Ok(Reply::Ok)
             }
@@ -164,7 +164,7 @@ impl Router {
 
     /// Copies a body from the first other node that has it.
     async fn fetch(&self, digest: Digest) -> Result<Bytes, Reply> {
-        let mut answers = self.ask_other_nodes(&CacheRequest::Fetch(digest));
+        let mut answers = self.ask_other_nodes(&CacheRequest::Fetch(digest), CACHE_DEADLINE);
         while let Some(answer) = answers.next().await {
             if let Some(Reply::Bulk(body)) = answer {
                 self.places.scripts.insert(digest, &body);
@@ -184,7 +184,7 @@ impl Router {
         }
         for some in missing.chunks(DIGESTS_MAX) {
             let request = CacheRequest::Exists(some.iter().map(|(_, digest)| *digest).collect());
-            let mut answers = self.ask_other_nodes(&request);
+            let mut answers = self.ask_other_nodes(&request, CACHE_DEADLINE);
             while some.iter().any(|(index, _)| found[*index] == Reply::Int(0))
                 && let Some(answer) = answers.next().await
             {
@@ -203,6 +203,7 @@ impl Router {
     pub(super) fn ask_other_nodes(
         &self,
         request: &CacheRequest,
+        deadline: Duration,
     ) -> impl Stream<Item = Option<Reply>> + Unpin + use<> {
         let (map, payload) = (self.places.map(), request.encode());
         let others = map.iter().flat_map(|map| &map.nodes).filter(|it| it.name != self.places.node);
@@ -210,7 +211,7 @@ impl Router {
         let calls = clients.map(|client| {
             let payload = payload.clone();
             async move {
-                let answer = client.call(Class::Forward, kinds::SCRIPTS, payload, CACHE_DEADLINE);
+                let answer = client.call(Class::Forward, kinds::SCRIPTS, payload, deadline);
                 Reply::from_wire(&mut Decoder::shared(&answer.await.ok()?)).ok()
             }
         });
