@@ -14,9 +14,10 @@ fn a_leaderboard_is_rolled_up_and_trimmed_while_another_region_updates_it() {
     fill(east, ("ZADD board", "# m#"), MEMBERS, 1000);
     west.becomes(&["ZCARD", "board"], &MEMBERS.to_string());
     let (top, mut increments) = (format!("m{}", MEMBERS - 1), 0);
-    for (line, reply) in
-        [("ZUNIONSTORE week 1 board", MEMBERS), ("ZREMRANGEBYRANK board 0 -1001", MEMBERS - 1000)]
-    {
+    for (line, reply) in [
+        ("ZUNIONSTORE {board}week 1 board", MEMBERS),
+        ("ZREMRANGEBYRANK board 0 -1001", MEMBERS - 1000),
+    ] {
         std::thread::scope(|scope| {
             let large = scope.spawn(|| call(east, line));
             while !large.is_finished() {
