@@ -19,6 +19,8 @@ pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 /// How often a [`SilenceCheck`] runs while a reply is awaited.
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How often the same part of a large key is sent again after `-TRYAGAIN`.
+pub(crate) const RESENDS_MAX: usize = 8;
 /// One attempt to copy a large key may take longer than the whole timeout.
 const ATTEMPTS_MIN: usize = 5;
 /// The attempts of an impatient client. The first may only find that an idle connection was closed.
@@ -59,17 +61,18 @@ pub(crate) struct Connection {
     pub(crate) peer: String,
     selected: String,
     silence_check: Option<SilenceCheck>,
+    reply_timeout: Duration,
 }
 
-/// Waits for input up to [`REPLY_TIMEOUT`], unless the check fails first.
-struct CheckedInput<'a>(&'a mut BufReader<Box<dyn Stream>>, &'a SilenceCheck);
+/// Waits for input up to a timeout, unless the check fails first.
+struct CheckedInput<'a>(&'a mut BufReader<Box<dyn Stream>>, &'a SilenceCheck, Duration);
 
 impl BufRead for CheckedInput<'_> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         let mut waited = Duration::ZERO;
         while let Err(error) = self.0.fill_buf() {
             waited += SILENCE_CHECK_INTERVAL;
-            if error.kind() != io::ErrorKind::WouldBlock || waited >= REPLY_TIMEOUT {
+            if error.kind() != io::ErrorKind::WouldBlock || waited >= self.2 {
                 return Err(error);
             }
             (self.1)().map_err(io::Error::other)?;
@@ -150,8 +153,14 @@ impl Connection {
             of_check.unwrap_or_else(|| broken(&peer, &error))
         })?;
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
-        let mut connection =
-            Connection { stream, socket, peer, selected: "0".to_owned(), silence_check };
+        let mut connection = Connection {
+            stream,
+            socket,
+            peer,
+            selected: "0".to_owned(),
+            silence_check,
+            reply_timeout: REPLY_TIMEOUT,
+        };
         let Some(password) = &endpoint.password else { return Ok(connection) };
         connection.send(&Pipeline::login(endpoint.user.as_deref(), password))?;
         match connection.reply()? {
@@ -171,7 +180,7 @@ impl Connection {
         work: impl FnOnce(&mut &mut dyn BufRead) -> io::Result<T>,
     ) -> Result<T> {
         let mut input: &mut dyn BufRead = match &self.silence_check {
-            Some(check) => &mut CheckedInput(&mut self.stream, check),
+            Some(check) => &mut CheckedInput(&mut self.stream, check, self.reply_timeout),
             None => &mut self.stream,
         };
         work(&mut input).map_err(|error| broken(&self.peer, &error))
@@ -181,6 +190,22 @@ impl Connection {
     pub(crate) fn set_read_timeout(&mut self, timeout: Duration) -> Result<()> {
         self.silence_check = None;
         self.socket.set_read_timeout(Some(timeout)).map_err(|error| broken(&self.peer, &error))
+    }
+
+    /// Does `work` with this much more time for each reply.
+    pub(crate) fn with_extra_time<T>(
+        &mut self,
+        extra: Duration,
+        work: impl FnOnce(&mut Connection) -> Result<T>,
+    ) -> Result<T> {
+        self.set_reply_timeout(REPLY_TIMEOUT + extra)?;
+        let done = work(self)?;
+        self.set_reply_timeout(REPLY_TIMEOUT).map(|()| done)
+    }
+
+    fn set_reply_timeout(&mut self, timeout: Duration) -> Result<()> {
+        self.reply_timeout = timeout;
+        if self.silence_check.is_some() { Ok(()) } else { self.set_read_timeout(timeout) }
     }
 
     pub(crate) fn send(&mut self, pipeline: &Pipeline) -> Result<()> {

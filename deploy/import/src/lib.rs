@@ -49,6 +49,7 @@ mod shards;
 mod skip;
 mod snapshot;
 mod spot_check;
+mod staged;
 mod state;
 mod touched;
 mod value;

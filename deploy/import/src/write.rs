@@ -1,8 +1,9 @@
 //! Writes copies of keys to the target. Each copy replaces its key, so it may be repeated after any
 //! failure, also one whose outcome is unknown.
 
-use crate::client::{Client, Connection, RETRY_PAUSE};
+use crate::client::{Client, Connection, RESENDS_MAX, RETRY_PAUSE};
 use crate::error::{Error, Result, shown};
+use crate::staged::write_staged;
 use crate::value::{Record, STRING_FORM};
 use bytes::Bytes;
 use flotilla_base::integer::format_integer;
@@ -19,8 +20,6 @@ const PART_BYTES: usize = 256 << 10;
 /// A key up to this weight is written by one RESTORE. Its rows may take four times as much, and one
 /// command writes at most 20 MiB.
 const ATOMIC_WEIGHT_MAX: u64 = 4 << 20;
-/// How often the end of one pipeline is sent again after `-TRYAGAIN`.
-const RESENDS_MAX: usize = 8;
 
 /// Sends a pipeline, and returns its first error. `keys` has the key of each command, or the one
 /// key of all.
@@ -75,7 +74,7 @@ fn push_restore(pipeline: &mut Pipeline, record: &Record) -> Result<()> {
     Ok(())
 }
 
-/// Replaces a key with one command if it fits, so that readers see its old value or its new one.
+/// Replaces a key with one command if it fits.
 fn write_large(target: &mut Client, namespace: &str, record: &Record) -> Result<()> {
     let (key, mut pipeline) = (&record.key, Pipeline::default());
     if record.value.form == STRING_FORM {
@@ -104,6 +103,15 @@ fn write_large(target: &mut Client, namespace: &str, record: &Record) -> Result<
             return Ok(());
         }
     }
+    write_collection(target, namespace, record)
+}
+
+/// Replaces a collection of any size, as one large write if the target can take it so.
+fn write_collection(target: &mut Client, namespace: &str, record: &Record) -> Result<()> {
+    if target.retry(namespace, |connection| write_staged(connection, record))? {
+        return Ok(());
+    }
+    let name = format!("key \"{}\"", shown(&record.key));
     let mut written = target.retry(namespace, |connection| write_in_parts(connection, record));
     if let Err(Error::Unavailable(why) | Error::Moved(why) | Error::Failed(why)) = &mut written {
         *why = format!("{why}; {name} may be half written until the import is resumed");
@@ -227,8 +235,9 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    /// Copies a list in several parts to a server that answers its second RPUSH with `error`, and
-    /// so all later ones of that pipeline if `to_the_end`. Returns how often the copy started.
+    /// Copies a list to a server that is too old to stage it. That answers the second RPUSH with
+    /// `error`, and so all later ones of that pipeline if `to_the_end`. Returns how often the copy
+    /// started.
     fn starts_of_copy(error: &'static str, to_the_end: bool) -> usize {
         const PARTS: usize = 5;
         let elements: Vec<Bytes> = (0..PARTS * PART_WORDS).map(|n| n.to_string().into()).collect();
@@ -248,7 +257,9 @@ mod tests {
                 while let Ok(command) = read_reply(&mut socket, REPLY_LIMITS) {
                     let args: Vec<Bytes> = items(&command).iter().map(text).collect();
                     let mut reply = "+OK";
-                    if args[0] == "DEL" {
+                    if args[0] == "RESTORE" {
+                        reply = "-ERR syntax error";
+                    } else if args[0] == "DEL" {
                         starts += 1;
                         list.clear();
                     } else if args[0] == "RPUSH" {
@@ -270,7 +281,7 @@ mod tests {
         });
         let endpoints = vec![Endpoint::parse(&url, &Access::default()).unwrap()];
         let mut target = Client::new("target", endpoints, Duration::from_secs(60), "test");
-        target.retry("0", |connection| write_in_parts(connection, &record)).unwrap();
+        write_collection(&mut target, "0", &record).unwrap();
         drop(target);
         let (list, starts) = server.join().unwrap();
         assert!(list == elements, "the list differs after {error}");

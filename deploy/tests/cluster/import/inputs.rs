@@ -133,7 +133,7 @@ fn collections_too_large_for_dump_are_read_from_a_named_namespace() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn a_key_is_replaced_at_once_if_it_fits_and_is_otherwise_named_when_half_written() {
+fn a_key_that_fits_one_command_is_replaced_at_once() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
@@ -143,18 +143,32 @@ fn a_key_is_replaced_at_once_if_it_fits_and_is_otherwise_named_when_half_written
     target.run("ACL SETUSER default -del -rpush");
     report(dir, &args, 0);
     assert_equal(&source, &target, &[0], false);
+}
 
-    let filler = "x".repeat(1 << 10);
-    let adds = ["RPUSH big:list", "SADD big:set", "ZADD big:zset 1", "XADD big:stream * f"];
-    for add in adds {
-        pipe(&source.address, (0..4200).map(|n| format!("{add} {n}{filler}")));
+#[test]
+fn a_large_key_is_one_large_write_or_else_is_named_when_half_written() {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (source, target) = (Server::redis("redis-server", dir, &[]), Server::node(dir, &[]));
+    let args = ["--from", &source.url, "--to", &target.url, "--merge"];
+    let filler = "x".repeat(16 << 10);
+    pipe(&source.address, (0..270).map(|n| format!("RPUSH list {n}{filler}")));
+    target.client(0).becomes(&["SET", "list", "old"], "OK");
+    target.run("ACL SETUSER default -restore -rpush");
+    refused(dir, &args, 1, "\"list\" may be half written");
+
+    for add in ["XADD stream * f", "HSET hash #", "ZADD scores #"] {
+        let line = |n: usize| format!("{} {n}{filler}", add.replace('#', &n.to_string()));
+        pipe(&source.address, (0..270).map(line));
     }
-    pipe(&source.address, (0..4200).map(|n| format!("HSET big:hash {n} {filler}")));
-    target.run("ACL SETUSER default +del");
-    refused(dir, &[&args[..], &["--restart"]].concat(), 1, "\"big:list\" may be half written");
-    target.run("ACL SETUSER default +@all");
-    report(dir, &args, 0);
-    assert_equal(&source, &target, &[0], false);
+    source.run("XGROUP CREATE stream g 0");
+    source.run("XREADGROUP GROUP g c COUNT 2 STREAMS stream >");
+    source.run(&format!("PEXPIREAT hash {FAR}"));
+    target.run("SET list old");
+    target.run("ACL SETUSER default +restore -del -xadd -hset -zadd -pexpireat");
+    report(dir, &[&args[..], &["--restart"]].concat(), 0);
+    assert_same((&mut source.client(0), &mut target.client(0)), "*", false);
 }
 
 #[test]
