@@ -35,7 +35,7 @@ impl Fill {
         let lines = match self {
             Fill::SortedSet => {
                 let pairs = each.map(|it| format!(" {} m{it}", it * (SHUFFLE % total) % total));
-                vec![format!("ZADD board{}", pairs.collect::<String>())]
+                vec![format!("ZADD {{board}}new{}", pairs.collect::<String>())]
             }
             Fill::List => {
                 let values = each.map(|it| format!(" value{it}"));
@@ -59,14 +59,14 @@ struct Workload {
 const WORKLOADS: [Workload; 4] = [
     Workload {
         fill: Some(Fill::SortedSet),
-        line: "RENAME board live",
-        count: "ZCARD live",
+        line: "RENAME {board}new {board}live",
+        count: "ZCARD {board}live",
         removes: false,
     },
     Workload {
         fill: None,
-        line: "ZREMRANGEBYSCORE live 10 +inf",
-        count: "ZCARD live",
+        line: "ZREMRANGEBYSCORE {board}live 10 +inf",
+        count: "ZCARD {board}live",
         removes: true,
     },
     Workload {
