@@ -54,10 +54,20 @@ impl<'a> Source<'a> {
         hidden: Option<HiddenRows>,
     ) -> RowIter<'a> {
         let with_floor = |hidden: HiddenRows| hidden.floor_in(self.rows).map(|at| (hidden, at));
-        let hidden = match hidden.map(with_floor).transpose() {
-            Ok(hidden) => hidden,
-            Err(error) => return Box::new(std::iter::once(Err(error))),
-        };
+        match hidden.map(with_floor).transpose() {
+            Ok(hidden) => self.scan_under(all, part, reverse, hidden),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
+    }
+
+    /// As [`Source::scan`], given the key tombstone in `rows`.
+    pub(crate) fn scan_under(
+        self,
+        all: Range<Bytes>,
+        part: Range<Bytes>,
+        reverse: bool,
+        hidden: Option<(HiddenRows, Floor)>,
+    ) -> RowIter<'a> {
         let (all, left) = (self.tablet.range(&all), self.tablet.range(&part));
         let perf = PerfContext::default();
         Box::new(GapScan {

@@ -58,6 +58,10 @@ impl LastWrites {
     pub(super) fn record(&self, changes: &[Change], number: u64) {
         let mut last: Option<&[u8]> = None;
         for (key, _) in changes {
+            // A rewind lowers key tombstones, so a result may lack the rows of an outdated gap.
+            if key.get(TabletId::BYTES) == Some(&keys::HOME_LOCAL) {
+                self.record_ranges(number);
+            }
             if !last.is_some_and(|last| key.starts_with(last))
                 && let Some(prefix) = key.get(TabletId::BYTES..).and_then(prefix_of)
             {
@@ -115,19 +119,16 @@ impl RowCache {
 
     /// The cached result of a scan, if it holds for a read with the watermark `note`.
     pub(crate) fn get_scan(&self, scan: &ScanKey, note: u64) -> Option<Bytes> {
-        if !self.last_writes.are_below(scan.bucket, note) {
-            return None;
-        }
         let row = self.rows.get(&scan.hash)?;
-        self.last_writes
-            .are_below(scan.bucket, row.cached_at)
-            .then(|| row.value_for(&scan.key))??
+        // Checked after the lookup: a later read may have cached the result of a later write.
+        let is_current = self.last_writes.are_below(scan.bucket, note.min(row.cached_at));
+        is_current.then(|| row.value_for(&scan.key))??
     }
 
     /// Caches the result of a scan by a read with the watermark `note`, unless it is outdated.
-    pub(crate) fn fill_scan(&self, scan: &ScanKey, note: u64, result: impl FnOnce() -> Bytes) {
+    pub(crate) fn fill_scan(&self, scan: &ScanKey, note: u64, result: &Bytes) {
         if self.last_writes.are_below(scan.bucket, note) {
-            self.rows.insert(scan.hash, Row::new(&scan.key, Some(&result()), note));
+            self.rows.insert(scan.hash, Row::new(&scan.key, Some(result), note));
         }
     }
 }

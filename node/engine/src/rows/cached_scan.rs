@@ -125,7 +125,7 @@ impl<'a, F: Fn(Range<Bytes>) -> RowIter<'a>> Iterator for CachedScan<'a, F> {
 impl<F> Drop for CachedScan<'_, F> {
     fn drop(&mut self) {
         if let Some(result) = self.result.take() {
-            self.cache.fill_scan(&self.key, self.note, || result.into());
+            self.cache.fill_scan(&self.key, self.note, &Bytes::from(result));
         }
     }
 }

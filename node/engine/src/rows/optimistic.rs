@@ -137,7 +137,8 @@ impl Rows for OptimisticRows {
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
         let (cache, source) = (self.live.engine.row_cache(), self.live.source(self, self.note));
-        let open = move |part| source.scan(all.clone(), part, reverse, hidden.clone());
+        let hidden = hidden.zip(hiding);
+        let open = move |part| source.scan_under(all.clone(), part, reverse, hidden.clone());
         match cache.scan_key(self.live.tablet, &part, reverse, hiding) {
             Some(key) => Box::new(CachedScan::new((cache, key, self.note), part, reverse, open)),
             None => open(part),
