@@ -30,6 +30,8 @@ pub struct TabletRows {
     due_caching: Caching,
     /// For point reads, and scans that resume inside a collection.
     key_caching: Caching,
+    /// An element that is found absent is about to be written, so its absence is not cached.
+    is_for_writes: bool,
 }
 
 impl TabletRows {
@@ -40,7 +42,13 @@ impl TabletRows {
             tablet,
             due_caching: Caching::Fill,
             key_caching: Caching::Fill,
+            is_for_writes: false,
         }
+    }
+
+    /// The rows of a tablet, for its leader.
+    pub fn for_writes(engine: &Arc<Engine>, tablet: TabletId) -> TabletRows {
+        TabletRows { is_for_writes: true, ..TabletRows::new(engine, tablet) }
     }
 
     /// The same rows for expiry and garbage collection, which read data that they then delete.
@@ -54,6 +62,7 @@ impl TabletRows {
             tablet: self.tablet,
             due_caching,
             key_caching: Caching::Bypass,
+            is_for_writes: self.is_for_writes,
         }
     }
 
@@ -79,7 +88,8 @@ impl TabletRows {
 
 impl Rows for TabletRows {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        Ok(self.engine.get_with(&self.tablet.key(key), self.key_caching)?)
+        let keeps_absence = !self.is_for_writes || key.first() != Some(&ELEMENT);
+        Ok(self.engine.get_with(&self.tablet.key(key), self.key_caching, keeps_absence)?)
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
@@ -222,6 +232,15 @@ mod tests {
         let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
         let tablet = engine.new_tablet().unwrap();
         (dir, engine, tablet)
+    }
+
+    #[test]
+    fn only_readers_cache_the_absence_of_an_element() {
+        let (_dir, engine, tablet) = open();
+        assert_eq!(TabletRows::for_writes(&engine, tablet).get(&row(1)).unwrap(), None);
+        assert_eq!(engine.row_cache().get(&tablet.key(&row(1))), None);
+        assert_eq!(TabletRows::new(&engine, tablet).get(&row(1)).unwrap(), None);
+        assert_eq!(engine.row_cache().get(&tablet.key(&row(1))), Some(None));
     }
 
     #[test]

@@ -53,8 +53,8 @@ use rocksdb::{
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 const DATA: &str = "data";
@@ -354,14 +354,16 @@ impl Engine {
 
     /// One row by its full key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.get_with(key, Caching::Fill)
+        self.get_with(key, Caching::Fill, true)
     }
 
-    /// Like [`Engine::get`], with a choice of whether to fill the block cache.
+    /// Like [`Engine::get`], with a choice of whether to fill the block cache, and of whether the
+    /// row cache keeps the absence of the row.
     pub(crate) fn get_with(
         &self,
         key: &[u8],
         caching: Caching,
+        keeps_absence: bool,
     ) -> Result<Option<Bytes>, EngineError> {
         if let Some(row) = self.rows.get(key) {
             return Ok(row);
@@ -371,12 +373,14 @@ impl Engine {
             Some(row) => row,
             None => {
                 let started = Instant::now();
-                let row = self.db.get_pinned_cf_opt(self.data(), key, &caching.read_options());
+                let row = self.db.get_pinned_cf_opt(self.data(), key, caching.point_options());
                 self.prefetcher.note_read(started.elapsed());
                 row.inspect_err(|error| self.note_error(error))?.map(|v| Bytes::copy_from_slice(&v))
             }
         };
-        self.rows.fill(key, row.as_ref(), note);
+        if keeps_absence || row.is_some() {
+            self.rows.fill(key, row.as_ref(), note);
+        }
         Ok(row)
     }
 
@@ -446,6 +450,13 @@ pub(crate) enum Caching {
 }
 
 impl Caching {
+    /// The options of point reads, which are shared to spare each read an allocation.
+    fn point_options(self) -> &'static ReadOptions {
+        static FILL: LazyLock<ReadOptions> = LazyLock::new(|| Caching::Fill.read_options());
+        static BYPASS: LazyLock<ReadOptions> = LazyLock::new(|| Caching::Bypass.read_options());
+        if self == Caching::Fill { &FILL } else { &BYPASS }
+    }
+
     pub(crate) fn read_options(self) -> ReadOptions {
         let mut options = ReadOptions::default();
         if self == Caching::Bypass {

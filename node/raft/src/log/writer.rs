@@ -269,29 +269,36 @@ pub(super) fn run(engine: &Engine, shared: &Shared) {
     if !set_nice(NICE) {
         tracing::debug!("the log writer runs at normal priority: raising it was not permitted");
     }
+    // The engine empties it with each write. Its buffer is reused, up to the engine's limit of 8 MiB.
+    let mut batch = LogBatch::default();
     while let Some(mut jobs) = shared.take() {
         // The engine panics when a sync fails. The jobs outlive the failure, so that no caller
         // takes a dropped callback for a finished write.
-        let written = catch_unwind(AssertUnwindSafe(|| write(engine, shared, &mut jobs)));
+        let written =
+            catch_unwind(AssertUnwindSafe(|| write(engine, shared, &mut batch, &mut jobs)));
         if let Err(reason) = written.unwrap_or_else(|_| Err("the log writer panicked".to_owned())) {
             return shared.fail(&reason);
         }
     }
 }
 
-fn write(engine: &Engine, shared: &Shared, jobs: &mut Vec<Job>) -> Result<(), String> {
-    let mut batch = LogBatch::with_capacity(jobs.len() * 2);
+fn write(
+    engine: &Engine,
+    shared: &Shared,
+    batch: &mut LogBatch,
+    jobs: &mut Vec<Job>,
+) -> Result<(), String> {
     let mut must_sync = false;
     let mut entries = 0;
     let mut written: Vec<Option<(u64, u64)>> = Vec::with_capacity(jobs.len());
     for job in jobs.iter_mut() {
         must_sync |= !matches!(job.work, Work::Truncate { .. } | Work::Purge(_));
-        written.push(add(&mut batch, job, &mut entries)?);
+        written.push(add(batch, job, &mut entries)?);
     }
     let start = Instant::now();
     // Also a batch that nothing waits for is synced, which is free with direct I/O. Only the last
     // batch can then be torn, so a broken batch before a valid one is known to be damage.
-    let bytes = engine.write(&mut batch, true);
+    let bytes = engine.write(batch, true);
     let bytes = bytes.map_err(|error| format!("writing the log failed: {error}"))?;
     if must_sync {
         shared.syncs.fetch_add(1, Ordering::Relaxed);
