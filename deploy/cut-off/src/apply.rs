@@ -3,7 +3,8 @@
 //! Only rows show whether a key has changed, so keys are read through the RPC port, and written as
 //! a Redis client. A small new key is created by one pipelined command that checks its absence.
 //! Every other key is watched, read again, and written by a transaction. A merge that overwrites
-//! nothing ends its watch first, since a busy key would abort it every time.
+//! nothing ends its watch first, since a busy key would abort it every time. A new value that is too
+//! large for a transaction is `staged` instead.
 
 use super::edits::{Command, word};
 use super::journal::{Entry, Journal, Kind, State, Write};
@@ -12,19 +13,23 @@ use super::merge::Merge;
 use super::nodes::Nodes;
 use super::plan::{Decision, Reason, SavedKey};
 use super::report::Report;
+use super::staged::Staging;
 use anyhow::{Context, bail};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::text::printable;
 use flotilla_client::blocking::{Connection, Login};
 use flotilla_client::resp::{self, Pipeline};
+use flotilla_eval::RdbParts;
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::NamespaceOptions;
+use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
 use flotilla_topology::slot::Slot;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
 /// Aborted transactions on one key. A change of leader aborts one although the key is unchanged.
 const ABORTS_MAX: usize = 5;
+/// How often the commit of a large key is sent again. Each attempt lasts one reply deadline.
+const COMMIT_RESENDS_MAX: usize = 600;
 /// A refused transaction is repeated with this many times fewer commands, down to one.
 const SHRINK_FACTOR: usize = 8;
 /// The arguments of all commands that one call of [`CREATE`] runs.
@@ -105,7 +110,7 @@ impl Task {
         let replies = resp::items(reply);
         let failed = replies.iter().find(|it| matches!(it, Reply::Error(_)));
         let state = match reply {
-            Reply::Error(line) if line.starts_with(b"UNKNOWN") => State::Sent,
+            _ if is_unknown(reply) => State::Sent,
             Reply::Error(_) | Reply::Null | Reply::NullArray => State::NotApplied,
             _ if failed.is_none() => State::Applied,
             // `CREATE` returns only the error, even after other commands.
@@ -163,7 +168,8 @@ impl Applier<'_> {
         keys: Vec<(usize, SavedKey)>,
     ) -> anyhow::Result<()> {
         let keys = keys.into_iter().zip((0..self.connections.len()).cycle());
-        let tasks = keys.map(|((number, saved), connection)| {
+        let tasks = keys.map(|((number, mut saved), connection)| {
+            saved.may_stage = self.nodes.map.level >= FormatLevel::FIVE;
             let slot = self.settings.routing.slot(&saved.key);
             Task { connection, ..Task::new(number, saved, slot, self.journal) }
         });
@@ -179,12 +185,11 @@ impl Applier<'_> {
         while !queue.is_empty() {
             let count = queue.len().min(self.connections.len());
             let watched = self.watch(queue.drain(..count).collect())?;
-            let transactions =
-                self.decide(pass, watched).await?.into_iter().map(|(task, write)| {
-                    let commands = transaction(&write);
-                    (task, write, commands)
-                });
-            queue.extend(self.send(transactions.collect())?);
+            let mut writes = Vec::new();
+            for (task, write) in self.decide(pass, watched).await? {
+                writes.extend(self.prepare(task, write, &mut queue)?);
+            }
+            queue.extend(self.send(writes)?);
         }
         Ok(())
     }
@@ -282,6 +287,57 @@ impl Applier<'_> {
         Ok(watched)
     }
 
+    /// Returns the commands of a write, after staging a large one. A key whose staging is to be
+    /// repeated or given up goes to the `queue`.
+    fn prepare(
+        &mut self,
+        mut task: Task,
+        write: Write,
+        queue: &mut VecDeque<Task>,
+    ) -> anyhow::Result<Option<(Task, Write, Vec<Command>)>> {
+        let Some(replacement) = &write.replacement else {
+            let commands = transaction(&write);
+            return Ok(Some((task, write, commands)));
+        };
+        let connection = &mut self.connections[task.connection];
+        let staging = replacement.stage(&task.saved.key, |command| {
+            let mut pipeline = Pipeline::default();
+            pipeline.push_with(&[], &command);
+            connection.send(&pipeline).and_then(|()| connection.reply())
+        })?;
+        match staging {
+            Staging::Ready(commit) => return Ok(Some((task, write, vec![commit]))),
+            Staging::Unsupported => {
+                self.stop_staging(&mut task)?;
+                queue.push_back(task);
+            }
+            Staging::Failed(Reply::Error(line)) => self.refused(&task, &line)?,
+            Staging::Failed(_) => {
+                task.aborts += 1;
+                queue.extend(self.repeat(task));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Makes a key take several transactions. A node closes the connection after a payload above
+    /// its limit on values.
+    fn stop_staging(&mut self, task: &mut Task) -> anyhow::Result<()> {
+        task.saved.may_stage = false;
+        let mut opened = self.options.login.connect(self.nodes.map, self.namespace, 1)?;
+        self.connections[task.connection] = opened.remove(0);
+        Ok(())
+    }
+
+    /// Returns an unfinished key, or skips it after too many aborts.
+    fn repeat(&mut self, task: Task) -> Option<Task> {
+        if task.aborts < ABORTS_MAX {
+            return Some(task);
+        }
+        self.skip(&task, &task.failure(format!("{ABORTS_MAX} transactions were aborted")));
+        None
+    }
+
     /// Journals and sends the writes, and returns the keys that need another transaction.
     fn send(&mut self, writes: Vec<(Task, Write, Vec<Command>)>) -> anyhow::Result<Vec<Task>> {
         let mut pipelines: Vec<_> = self.connections.iter().map(|_| Pipeline::default()).collect();
@@ -296,26 +352,55 @@ impl Applier<'_> {
             each.map(|(connection, pipeline)| connection.send(pipeline)).collect();
         // After a failure the other replies are still read, so that few keys stay uncertain.
         let (mut unfinished, mut result) = (Vec::new(), Ok(()));
-        for ((mut task, write, commands), before) in writes.into_iter().zip(states) {
-            if health[task.connection].is_err() {
-                continue;
+        let mut replies = Vec::new();
+        for (task, _, commands) in &writes {
+            let health = &mut health[task.connection];
+            let reply =
+                health.is_ok().then(|| self.connections[task.connection].result(commands.len()));
+            replies.push(reply.and_then(|reply| reply.map_err(|error| *health = Err(error)).ok()));
+        }
+        for (((mut task, write, commands), before), reply) in
+            writes.into_iter().zip(states).zip(replies)
+        {
+            let Some(mut reply) = reply else { continue };
+            if write.replacement.is_some() && is_unknown(&reply) && health[task.connection].is_ok()
+            {
+                match self.await_commit(task.connection, &commands[0]) {
+                    Ok(true) => reply = Reply::Ok,
+                    Ok(false) => {}
+                    Err(error) => health[task.connection] = Err(error),
+                }
             }
-            match self.connections[task.connection].result(commands.len()) {
-                Ok(reply) => match task.settle(self.journal, (&write, &before[..]), &reply) {
-                    Next::Finish => self.finish(&task, &write),
-                    Next::Fail(line) => result = result.and(self.refused(&task, &line)),
-                    Next::Continue if task.aborts < ABORTS_MAX => unfinished.push(task),
-                    Next::Continue => {
-                        let error = format!("{ABORTS_MAX} transactions were aborted");
-                        self.skip(&task, &task.failure(error));
-                    }
-                },
-                Err(error) => health[task.connection] = Err(error),
+            match task.settle(self.journal, (&write, &before[..]), &reply) {
+                Next::Finish => self.finish(&task, &write),
+                Next::Fail(line)
+                    if write.replacement.is_some() && RdbParts::is_unsupported(&line) =>
+                {
+                    result = result.and(self.stop_staging(&mut task));
+                    unfinished.push(task);
+                }
+                Next::Fail(line) => result = result.and(self.refused(&task, &line)),
+                Next::Continue => unfinished.extend(self.repeat(task)),
             }
         }
         self.journal.sync()?;
         health.into_iter().collect::<anyhow::Result<()>>()?;
         result.map(|()| unfinished)
+    }
+
+    /// Resends the commit of a large key whose reply deadline has passed, which takes the first
+    /// one's reply. Returns whether it is known to be applied.
+    fn await_commit(&mut self, connection: usize, commit: &Command) -> anyhow::Result<bool> {
+        let (connection, mut pipeline) = (&mut self.connections[connection], Pipeline::default());
+        pipeline.push_with(&[], commit);
+        for _ in 0..COMMIT_RESENDS_MAX {
+            connection.send(&pipeline)?;
+            let reply = connection.reply()?;
+            if !is_unknown(&reply) {
+                return Ok(!matches!(reply, Reply::Error(_) | Reply::Null));
+            }
+        }
+        Ok(false)
     }
 
     fn refused(&mut self, task: &Task, line: &[u8]) -> anyhow::Result<()> {
@@ -326,6 +411,10 @@ impl Applier<'_> {
         self.skip(task, &task.failure(error));
         Ok(())
     }
+}
+
+fn is_unknown(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(line) if line.starts_with(b"UNKNOWN"))
 }
 
 fn transaction(write: &Write) -> Vec<Command> {

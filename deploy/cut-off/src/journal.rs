@@ -10,6 +10,7 @@
 use super::edits::Command;
 use super::key::digest;
 use super::save::sync_directory_of;
+use super::staged::Replacement;
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, BufMut};
 use std::collections::HashMap;
@@ -92,10 +93,12 @@ pub(super) enum Kind {
     Merge,
 }
 
-/// One transaction.
+/// One transaction, or one large write.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Write {
     pub(super) commands: Vec<Command>,
+    /// The value of a large write, which has no commands.
+    pub(super) replacement: Option<Replacement>,
     pub(super) is_new_key: bool,
     /// It overwrites nothing. Any other is valid only while the key stays as it was read.
     pub(super) is_blind: bool,

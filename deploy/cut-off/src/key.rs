@@ -170,7 +170,7 @@ pub(super) struct Item {
 }
 
 /// What a client sees of a key. The default is a key that does not exist.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Contents {
     pub(super) ty: Option<Type>,
     pub(super) items: BTreeMap<Bytes, Item>,

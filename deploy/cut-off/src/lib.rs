@@ -3,8 +3,8 @@
 //! * `save` reads both clusters (`nodes`), and `compare` turns the rows of each key (`key`) into
 //!   records. `acknowledged` finds those for which no client got a success.
 //! * `run` reads the `file` of `record`s, has `plan` or `merge` decide on each key, and writes
-//!   through `apply`. `links` keeps the keys of one write together, the `journal` keeps a later run
-//!   from repeating a write, and `report` prints.
+//!   through `apply`, a large new value as `staged`. `links` keeps the keys of one write together,
+//!   the `journal` keeps a later run from repeating a write, and `report` prints.
 //!
 //! Both hold a batch of keys in memory, and all rows of one affected key.
 //!
@@ -26,6 +26,7 @@ mod record;
 mod report;
 mod run;
 mod save;
+mod staged;
 #[cfg(test)]
 mod tests;
 

@@ -134,6 +134,16 @@ impl Merge<'_> {
         }
         let entry = Entry { is_last: records.len() == additions.len(), ..Entry::of(State::Sent) };
         let (commands, kind) = (edits.commands, Kind::Merge);
-        Write { commands, is_new_key: false, is_blind, kind, entry, records, lost, left: 0 }
+        Write {
+            commands,
+            replacement: None,
+            is_new_key: false,
+            is_blind,
+            kind,
+            entry,
+            records,
+            lost,
+            left: 0,
+        }
     }
 }

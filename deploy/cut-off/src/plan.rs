@@ -4,9 +4,11 @@ use super::edits::{Edits, TRANSACTION_COMMANDS_MAX};
 use super::journal::{Entry, Kind, State, Write};
 use super::key::{Contents, KeyRows, digest, payload};
 use super::record::{Base, Op, Record};
+use super::staged::Replacement;
 use bytes::Bytes;
 use flotilla_eval::load::PARTIAL_KEY_EXPIRY_MS;
 use flotilla_model::Type;
+use flotilla_topology::stamp::Hlc;
 
 /// Why a key is skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +58,8 @@ pub(super) struct SavedKey {
     digest: u64,
     /// The approximate number of commands in each of its transactions.
     pub(super) commands_max: usize,
+    /// Whether the home may take a new value as one large write.
+    pub(super) may_stage: bool,
 }
 
 impl SavedKey {
@@ -67,7 +71,14 @@ impl SavedKey {
             .map(|it| digest([&it.name[..], &it.stamp.hlc.0.to_be_bytes(), &[it.op as u8]]));
         let digest = each.fold(0, u128::wrapping_add) as u64;
         let (key, id) = (records[0].key.clone(), records[0].key_id());
-        SavedKey { key, id, records, digest, commands_max: TRANSACTION_COMMANDS_MAX }
+        SavedKey {
+            key,
+            id,
+            records,
+            digest,
+            commands_max: TRANSACTION_COMMANDS_MAX,
+            may_stage: false,
+        }
     }
 
     /// The records from the last delete on.
@@ -170,7 +181,7 @@ impl SavedKey {
             _ if last.is_last && is_after => {
                 Decision::Present(Some(Entry { state: State::Applied, ..last }))
             }
-            _ if is_after || is_before => self.resume(current, now_ms),
+            _ if is_after || is_before => self.resume(current, home.latest(), now_ms),
             State::Sent if last.before == 0 => {
                 // A missing key may have been applied, consumed and garbage-collected.
                 let is_stream = self.effective().any(|it| it.ty == Some(Type::Stream));
@@ -207,12 +218,12 @@ impl SavedKey {
             }
             Some(reason) if !is_equal || self.is_additive() => Decision::Skip(reason),
             _ if is_equal => Decision::Present(None),
-            _ => self.write(current, &target, self.replaces(), 0),
+            _ => self.write((current, home.latest()), target, self.replaces(), 0),
         }
     }
 
     /// Continues a key that needs several transactions.
-    fn resume(&self, mut current: Contents, now_ms: u64) -> Decision {
+    fn resume(&self, mut current: Contents, latest: Hlc, now_ms: u64) -> Decision {
         let before = current.digest();
         if current.ty == Some(Type::List) {
             // Only a new list is written in parts, so the home has its first elements.
@@ -224,10 +235,16 @@ impl SavedKey {
                 .collect();
         }
         let target = self.applied_to(current.clone(), now_ms);
-        self.write(current, &target, false, before)
+        self.write((current, latest), target, false, before)
     }
 
-    fn write(&self, current: Contents, target: &Contents, replaces: bool, before: u64) -> Decision {
+    fn write(
+        &self,
+        (current, latest): (Contents, Hlc),
+        target: Contents,
+        replaces: bool,
+        before: u64,
+    ) -> Decision {
         let is_new_key = current.ty.is_none();
         let (mut lost, mut removes) = (Vec::new(), false);
         for (name, item) in &current.items {
@@ -243,15 +260,32 @@ impl SavedKey {
             Some(_) if removes => Kind::Remove,
             Some(_) => Kind::Put,
         };
+        let (is_new_value, seen) =
+            (replaces || current.ty != target.ty, (latest, current.items.len()));
         let mut edits = Edits::new(&self.key, current, self.commands_max);
-        let is_last = edits.towards(target, replaces, before != 0);
+        let fits = edits.towards(&target, replaces, before != 0);
+        let is_staged = !fits && is_new_value && self.may_stage;
+        let is_last = fits || is_staged;
         let after = if is_last { target.digest() } else { edits.contents.digest() };
         let entry = Entry { state: State::Sent, is_last, records: self.digest, before, after };
         // The first transaction puts them in doubt, and the last one confirms them.
         let noted = self.effective().filter(|it| it.appends() && (before == 0 || is_last));
-        let (commands, records) = (edits.commands, noted.map(Record::id).collect());
-        let write =
-            Write { commands, is_new_key, is_blind: false, kind, entry, records, lost, left: 0 };
+        let (commands, replacement) = match is_staged {
+            true => (Vec::new(), Some(Replacement { contents: target, seen })),
+            false => (edits.commands, None),
+        };
+        let records = noted.map(Record::id).collect();
+        let write = Write {
+            commands,
+            replacement,
+            is_new_key,
+            is_blind: false,
+            kind,
+            entry,
+            records,
+            lost,
+            left: 0,
+        };
         Decision::Write(write)
     }
 }

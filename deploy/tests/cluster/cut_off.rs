@@ -1,6 +1,6 @@
 //! `flotilla cut-off apply`, and the file that a failback saves for it.
 
-use crate::harness::{Demo, Process, Redis, eventually, light, said, show};
+use crate::harness::{Demo, Process, Redis, eventually, light, metric, said, show};
 use serde_json::{Value as Json, json};
 use std::path::Path;
 
@@ -120,6 +120,9 @@ fn a_data_set_is_validated_first_and_loads_across_an_interruption() {
     assert_eq!([&result["already_applied"], &result["applied"]], [loaded, KEYS + 1 - loaded]);
     let found = run(&mut west, "DBSIZE; GET k2; LRANGE k1 0 -1; LLEN long; LINDEX long 35000");
     assert_eq!(found, "20001; 2; 1; 40000; 35000");
+    let installed = "flotilla_large_write_pieces_total{phase=\"installed\"}";
+    let pieces: f64 = metric(&demo.cluster("west")["nodes"][0], installed).iter().sum();
+    assert!(pieces > 0.0, "the long list was not a large write");
 
     run(&mut west, "SET a\x1b\n other");
     std::fs::write(&file, record("a\x1b\n", "string", 1)).unwrap();

@@ -6,6 +6,7 @@ use crate::journal::{Entry, State};
 use crate::key::KeyRows;
 use crate::plan::{Decision, Reason, SavedKey};
 use crate::record::{Record, amount_json};
+use crate::staged::Staging;
 use flotilla_group::testing::{Solo, command};
 use flotilla_model::entry::RowOp;
 use flotilla_model::full_state::{Resume, Units};
@@ -291,6 +292,48 @@ fn a_large_key_resumes_unless_it_has_changed() {
                 assert_eq!(regions.decide(&saved, first), Decision::Skip(Reason::Partial));
             } else {
                 assert!(regions.step(&saved, Some(first)).unwrap().is_last && regions.are_equal());
+            }
+        }
+    }
+}
+
+/// Stages a new value of `k`, runs `meanwhile` in the home, and returns the reply to the commit.
+fn replace(regions: &mut Regions, meanwhile: &str) -> Reply {
+    let mut saved = regions.save();
+    (saved.commands_max, saved.may_stage) = (1, true);
+    let Decision::Write(write) = regions.decide(&saved, None) else { panic!("no write") };
+    let (replacement, old) = (write.replacement.unwrap(), rows(&regions.home).contents(SAVE_MS));
+    let staging = replacement.stage(&saved.key, |command| Ok(regions.home.insist(command)));
+    let Ok(Staging::Ready(commit)) = staging else { panic!("{staging:?}") };
+    // A run that stops here leaves the old value, and the next one starts again.
+    assert!(rows(&regions.home).contents(SAVE_MS) == old);
+    assert!(matches!(regions.decide(&saved, None), Decision::Write(_)));
+    run(&mut regions.home, meanwhile);
+    let reply = regions.home.insist(commit);
+    regions.home.finish_steps();
+    let is_applied = matches!(regions.decide(&saved, Some(write.entry)), Decision::Present(_));
+    assert_eq!([is_applied, regions.are_equal()], [reply == Reply::Ok; 2], "{meanwhile}");
+    reply
+}
+
+#[test]
+fn a_large_new_value_replaces_its_key_at_once_unless_that_has_changed() {
+    let long = "x".repeat(100 << 10);
+    let stream = (1..=4).map(|n| format!("XADD k {n}-1 f {long}; "));
+    let hash = (1..=4).map(|n| format!("HSET k {n} {long}; HPEXPIREAT k 900{n} FIELDS 1 {n}; "));
+    for writes in [String::from_iter(stream), String::from_iter(hash)] {
+        for (shared, changes) in [
+            ("", &["SET k v"][..]),
+            ("SET k 1", &["SET k 1", "INCR k", "DEL k"]),
+            ("RPUSH k a b", &["LSET k 0 c", "LPOP k", "LPOP k; LPUSH k a", "PEXPIREAT k 8000"]),
+            ("ZADD k 1 a 2 b", &["ZINCRBY k 1 a", "ZREM k a"]),
+            ("HSET k a 1 b 2", &["HINCRBY k a 1", "HDEL k a"]),
+            ("XADD k 1-1 f v; XGROUP CREATE k g 0", &["XDEL k 1-1"]),
+        ] {
+            let regions = || Regions::new(shared, &format!("DEL k; {writes}PEXPIREAT k 9000"));
+            assert_eq!(replace(&mut regions(), ""), Reply::Ok, "{shared}");
+            for change in changes {
+                assert_eq!(replace(&mut regions(), change), Reply::Null, "{change}");
             }
         }
     }
