@@ -11,6 +11,7 @@ use flotilla_group::inspect::census;
 use flotilla_group::inspect::digest::{DigestAnswer, DigestCall, KeyPage};
 use flotilla_group::leader::Work;
 use flotilla_group::leader::blocking::{WaitRequest, WaitResult};
+use flotilla_group::messages::claim::ClaimRequest;
 use flotilla_group::messages::exec::{
     ExecRequest, Outcome, decode_barrier_request, decode_barriers_request, decode_leases_request,
     encode_barrier, encode_barriers, encode_outcomes,
@@ -116,6 +117,14 @@ impl NodeService {
             reply.send(Ok(replies::answer_writes(&places, outcomes, &reads)));
         });
         Ok(())
+    }
+
+    fn claim(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = ClaimRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        let (group, places) = (self.group(request.group)?, self.places.clone());
+        Ok(Box::pin(async move {
+            Ok(replies::answer_writes(&places, vec![group.claim(request).await], &[]))
+        }))
     }
 
     /// Queues a transaction, or watches, at once, in the order of arrival.
@@ -512,6 +521,7 @@ impl NodeService {
     fn accept(&self, peer: &Identity, kind: u16, payload: &Bytes) -> Result<Pending, RpcRefused> {
         match kind {
             kinds::READ_INDEX | kinds::TICK => self.barrier(peer.name.clone(), payload),
+            kinds::EXEC => self.claim(payload),
             kinds::ASK => self.ask(payload),
             kinds::ASK_PROVISIONALLY => self.ask_provisionally(payload),
             kinds::RELEASE => self.release(payload),
@@ -547,7 +557,7 @@ impl Service for NodeService {
         }
         match kind {
             kinds::RAFT_APPEND..=kinds::RAFT_PARKED => self.raft.handle(kind, &payload, reply),
-            kinds::EXEC => {
+            kinds::EXEC if !ClaimRequest::is_one(&payload) => {
                 if let Err((reply, refused)) = self.exec(&peer.name, &payload, reply) {
                     reply.send(Err(refused));
                 }

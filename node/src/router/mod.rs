@@ -17,6 +17,7 @@
 //! * A blocking command is re-executed as often as needed; see `wait`.
 
 mod barrier;
+mod claims;
 mod commands;
 mod condition;
 mod definition_waits;
@@ -102,6 +103,8 @@ pub struct Router {
     random_key_start: AtomicUsize,
     /// The number of blocked clients' polls in flight to other nodes.
     polls_forwarded: AtomicUsize,
+    /// One permit for each large command that goes on after its reply deadline.
+    overdue: Arc<tokio::sync::Semaphore>,
 }
 
 impl Router {
@@ -127,6 +130,7 @@ impl Router {
             is_near: config.raft.is_near(),
             random_key_start,
             polls_forwarded,
+            overdue: Arc::new(tokio::sync::Semaphore::new(claims::OVERDUE_MAX)),
         })
     }
 

@@ -30,8 +30,11 @@ use flotilla_protocol::command::{
     Command, CommandError, Family, Id, Place, Spec, is_container, subcommand,
 };
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Protocol, Reply};
+use futures::future::BoxFuture;
 use provisional::ProvisionalReplies;
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
@@ -235,7 +238,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             return self.local(command).await;
         }
         if command.may_block() {
-            return self.blocking(command).await;
+            match StreamWait::without_block(&command) {
+                Some(history) => command = history,
+                None => return self.blocking(command).await,
+            }
         }
         // A whole-keyspace command must see all earlier writes and no later one, so it gets its own
         // sub-batch.
@@ -748,7 +754,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             .keep(self.session.transaction.bytes() + self.socket.batch_bytes + self.reply_bytes)
     }
 
-    async fn execute_sub_batch(&self, sub_batch: Vec<Command>) -> Executed {
+    async fn execute_sub_batch(&mut self, sub_batch: Vec<Command>) -> Executed {
         let commands = sub_batch.len();
         let answered = |replies| Executed { replies, postponed: Vec::new(), commands: Vec::new() };
         if sub_batch.is_empty() {
@@ -759,16 +765,44 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             Err(reply) => return answered(vec![reply; commands]),
         };
         let view = forwarding(view, &sub_batch[0]);
-        if sub_batch.iter().any(|command| command.spec.is_write()) {
+        let writes = sub_batch.iter().any(|command| command.spec.is_write());
+        if writes {
             self.note_write();
             self.session.written.note_changes(&sub_batch);
         }
         let memory = Some(self.socket.replies.clone());
-        let limits = BatchLimits::new(&sub_batch, view.reply_bytes_max, memory, self.deadline());
-        let executed =
-            self.session.shared.backend.clone().execute_within(view, sub_batch, limits).await;
+        let mut limits =
+            BatchLimits::new(&sub_batch, view.reply_bytes_max, memory, self.deadline());
+        let presence = &self.session.presence;
+        limits.presence = writes.then(|| presence.clone());
+        let mut executing =
+            self.session.shared.backend.clone().execute_within(view, sub_batch, limits);
+        let unwatched = poll_fn(|cx| match executing.as_mut().poll(cx) {
+            Poll::Pending if presence.is_asked() => Poll::Ready(None),
+            polled => polled.map(Some),
+        });
+        let executed = match unwatched.await {
+            Some(executed) => executed,
+            None => Box::pin(self.watch_client(executing)).await,
+        };
         let handled = executed.replies.len() + executed.postponed.len();
         assert_eq!(handled, commands, "the backend answers or postpones each command once");
+        executed
+    }
+
+    /// Waits for commands whose backend wants to know when their client closes the connection.
+    async fn watch_client(&mut self, mut executing: BoxFuture<'static, Executed>) -> Executed {
+        let presence = self.session.presence.clone();
+        presence.watch(&self.session.login.account().name, self.started);
+        let executed = tokio::select! {
+            biased; // the backend must not take a closed connection for an open one
+            () = self.socket.await_close() => {
+                presence.note_close();
+                executing.await
+            }
+            executed = &mut executing => executed,
+        };
+        presence.unwatch();
         executed
     }
 }

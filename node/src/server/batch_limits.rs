@@ -10,6 +10,7 @@
 
 use super::deadline::Deadline;
 use super::memory::{ReplyMemory, Share};
+use super::presence::Presence;
 use flotilla_group::messages::exec::REPLY_BYTES_MAX;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
@@ -37,6 +38,8 @@ pub struct BatchLimits {
     kind: Kind,
     memory: Option<Arc<ReplyMemory>>,
     deadline: Option<Deadline>,
+    /// Set if the batch writes, and its client has a connection.
+    pub(crate) presence: Option<Arc<Presence>>,
     /// Bytes of the replies so far.
     bytes: AtomicUsize,
     postponing: AtomicBool,
@@ -66,7 +69,14 @@ impl BatchLimits {
             _ if memory.is_some() && commands.iter().all(|one| !one.spec.is_write()) => Kind::Reads,
             _ => Kind::Mixed(reply_bytes_max),
         };
-        BatchLimits { kind, memory, deadline, bytes: 0.into(), postponing: false.into() }
+        BatchLimits {
+            kind,
+            memory,
+            deadline,
+            presence: None,
+            bytes: 0.into(),
+            postponing: false.into(),
+        }
     }
 
     /// Limits for replies whose commands have been executed already: only memory counts.

@@ -40,6 +40,7 @@ mod local;
 mod login;
 mod memory;
 mod pause;
+mod presence;
 mod push;
 mod queued_select;
 mod scripting;
@@ -67,6 +68,7 @@ pub(crate) use listener::REFUSALS_MAX;
 pub use listener::Server;
 pub use local::cluster::{leader_address, node_id};
 pub use memory::{Budget, ReplyMemory};
+pub(crate) use presence::{Presence, Sender};
 pub use push::{Demand, Hub, Progress, Space, space_of};
 
 // Former names, for programs written against releases 0.1.0 and 0.2.0.

@@ -8,6 +8,7 @@ use super::clients::ClientRecord;
 use super::discovery::{Conduct, Persona};
 use super::listener::Shared;
 use super::login::Login;
+use super::presence::Presence;
 use super::push::{Pushes, Space};
 use super::transaction::Pending;
 use super::written::Written;
@@ -49,6 +50,7 @@ pub(super) struct Session {
     /// Namespaces that were selected before. WAIT covers them too.
     pub(super) earlier_namespaces: std::collections::BTreeSet<String>,
     pub(super) written: Written,
+    pub(super) presence: Arc<Presence>,
     /// Where and when a large `DEL` or `UNLINK` was last noted as a bulk delete.
     pub(super) noted_delete: Option<(NamespaceId, Instant)>,
     pub(super) silence: Silence,
@@ -85,6 +87,7 @@ impl Session {
             namespace: DEFAULT_NAMESPACE.to_owned(),
             earlier_namespaces: Default::default(),
             written: Written::default(),
+            presence: Arc::default(),
             noted_delete: None,
             silence: Silence::Off,
             transaction: Pending::default(),

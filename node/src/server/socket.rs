@@ -264,6 +264,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
         }
     }
 
+    /// Buffers input while commands are executed, and completes when the client has closed. It
+    /// never does if the input reaches its limit first. Cancel-safe.
+    pub(super) async fn await_close(&mut self) {
+        while !self.half_closed {
+            let Some(space @ 1..) = self.read_ahead_bytes() else {
+                return std::future::pending().await;
+            };
+            let mut space = (&mut self.input.buffer).limit(space);
+            match self.stream.read_buf(&mut space).await {
+                Ok(0) | Err(_) => return,
+                Ok(bytes) => self.received(bytes),
+            }
+        }
+    }
+
     /// Charges the input, the unsent replies and `more` bytes. False if the budget does not allow
     /// it.
     #[must_use]

@@ -1,6 +1,7 @@
 //! Requests to a group and its answers, with their wire encodings.
 
 pub mod backup;
+pub mod claim;
 mod events;
 pub mod exec;
 pub mod feed;

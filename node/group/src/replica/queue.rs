@@ -2,6 +2,7 @@
 //! (backpressure).
 
 use crate::leader::Work;
+use crate::messages::claim::Claim;
 use flotilla_engine::rocks::Prefetch;
 use flotilla_engine::throttle::{Throttle, Writes};
 use flotilla_protocol::resp::Reply;
@@ -20,6 +21,8 @@ pub(crate) struct Queued {
     pub(crate) work: Work,
     /// Receives the reply ahead of its release, if it has to wait for a peer cluster.
     pub(super) provisional: Option<oneshot::Sender<Reply>>,
+    /// Set if the work is the one command of a claim.
+    pub(super) claim: Option<Box<Claim>>,
     /// The rows that other threads are loading for it, until this is dropped.
     pub(super) prefetch: Option<Prefetch>,
     since: Instant,
@@ -27,7 +30,7 @@ pub(crate) struct Queued {
 
 impl From<Work> for Queued {
     fn from(work: Work) -> Queued {
-        Queued { work, provisional: None, prefetch: None, since: Instant::now() }
+        Queued { work, provisional: None, claim: None, prefetch: None, since: Instant::now() }
     }
 }
 

@@ -20,12 +20,16 @@ impl TestNode {
     }
 
     pub(super) async fn with_partitions(partitions: Option<u32>) -> TestNode {
+        TestNode::with(|config| config.partitions = partitions).await
+    }
+
+    pub(super) async fn with(configure: impl FnOnce(&mut Config)) -> TestNode {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::standalone(dir.path().to_owned(), 0);
         let any = || "127.0.0.1:0".to_owned();
         (config.listen.resp, config.listen.cluster_resp) = (any(), any());
         config.listen.http = any();
-        config.partitions = partitions;
+        configure(&mut config);
         config.threads = Some(4); // separate Raft threads, which small machines lack by default
         let node = Node::start(config, true).await.unwrap();
         let plain = node.addresses().resp.parse().unwrap();

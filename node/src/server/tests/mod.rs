@@ -7,6 +7,7 @@ mod blocking;
 mod compatibility;
 mod databases;
 mod keyless;
+mod large_commands;
 mod limits;
 mod pipelines;
 mod protocol;

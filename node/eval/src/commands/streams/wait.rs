@@ -8,7 +8,7 @@ use super::positions::Positions;
 use super::read::{Position, RESOLVE, Read};
 use super::rows::{self, Group};
 use super::stream::Stream;
-use crate::commands::shared::args::Stop;
+use crate::commands::shared::args::{Stop, is};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -53,6 +53,24 @@ impl StreamWait {
             (&UNDELIVERED, _) => Some(StreamWait::Undelivered(bytes.slice(1..))),
             _ => None,
         }
+    }
+
+    /// The command without BLOCK, if it reads a consumer's history and so never waits for entries.
+    pub fn without_block(command: &Command) -> Option<Command> {
+        let read = (command.spec.id == Id::XreadGroup).then(|| Read::parse(command).ok())??;
+        read.ids.iter().find(|id| *id != ">")?;
+        let (mut args, mut rest) = (vec![command.args[0].clone()], &command.args[1..]);
+        while !is(&rest[0], "STREAMS") {
+            let values =
+                if is(&rest[0], "GROUP") { 2 } else { usize::from(!is(&rest[0], "NOACK")) };
+            let (option, after) = rest.split_at(1 + values);
+            if !is(&option[0], "BLOCK") {
+                args.extend_from_slice(option);
+            }
+            rest = after;
+        }
+        args.extend_from_slice(rest);
+        Some(Command { spec: command.spec, args })
     }
 
     /// The command with an option that resolves its `$`, if it is an XREAD with one. Pass the reply

@@ -1,0 +1,85 @@
+//! Clients that time out, close their connection and send a large command again.
+//!
+//! A client closes only its sending side, which a node cannot tell from a full close. Its reply
+//! then shows when that copy has ended. If it is a success, the command has ended before the
+//! timeout, and the scenario is repeated with a larger key.
+
+use super::{address, call, fill};
+use crate::blocking::leader_of;
+use crate::harness::{Demo, PATIENCE, light};
+use crate::standalone::Standalone;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Shutdown, TcpStream};
+use std::time::Duration;
+
+const CLIENT_TIMEOUT: Duration = Duration::from_millis(200);
+/// The number of elements that the command changes in each attempt.
+const SIZES: [usize; 4] = [10_000, 30_000, 90_000, 270_000];
+
+fn connect(address: &str) -> TcpStream {
+    let client = TcpStream::connect(address).unwrap();
+    client.set_read_timeout(Some(PATIENCE * 10)).unwrap();
+    client
+}
+
+fn reply(client: &TcpStream) -> String {
+    let mut line = String::new();
+    BufReader::new(client).read_line(&mut line).unwrap();
+    line.trim_end().to_owned()
+}
+
+/// Sends a line through each address, and times out at all but the last. Returns the last reply,
+/// unless an earlier copy has got its own.
+fn resend(addresses: &[&str], line: &str) -> Option<String> {
+    let clients = Vec::from_iter(addresses.iter().map(|address| connect(address)));
+    let (mut last, earlier) = clients.split_last().unwrap();
+    for mut client in earlier {
+        client.write_all(format!("{line}\r\n").as_bytes()).unwrap();
+        std::thread::sleep(CLIENT_TIMEOUT);
+        client.shutdown(Shutdown::Write).unwrap();
+    }
+    last.write_all(format!("{line}\r\n").as_bytes()).unwrap();
+    let answered = earlier.iter().filter(|client| !reply(client).starts_with("-UNKNOWN")).count();
+    Some(reply(last)).filter(|_| answered == 0)
+}
+
+/// Trims half of a list, which a second run would empty.
+fn trims_once(addresses: &[&str]) {
+    let first = addresses[0];
+    for size in SIZES {
+        let key = format!("q{size}");
+        fill(first, (&format!("RPUSH {key}"), "#"), 2 * size, 1000);
+        let reply = resend(addresses, &format!("LTRIM {key} {size} -1"));
+        let length = call(first, &format!("LLEN {key}"));
+        println!("{size} elements: {reply:?}, and {length} are left");
+        // A node that is short of CPU time may also notice a close too late.
+        if reply.as_deref() == Some("+OK") && length == size.to_string() {
+            return;
+        }
+    }
+    panic!("the command has run more than once in every attempt");
+}
+
+#[test]
+fn a_standalone_node_runs_a_resent_trim_once_and_runs_one_whose_client_has_left() {
+    let _machine = light();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Standalone::start(&dir.path().join("data"), &dir.path().join("log"));
+    node.write("ready");
+    let address = &format!("127.0.0.1:{}", node.port);
+    trims_once(&[address, address]);
+
+    fill(address, ("RPUSH left", "#"), 5000, 1000);
+    connect(address).write_all(b"LTRIM left 0 9\r\n").unwrap();
+    crate::harness::Redis::new(address).becomes(&["LLEN", "left"], "10");
+}
+
+#[test]
+fn a_trim_that_is_resent_through_other_nodes_runs_once() {
+    let _machine = light();
+    let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
+    let leader = leader_of(&demo, "east", "q");
+    let nodes = [1, 0, 2].map(|offset| address(&demo, (leader + offset) % 3));
+    trims_once(&nodes.each_ref().map(String::as_str));
+    demo.stop();
+}

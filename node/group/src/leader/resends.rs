@@ -1,0 +1,425 @@
+//! Answers [claims](crate::messages::claim), and runs a command once although its client resends it.
+//!
+//! A *run* is one execution of a postponed write. One copy of the command owns it, and only that
+//! copy's claims advance it. Once the owner has lost its client, an identical command of the same
+//! user replaces it as the owner. Runs live in the leader's memory: after a change of leader the
+//! next claims register them again, with the replies of those that are committed.
+
+use super::home::Admission;
+use super::{Leader, LeaderClock, Work};
+use crate::messages::claim::{CLIENT_TIMEOUT_MIN, Claim, Client, Progress};
+use crate::proposer::JobId;
+use crate::proposer::jobs::ExecJob;
+use bytes::Bytes;
+use flotilla_eval::{Comparison, Condition, Txn};
+use flotilla_model::view::{Rows, View};
+use flotilla_protocol::command::{Command, Flags, Id};
+use flotilla_protocol::resp::Reply;
+use std::collections::VecDeque;
+use std::io;
+use std::time::{Duration, Instant};
+
+/// A resend may seem to precede the close of its first connection by this much.
+const CLOSE_LAG_MAX: Duration = Duration::from_millis(250);
+/// A command that arrives after a run's end is a resend only this soon after the close. It covers
+/// a client's back-off and reconnection.
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
+/// An owner without a claim for this long has lost its node, and so its client. An automatic
+/// home may hold the answer to a claim for 6 s.
+const SILENCE_MAX: Duration = Duration::from_secs(7);
+/// A run is forgotten this long after its last claim. A resent pipeline has that long to get to it.
+const KEPT_FOR: Duration = Duration::from_secs(10);
+/// The most runs of commands that only wait, and the bytes of their commands. Large commands may
+/// use twice as much. A command beyond that runs for each of its copies.
+const RUNS_MAX: usize = 256;
+const COMMAND_BYTES_MAX: usize = 2 << 20;
+/// A resend gets an unknown outcome instead of a larger reply.
+const REPLY_BYTES_MAX: usize = 16 << 10;
+/// How many of its former owners a run remembers. Each learns of it with its next claim.
+const REPLACED_MAX: usize = 16;
+
+/// One copy of a command, as its claims describe it.
+#[derive(Clone, Copy)]
+struct Sent {
+    id: u64,
+    connection: u64,
+    at: Instant,
+    /// How long its client is known to have waited.
+    waited: Duration,
+    is_gone: bool,
+    claimed: Instant,
+}
+
+impl Sent {
+    fn of(claim: &Claim, now: Instant) -> Sent {
+        let (waited, is_gone) = match claim.client {
+            Client::Gone(after) => (after, true),
+            _ => (claim.age, false),
+        };
+        let at = now.checked_sub(claim.age).unwrap_or(now);
+        Sent { id: claim.id, connection: claim.connection, at, waited, is_gone, claimed: now }
+    }
+
+    fn is_silent(&self, now: Instant) -> bool {
+        now >= self.claimed + SILENCE_MAX
+    }
+
+    /// Whether its client is not known to have waited beside that of `later`.
+    fn precedes(&self, later: &Sent) -> bool {
+        self.at <= later.at && self.at + self.waited <= later.at + CLOSE_LAG_MAX
+    }
+
+    /// Whether its client did not wait for a reply.
+    fn is_fire_and_forget(&self) -> bool {
+        self.is_gone && self.waited < CLIENT_TIMEOUT_MIN
+    }
+}
+
+struct Run {
+    user: Bytes,
+    command: Command,
+    owner: Sent,
+    replaced: VecDeque<u64>,
+    is_large: bool,
+    /// Set from the commit until a client has got it.
+    reply: Option<Reply>,
+    ended: Option<Instant>,
+    /// A later write may have undone it, so an identical command must run again.
+    is_superseded: bool,
+}
+
+impl Run {
+    fn is_of(&self, command: &Command, claim: &Claim) -> bool {
+        self.user == claim.user && self.command == *command
+    }
+
+    /// Whether `later` is a resend of `first`, given that `first` has lost its client.
+    fn is_resend(&self, first: &Sent, later: &Sent) -> bool {
+        // Many producers may each send the same INCR or RPUSH, and disconnect.
+        let is_event = !self.is_large
+            && self.command.spec.flags.has(Flags::FAST)
+            && (first.is_fire_and_forget() || later.is_fire_and_forget());
+        let is_one_pipeline = first.connection == later.connection && later.is_gone;
+        first.precedes(later) && !is_event && !is_one_pipeline
+    }
+
+    fn passes_to(&self, sent: &Sent) -> bool {
+        let owner = &self.owner;
+        let is_in_time = self.ended.is_none_or(|ended| {
+            self.reply.is_some() && sent.at <= ended.max(owner.at + owner.waited + BACKOFF_MAX)
+        });
+        (owner.is_gone || owner.is_silent(sent.claimed))
+            && is_in_time
+            && !self.is_superseded
+            && self.is_resend(owner, sent)
+    }
+
+    /// Whether a later write supersedes it. Most writes to its keys do, since to skip an intended
+    /// command is worse than to repeat one. A large command that would change more each time is
+    /// superseded only by the deletion or replacement of a key.
+    fn yields_to(&self, write: &Command) -> bool {
+        let id = self.command.spec.id;
+        let touches = |key: &Bytes| write.keys().any(|it| it == key);
+        if write.spec.id == Id::FlushDb {
+            return true;
+        }
+        if self.is_large && matches!(id, Id::Rename | Id::RenameNx) {
+            return self.command.first_key().is_some_and(touches);
+        }
+        let keys: Vec<_> = self.command.keys().collect();
+        let reads_its_result = keys.iter().enumerate().any(|(at, key)| at > 0 && *key == keys[0]);
+        let adds_up =
+            reads_its_result || matches!(id, Id::Ltrim | Id::Lrem | Id::ZremRangeByRank | Id::Xadd);
+        let replaces =
+            matches!(write.spec.id, Id::Del | Id::Unlink | Id::Rename | Id::Restore | Id::Copy);
+        keys.into_iter().any(touches) && (replaces || !(self.is_large && adds_up))
+    }
+
+    /// A first copy can come after its resend: to a new leader, or later in a pipeline.
+    fn has_replaced(&self, sent: &Sent) -> bool {
+        self.replaced.contains(&sent.id)
+            || (sent.is_gone
+                && sent.connection != self.owner.connection
+                && self.is_resend(sent, &self.owner))
+    }
+
+    fn is_driven(&self, now: Instant) -> bool {
+        self.ended.is_none() && !self.owner.is_silent(now)
+    }
+
+    fn note_replaced(&mut self, id: u64) {
+        if !self.replaced.contains(&id) {
+            self.replaced.truncate(REPLACED_MAX - 1);
+            self.replaced.push_front(id);
+        }
+    }
+}
+
+/// How a claim relates to the runs.
+enum Relation {
+    /// It owns the run at this position.
+    Owns(usize),
+    Replaced,
+    /// It is a resend if the client of a run turns out to be gone.
+    Undecided,
+    New,
+}
+
+/// A leader's runs.
+#[derive(Default)]
+pub(crate) struct Resends {
+    /// Set once all nodes send claims. No other attempt commits a large command then, so none gets
+    /// its reply before the keys are unlocked.
+    pub(crate) are_claims_required: bool,
+    runs: Vec<Run>,
+}
+
+impl Resends {
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.runs.retain(|run| now < run.owner.claimed + KEPT_FOR);
+    }
+
+    /// Call it for each command that writes.
+    #[inline]
+    pub(super) fn note_write(&mut self, write: &Command) {
+        for run in self.runs.iter_mut().filter(|run| run.reply.is_some() && run.command != *write) {
+            run.is_superseded = run.is_superseded || run.yields_to(write);
+        }
+    }
+
+    fn relate(&mut self, command: &Command, claim: &Claim, sent: Sent) -> Relation {
+        if let Some(at) = self.runs.iter().position(|run| run.owner.id == sent.id) {
+            let owner = &mut self.runs[at].owner;
+            // The claim that was delayed least gives the best estimate.
+            *owner = Sent { at: owner.at.min(sent.at), ..sent };
+            return Relation::Owns(at);
+        }
+        let find = |test: &dyn Fn(&Run) -> bool| {
+            self.runs.iter().position(|run| run.is_of(command, claim) && test(run))
+        };
+        let replacing = find(&|run| run.has_replaced(&sent));
+        let passing = find(&|run| run.passes_to(&sent));
+        let undecided = find(&|run| {
+            run.is_driven(sent.claimed) && !run.owner.is_gone && run.owner.precedes(&sent)
+        });
+        match (replacing, passing) {
+            (Some(at), _) => {
+                let run = &mut self.runs[at];
+                run.note_replaced(sent.id);
+                if run.ended.is_none() && run.reply.is_none() {
+                    run.reply.clone_from(&claim.reply);
+                }
+                Relation::Replaced
+            }
+            // A copy that is committed has a run of its own.
+            _ if claim.reply.is_some() => Relation::New,
+            (None, Some(at)) => {
+                let run = &mut self.runs[at];
+                run.note_replaced(run.owner.id);
+                run.owner = sent;
+                Relation::Owns(at)
+            }
+            (None, None) if undecided.is_some() => Relation::Undecided,
+            (None, None) => Relation::New,
+        }
+    }
+
+    /// Registers a run if there is room, and returns its position.
+    fn add(
+        &mut self,
+        command: &Command,
+        claim: &Claim,
+        owner: Sent,
+        is_large: bool,
+    ) -> Option<usize> {
+        let factor = 1 + usize::from(is_large);
+        let bytes = || self.runs.iter().map(|run| run.command.size()).sum::<usize>();
+        if claim.user.is_empty()
+            || self.runs.len() >= RUNS_MAX * factor
+            || bytes() + command.size() > COMMAND_BYTES_MAX * factor
+        {
+            return None;
+        }
+        // The arguments would pin the buffer that they arrived in.
+        let args = command.args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
+        self.runs.push(Run {
+            user: Bytes::copy_from_slice(&claim.user),
+            command: Command { spec: command.spec, args },
+            owner,
+            replaced: VecDeque::new(),
+            is_large,
+            reply: None,
+            ended: None,
+            is_superseded: false,
+        });
+        Some(self.runs.len() - 1)
+    }
+
+    /// Ends a run. It stays if a resend may come, or its former owners have yet to hear of it.
+    fn end(&mut self, at: usize, claim: &Claim, reply: &Reply, now: Instant) {
+        let run = &mut self.runs[at];
+        run.ended.get_or_insert(now);
+        let is_kept = claim.client.has_timed_out() && (run.reply.is_some() || !reply.is_error());
+        run.reply = is_kept.then(|| match reply.size() {
+            ..=REPLY_BYTES_MAX => reply.clone(),
+            _ => {
+                Reply::error("UNKNOWN outcome: an earlier copy was applied, and its reply is lost")
+            }
+        });
+        if run.reply.is_none() && run.replaced.is_empty() {
+            self.runs.remove(at);
+        }
+    }
+}
+
+impl Leader {
+    /// Whether an ordinary attempt must be postponed, so that its node sends a claim.
+    #[inline]
+    pub(super) fn needs_claim(&self, command: &Command) -> bool {
+        let is_open =
+            |run: &&Run| run.ended.is_none() || (run.reply.is_some() && !run.is_superseded);
+        (self.resends.are_claims_required && self.large.holds(command))
+            || self.resends.runs.iter().filter(is_open).any(|run| run.command == *command)
+    }
+
+    /// As [`Leader::evaluate`], for the one command of a claim.
+    pub(crate) fn evaluate_claim(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        work: Work,
+        claim: &Claim,
+    ) -> io::Result<()> {
+        self.large.note_arrival(&work);
+        let is_tracked = claim.may_write() && self.gate.tracks(&work);
+        let (command, answer) = match work {
+            Work::Exec { mut commands, answer } if !self.loading => (commands.remove(0), answer),
+            refused => return self.evaluate(rows, clock, refused),
+        };
+        let job = self.run.begin_job(Box::new(ExecJob::new(1, answer)), clock.now);
+        let answered = self.answer_claim(rows, clock, job, &command, claim);
+        self.run.end_job(job);
+        answered?;
+        if is_tracked {
+            self.gate.note_write(self.run.clock_at(0));
+        }
+        self.review_pins(rows, clock)?;
+        self.wake(rows, clock, command.spec.is_blocking())?;
+        if self.run.is_entry_full() {
+            self.close();
+        }
+        Ok(())
+    }
+
+    fn answer_claim(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        job: JobId,
+        command: &Command,
+        claim: &Claim,
+    ) -> io::Result<()> {
+        if claim.may_write()
+            && ((self.gate.is_closed()
+                && self.admit_closed((job, 0), [command]) != Admission::Evaluate)
+                || self.admit_to_disk((job, 0), [command]) != Admission::Evaluate)
+        {
+            return Ok(());
+        }
+        self.resends.expire(clock.now);
+        let runs = &mut self.resends.runs;
+        let progress = match claim.client {
+            Client::Waiting | Client::Gone(_) => self.advance(rows, clock, job, command, claim)?,
+            Client::Refused => {
+                runs.retain(|run| run.owner.id != claim.id);
+                None
+            }
+            Client::Resent => {
+                let waits =
+                    runs.iter().any(|it| it.is_of(command, claim) && it.is_driven(clock.now));
+                (!waits).then_some(Progress::Ended(Reply::Ok))
+            }
+        };
+        match progress {
+            // Like any reply, it waits for the pending entries from which it was computed.
+            Some(progress) => {
+                self.run.record(job, 0, progress.into_reply());
+                self.run.add(job, 0, None, false);
+            }
+            None => self.run.postpone(job, 0),
+        }
+        Ok(())
+    }
+
+    /// Takes a copy's run as far as it can go now. `None` if there is no news.
+    fn advance(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        job: JobId,
+        command: &Command,
+        claim: &Claim,
+    ) -> io::Result<Option<Progress>> {
+        let sent = Sent::of(claim, clock.now);
+        let owned = match self.resends.relate(command, claim, sent) {
+            Relation::Owns(at) => Some(at),
+            Relation::New => None,
+            Relation::Replaced => return Ok(Some(Progress::Replaced)),
+            Relation::Undecided => return Ok(None),
+        };
+        let run = owned.map(|at| &self.resends.runs[at]);
+        let (has_replaced, has_ended) =
+            run.map_or((false, false), |run| (!run.replaced.is_empty(), run.ended.is_some()));
+        let mut reply = claim.reply.clone().or_else(|| run?.reply.clone());
+        let is_large = if reply.is_some() {
+            !has_ended
+        } else {
+            let was_staging = self.large.is_staging(command);
+            reply = self.run_command(rows, clock, (job, 0), command)?;
+            match &reply {
+                Some(reply) => was_staging && !reply.is_error(),
+                None => self.large.is_staging(command),
+            }
+        };
+        let at = owned.or_else(|| {
+            (is_large || reply.is_none())
+                .then(|| self.resends.add(command, claim, sent, is_large))?
+        });
+        if let Some(at) = at.filter(|_| is_large) {
+            let run = &mut self.resends.runs[at];
+            run.is_large = true;
+            run.reply.clone_from(&reply);
+        }
+        let Some(reply) = reply else {
+            return Ok((!claim.has_begun && (is_large || has_replaced)).then_some(Progress::Begun));
+        };
+        if is_large && self.locks_any_key(rows, clock, command)? {
+            return Ok(claim.reply.is_none().then_some(Progress::Committed(reply)));
+        }
+        if let Some(at) = at {
+            self.resends.end(at, claim, &reply, clock.now);
+        }
+        Ok(Some(Progress::Ended(reply)))
+    }
+
+    fn locks_any_key(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        command: &Command,
+    ) -> io::Result<bool> {
+        let at = self.next_context(rows, clock, false)?;
+        let txn = Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
+        for key in command.keys() {
+            let exists =
+                Condition { key: key.clone(), comparison: Comparison::Exists, value: Bytes::new() };
+            if flotilla_eval::is_met(&txn, &exists)?.is_err() && txn.is_postponed() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests;

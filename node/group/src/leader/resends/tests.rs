@@ -1,0 +1,285 @@
+use super::*;
+use crate::messages::exec::Outcome;
+use crate::testing::{Solo, command, done, show};
+use tokio::sync::oneshot;
+
+const TRIM: &str = "LTRIM a 10 -1";
+const PAUSE: Duration = Duration::from_millis(50);
+/// More rounds than any command here needs.
+const ROUNDS: usize = 60;
+
+/// One copy of a command, which is claimed as a router does it.
+struct Sending {
+    line: &'static str,
+    at: Instant,
+    claim: Claim,
+    /// Its reply, or "replaced".
+    result: Option<String>,
+}
+
+impl Sending {
+    fn new(solo: &mut Solo, id: u64, line: &'static str) -> Sending {
+        solo.leader.resends.are_claims_required = true;
+        let (at, result) = (solo.waited, solo.attempt(line));
+        let claim = Claim {
+            id,
+            connection: id,
+            user: "default".into(),
+            age: Duration::ZERO,
+            client: Client::Waiting,
+            has_begun: false,
+            reply: None,
+        };
+        Sending { line, at, claim, result }
+    }
+
+    fn close(&mut self, solo: &Solo) {
+        self.claim.client = Client::Gone(solo.waited - self.at);
+    }
+
+    fn ask(&mut self, solo: &mut Solo) {
+        if self.result.is_some() {
+            return;
+        }
+        self.claim.age = solo.waited - self.at;
+        let (answer, mut outcomes) = oneshot::channel();
+        let work = Work::Exec { commands: vec![command(self.line)], answer };
+        solo.leader.evaluate_claim(&solo.rows, solo.clock(), work, &self.claim).unwrap();
+        solo.land();
+        let outcome = outcomes.try_recv().unwrap().remove(0);
+        if outcome == Outcome::postponed() {
+            return;
+        }
+        match Progress::of(done(outcome)).unwrap() {
+            Progress::Begun => self.claim.has_begun = true,
+            Progress::Committed(reply) => self.claim.reply = Some(reply),
+            Progress::Replaced => self.result = Some("replaced".into()),
+            Progress::Ended(reply) => self.result = Some(show(&reply)),
+        }
+    }
+
+    fn result(&self) -> &str {
+        self.result.as_deref().unwrap_or("none")
+    }
+}
+
+fn filled() -> Solo {
+    let mut solo = Solo::new(false);
+    solo.line(&format!("RPUSH a{}", " x".repeat(50)));
+    solo
+}
+
+/// Lets time pass in which the copies are claimed, and the leader takes no step.
+fn wait(solo: &mut Solo, count: usize, copies: &mut [&mut Sending]) {
+    for _ in 0..count {
+        solo.pass(PAUSE);
+        copies.iter_mut().for_each(|copy| copy.ask(solo));
+    }
+}
+
+fn rounds(solo: &mut Solo, count: usize, copies: &mut [&mut Sending]) {
+    for _ in 0..count {
+        wait(solo, 1, copies);
+        solo.step();
+    }
+}
+
+fn finish(solo: &mut Solo, copies: &mut [&mut Sending]) {
+    for _ in 0..ROUNDS {
+        if copies.iter().all(|copy| copy.result.is_some()) {
+            return;
+        }
+        rounds(solo, 1, copies);
+    }
+    panic!("a command does not end");
+}
+
+/// A copy whose client has waited for a second.
+fn waiting(solo: &mut Solo, id: u64, line: &'static str) -> Sending {
+    let mut copy = Sending::new(solo, id, line);
+    wait(solo, 20, &mut [&mut copy]);
+    copy
+}
+
+fn length(solo: &mut Solo) -> String {
+    solo.attempt("LLEN a").expect("the key is unlocked")
+}
+
+#[test]
+fn a_resend_after_any_step_runs_once_even_if_it_overtakes_the_close() {
+    for (steps, is_close_late) in (0..14).flat_map(|steps| [(steps, false), (steps, true)]) {
+        let solo = &mut filled();
+        let first = &mut waiting(solo, 1, TRIM);
+        if !is_close_late {
+            first.close(solo);
+        }
+        rounds(solo, steps, &mut [first]);
+        if is_close_late && first.result.is_some() {
+            continue;
+        }
+        let second = &mut Sending::new(solo, 2, TRIM);
+        if is_close_late {
+            rounds(solo, 3, &mut [second]);
+            first.close(solo);
+        }
+        finish(solo, &mut [second, first]);
+        assert_eq!((second.result(), length(solo).as_str()), ("+OK", ":40"), "step {steps}");
+        let third = &mut Sending::new(solo, 3, TRIM);
+        finish(solo, &mut [third]);
+        assert_eq!(length(solo), ":30", "a reply is taken once");
+    }
+}
+
+#[test]
+fn a_command_runs_again_after_a_write_that_may_have_undone_it() {
+    for (line, between, then, expected) in [
+        ("COPY a b", "DEL b", "LLEN b", ":50"),
+        ("RENAME a b", "RPUSH a again", "LLEN b", ":1"),
+        (TRIM, "RPUSH a more", "LLEN a", ":41"),
+    ] {
+        let solo = &mut filled();
+        let first = &mut waiting(solo, 1, line);
+        first.close(solo);
+        finish(solo, &mut [first]);
+        solo.attempt(between).unwrap();
+        let second = &mut Sending::new(solo, 2, line);
+        finish(solo, &mut [second]);
+        assert_eq!(solo.attempt(then).unwrap(), expected, "{line}");
+    }
+}
+
+#[test]
+fn several_resends_run_once_whichever_claims_first_at_a_new_leader() {
+    for (steps, is_reversed) in (0..8).flat_map(|steps| [(steps, false), (steps, true)]) {
+        let solo = &mut filled();
+        let first = &mut waiting(solo, 1, TRIM);
+        first.close(solo);
+        let second = &mut Sending::new(solo, 2, TRIM);
+        wait(solo, 20, &mut [first, second]);
+        rounds(solo, steps, &mut [second]);
+        second.close(solo);
+        solo.restart();
+        let third = &mut Sending::new(solo, 3, TRIM);
+        if is_reversed {
+            third.ask(solo);
+        }
+        finish(solo, &mut [second, third]);
+        assert_eq!(
+            [first.result(), second.result(), third.result()],
+            ["replaced", "replaced", "+OK"]
+        );
+        assert_eq!(length(solo), ":40", "step {steps}");
+    }
+}
+
+#[test]
+fn clients_that_waited_side_by_side_and_other_users_each_get_their_run() {
+    for case in ["both wait", "one leaves later", "another user"] {
+        let solo = &mut filled();
+        let first = &mut waiting(solo, 1, TRIM);
+        let second = &mut Sending::new(solo, 2, TRIM);
+        if case == "another user" {
+            second.claim.user = "other".into();
+            first.close(solo);
+        }
+        wait(solo, 10, &mut [first, second]);
+        if case == "one leaves later" {
+            first.close(solo);
+        }
+        finish(solo, &mut [first, second]);
+        assert_eq!(
+            [first.result(), second.result(), &length(solo)],
+            ["+OK", "+OK", ":30"],
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn an_ended_run_is_kept_only_for_the_prompt_resend_of_a_client_that_waited() {
+    for (waited, backoff, left) in
+        [(20, PAUSE, ":40"), (20, BACKOFF_MAX + PAUSE, ":30"), (0, PAUSE, ":30")]
+    {
+        let solo = &mut filled();
+        let first = &mut Sending::new(solo, 1, TRIM);
+        wait(solo, waited, &mut [first]);
+        first.close(solo);
+        finish(solo, &mut [first]);
+        assert_eq!(length(solo), ":40");
+        solo.pass(backoff);
+        let second = &mut Sending::new(solo, 2, TRIM);
+        finish(solo, &mut [second]);
+        assert_eq!(length(solo), left);
+    }
+}
+
+#[test]
+fn a_repeat_within_a_closed_pipeline_is_no_resend() {
+    let solo = &mut filled();
+    let first = &mut waiting(solo, 1, TRIM);
+    first.close(solo);
+    finish(solo, &mut [first]);
+    let second = &mut Sending::new(solo, 2, TRIM);
+    (second.at, second.claim.connection, second.claim.client) = (first.at, 1, first.claim.client);
+    finish(solo, &mut [second]);
+    assert_eq!(length(solo), ":30");
+}
+
+#[test]
+fn a_write_that_only_waits_runs_once_unless_its_client_left_at_once() {
+    for (waited, pushed) in [(20, ":41"), (0, ":42")] {
+        let solo = &mut filled();
+        let large = &mut waiting(solo, 1, TRIM);
+        let first = &mut Sending::new(solo, 2, "RPUSH a y");
+        wait(solo, waited, &mut [large, first]);
+        first.close(solo);
+        let second = &mut Sending::new(solo, 3, "RPUSH a y");
+        finish(solo, &mut [large, first, second]);
+        assert_eq!([second.result(), &length(solo)], [pushed; 2]);
+    }
+}
+
+#[test]
+fn a_resend_continues_the_run_of_a_node_that_has_failed() {
+    for steps in [1, 6] {
+        let solo = &mut filled();
+        let first = &mut waiting(solo, 1, TRIM);
+        rounds(solo, steps, &mut [first]);
+        let second = &mut Sending::new(solo, 2, TRIM);
+        wait(solo, SILENCE_MAX.div_duration_f64(PAUSE) as usize, &mut [second]);
+        finish(solo, &mut [second]);
+        assert_eq!([second.result(), &length(solo)], ["+OK", ":40"]);
+    }
+}
+
+#[test]
+fn only_a_claim_commits_and_its_reply_waits_for_the_unlock() {
+    let solo = &mut filled();
+    let copy = &mut Sending::new(solo, 1, TRIM);
+    rounds(solo, 10, &mut []);
+    assert_eq!((solo.attempt(TRIM), length(solo).as_str()), (None, ":50"));
+    wait(solo, 3, &mut [copy]);
+    assert!(copy.claim.reply.is_some() && copy.result.is_none());
+    solo.finish_steps();
+    copy.ask(solo);
+    assert_eq!([copy.result(), &length(solo)], ["+OK", ":40"]);
+    assert!(solo.leader.resends.runs.is_empty());
+}
+
+#[test]
+fn runs_are_limited_withdrawn_and_forgotten() {
+    let solo = &mut filled();
+    waiting(solo, 0, TRIM);
+    let mut copies = Vec::from_iter((1..300).map(|id| Sending::new(solo, id, "RPUSH a y")));
+    for copy in &mut copies {
+        copy.claim.user = copy.claim.id.to_string().into();
+        copy.ask(solo);
+    }
+    assert_eq!(solo.leader.resends.runs.len(), RUNS_MAX);
+    copies[0].claim.client = Client::Refused;
+    copies[0].ask(solo);
+    assert_eq!(solo.leader.resends.runs.len(), RUNS_MAX - 1);
+    solo.pass(KEPT_FOR);
+    solo.leader.housekeep(&solo.rows, solo.clock()).unwrap();
+    assert!(solo.leader.resends.runs.is_empty());
+}
