@@ -2,17 +2,22 @@
 
 use crate::router::write_batching::BatchSender;
 use crate::router::{Places, Target};
-use flotilla_group::messages::exec::{ExecRequest, Outcome, decode_outcomes};
+use bytes::Bytes;
+use flotilla_group::messages::claim::ClaimRequest;
+use flotilla_group::messages::exec::{
+    ExecRequest, Outcome, decode_barrier, decode_outcomes, encode_barrier_request,
+};
 use flotilla_group::replica::{WORKING_WAIT_MAX, WRITE_WAIT_MAX};
-use flotilla_net::transport::{Class, RpcError, kinds};
+use flotilla_net::transport::{Class, Client, RpcError, kinds};
 use flotilla_protocol::command::{Command, Family, Id};
 use flotilla_script::TimeLimit;
 use flotilla_topology::ids::{GroupId, Role};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
-/// Timeout of a forwarded request. It exceeds the leader's own deadline, at which the leader
-/// reports an unknown outcome itself.
+/// Timeout of a forwarded request, unless its leader confirms that it still leads. It exceeds the
+/// leader's own deadline, at which the leader reports an unknown outcome itself.
 pub const FORWARD_DEADLINE: Duration = Duration::from_secs(8);
 
 // A leader answers a forwarded write before the forwarding node stops waiting for it.
@@ -23,6 +28,13 @@ const LARGE_REQUEST_BYTES: usize = 256 << 10;
 
 /// Timeout of a forwarded `DBSIZE`, for which the leader visits every key of the group.
 const KEY_COUNT_DEADLINE: Duration = Duration::from_secs(600);
+
+/// A leader is asked to confirm that it leads this long before a request to it would time out.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(FORWARD_DEADLINE.as_secs() / 2);
+/// How often it is asked within that time, if it refuses at once.
+const CONFIRMATION_ATTEMPTS: u32 = 8;
+/// Confirmations prolong a request by at most this many time limits of a script.
+const SCRIPT_SLOWDOWN_MAX: u32 = 60;
 
 /// How long a leader on another node may take to answer a request of this size. Waiting longer does
 /// not hide a dead node: the transport drops a connection that has been silent for 5 s.
@@ -48,6 +60,51 @@ pub(super) fn long_work_allowance(places: &Places) -> Duration {
     places.script_time_limit.duration() + WORKING_WAIT_MAX
 }
 
+/// Sends a request that waits in the queue of a group's leader. A script ahead of it is limited in
+/// CPU time, so on a busy machine it can outlast any `deadline`. The request therefore waits on
+/// while the leader confirms that it leads, has a majority and applies its log.
+pub(super) async fn call_leader(
+    places: &Places,
+    (client, group): (&Client, GroupId),
+    (kind, payload): (u16, Bytes),
+    deadline: Duration,
+) -> Result<Bytes, RpcError> {
+    let script_limit = places.script_time_limit.duration().max(TimeLimit::DEFAULT);
+    let longest = deadline + script_limit * SCRIPT_SLOWDOWN_MAX;
+    let confirms = || async move {
+        // The waiting requests may fill the connection of their own class.
+        let request = encode_barrier_request(group, 0);
+        let answer = client.call(Class::Wait, kinds::READ_INDEX, request, CONFIRMATION_TIME).await;
+        answer.is_ok_and(|answer| matches!(decode_barrier(&answer), Ok(Ok(_))))
+    };
+    tokio::select! {
+        biased;
+        answer = client.call(Class::Forward, kind, payload, longest) => answer,
+        () = until_unconfirmed(deadline, CONFIRMATION_TIME, confirms) => Err(RpcError::Timeout),
+    }
+}
+
+/// Returns at the `deadline`, unless `confirms` succeeds in the `window` before it. Each success
+/// sets the deadline two windows ahead.
+async fn until_unconfirmed<F: Future<Output = bool>>(
+    deadline: Duration,
+    window: Duration,
+    confirms: impl Fn() -> F,
+) {
+    sleep(deadline.saturating_sub(window)).await;
+    loop {
+        let confirmed = async {
+            while !confirms().await {
+                sleep(window / CONFIRMATION_ATTEMPTS).await;
+            }
+        };
+        if Box::pin(timeout(window, confirmed)).await.is_err() {
+            return;
+        }
+        sleep(window).await;
+    }
+}
+
 /// Sends commands to group leaders.
 #[derive(Clone)]
 pub struct Leaders {
@@ -62,6 +119,23 @@ impl Leaders {
         Leaders { places, forwarded: metrics::counter!("flotilla_forwarded_total") }
     }
 
+    /// Sends a claim to another node.
+    pub(super) async fn forward_claim(&self, node: &str, request: &ClaimRequest) -> Outcome {
+        let refused = Outcome::NotApplied { leader: None };
+        let Some(client) = self.places.client(Role::Node, node) else { return refused };
+        let payload = request.encode();
+        self.forwarded.increment(1);
+        let deadline = forward_deadline(payload.len()) + script_allowance(&self.places, &[]);
+        let (to, call) = ((&client, request.group), (kinds::EXEC, payload));
+        match call_leader(&self.places, to, call, deadline).await {
+            Ok(answer) => {
+                decode_outcomes(&answer).unwrap_or_default().pop().unwrap_or(Outcome::Unknown)
+            }
+            Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => refused,
+            Err(_) => Outcome::Unknown,
+        }
+    }
+
     /// Executes commands on another node, and returns one outcome for each.
     pub async fn forward(&self, group: GroupId, node: &str, commands: &[Command]) -> Vec<Outcome> {
         let Some(client) = self.places.client(Role::Node, node) else {
@@ -74,7 +148,7 @@ impl Leaders {
             _ => forward_deadline(payload.len()) + script_allowance(&self.places, commands),
         };
         let only_reads = || commands.iter().all(|one| !one.spec.is_write());
-        match client.call(Class::Forward, kinds::EXEC, payload, deadline).await {
+        match call_leader(&self.places, (&client, group), (kinds::EXEC, payload), deadline).await {
             Ok(answer) => match decode_outcomes(&answer) {
                 Ok(outcomes) if outcomes.len() == commands.len() => outcomes,
                 // An older leader omits the reads that did not fit into its answer.
@@ -105,4 +179,32 @@ impl BatchSender for Leaders {
 
 fn not_applied(commands: &[Command]) -> Vec<Outcome> {
     vec![Outcome::NotApplied { leader: None }; commands.len()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use std::future::{pending, ready};
+    use std::time::Instant;
+
+    const WINDOW: Duration = Duration::from_millis(10);
+
+    #[tokio::test]
+    async fn a_request_waits_for_as_long_as_its_leader_confirms() {
+        let (asked, began) = (Cell::new(0), Instant::now());
+        until_unconfirmed(2 * WINDOW, WINDOW, || ready(asked.replace(asked.get() + 1) < 5)).await;
+        assert!(asked.get() > 5 && began.elapsed() >= 7 * WINDOW);
+    }
+
+    #[tokio::test]
+    async fn a_silent_leader_is_asked_once_and_not_waited_for() {
+        let (asked, began) = (Cell::new(0), Instant::now());
+        let silent = || {
+            asked.set(asked.get() + 1);
+            pending()
+        };
+        until_unconfirmed(3 * WINDOW, WINDOW, silent).await;
+        assert!(asked.get() == 1 && began.elapsed() >= 3 * WINDOW);
+    }
 }

@@ -4,7 +4,7 @@
 use crate::router::commands::transfer::drop_own_database;
 use crate::router::exec::{key_locked, may_wait_on, moved_to, try_again, unknown};
 use crate::router::leaders::{
-    FORWARD_DEADLINE, forward_deadline, long_work_allowance, script_allowance,
+    FORWARD_DEADLINE, call_leader, forward_deadline, long_work_allowance, script_allowance,
 };
 use crate::router::split::{check_keyless, place};
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
@@ -204,7 +204,8 @@ impl Router {
         let payload = AskRequest { group, ask }.encode();
         metrics::counter!("flotilla_forwarded_total").increment(1);
         let deadline = forward_deadline(payload.len()) + allowance;
-        let (outcome, ticket) = match client.call(Class::Forward, kind, payload, deadline).await {
+        let answer = call_leader(&self.places, (&client, group), (kind, payload), deadline).await;
+        let (outcome, ticket) = match answer {
             Ok(answer) => Ticket::detach(&decode_outcomes(&answer).unwrap_or_default()),
             Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => (not_applied, None),
             Err(_) => (Outcome::Unknown, None),

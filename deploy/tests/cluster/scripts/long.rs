@@ -98,6 +98,29 @@ fn any_node_kills_a_script_or_a_function() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
+fn forwarded_writes_wait_for_a_script_that_outlasts_their_deadline() {
+    let _machine = alone();
+    let demo = Demo::start(&["--datacenters", "east", "--set", "lua_time_limit=120000"]);
+    demo.redis("east", 0).becomes(&["SET", "a", "0"], "OK");
+    leaders(&demo);
+    let caller = send(&demo, 0, &["EVAL", ENDLESS, "1", "a"]);
+    std::thread::sleep(Duration::from_secs(2));
+    // The script keeps its limit. To the other nodes it now looks like one that gets little CPU.
+    demo.redis("east", 0).becomes(&["CONFIG", "SET", "lua-time-limit", "5000"], "OK");
+    let writers = [0, 1, 2].map(|node| send(&demo, node, &["INCR", "a"]));
+    std::thread::sleep(LONG);
+    assert_eq!(demo.redis("east", 1).call(&["SCRIPT", "KILL"]), "OK");
+    assert_killed(caller);
+    for mut writer in writers {
+        let reply = writer.reply().shown();
+        assert!(!reply.contains("UNKNOWN"), "{reply}");
+    }
+    assert_eq!(demo.redis("east", 2).call(&["GET", "a"]), "3");
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_long_script_causes_no_election_and_no_failover() {
     let _machine = alone();
     // With two threads Raft shares them, and with three it has its own.
