@@ -1,11 +1,13 @@
 //! Commands that proceed in steps, with real processes.
 
 mod interrupted;
+mod linearizable;
 mod remote_writes;
+mod resends;
 
 use crate::blocking::leader_of;
 use crate::harness::{
-    Demo, PATIENCE, Redis, alone, busy, eventually, light, node_memory, said, show,
+    Demo, PATIENCE, Redis, alone, busy, eventually, light, metric, node_memory, said, show,
 };
 use crate::limits::peak_mib;
 use flotilla_chaos::resp::{Client, Value};
@@ -146,14 +148,14 @@ fn a_million_members_are_trimmed_and_renamed_beside_other_writes_and_across_a_ki
         let leader = leader_of(&demo, "east", "{z}other");
         let (name, survivor) = (format!("east-n{}", leader + 1), address(&demo, (leader + 1) % 3));
         std::thread::scope(|scope| {
+            let installed = || -> f64 {
+                let name = r#"flotilla_large_write_pieces_total{phase="installed"}"#;
+                metric(&demo.cluster("east")["nodes"][leader], name).iter().sum()
+            };
+            let before = installed();
             let large = scope.spawn(|| call(&survivor, line));
-            // A read waits only once the command is committed.
-            while !large.is_finished() {
-                let read = scope.spawn(|| call(&survivor, "ZCARD {z}a"));
-                std::thread::sleep(Duration::from_secs(1));
-                if !read.is_finished() {
-                    break;
-                }
+            while !large.is_finished() && installed() == before {
+                std::thread::sleep(Duration::from_millis(20));
             }
             assert!(!large.is_finished(), "{line} has ended before the kill");
             demo.ctl(&["kill", &name]);

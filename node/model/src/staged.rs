@@ -126,7 +126,7 @@ pub struct Staged {
     pub id: WriteId,
     /// The type of the elements.
     pub ty: Type,
-    /// The number of pieces. None is empty.
+    /// The number of pieces.
     pub pieces: u32,
     /// The number of changes. In a stream, only those of entries count.
     pub count: u64,

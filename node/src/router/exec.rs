@@ -5,6 +5,7 @@
 //! node are boxed.
 
 use crate::router::barrier::BARRIER_DEADLINE;
+use crate::router::claims::is_claimable;
 use crate::router::split::Part;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
@@ -13,11 +14,13 @@ use flotilla_base::backoff::Backoff;
 use flotilla_eval::large::KeyLocked;
 use flotilla_group::messages::exec::{Barrier, Outcome};
 use flotilla_group::messages::script::without_bodies;
+use flotilla_group::messages::transaction::{Ask, Transaction};
 use flotilla_group::replica::{Group, ReadError};
 use flotilla_protocol::command::{Command, Family, Flags};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::GroupId;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -102,11 +105,13 @@ impl Router {
                 Some(AttemptResult::NotApplied(leader)) => leader,
                 Some(AttemptResult::Outcomes(outcomes)) => {
                     let stopped = take(outcomes, left, parts, limits, &mut replies);
-                    if postponed_since
-                        .take_if(|_| commands.len() - replies.len() < left.len())
-                        .is_some()
+                    let first = commands.len() - left.len();
+                    if postponed_since.take_if(|_| replies.len() > first).is_some()
+                        && is_claimable(&left[0])
+                        && !replies[first].is_error()
+                        && !Box::pin(self.await_unlock(session, map, group, &left[0], limits)).await
                     {
-                        Box::pin(self.await_unlock(session, map, group, &left[0], limits)).await;
+                        replies[first] = unknown();
                     }
                     is_postponed = stopped.as_ref().is_some_and(Outcome::is_postponed);
                     match stopped {
@@ -123,6 +128,21 @@ impl Router {
                 // A partial result is progress: a group stops at its limit on reply bytes.
                 backoff.reset();
                 deadline = Instant::now() + RETRY_DEADLINE;
+            }
+            if is_postponed && is_claimable(&left[0]) && self.may_claim() {
+                match Box::pin(self.claim(session, group, &left[0], limits)).await {
+                    Ok(reply) => {
+                        drop(take(vec![Outcome::Done(reply)], left, parts, limits, &mut replies))
+                    }
+                    Err(refusal) => replies.resize(commands.len(), refusal),
+                }
+                if replies.len() == commands.len() {
+                    return replies;
+                }
+                backoff.reset();
+                (deadline, postponed_since) = (Instant::now() + RETRY_DEADLINE, None);
+                (next, redirected) = (Attempt::Retry(None), false);
+                continue;
             }
             if is_postponed {
                 if left[0].may_block() || !may_wait_on(&mut postponed_since) {
@@ -157,8 +177,12 @@ impl Router {
         }
     }
 
-    /// Delays the reply to a write that was postponed until its keys can be read. A large command
-    /// is durable before that, but its client's next command would have to wait instead.
+    fn may_claim(&self) -> bool {
+        self.places.map().is_some_and(|map| map.level >= FormatLevel::FIVE)
+    }
+
+    /// Waits until the keys of a write that was postponed and not claimed are unlocked. False if
+    /// that could not be confirmed. Unlike a plain read, a transaction always meets the lock.
     async fn await_unlock(
         self: &Arc<Self>,
         session: SessionView,
@@ -166,20 +190,18 @@ impl Router {
         group: GroupId,
         write: &Command,
         limits: &BatchLimits,
-    ) {
+    ) -> bool {
         let mut args = vec![Bytes::from_static(b"EXISTS")];
         args.extend(write.keys().cloned());
-        let (true, Ok(exists)) = (write.spec.is_write(), Command::parse(args)) else { return };
-        let (probe, mut since) = ([exists], None);
-        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
-        while limits.refusal().is_none() && may_wait_on(&mut since) {
-            let attempt = self.try_in_group(session, map, group, &probe, Attempt::Retry(None));
-            match timeout(BARRIER_DEADLINE, attempt).await {
-                Ok(AttemptResult::Outcomes(all)) if all.iter().any(Outcome::is_postponed) => {}
-                _ => return,
-            }
-            tokio::time::sleep(backoff.next_pause()).await;
-        }
+        let Ok(exists) = Command::parse(args) else { return true };
+        let probe = Ask::Transact(Transaction { then: vec![exists], ..Transaction::default() });
+        let session = SessionView { door: ClientPort::Plain, ..session };
+        let asked = self.ask(session, map, (group, Slot(0)), probe);
+        let reply = match limits.deadline() {
+            Some(deadline) => deadline.limit(asked).await,
+            None => Some(asked.await),
+        };
+        reply.is_some_and(|reply| !reply.is_error())
     }
 
     /// A node to retry at when this one has no replica of the group, and no answer has named its
@@ -214,10 +236,11 @@ impl Router {
             && local.may_read_stale()
         {
             return match local.read_stale(commands) {
-                Ok(replies) => {
-                    AttemptResult::Outcomes(replies.into_iter().map(Outcome::Done).collect())
-                }
-                Err(error) if error.is_postponed() => failed(commands, error),
+                Ok(replies) => done(replies),
+                Err(error) if error.is_postponed() => match local.leader() {
+                    Some(leader) => self.forward(group, &leader, commands).await,
+                    None => failed(commands, error),
+                },
                 Err(_) => AttemptResult::NotApplied(None),
             };
         }
@@ -319,6 +342,10 @@ impl Router {
                     }
                 }
                 Err(ReadError::Behind) => return self.forward(group, leader, commands).await,
+                // Only the leader has the old values of a large command's keys.
+                Err(error) if error.is_postponed() => {
+                    return self.forward(group, leader, commands).await;
+                }
                 Err(error) => return failed(commands, error),
             }
         }

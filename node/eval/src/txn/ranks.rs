@@ -117,6 +117,11 @@ impl Txn<'_> {
         Ok(Some(Counted { index, total }))
     }
 
+    /// Whether ranks in a visible key are found without a long scan.
+    pub(crate) fn has_quick_ranks(&self, key: &Key) -> io::Result<bool> {
+        Ok(self.count(key)? <= FEW || self.counted(key)?.is_some())
+    }
+
     /// How many visible elements of a visible key are in a span.
     pub(crate) fn count_in(&self, key: &Key, span: &Span) -> io::Result<u64> {
         match self.counted(key)? {

@@ -265,7 +265,9 @@ impl Leader {
         name: &Bytes,
         popped: bool,
     ) -> io::Result<()> {
-        let Some(key) = self.wait_queue.key(name) else { return Ok(()) };
+        // A pinned key is checked when it is unlocked.
+        let key = self.wait_queue.key(name).filter(|key| !self.large.old.is_pinned(key));
+        let Some(key) = key else { return Ok(()) };
         let at = self.next_context(rows, clock, false)?;
         let txn = Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
         // An expired key needs no tick here, because the woken client's command reads it again.

@@ -3,10 +3,12 @@
 //! No job waits for these steps. A large command is answered as not applied, and its router keeps
 //! asking while the leader stages its changes. The first attempt after that commits them, and is
 //! an ordinary write to the home's gate, to WATCH and to the client. Other writes to the command's
-//! keys are postponed meanwhile. A new leader stages again, but continues what is committed.
+//! keys are postponed meanwhile. A new leader stages again, but continues what is committed. From
+//! format level 5 those attempts are claims, see `resends`.
 
 use super::backup::staged;
-use super::{Leader, LeaderClock};
+use super::old_values::OldValues;
+use super::{Leader, LeaderClock, Work};
 use crate::messages::sync::RemoteBatch;
 use crate::proposer::jobs::EntryJob;
 use crate::sync::batch::record_losers;
@@ -40,6 +42,10 @@ const SWEPT_WRITES_MAX: usize = 256;
 /// No command commits for this long after a refused sync snapshot, so that overlapping
 /// installations cannot starve a full sync. A syncer asks again sooner.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(5);
+
+/// The pause after a step for each command or effect that has arrived since the step before. It is
+/// several times what one costs, so that waiting clients lengthen the next pause.
+const PAUSE_PER_COMMAND: Duration = Duration::from_micros(200);
 
 /// A time that a replica sets and its leader reads.
 pub(crate) type SnapshotRefused = Arc<Mutex<Option<Instant>>>;
@@ -76,22 +82,27 @@ pub(crate) struct LargeCommands {
     pub(crate) limits: Option<StepLimits>,
     /// When a sync snapshot was last refused because of an installation.
     pub(crate) snapshot_refused: SnapshotRefused,
+    pub(crate) old: OldValues,
     staging: VecDeque<Staging>,
     /// Whether the group is known to have nothing to install.
     is_installed: bool,
     turn: Bytes,
     paused_until: Option<Instant>,
+    /// The commands and effects that have arrived since the last step.
+    arrived: usize,
     swept_at: Option<Instant>,
     /// The last pieces of the uncommitted writes that the last sweep found.
     suspects: Vec<Bytes>,
 }
 
 impl LargeCommands {
-    /// Whether a command must wait because it writes, and shares a key with one that is staged.
+    /// Whether a command must wait because it writes, and shares a key with one that has yet to take
+    /// effect.
     #[inline]
     pub(super) fn holds(&self, command: &Command) -> bool {
         let is_held = |key: &Bytes| self.staging.iter().any(|it| it.uses(key));
-        !self.staging.is_empty() && command.spec.is_write() && command.keys().any(is_held)
+        (!self.staging.is_empty() && command.spec.is_write() && command.keys().any(is_held))
+            || self.old.holds(command)
     }
 
     /// Restarts the commands whose patterns may match a write that did not wait: a bulk deletion,
@@ -104,6 +115,10 @@ impl LargeCommands {
                 plan.outdate();
             }
         }
+    }
+
+    pub(super) fn is_staging(&self, command: &Command) -> bool {
+        self.staging.iter().any(|it| it.command == *command)
     }
 
     /// Notes that a command was sent again. Returns its plan if that is ready to commit.
@@ -142,6 +157,22 @@ impl LargeCommands {
         }
     }
 
+    /// Counts work for the pause after the next step.
+    #[inline]
+    pub(super) fn note_arrival(&mut self, work: &Work) {
+        self.arrived = self.arrived.saturating_add(match work {
+            Work::Exec { commands, .. } => commands.len(),
+            Work::Remote { batch, .. } => batch.effects.len(),
+            _ => 1,
+        });
+    }
+
+    /// Up to half of a step's time, which leaves a third of the thread to others.
+    fn take_pause(&mut self, step: Duration) -> Duration {
+        let arrived = u32::try_from(std::mem::take(&mut self.arrived)).unwrap_or(u32::MAX);
+        (PAUSE_PER_COMMAND * arrived).min(step / 2)
+    }
+
     /// Makes the commands on a key start again, because a restore replaces it.
     pub(super) fn restart_on(&mut self, key: &Bytes) {
         self.staging.retain(|it| !it.uses(key));
@@ -163,14 +194,14 @@ impl Leader {
         Some(paused_until.unwrap_or(past))
     }
 
-    /// Stages one piece and installs one. The pause after it leaves a third of the time to others.
+    /// Stages one piece and installs one. The pause after it grows with the other work.
     pub(crate) fn large_step(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         let began = self.run.now();
         self.install_piece(rows, clock)?;
         self.stage_piece(rows, clock)?;
         self.close();
         let ended = self.run.now();
-        self.large.paused_until = Some(ended + (ended - began) / 2);
+        self.large.paused_until = Some(ended + self.large.take_pause(ended - began));
         self.wake(rows, clock, false)
     }
 
@@ -186,12 +217,15 @@ impl Leader {
         }
         self.close();
         let at = self.next_context(rows, clock, false)?;
+        self.tidy_markers(rows)?;
+        let guards = self.large.old.guards();
         // For WATCH, the key has changed with the commit.
         self.run.overlay.watches.mute(true);
         let mut txn =
             Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
         let mut losers = Losers::default();
-        let stepped = large::install_step(&mut txn, &mut self.large.turn, &mut losers);
+        let stepped =
+            large::install_step_except(&mut txn, &mut self.large.turn, &mut losers, &guards);
         if txn.needs_tick() {
             self.run.observe(at.stamp);
         }
@@ -201,7 +235,9 @@ impl Leader {
             count_piece("installed");
         }
         record_losers(&mut View::new(rows, &mut self.run.overlay), at.stamp.hlc, &losers)?;
-        Ok(!self.large.is_installed)
+        let has_installed = !self.large.is_installed;
+        self.review_pins(rows, clock)?;
+        Ok(has_installed)
     }
 
     fn stage_piece(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {

@@ -21,9 +21,11 @@ mod local_expiry_tests;
 pub mod maintenance;
 #[cfg(test)]
 mod notify_tests;
+pub(crate) mod old_values;
 mod overdue;
 pub(crate) mod pacing;
 mod policy;
+mod resends;
 pub(crate) mod script;
 mod space;
 pub(crate) mod transaction;
@@ -36,6 +38,7 @@ use crate::context::{GroupContext, eval_context};
 use crate::leader::blocking::{Wait, WaitQueue, WaitResult};
 use crate::leader::home::{Admission, WriteGate};
 use crate::leader::maintenance::Maintenance;
+use crate::leader::old_values::Arrival;
 use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
 use crate::messages::sync::{self, AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
 use crate::messages::transaction::Ask;
@@ -233,6 +236,7 @@ pub struct Leader {
     /// A restore is loading, so client commands are refused.
     loading: bool,
     pub(crate) large: large::LargeCommands,
+    pub(crate) resends: resends::Resends,
 }
 
 impl Leader {
@@ -255,6 +259,7 @@ impl Leader {
             marks: ScanCache::default(),
             loading: false,
             large: Default::default(),
+            resends: Default::default(),
         }
     }
 
@@ -284,11 +289,13 @@ impl Leader {
             let Some(admitted) = self.admit_merge_to_disk(work) else { return Ok(()) };
             work = admitted;
         }
+        self.large.note_arrival(&work);
         let is_tracked = self.gate.tracks(&work);
         self.work(rows, clock, work)?;
         if is_tracked {
             self.gate.note_write(self.run.clock_at(0));
         }
+        self.review_pins(rows, clock)?;
         self.wake(rows, clock, false)
     }
 
@@ -298,9 +305,18 @@ impl Leader {
             Work::Ask { ask, answer } => self.ask(rows, clock, &ask, answer),
             Work::Wait { wait, answer } => self.wait(rows, clock, wait, answer),
             Work::Remote { batch, answer } => {
+                let merging = match self.before_merge(rows, clock, &batch)? {
+                    Arrival::Due(merging) => merging,
+                    Arrival::HeldBack(cursor) => {
+                        let result = Answer::Done(sync::BatchResult::Gap { cursor });
+                        self.job(clock, AnswerJob::new(result, answer), false);
+                        return Ok(());
+                    }
+                };
                 self.close(); // an entry has one origin
                 self.outdate_plans(rows, clock, &batch)?;
                 self.remote(rows, clock, &batch, answer)?;
+                self.after_merge(rows, clock, &batch, merging)?;
                 self.close();
                 if batch.effects.iter().any(|effect| Effect::is_staged(&effect.body)) {
                     self.large.expect_install();
@@ -407,6 +423,10 @@ impl Leader {
                 Admission::NotApplied => break,
             }
             let evaluated = if command.spec.family != Family::Scripting {
+                if self.needs_claim(command) {
+                    self.run.postpone(job, index);
+                    break;
+                }
                 self.command(rows, clock, (job, index), command)
             } else {
                 let now = self.run.now();
@@ -444,14 +464,34 @@ impl Leader {
         (job, index): (JobId, usize),
         command: &Command,
     ) -> io::Result<usize> {
+        let Some(reply) = self.run_command(rows, clock, (job, index), command)? else {
+            self.run.postpone(job, index);
+            return Ok(POSTPONED_BYTES);
+        };
+        let bytes = reply.size();
+        self.run.record(job, index, reply);
+        Ok(bytes)
+    }
+
+    /// As [`Leader::command`], but leaves recording the reply to the caller. `None` if the command
+    /// is postponed.
+    #[inline]
+    fn run_command(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        (job, index): (JobId, usize),
+        command: &Command,
+    ) -> io::Result<Option<Reply>> {
         let (mut ready, mut refusal) = (None, None);
         if self.large.holds(command) {
             ready = self.large.resume(command, clock.now);
             if ready.is_none() {
-                self.run.postpone(job, index);
-                return Ok(POSTPONED_BYTES);
+                return Ok(None);
             }
         }
+        self.release_before(rows, clock, command)?;
+        let before = ready.as_ref().map_or(Ok(None), |plan| self.before_commit(command, plan))?;
         let at = self.next_context(rows, clock, command.spec.is_write())?;
         if let Some(plan) = &mut ready {
             plan.check_expiry(at.now_ms);
@@ -464,7 +504,7 @@ impl Leader {
             };
         }
         let (proposer, stamp) = (&mut self.run, at.stamp);
-        let rows = MeteredRows::new(rows);
+        let (stored, rows) = (rows, MeteredRows::new(rows));
         let txn = Txn::new(View::new(&rows, &mut proposer.overlay), at).with_policy(&self.policy);
         let mut txn = txn.with_marks(&self.marks);
         if refusal.is_none() {
@@ -475,8 +515,7 @@ impl Leader {
             if let Some(plan) = txn.take_plan() {
                 self.large.begin(command, plan, clock.now);
             }
-            proposer.postpone(job, index);
-            return Ok(POSTPONED_BYTES);
+            return Ok(None);
         }
         if let Some(refusal) = refusal.filter(|_| reply.is_error()) {
             reply = refusal;
@@ -489,12 +528,14 @@ impl Leader {
         }
         if wrote {
             self.large.note_write(command);
+            self.resends.note_write(command);
         }
         self.maintenance.moved |= wrote;
-        let bytes = reply.size();
-        proposer.record(job, index, reply);
         proposer.add(job, index, (tick || wrote).then_some(stamp), tick);
-        Ok(bytes)
+        if let Some(before) = before {
+            self.after_commit(stored, clock, command, before)?;
+        }
+        Ok(Some(reply))
     }
 
     /// The context for the next command. A command that writes gets a new timestamp.
@@ -587,6 +628,7 @@ impl Leader {
     pub fn housekeep(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         self.run.overlay.watches.age(clock.now);
         self.drop_idle_sandbox(clock.now);
+        self.resends.expire(clock.now);
         if !self.run.can_take() {
             return Ok(());
         }
@@ -600,6 +642,8 @@ impl Leader {
         let done = self.maintenance.step(&self.context, &mut self.run, rows, clock);
         self.run.overlay.watches.mute(false);
         done?;
+        self.close();
+        self.review_pins(rows, clock)?;
         self.close();
         self.maintain_indexes(rows, clock)?;
         self.sweep_pieces(rows, clock.now)?;

@@ -39,6 +39,37 @@ fn the_timer_limits_a_pipeline_of_scripts() {
 }
 
 #[test]
+fn the_pause_after_a_large_step_follows_the_other_work() {
+    thread_local! {
+        static READINGS: Cell<u32> = const { Cell::new(0) };
+    }
+    let mut solo = Solo::new(false);
+    solo.line(&format!("RPUSH a{}", " x".repeat(40)));
+    assert_eq!(solo.attempt("LTRIM a 0 0"), None);
+    solo.step();
+    solo.leader.run.timer = || {
+        READINGS.set(READINGS.get() + 1);
+        NOW.get() + Duration::from_millis(2) * READINGS.get()
+    };
+    let mut pause_after = |commands: usize| {
+        for _ in 0..commands {
+            solo.line("SET other v");
+        }
+        let began = solo.leader.run.now() + Duration::from_millis(2);
+        solo.leader.large_step(&solo.rows, solo.clock()).unwrap();
+        let ended = solo.leader.run.now() - Duration::from_millis(2);
+        let due = solo.leader.large_step_due(began).unwrap();
+        solo.land();
+        (due - ended, ended - began)
+    };
+    assert_eq!(pause_after(0).0, Duration::ZERO);
+    assert_eq!(pause_after(2).0, Duration::from_micros(400));
+    let (pause, step) = pause_after(100);
+    assert_eq!(pause, step / 2);
+    assert_eq!(pause_after(0).0, Duration::ZERO);
+}
+
+#[test]
 fn the_timer_dates_an_entry_in_flight() {
     let mut solo = with_fast_timer();
     solo.submit(Work::Exec { commands: vec![command("SET k v")], answer: oneshot::channel().0 });

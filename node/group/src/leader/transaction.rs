@@ -384,6 +384,7 @@ impl Leader {
         let (wrote, ticks) = (txn.wrote(), txn.needs_tick());
         self.note(at, draft, wrote, ticks);
         if wrote {
+            self.resends.note_write(command);
             // Blocked clients are served in the order in which their keys were written.
             self.run.overlay.waited.foretell(command.keys());
         }

@@ -240,6 +240,16 @@ impl Proposer {
         Some((self.flights.front()?.since, self.flights.iter().map(|flight| flight.bytes).sum()))
     }
 
+    /// The sequence number of the open entry.
+    pub(crate) fn open_seq(&self) -> u64 {
+        self.next_seq
+    }
+
+    /// The sequence number of the first entry that is not known to be applied.
+    pub(crate) fn first_pending_seq(&self) -> u64 {
+        self.flights.front().map_or(self.next_seq, |flight| flight.seq)
+    }
+
     /// Whether the entry `seq` is in flight and peer clusters may wait for it.
     pub(crate) fn ships(&self, seq: u64) -> bool {
         self.flights.iter().any(|flight| flight.seq == seq && flight.ships)

@@ -9,6 +9,7 @@
 
 use crate::context::GroupContext;
 use crate::leader::large::SnapshotRefused;
+use crate::leader::old_values::{Published, Snapshot};
 use crate::leader::{Leader, LeaderClock, Work, pacing};
 use crate::proposer::{EntryOutcome, Proposer, Unproposed};
 use crate::replica::apply::AppliedState;
@@ -21,7 +22,7 @@ use crate::replica::stall::{self, UNKNOWN_AFTER};
 use crate::replica::transfer::{LeaderTransfer, RECHECK_INTERVAL};
 use flotilla_base::clock;
 use flotilla_engine::rocks::Engine;
-use flotilla_engine::rows::TabletRows;
+use flotilla_engine::rows::{FrozenRows, TabletRows};
 use flotilla_eval::large::StepLimits;
 use flotilla_raft::{ChangeError, Completion, Completions, RaftGroup, RaftRole, RaftStatus};
 use flotilla_script::Control;
@@ -45,6 +46,9 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// Entries are proposed only after the evaluation that closed them. If that took this long, as
 /// with a script, the wait for them starts afresh.
 const LONG_EVALUATION: Duration = Duration::from_secs(1);
+/// Steps of large commands follow each other for up to this long while no work waits, because a
+/// timer would add a millisecond to each.
+const LARGE_STEPS_TIME_MAX: Duration = Duration::from_millis(5);
 /// The capacity of the channel that returns leadership confirmations to this task.
 const CONFIRMATIONS_MAX: usize = 64;
 /// How long work waits for the next leader to become known after a leadership transfer. This covers
@@ -91,6 +95,7 @@ pub(crate) struct Evaluator {
     pub(super) lease: Arc<LeaseSlot>,
     pub(super) scripts: Arc<Control>,
     pub(super) snapshot_refused: SnapshotRefused,
+    pub(super) old_values: Arc<Published>,
 }
 
 impl Evaluator {
@@ -138,6 +143,7 @@ impl Evaluator {
             lease: Arc::default(),
             scripts: Arc::default(),
             snapshot_refused: Arc::default(),
+            old_values: Arc::default(),
         }
     }
 
@@ -236,7 +242,7 @@ impl Evaluator {
         let state = *self.applied.borrow_and_update();
         let may_lead = ready && !self.raft.has_handed_over(term);
         if self.leader.is_none() && may_lead && state.fence.term == term {
-            self.rows = TabletRows::new(&self.engine, state.tablet);
+            self.rows = TabletRows::for_writes(&self.engine, state.tablet);
             let origin = self.context.origin;
             let proposer =
                 Proposer::start_with_timer(term, state.fence, state.clock, origin, Instant::now);
@@ -245,6 +251,11 @@ impl Evaluator {
             leader.scripts = self.scripts.clone();
             leader.large.limits = Some(StepLimits::DEFAULT);
             leader.large.snapshot_refused = Arc::clone(&self.snapshot_refused);
+            leader.large.old.published = Arc::clone(&self.old_values);
+            let engine = Arc::clone(&self.engine);
+            leader.large.old.take_snapshot = Some(Box::new(move || {
+                Ok(Arc::new(FrozenRows::new(&engine, state.tablet)?) as Snapshot)
+            }));
             let loaded =
                 leader.load_home(&self.rows).and_then(|()| leader.load_settings(&self.rows));
             self.stop_on_error(loaded);
@@ -269,6 +280,7 @@ impl Evaluator {
             policy.level = policy.level.max(self.applied.borrow().level);
         }
         leader.space_error = policy.lacks_space().then(|| self.policy.space_error()).flatten();
+        leader.resends.are_claims_required = policy.level >= FormatLevel::FIVE;
         leader.set_policy(policy);
     }
 
@@ -473,13 +485,16 @@ impl Evaluator {
     }
 
     async fn evaluate(&mut self, queued: Queued) {
-        let Queued { mut work, provisional, prefetch, .. } = queued;
+        let Queued { mut work, provisional, claim, prefetch, .. } = queued;
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };
-        if leader.needs_permission() {
+        if leader.needs_permission() && claim.as_ref().is_none_or(|claim| claim.may_write()) {
             self.lease.admit(leader, &mut work, provisional, &self.applied);
         }
-        let evaluated = leader.evaluate(&self.rows, clock, work);
+        let evaluated = match claim {
+            None => leader.evaluate(&self.rows, clock, work),
+            Some(claim) => leader.evaluate_claim(&self.rows, clock, work, &claim),
+        };
         drop(prefetch);
         if leader.has_proposals() && clock.now.elapsed() >= LONG_EVALUATION {
             self.completed_at = Instant::now();
@@ -544,15 +559,31 @@ impl Evaluator {
     /// two steps may pass before this task runs again.
     async fn large_step(&mut self) {
         self.follow_policy();
-        let clock = self.clock();
-        let Some(leader) = &mut self.leader else { return };
-        let stepped = leader.large_step(&self.rows, clock);
-        self.stop_on_error(stepped);
-        self.close().await;
+        let began = Instant::now();
+        loop {
+            let clock = self.clock();
+            let Some(leader) = &mut self.leader else { return };
+            let stepped = leader.large_step(&self.rows, clock);
+            self.stop_on_error(stepped);
+            self.close().await;
+            if began.elapsed() >= LARGE_STEPS_TIME_MAX || !self.may_step_again() {
+                break;
+            }
+        }
         if let Ok(work) = self.work.try_recv() {
             self.take(work).await;
             self.busy = Instant::now();
         }
+    }
+
+    /// Whether the next step is due, and would leave room for the entries of others.
+    fn may_step_again(&self) -> bool {
+        let (Some(leader), now) = (&self.leader, Instant::now()) else { return false };
+        self.work.is_empty()
+            && self.paused_until.is_none()
+            && leader.run.can_take()
+            && !leader.run.is_half_full()
+            && leader.large_step_due(now).is_some_and(|due| due <= now)
     }
 
     /// Handles the deadlines of blocked clients.

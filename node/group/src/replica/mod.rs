@@ -60,6 +60,8 @@ use crate::context::GroupContext;
 use crate::leader::Work;
 use crate::leader::blocking::{Wait, WaitResult};
 use crate::leader::large::SnapshotRefused;
+use crate::leader::old_values::Published;
+use crate::messages::claim::ClaimRequest;
 use crate::messages::exec::Outcome;
 use crate::messages::sync::{AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
 use crate::messages::transaction::Ask;
@@ -126,6 +128,7 @@ pub struct Group {
     /// The time limit and the kill switch of its scripts.
     pub scripts: Arc<flotilla_script::Control>,
     snapshot_refused: SnapshotRefused,
+    old_values: Arc<Published>,
     scans: ScanCache,
     /// Until this time reads do not wait for this replica to catch up, because one has timed out.
     lags_until: Mutex<Option<Instant>>,
@@ -180,6 +183,7 @@ impl Group {
         let (home, lease) = (evaluator.home.clone(), evaluator.lease.clone());
         let scripts = evaluator.scripts.clone();
         let snapshot_refused = evaluator.snapshot_refused.clone();
+        let old_values = evaluator.old_values.clone();
         workers.spawn(evaluator.drive());
         let status = raft.watch();
         let scans = ScanCache::default();
@@ -198,6 +202,7 @@ impl Group {
             lease,
             scripts,
             snapshot_refused,
+            old_values,
             scans,
             lags_until: Mutex::default(),
             readers: Mutex::default(),
@@ -302,6 +307,17 @@ impl Group {
         }
         // A closed channel means that the evaluator stopped while it held the commands.
         outcomes.await.unwrap_or_else(|_| vec![Outcome::Unknown; count])
+    }
+
+    /// Evaluates a claim, if this replica leads.
+    pub async fn claim(&self, ClaimRequest { command, claim, .. }: ClaimRequest) -> Outcome {
+        let (answer, outcomes) = oneshot::channel();
+        let mut queued = Queued::from(Work::Exec { commands: vec![command], answer });
+        queued.claim = Some(Box::new(claim));
+        if self.work.send(queued).await.is_err() {
+            return Outcome::NotApplied { leader: None };
+        }
+        outcomes.await.ok().and_then(|mut outcomes| outcomes.pop()).unwrap_or(Outcome::Unknown)
     }
 
     /// Watches keys or executes a transaction, if this replica leads.

@@ -228,22 +228,31 @@ impl Group {
             }
             let mut context = eval_context(&self.context, synced, Stamp::ZERO, now_ms, applied_ms);
             context.chance = rand::random();
-            let rows = MeteredRows::new(rows);
-            let view = View::new(&rows, overlay.get_or_insert_with(Overlay::new));
-            let mut txn = Txn::new(view, context).with_marks(&self.scans).with_policy(&policy);
-            let mut reply = flotilla_eval::command(&mut txn, command)?;
+            let evaluate = |rows: &dyn Rows, overlay: &mut Overlay| {
+                let rows = MeteredRows::new(rows);
+                let txn = Txn::new(View::new(&rows, overlay), context);
+                let mut txn = txn.with_marks(&self.scans).with_policy(&policy);
+                let mut reply = flotilla_eval::command(&mut txn, command)?;
+                rows.detach(&mut reply);
+                io::Result::Ok((!txn.is_postponed()).then(|| (reply, txn.needs_tick())))
+            };
+            let mut answer = evaluate(rows, overlay.get_or_insert_with(Overlay::new))?;
             if is_aborted() {
                 break;
             }
-            if txn.is_postponed() {
+            if answer.is_none()
+                && let Some(old) = self.old_values.of(command, reads.applied.fence)
+            {
+                answer = evaluate(&*old.snapshot, &mut old.overlay())?;
+            }
+            let Some((reply, needs_tick)) = answer else {
                 if reads.replies.is_empty() {
                     return Err(io::Error::other(KeyLocked).into());
                 }
                 break;
-            }
-            rows.detach(&mut reply);
+            };
             reads.answer(reply);
-            if txn.needs_tick() {
+            if needs_tick {
                 return Err(ReadError::NeedsTick(now_ms));
             }
         }

@@ -22,6 +22,10 @@ impl RangeDeletes {
         self.ranges.is_empty()
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = Range<Bytes>> {
+        self.ranges.iter().map(|(start, (end, _))| start.clone()..end.clone())
+    }
+
     /// Whether a row is in one of the ranges.
     pub(super) fn covers(&self, key: &[u8]) -> bool {
         let up_to = (Bound::Unbounded, Bound::Included(key));

@@ -301,6 +301,26 @@ impl Overlay {
         self.ranges.get_mut().retire(seq);
     }
 
+    /// All pending range deletes, and the pending rows that are `wanted`.
+    pub fn pending(&self, wanted: impl Fn(&[u8]) -> bool) -> Batch {
+        let rows = self.rows.iter().filter(|(key, _)| wanted(key));
+        let rows = rows.map(|(key, row)| RowWrite {
+            key: key.clone(),
+            value: row.value.clone(),
+            parts: Parts::NONE,
+        });
+        Batch {
+            range_deletes: self.range_deletes.all().collect(),
+            rows: rows.collect(),
+            messages: Vec::new(),
+        }
+    }
+
+    /// The number of messages in the entry being built.
+    pub fn entry_messages(&self) -> usize {
+        self.entry.messages.len()
+    }
+
     /// The approximate memory of the entry being built.
     pub fn entry_bytes(&self) -> usize {
         self.entry.bytes

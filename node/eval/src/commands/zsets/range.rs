@@ -139,7 +139,7 @@ impl Range {
         };
         let [mut skipped, mut most] =
             [offset, count].map(|it: i64| u64::try_from(it).unwrap_or(u64::MAX));
-        if (skipped, most) != NO_LIMIT && section.is_whole_span() {
+        if (skipped, most) != NO_LIMIT && section.is_whole_span() && txn.has_quick_ranks(key)? {
             let below = txn.count_in(key, &Span::before(section.span.start.clone()))?;
             let all = section.count(txn, key)?;
             let (from, to) = (skipped.min(all), skipped.saturating_add(most).min(all));

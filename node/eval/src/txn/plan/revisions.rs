@@ -28,7 +28,9 @@ const NOTED_BYTES_MAX: usize = 16 << 20;
 const NAME_OVERHEAD_BYTES: usize = 144;
 /// One entry revises no further piece once it has read this much of them.
 const REWRITTEN_BYTES_MAX: usize = 2 << 20;
-/// A plan may take one step to catch up for each piece of its producer, and this many more.
+/// The number of full pieces that it always covers. Steps revise a backlog with more.
+const BACKLOG_PIECES_MAX: usize = REWRITTEN_BYTES_MAX / super::PIECE_BYTES_MAX;
+/// A plan may take one step that fails to catch up for each piece of its producer, and this many more.
 const EXTRA_STEPS_MAX: usize = 64;
 
 /// The order in which a producer visits elements, in either direction.
@@ -104,7 +106,7 @@ pub(super) struct Revisions {
     turn: Option<u32>,
     bytes: usize,
     steps: usize,
-    /// Whether the backlog was too long for the commit, and has not been empty since.
+    /// Whether the backlog may be too long for the commit, and has not been empty since.
     is_behind: bool,
 }
 
@@ -171,6 +173,7 @@ impl Revisions {
         };
         self.noted.insert(name.clone(), Noted::Due);
         self.backlog.entry(piece).or_default().push(name);
+        self.is_behind |= self.backlog.len() > BACKLOG_PIECES_MAX;
         true
     }
 
@@ -211,12 +214,12 @@ impl Revisions {
         sources: &[Key],
         (staged, added): (&mut Staged, PieceBuilder),
     ) -> io::Result<bool> {
-        self.steps += 1;
-        if self.steps > self.pieces.len() + EXTRA_STEPS_MAX {
+        if self.steps >= self.pieces.len() + EXTRA_STEPS_MAX {
             return Ok(false);
         }
         let revision = self.prepare(txn, sources, (&*staged, added))?;
         self.is_behind = !revision.is_whole;
+        self.steps += usize::from(self.is_behind);
         if !revision.rewritten.is_empty() {
             put_piece(txn, staged, staged.pieces, &[]);
             staged.pieces += 1;

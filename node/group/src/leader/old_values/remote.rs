@@ -1,0 +1,148 @@
+//! Pins the keys of other clusters' large commands, and keeps all pins current through merges.
+
+use super::marker::{self, Markers};
+use super::{Before, OldValue, is_small};
+use crate::leader::{Leader, LeaderClock};
+use crate::messages::sync::RemoteBatch;
+use crate::sync::cursor::Cursor;
+use flotilla_eval::Txn;
+use flotilla_model::staged::Install;
+use flotilla_model::view::{Batch, Rows, View};
+use flotilla_model::{Effect, Type, keys};
+use flotilla_topology::ids::LogId;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// For this long an end marker, and so all later writes of its group, wait for the installation in
+/// this cluster. Readers wait for the rest. A sender takes 5 s without progress for a stall.
+pub(super) const HOLD_BACK_MAX: Duration = Duration::from_secs(4);
+
+/// What a batch means for the pins.
+pub(in crate::leader) enum Arrival {
+    /// It must be sent again later, from this cursor.
+    HeldBack(LogId),
+    /// It is to be merged, and then passed to [`Leader::after_merge`].
+    Due(Merging),
+}
+
+/// The state before a merge.
+#[derive(Default)]
+pub(in crate::leader) struct Merging {
+    /// `None` if the batch concerns no pin.
+    cursor: Option<LogId>,
+    /// Its commits with their log indexes.
+    commits: Vec<(u64, Install, Before)>,
+}
+
+impl Leader {
+    fn cursor_of(&mut self, rows: &dyn Rows, batch: &RemoteBatch) -> io::Result<LogId> {
+        let row = View::new(rows, &mut self.run.overlay)
+            .get(&keys::cursor(batch.origin, batch.source_group))?;
+        let cursor = row.map(|value| Cursor::decode(&value)).transpose();
+        Ok(cursor.map_err(io::Error::other)?.map_or(LogId::default(), |cursor| cursor.position))
+    }
+
+    /// Call it before a batch is merged, and before the entry that precedes its own is closed.
+    pub(in crate::leader) fn before_merge(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        batch: &RemoteBatch,
+    ) -> io::Result<Arrival> {
+        if self.large.old.pins.is_empty()
+            && !batch.effects.iter().any(|it| Effect::is_staged(&it.body))
+        {
+            return Ok(Arrival::Due(Merging::default()));
+        }
+        let cursor = self.cursor_of(rows, batch)?;
+        let Markers { begun, ended } = Markers::of(batch, cursor.index);
+        let mut is_held_back = false;
+        for pin in self.large.old.pins.iter_mut().filter(|pin| ended.contains(&pin.value.id)) {
+            is_held_back |= clock.now < *pin.held_back.get_or_insert(clock.now) + HOLD_BACK_MAX;
+        }
+        // A home's writers may wait for this cluster.
+        if is_held_back && !self.policy.has_home {
+            return Ok(Arrival::HeldBack(cursor));
+        }
+        while let Some(index) =
+            self.large.old.pins.iter().position(|pin| ended.contains(&pin.value.id))
+        {
+            self.release(rows, clock, index)?;
+        }
+        let mut commits = Vec::new();
+        for (index, install, keys) in
+            begun.into_iter().filter(|(_, install, keys)| keys[0] == install.key)
+        {
+            commits.extend(self.old_value(install.staged.id, keys)?.map(|it| (index, install, it)));
+        }
+        Ok(Arrival::Due(Merging { cursor: Some(cursor), commits }))
+    }
+
+    /// Call it after the merge, before its entry is closed.
+    pub(in crate::leader) fn after_merge(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        batch: &RemoteBatch,
+        merging: Merging,
+    ) -> io::Result<()> {
+        let Some(cursor) = merging.cursor else { return Ok(()) };
+        let concerns_none = self.large.old.pins.is_empty() && merging.commits.is_empty();
+        if concerns_none || self.cursor_of(rows, batch)? == cursor {
+            return Ok(());
+        }
+        let effects: Vec<_> = marker::effects(batch, cursor.index).collect();
+        for index in (0..self.large.old.pins.len()).rev() {
+            let old = Arc::clone(&self.large.old.pins[index].value);
+            if !effects.iter().any(|(_, effect)| old.keys.contains(effect.key())) {
+                continue;
+            }
+            let Some(value) = self.joined(rows, clock, &old, effects.iter().map(|it| &it.1))?
+            else {
+                self.release(rows, clock, index)?;
+                continue;
+            };
+            let since = self.watch_pinned(&value.keys, clock.now);
+            let pin = &mut self.large.old.pins[index];
+            (pin.value, pin.since) = (Arc::new(value), since);
+            self.large.old.published.put(Arc::clone(&pin.value), self.run.first_pending_seq());
+        }
+        for (commit, install, before) in merging.commits {
+            let others = effects.iter().filter(|(index, _)| *index != commit).map(|it| &it.1);
+            if let Some(value) = self.joined(rows, clock, &before.value, others)? {
+                self.pin(rows, clock, install, Before { value, messages: 0 })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// An old value with the effects on its keys, unless they are too many or belong to a large
+    /// write or string.
+    fn joined<'e>(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        old: &OldValue,
+        effects: impl Iterator<Item = &'e Effect>,
+    ) -> io::Result<Option<OldValue>> {
+        let effects: Vec<_> = effects.filter(|effect| old.keys.contains(effect.key())).collect();
+        let is_plain = |effect: &&Effect| match effect {
+            Effect::Head { head, .. } => head.versions.is_empty(),
+            Effect::Element { ty, .. } => *ty != Type::String,
+        };
+        if !effects.iter().all(is_plain) {
+            return Ok(None);
+        }
+        let (at, mut overlay) = (self.next_context(rows, clock, false)?, old.overlay());
+        let mut txn =
+            Txn::new(View::new(&*old.snapshot, &mut overlay), at).with_policy(&self.policy);
+        flotilla_eval::remote(&mut txn, effects)?;
+        let pending = Batch { messages: Vec::new(), ..overlay.finish() };
+        Ok(is_small(&pending).then(|| OldValue {
+            pending,
+            seq: self.run.open_seq(),
+            ..old.clone()
+        }))
+    }
+}
