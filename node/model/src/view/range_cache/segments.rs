@@ -4,6 +4,7 @@ use crate::keys::behind;
 use crate::view::Row;
 use crate::view::gaps::ROW_BYTES_MAX;
 use bytes::Bytes;
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -63,6 +64,8 @@ pub(super) struct Segments {
     bytes: usize,
     accesses: u64,
     was_halved: bool,
+    /// Where the last search ended. A scan's next search ends there or beside it.
+    last_found: Cell<usize>,
 }
 
 impl Segments {
@@ -75,15 +78,31 @@ impl Segments {
         self.was_halved
     }
 
+    /// The index of the last segment whose start `is_before` a place.
+    fn last_before(&self, is_before: impl Fn(&[u8]) -> bool) -> Option<usize> {
+        let starts_before =
+            |at: usize| self.segments.get(at).is_some_and(|it| is_before(&it.range.start));
+        let near = self.last_found.get();
+        let guess = match starts_before(near + 1) {
+            true => (!starts_before(near + 2)).then_some(near + 1),
+            false => starts_before(near).then_some(near),
+        };
+        let search =
+            || self.segments.partition_point(|it| is_before(&it.range.start)).checked_sub(1);
+        let index = guess.or_else(search)?;
+        self.last_found.set(index);
+        Some(index)
+    }
+
     /// The index of the segment that contains a row.
     fn containing(&self, row: &[u8]) -> Option<usize> {
-        let index = self.segments.partition_point(|it| *it.range.start <= *row).checked_sub(1)?;
+        let index = self.last_before(|start| start <= row)?;
         (*row < *self.segments[index].range.end).then_some(index)
     }
 
     /// The index of the segment that contains the rows just below `end`.
     fn reaching(&self, end: &[u8]) -> Option<usize> {
-        let index = self.segments.partition_point(|it| *it.range.start < *end).checked_sub(1)?;
+        let index = self.last_before(|start| start < end)?;
         (*end <= *self.segments[index].range.end).then_some(index)
     }
 
