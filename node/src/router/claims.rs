@@ -116,6 +116,9 @@ impl Claimant {
                     Ok(Progress::Replaced) if self.overdue.get().is_some() => return Ok(resent()),
                     // The connection's later commands still wait for this one.
                     Ok(Progress::Replaced) => claim.client = Client::Resent,
+                    Ok(Progress::Ended(reply)) if claim.client == Client::Waiting => {
+                        return Ok(self.deliver(reply, hint));
+                    }
                     Ok(Progress::Ended(reply)) => {
                         let is_kept = claim.client.has_timed_out() && !reply.is_error();
                         return Ok(if is_kept || claim.client == Client::Resent {
@@ -150,7 +153,7 @@ impl Claimant {
                 None => {}
                 Some(_) if is_decided => return Ok(unknown()),
                 Some(refusal) => {
-                    self.withdraw(hint);
+                    self.send_last(Client::Answered, hint);
                     return Err(refusal);
                 }
             }
@@ -179,10 +182,25 @@ impl Claimant {
         claim.age = self.sent.elapsed();
     }
 
-    /// Tells the leader, so that the client's next try need not wait for news of this one.
-    fn withdraw(self, hint: Option<String>) {
+    /// The client may have timed out since the last claim. A resend then waits for this news.
+    fn deliver(mut self, reply: Reply, hint: Option<String>) -> Reply {
+        self.update();
+        match self.request.claim.client {
+            gone @ Client::Gone(after) if gone.has_timed_out() && !reply.is_error() => {
+                self.send_last(Client::Missed(after), hint);
+                resent()
+            }
+            _ => {
+                self.send_last(Client::Answered, hint);
+                reply
+            }
+        }
+    }
+
+    /// Tells the leader, so that the client's next command need not wait for news of this one.
+    fn send_last(self, client: Client, hint: Option<String>) {
         let Claimant { router, mut request, .. } = self;
-        request.claim.client = Client::Refused;
+        (request.claim.client, request.claim.reply) = (client, None);
         router.clone().places.workers.spawn(async move {
             router.send_claim(&request, hint.as_deref()).await;
         });

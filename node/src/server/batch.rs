@@ -794,10 +794,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     async fn watch_client(&mut self, mut executing: BoxFuture<'static, Executed>) -> Executed {
         let presence = self.session.presence.clone();
         presence.watch(&self.session.login.account().name, self.started);
+        let since = Instant::now();
         let executed = tokio::select! {
             biased; // the backend must not take a closed connection for an open one
             () = self.socket.await_close() => {
-                presence.note_close();
+                presence.note_close(since.elapsed());
                 executing.await
             }
             executed = &mut executing => executed,

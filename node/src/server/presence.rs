@@ -4,9 +4,10 @@
 //! backend [asks](Presence::ask), which must happen in the connection's own task.
 
 use bytes::Bytes;
+use flotilla_group::messages::claim::CLIENT_TIMEOUT_MIN;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The client of the commands that are being executed.
 #[derive(Debug, Clone)]
@@ -59,8 +60,11 @@ impl Presence {
         });
     }
 
-    pub(super) fn note_close(&self) {
-        if let Some(sender) = &mut *self.sender.lock() {
+    /// Notes a close that was noticed after the socket had been watched for `watched`. The backend
+    /// may not have looked for a while, so some of that time counts as waited.
+    pub(super) fn note_close(&self, watched: Duration) {
+        if let Some(sender) = self.sender.lock().as_mut().filter(|sender| !sender.is_gone) {
+            sender.seen += sender.seen.elapsed().min(watched).min(CLIENT_TIMEOUT_MIN);
             sender.is_gone = true;
         }
     }

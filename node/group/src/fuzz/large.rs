@@ -39,5 +39,7 @@ fn claims() -> Vec<Bytes> {
             Claim { id: u64::MAX, connection: 7, user: "u".into(), age, client, has_begun, reply };
         ClaimRequest { group: super::sample::GROUP, command: command.clone(), claim }.encode()
     };
-    [Client::Waiting, Client::Gone(age), Client::Refused, Client::Resent].map(encoded).into()
+    [Client::Waiting, Client::Gone(age), Client::Answered, Client::Resent, Client::Missed(age)]
+        .map(encoded)
+        .into()
 }

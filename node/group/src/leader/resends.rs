@@ -108,7 +108,7 @@ impl Run {
         let is_in_time = self.ended.is_none_or(|ended| {
             self.reply.is_some() && sent.at <= ended.max(owner.at + owner.waited + BACKOFF_MAX)
         });
-        (owner.is_gone || owner.is_silent(sent.claimed))
+        (owner.is_gone || (owner.is_silent(sent.claimed) && self.ended.is_none()))
             && is_in_time
             && !self.is_superseded
             && self.is_resend(owner, sent)
@@ -200,7 +200,11 @@ impl Resends {
         let replacing = find(&|run| run.has_replaced(&sent));
         let passing = find(&|run| run.passes_to(&sent));
         let undecided = find(&|run| {
-            run.is_driven(sent.claimed) && !run.owner.is_gone && run.owner.precedes(&sent)
+            let is_open = run.ended.is_none() || run.reply.is_some();
+            is_open
+                && !run.owner.is_silent(sent.claimed)
+                && !run.owner.is_gone
+                && run.owner.precedes(&sent)
         });
         match (replacing, passing) {
             (Some(at), _) => {
@@ -255,11 +259,25 @@ impl Resends {
         Some(self.runs.len() - 1)
     }
 
+    /// Takes a copy's last claim, which says if its client has `missed` the reply, and when.
+    fn settle(&mut self, id: u64, missed: Option<Duration>) {
+        let Some(at) = self.runs.iter().position(|run| run.owner.id == id) else { return };
+        let run = &mut self.runs[at];
+        match missed {
+            Some(after) => (run.owner.is_gone, run.owner.waited) = (true, after),
+            None if run.ended.is_some() && !run.replaced.is_empty() => run.reply = None,
+            None => drop(self.runs.remove(at)),
+        }
+    }
+
     /// Ends a run. It stays if a resend may come, or its former owners have yet to hear of it.
     fn end(&mut self, at: usize, claim: &Claim, reply: &Reply, now: Instant) {
         let run = &mut self.runs[at];
         run.ended.get_or_insert(now);
-        let is_kept = claim.client.has_timed_out() && (run.reply.is_some() || !reply.is_error());
+        // A client that still waits may time out before the reply reaches it.
+        let may_miss =
+            claim.client.has_timed_out() || (run.is_large && claim.client == Client::Waiting);
+        let is_kept = may_miss && (run.reply.is_some() || !reply.is_error());
         run.reply = is_kept.then(|| match reply.size() {
             ..=REPLY_BYTES_MAX => reply.clone(),
             _ => {
@@ -327,14 +345,18 @@ impl Leader {
             return Ok(());
         }
         self.resends.expire(clock.now);
-        let runs = &mut self.resends.runs;
         let progress = match claim.client {
             Client::Waiting | Client::Gone(_) => self.advance(rows, clock, job, command, claim)?,
-            Client::Refused => {
-                runs.retain(|run| run.owner.id != claim.id);
+            Client::Answered => {
+                self.resends.settle(claim.id, None);
+                None
+            }
+            Client::Missed(after) => {
+                self.resends.settle(claim.id, Some(after));
                 None
             }
             Client::Resent => {
+                let runs = &self.resends.runs;
                 let waits =
                     runs.iter().any(|it| it.is_of(command, claim) && it.is_driven(clock.now));
                 (!waits).then_some(Progress::Ended(Reply::Ok))

@@ -22,10 +22,12 @@ pub enum Client {
     Waiting,
     /// It disconnected or got an unknown outcome, this long after it sent the command.
     Gone(Duration),
-    /// It was told that the command is not applied.
-    Refused,
+    /// It has its outcome: the reply, or that the command is not applied.
+    Answered,
     /// It has resent the command. This copy only waits for the end of the other one.
     Resent,
+    /// It timed out this long after it sent the command, while the reply was on its way.
+    Missed(Duration),
 }
 
 impl Client {
@@ -89,8 +91,12 @@ impl ClaimRequest {
                 out.put_u8(1);
                 put_time(&mut out, after);
             }
-            Client::Refused => out.put_u8(2),
+            Client::Answered => out.put_u8(2),
             Client::Resent => out.put_u8(3),
+            Client::Missed(after) => {
+                out.put_u8(4);
+                put_time(&mut out, after);
+            }
         }
         out.put_bool(claim.has_begun);
         out.put_option(claim.reply.as_ref(), |out, reply| reply.to_wire(out));
@@ -106,12 +112,13 @@ impl ClaimRequest {
         let (group, command) = (input.group()?, Command::from_wire(&mut input)?);
         let (id, connection) = (input.varint()?, input.varint()?);
         let (user, age) = (input.bytes(usize::MAX)?, take_time(&mut input)?);
-        let unknown = input.error("the state of a client (0 to 3)");
+        let unknown = input.error("the state of a client (0 to 4)");
         let client = match input.u8()? {
             0 => Client::Waiting,
             1 => Client::Gone(take_time(&mut input)?),
-            2 => Client::Refused,
+            2 => Client::Answered,
             3 => Client::Resent,
+            4 => Client::Missed(take_time(&mut input)?),
             _ => return Err(unknown),
         };
         let (has_begun, reply) = (input.bool()?, input.option(Reply::from_wire)?);

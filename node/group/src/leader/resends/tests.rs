@@ -15,6 +15,8 @@ struct Sending {
     claim: Claim,
     /// Its reply, or "replaced".
     result: Option<String>,
+    /// Whether it tells the leader at once that its client has the reply.
+    confirms: bool,
 }
 
 impl Sending {
@@ -30,23 +32,27 @@ impl Sending {
             has_begun: false,
             reply: None,
         };
-        Sending { line, at, claim, result }
+        Sending { line, at, claim, result, confirms: true }
     }
 
     fn close(&mut self, solo: &Solo) {
         self.claim.client = Client::Gone(solo.waited - self.at);
     }
 
-    fn ask(&mut self, solo: &mut Solo) {
-        if self.result.is_some() {
-            return;
-        }
+    fn send(&mut self, solo: &mut Solo) -> Outcome {
         self.claim.age = solo.waited - self.at;
         let (answer, mut outcomes) = oneshot::channel();
         let work = Work::Exec { commands: vec![command(self.line)], answer };
         solo.leader.evaluate_claim(&solo.rows, solo.clock(), work, &self.claim).unwrap();
         solo.land();
-        let outcome = outcomes.try_recv().unwrap().remove(0);
+        outcomes.try_recv().unwrap().remove(0)
+    }
+
+    fn ask(&mut self, solo: &mut Solo) {
+        if self.result.is_some() {
+            return;
+        }
+        let outcome = self.send(solo);
         if outcome == Outcome::postponed() {
             return;
         }
@@ -54,7 +60,13 @@ impl Sending {
             Progress::Begun => self.claim.has_begun = true,
             Progress::Committed(reply) => self.claim.reply = Some(reply),
             Progress::Replaced => self.result = Some("replaced".into()),
-            Progress::Ended(reply) => self.result = Some(show(&reply)),
+            Progress::Ended(reply) => {
+                self.result = Some(show(&reply));
+                if self.claim.client == Client::Waiting && self.confirms {
+                    self.claim.client = Client::Answered;
+                    self.send(solo);
+                }
+            }
         }
     }
 
@@ -145,6 +157,24 @@ fn a_command_runs_again_after_a_write_that_may_have_undone_it() {
         let second = &mut Sending::new(solo, 2, line);
         finish(solo, &mut [second]);
         assert_eq!(solo.attempt(then).unwrap(), expected, "{line}");
+    }
+}
+
+#[test]
+fn a_resend_runs_once_if_its_client_times_out_while_the_reply_is_on_its_way() {
+    for (has_missed, expected) in [(true, ":40"), (false, ":30")] {
+        let solo = &mut filled();
+        let first = &mut waiting(solo, 1, TRIM);
+        first.confirms = false;
+        finish(solo, &mut [first]);
+        let missed = Client::Missed(solo.waited - first.at);
+        first.claim.client = if has_missed { missed } else { Client::Answered };
+        let second = &mut Sending::new(solo, 2, TRIM);
+        rounds(solo, 20, &mut [second]);
+        assert_eq!((second.result(), length(solo).as_str()), ("none", ":40"));
+        first.send(solo);
+        finish(solo, &mut [second]);
+        assert_eq!((second.result(), length(solo).as_str()), ("+OK", expected));
     }
 }
 
@@ -276,7 +306,7 @@ fn runs_are_limited_withdrawn_and_forgotten() {
         copy.ask(solo);
     }
     assert_eq!(solo.leader.resends.runs.len(), RUNS_MAX);
-    copies[0].claim.client = Client::Refused;
+    copies[0].claim.client = Client::Answered;
     copies[0].ask(solo);
     assert_eq!(solo.leader.resends.runs.len(), RUNS_MAX - 1);
     solo.pass(KEPT_FOR);
