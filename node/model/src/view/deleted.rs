@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 use std::ops::{Bound, Range};
 
 /// A range that a later one overlapped: its start, its end and its entry's sequence number.
@@ -18,26 +19,53 @@ pub(super) struct RangeDeletes {
 }
 
 impl RangeDeletes {
-    pub(super) fn is_empty(&self) -> bool {
-        self.ranges.is_empty()
-    }
-
     pub(super) fn all(&self) -> impl Iterator<Item = Range<Bytes>> {
         self.ranges.iter().map(|(start, (end, _))| start.clone()..end.clone())
     }
 
-    /// Whether a row is in one of the ranges.
-    pub(super) fn covers(&self, key: &[u8]) -> bool {
+    /// The range that has a row.
+    fn around(&self, key: &[u8]) -> Option<(&Bytes, &Bytes)> {
         let up_to = (Bound::Unbounded, Bound::Included(key));
-        let last = self.ranges.range::<[u8], _>(up_to).next_back();
-        last.is_some_and(|(_, (end, _))| key < &end[..])
+        let (start, (end, _)) = self.ranges.range::<[u8], _>(up_to).next_back()?;
+        (key < &end[..]).then_some((start, end))
     }
 
-    /// Whether one of the ranges includes all of `range`.
-    pub(super) fn covers_all(&self, range: &Range<Bytes>) -> bool {
-        let up_to = (Bound::Unbounded, Bound::Included(&range.start[..]));
-        let last = self.ranges.range::<[u8], _>(up_to).next_back();
-        last.is_some_and(|(_, (end, _))| range.end <= *end)
+    /// Whether a row is in one of the ranges.
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
+        self.around(key).is_some()
+    }
+
+    /// The last of the ranges that overlap a non-empty `range`.
+    pub(super) fn last_in(&self, range: &Range<Bytes>) -> Option<(&Bytes, &Bytes)> {
+        let below = (Bound::Unbounded, Bound::Excluded(&range.end[..]));
+        let (start, (end, _)) = self.ranges.range::<[u8], _>(below).next_back()?;
+        (*end > range.start).then_some((start, end))
+    }
+
+    /// The first of the ranges that overlap a non-empty `range`.
+    fn first_in(&self, range: &Range<Bytes>) -> Option<(&Bytes, &Bytes)> {
+        let later = || self.ranges.range(range.clone()).next().map(|(start, it)| (start, &it.0));
+        self.around(&range.start).or_else(later)
+    }
+
+    /// The parts of `rest` that no range covers, from its start, or from its end if `reverse`.
+    pub(super) fn uncovered(
+        &self,
+        mut rest: Range<Bytes>,
+        reverse: bool,
+    ) -> impl Iterator<Item = Range<Bytes>> {
+        let parts = std::iter::from_fn(move || {
+            if rest.is_empty() {
+                return None;
+            }
+            let next = if reverse { self.last_in(&rest) } else { self.first_in(&rest) };
+            Some(match next {
+                None => std::mem::take(&mut rest),
+                Some((start, end)) if reverse => end.clone()..replace(&mut rest.end, start.clone()),
+                Some((start, end)) => replace(&mut rest.start, end.clone())..start.clone(),
+            })
+        });
+        parts.filter(|part| !part.is_empty())
     }
 
     /// Adds a non-empty range, and returns those that it replaced. `entry` must not decrease.
@@ -110,6 +138,20 @@ mod tests {
     }
 
     #[test]
+    fn uncovered_parts_have_the_other_rows_in_order() {
+        let mut deleted = RangeDeletes::default();
+        for (start, end) in [(1, 3), (3, 4), (6, 7), (9, 11)] {
+            deleted.add(row(start)..row(end), 1);
+        }
+        for (start, end) in (0..12).flat_map(|start| (0..12).map(move |end| (start, end))) {
+            let parts = |reverse| Vec::from_iter(deleted.uncovered(row(start)..row(end), reverse));
+            let rows = parts(false).into_iter().flat_map(|part| part.start[0]..part.end[0]);
+            assert!(rows.eq((start..end).filter(|key| !deleted.covers(&row(*key)))));
+            assert!(parts(true).into_iter().rev().eq(parts(false)));
+        }
+    }
+
+    #[test]
     fn overlapped_ranges_keep_their_remainders() {
         let mut deleted = RangeDeletes::default();
         deleted.add(row(1)..row(4), 1);
@@ -126,6 +168,6 @@ mod tests {
         deleted.retire(3);
         assert_eq!(covered(&deleted), [5]);
         deleted.retire(4);
-        assert!(deleted.is_empty() && deleted.entries.is_empty());
+        assert!(deleted.ranges.is_empty() && deleted.entries.is_empty());
     }
 }

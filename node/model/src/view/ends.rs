@@ -71,8 +71,9 @@ impl View<'_> {
         let Overlay { ends, .. } = &*self.overlay;
         let left = ends.narrow(&all, part.clone());
         let began = Instant::now();
-        let mut rows =
-            self.rows_in(left, reverse, |left| self.rows.scan_part(all.clone(), left, reverse));
+        let whole = all.clone();
+        let mut rows = self
+            .rows_in(left, reverse, move |left| self.rows.scan_part(whole.clone(), left, reverse));
         let mut unknown = Some((all, part));
         Box::new(std::iter::from_fn(move || {
             let row = rows.next();

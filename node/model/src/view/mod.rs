@@ -316,9 +316,12 @@ impl Overlay {
         }
     }
 
-    /// The number of messages in the entry being built.
-    pub fn entry_messages(&self) -> usize {
-        self.entry.messages.len()
+    /// Takes the messages out of the entry being built. Call it only between commands.
+    pub fn take_messages(&mut self) -> Vec<Message> {
+        let messages = std::mem::take(&mut self.entry.messages);
+        self.entry.bytes -=
+            messages.iter().map(|it| it.bytes() + ROW_OVERHEAD_BYTES).sum::<usize>();
+        messages
     }
 
     /// The approximate memory of the entry being built.
@@ -456,7 +459,7 @@ impl<'a> View<'a> {
 
     /// The rows of a range, from its start, or from its end if `reverse`.
     pub fn scan(&self, range: Range<Bytes>, reverse: bool) -> RowIter<'_> {
-        self.rows_in(range, reverse, |range| self.rows.scan(range, reverse))
+        self.rows_in(range, reverse, move |range| self.rows.scan(range, reverse))
     }
 
     /// Merges the overlay into the stored rows that `scan` returns for the range.
@@ -464,24 +467,25 @@ impl<'a> View<'a> {
         &'s self,
         range: Range<Bytes>,
         reverse: bool,
-        scan: impl FnOnce(Range<Bytes>) -> RowIter<'s>,
+        scan: impl Fn(Range<Bytes>) -> RowIter<'s> + 's,
     ) -> RowIter<'s> {
         if range.start >= range.end {
             return Box::new(std::iter::empty());
         }
-        // Writes to a key that was just replaced must not step over all of its old rows.
-        let stored: RowIter<'s> = match self.overlay.range_deletes.covers_all(&range) {
-            true => Box::new(std::iter::empty()),
-            false => scan(range.clone()),
+        // A key that was just replaced or trimmed may have any number of old rows to step over.
+        let deleted = &self.overlay.range_deletes;
+        let stored: RowIter<'s> = match deleted.last_in(&range) {
+            Some(_) => Box::new(deleted.uncovered(range.clone(), reverse).flat_map(scan)),
+            None => scan(range.clone()),
         };
-        if self.overlay.rows.is_empty() && self.overlay.range_deletes.is_empty() {
+        if self.overlay.rows.is_empty() {
             return stored;
         }
         let pending = self.overlay.rows.range(range);
         let pending: Box<dyn Iterator<Item = (&Bytes, &Pending)>> =
             if reverse { Box::new(pending.rev()) } else { Box::new(pending) };
         let (stored, pending) = (stored.peekable(), pending.peekable());
-        Box::new(Merged { overlay: self.overlay, stored, pending, reverse })
+        Box::new(Merged { stored, pending, reverse })
     }
 
     /// See [`Overlay::entry_bytes`].
@@ -574,7 +578,6 @@ impl Rows for View<'_> {
 
 /// Stored rows and overlay rows in one order.
 struct Merged<'a> {
-    overlay: &'a Overlay,
     stored: Peekable<RowIter<'a>>,
     pending: Peekable<Box<dyn Iterator<Item = (&'a Bytes, &'a Pending)> + 'a>>,
     reverse: bool,
@@ -596,10 +599,7 @@ impl Iterator for Merged<'_> {
                 }
             };
             if order.is_lt() {
-                match self.stored.next() {
-                    Some(Ok((key, _))) if self.overlay.range_deletes.covers(&key) => continue,
-                    row => return row,
-                }
+                return self.stored.next();
             }
             if order.is_eq() {
                 self.stored.next();

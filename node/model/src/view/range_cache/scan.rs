@@ -71,7 +71,9 @@ impl View<'_> {
         reverse: bool,
         hidden: Option<HiddenRows>,
     ) -> RowIter<'_> {
-        self.rows_in(part, reverse, |part| self.rows.scan_collection(all, part, reverse, hidden))
+        self.rows_in(part, reverse, move |part| {
+            self.rows.scan_collection(all.clone(), part, reverse, hidden.clone())
+        })
     }
 
     /// Tells the cache that a range of one collection has no rows, as the key has just been created.
