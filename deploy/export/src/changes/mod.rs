@@ -130,7 +130,7 @@ fn whole_key(visible: &Visible<'_>, key: &Key, emit: Emit<'_>) -> io::Result<()>
 struct Step<'a> {
     before: Visible<'a>,
     after: Visible<'a>,
-    /// The ranges that the entry deletes.
+    /// The ranges that the entry deletes, ordered by their starts.
     deleted: &'a [Range<Bytes>],
 }
 
@@ -170,7 +170,7 @@ impl Step<'_> {
                 Some(old) if before.as_ref().is_some_and(Collection::is_installing) => {
                     old.floor != new.floor || !self.add_deleted(old, &mut touched)?
                 }
-                Some(old) if self.loses_range(old)? => true,
+                Some(old) if self.is_erased(old)? => true,
                 // Under another key tombstone, rows that the entry leaves alone may show
                 // differently. They do not if the tombstone was garbage-collected.
                 Some(old) if existed && new.floor < old.floor => {
@@ -183,6 +183,9 @@ impl Step<'_> {
             }
             if !existed {
                 start_key(&self.after, new, emit)?;
+            }
+            if existed && !before.as_ref().is_some_and(Collection::is_installing) {
+                self.trim(new, &touched, emit)?;
             }
             let after = Collection::of(&self.after, new)?;
             elements::compare((before.as_ref(), &after), &touched, index, emit)?;
@@ -204,19 +207,39 @@ impl Step<'_> {
         })
     }
 
-    /// Whether a range delete removes elements of a key that may have records.
-    fn loses_range(&self, key: &Key) -> io::Result<bool> {
+    /// Whether a range delete removes all elements of a key, some of which may have records.
+    fn is_erased(&self, key: &Key) -> io::Result<bool> {
         let all = keys::elements_of_type(key.slot, &key.name, key.ty);
-        let prefix = all.start.len();
+        if !self.deleted_in(all.clone()).any(|range| range == all) {
+            return Ok(false);
+        }
+        // A stream's entries sort after its consumer groups.
+        let last = self.before.rows.scan(all.clone(), true).next().transpose()?;
+        Ok(last
+            .is_some_and(|(row, _)| element_name(key.ty, &row.slice(all.start.len()..)).is_some()))
+    }
+
+    /// Emits the removals of the elements that range deletes trim off a key, except `touched` ones.
+    /// Only an unsynced namespace has these, and all its rows are visible.
+    fn trim(&self, key: &Key, touched: &BTreeSet<Bytes>, emit: Emit<'_>) -> io::Result<()> {
+        let all = keys::elements_of_type(key.slot, &key.name, key.ty);
+        let (prefix, mut done) = (all.start.len(), all.start.clone());
         for range in self.deleted_in(all) {
-            // A stream's entries sort after its consumer groups.
-            if let Some((last, _)) = self.before.rows.scan(range, true).next().transpose()?
-                && element_name(key.ty, &last.slice(prefix..)).is_some()
-            {
-                return Ok(true);
+            // The ranges of two commands may overlap.
+            let range = range.start.max(done.clone())..range.end;
+            if range.is_empty() {
+                continue;
+            }
+            done = range.end.clone();
+            for row in self.before.rows.scan(range, false) {
+                let name = row?.0.slice(prefix..);
+                let element = element_name(key.ty, &name).filter(|_| !touched.contains(&name));
+                if element.is_some() {
+                    emit(Record { element, ..Record::of(Op::Remove, key) })?;
+                }
             }
         }
-        Ok(false)
+        Ok(())
     }
 
     /// Adds the elements of a key that range deletes remove. Returns false if they are too many.

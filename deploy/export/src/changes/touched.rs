@@ -61,6 +61,7 @@ impl Touched {
                 RowOp::Message(_) => {}
             }
         }
+        touched.ranges.sort_by(|one, other| one.start.cmp(&other.start));
         Ok(Some(touched))
     }
 

@@ -28,6 +28,7 @@ mod medium_strings;
 mod merge_cases;
 mod part_cases;
 mod parts;
+mod range_trims;
 mod ranges;
 mod ranks;
 mod redis;

@@ -229,6 +229,24 @@ impl Txn<'_> {
         Ok(())
     }
 
+    /// Updates the blocks after the entries in a span at an end of the index were removed.
+    pub(super) fn trim_blocks(&mut self, index: Index<'_>, span: &Span) -> io::Result<()> {
+        for level in 1..=LEVELS {
+            let (all, removed) =
+                (index.order.rows(level, &Span::ALL), index.order.rows(level, span));
+            let last = self.block_before(&all, removed.start.clone())?;
+            if self.view.scan(removed.clone(), false).next().transpose()?.is_some() {
+                self.view.delete_range(removed);
+            }
+            if let Some((row, _)) = last {
+                let left = self.count_new_block(index, level, &row.slice(all.start.len()..))?;
+                let count = BlockCount::new(left.all, left.visible, index.floor);
+                self.put_row(row, count.encode(), Parts::NONE);
+            }
+        }
+        Ok(())
+    }
+
     /// Sums the level below, from `place` to the start of the next block.
     fn count_new_block(&self, index: Index<'_>, level: u8, place: &Bytes) -> io::Result<Tally> {
         let mut sum = Tally::default();

@@ -33,6 +33,7 @@ mod sketches;
 mod split_scores;
 pub(crate) mod stream;
 pub(crate) mod strings;
+pub(crate) mod trim;
 
 use crate::txn::order::order_of;
 use crate::txn::scan_cursors::ScanCache;

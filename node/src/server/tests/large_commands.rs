@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 const ELEMENTS: usize = 5000;
 
 #[tokio::test]
-async fn a_blocking_read_of_the_history_waits_for_a_large_trim() {
+async fn a_blocking_read_of_the_history_waits_for_a_large_command() {
     let node = TestNode::with_partitions(Some(1)).await;
-    let (mut trimmer, mut reader) =
+    let (mut copier, mut reader) =
         (Client::connect(node.plain).await, Client::connect(node.plain).await);
     for first in (0..ELEMENTS).step_by(500) {
         let adds = (first..first + 500).map(|number| format!("XADD x {number}-1 f v\r\n"));
@@ -22,17 +22,17 @@ async fn a_blocking_read_of_the_history_waits_for_a_large_trim() {
     reader.ask("XGROUP CREATE x g 4998-1").await;
     let pending = reader.ask("XREADGROUP GROUP g block STREAMS x >").await;
     assert!(pending.contains("4999-1"), "{pending}");
-    trimmer.send(b"XTRIM x MAXLEN 10\r\n").await;
+    copier.send(b"COPY x {x}copy\r\n").await;
     let reading = async {
         loop {
             let line = "XREADGROUP GROUP g block BLOCK 1 NOACK COUNT 5 STREAMS x 0";
             assert_eq!(reader.ask(line).await, pending);
-            if reader.ask("XLEN x").await == ":10\r\n" {
+            if reader.ask("EXISTS {x}copy").await == ":1\r\n" {
                 return;
             }
         }
     };
-    assert_eq!(tokio::join!(trimmer.reply(), reading).0, ":4990\r\n");
+    assert_eq!(tokio::join!(copier.reply(), reading).0, ":1\r\n");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Each change of a large command has one record.
 
 use super::{Follower, Keys, read};
-use crate::changes::PieceIndex;
+use crate::changes::{PieceIndex, apply};
 use crate::record::{Op, Record};
 use crate::testing::seeded;
 use flotilla_eval::FlushStep;
@@ -9,6 +9,7 @@ use flotilla_eval::large::{install_in_copy, is_installing};
 use flotilla_group::testing::Solo;
 use flotilla_model::entry::RowOp;
 use flotilla_model::staged::{Install, encode_piece};
+use flotilla_model::view::{Overlay, View};
 use flotilla_model::{Floor, decode_head, encode_head, keys};
 use flotilla_topology::slot::Slot;
 use proptest::prelude::*;
@@ -108,6 +109,41 @@ fn a_local_or_remote_command_has_each_record_once() {
             check(&follower, known);
             assert_eq!(counts(&follower.records[known..]), expected, "{line} {synced} {is_remote}");
         }
+    }
+}
+
+#[test]
+fn a_trim_by_range_deletes_has_each_record_once() {
+    let (mut solo, mut follower) = (Solo::new(false), Follower::default());
+    for number in 1..=5000 {
+        solo.line(&format!("RPUSH l {number} {number} {number}"));
+        solo.line(&format!("XADD x {number}-1 f v"));
+    }
+    follower.follow(&solo);
+    let trims = |entry: &[RowOp]| entry.iter().any(|op| matches!(op, RowOp::DeleteRange { .. }));
+    for (lines, expected) in [
+        (&["LTRIM l 4500 -501"][..], [0, 0, 5000, 0]),
+        (&["XADD x MAXLEN 3 6000-1 f v"], [0, 1, 4998, 0]),
+        (&["LTRIM l 0 5000", "RPUSH l a b", "LTRIM l 0 9", "RPUSH l c"], [0, 1, 9989, 0]),
+    ] {
+        let (known, from) = (follower.records.len(), solo.log.len());
+        lines.iter().for_each(|line| assert!(solo.attempt(line).is_some(), "{line}"));
+        // As one entry, whose ranges overlap and whose last position was an element before.
+        let mut overlay = Overlay::new();
+        let mut view = View::new(&follower.rows, &mut overlay);
+        solo.log[from..].iter().for_each(|entry| apply(&mut view, &entry.ops));
+        let batch = overlay.finish();
+        let ranges = batch.range_deletes.into_iter();
+        let ranges = ranges.map(|it| RowOp::DeleteRange { from: it.start, to: it.end });
+        let rows = batch.rows.into_iter().map(|row| match row.value {
+            Some(value) => RowOp::Put { key: row.key, value, parts: 0 },
+            None => RowOp::Delete { key: row.key },
+        });
+        let ops = Vec::from_iter(ranges.chain(rows));
+        assert!(trims(&ops) && ops.len() < 20, "{lines:?}");
+        follower.entry(&ops);
+        assert_eq!(counts(&follower.records[known..]), expected, "{lines:?}");
+        assert_eq!(read(&follower.records, NOW_MS), installed(&follower), "{lines:?}");
     }
 }
 

@@ -1,16 +1,16 @@
 //! List commands that write at arbitrary positions.
 
-use super::{elements, from_index, load_to_write, position, position_at};
+use super::{elements, from_index, load_to_write, position, position_at, steps};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
-use crate::commands::shared::stepwise::{self, Walk};
+use crate::commands::shared::stepwise;
 use crate::commands::zsets::places;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
-use flotilla_model::staged::Change;
 use flotilla_model::{Type, keys};
 use flotilla_protocol::resp::Reply;
+use std::io;
 
 pub(crate) fn lset(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let mut key = load_to_write(txn, &args[1])?;
@@ -77,14 +77,7 @@ pub(crate) fn lrem(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         Err(Stop::Reply(_)) if txn.takes_steps() => {}
         positions => return Ok(Reply::Int(collection::remove(txn, key, &positions?)?)),
     }
-    let wanted = args[3].clone();
-    let walk = Walk { reverse: count < 0, most, ..Walk::over(vec![Span::ALL]) };
-    let producer = walk.producing(move |txn, key, entry, piece| {
-        let value = txn.field(key, &entry.place)?;
-        piece.pass(value.as_ref().map_or(0, Bytes::len));
-        Ok((value.as_ref() == Some(&wanted)).then(|| Change::removal(entry.place, Vec::new())))
-    });
-    let removed = stepwise::remove(txn, &mut key, Type::List, producer)?;
+    let removed = stepwise::remove(txn, &mut key, Type::List, steps::removing(&args[3], count))?;
     txn.save(key);
     Ok(Reply::Int(removed as i64))
 }
@@ -127,13 +120,25 @@ fn try_ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     }
     let count = txn.count(&key)?;
     let kept = places(start, stop, count);
+    if !kept.is_empty() && txn.trims_by_range(count - (kept.end - kept.start)) {
+        // The tail goes first, which leaves the indexes of the head as they are.
+        for removed in [kept.end..count, 0..kept.start].into_iter().filter(|it| !it.is_empty()) {
+            let [first, last] = [removed.start, removed.end - 1].map(|index| {
+                let position = position_at(txn, &key, index as i64)?;
+                position.ok_or_else(|| io::Error::other("a list is shorter than its count"))
+            });
+            txn.trim_range(&mut key, first?..=last?, removed.end - removed.start)?;
+        }
+        txn.save(key);
+        return Ok(Reply::Ok);
+    }
     let deletes =
         kept.is_empty() && (!txn.is_synced() || Budget::write(&key).check_count(count).is_err());
     let fits = Budget::inline(txn, &key).check_count(count - (kept.end - kept.start));
     if fits.is_err() && txn.takes_steps() && !deletes {
         let before = stepwise::span_of_ranks(txn, &key, 0..kept.start)?;
         let after = stepwise::span_of_ranks(txn, &key, kept.end..count)?;
-        stepwise::remove(txn, &mut key, Type::List, Walk::over(vec![before, after]).removing())?;
+        stepwise::remove(txn, &mut key, Type::List, steps::trimming(vec![before, after]))?;
         txn.save(key);
         return Ok(Reply::Ok);
     }

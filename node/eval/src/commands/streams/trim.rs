@@ -21,6 +21,8 @@ use flotilla_model::keys::escaped_len;
 use flotilla_model::keys::order::Span;
 use flotilla_model::staged::Change;
 use flotilla_protocol::resp::Reply;
+use std::io;
+use std::ops::RangeInclusive;
 
 /// The most entries in a block: Redis' default `stream-node-max-entries`.
 pub(crate) const BLOCK_ENTRIES_MAX: usize = 100;
@@ -30,8 +32,8 @@ pub(crate) const BLOCK_BYTES: usize = 4096;
 const DEFAULT_LIMIT: usize = 100 * BLOCK_ENTRIES_MAX;
 /// A removal writes the element, its order index row and a garbage index row.
 const ROWS_PER_REMOVAL: usize = 3;
-/// A large trim by length that keeps at most this many entries looks up the oldest of them.
-const KEPT_READ_MAX: u64 = 65_536;
+/// The most entries that a large trim reads at once, to find where it ends.
+const COUNTED_MAX: u64 = 65_536;
 
 /// Which entries stay.
 #[derive(Debug, Clone, Copy)]
@@ -117,6 +119,11 @@ pub(super) struct Trim {
 impl Trim {
     /// Removes the oldest entries, and returns how many.
     pub(super) fn apply(self, txn: &mut Txn<'_>, stream: &mut Stream) -> Result<usize, Stop> {
+        if let Some((ids, many)) = self.range(txn, stream)? {
+            let names = rows::entry_name(*ids.start())..=rows::entry_name(*ids.end());
+            txn.trim_range(&mut stream.key, names, many)?;
+            return Ok(many as usize);
+        }
         let ids = match self.select(txn, stream) {
             Err(Stop::Reply(_)) if txn.takes_steps() => return self.apply_in_steps(txn, stream),
             ids => ids?,
@@ -127,6 +134,47 @@ impl Trim {
         Ok(ids.len())
     }
 
+    /// The IDs and the number of the entries that an exact trim removes, if range deletes are to do
+    /// that. A stream has no ranks, so the entries that go or those that stay must be few to count.
+    fn range(
+        self,
+        txn: &Txn<'_>,
+        stream: &mut Stream,
+    ) -> io::Result<Option<(RangeInclusive<StreamId>, u64)>> {
+        if self.limit.is_some() || !txn.trims_by_range(u64::MAX) {
+            return Ok(None);
+        }
+        let length = stream.length(txn)?;
+        let walk = |ids, reverse| stream.ids(txn, ids, reverse).take(COUNTED_MAX as usize + 1);
+        let count = |ids| walk(ids, false).try_fold(0, |count, id| id.map(|_| count + 1));
+        let nth = |steps: u64, reverse| match steps {
+            ..=COUNTED_MAX => walk(ALL, reverse).nth(steps as usize).transpose(),
+            _ => Ok(None),
+        };
+        let (last, many) = match self.keep {
+            Keep::Newest(kept) if txn.trims_by_range(length.saturating_sub(kept)) => {
+                let many = length - kept;
+                (if kept < many { nth(kept, true)? } else { nth(many - 1, false)? }, many)
+            }
+            Keep::From(kept) if txn.trims_by_range(length) => {
+                let Some(below) = kept.previous() else { return Ok(None) };
+                let many = match count(StreamId::ZERO..=below)? {
+                    many @ ..=COUNTED_MAX => many,
+                    _ => match count(kept..=StreamId::MAX)? {
+                        left @ ..=COUNTED_MAX => length.saturating_sub(left),
+                        _ => return Ok(None),
+                    },
+                };
+                if !txn.trims_by_range(many) {
+                    return Ok(None);
+                }
+                (walk(StreamId::ZERO..=below, true).next().transpose()?, many)
+            }
+            _ => return Ok(None),
+        };
+        Ok(stream.edge(txn, false)?.zip(last).map(|(first, last)| (first..=last, many)))
+    }
+
     /// An exact trim as a large write. The newest entry is not staged, because that of XADD does
     /// not exist before the commit.
     fn apply_in_steps(self, txn: &mut Txn<'_>, stream: &mut Stream) -> Result<usize, Stop> {
@@ -134,7 +182,7 @@ impl Trim {
         let (recipe, takes_newest) = match self.keep {
             Keep::From(id) => (removing_below(id.min(newest)), newest < id),
             Keep::Newest(0) => (removing_below(newest), true),
-            Keep::Newest(kept @ ..=KEPT_READ_MAX) => {
+            Keep::Newest(kept @ ..=COUNTED_MAX) => {
                 let mut kept = stream.ids(txn, ALL, true).take(kept as usize);
                 (removing_below(kept.try_fold(newest, |_, id| id)?), false)
             }
