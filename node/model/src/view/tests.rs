@@ -109,7 +109,7 @@ proptest! {
         overlay.finish();
         overlay.retire(seq);
         prop_assert_eq!(overlay.bytes(), 0);
-        prop_assert!(overlay.rows.is_empty() && overlay.range_deletes.is_empty());
+        prop_assert!(overlay.rows.is_empty() && overlay.range_deletes.all().next().is_none());
     }
 }
 
