@@ -2,6 +2,7 @@
 
 mod interrupted;
 mod linearizable;
+mod readers;
 mod remote_writes;
 mod resends;
 

@@ -127,6 +127,7 @@ impl Solo {
         let fence = SequenceGuard { term: self.term, next_seq: self.log.len() as u64 + 1 };
         let proposer = Proposer::start(self.term, fence, self.applied, HOME);
         self.leader = Leader::new(self.context.clone(), proposer);
+        self.leader.publish_inherited_events(&self.rows).unwrap();
     }
 
     pub fn exec(&mut self, commands: Vec<Command>) -> Vec<Reply> {
@@ -187,6 +188,11 @@ impl Solo {
     pub fn step(&mut self) {
         self.leader.large_step(&self.rows, self.clock()).unwrap();
         self.land();
+    }
+
+    /// Stages a piece in the open entry, if a step is not due first.
+    pub fn stage_ahead(&mut self) -> bool {
+        self.leader.stage_ahead(&self.rows, self.clock()).unwrap()
     }
 
     /// Takes steps until none is left.

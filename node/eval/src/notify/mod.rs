@@ -18,7 +18,7 @@ pub use setting::{SETTING_NAME, format_flags, parse_flags, read_setting, write_s
 
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
-use flotilla_model::{MessageKind, Type};
+use flotilla_model::{Message, MessageKind, Type};
 use std::io;
 
 /// A class of events, or a kind of channel: one bit of the setting. The bits are stored.
@@ -65,6 +65,17 @@ impl KeyState {
 
     pub(crate) fn exists(self) -> bool {
         self.ty.is_some()
+    }
+}
+
+/// The key that a message is about, if it is a keyspace notification.
+pub fn key_of(message: &Message) -> Option<&[u8]> {
+    if message.kind != MessageKind::Notification {
+        return None;
+    }
+    match message.channel.strip_prefix(b"__keyspace@") {
+        Some(rest) => rest.splitn(2, |byte| *byte == b':').nth(1),
+        None => Some(&message.payload[..]),
     }
 }
 

@@ -9,18 +9,17 @@
 use super::backup::staged;
 use super::old_values::OldValues;
 use super::{Leader, LeaderClock, Work};
-use crate::messages::sync::RemoteBatch;
 use crate::proposer::jobs::EntryJob;
 use crate::sync::batch::record_losers;
 use crate::sync::incarnation;
 use bytes::Bytes;
-use flotilla_base::codec::Decoder;
 use flotilla_eval::large::{self, Plan, StepLimits};
 use flotilla_eval::{Losers, MeteredRows, Txn};
 use flotilla_model::staged::WriteId;
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Effect, keys};
 use flotilla_protocol::command::{Command, Id};
+use flotilla_topology::stamp::Stamp;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -42,6 +41,9 @@ const SWEPT_WRITES_MAX: usize = 256;
 /// No command commits for this long after a refused sync snapshot, so that overlapping
 /// installations cannot starve a full sync. A syncer asks again sooner.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(5);
+
+/// An entry of this size takes no further piece ahead of its step.
+const STAGED_AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// The pause after a step for each command or effect that has arrived since the step before. It is
 /// several times what one costs, so that waiting clients lengthen the next pause.
@@ -115,6 +117,10 @@ impl LargeCommands {
                 plan.outdate();
             }
         }
+    }
+
+    pub(super) fn has_plans(&self) -> bool {
+        !self.staging.is_empty()
     }
 
     pub(super) fn is_staging(&self, command: &Command) -> bool {
@@ -194,6 +200,20 @@ impl Leader {
         Some(paused_until.unwrap_or(past))
     }
 
+    /// Stages a piece in the open entry, which [`Leader::large_step`] must close. Staging takes less
+    /// time than a commit, so pieces share entries. Returns false if it is that step's turn.
+    pub(crate) fn stage_ahead(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<bool> {
+        let LargeCommands { staging, is_installed, .. } = &self.large;
+        let may = *is_installed
+            && staging.iter().any(|it| !it.plan.is_ready())
+            && self.run.can_take()
+            && self.run.overlay.entry_bytes() < STAGED_AHEAD_BYTES_MAX;
+        if may {
+            self.stage_piece(rows, clock)?;
+        }
+        Ok(may)
+    }
+
     /// Stages one piece and installs one. The pause after it grows with the other work.
     pub(crate) fn large_step(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         let began = self.run.now();
@@ -250,18 +270,27 @@ impl Leader {
             Txn::new(View::new(&metered, &mut self.run.overlay), at).with_policy(&self.policy);
         txn.allow_steps(self.large.limits, None);
         if !is_wanted || !next.plan.step(&mut txn)? {
+            // A piece that was staged ahead is shipped first.
+            if self.large.is_installed {
+                self.close();
+            }
             View::new(rows, &mut self.run.overlay).delete_range(next.plan.id().pieces());
             return Ok(());
         }
         if txn.wrote() {
             count_piece("staged");
-            let job = self.run.begin_job(Box::new(EntryJob::new(oneshot::channel().0)), clock.now);
-            self.run.add(job, 0, Some(at.stamp), true);
-            self.run.end_job(job);
-            self.maintenance.moved = true;
+            self.ship_entry(clock, at.stamp);
         }
         self.large.staging.push_back(next);
         Ok(())
+    }
+
+    /// Gives the open entry the timestamp of rows that are shipped, but that no client waits for.
+    pub(super) fn ship_entry(&mut self, clock: LeaderClock, stamp: Stamp) {
+        let job = self.run.begin_job(Box::new(EntryJob::new(oneshot::channel().0)), clock.now);
+        self.run.add(job, 0, Some(stamp), true);
+        self.run.end_job(job);
+        self.maintenance.moved = true;
     }
 
     /// Shows the plans a batch that is about to be merged, so that no commit loses a write of it.
@@ -269,20 +298,16 @@ impl Leader {
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
-        batch: &RemoteBatch,
+        effects: &[(u64, Effect)],
     ) -> io::Result<()> {
         if self.large.staging.is_empty() {
             return Ok(());
         }
         let at = self.next_context(rows, clock, false)?;
         let txn = Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
-        for shipped in &batch.effects {
-            // Messages and home statements do not decode as effects.
-            let Ok(effect) = Effect::from_wire(&mut Decoder::shared(&shipped.body)) else {
-                continue;
-            };
+        for (_, effect) in effects {
             for Staging { plan, .. } in &mut self.large.staging {
-                plan.note(&txn, &effect)?;
+                plan.note(&txn, effect)?;
             }
         }
         Ok(())

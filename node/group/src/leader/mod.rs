@@ -19,6 +19,7 @@ pub(crate) mod large;
 #[cfg(test)]
 mod local_expiry_tests;
 pub mod maintenance;
+mod merge;
 #[cfg(test)]
 mod notify_tests;
 pub(crate) mod old_values;
@@ -38,23 +39,22 @@ use crate::context::{GroupContext, eval_context};
 use crate::leader::blocking::{Wait, WaitQueue, WaitResult};
 use crate::leader::home::{Admission, WriteGate};
 use crate::leader::maintenance::Maintenance;
-use crate::leader::old_values::Arrival;
+use crate::messages::claim::Claim;
 use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
-use crate::messages::sync::{self, AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
+use crate::messages::sync::{AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
 use crate::messages::transaction::Ask;
 use crate::proposer::jobs::{AnswerJob, EntryJob, ExecJob};
 use crate::proposer::{ENTRY_BYTES_SOFT_MAX, EntryOutcome, Job, JobId, Proposal, Proposer};
-use crate::sync::batch::{self, Merge};
 use crate::sync::full::import::{self, StepResult};
 use crate::sync::full::import_request::{ImportResult, StateRequest};
 use crate::sync::home::notice::{Notice, NoticeRequest};
-use crate::sync::home::{Moment, Statement, settle};
+use crate::sync::home::{Moment, settle};
 use crate::sync::live_set::LiveSet;
-use crate::sync::{cursor, enable, incarnation, reconcile};
+use crate::sync::{batch, cursor, enable, incarnation, reconcile};
 use flotilla_eval::admission::DISK_FULL;
 use flotilla_eval::{EvalContext, MeteredRows, ScanCache, Txn};
 use flotilla_model::view::{Rows, View};
-use flotilla_model::{Effect, Parts, keys};
+use flotilla_model::{Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_protocol::command::{Command, Family};
 use flotilla_protocol::resp::Reply;
@@ -275,11 +275,17 @@ impl Leader {
 
     /// Evaluates work. An error means that a read failed partway. The overlay may then hold partial
     /// writes that must not be proposed, so the caller must stop the proposer.
-    pub fn evaluate(
+    pub fn evaluate(&mut self, rows: &dyn Rows, clock: LeaderClock, work: Work) -> io::Result<()> {
+        self.evaluate_with(rows, clock, work, None)
+    }
+
+    /// As [`Leader::evaluate`], for work that may be the one command of a claim.
+    pub(crate) fn evaluate_with(
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
         mut work: Work,
+        claim: Option<&Claim>,
     ) -> io::Result<()> {
         if self.loading {
             let Some(admitted) = self.admit_while_loading(work) else { return Ok(()) };
@@ -290,8 +296,13 @@ impl Leader {
             work = admitted;
         }
         self.large.note_arrival(&work);
-        let is_tracked = self.gate.tracks(&work);
-        self.work(rows, clock, work)?;
+        let is_tracked = self.gate.tracks(&work) && claim.is_none_or(Claim::may_write);
+        match (work, claim) {
+            (Work::Exec { commands, answer }, Some(claim)) => {
+                self.claim(rows, clock, &commands[0], claim, answer)?;
+            }
+            (work, _) => self.work(rows, clock, work)?,
+        }
         if is_tracked {
             self.gate.note_write(self.run.clock_at(0));
         }
@@ -304,28 +315,7 @@ impl Leader {
             Work::Exec { commands, answer } => self.exec(rows, clock, &commands, answer),
             Work::Ask { ask, answer } => self.ask(rows, clock, &ask, answer),
             Work::Wait { wait, answer } => self.wait(rows, clock, wait, answer),
-            Work::Remote { batch, answer } => {
-                let merging = match self.before_merge(rows, clock, &batch)? {
-                    Arrival::Due(merging) => merging,
-                    Arrival::HeldBack(cursor) => {
-                        let result = Answer::Done(sync::BatchResult::Gap { cursor });
-                        self.job(clock, AnswerJob::new(result, answer), false);
-                        return Ok(());
-                    }
-                };
-                self.close(); // an entry has one origin
-                self.outdate_plans(rows, clock, &batch)?;
-                self.remote(rows, clock, &batch, answer)?;
-                self.after_merge(rows, clock, &batch, merging)?;
-                self.close();
-                if batch.effects.iter().any(|effect| Effect::is_staged(&effect.body)) {
-                    self.large.expect_install();
-                }
-                if batch.effects.iter().any(|effect| Statement::is_one(&effect.body)) {
-                    self.reload_home(rows, clock)?;
-                }
-                Ok(())
-            }
+            Work::Remote { batch, answer } => self.merge_batch(rows, clock, &batch, answer),
             Work::State { request, answer } => {
                 if !self.may_merge_state(rows)? {
                     let reason = flotilla_topology::refusal::installing();
@@ -576,27 +566,6 @@ impl Leader {
         written
     }
 
-    fn remote(
-        &mut self,
-        rows: &dyn Rows,
-        clock: LeaderClock,
-        batch: &RemoteBatch,
-        answer: oneshot::Sender<RemoteAnswer>,
-    ) -> io::Result<()> {
-        let (proposer, level) = (&mut self.run, self.policy.level);
-        match batch::evaluate_batch(&self.context, proposer, rows, clock.wall_ms, batch, level)? {
-            // The answer was read through the overlay, so it must wait for the pending entries.
-            Merge::Answer(result) => self.job(clock, AnswerJob::new(result, answer), false),
-            Merge::Entry { cursor, first, last } => {
-                self.maintenance.moved |= !batch.effects.is_empty();
-                self.run.set_origin(batch.origin, first, last);
-                let result = Answer::Done(sync::BatchResult::Accepted { cursor });
-                self.job(clock, AnswerJob::new(result, answer), true);
-            }
-        }
-        Ok(())
-    }
-
     fn state(
         &mut self,
         rows: &dyn Rows,
@@ -664,6 +633,7 @@ impl Leader {
         if self.run.is_stopped() {
             return;
         }
+        self.withhold_events();
         if let Some(proposal) = self.run.close() {
             let bytes = proposal.bytes.len();
             metrics::histogram!("flotilla_entry_bytes").record(bytes as f64);

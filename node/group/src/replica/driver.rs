@@ -256,8 +256,10 @@ impl Evaluator {
             leader.large.old.take_snapshot = Some(Box::new(move || {
                 Ok(Arc::new(FrozenRows::new(&engine, state.tablet)?) as Snapshot)
             }));
-            let loaded =
-                leader.load_home(&self.rows).and_then(|()| leader.load_settings(&self.rows));
+            let loaded = leader
+                .load_home(&self.rows)
+                .and_then(|()| leader.load_settings(&self.rows))
+                .and_then(|()| leader.publish_inherited_events(&self.rows));
             self.stop_on_error(loaded);
             self.busy = Instant::now();
             self.active = self.busy;
@@ -491,10 +493,7 @@ impl Evaluator {
         if leader.needs_permission() && claim.as_ref().is_none_or(|claim| claim.may_write()) {
             self.lease.admit(leader, &mut work, provisional, &self.applied);
         }
-        let evaluated = match claim {
-            None => leader.evaluate(&self.rows, clock, work),
-            Some(claim) => leader.evaluate_claim(&self.rows, clock, work, &claim),
-        };
+        let evaluated = leader.evaluate_with(&self.rows, clock, work, claim.as_deref());
         drop(prefetch);
         if leader.has_proposals() && clock.now.elapsed() >= LONG_EVALUATION {
             self.completed_at = Instant::now();
@@ -559,11 +558,16 @@ impl Evaluator {
     /// two steps may pass before this task runs again.
     async fn large_step(&mut self) {
         self.follow_policy();
-        let began = Instant::now();
+        let (began, rows) = (Instant::now(), self.rows.for_large_writes());
         loop {
             let clock = self.clock();
             let Some(leader) = &mut self.leader else { return };
-            let stepped = leader.large_step(&self.rows, clock);
+            let has_time = || self.work.is_empty() && began.elapsed() < LARGE_STEPS_TIME_MAX;
+            let mut step = || {
+                while has_time() && leader.stage_ahead(&rows, clock)? {}
+                leader.large_step(&rows, clock)
+            };
+            let stepped = step();
             self.stop_on_error(stepped);
             self.close().await;
             if began.elapsed() >= LARGE_STEPS_TIME_MAX || !self.may_step_again() {

@@ -32,6 +32,7 @@
 //! | 0x71, 3 | | the catalog of secondary indexes |
 //! | 0x71, 5 | 0 or 1 | the versions of the function libraries, or of the indexes |
 //! | 0x72 | | the first expiry index row without an `expired` event |
+//! | 0x75 `WITHHELD` | number (8) | a keyspace notification that waits for a large command |
 //! | 0x77 `DEPENDENCY` | | writes of another group that peers must get first |
 //! | 0x79 | | the position of the search for earlier expiries; empty at its end |
 //! | 0x7A `STAGED` | | the large key that a restore is staging |
@@ -111,6 +112,8 @@ pub const HOME_STATEMENT: u8 = 0x6E;
 pub const RECEIPTS: u8 = 0x6F;
 /// The conflict log; local to each cluster.
 pub const LOSER: u8 = 0x70;
+/// The keyspace notifications that wait for a large command. Format level 5.
+pub const WITHHELD: u8 = 0x75;
 /// The last dependency on another group. Format level 3.
 pub const DEPENDENCY: u8 = 0x77;
 /// The large key that a restore is staging, one row. Format level 4.

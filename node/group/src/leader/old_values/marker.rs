@@ -20,13 +20,6 @@ pub(super) fn value(keys: &[Bytes]) -> Bytes {
     encode_piece(&names.collect::<Vec<_>>())
 }
 
-/// The effects of a batch after the log index `after`, each with its index.
-pub(super) fn effects(batch: &RemoteBatch, after: u64) -> impl Iterator<Item = (u64, Effect)> {
-    // Messages and home statements do not decode as effects.
-    let fresh = batch.effects.iter().filter(move |it| it.index > after);
-    fresh.filter_map(|it| Some((it.index, Effect::from_wire(&mut Decoder::shared(&it.body)).ok()?)))
-}
-
 /// The commits and markers of a batch.
 #[derive(Default)]
 pub(super) struct Markers {

@@ -4,14 +4,15 @@
 //! the leader's node, which answers from that snapshot. The command thus takes effect when its pin
 //! is *released*: with the last piece, or earlier, after which reads wait for the lock. Releasing
 //! is always safe, and a new leader has no pins. Invariants:
-//! * Only commands that list or search keys show the command before the release. Its changed keys are locked, its sources are
-//!   held against writes, and its reply waits for the unlock. A command that publishes a
-//!   notification gets no pin.
+//! * Only commands that list or search keys show the command before the release. Its changed keys
+//!   are locked, its sources are held against writes, its reply waits for the unlock, and its
+//!   notifications for the release (see `events`).
 //! * Any write to a pinned key releases it, except a merge that is joined into the old value.
 //! * The release counts as a change for WATCH.
 //! * Another cluster releases its pin before it merges what the origin wrote after its own release
 //!   (see `marker`), and before it accepts writes as the new home.
 
+mod events;
 mod marker;
 mod remote;
 mod shared;
@@ -20,7 +21,6 @@ pub(super) use remote::Arrival;
 pub(crate) use shared::{OldValue, Published, Snapshot};
 
 use super::{Leader, LeaderClock};
-use crate::proposer::jobs::EntryJob;
 use bytes::Bytes;
 use flotilla_eval::Txn;
 use flotilla_eval::large::{self, Plan};
@@ -32,7 +32,6 @@ use flotilla_topology::policy::FormatLevel;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
-use tokio::sync::oneshot;
 
 /// The most pins of a group. The readers of further commands wait.
 const PINS_MAX: usize = 16;
@@ -59,12 +58,6 @@ struct Pin {
     held_back: Option<Instant>,
 }
 
-/// A command that is about to commit.
-pub(super) struct Before {
-    value: OldValue,
-    messages: usize,
-}
-
 /// A leader's pins.
 #[derive(Default)]
 pub(crate) struct OldValues {
@@ -72,6 +65,7 @@ pub(crate) struct OldValues {
     pub(crate) take_snapshot: Option<TakeSnapshot>,
     pub(crate) published: Arc<Published>,
     pins: Vec<Pin>,
+    withheld: events::Withheld,
     /// The writes whose end markers have yet to be written, and to be deleted again.
     unsent: Vec<WriteId>,
     sent: Vec<WriteId>,
@@ -106,7 +100,7 @@ impl OldValues {
 /// Whether a read of one of these keys may need a row. `heads` are their metadata rows.
 fn is_read_with(heads: &[Bytes], row: &[u8]) -> bool {
     match row[0] {
-        keys::PIECE | keys::LOSER => false,
+        keys::PIECE | keys::LOSER | keys::WITHHELD => false,
         keys::CURSOR.. => true,
         _ => heads.iter().any(|head| row[1..].starts_with(&head[1..])),
     }
@@ -119,7 +113,7 @@ fn is_small(pending: &Batch) -> bool {
 
 impl Leader {
     /// The keys' present state, if they may be pinned.
-    fn old_value(&self, id: WriteId, keys: Vec<Bytes>) -> io::Result<Option<Before>> {
+    fn old_value(&self, id: WriteId, keys: Vec<Bytes>) -> io::Result<Option<OldValue>> {
         let OldValues { take_snapshot, pins, .. } = &self.large.old;
         // An older node answers a large command before the unlock if the leader changes.
         let may_pin = self.policy.level >= FormatLevel::FIVE && pins.len() < PINS_MAX;
@@ -132,8 +126,7 @@ impl Leader {
             return Ok(None);
         }
         let (term, seq) = (self.run.term, self.run.open_seq());
-        let value = OldValue { id, keys, snapshot: take_snapshot()?, pending, term, seq };
-        Ok(Some(Before { value, messages: self.run.overlay.entry_messages() }))
+        Ok(Some(OldValue { id, keys, snapshot: take_snapshot()?, pending, term, seq }))
     }
 
     /// Call it before a command is evaluated with the plan that it is to commit.
@@ -142,7 +135,7 @@ impl Leader {
         &self,
         command: &Command,
         plan: &Plan,
-    ) -> io::Result<Option<Before>> {
+    ) -> io::Result<Option<OldValue>> {
         // The keys that a pattern names are no longer held after the commit.
         if plan.has_failed() || plan.has_patterns() {
             return Ok(None);
@@ -157,11 +150,11 @@ impl Leader {
         rows: &dyn Rows,
         clock: LeaderClock,
         command: &Command,
-        mut before: Before,
+        mut before: OldValue,
     ) -> io::Result<()> {
         let view = View::new(rows, &mut self.run.overlay);
         let is_ours =
-            |it: &io::Result<Install>| !it.as_ref().is_ok_and(|it| it.staged.id != before.value.id);
+            |it: &io::Result<Install>| !it.as_ref().is_ok_and(|it| it.staged.id != before.id);
         let Some(install) = large::installs(&view).find(is_ours).transpose()? else {
             return Ok(());
         };
@@ -169,10 +162,10 @@ impl Leader {
         if matches!(command.spec.id, Id::Rename | Id::RenameNx) {
             changed.extend(command.first_key().cloned());
         }
-        let held = std::mem::replace(&mut before.value.keys, changed);
+        let held = std::mem::replace(&mut before.keys, changed);
         let is_announced = self.run.synced(&self.context, rows)?.is_on()
             && self.policy.shipped_level >= FormatLevel::FIVE;
-        let marker = (marker::row(install.staged.id), marker::value(&before.value.keys));
+        let marker = (marker::row(install.staged.id), marker::value(&before.keys));
         if let Some(pin) = self.pin(rows, clock, install, before)? {
             (pin.held, pin.is_announced) = (held, is_announced);
             if is_announced {
@@ -188,14 +181,10 @@ impl Leader {
         rows: &dyn Rows,
         clock: LeaderClock,
         install: Install,
-        before: Before,
+        value: OldValue,
     ) -> io::Result<Option<&mut Pin>> {
-        let Before { value, messages } = before;
         let old = &self.large.old;
-        if self.run.overlay.entry_messages() > messages
-            || old.pins.len() >= PINS_MAX
-            || value.keys.iter().any(|key| old.is_pinned(key))
-        {
+        if old.pins.len() >= PINS_MAX || value.keys.iter().any(|key| old.is_pinned(key)) {
             return Ok(None);
         }
         let mut guards = Vec::new();
@@ -237,6 +226,7 @@ impl Leader {
     fn review_each_pin(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         let at = self.next_context(rows, clock, false)?;
         let is_home = self.policy.has_home && !self.gate.is_closed();
+        let is_full = self.large.old.withheld.is_full();
         for index in (0..self.large.old.pins.len()).rev() {
             let Pin { value, install, since, .. } = &self.large.old.pins[index];
             let (watches, policy) = (&self.run.overlay.watches, &self.policy);
@@ -244,7 +234,8 @@ impl Leader {
                 value.keys.iter().all(|key| watches.is_unchanged(policy.slot(key), key, *since));
             let is_foreign = value.id.began.cluster != self.context.origin.cluster;
             let txn = Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(policy);
-            if !is_unchanged || (is_foreign && is_home) || !large::is_locking(&txn, install)? {
+            let must_end = is_full || !is_unchanged || (is_foreign && is_home);
+            if must_end || !large::is_locking(&txn, install)? {
                 self.release(rows, clock, index)?;
             }
         }
@@ -270,6 +261,7 @@ impl Leader {
     fn release(&mut self, rows: &dyn Rows, clock: LeaderClock, index: usize) -> io::Result<()> {
         let Pin { value, guards, is_announced, .. } = self.large.old.pins.remove(index);
         self.large.old.published.remove(value.id);
+        self.large.old.withheld.publish(rows, &mut self.run.overlay, &value.keys);
         for key in &value.keys {
             self.run.overlay.watches.touch_key(self.policy.slot(key), key);
         }
@@ -296,10 +288,7 @@ impl Leader {
             view.put(marker::row(id), marker::value(&[]), Parts::REGISTER);
             self.large.old.sent.push(id);
         }
-        let job = self.run.begin_job(Box::new(EntryJob::new(oneshot::channel().0)), clock.now);
-        self.run.add(job, 0, Some(at.stamp), true);
-        self.run.end_job(job);
-        self.maintenance.moved = true;
+        self.ship_entry(clock, at.stamp);
         self.large.expect_install();
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Pins the keys of other clusters' large commands, and keeps all pins current through merges.
 
-use super::marker::{self, Markers};
-use super::{Before, OldValue, is_small};
+use super::marker::Markers;
+use super::{OldValue, is_small};
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::sync::RemoteBatch;
 use crate::sync::cursor::Cursor;
@@ -32,7 +32,14 @@ pub(in crate::leader) struct Merging {
     /// `None` if the batch concerns no pin.
     cursor: Option<LogId>,
     /// Its commits with their log indexes.
-    commits: Vec<(u64, Install, Before)>,
+    commits: Vec<(u64, Install, OldValue)>,
+}
+
+impl Merging {
+    /// Whether [`Leader::after_merge`] needs the batch's effects.
+    pub(in crate::leader) fn concerns_pins(&self) -> bool {
+        self.cursor.is_some()
+    }
 }
 
 impl Leader {
@@ -76,7 +83,8 @@ impl Leader {
         {
             commits.extend(self.old_value(install.staged.id, keys)?.map(|it| (index, install, it)));
         }
-        Ok(Arrival::Due(Merging { cursor: Some(cursor), commits }))
+        let concerns_pins = !self.large.old.pins.is_empty() || !commits.is_empty();
+        Ok(Arrival::Due(Merging { cursor: concerns_pins.then_some(cursor), commits }))
     }
 
     /// Call it after the merge, before its entry is closed.
@@ -85,14 +93,14 @@ impl Leader {
         rows: &dyn Rows,
         clock: LeaderClock,
         batch: &RemoteBatch,
+        effects: &[(u64, Effect)],
         merging: Merging,
     ) -> io::Result<()> {
         let Some(cursor) = merging.cursor else { return Ok(()) };
-        let concerns_none = self.large.old.pins.is_empty() && merging.commits.is_empty();
-        if concerns_none || self.cursor_of(rows, batch)? == cursor {
+        if self.cursor_of(rows, batch)? == cursor {
             return Ok(());
         }
-        let effects: Vec<_> = marker::effects(batch, cursor.index).collect();
+        let effects: Vec<_> = effects.iter().filter(|(index, _)| *index > cursor.index).collect();
         for index in (0..self.large.old.pins.len()).rev() {
             let old = Arc::clone(&self.large.old.pins[index].value);
             if !effects.iter().any(|(_, effect)| old.keys.contains(effect.key())) {
@@ -110,8 +118,8 @@ impl Leader {
         }
         for (commit, install, before) in merging.commits {
             let others = effects.iter().filter(|(index, _)| *index != commit).map(|it| &it.1);
-            if let Some(value) = self.joined(rows, clock, &before.value, others)? {
-                self.pin(rows, clock, install, Before { value, messages: 0 })?;
+            if let Some(value) = self.joined(rows, clock, &before, others)? {
+                self.pin(rows, clock, install, value)?;
             }
         }
         Ok(())

@@ -1,12 +1,17 @@
+use super::events::WITHHELD_BYTES_MAX;
 use super::remote::HOLD_BACK_MAX;
 use super::*;
 use crate::leader::Work;
+use crate::leader::blocking::{WAIT_MAX, Wait, WaitResult};
 use crate::messages::sync::RemoteEffect;
 use crate::testing::{Solo, command, remote_batch, show};
 use flotilla_eval::FlushStep;
-use flotilla_model::Effect;
-use flotilla_model::entry::SequenceGuard;
+use flotilla_eval::notify::parse_flags;
+use flotilla_model::entry::{RowOp, SequenceGuard};
 use flotilla_model::view::Overlay;
+use flotilla_model::{Effect, Type};
+use std::time::Duration;
+use tokio::sync::oneshot;
 
 const READS: [&str; 5] =
     ["ZRANGE live 0 -1 WITHSCORES", "ZCARD live", "ZRANGE new 0 -1", "ZRANK live m7", "EXISTS new"];
@@ -165,7 +170,7 @@ fn nothing_shows_a_command_before_its_readers_see_it() {
 }
 
 #[test]
-fn readers_wait_after_a_notification_or_a_change_of_leader() {
+fn readers_wait_after_a_change_of_leader() {
     for synced in [false, true] {
         let solo = &mut filled(synced);
         commit(solo, "RENAME new live");
@@ -179,19 +184,150 @@ fn readers_wait_after_a_notification_or_a_change_of_leader() {
         solo.finish_steps();
         assert_eq!(read(solo, "EXISTS live new").unwrap(), ":1");
         assert!(!has(solo, keys::PIECE) && !has(solo, keys::INSTALL));
-
-        solo.leader.policy.events.flags = !0;
-        commit(solo, "RENAME live new");
-        assert_eq!(read(solo, "ZCARD new"), None);
     }
+}
+
+fn notify(solo: &mut Solo, flags: &str) {
+    solo.leader.policy.events.flags = parse_flags(flags.as_bytes()).unwrap();
+    solo.leader.set_policy(solo.leader.policy);
+}
+
+/// All messages in the log, each as its channel and payload without the channel's prefix.
+fn events(solo: &Solo) -> Vec<String> {
+    let text = |op: &RowOp| {
+        let RowOp::Message(it) = op else { return None };
+        let name = &it.channel[b"__keyspace@0__:".len()..];
+        Some(String::from_utf8([name, b" ", &it.payload].concat()).unwrap())
+    };
+    solo.log.iter().flat_map(|entry| &entry.ops).filter_map(text).collect()
+}
+
+#[test]
+fn a_command_publishes_its_events_once_its_readers_see_it() {
+    let lines = [
+        "RENAME new live",
+        "COPY new live REPLACE",
+        "ZREMRANGEBYRANK live 0 -3",
+        "ZREMRANGEBYRANK live 0 -1",
+        "ZUNIONSTORE live 2 live new",
+    ];
+    for (synced, line) in
+        [false, true].into_iter().flat_map(|synced| lines.map(|line| (synced, line)))
+    {
+        let (solo, whole) = (&mut filled(synced), &mut filled(synced));
+        notify(solo, "KEAn");
+        notify(whole, "KEAn");
+        whole.line(line);
+        let old = reads(solo);
+        commit(solo, line);
+        while has(solo, keys::INSTALL) {
+            assert_eq!((reads(solo), events(solo)), (old.clone(), Vec::new()), "{line}");
+            solo.step();
+        }
+        assert_eq!((reads(solo), events(solo)), (reads(whole), events(whole)), "{line}");
+        solo.restart();
+        solo.finish_steps();
+        assert_eq!(events(solo), events(whole), "{line}");
+    }
+}
+
+#[test]
+fn a_new_leader_publishes_the_withheld_events_once() {
+    for (synced, loses_release) in [(false, false), (false, true), (true, false), (true, true)] {
+        let solo = &mut filled(synced);
+        notify(solo, "EA");
+        commit(solo, "RENAME new live");
+        solo.line("SET other 1");
+        let row = solo.rows.get(&b"\x75\0\0\0\0\0\0\0\x01"[..]).unwrap();
+        assert_eq!(&row[..], b"\x03\0\0\0\0\0\0\0\0\x03\0\x18__keyevent@0__:rename_to\x04live");
+        while loses_release && !solo.leader.large.old.pins.is_empty() {
+            solo.leader.large_step(&solo.rows, solo.clock()).unwrap();
+        }
+        assert_eq!(events(solo), ["set other"]);
+        for _ in 0..2 {
+            solo.restart();
+            solo.land();
+            assert_eq!(events(solo), ["set other", "rename_from new", "rename_to live"]);
+            assert_eq!(read(solo, "ZCARD live"), None);
+        }
+        solo.finish_steps();
+        assert_eq!(events(solo).len(), 3);
+    }
+}
+
+#[test]
+fn the_events_of_merged_writes_follow_those_of_the_command() {
+    for (line, event) in [("ZADD live 50 merged", "zadd live"), ("DEL live", "del live")] {
+        let solo = &mut filled(true);
+        let mut other = Peer::of(solo).solo;
+        notify(solo, "EA");
+        commit(solo, "ZREMRANGEBYRANK live 0 -3");
+        other.wall_ms += 100;
+        other.line(line);
+        solo.merge(0, &other.shipped(other.log.last().unwrap()));
+        assert!(events(solo).is_empty() && read(solo, "ZCARD live").is_some());
+        solo.finish_steps();
+        assert_eq!(events(solo), ["zremrangebyrank live", event]);
+    }
+}
+
+#[test]
+fn too_many_withheld_events_end_the_old_values() {
+    let (solo, key) = (&mut filled(true), "k".repeat(WITHHELD_BYTES_MAX / 8));
+    let mut other = Peer::of(solo).solo;
+    notify(solo, "EA");
+    commit(solo, &format!("COPY new {key}"));
+    for number in 0..7 {
+        assert!(events(solo).is_empty());
+        other.wall_ms += 10;
+        other.line(&format!("ZADD {key} 0 late{number}"));
+        solo.merge(number, &other.shipped(other.log.last().unwrap()));
+    }
+    let names: Vec<_> = events(solo).iter().map(|it| it.replace(&key, "k")).collect();
+    assert_eq!(names, [vec!["copy_to k"], vec!["zadd k"; 7]].concat());
+    assert_eq!(read(solo, &format!("ZCARD {key}")), None);
+}
+
+#[test]
+fn caches_subscribers_watchers_and_blocked_clients_learn_of_the_unlock_in_both_clusters() {
+    let learns = |solo: &mut Solo, old: &[Option<String>; 5]| {
+        let (keys, waited) = (vec!["live".into()], Duration::ZERO);
+        let mut blocked = solo.wait(Wait { keys, ty: Type::SortedSet, waited, max: WAIT_MAX });
+        let mut watches = Vec::new();
+        while has(solo, keys::INSTALL) {
+            assert_eq!(&reads(solo), old);
+            assert!(events(solo).is_empty() && blocked.try_recv().is_err());
+            watches = solo.watches("new");
+            solo.step();
+        }
+        // The feed invalidates the keys whose metadata rows an entry writes.
+        for key in [b"live".as_slice(), b"new"] {
+            let head = keys::head(solo.leader.policy.slot(key), key);
+            let writes = |op: &RowOp| matches!(op, RowOp::Put { key, .. } | RowOp::Delete { key } if *key == head);
+            assert!(solo.log.last().unwrap().ops.iter().any(writes));
+        }
+        assert_eq!(blocked.try_recv(), Ok(WaitResult::Ready("live".into())));
+        assert_eq!(solo.transact(watches, &["PING"]), "*-1");
+        events(solo)
+    };
+    let home = &mut filled(true);
+    let (mut peer, old) = (Peer::of(home), reads(home));
+    notify(home, "EA");
+    notify(&mut peer.solo, "EA");
+    commit(home, "RENAME new live");
+    assert!(peer.follow(home));
+    assert_eq!(learns(home, &old), ["rename_from new", "rename_to live"]);
+    assert_eq!(learns(&mut peer.solo, &old), ["del new"]);
 }
 
 #[test]
 fn a_flush_ends_the_old_values() {
     for synced in [false, true] {
         let solo = &mut filled(synced);
+        notify(solo, "EA");
         commit(solo, "RENAME new live");
         assert_eq!(show(&solo.exec(vec![FlushStep::default().command()])[0]), "+OK");
+        assert_eq!(events(solo), ["rename_from new", "rename_to live"]);
         for found in [read(solo, "ZCARD live"), read(solo, "ZCARD new")] {
             assert!(found.is_none_or(|count| count == ":0"));
         }
