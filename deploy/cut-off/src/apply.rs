@@ -13,13 +13,13 @@ use super::merge::Merge;
 use super::nodes::Nodes;
 use super::plan::{Decision, Reason, SavedKey};
 use super::report::Report;
-use super::staged::Staging;
+use super::staged::HomeConnection;
 use anyhow::{Context, bail};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::text::printable;
 use flotilla_client::blocking::{Connection, Login};
 use flotilla_client::resp::{self, Pipeline};
-use flotilla_eval::RdbParts;
+use flotilla_eval::{RdbParts, UploadCommit, UploadFailure};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
 use flotilla_topology::slot::Slot;
@@ -28,8 +28,6 @@ use std::path::PathBuf;
 
 /// Aborted transactions on one key. A change of leader aborts one although the key is unchanged.
 const ABORTS_MAX: usize = 5;
-/// How often the commit of a large key is sent again. Each attempt lasts one reply deadline.
-const COMMIT_RESENDS_MAX: usize = 600;
 /// A refused transaction is repeated with this many times fewer commands, down to one.
 const SHRINK_FACTOR: usize = 8;
 /// The arguments of all commands that one call of [`CREATE`] runs.
@@ -83,6 +81,10 @@ pub(super) struct Task {
     aborts: usize,
     /// The index of its connection.
     connection: usize,
+    /// The commit that is being sent, if its write is a large one.
+    commit: Option<UploadCommit>,
+    /// The kind of a large write of this run whose reply was lost.
+    unconfirmed: Option<Kind>,
 }
 
 /// What follows a transaction.
@@ -97,7 +99,17 @@ pub(super) enum Next {
 impl Task {
     pub(super) fn new(number: usize, saved: SavedKey, slot: Slot, journal: &Journal) -> Task {
         let last = journal.earlier(saved.id);
-        Task { saved, number, slot, last, is_partial: false, aborts: 0, connection: 0 }
+        Task {
+            saved,
+            number,
+            slot,
+            last,
+            is_partial: false,
+            aborts: 0,
+            connection: 0,
+            commit: None,
+            unconfirmed: None,
+        }
     }
 
     /// Journals the outcome of a write, whose records had the states `before`.
@@ -140,6 +152,15 @@ impl Task {
             _ if state == State::Applied && write.entry.is_last => Next::Finish,
             _ => Next::Continue,
         }
+    }
+
+    /// Follows a commit whose reply is lost for good. The journal has it as sent, and the next
+    /// decision finds out from the key whether it was applied.
+    pub(super) fn doubt(&mut self, write: &Write) -> Next {
+        (self.last, self.unconfirmed) = (Some(write.entry), Some(write.kind));
+        self.is_partial = true;
+        self.aborts += 1;
+        Next::Continue
     }
 
     /// The reason to skip the key after an error.
@@ -233,7 +254,10 @@ impl Applier<'_> {
     fn admit(&mut self, mut task: Task, decision: Decision) -> Option<(Task, Write)> {
         match decision {
             Decision::Present(confirmed) => {
-                self.report.already_applied += 1;
+                match task.unconfirmed {
+                    Some(kind) => self.report.apply(kind),
+                    None => self.report.already_applied += 1,
+                }
                 if let Some(entry) = confirmed {
                     self.journal.add(task.saved.id, entry);
                 }
@@ -247,6 +271,10 @@ impl Applier<'_> {
                 task.is_partial |= write.entry.before != 0;
                 match self.links.held_by(task.number).filter(|_| !task.is_partial) {
                     Some(key) => self.skip(&task, &Reason::Linked(key)),
+                    None if task.aborts >= ABORTS_MAX => {
+                        let why = format!("{ABORTS_MAX} transactions were aborted");
+                        self.skip(&task, &task.failure(why));
+                    }
                     None if self.report.dry_run => self.finish(&task, &write),
                     None => return Some((task, write)),
                 }
@@ -299,22 +327,20 @@ impl Applier<'_> {
             let commands = transaction(&write);
             return Ok(Some((task, write, commands)));
         };
-        let connection = &mut self.connections[task.connection];
-        let staging = replacement.stage(&task.saved.key, |command| {
-            let mut pipeline = Pipeline::default();
-            pipeline.push_with(&[], &command);
-            connection.send(&pipeline).and_then(|()| connection.reply())
-        })?;
-        match staging {
-            Staging::Ready(commit) => return Ok(Some((task, write, vec![commit]))),
-            Staging::Unsupported => {
+        let home = &mut HomeConnection(&mut self.connections[task.connection]);
+        match replacement.stage(&task.saved.key, home)? {
+            Ok(commit) => {
+                let commands = vec![task.commit.insert(commit).command.clone()];
+                return Ok(Some((task, write, commands)));
+            }
+            Err(UploadFailure::Unsupported) => {
                 self.stop_staging(&mut task)?;
                 queue.push_back(task);
             }
-            Staging::Failed(Reply::Error(line)) => self.refused(&task, &line)?,
-            Staging::Failed(_) => {
+            Err(UploadFailure::Refused(line)) => self.refused(&task, &line)?,
+            Err(UploadFailure::Lost) => {
                 task.aborts += 1;
-                queue.extend(self.repeat(task));
+                queue.push_back(task);
             }
         }
         Ok(None)
@@ -327,15 +353,6 @@ impl Applier<'_> {
         let mut opened = self.options.login.connect(self.nodes.map, self.namespace, 1)?;
         self.connections[task.connection] = opened.remove(0);
         Ok(())
-    }
-
-    /// Returns an unfinished key, or skips it after too many aborts.
-    fn repeat(&mut self, task: Task) -> Option<Task> {
-        if task.aborts < ABORTS_MAX {
-            return Some(task);
-        }
-        self.skip(&task, &task.failure(format!("{ABORTS_MAX} transactions were aborted")));
-        None
     }
 
     /// Journals and sends the writes, and returns the keys that need another transaction.
@@ -359,19 +376,22 @@ impl Applier<'_> {
                 health.is_ok().then(|| self.connections[task.connection].result(commands.len()));
             replies.push(reply.and_then(|reply| reply.map_err(|error| *health = Err(error)).ok()));
         }
-        for (((mut task, write, commands), before), reply) in
-            writes.into_iter().zip(states).zip(replies)
-        {
-            let Some(mut reply) = reply else { continue };
-            if write.replacement.is_some() && is_unknown(&reply) && health[task.connection].is_ok()
-            {
-                match self.await_commit(task.connection, &commands[0]) {
-                    Ok(true) => reply = Reply::Ok,
-                    Ok(false) => {}
-                    Err(error) => health[task.connection] = Err(error),
+        for (((mut task, write, _), before), reply) in writes.into_iter().zip(states).zip(replies) {
+            let Some(first) = reply else { continue };
+            let home = &mut HomeConnection(&mut self.connections[task.connection]);
+            let settled = match task.commit.take() {
+                Some(commit) => commit.settle(first, home),
+                None => Ok(Some(first)),
+            };
+            let next = match settled {
+                Ok(Some(reply)) => task.settle(self.journal, (&write, &before[..]), &reply),
+                Ok(None) => task.doubt(&write),
+                Err(error) => {
+                    health[task.connection] = Err(error);
+                    continue;
                 }
-            }
-            match task.settle(self.journal, (&write, &before[..]), &reply) {
+            };
+            match next {
                 Next::Finish => self.finish(&task, &write),
                 Next::Fail(line)
                     if write.replacement.is_some() && RdbParts::is_unsupported(&line) =>
@@ -380,27 +400,12 @@ impl Applier<'_> {
                     unfinished.push(task);
                 }
                 Next::Fail(line) => result = result.and(self.refused(&task, &line)),
-                Next::Continue => unfinished.extend(self.repeat(task)),
+                Next::Continue => unfinished.push(task),
             }
         }
         self.journal.sync()?;
         health.into_iter().collect::<anyhow::Result<()>>()?;
         result.map(|()| unfinished)
-    }
-
-    /// Resends the commit of a large key whose reply deadline has passed, which takes the first
-    /// one's reply. Returns whether it is known to be applied.
-    fn await_commit(&mut self, connection: usize, commit: &Command) -> anyhow::Result<bool> {
-        let (connection, mut pipeline) = (&mut self.connections[connection], Pipeline::default());
-        pipeline.push_with(&[], commit);
-        for _ in 0..COMMIT_RESENDS_MAX {
-            connection.send(&pipeline)?;
-            let reply = connection.reply()?;
-            if !is_unknown(&reply) {
-                return Ok(!matches!(reply, Reply::Error(_) | Reply::Null));
-            }
-        }
-        Ok(false)
     }
 
     fn refused(&mut self, task: &Task, line: &[u8]) -> anyhow::Result<()> {

@@ -1,13 +1,15 @@
 //! Writes a collection that is too large for one transaction as one large write of the home: its
 //! parts are staged, and one command commits them unless the key has changed since it was read.
 
-use super::edits::{Command, word};
 use super::key::{Contents, Item};
 use bytes::Bytes;
-use flotilla_eval::{RdbItem, RdbParts};
+use flotilla_client::blocking::Connection;
+use flotilla_client::resp::Pipeline;
+use flotilla_eval::{RdbItem, RdbUpload, UploadCommit, UploadFailure, UploadTarget};
 use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::stamp::Hlc;
+use std::time::{Duration, Instant};
 
 /// The new value of a key.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,48 +19,40 @@ pub(super) struct Replacement {
     pub(super) seen: (Hlc, usize),
 }
 
-/// The outcome of staging, which changes no key.
-#[derive(Debug)]
-pub(super) enum Staging {
-    /// This command commits the value. Its reply is null if it does not.
-    Ready(Command),
-    /// The home cannot take the value in this way.
-    Unsupported,
-    /// With the node's reply: an error, or null if it has lost the earlier parts.
-    Failed(Reply),
-}
-
 impl Replacement {
-    /// Sends all parts but the last through `call`.
-    pub(super) fn stage(
+    /// Sends all parts but the last, which changes no key.
+    pub(super) fn stage<T: UploadTarget>(
         &self,
         key: &Bytes,
-        mut call: impl FnMut(Command) -> anyhow::Result<Reply>,
-    ) -> anyhow::Result<Staging> {
+        home: &mut T,
+    ) -> Result<Result<UploadCommit, UploadFailure>, T::Error> {
         let Contents { ty, items, expires_ms } = &self.contents;
-        let restore = |payload: Bytes, step: &str, token: Bytes| {
-            let start = [word("RESTORE"), key.clone(), word(expires_ms), payload];
-            [start, [word("REPLACE"), word("ABSTTL"), word(step), token]].concat()
-        };
-        let (mut parts, mut token) = (RdbParts::new(key), Bytes::new());
+        let mut upload = RdbUpload::new(key, *expires_ms);
         for (name, item) in items {
-            let Some(item) = rdb_item(*ty, name, item) else { return Ok(Staging::Unsupported) };
-            if parts.is_full_for(&item) {
-                let Some(payload) = parts.take() else { return Ok(Staging::Unsupported) };
-                token = match call(restore(payload, "STAGE", token))? {
-                    Reply::Bulk(next) => next,
-                    Reply::Error(line) if RdbParts::is_unsupported(&line) => {
-                        return Ok(Staging::Unsupported);
-                    }
-                    reply => return Ok(Staging::Failed(reply)),
-                };
+            match rdb_item(*ty, name, item) {
+                Some(item) => upload.add(item, home)?,
+                None => return Ok(Err(UploadFailure::Unsupported)),
             }
-            parts.add(item);
         }
-        let Some(payload) = parts.take() else { return Ok(Staging::Unsupported) };
-        let mut commit = restore(payload, "COMMIT", token);
-        commit.extend([word("UNCHANGED"), word(self.seen.0.0), word(self.seen.1)]);
-        Ok(Staging::Ready(commit))
+        Ok(upload.finish(Some(self.seen)))
+    }
+}
+
+/// A connection to the home, for the steps of a large write.
+pub(super) struct HomeConnection<'a>(pub(super) &'a mut Connection);
+
+impl UploadTarget for HomeConnection<'_> {
+    type Error = anyhow::Error;
+
+    fn request(&mut self, command: &[Bytes]) -> anyhow::Result<Reply> {
+        let mut pipeline = Pipeline::default();
+        pipeline.push_with(&[], command);
+        self.0.send(&pipeline).and_then(|()| self.0.reply())
+    }
+
+    fn pause(&mut self, length: Duration) -> Instant {
+        std::thread::sleep(length);
+        Instant::now()
     }
 }
 

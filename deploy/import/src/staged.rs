@@ -1,83 +1,152 @@
 //! Writes a collection as one large write of the target: its parts are staged, and the last one
 //! commits them. Readers see the old value until then, also if the importer stops.
 
-use crate::client::{Connection, RESENDS_MAX, RETRY_PAUSE};
+use crate::client::{Client, Connection};
 use crate::error::{Error, Result, shown};
 use crate::value::Record;
 use bytes::Bytes;
 use flotilla_client::resp::Pipeline;
-use flotilla_eval::RdbParts;
+use flotilla_eval::{RdbParts, RdbUpload, UploadCommit, UploadFailure, UploadTarget};
 use flotilla_protocol::resp::Reply;
 use std::time::{Duration, Instant};
 
-/// The reply to a commit comes once the key is installed. This is the slowest rate, as weight per
-/// second, at which the importer waits for that.
-const INSTALL_RATE_MIN: u64 = 64 << 10;
+/// Whether the target has taken a key.
+type Taken = std::result::Result<(), UploadFailure>;
 
-fn installation_max(record: &Record) -> Duration {
-    Duration::from_secs(record.shape.weight / INSTALL_RATE_MIN)
+impl UploadTarget for Connection {
+    type Error = Error;
+
+    fn request(&mut self, command: &[Bytes]) -> Result<Reply> {
+        let mut pipeline = Pipeline::default();
+        pipeline.push_with(&[], command);
+        self.send(&pipeline).and_then(|()| self.reply())
+    }
+
+    fn pause(&mut self, length: Duration) -> Instant {
+        std::thread::sleep(length);
+        Instant::now()
+    }
 }
 
 /// Replaces a key. Returns false, and has changed nothing, if the target cannot take it this way.
-pub(crate) fn write_staged(connection: &mut Connection, record: &Record) -> Result<bool> {
-    let (mut parts, mut token) = (RdbParts::new(&record.key), Some(Bytes::new()));
-    record.value.walk(&record.key, |item| {
-        if parts.is_full_for(&item) {
-            token = send(connection, record, &mut parts, (b"STAGE", token.take()))?;
-        }
-        if token.is_some() {
-            parts.add(item);
-        }
-        Ok(())
-    })?;
-    connection.with_extra_time(installation_max(record), |connection| {
-        Ok(send(connection, record, &mut parts, (b"COMMIT", token))?.is_some())
+pub(crate) fn write_staged(target: &mut Client, namespace: &str, record: &Record) -> Result<bool> {
+    let (mut unsettled, name) = (None, format!("key \"{}\"", shown(&record.key)));
+    target.retry(namespace, |connection| match write(connection, record, &mut unsettled)? {
+        Ok(()) => Ok(true),
+        Err(UploadFailure::Unsupported) => Ok(false),
+        Err(UploadFailure::Refused(line)) => Err(connection.refusal(&name, &line)),
+        Err(UploadFailure::Lost) => Err(Error::Unavailable(format!(
+            "{} did not confirm all parts of {name}",
+            connection.peer
+        ))),
     })
 }
 
-/// Sends the collected part. Returns the next token, or `None` if the target cannot take the part.
-fn send(
+/// The key starts again only once the `unsettled` commit of an earlier attempt can no longer be
+/// applied. That could otherwise overwrite a later change.
+fn write(
     connection: &mut Connection,
     record: &Record,
-    parts: &mut RdbParts,
-    (step, token): (&[u8], Option<Bytes>),
-) -> Result<Option<Bytes>> {
-    let (Some(payload), Some(token)) = (parts.take(), token) else { return Ok(None) };
-    let (key, expiry) = (&record.key, record.expires_ms.unwrap_or(0).to_string());
-    let command = Pipeline::of(&[
-        b"RESTORE",
-        key,
-        expiry.as_bytes(),
-        &payload,
-        b"REPLACE",
-        b"ABSTTL",
-        step,
-        &token,
-    ]);
-    let (mut resends, began) = (0..RESENDS_MAX, Instant::now());
-    loop {
-        connection.send(&command)?;
-        let name = || format!("key \"{}\"", shown(key));
-        match connection.reply()? {
-            // A busy target must not make the key start again, or it might never finish.
-            reply if reply.is_try_again() && resends.next().is_some() => {
-                std::thread::sleep(RETRY_PAUSE);
-            }
-            // The target's reply deadline has passed. The same command takes the first one's reply.
-            Reply::Error(line)
-                if step == b"COMMIT"
-                    && line.starts_with(b"UNKNOWN ")
-                    && began.elapsed() < installation_max(record) =>
-            {
-                std::thread::sleep(RETRY_PAUSE);
-            }
-            Reply::Error(line) if RdbParts::is_unsupported(&line) => return Ok(None),
-            Reply::Null => {
-                let why = format!("{} has lost the first parts of {}", connection.peer, name());
-                return Err(Error::Unavailable(why));
-            }
-            Reply::Bulk(next) => return Ok(Some(next)),
-            reply => return connection.check(reply, name).map(|_| Some(Bytes::new())),
+    unsettled: &mut Option<UploadCommit>,
+) -> Result<Taken> {
+    match commit(connection, unsettled)? {
+        Err(UploadFailure::Lost) => {}
+        taken => return Ok(taken),
+    }
+    let mut upload = RdbUpload::new(&record.key, record.expires_ms.unwrap_or(0));
+    record.value.walk(&record.key, |item| upload.add(item, connection))?;
+    match upload.finish(None) {
+        Ok(last) => *unsettled = Some(last),
+        Err(failure) => return Ok(Err(failure)),
+    }
+    commit(connection, unsettled)
+}
+
+/// Sends the commit, if there is one, and forgets it once its token is no longer valid.
+fn commit(connection: &mut Connection, unsettled: &mut Option<UploadCommit>) -> Result<Taken> {
+    let Some(last) = unsettled else { return Ok(Err(UploadFailure::Lost)) };
+    let reply = connection.with_extra_time(last.installation_max, |connection| {
+        let first = connection.request(&last.command)?;
+        last.settle(first, connection)
+    })?;
+    Ok(match reply {
+        Some(Reply::Error(line)) if RdbParts::is_unsupported(&line) => {
+            Err(UploadFailure::Unsupported)
         }
+        Some(Reply::Error(line)) => Err(UploadFailure::Refused(line)),
+        None | Some(Reply::Null) => {
+            *unsettled = None;
+            Err(UploadFailure::Lost)
+        }
+        Some(_) => Ok(()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::REPLY_LIMITS;
+    use crate::endpoint::{Access, Endpoint};
+    use crate::value::Value;
+    use flotilla_client::resp::{items, read_reply, text};
+    use flotilla_eval::RdbItem;
+    use std::io::{BufReader, Write};
+    use std::net::TcpListener;
+    use std::sync::Arc;
+
+    /// Closes the connection instead of answering.
+    const CLOSE: &str = "";
+    const UNKNOWN: &str = "-UNKNOWN outcome";
+    const NULL: &str = "$-1";
+
+    /// Copies a list of two parts to a server that gives these replies. Returns the steps that it
+    /// has received, with their tokens.
+    fn steps(replies: &'static [&'static str]) -> String {
+        let mut parts = RdbParts::new(b"list");
+        (0..2).for_each(|_| parts.add(RdbItem::ListElement(vec![b'x'; 200 << 10].into())));
+        let payload = parts.take().unwrap();
+        let len = payload.len() as u64;
+        let value = Value::of_payload(Arc::new(payload), len).unwrap();
+        let record = Record::new("list".into(), None, value).unwrap();
+
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("redis://{}", listener.local_addr().unwrap());
+        let server = std::thread::spawn(move || {
+            let mut steps = Vec::new();
+            while steps.len() < replies.len() {
+                let mut socket = BufReader::new(listener.accept().unwrap().0);
+                while let Ok(command) = read_reply(&mut socket, REPLY_LIMITS) {
+                    let args: Vec<Bytes> = items(&command).iter().map(text).collect();
+                    let mut reply = "+OK";
+                    if args[0] == "RESTORE" {
+                        reply = replies[steps.len()];
+                        steps.push(String::from_utf8(args[6..].join(&b':')).unwrap());
+                    }
+                    if reply == CLOSE {
+                        break;
+                    }
+                    socket.get_mut().write_all(format!("{reply}\r\n").as_bytes()).unwrap();
+                }
+            }
+            steps.join(" ")
+        });
+        let endpoints = vec![Endpoint::parse(&url, &Access::default()).unwrap()];
+        let mut target = Client::new("target", endpoints, Duration::ZERO, "test");
+        assert_eq!(write_staged(&mut target, "0", &record), Ok(true));
+        drop(target);
+        server.join().unwrap()
+    }
+
+    #[test]
+    fn a_step_without_a_reply_is_resent_before_its_key_starts_again() {
+        const A: &str = "$1\r\na";
+        const B: &str = "$1\r\nb";
+        assert_eq!(steps(&[UNKNOWN, A, CLOSE, "+OK"]), "STAGE: STAGE: COMMIT:a COMMIT:a");
+        let refused = steps(&[A, UNKNOWN, "-TRYAGAIN later", "+OK"]);
+        assert_eq!(refused, "STAGE: COMMIT:a COMMIT:a COMMIT:a");
+        let again = "STAGE: COMMIT:a COMMIT:a STAGE: COMMIT:b";
+        assert_eq!(steps(&[A, CLOSE, NULL, B, "+OK"]), again);
+        assert_eq!(steps(&[A, UNKNOWN, NULL, B, "+OK"]), again);
+        assert_eq!(steps(&[CLOSE, B, "+OK"]), "STAGE: STAGE: COMMIT:b");
     }
 }

@@ -108,7 +108,7 @@ fn write_large(target: &mut Client, namespace: &str, record: &Record) -> Result<
 
 /// Replaces a collection of any size, as one large write if the target can take it so.
 fn write_collection(target: &mut Client, namespace: &str, record: &Record) -> Result<()> {
-    if target.retry(namespace, |connection| write_staged(connection, record))? {
+    if write_staged(target, namespace, record)? {
         return Ok(());
     }
     let name = format!("key \"{}\"", shown(&record.key));

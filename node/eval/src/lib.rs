@@ -49,6 +49,7 @@ pub use commands::keys::dump::parts::RdbParts;
 pub use commands::keys::dump::rdb::{
     RdbGroup, RdbItem, RdbPending, RdbReader, RdbSource, RdbStreamEnd, seal_payload,
 };
+pub use commands::keys::dump::upload::{RdbUpload, UploadCommit, UploadFailure, UploadTarget};
 pub use commands::keys::flush::{FLUSH_STEP_KEYS, FlushStep};
 pub use commands::keys::key_range::slot_of_pattern;
 pub use commands::keys::load;

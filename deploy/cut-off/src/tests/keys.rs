@@ -1,12 +1,12 @@
 //! Saves and applies the key `k` with two in-memory groups.
 
+use super::uploads::FaultyHome;
 use crate::compare::Comparison;
 use crate::edits::TRANSACTION_COMMANDS_MAX;
 use crate::journal::{Entry, State};
 use crate::key::KeyRows;
 use crate::plan::{Decision, Reason, SavedKey};
 use crate::record::{Record, amount_json};
-use crate::staged::Staging;
 use flotilla_group::testing::{Solo, command};
 use flotilla_model::entry::RowOp;
 use flotilla_model::full_state::{Resume, Units};
@@ -303,8 +303,8 @@ fn replace(regions: &mut Regions, meanwhile: &str) -> Reply {
     (saved.commands_max, saved.may_stage) = (1, true);
     let Decision::Write(write) = regions.decide(&saved, None) else { panic!("no write") };
     let (replacement, old) = (write.replacement.unwrap(), rows(&regions.home).contents(SAVE_MS));
-    let staging = replacement.stage(&saved.key, |command| Ok(regions.home.insist(command)));
-    let Ok(Staging::Ready(commit)) = staging else { panic!("{staging:?}") };
+    let staging = replacement.stage(&saved.key, &mut FaultyHome::new(&mut regions.home, &[]));
+    let commit = staging.unwrap().unwrap().command;
     // A run that stops here leaves the old value, and the next one starts again.
     assert!(rows(&regions.home).contents(SAVE_MS) == old);
     assert!(matches!(regions.decide(&saved, None), Decision::Write(_)));

@@ -1,3 +1,4 @@
 mod files;
 mod keys;
 mod runs;
+mod uploads;

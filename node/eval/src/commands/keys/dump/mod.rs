@@ -27,6 +27,7 @@ mod packed;
 pub(crate) mod parts;
 pub(crate) mod rdb;
 mod stream;
+pub(crate) mod upload;
 
 use super::contents::{self, Contents};
 use super::load_upload::{self, Upload};

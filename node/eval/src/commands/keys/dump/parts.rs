@@ -16,7 +16,7 @@ use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
 
 /// The size of one payload's elements as rows, unless a single one is larger.
-const PART_BYTES_MAX: usize = 256 << 10;
+pub(super) const PART_BYTES_MAX: usize = 256 << 10;
 /// The errors of a node that is too old for parts or has a lower limit on values, for a user who may
 /// not restore, and for a payload with a duplicate.
 const UNSUPPORTED: [&[u8]; 4] =
