@@ -1,17 +1,19 @@
 //! Reads a key's whole contents and overwrites another key with them, for COPY, RENAME, DUMP and
 //! RESTORE. Row keys contain the key name, so every row is rewritten and the contents must fit in
-//! one command's write.
+//! one command's write, unless they are staged.
 
 use super::expiring_hash;
 use crate::commands::lists;
 use crate::commands::shared::args::Stop;
 use crate::commands::streams::image::StreamImage;
+use crate::large;
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::field_expiry::TimedField;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
+use flotilla_model::staged::Staged;
 
 /// The whole value of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,6 +106,27 @@ pub(crate) fn write_over(
     if let Some(end) = end {
         txn.set_expiry(&mut target, end);
     }
+    txn.save(target);
+    Ok(())
+}
+
+/// As [`write_over`], for staged elements. A stream's counters and groups are part of the commit.
+pub(super) fn commit_over(
+    txn: &mut Txn<'_>,
+    mut target: Key,
+    (staged, stream): (Staged, Option<StreamImage>),
+    end: Option<u64>,
+) -> Result<(), Stop> {
+    txn.overwrite(&mut target);
+    txn.claim(&mut target, staged.ty);
+    if let Some(mut stream) = stream {
+        stream.count_entries(staged.count);
+        target = stream.write(txn, target)?;
+    }
+    if let Some(end) = end {
+        txn.set_expiry(&mut target, end);
+    }
+    large::commit(txn, &mut target, staged)?;
     txn.save(target);
     Ok(())
 }
