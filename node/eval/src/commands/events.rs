@@ -126,6 +126,7 @@ impl Report<'_, '_> {
             _ if !self.wrote => {}
             // A synced group may write these even if they change nothing.
             Events::WrittenIfCounted(_) | Events::ChangedIfCounted(_) if !counted => {}
+            Events::Removed(_) if matches!(reply, Reply::Int(0)) => {}
             Events::Bits | Events::Scores | Events::StreamDelete if !self.changed() => {}
 
             Events::Changed(event) | Events::ChangedIfCounted(event) => self.event(0, class, event),

@@ -3,7 +3,7 @@
 
 mod revisions;
 
-pub(crate) use revisions::{Order, Selection};
+pub(crate) use revisions::{Heeds, Order, Selection, covers};
 
 use super::stream::is_entry;
 use super::{Key, Txn};
@@ -18,7 +18,7 @@ use revisions::Revisions;
 use std::{fmt, io};
 
 /// A piece is full at this size, in which each change counts with the name of its key.
-const PIECE_BYTES_MAX: usize = 512 << 10;
+pub(crate) const PIECE_BYTES_MAX: usize = 512 << 10;
 /// Writing an element costs about as much as reading this many in order.
 pub(crate) const READS_PER_WRITE: usize = 16;
 
@@ -116,13 +116,15 @@ pub(crate) struct Recipe {
     pub(crate) producer: Producer,
     /// With it, the command need not start again when another cluster changes an element.
     pub(crate) selection: Option<Selection>,
+    /// For a removal from a list, which otherwise wins against any write of its elements.
+    pub(crate) heeds: Option<Heeds>,
     /// Whether it removes elements rather than writing them.
     pub(crate) removes: bool,
 }
 
 impl From<Producer> for Recipe {
     fn from(producer: Producer) -> Recipe {
-        Recipe { producer, selection: None, removes: false }
+        Recipe { producer, selection: None, heeds: None, removes: false }
     }
 }
 
@@ -148,6 +150,7 @@ pub struct Plan {
     producer: Option<Producer>,
     /// `None` if no other cluster writes, or the command cannot revise its changes.
     revisions: Option<Revisions>,
+    heeds: Option<Heeds>,
     removes: bool,
     failure: Option<Failure>,
     restarts: u32,
@@ -191,18 +194,22 @@ impl Plan {
         if self.matches(effect.key()) {
             return Ok(false);
         }
-        let Effect::Element { key, ty, name, .. } = effect else { return Ok(true) };
+        let Effect::Element { key, ty, name, element, .. } = effect else { return Ok(true) };
         let Some((_, source_type, _)) = self.sources.iter().find(|it| it.0 == *key) else {
             return Ok(true);
         };
         match ty {
             Type::String => return Ok(false), // the commit of another large write
             Type::Stream if !is_entry(name) => return Ok(true),
-            // The removal of a list's element wins against any concurrent write.
-            Type::List => return Ok(self.removes),
             _ => {}
         }
         let source = txn.load(key)?;
+        if let Some(heeds) = &self.heeds {
+            let Some((_, written)) = element.last_value() else { return Ok(true) };
+            if !heeds(name, txn.field(&source, name)?.as_ref(), written) {
+                return Ok(true);
+            }
+        }
         if let Some(revisions) = &mut self.revisions
             && *source_type == Some(*ty)
             && revisions.note(txn, &source, name)?
@@ -210,7 +217,7 @@ impl Plan {
             return Ok(true);
         }
         // A removal may leave a new element alone, as if it had arrived after the commit.
-        Ok(self.removes && txn.field(&source, name)?.is_none())
+        Ok(self.removes && self.heeds.is_none() && txn.field(&source, name)?.is_none())
     }
 
     /// Makes the command start again, because a key that it reads has changed.
@@ -377,6 +384,11 @@ impl Txn<'_> {
         self.plan.take()
     }
 
+    /// Whether the command has had to start again, or is about to.
+    pub(crate) fn has_restarted(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.restarts > 0 || plan.has_failed())
+    }
+
     /// The error that the command has met in one of its steps.
     pub(crate) fn error_of_steps(&self) -> Option<Reply> {
         match &self.plan.as_ref()?.failure {
@@ -422,7 +434,7 @@ impl Txn<'_> {
         sources: &[Key],
         recipe: impl Into<Recipe>,
     ) -> io::Result<Staged> {
-        let Recipe { producer, selection, removes } = recipe.into();
+        let Recipe { producer, selection, heeds, removes } = recipe.into();
         if self.found_partial.get() {
             // The command is about to be refused.
             return Ok(Staged::new(target.slot, self.context.stamp, ty));
@@ -447,6 +459,7 @@ impl Txn<'_> {
             staged: Staged::new(target.slot, self.context.stamp, ty),
             producer: Some(producer),
             revisions: selection.filter(|_| self.is_synced()).map(Revisions::new),
+            heeds,
             removes,
             failure: None,
             restarts,

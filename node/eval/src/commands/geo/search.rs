@@ -63,7 +63,7 @@ impl Form {
 }
 
 /// The parsed arguments of a search.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Query {
     /// `None` if the centre is a member of a key that does not exist.
     centre: Option<Point>,
@@ -353,8 +353,8 @@ pub(crate) fn search(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> CommandRe
     let target = txn.load(target)?;
     let found = match query.found(txn, &source, Budget::inline(txn, &target)) {
         Err(Stop::Reply(_)) if txn.takes_steps() => {
-            let producer = steps::producer(query);
-            return stepwise::store(txn, (target, Type::SortedSet), &[source], producer);
+            let recipe = steps::recipe(query);
+            return stepwise::store(txn, (target, Type::SortedSet), &[source], recipe);
         }
         found => found?,
     };

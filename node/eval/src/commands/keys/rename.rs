@@ -15,7 +15,6 @@ use crate::commands::shared::collection::Budget;
 use crate::commands::shared::stepwise;
 use crate::commands::streams::image::StreamImage;
 use crate::commands::streams::rows::ENTRIES;
-use crate::large;
 use crate::txn::plan::{Order, PieceBuilder, Producer, Recipe};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
@@ -46,7 +45,7 @@ fn copy_over(txn: &mut Txn<'_>, source: &Key, target: Key, command: &str) -> Res
 fn copy_in_steps(
     txn: &mut Txn<'_>,
     (source, ty): (&Key, Type),
-    mut target: Key,
+    target: Key,
     end: Option<u64>,
 ) -> Result<(), Stop> {
     let mut budget = Budget::write(&target);
@@ -56,52 +55,47 @@ fn copy_in_steps(
         }
         _ => None,
     };
-    let recipe = copying(ty, txn.own_stamp());
+    let recipe = match ty {
+        // Numbered positions are short, but cannot be revised: each depends on those before it.
+        Type::List if !(txn.is_synced() && txn.has_restarted()) => {
+            copying(ty, Some(txn.own_stamp())).into()
+        }
+        // A new first step keeps the order, and makes positions that the target has never had.
+        Type::List => revisable_copying(ty).under(lists::position_of_index(0, txn.own_stamp())),
+        _ => revisable_copying(ty),
+    };
     let staged = txn.staged((&target, ty), std::slice::from_ref(source), recipe)?;
-    txn.overwrite(&mut target);
-    txn.claim(&mut target, ty);
-    if let Some(mut stream) = stream {
-        stream.count_entries(staged.count);
-        target = stream.write(txn, target)?;
-    }
-    if let Some(end) = end {
-        txn.set_expiry(&mut target, end);
-    }
-    large::commit(txn, &mut target, staged)?;
-    txn.save(target);
-    Ok(())
+    contents::commit_over(txn, target, (staged, stream), end)
 }
 
-/// Writes the elements of the only source. Those of a list get new positions, made with `stamp`.
-fn copying(ty: Type, stamp: Stamp) -> Recipe {
+/// Writes the elements of the only source. With `renumber`, those of a list get new positions.
+fn copying(ty: Type, renumber: Option<Stamp>) -> Producer {
     let mut start = if ty == Type::Stream { Bytes::from_static(ENTRIES) } else { Bytes::new() };
     let mut copied = 0;
-    let producer: Producer =
-        Box::new(move |txn: &Txn<'_>, keys: &[Key], piece: &mut PieceBuilder| {
-            let source = &keys[0];
-            for row in txn.element_rows(source, Span { start: start.clone(), end: None }, false) {
-                if piece.is_full() {
-                    break;
-                }
-                let (mut name, value) = row?;
-                start = behind(&name);
-                let Some(value) = value else {
-                    piece.pass(name.len());
-                    continue;
-                };
-                if ty == Type::List {
-                    name = lists::position_of_index(copied, stamp);
-                    copied += 1;
-                }
-                piece.push(copy_of(txn, source, name, value)?);
+    Box::new(move |txn: &Txn<'_>, keys: &[Key], piece: &mut PieceBuilder| {
+        let source = &keys[0];
+        for row in txn.element_rows(source, Span { start: start.clone(), end: None }, false) {
+            if piece.is_full() {
+                break;
             }
-            Ok(())
-        });
-    if ty == Type::List {
-        // An element's new position depends on the elements before it.
-        return producer.into();
-    }
-    stepwise::revisable(producer, (Order::Name, Span::ALL), |txn, keys, name| {
+            let (mut name, value) = row?;
+            start = behind(&name);
+            let Some(value) = value else {
+                piece.pass(name.len());
+                continue;
+            };
+            if let Some(stamp) = renumber {
+                name = lists::position_of_index(copied, stamp);
+                copied += 1;
+            }
+            piece.push(copy_of(txn, source, name, value)?);
+        }
+        Ok(())
+    })
+}
+
+fn revisable_copying(ty: Type) -> Recipe {
+    stepwise::revisable(copying(ty, None), (Order::Name, Span::ALL), |txn, keys, name| {
         let value = txn.field(&keys[0], name)?;
         value.map(|value| copy_of(txn, &keys[0], name.clone(), value)).transpose()
     })

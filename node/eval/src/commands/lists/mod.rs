@@ -5,6 +5,7 @@ mod edit;
 mod ends;
 mod find;
 mod position;
+mod steps;
 
 pub(crate) use edit::{linsert, lrem, lset, ltrim};
 pub(crate) use ends::{blpop, lmove, lmpop, pop, push, rpoplpush};

@@ -59,7 +59,7 @@ pub(crate) fn revisable(
     (order, span): (Order, Span),
     derive: impl Fn(&Txn<'_>, &[Key], &Bytes) -> io::Result<Option<Change>> + Send + 'static,
 ) -> Recipe {
-    let selection = Some(Selection { order, span, derive: Box::new(derive) });
+    let selection = Some(Selection::new(order, span, Box::new(derive)));
     Recipe { selection, ..producer.into() }
 }
 

@@ -12,7 +12,7 @@
 //! * A step that rewrites a piece also appends an empty one, which is never rewritten. A cluster
 //!   that misses the step thus has a gap in the pieces, and refuses the commit.
 
-use super::{PieceBuilder, READS_PER_WRITE};
+use super::{PieceBuilder, Producer, READS_PER_WRITE, Recipe};
 use crate::txn::order::place_of;
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
@@ -44,17 +44,73 @@ pub(crate) enum Order {
 /// Derives an element's change from the command's sources.
 pub(crate) type Derive = Box<dyn Fn(&Txn<'_>, &[Key], &Bytes) -> io::Result<Option<Change>> + Send>;
 
+/// Whether a removal must heed a remote write, given the element's name, its value, and the value
+/// that is written. It treats any other write as concurrent.
+pub(crate) type Heeds = Box<dyn Fn(&Bytes, Option<&Bytes>, &Bytes) -> bool + Send>;
+
 /// What a producer does, for one element at a time. No element's change may depend on another
 /// element, except through `span`.
 pub(crate) struct Selection {
-    pub(crate) order: Order,
+    order: Order,
     /// The sort keys that the command covers. Unless that is all, they are those of the order index
     /// of its only source.
-    pub(crate) span: Span,
-    pub(crate) derive: Derive,
+    span: Span,
+    derive: Derive,
+    /// What else `derive` depends on. The command starts again if that changes.
+    premise: Bytes,
+    /// The start of each staged name, before that of its element in the source.
+    prefix: Bytes,
+    /// Whether the producer visits the elements of `span` by name, whatever `order` is.
+    is_by_name: bool,
+}
+
+impl Recipe {
+    /// Replaces the producer of a revisable recipe with one that makes the same changes, in the order
+    /// of their names.
+    pub(crate) fn by_name(self, producer: Producer) -> Recipe {
+        let selection = self.selection.map(|selection| Selection { is_by_name: true, ..selection });
+        Recipe { producer, selection, ..self }
+    }
+
+    /// Sets what the changes of a revisable recipe depend on, besides their elements.
+    pub(crate) fn assuming(mut self, premise: Bytes) -> Recipe {
+        self.selection = self.selection.map(|selection| Selection { premise, ..selection });
+        self
+    }
+
+    /// Makes a revisable recipe in a synced namespace put `prefix` before each name. The plan keeps
+    /// the prefix with which it began.
+    pub(crate) fn under(mut self, prefix: Bytes) -> Recipe {
+        self.selection = self.selection.map(|selection| Selection { prefix, ..selection });
+        self
+    }
 }
 
 impl Selection {
+    pub(crate) fn new(order: Order, span: Span, derive: Derive) -> Selection {
+        Selection {
+            order,
+            span,
+            derive,
+            premise: Bytes::new(),
+            prefix: Bytes::new(),
+            is_by_name: false,
+        }
+    }
+
+    fn add_prefix(&self, changes: &mut [Change]) {
+        if !self.prefix.is_empty() {
+            for change in changes {
+                change.name = [&self.prefix[..], &change.name[..]].concat().into();
+            }
+        }
+    }
+
+    /// The element of the source that a staged change comes from.
+    fn source_of(&self, change: &Change) -> Bytes {
+        change.name.slice(self.prefix.len()..)
+    }
+
     fn sort_key(&self, txn: &Txn<'_>, sources: &[Key], name: &Bytes) -> io::Result<Option<Bytes>> {
         Ok(match self.order {
             Order::Name => Some(name.clone()),
@@ -62,16 +118,16 @@ impl Selection {
         })
     }
 
-    fn covers(&self, sort_key: &Bytes) -> bool {
-        self.span.start <= *sort_key && self.span.end.as_ref().is_none_or(|end| sort_key < end)
-    }
-
     fn change(&self, txn: &Txn<'_>, sources: &[Key], name: &Bytes) -> io::Result<Option<Change>> {
         match self.sort_key(txn, sources, name)? {
-            Some(sort_key) if self.covers(&sort_key) => (self.derive)(txn, sources, name),
+            Some(sort_key) if covers(&self.span, &sort_key) => (self.derive)(txn, sources, name),
             _ => Ok(None),
         }
     }
+}
+
+pub(crate) fn covers(span: &Span, sort_key: &Bytes) -> bool {
+    span.start <= *sort_key && span.end.as_ref().is_none_or(|end| sort_key < end)
 }
 
 /// An element that was noted.
@@ -97,7 +153,9 @@ struct Revision {
 /// The elements of a plan's sources that have changed since it began.
 pub(super) struct Revisions {
     selection: Selection,
-    /// The producer's pieces, by their highest sort key.
+    /// The sort keys that the producer covers, if it visits them by name.
+    visited_by_name: Option<Span>,
+    /// The producer's pieces, by their highest sort key, or name in that case.
     pieces: BTreeMap<Bytes, u32>,
     noted: BTreeMap<Bytes, Noted>,
     /// The elements to revise, by the piece that may have their change.
@@ -113,6 +171,7 @@ pub(super) struct Revisions {
 impl Revisions {
     pub(super) fn new(selection: Selection) -> Revisions {
         Revisions {
+            visited_by_name: selection.is_by_name.then(|| selection.span.clone()),
             selection,
             pieces: BTreeMap::new(),
             noted: BTreeMap::new(),
@@ -144,17 +203,21 @@ impl Revisions {
         changes.retain(|change| !self.noted.contains_key(&change.name));
         let mut highest = None;
         for change in changes.first().into_iter().chain(changes.last()) {
-            highest = highest.max(self.selection.sort_key(txn, sources, &change.name)?);
+            highest = highest.max(match self.visited_by_name {
+                Some(_) => Some(change.name.clone()),
+                None => self.selection.sort_key(txn, sources, &change.name)?,
+            });
         }
         if let Some(highest) = highest.and_then(|it| self.keep(&it)) {
             self.pieces.insert(highest, number);
         }
+        self.selection.add_prefix(changes);
         Ok(())
     }
 
     /// Notes an element of `source` that is about to change. Returns false if there is no room.
     pub(super) fn note(&mut self, txn: &Txn<'_>, source: &Key, name: &Bytes) -> io::Result<bool> {
-        if self.selection.order == Order::Name && !self.selection.covers(name) {
+        if self.selection.order == Order::Name && !covers(&self.selection.span, name) {
             return Ok(true);
         }
         let sort_key = self.selection.sort_key(txn, std::slice::from_ref(source), name)?;
@@ -167,7 +230,11 @@ impl Revisions {
             Some((name, Noted::Revised(piece))) => (name.clone(), *piece),
             None => {
                 let Some(name) = self.keep(name) else { return false };
-                let piece = sort_key.and_then(|it| self.pieces.range(it..).next());
+                let visited_at = match &self.visited_by_name {
+                    Some(span) => sort_key.filter(|it| covers(span, it)).map(|_| name.clone()),
+                    None => sort_key,
+                };
+                let piece = visited_at.and_then(|it| self.pieces.range(it..).next());
                 (name, piece.map(|(_, number)| *number))
             }
         };
@@ -178,13 +245,17 @@ impl Revisions {
     }
 
     /// Adopts the command's present selection, whose ends may have moved if they are ranks. Returns
-    /// false if there is no room for the elements that they have passed.
+    /// false if its premise has changed, or there is no room for the elements that they have passed.
     pub(super) fn follow(
         &mut self,
         txn: &Txn<'_>,
         source: &Key,
         selection: Selection,
     ) -> io::Result<bool> {
+        if selection.premise != self.selection.premise {
+            return Ok(false);
+        }
+        let selection = Selection { prefix: self.selection.prefix.clone(), ..selection };
         let old = std::mem::replace(&mut self.selection, selection).span;
         let new = self.selection.span.clone();
         for ends in [(Some(old.start), Some(new.start)), (old.end, new.end)] {
@@ -278,7 +349,7 @@ impl Revisions {
             let (mut changes, bytes) = read_piece(txn, staged, number)?;
             read_bytes += bytes;
             let before = changes.len();
-            changes.retain(|change| !names.contains(&change.name));
+            changes.retain(|change| !names.contains(&self.selection.source_of(change)));
             if changes.len() < before {
                 dropped += before - changes.len();
                 rewritten.push((number, changes));
@@ -287,7 +358,7 @@ impl Revisions {
         Ok(Revision { taken, rewritten, dropped, added: added.changes, is_whole: left == 0 })
     }
 
-    fn apply(&mut self, txn: &mut Txn<'_>, staged: &mut Staged, revision: Revision) {
+    fn apply(&mut self, txn: &mut Txn<'_>, staged: &mut Staged, mut revision: Revision) {
         for (piece, count) in revision.taken {
             let mut due = self.backlog.remove(&piece).unwrap_or_default();
             let revised = due.split_off(due.len() - count);
@@ -304,6 +375,7 @@ impl Revisions {
         for change in &revision.added {
             self.noted.insert(change.name.clone(), Noted::Revised(Some(staged.pieces)));
         }
+        self.selection.add_prefix(&mut revision.added);
         txn.stage(staged, &revision.added);
     }
 }
@@ -320,23 +392,24 @@ fn put_piece(txn: &mut Txn<'_>, staged: &Staged, number: u32, changes: &[Change]
 
 /// Moves a change into the first and the last piece, if they are empty. The commit applies the first
 /// change, and the last piece tells an installation whether the write removes elements. A write
-/// without any change is left without pieces, and those are swept.
+/// with one change or none ends after as many pieces, and the others are swept.
 fn fill_ends(txn: &mut Txn<'_>, staged: &mut Staged) -> io::Result<()> {
     if staged.count == 0 {
         staged.pieces = 0;
         return Ok(());
     }
-    for (number, least) in [(0, 1), (staged.pieces - 1, 2)] {
-        if staged.count >= least && read_piece(txn, staged, number)?.0.is_empty() {
-            let moved = take_last_change(txn, staged)?;
-            if number == 0 {
-                put_piece(txn, staged, 0, moved.as_slice());
-            } else {
-                // That piece may mark a step, and must stay as it is.
-                put_piece(txn, staged, staged.pieces, moved.as_slice());
-                staged.pieces += 1;
-            }
-        }
+    // The only piece is shipped again in any case: no gap would show that its revision was missed.
+    if staged.count == 1 || read_piece(txn, staged, 0)?.0.is_empty() {
+        let moved = take_last_change(txn, staged)?;
+        put_piece(txn, staged, 0, moved.as_slice());
+    }
+    if staged.count == 1 {
+        staged.pieces = 1;
+    } else if read_piece(txn, staged, staged.pieces - 1)?.0.is_empty() {
+        // That piece may mark a step, and must stay as it is.
+        let moved = take_last_change(txn, staged)?;
+        put_piece(txn, staged, staged.pieces, moved.as_slice());
+        staged.pieces += 1;
     }
     Ok(())
 }

@@ -4,7 +4,9 @@ use super::{commit, contents, has_pieces, peer_of, shipped};
 use crate::leader::Work;
 use crate::testing::{Solo, remote_batch};
 use flotilla_model::Effect;
+use flotilla_model::entry::RowOp;
 use flotilla_model::staged::{WriteId, decode_piece};
+use flotilla_topology::ids::ClusterId;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +30,20 @@ const HASH: Workload = (
     &["HSET a f# %", "HINCRBY a f# %", "HDEL a f#", "HPEXPIREAT a 90000% FIELDS 1 f7"],
 );
 const STREAM: Workload = (&["XADD a #-1 f #"], &["XADD a * f %", "XDEL a #-1"]);
+const LIST: Workload = (
+    &["RPUSH a #"],
+    &[
+        "RPUSH a %",
+        "LPUSH a %",
+        "LPOP a",
+        "RPOP a",
+        "LSET a # %",
+        "LINSERT a AFTER # %",
+        "LREM a 1 #",
+    ],
+);
+const PLACES: Workload =
+    (&["GEOADD a # 1 m#"], &["GEOADD a % 1 m#", "GEOADD a -% -3 m#", "ZREM a m#"]);
 
 const CASES: &[(Workload, &str)] = &[
     (SCORES, "ZREMRANGEBYRANK a 0 -6"),
@@ -49,6 +65,10 @@ const CASES: &[(Workload, &str)] = &[
     (STREAM, "XTRIM a MINID 20"),
     (STREAM, "XTRIM a MAXLEN 5"),
     (STREAM, "XADD a MAXLEN 0 999999-1 f v"),
+    (PLACES, "GEOSEARCHSTORE d a FROMLONLAT 8 1 BYRADIUS 1500 km STOREDIST"),
+    (PLACES, "GEORADIUS a 3 0 1900 km STORE a"),
+    (LIST, "RENAME a d"),
+    (LIST, "COPY a d"),
 ];
 
 /// A cluster that runs a command in steps, one that runs it as one entry, and a peer of the first.
@@ -153,7 +173,7 @@ fn a_leaderboard_that_another_region_keeps_updating_is_trimmed_and_rolled_up() {
 }
 
 #[test]
-fn under_random_remote_writes_a_command_starts_once_and_equals_one_entry_at_its_commit() {
+fn under_random_remote_writes_a_command_gets_done_and_equals_one_entry_at_its_commit() {
     for seed in 0..4 {
         for (index, ((lines, writes), line)) in CASES.iter().enumerate() {
             let mut random = StdRng::seed_from_u64(seed * 100 + index as u64);
@@ -170,7 +190,9 @@ fn under_random_remote_writes_a_command_starts_once_and_equals_one_entry_at_its_
                     regions.deliver();
                 }
             });
-            assert_eq!(regions.starts(), 1, "{case}");
+            // The first copy of a list cannot be revised.
+            let starts_max = 1 + usize::from(*lines == LIST.0);
+            assert!((1..=starts_max).contains(&regions.starts()), "{case}");
             regions.check(line, &reply, &case);
         }
     }
@@ -188,6 +210,137 @@ fn a_list_is_trimmed_while_another_region_pushes_before_every_step() {
     regions.east.finish_steps();
     assert_eq!(regions.starts(), 1);
     assert_eq!(regions.east.line("LLEN a"), format!(":{}", 4 + pushes));
+}
+
+#[test]
+fn a_list_is_rotated_with_every_push_that_has_arrived() {
+    for (line, write) in [("RENAME a d", "RPUSH a new"), ("RENAMENX a d", "LPUSH a new")] {
+        let (mut regions, mut pushes) = (Regions::new(LIST.0), 0);
+        let reply = regions.run(line, |regions, round| {
+            if round > 0 {
+                regions.write(write);
+                regions.deliver();
+                pushes += 1;
+            }
+        });
+        assert_eq!(regions.starts(), 2, "{line}");
+        regions.check(line, &reply, line);
+        assert_eq!(regions.west.line("LLEN d"), format!(":{}", ELEMENTS + pushes));
+        for edit in ["LINSERT d AFTER 7 x", "LINSERT d BEFORE 1 y", "RPUSH d z", "LPUSH d z"] {
+            assert_eq!(regions.east.line(edit), regions.model.line(edit));
+        }
+        assert_eq!(contents(&mut regions.east), contents(&mut regions.model), "{line}");
+    }
+}
+
+#[test]
+fn a_removal_from_an_earlier_copy_of_a_list_takes_nothing_from_the_next() {
+    let (mut regions, line) = (Regions::new(LIST.0), "COPY a d REPLACE");
+    for _ in 0..2 {
+        regions.run(line, |regions, _| {
+            regions.write("LSET a 0 new");
+            regions.deliver();
+        });
+        regions.east.finish_steps();
+        assert_eq!(regions.east.line("LPOP d"), "$3 new");
+    }
+}
+
+/// Takes some steps of a command, after which these writes arrive.
+fn overtaken(lines: &[&str], (line, steps): (&str, usize), writes: &[&str]) -> Regions {
+    let mut regions = Regions::new(lines);
+    assert_eq!(regions.east.attempt(line), None, "{line} is large");
+    (0..steps).for_each(|_| regions.east.step());
+    writes.iter().for_each(|write| regions.write(write));
+    regions.deliver();
+    regions
+}
+
+#[test]
+fn lrem_keeps_an_element_that_has_got_another_value() {
+    for (line, starts) in [("LREM a 0 x", 1), ("LREM a 10 x", 2), ("LREM a -23 x", 2)] {
+        for steps in [1, 20] {
+            let mut regions = overtaken(&["RPUSH a x"], (line, steps), &["LSET a 1 y"]);
+            assert_eq!(regions.east.line("LINDEX a 1"), "$1 y");
+            let reply = commit(&mut regions.east, line);
+            assert_eq!(regions.starts(), starts, "{line}");
+            regions.check(line, &reply, line);
+        }
+    }
+}
+
+#[test]
+fn pushes_pops_and_other_values_restart_no_lrem() {
+    let (line, writes) = ("LREM a 9 x", ["LPOP a", "RPUSH a x", "LSET a 0 y"]);
+    let mut regions = overtaken(&["RPUSH a x #"], (line, 2), &writes);
+    assert_eq!(commit(&mut regions.east, line), ":9");
+    assert_eq!(regions.starts(), 1);
+}
+
+#[test]
+fn ltrim_removes_no_more_than_it_would_have_at_its_start() {
+    let line = "LTRIM a 10 13";
+    for steps in [1, 20] {
+        let writes = ["LINSERT a AFTER 7 x", "LINSERT a AFTER 20 y", "LSET a 1 z", "LPUSH a w"];
+        let mut regions = overtaken(LIST.0, (line, steps), &writes);
+        commit(&mut regions.east, line);
+        regions.east.finish_steps();
+        assert_eq!(regions.starts(), 1);
+        let kept = "*7 $1 w $1 x $2 11 $2 12 $2 13 $2 14 $1 y";
+        assert_eq!(regions.east.line("LRANGE a 0 -1"), kept);
+    }
+}
+
+#[test]
+fn a_geo_store_starts_again_when_its_centre_moves() {
+    let line = "GEOSEARCHSTORE d a FROMMEMBER m1 BYRADIUS 1000 km STOREDIST";
+    for (write, starts) in [("GEOADD a 9 2 m2", 1), ("GEOADD a 9 2 m1", 2)] {
+        let mut regions = overtaken(PLACES.0, (line, 2), &[write]);
+        let reply = commit(&mut regions.east, line);
+        assert_eq!(regions.starts(), starts, "{write}");
+        regions.check(line, &reply, write);
+    }
+}
+
+/// The keyspace events that `work` publishes.
+fn events_of(solo: &mut Solo, work: impl FnOnce(&mut Solo)) -> Vec<String> {
+    solo.leader.policy.events.flags = !0;
+    let known = solo.log.len();
+    work(solo);
+    let events = solo.log[known..].iter().flat_map(|entry| &entry.ops).filter_map(|op| match op {
+        RowOp::Message(it) if it.channel.starts_with(b"__keyspace") => Some(&it.payload),
+        _ => None,
+    });
+    events.map(|event| String::from_utf8_lossy(event).into_owned()).collect()
+}
+
+#[test]
+fn a_removal_that_is_revised_to_one_member_is_reported_as_a_removal_in_another_region() {
+    let line = "ZREMRANGEBYSCORE a 0 10";
+    let mut regions = with_members_moved_out(line, 8);
+    assert_eq!(commit(&mut regions.east, line), ":1");
+    regions.west.merge(1, &shipped(&regions.east)[regions.known..].concat());
+    regions.west.leader.run.home.cluster = ClusterId(3);
+    assert_eq!(events_of(&mut regions.west, Solo::finish_steps), ["zrem"]);
+    assert_eq!(regions.west.line("ZCARD a"), format!(":{}", ELEMENTS - 1));
+}
+
+#[test]
+fn a_removal_that_is_revised_to_one_element_or_none_publishes_what_it_did() {
+    let mut replace_all: Vec<_> = (0..ELEMENTS).map(|at| format!("LSET a {at} y")).collect();
+    replace_all.push("LPUSH a x".to_owned());
+    let replace_all = replace_all.iter().map(String::as_str).collect();
+    for (fill, line, writes, expected) in [
+        ("ZADD a # m#", "ZREMRANGEBYRANK a 0 -1", vec!["ZPOPMIN a 23"], "zremrangebyrank del"),
+        ("RPUSH a x", "LREM a 0 x", replace_all, ""),
+    ] {
+        let mut regions = overtaken(&[fill], (line, 20), &writes);
+        let events = events_of(&mut regions.east, |east| {
+            commit(east, line);
+            east.finish_steps();
+        });
+        assert_eq!(events.join(" "), expected, "{line}");
+    }
 }
 
 /// Stages the removal of the members with scores up to 10, and then raises the first `moved` ones.
