@@ -6,7 +6,8 @@
 //! * The claims go on when the client disconnects.
 //! * At the reply deadline, a command that has begun goes on in a task of its own, and its client
 //!   gets an unknown outcome. Any other is refused.
-//! * The reply of one execution reaches at most one client.
+//! * The reply of one execution reaches at most one client. The last claim tells the leader whether
+//!   it has, after the connection has written it.
 
 use crate::router::exec::{key_locked, may_wait_on, try_again, unknown};
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
@@ -22,6 +23,8 @@ use std::time::{Duration, Instant};
 
 /// The most commands that a node goes on with after their reply deadline. Others are abandoned.
 pub(super) const OVERDUE_MAX: usize = 1024;
+/// How often the leader hears of a reply that waits for the rest of its pipeline.
+const RECEIVING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Whether a command is claimed once it is postponed.
 pub(super) fn is_claimable(command: &Command) -> bool {
@@ -63,23 +66,29 @@ impl Router {
             has_begun: false,
             reply: None,
         };
+        let presence = limits.presence.clone().unwrap_or_default();
+        // The connection names its client even if the deadline has passed by now.
+        presence.ask();
+        tokio::task::yield_now().await;
         let overdue = Arc::new(OnceLock::new());
-        let claimant = Claimant {
+        let mut claimant = Claimant {
             router: self.clone(),
             // A redirected client would send the command again.
             session: SessionView { door: ClientPort::Plain, ..session },
             request: ClaimRequest { group, command: command.clone(), claim },
-            presence: limits.presence.clone().unwrap_or_default(),
+            presence: presence.clone(),
             sent: Instant::now(),
             deadline: limits.deadline(),
             overdue: overdue.clone(),
         };
+        claimant.update();
         let mut claiming = Box::pin(claimant.run());
         let Some(deadline) = limits.deadline() else { return claiming.await };
         if let Some(result) = deadline.limit(&mut claiming).await {
             return result;
         }
         overdue.get_or_init(Instant::now);
+        presence.renumber();
         if let Ok(permit) = self.overdue.clone().try_acquire_owned() {
             self.places.workers.spawn(async move { drop((claiming.await, permit)) });
         }
@@ -97,7 +106,6 @@ impl Router {
 
 impl Claimant {
     async fn run(mut self) -> Result<Reply, Reply> {
-        self.presence.ask();
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let (mut hint, mut postponed_since) = (None::<String>, None);
         let mut answered = Instant::now();
@@ -116,17 +124,8 @@ impl Claimant {
                     Ok(Progress::Replaced) if self.overdue.get().is_some() => return Ok(resent()),
                     // The connection's later commands still wait for this one.
                     Ok(Progress::Replaced) => claim.client = Client::Resent,
-                    Ok(Progress::Ended(reply)) if claim.client == Client::Waiting => {
-                        return Ok(self.deliver(reply, hint));
-                    }
-                    Ok(Progress::Ended(reply)) => {
-                        let is_kept = claim.client.has_timed_out() && !reply.is_error();
-                        return Ok(if is_kept || claim.client == Client::Resent {
-                            resent()
-                        } else {
-                            reply
-                        });
-                    }
+                    Ok(Progress::Ended(_)) if claim.client == Client::Resent => return Ok(resent()),
+                    Ok(Progress::Ended(reply)) => return Ok(self.deliver(reply, hint)),
                     Err(_) if is_decided => return Ok(unknown()),
                     Err(refusal) => return Ok(refusal),
                 },
@@ -175,26 +174,48 @@ impl Claimant {
             if let Some(overdue) = self.overdue.get() {
                 let after = overdue.saturating_duration_since(self.sent);
                 claim.client = Client::Gone(after.max(CLIENT_TIMEOUT_MIN));
-                // Its connection goes on, and may bring the resend.
-                claim.connection = claim.id;
             }
         }
         claim.age = self.sent.elapsed();
     }
 
-    /// The client may have timed out since the last claim. A resend then waits for this news.
+    /// Returns the client's reply, and sees to it that the leader learns whether that has arrived.
+    /// An identical command waits for this news.
     fn deliver(mut self, reply: Reply, hint: Option<String>) -> Reply {
+        let is_known = self.request.claim.client.has_timed_out();
         self.update();
         match self.request.claim.client {
-            gone @ Client::Gone(after) if gone.has_timed_out() && !reply.is_error() => {
-                self.send_last(Client::Missed(after), hint);
-                resent()
+            gone @ Client::Gone(after) if gone.has_timed_out() || self.overdue.get().is_some() => {
+                if !is_known {
+                    self.send_last(Client::Missed(after), hint);
+                }
+                if reply.is_error() { reply } else { resent() }
             }
             _ => {
-                self.send_last(Client::Answered, hint);
+                self.pass_on_receipt(hint);
                 reply
             }
         }
+    }
+
+    fn pass_on_receipt(self, hint: Option<String>) {
+        let mut receipt = self.presence.receipt();
+        let Claimant { router, mut request, sent, .. } = self;
+        (request.claim.client, request.claim.reply) = (Client::Receiving, None);
+        router.clone().places.workers.spawn(async move {
+            request.claim.client = loop {
+                match tokio::time::timeout(RECEIVING_INTERVAL, &mut receipt).await {
+                    Ok(Ok(closed)) => break Client::Missed(closed.saturating_duration_since(sent)),
+                    Ok(Err(_)) => break Client::Answered,
+                    Err(_) => request.claim.age = sent.elapsed(),
+                }
+                // The leader answers if it keeps no reply for this copy.
+                if let Outcome::Done(_) = router.send_claim(&request, hint.as_deref()).await {
+                    return;
+                }
+            };
+            router.send_claim(&request, hint.as_deref()).await;
+        });
     }
 
     /// Tells the leader, so that the client's next command need not wait for news of this one.

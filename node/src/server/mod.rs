@@ -43,6 +43,7 @@ mod pause;
 mod presence;
 mod push;
 mod queued_select;
+mod receipt;
 mod scripting;
 mod session;
 mod settings;

@@ -62,11 +62,15 @@ pub(super) struct Encrypted<S> {
     stream: TlsStream<S>,
     /// The first byte of the next write is already encrypted.
     withheld: bool,
+    has_client_closed: bool,
+    /// Whether an empty write reports a reset, as on a socket. It does so only if the client had
+    /// closed before the last bytes were written: many clients end TLS and then reset.
+    reports_reset: bool,
 }
 
 impl<S> Encrypted<S> {
     pub(super) fn new(stream: TlsStream<S>) -> Encrypted<S> {
-        Encrypted { stream, withheld: false }
+        Encrypted { stream, withheld: false, has_client_closed: false, reports_reset: false }
     }
 }
 
@@ -76,7 +80,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Encrypted<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
+        let space = buf.remaining();
+        let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buf));
+        self.has_client_closed |= space > 0 && buf.remaining() == space;
+        match read {
             // Most clients close without `close_notify`. RESP shows by itself if it is cut short.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             read => Poll::Ready(read),
@@ -90,10 +97,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Encrypted<S> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Encrypted { stream, withheld } = &mut *self;
+        let Encrypted { stream, withheld, has_client_closed, reports_reset } = &mut *self;
         if buf.is_empty() {
-            return Poll::Ready(Ok(0));
+            return match *reports_reset {
+                true => Pin::new(stream.get_mut().0).poll_write(cx, buf),
+                false => Poll::Ready(Ok(0)),
+            };
         }
+        *reports_reset = *has_client_closed;
         if !*withheld {
             let written = ready!(Pin::new(&mut *stream).poll_write(cx, buf))?;
             if written < buf.len() || !stream.get_ref().1.wants_write() {

@@ -43,17 +43,17 @@ fn resend(addresses: &[&str], line: &str) -> Option<String> {
     Some(reply(last)).filter(|_| answered == 0)
 }
 
-/// Trims half of a list, which a second run would empty.
+/// Trims half of a sorted set, which a second run would empty.
 fn trims_once(addresses: &[&str]) {
     let first = addresses[0];
     for size in SIZES {
         let key = format!("q{size}");
-        fill(first, (&format!("RPUSH {key}"), "#"), 2 * size, 1000);
-        let reply = resend(addresses, &format!("LTRIM {key} {size} -1"));
-        let length = call(first, &format!("LLEN {key}"));
+        fill(first, (&format!("ZADD {key}"), "# #"), 2 * size, 1000);
+        let reply = resend(addresses, &format!("ZREMRANGEBYRANK {key} 0 {}", size - 1));
+        let length = call(first, &format!("ZCARD {key}"));
         println!("{size} elements: {reply:?}, and {length} are left");
         // A node that is short of CPU time may also notice a close too late.
-        if reply.as_deref() == Some("+OK") && length == size.to_string() {
+        if reply == Some(format!(":{size}")) && length == size.to_string() {
             return;
         }
     }
@@ -69,9 +69,13 @@ fn a_standalone_node_runs_a_resent_trim_once_and_runs_one_whose_client_has_left(
     let address = &format!("127.0.0.1:{}", node.port);
     trims_once(&[address, address]);
 
-    fill(address, ("RPUSH left", "#"), 5000, 1000);
-    connect(address).write_all(b"LTRIM left 0 9\r\n").unwrap();
-    crate::harness::Redis::new(address).becomes(&["LLEN", "left"], "10");
+    fill(address, ("ZADD left", "# #"), 15_000, 1000);
+    for left in ["10000", "5000"] {
+        assert_eq!(call(address, "ZREMRANGEBYRANK left 0 4999"), "5000");
+        assert_eq!(call(address, "ZCARD left"), left, "a client that got its reply means it again");
+    }
+    connect(address).write_all(b"ZREMRANGEBYRANK left 10 -1\r\n").unwrap();
+    crate::harness::Redis::new(address).becomes(&["ZCARD", "left"], "10");
 }
 
 #[test]

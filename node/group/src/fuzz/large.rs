@@ -39,7 +39,14 @@ fn claims() -> Vec<Bytes> {
             Claim { id: u64::MAX, connection: 7, user: "u".into(), age, client, has_begun, reply };
         ClaimRequest { group: super::sample::GROUP, command: command.clone(), claim }.encode()
     };
-    [Client::Waiting, Client::Gone(age), Client::Answered, Client::Resent, Client::Missed(age)]
-        .map(encoded)
-        .into()
+    [
+        Client::Waiting,
+        Client::Gone(age),
+        Client::Answered,
+        Client::Resent,
+        Client::Missed(age),
+        Client::Receiving,
+    ]
+    .map(encoded)
+    .into()
 }

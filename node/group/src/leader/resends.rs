@@ -2,12 +2,16 @@
 //!
 //! A *run* is one execution of a postponed write. One copy of the command owns it, and only that
 //! copy's claims advance it. Once the owner has lost its client, an identical command of the same
-//! user replaces it as the owner. Runs live in the leader's memory: after a change of leader the
-//! next claims register them again, with the replies of those that are committed.
+//! user replaces it as the owner. A reply that is handed to the owner's node is kept until that node
+//! says whether the client got it.
+//!
+//! Runs live in the leader's memory: after a change of leader the next claims register them again,
+//! with the replies of those that are committed.
 
 use super::home::Admission;
-use super::{Leader, LeaderClock, Work};
+use super::{Leader, LeaderClock};
 use crate::messages::claim::{CLIENT_TIMEOUT_MIN, Claim, Client, Progress};
+use crate::messages::exec::Outcome;
 use crate::proposer::JobId;
 use crate::proposer::jobs::ExecJob;
 use bytes::Bytes;
@@ -18,6 +22,7 @@ use flotilla_protocol::resp::Reply;
 use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
 
 /// A resend may seem to precede the close of its first connection by this much.
 const CLOSE_LAG_MAX: Duration = Duration::from_millis(250);
@@ -43,11 +48,14 @@ const REPLACED_MAX: usize = 16;
 struct Sent {
     id: u64,
     connection: u64,
+    /// When it was sent. This is too late by the least delay of its claims.
     at: Instant,
     /// How long its client is known to have waited.
     waited: Duration,
     is_gone: bool,
     claimed: Instant,
+    /// When the claim before the last one arrived. The last one was made after that.
+    claimed_before: Option<Instant>,
 }
 
 impl Sent {
@@ -57,16 +65,30 @@ impl Sent {
             _ => (claim.age, false),
         };
         let at = now.checked_sub(claim.age).unwrap_or(now);
-        Sent { id: claim.id, connection: claim.connection, at, waited, is_gone, claimed: now }
+        Sent {
+            id: claim.id,
+            connection: claim.connection,
+            at,
+            waited,
+            is_gone,
+            claimed: now,
+            claimed_before: None,
+        }
     }
 
     fn is_silent(&self, now: Instant) -> bool {
         now >= self.claimed + SILENCE_MAX
     }
 
-    /// Whether its client is not known to have waited beside that of `later`.
+    /// Whether its client is not known to have waited beside that of `later`. A busy node may read
+    /// two copies at once, and in either order.
     fn precedes(&self, later: &Sent) -> bool {
-        self.at <= later.at && self.at + self.waited <= later.at + CLOSE_LAG_MAX
+        self.at + self.waited <= later.at + CLOSE_LAG_MAX
+    }
+
+    /// Whether its next claim may show that it precedes `later`, because the last one was delayed.
+    fn may_precede(&self, later: &Sent) -> bool {
+        self.claimed_before.is_none_or(|then| !self.is_gone && then <= later.at + CLOSE_LAG_MAX)
     }
 
     /// Whether its client did not wait for a reply.
@@ -84,6 +106,8 @@ struct Run {
     /// Set from the commit until a client has got it.
     reply: Option<Reply>,
     ended: Option<Instant>,
+    /// When the reply was handed to the owner's node, unless the client is known to have missed it.
+    handed: Option<Instant>,
     /// A later write may have undone it, so an identical command must run again.
     is_superseded: bool,
 }
@@ -110,8 +134,32 @@ impl Run {
         });
         (owner.is_gone || (owner.is_silent(sent.claimed) && self.ended.is_none()))
             && is_in_time
+            && self.handed.is_none()
             && !self.is_superseded
             && self.is_resend(owner, sent)
+    }
+
+    /// Whether it takes a further claim to tell if `sent` is another copy of this run's command.
+    fn is_undecided_on(&self, sent: &Sent) -> bool {
+        let owner = &self.owner;
+        let may_lose_a_client = match self.ended {
+            None => {
+                (!owner.is_gone && owner.precedes(sent))
+                    || (self.is_large && owner.may_precede(sent))
+            }
+            // The reply waits for the later commands of its connection, so they must not wait for it.
+            Some(_) if !self.is_delivering() || owner.connection == sent.connection => {
+                return false;
+            }
+            Some(_) => owner.precedes(sent),
+        };
+        !owner.is_silent(sent.claimed)
+            && (may_lose_a_client || (!sent.is_gone && sent.precedes(owner)))
+    }
+
+    /// Whether the owner's node has yet to say if the client got the reply.
+    fn is_delivering(&self) -> bool {
+        self.handed.is_some() && self.reply.is_some()
     }
 
     /// Whether a later write supersedes it. Most writes to its keys do, since to skip an intended
@@ -135,12 +183,17 @@ impl Run {
         keys.into_iter().any(touches) && (replaces || !(self.is_large && adds_up))
     }
 
-    /// A first copy can come after its resend: to a new leader, or later in a pipeline.
+    /// A first copy can come after its resend: to a new leader, later in a pipeline, or through a
+    /// busy node. One that was sent after the reply is the client's next command.
     fn has_replaced(&self, sent: &Sent) -> bool {
+        let owner = &self.owner;
+        let may_be_earlier = sent.at <= owner.at
+            || (!owner.is_gone && self.handed.is_none_or(|handed| sent.at < handed));
         self.replaced.contains(&sent.id)
             || (sent.is_gone
-                && sent.connection != self.owner.connection
-                && self.is_resend(sent, &self.owner))
+                && may_be_earlier
+                && sent.connection != owner.connection
+                && self.is_resend(sent, owner))
     }
 
     fn is_driven(&self, now: Instant) -> bool {
@@ -191,7 +244,8 @@ impl Resends {
         if let Some(at) = self.runs.iter().position(|run| run.owner.id == sent.id) {
             let owner = &mut self.runs[at].owner;
             // The claim that was delayed least gives the best estimate.
-            *owner = Sent { at: owner.at.min(sent.at), ..sent };
+            *owner =
+                Sent { at: owner.at.min(sent.at), claimed_before: Some(owner.claimed), ..sent };
             return Relation::Owns(at);
         }
         let find = |test: &dyn Fn(&Run) -> bool| {
@@ -199,13 +253,7 @@ impl Resends {
         };
         let replacing = find(&|run| run.has_replaced(&sent));
         let passing = find(&|run| run.passes_to(&sent));
-        let undecided = find(&|run| {
-            let is_open = run.ended.is_none() || run.reply.is_some();
-            is_open
-                && !run.owner.is_silent(sent.claimed)
-                && !run.owner.is_gone
-                && run.owner.precedes(&sent)
-        });
+        let undecided = find(&|run| run.is_undecided_on(&sent));
         match (replacing, passing) {
             (Some(at), _) => {
                 let run = &mut self.runs[at];
@@ -254,6 +302,7 @@ impl Resends {
             is_large,
             reply: None,
             ended: None,
+            handed: None,
             is_superseded: false,
         });
         Some(self.runs.len() - 1)
@@ -264,19 +313,28 @@ impl Resends {
         let Some(at) = self.runs.iter().position(|run| run.owner.id == id) else { return };
         let run = &mut self.runs[at];
         match missed {
-            Some(after) => (run.owner.is_gone, run.owner.waited) = (true, after),
+            Some(after) => (run.owner.is_gone, run.owner.waited, run.handed) = (true, after, None),
             None if run.ended.is_some() && !run.replaced.is_empty() => run.reply = None,
             None => drop(self.runs.remove(at)),
         }
+    }
+
+    /// Notes that a copy's client still waits for its reply, and returns whether that is kept.
+    fn note_receiving(&mut self, claim: &Claim, now: Instant) -> bool {
+        let run = self.runs.iter_mut().find(|run| run.owner.id == claim.id && run.is_delivering());
+        run.map(|run| (run.owner.waited, run.owner.claimed) = (claim.age, now)).is_some()
     }
 
     /// Ends a run. It stays if a resend may come, or its former owners have yet to hear of it.
     fn end(&mut self, at: usize, claim: &Claim, reply: &Reply, now: Instant) {
         let run = &mut self.runs[at];
         run.ended.get_or_insert(now);
-        // A client that still waits may time out before the reply reaches it.
-        let may_miss =
-            claim.client.has_timed_out() || (run.is_large && claim.client == Client::Waiting);
+        let has_timed_out = claim.client.has_timed_out();
+        run.handed = (!has_timed_out).then_some(now);
+        // A client that still waits may time out before the reply reaches it, and one that seems to
+        // have left at once may have timed out before a busy node read its command.
+        let is_retrying = !run.replaced.is_empty() && claim.client == Client::Waiting;
+        let may_miss = has_timed_out || run.is_large || is_retrying;
         let is_kept = may_miss && (run.reply.is_some() || !reply.is_error());
         run.reply = is_kept.then(|| match reply.size() {
             ..=REPLY_BYTES_MAX => reply.clone(),
@@ -300,28 +358,19 @@ impl Leader {
             || self.resends.runs.iter().filter(is_open).any(|run| run.command == *command)
     }
 
-    /// As [`Leader::evaluate`], for the one command of a claim.
-    pub(crate) fn evaluate_claim(
+    /// Evaluates a claim as a job of its own.
+    pub(super) fn claim(
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
-        work: Work,
+        command: &Command,
         claim: &Claim,
+        answer: oneshot::Sender<Vec<Outcome>>,
     ) -> io::Result<()> {
-        self.large.note_arrival(&work);
-        let is_tracked = claim.may_write() && self.gate.tracks(&work);
-        let (command, answer) = match work {
-            Work::Exec { mut commands, answer } if !self.loading => (commands.remove(0), answer),
-            refused => return self.evaluate(rows, clock, refused),
-        };
         let job = self.run.begin_job(Box::new(ExecJob::new(1, answer)), clock.now);
-        let answered = self.answer_claim(rows, clock, job, &command, claim);
+        let answered = self.answer_claim(rows, clock, job, command, claim);
         self.run.end_job(job);
         answered?;
-        if is_tracked {
-            self.gate.note_write(self.run.clock_at(0));
-        }
-        self.review_pins(rows, clock)?;
         self.wake(rows, clock, command.spec.is_blocking())?;
         if self.run.is_entry_full() {
             self.close();
@@ -354,6 +403,10 @@ impl Leader {
             Client::Missed(after) => {
                 self.resends.settle(claim.id, Some(after));
                 None
+            }
+            Client::Receiving => {
+                let is_kept = self.resends.note_receiving(claim, clock.now);
+                (!is_kept).then_some(Progress::Ended(Reply::Ok))
             }
             Client::Resent => {
                 let runs = &self.resends.runs;

@@ -26,8 +26,10 @@ pub enum Client {
     Answered,
     /// It has resent the command. This copy only waits for the end of the other one.
     Resent,
-    /// It timed out this long after it sent the command, while the reply was on its way.
+    /// It gave up this long after it sent the command, and has not got the reply.
     Missed(Duration),
+    /// Its node holds the reply until the rest of its pipeline has ended.
+    Receiving,
 }
 
 impl Client {
@@ -97,6 +99,7 @@ impl ClaimRequest {
                 out.put_u8(4);
                 put_time(&mut out, after);
             }
+            Client::Receiving => out.put_u8(5),
         }
         out.put_bool(claim.has_begun);
         out.put_option(claim.reply.as_ref(), |out, reply| reply.to_wire(out));
@@ -112,13 +115,14 @@ impl ClaimRequest {
         let (group, command) = (input.group()?, Command::from_wire(&mut input)?);
         let (id, connection) = (input.varint()?, input.varint()?);
         let (user, age) = (input.bytes(usize::MAX)?, take_time(&mut input)?);
-        let unknown = input.error("the state of a client (0 to 4)");
+        let unknown = input.error("the state of a client (0 to 5)");
         let client = match input.u8()? {
             0 => Client::Waiting,
             1 => Client::Gone(take_time(&mut input)?),
             2 => Client::Answered,
             3 => Client::Resent,
             4 => Client::Missed(take_time(&mut input)?),
+            5 => Client::Receiving,
             _ => return Err(unknown),
         };
         let (has_begun, reply) = (input.bool()?, input.option(Reply::from_wire)?);

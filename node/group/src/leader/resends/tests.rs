@@ -1,9 +1,9 @@
 use super::*;
-use crate::messages::exec::Outcome;
+use crate::leader::Work;
 use crate::testing::{Solo, command, done, show};
-use tokio::sync::oneshot;
 
-const TRIM: &str = "LTRIM a 10 -1";
+const TRIM: &str = "ZREMRANGEBYRANK a 0 9";
+const ADD: &str = "ZINCRBY a 1 m49";
 const PAUSE: Duration = Duration::from_millis(50);
 /// More rounds than any command here needs.
 const ROUNDS: usize = 60;
@@ -17,6 +17,8 @@ struct Sending {
     result: Option<String>,
     /// Whether it tells the leader at once that its client has the reply.
     confirms: bool,
+    /// How long its next claim has been on its way.
+    delay: Duration,
 }
 
 impl Sending {
@@ -32,7 +34,7 @@ impl Sending {
             has_begun: false,
             reply: None,
         };
-        Sending { line, at, claim, result, confirms: true }
+        Sending { line, at, claim, result, confirms: true, delay: Duration::ZERO }
     }
 
     fn close(&mut self, solo: &Solo) {
@@ -40,10 +42,10 @@ impl Sending {
     }
 
     fn send(&mut self, solo: &mut Solo) -> Outcome {
-        self.claim.age = solo.waited - self.at;
+        self.claim.age = solo.waited - self.at - std::mem::take(&mut self.delay);
         let (answer, mut outcomes) = oneshot::channel();
         let work = Work::Exec { commands: vec![command(self.line)], answer };
-        solo.leader.evaluate_claim(&solo.rows, solo.clock(), work, &self.claim).unwrap();
+        solo.leader.evaluate_with(&solo.rows, solo.clock(), work, Some(&self.claim)).unwrap();
         solo.land();
         outcomes.try_recv().unwrap().remove(0)
     }
@@ -62,7 +64,7 @@ impl Sending {
             Progress::Replaced => self.result = Some("replaced".into()),
             Progress::Ended(reply) => {
                 self.result = Some(show(&reply));
-                if self.claim.client == Client::Waiting && self.confirms {
+                if !self.claim.client.has_timed_out() && self.confirms {
                     self.claim.client = Client::Answered;
                     self.send(solo);
                 }
@@ -77,7 +79,7 @@ impl Sending {
 
 fn filled() -> Solo {
     let mut solo = Solo::new(false);
-    solo.line(&format!("RPUSH a{}", " x".repeat(50)));
+    solo.line(&format!("ZADD a{}", String::from_iter((0..50).map(|at| format!(" {at} m{at}")))));
     solo
 }
 
@@ -114,7 +116,7 @@ fn waiting(solo: &mut Solo, id: u64, line: &'static str) -> Sending {
 }
 
 fn length(solo: &mut Solo) -> String {
-    solo.attempt("LLEN a").expect("the key is unlocked")
+    solo.attempt("ZCARD a").expect("the key is unlocked")
 }
 
 #[test]
@@ -135,7 +137,7 @@ fn a_resend_after_any_step_runs_once_even_if_it_overtakes_the_close() {
             first.close(solo);
         }
         finish(solo, &mut [second, first]);
-        assert_eq!((second.result(), length(solo).as_str()), ("+OK", ":40"), "step {steps}");
+        assert_eq!((second.result(), length(solo).as_str()), (":10", ":40"), "step {steps}");
         let third = &mut Sending::new(solo, 3, TRIM);
         finish(solo, &mut [third]);
         assert_eq!(length(solo), ":30", "a reply is taken once");
@@ -145,9 +147,9 @@ fn a_resend_after_any_step_runs_once_even_if_it_overtakes_the_close() {
 #[test]
 fn a_command_runs_again_after_a_write_that_may_have_undone_it() {
     for (line, between, then, expected) in [
-        ("COPY a b", "DEL b", "LLEN b", ":50"),
-        ("RENAME a b", "RPUSH a again", "LLEN b", ":1"),
-        (TRIM, "RPUSH a more", "LLEN a", ":41"),
+        ("COPY a b", "DEL b", "ZCARD b", ":50"),
+        ("RENAME a b", "ZADD a 1 again", "ZCARD b", ":1"),
+        (TRIM, "ZADD a 99 more", "ZCARD a", ":41"),
     ] {
         let solo = &mut filled();
         let first = &mut waiting(solo, 1, line);
@@ -174,7 +176,7 @@ fn a_resend_runs_once_if_its_client_times_out_while_the_reply_is_on_its_way() {
         assert_eq!((second.result(), length(solo).as_str()), ("none", ":40"));
         first.send(solo);
         finish(solo, &mut [second]);
-        assert_eq!((second.result(), length(solo).as_str()), ("+OK", expected));
+        assert_eq!((second.result(), length(solo).as_str()), (":10", expected));
     }
 }
 
@@ -196,7 +198,7 @@ fn several_resends_run_once_whichever_claims_first_at_a_new_leader() {
         finish(solo, &mut [second, third]);
         assert_eq!(
             [first.result(), second.result(), third.result()],
-            ["replaced", "replaced", "+OK"]
+            ["replaced", "replaced", ":10"]
         );
         assert_eq!(length(solo), ":40", "step {steps}");
     }
@@ -219,7 +221,7 @@ fn clients_that_waited_side_by_side_and_other_users_each_get_their_run() {
         finish(solo, &mut [first, second]);
         assert_eq!(
             [first.result(), second.result(), &length(solo)],
-            ["+OK", "+OK", ":30"],
+            [":10", ":10", ":30"],
             "{case}"
         );
     }
@@ -243,6 +245,147 @@ fn an_ended_run_is_kept_only_for_the_prompt_resend_of_a_client_that_waited() {
     }
 }
 
+/// A busy node reads a command late, so its client seems to leave at once.
+#[test]
+fn a_client_that_seems_not_to_have_waited_is_judged_by_whether_it_got_the_reply() {
+    for (is_resend, (verdict, left)) in [false, true].into_iter().flat_map(|is_resend| {
+        [(Client::Missed(Duration::ZERO), ":40"), (Client::Answered, ":30")]
+            .map(|case| (is_resend, case))
+    }) {
+        let solo = &mut filled();
+        if is_resend {
+            let first = &mut waiting(solo, 1, TRIM);
+            first.close(solo);
+            first.ask(solo);
+        }
+        let brief = &mut Sending::new(solo, 2, TRIM);
+        brief.confirms = false;
+        brief.close(solo);
+        finish(solo, &mut [brief]);
+        let next = &mut Sending::new(solo, 3, TRIM);
+        rounds(solo, 20, &mut [next]);
+        assert_eq!([next.result(), &length(solo)], ["none", ":40"]);
+        brief.claim.client = verdict;
+        brief.send(solo);
+        finish(solo, &mut [next]);
+        assert_eq!([next.result(), &length(solo)], [":10", left], "{verdict:?}");
+    }
+}
+
+#[test]
+fn copies_that_a_busy_node_reads_in_the_wrong_order_run_once() {
+    for (lag, is_close_late) in (0..3).flat_map(|lag| [(lag, false), (lag, true)]) {
+        let solo = &mut filled();
+        let resend = &mut Sending::new(solo, 2, TRIM);
+        wait(solo, lag, &mut [resend]);
+        let first = &mut Sending::new(solo, 1, TRIM);
+        wait(solo, usize::from(is_close_late), &mut [resend, first]);
+        first.close(solo);
+        finish(solo, &mut [resend, first]);
+        assert_eq!([first.result(), resend.result(), &length(solo)], ["replaced", ":10", ":40"]);
+    }
+}
+
+#[test]
+fn a_first_copy_whose_close_is_noticed_after_its_resend_has_begun_runs_once() {
+    let solo = &mut filled();
+    let first = &mut Sending::new(solo, 1, TRIM);
+    solo.pass(3 * PAUSE);
+    let resend = &mut Sending::new(solo, 2, TRIM);
+    wait(solo, 3, &mut [resend]);
+    first.ask(solo);
+    first.close(solo);
+    finish(solo, &mut [resend, first]);
+    assert_eq!([first.result(), resend.result(), &length(solo)], ["replaced", ":10", ":40"]);
+}
+
+#[test]
+fn a_claim_that_was_held_up_does_not_show_that_its_client_still_waits() {
+    for is_gone in [false, true] {
+        let solo = &mut filled();
+        let first = &mut Sending::new(solo, 1, TRIM);
+        let closed = Client::Gone(3 * PAUSE);
+        solo.pass(3 * PAUSE);
+        let resend = &mut Sending::new(solo, 2, TRIM);
+        first.delay = 20 * PAUSE;
+        solo.pass(first.delay);
+        first.claim.client = if is_gone { closed } else { Client::Waiting };
+        first.ask(solo);
+        resend.ask(solo);
+        first.claim.client = closed;
+        finish(solo, &mut [first, resend]);
+        assert_eq!([first.result(), resend.result(), &length(solo)], ["replaced", ":10", ":40"]);
+    }
+}
+
+#[test]
+fn the_next_command_after_a_reply_runs_however_soon_its_client_closes() {
+    let solo = &mut filled();
+    let first = &mut waiting(solo, 1, TRIM);
+    first.close(solo);
+    finish(solo, &mut [first]);
+    let resend = &mut Sending::new(solo, 2, TRIM);
+    finish(solo, &mut [resend]);
+    let next = &mut Sending::new(solo, 3, TRIM);
+    next.close(solo);
+    finish(solo, &mut [next]);
+    assert_eq!([resend.result(), next.result(), &length(solo)], [":10", ":10", ":30"]);
+}
+
+#[test]
+fn a_reply_is_kept_while_the_rest_of_its_pipeline_runs_and_does_not_hold_that_up() {
+    let solo = &mut filled();
+    let first = &mut waiting(solo, 1, TRIM);
+    first.confirms = false;
+    finish(solo, &mut [first]);
+    let repeat = &mut Sending::new(solo, 2, TRIM);
+    (repeat.at, repeat.claim.connection) = (first.at, 1);
+    finish(solo, &mut [repeat]);
+    assert_eq!(length(solo), ":30");
+    first.claim.client = Client::Receiving;
+    for _ in 0..4 {
+        solo.pass(KEPT_FOR / 2);
+        assert_eq!(first.send(solo), Outcome::postponed());
+    }
+    first.claim.client = Client::Missed(solo.waited - first.at);
+    first.send(solo);
+    let resend = &mut Sending::new(solo, 3, TRIM);
+    finish(solo, &mut [resend]);
+    assert_eq!([resend.result(), &length(solo)], [":10", ":30"]);
+    first.claim.client = Client::Receiving;
+    assert_ne!(first.send(solo), Outcome::postponed());
+}
+
+#[test]
+fn a_small_write_that_was_resent_keeps_its_reply_for_a_further_resend() {
+    let solo = &mut filled();
+    let large = &mut waiting(solo, 1, TRIM);
+    let first = &mut waiting(solo, 2, ADD);
+    first.close(solo);
+    let second = &mut Sending::new(solo, 3, ADD);
+    second.confirms = false;
+    finish(solo, &mut [large, first, second]);
+    second.claim.client = Client::Missed(solo.waited - second.at);
+    second.send(solo);
+    let third = &mut Sending::new(solo, 4, ADD);
+    finish(solo, &mut [third]);
+    assert_eq!([third.result(), &solo.line("ZSCORE a m49")], ["$2 50"; 2]);
+}
+
+/// The reply deadline has cut the first attempt off, so no claim follows it.
+#[test]
+fn a_command_without_claims_changes_nothing_and_its_resend_runs_once() {
+    for pauses in [0, 2, 20, 200] {
+        let solo = &mut filled();
+        assert_eq!(Sending::new(solo, 1, TRIM).result, None);
+        rounds(solo, pauses, &mut []);
+        assert_eq!(length(solo), ":50");
+        let resend = &mut Sending::new(solo, 2, TRIM);
+        finish(solo, &mut [resend]);
+        assert_eq!([resend.result(), &length(solo)], [":10", ":40"]);
+    }
+}
+
 #[test]
 fn a_repeat_within_a_closed_pipeline_is_no_resend() {
     let solo = &mut filled();
@@ -257,15 +400,15 @@ fn a_repeat_within_a_closed_pipeline_is_no_resend() {
 
 #[test]
 fn a_write_that_only_waits_runs_once_unless_its_client_left_at_once() {
-    for (waited, pushed) in [(20, ":41"), (0, ":42")] {
+    for (waited, score) in [(20, "$2 50"), (0, "$2 51")] {
         let solo = &mut filled();
         let large = &mut waiting(solo, 1, TRIM);
-        let first = &mut Sending::new(solo, 2, "RPUSH a y");
+        let first = &mut Sending::new(solo, 2, ADD);
         wait(solo, waited, &mut [large, first]);
         first.close(solo);
-        let second = &mut Sending::new(solo, 3, "RPUSH a y");
+        let second = &mut Sending::new(solo, 3, ADD);
         finish(solo, &mut [large, first, second]);
-        assert_eq!([second.result(), &length(solo)], [pushed; 2]);
+        assert_eq!([second.result(), &solo.line("ZSCORE a m49")], [score; 2]);
     }
 }
 
@@ -278,7 +421,7 @@ fn a_resend_continues_the_run_of_a_node_that_has_failed() {
         let second = &mut Sending::new(solo, 2, TRIM);
         wait(solo, SILENCE_MAX.div_duration_f64(PAUSE) as usize, &mut [second]);
         finish(solo, &mut [second]);
-        assert_eq!([second.result(), &length(solo)], ["+OK", ":40"]);
+        assert_eq!([second.result(), &length(solo)], [":10", ":40"]);
     }
 }
 
@@ -292,7 +435,7 @@ fn only_a_claim_commits_and_its_reply_waits_for_the_unlock() {
     assert!(copy.claim.reply.is_some() && copy.result.is_none());
     solo.finish_steps();
     copy.ask(solo);
-    assert_eq!([copy.result(), &length(solo)], ["+OK", ":40"]);
+    assert_eq!([copy.result(), &length(solo)], [":10", ":40"]);
     assert!(solo.leader.resends.runs.is_empty());
 }
 
@@ -300,7 +443,7 @@ fn only_a_claim_commits_and_its_reply_waits_for_the_unlock() {
 fn runs_are_limited_withdrawn_and_forgotten() {
     let solo = &mut filled();
     waiting(solo, 0, TRIM);
-    let mut copies = Vec::from_iter((1..300).map(|id| Sending::new(solo, id, "RPUSH a y")));
+    let mut copies = Vec::from_iter((1..300).map(|id| Sending::new(solo, id, ADD)));
     for copy in &mut copies {
         copy.claim.user = copy.claim.id.to_string().into();
         copy.ask(solo);
