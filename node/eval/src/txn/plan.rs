@@ -2,6 +2,7 @@
 //! at a time. A plan lives in the leader's memory, and changes no key. See `large` for the rest.
 
 mod revisions;
+mod snapshot;
 
 pub(crate) use revisions::{Heeds, Order, Selection, covers};
 
@@ -15,6 +16,8 @@ use flotilla_model::{Effect, Floor, Parts, Type};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{DiskRoom, FormatLevel};
 use revisions::Revisions;
+use snapshot::Snapshot;
+use std::sync::Arc;
 use std::{fmt, io};
 
 /// A piece is full at this size, in which each change counts with the name of its key.
@@ -68,9 +71,15 @@ pub(crate) struct PieceBuilder {
     bytes_left: usize,
     expires_ms: u64,
     failure: Option<Failure>,
+    snapshot: Option<Arc<Snapshot>>,
 }
 
 impl PieceBuilder {
+    /// What the producer of [`Recipe::reading_snapshot`] reads its source through.
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        self.snapshot.clone().unwrap_or_default()
+    }
+
     /// Counts a read of a key that a pattern names. The value is valid until `expires_ms`.
     pub(crate) fn look_up(&mut self, key: &Key, bytes: usize, expires_ms: Option<u64>) {
         self.charge(READS_PER_WRITE / 2, (key.name.len() + bytes) / READS_PER_WRITE);
@@ -120,11 +129,19 @@ pub(crate) struct Recipe {
     pub(crate) heeds: Option<Heeds>,
     /// Whether it removes elements rather than writing them.
     pub(crate) removes: bool,
+    pub(crate) reads_snapshot: bool,
+}
+
+impl Recipe {
+    /// For a store that reads its only source through [`PieceBuilder::snapshot`].
+    pub(crate) fn reading_snapshot(producer: Producer) -> Recipe {
+        Recipe { reads_snapshot: true, ..producer.into() }
+    }
 }
 
 impl From<Producer> for Recipe {
     fn from(producer: Producer) -> Recipe {
-        Recipe { producer, selection: None, heeds: None, removes: false }
+        Recipe { producer, selection: None, heeds: None, removes: false, reads_snapshot: false }
     }
 }
 
@@ -151,6 +168,8 @@ pub struct Plan {
     /// `None` if no other cluster writes, or the command cannot revise its changes.
     revisions: Option<Revisions>,
     heeds: Option<Heeds>,
+    /// Shared only during a step.
+    snapshot: Option<Arc<Snapshot>>,
     removes: bool,
     failure: Option<Failure>,
     restarts: u32,
@@ -204,6 +223,9 @@ impl Plan {
             _ => {}
         }
         let source = txn.load(key)?;
+        if let Some(snapshot) = &mut self.snapshot {
+            return Ok(self.producer.is_none() || Arc::make_mut(snapshot).note(txn, &source, name)?);
+        }
         if let Some(heeds) = &self.heeds {
             let Some((_, written)) = element.last_value() else { return Ok(true) };
             if !heeds(name, txn.field(&source, name)?.as_ref(), written) {
@@ -237,6 +259,7 @@ impl Plan {
         self.failure = Some(failure);
         self.producer = None;
         self.revisions = None;
+        self.snapshot = None;
     }
 
     /// Whether its pieces will never be committed.
@@ -317,6 +340,7 @@ impl Plan {
             reads_left: limits.piece_elements * READS_PER_WRITE,
             bytes_left: PIECE_BYTES_MAX,
             expires_ms: self.expires_ms,
+            snapshot: self.snapshot.clone(),
             failure: None,
         }
     }
@@ -434,7 +458,7 @@ impl Txn<'_> {
         sources: &[Key],
         recipe: impl Into<Recipe>,
     ) -> io::Result<Staged> {
-        let Recipe { producer, selection, heeds, removes } = recipe.into();
+        let Recipe { producer, selection, heeds, removes, reads_snapshot } = recipe.into();
         if self.found_partial.get() {
             // The command is about to be refused.
             return Ok(Staged::new(target.slot, self.context.stamp, ty));
@@ -451,6 +475,9 @@ impl Txn<'_> {
             self.plan = Some(plan);
             return Err(self.postpone());
         }
+        // A store into its source would erase the writes that a snapshot leaves out.
+        let takes_snapshot =
+            reads_snapshot && restarts >= RESTARTS_MAX && sources[0].name != target.name;
         self.plan = Some(Box::new(Plan {
             sources: sources.iter().map(|key| (key.name.clone(), key.ty, key.floor)).collect(),
             patterns: Vec::new(),
@@ -460,6 +487,7 @@ impl Txn<'_> {
             producer: Some(producer),
             revisions: selection.filter(|_| self.is_synced()).map(Revisions::new),
             heeds,
+            snapshot: takes_snapshot.then(Arc::default),
             removes,
             failure: None,
             restarts,

@@ -23,9 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// The memory for names and sort keys. A plan that has used it up notes no more elements.
-const NOTED_BYTES_MAX: usize = 16 << 20;
+pub(super) const NOTED_BYTES_MAX: usize = 16 << 20;
 /// The approximate memory of a name or sort key, besides its bytes.
-const NAME_OVERHEAD_BYTES: usize = 144;
+pub(super) const NAME_OVERHEAD_BYTES: usize = 144;
 /// One entry revises no further piece once it has read this much of them.
 const REWRITTEN_BYTES_MAX: usize = 2 << 20;
 /// The number of full pieces that it always covers. Steps revise a backlog with more.

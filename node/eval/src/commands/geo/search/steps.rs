@@ -1,10 +1,12 @@
 //! A search that stores its matches, as a large command.
 
-use super::Query;
+use super::{Found, Query};
+use crate::commands::shared::args::Stop;
 use crate::commands::shared::sorter::Sorter;
 use crate::commands::shared::stepwise::{self, Walk};
 use crate::txn::order::{Entry, place_of, value_of};
-use crate::txn::plan::{Order, Producer, Recipe, covers};
+use crate::txn::plan::{Order, PieceBuilder, Producer, Recipe, covers};
+use crate::txn::{Key, Txn};
 use bytes::Buf;
 use flotilla_model::keys::order::{Span, ordered_score};
 use flotilla_model::staged::Change;
@@ -13,17 +15,17 @@ use flotilla_model::staged::Change;
 pub(super) fn recipe(query: Query) -> Recipe {
     match query.count {
         None => all_matches(query),
-        Some(count) if query.any => {
-            let walk = Walk { most: count as u64, ..Walk::over(query.spans()) };
-            walk.producing(move |_, _, entry, _| Ok(change(&query, entry))).into()
-        }
-        Some(count) => by_distance(query, count).into(),
+        Some(count) if query.any => Recipe::reading_snapshot(first_matches(query, count)),
+        Some(count) => Recipe::reading_snapshot(by_distance(query, count)),
     }
 }
 
 fn change(query: &Query, entry: Entry) -> Option<Change> {
-    let found = query.matching(entry)?;
-    Some(Change::write(found.entry.member(), value_of(query.stored_score(&found)), 0))
+    query.matching(entry).map(|found| write(query, &found))
+}
+
+fn write(query: &Query, found: &Found) -> Change {
+    Change::write(found.entry.member(), value_of(query.stored_score(found)), 0)
 }
 
 fn all_matches(query: Query) -> Recipe {
@@ -44,26 +46,58 @@ fn all_matches(query: Query) -> Recipe {
     recipe.assuming(centre)
 }
 
+/// Passes the next matches to `take`, until the piece is full or `take` wants no more. `unread` has
+/// the spans that are left, last first.
+fn scan(
+    (txn, key): (&Txn<'_>, &Key),
+    (query, unread): (&Query, &mut Vec<Span>),
+    piece: &mut PieceBuilder,
+    mut take: impl FnMut(Found, &mut PieceBuilder) -> Result<bool, Stop>,
+) -> Result<(), Stop> {
+    let snapshot = piece.snapshot();
+    while let Some(span) = unread.pop() {
+        for entry in snapshot.in_order(txn, key, span.clone(), false) {
+            let (entry, existed) = entry?;
+            if piece.is_full() {
+                unread.push(Span { start: entry.place, ..span });
+                return Ok(());
+            }
+            piece.pass(entry.place.len());
+            if existed
+                && let Some(found) = query.matching(entry)
+                && !take(found, piece)?
+            {
+                unread.clear();
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+fn first_matches(query: Query, mut left: usize) -> Producer {
+    let mut unread = query.spans();
+    unread.reverse();
+    stepwise::fallible(move |txn, key, piece| {
+        scan((txn, key), (&query, &mut unread), piece, |found, piece| {
+            piece.push(write(&query, &found));
+            left -= 1;
+            Ok(left > 0)
+        })
+    })
+}
+
 fn by_distance(query: Query, count: usize) -> Producer {
     let mut sorter = Sorter::new(query.nearest == Some(false), count);
     let mut unread = query.spans();
     unread.reverse();
     stepwise::fallible(move |txn, key, piece| {
-        while let Some(mut span) = unread.pop() {
-            for entry in txn.in_order(key, &span, false) {
-                let entry = entry?;
-                if piece.is_full() {
-                    span.start = entry.place;
-                    unread.push(span);
-                    return Ok(());
-                }
-                piece.pass(entry.place.len());
-                let Some(found) = query.matching(entry) else { continue };
-                let score = query.stored_score(&found).to_be_bytes();
-                let scored = [&score[..], &found.entry.member()[..]].concat();
-                sorter.push(&ordered_score(found.meters), &scored)?;
-            }
-        }
+        scan((txn, key), (&query, &mut unread), piece, |found, _| {
+            let score = query.stored_score(&found).to_be_bytes();
+            let scored = [&score[..], &found.entry.member()[..]].concat();
+            sorter.push(&ordered_score(found.meters), &scored)?;
+            Ok(true)
+        })?;
         while !piece.is_full()
             && let Some(mut member) = sorter.pop()
         {

@@ -5,12 +5,12 @@ use crate::commands::lists;
 use crate::commands::shared::args::{CommandResult, Stop};
 use crate::commands::shared::sorter::Sorter;
 use crate::commands::shared::stepwise;
-use crate::txn::plan::{PieceBuilder, Producer, READS_PER_WRITE};
+use crate::txn::plan::{PieceBuilder, Producer, READS_PER_WRITE, Recipe};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::behind;
-use flotilla_model::keys::order::{Span, ordered_score};
+use flotilla_model::keys::order::ordered_score;
 use flotilla_model::staged::Change;
 use flotilla_topology::stamp::Stamp;
 use std::io;
@@ -41,7 +41,8 @@ pub(super) fn store(
         true => in_stored_order(txn, &source, &query, output)?,
         false => sorting(query, output),
     };
-    let result = stepwise::store(txn, (target, Type::List), &[source], producer);
+    let result =
+        stepwise::store(txn, (target, Type::List), &[source], Recipe::reading_snapshot(producer));
     txn.set_plan_patterns(patterns);
     result
 }
@@ -63,21 +64,26 @@ fn in_stored_order(
     let mut left = end - start;
     let mut span = stepwise::span_of_ranks(txn, source, ranks)?;
     Ok(stepwise::fallible(move |txn, key, piece| {
-        let mut entries = txn.in_order(key, &span, reverse);
+        let snapshot = piece.snapshot();
+        let mut entries = snapshot.in_order(txn, key, span.clone(), reverse);
         while output.catch_up(txn, piece)?
             && left > 0
-            && let Some(entry) = entries.next().transpose()?
+            && let Some((entry, existed)) = entries.next().transpose()?
         {
+            match reverse {
+                true => span.end = Some(entry.place.clone()),
+                false => span.start = behind(&entry.place),
+            }
+            if !existed {
+                piece.pass(entry.place.len());
+                continue;
+            }
             left -= 1;
             let element = match key.ty {
-                Some(Type::List) => txn.field(key, &entry.place)?.unwrap_or_default(),
+                Some(Type::List) => snapshot.field(txn, key, &entry.place)?.unwrap_or_default(),
                 _ => entry.member(),
             };
             output.begin(txn, element, piece)?;
-            match reverse {
-                true => span.end = Some(entry.place),
-                false => span.start = behind(&entry.place),
-            }
         }
         Ok(())
     }))
@@ -88,7 +94,8 @@ fn sorting(query: Query, mut output: Output) -> Producer {
     let (mut unread, mut skipped) = (Some(Bytes::new()), 0);
     stepwise::fallible(move |txn, key, piece| {
         if let Some(start) = unread.take() {
-            for row in txn.element_rows(key, Span { start, end: None }, false) {
+            let snapshot = piece.snapshot();
+            for row in snapshot.element_rows(txn, key, start) {
                 let (name, value) = row?;
                 if piece.is_full() {
                     unread = Some(name);

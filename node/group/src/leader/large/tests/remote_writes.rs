@@ -199,6 +199,51 @@ fn under_random_remote_writes_a_command_gets_done_and_equals_one_entry_at_its_co
 }
 
 #[test]
+fn a_store_that_cannot_be_revised_ends_with_its_source_as_it_was_at_its_last_start() {
+    let cases = [
+        (LIST, "SORT a DESC LIMIT 2 15 STORE d"),
+        (LIST, "SORT a BY none STORE d"),
+        (LIST, "SORT a BY none DESC LIMIT 2 15 STORE d"),
+        (SETS, "SORT a ALPHA STORE d"),
+        (SCORES, "SORT a ALPHA STORE d"),
+        (SCORES, "SORT a BY none DESC STORE d"),
+        (PLACES, "GEOSEARCHSTORE d a FROMLONLAT 8.2 1 BYRADIUS 2500 km COUNT 12 STOREDIST"),
+        (PLACES, "GEOSEARCHSTORE d a FROMLONLAT 8.2 1 BYRADIUS 2500 km COUNT 18 ANY"),
+    ];
+    for seed in 0..3 {
+        for (index, ((lines, writes), line)) in cases.iter().enumerate() {
+            let mut random = StdRng::seed_from_u64(seed * 100 + index as u64);
+            let (mut regions, mut expected) = (Regions::new(lines), String::new());
+            let reply = regions.run(line, |regions, round| {
+                if round == 3 {
+                    expected = regions.model.line(line);
+                }
+                for _ in 0..if round < 12 { 2 } else { 0 } {
+                    // The first kind of write always changes `a`, and so causes the restarts.
+                    let kind = if round < 3 { 0 } else { random.random_range(0..writes.len()) };
+                    let [a, b] = [(); 2].map(|()| random.random_range(1..ELEMENTS + 6).to_string());
+                    regions.write(&writes[kind].replace('#', &a).replace('%', &b));
+                }
+                regions.deliver();
+            });
+            regions.east.finish_steps();
+            let found = (reply, contents(&mut regions.east));
+            assert_eq!(found, (expected, contents(&mut regions.model)), "{line}, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_sort_into_its_source_leaves_out_no_write_that_has_arrived() {
+    let (mut regions, line) = (Regions::new(LIST.0), "SORT a DESC STORE a");
+    let reply = regions.run(line, |regions, round| {
+        regions.write(&format!("RPUSH a {round}"));
+        regions.deliver();
+    });
+    regions.check(line, &reply, line);
+}
+
+#[test]
 fn a_list_is_trimmed_while_another_region_pushes_before_every_step() {
     let mut regions = Regions::new(&["RPUSH a #"]);
     let mut pushes = 0;
