@@ -7,13 +7,13 @@
 //! key's name, so a client can neither use it twice nor commit the pieces of another key. The
 //! receipt is not shipped. It takes the row of the next piece, and so is deleted with abandoned ones.
 
-use super::contents::Contents;
+use super::contents::{self, Contents};
 use super::load::Item;
 use super::load_staged::stage_items;
 use crate::commands::shared::args::{CommandResult, Stop};
 use crate::commands::streams::image::StreamImage;
 use crate::commands::streams::{load as stream, rows};
-use crate::large;
+use crate::txn::plan::PIECE_BYTES_MAX;
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_base::codec::{Decoder, Encoder};
@@ -25,8 +25,6 @@ use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Hlc;
 use std::io;
 
-/// A piece is full at this size, in which each item counts with the name of its key.
-const PIECE_BYTES_MAX: usize = 512 << 10;
 /// Starts a receipt. No piece has this version.
 const RECEIPT: u8 = 0;
 
@@ -151,12 +149,7 @@ impl Upload {
     }
 
     /// Replaces the key with all payloads. `end` is its expiry, if any.
-    pub(super) fn commit(
-        mut self,
-        txn: &mut Txn<'_>,
-        mut key: Key,
-        end: Option<u64>,
-    ) -> CommandResult {
+    pub(super) fn commit(mut self, txn: &mut Txn<'_>, key: Key, end: Option<u64>) -> CommandResult {
         txn.adopt_staged(&key, self.staged)?;
         self.append(txn, &key);
         let Upload { staged, stream, .. } = self;
@@ -168,17 +161,7 @@ impl Upload {
             }
             return Ok(Reply::Ok);
         }
-        txn.overwrite(&mut key);
-        txn.claim(&mut key, staged.ty);
-        if let Some(mut stream) = stream {
-            stream.count_entries(staged.count);
-            key = stream.write(txn, key)?;
-        }
-        if let Some(end) = end {
-            txn.set_expiry(&mut key, end);
-        }
-        large::commit(txn, &mut key, staged)?;
-        txn.save(key);
+        contents::commit_over(txn, key, (staged, stream), end)?;
         Ok(Reply::Ok)
     }
 }
