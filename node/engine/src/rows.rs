@@ -2,6 +2,7 @@
 
 mod cached_scan;
 mod optimistic;
+mod unsettled;
 
 pub use optimistic::{OptimisticRows, read_consistently};
 
@@ -23,6 +24,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Rows as they are at the moment of each call.
+#[derive(Clone)]
 pub struct TabletRows {
     engine: Arc<Engine>,
     tablet: TabletId,
@@ -32,6 +34,8 @@ pub struct TabletRows {
     key_caching: Caching,
     /// An element that is found absent is about to be written, so its absence is not cached.
     is_for_writes: bool,
+    /// Whether a scan first writes the buffered rows to RocksDB.
+    settles: bool,
 }
 
 impl TabletRows {
@@ -43,6 +47,7 @@ impl TabletRows {
             due_caching: Caching::Fill,
             key_caching: Caching::Fill,
             is_for_writes: false,
+            settles: true,
         }
     }
 
@@ -57,13 +62,28 @@ impl TabletRows {
     /// one, they poll the same few blocks, which are worth caching.
     pub fn for_maintenance(&self, has_backlog: bool) -> TabletRows {
         let due_caching = if has_backlog { Caching::Bypass } else { Caching::Fill };
-        TabletRows {
-            engine: self.engine.clone(),
-            tablet: self.tablet,
-            due_caching,
-            key_caching: Caching::Bypass,
-            is_for_writes: self.is_for_writes,
+        TabletRows { due_caching, key_caching: Caching::Bypass, ..self.clone() }
+    }
+
+    /// The same rows for a leader's steps of large writes. A scan leaves it to another thread to
+    /// drain the write-behind buffer. It may show some of the writes that are applied while it runs,
+    /// all of which a leader has in its overlay.
+    pub fn for_large_writes(&self) -> TabletRows {
+        TabletRows { settles: false, ..self.clone() }
+    }
+
+    fn scan_settled(&self, range: Range<Bytes>, reverse: bool) -> RowIter<'_> {
+        match self.engine.settle(self.tablet, Kinds::within(&range)) {
+            Ok(()) => self.scan_store(&range, reverse),
+            Err(error) => Box::new(std::iter::once(Err(error.into()))),
         }
+    }
+
+    /// The rows that RocksDB has.
+    fn scan_store(&self, range: &Range<Bytes>, reverse: bool) -> RowIter<'_> {
+        let caching = self.caching_of_scan(&range.start);
+        let (Range { start, end }, engine) = (self.tablet.range(range), &self.engine);
+        engine.scan(engine.db(), (&start, &end), reverse, caching)
     }
 
     fn caching_of_scan(&self, start: &[u8]) -> Caching {
@@ -93,12 +113,10 @@ impl Rows for TabletRows {
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
-        if let Err(error) = self.engine.settle(self.tablet, Kinds::within(&range)) {
-            return Box::new(std::iter::once(Err(error.into())));
+        match self.settles {
+            true => self.scan_settled(range, reverse),
+            false => self.scan_unsettled(range, reverse),
         }
-        let caching = self.caching_of_scan(&range.start);
-        let (Range { start, end }, engine) = (self.tablet.range(&range), &self.engine);
-        engine.scan(engine.db(), (&start, &end), reverse, caching)
     }
 
     /// Unlike `scan`, this may show some of the writes that are applied while it runs. A leader has

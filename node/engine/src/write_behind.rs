@@ -5,10 +5,14 @@
 //! per-tablet buffer, and another thread writes them in sorted batches of thousands. Like a
 //! memtable, the buffer is lost in a crash and recovered from the Raft log. Invariants:
 //! * A row stays readable here until RocksDB has it. A caller that needs a range or a snapshot
-//!   first *settles* the tablet, which writes its buffer to RocksDB.
+//!   first *settles* the tablet, which writes its buffer to RocksDB, or reads the range in windows.
 //! * A tablet's buffer is written as one batch, together with the group's applied position, and one
 //!   batch at a time. RocksDB therefore always holds a prefix of the group's log.
 //! * Adding rows and reading a single row never wait for RocksDB.
+
+mod window;
+
+pub(crate) use window::Window;
 
 use crate::meta::GroupMeta;
 use crate::tablet::{Change, TabletId};
@@ -21,6 +25,7 @@ use std::hash::BuildHasher;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use window::Runs;
 
 /// The approximate memory of a row, besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 56;
@@ -93,12 +98,13 @@ pub(crate) struct Layer {
     /// Maps a key's hash to the last row with that hash.
     last: HashMap<u64, usize, DefaultHashBuilder>,
     kinds: Kinds,
+    runs: Runs,
 }
 
 impl Layer {
     fn new(group: GroupId, meta: GroupMeta) -> Layer {
-        let (bytes, shared, spans, last) = Default::default();
-        Layer { group, meta, bytes, shared, shared_bytes: 0, spans, last, kinds: Kinds(1) }
+        let (bytes, shared, spans, last, runs) = Default::default();
+        Layer { group, meta, bytes, shared, shared_bytes: 0, spans, last, kinds: Kinds(1), runs }
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -108,6 +114,7 @@ impl Layer {
     fn add(&mut self, (key, value): &Change, version: u64) {
         self.kinds.0 |= key.get(TabletId::BYTES).map_or(u64::MAX, |kind| Kinds::bit(*kind));
         self.last.insert(self.last.hasher().hash_one(&key[..]), self.spans.len());
+        self.note_run(key);
         let at = self.bytes.len();
         self.bytes.extend_from_slice(key);
         let value = match value {

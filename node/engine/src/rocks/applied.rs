@@ -5,12 +5,14 @@ use super::reclaim::Written;
 use super::{Engine, EngineError};
 use crate::meta::GroupMeta;
 use crate::tablet::{Change, TabletId};
-use crate::write_behind::{Kinds, Version};
+use crate::write_behind::{Kinds, Version, Window};
+use bytes::Bytes;
 use flotilla_base::threads::may_block;
 use flotilla_model::entry::RowOp;
 use flotilla_model::keys::HEAD;
 use flotilla_topology::ids::GroupId;
 use rocksdb::{FlushOptions, WriteBatch};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
@@ -143,6 +145,16 @@ impl Engine {
     /// A token that shows later whether the tablet was written in the meantime.
     pub(crate) fn version(&self, tablet: TabletId) -> Version {
         self.write_behind.version(tablet)
+    }
+
+    /// See [`WriteBehind::window`](crate::write_behind::WriteBehind::window).
+    pub(crate) fn window(
+        &self,
+        tablet: TabletId,
+        scan: (&Range<Bytes>, bool),
+        most: usize,
+    ) -> Option<Window> {
+        self.write_behind.window(tablet, scan, most)
     }
 
     /// Whether the write-behind buffer is full because RocksDB cannot keep up. If so, call

@@ -1,0 +1,130 @@
+//! A scan that merges the write-behind buffer with RocksDB, and so leaves the buffer alone.
+//!
+//! Each step of a large write scans next to what the step before has written. If that settled the
+//! tablet, the leader would insert all rows into the memtable itself, in small batches.
+
+use super::TabletRows;
+use crate::write_behind::Window;
+use bytes::Bytes;
+use flotilla_model::view::RowIter;
+use std::ops::Range;
+
+/// The rows of each sorted run that the first window may hold. Most scans end within it.
+const FIRST_WINDOW_ROWS: usize = if cfg!(test) { 1 } else { 16 };
+/// Each further window doubles that, up to this.
+const WINDOW_ROWS_MAX: usize = 1024;
+
+impl TabletRows {
+    pub(super) fn scan_unsettled(&self, mut left: Range<Bytes>, reverse: bool) -> RowIter<'_> {
+        let mut most = FIRST_WINDOW_ROWS;
+        let windows = std::iter::from_fn(move || {
+            if left.is_empty() {
+                return None;
+            }
+            let Some(window) = self.engine.window(self.tablet, (&left, reverse), most) else {
+                return Some(self.scan_settled(std::mem::take(&mut left), reverse));
+            };
+            match reverse {
+                true => left.end = window.range.start.clone(),
+                false => left.start = window.range.end.clone(),
+            }
+            most = (2 * most).min(WINDOW_ROWS_MAX);
+            Some(self.scan_window(window, reverse))
+        });
+        Box::new(windows.flatten())
+    }
+
+    /// The iterator is opened after the window was read, so it has the rows that left the buffer.
+    fn scan_window(&self, Window { range, rows }: Window, reverse: bool) -> RowIter<'_> {
+        let stored = self.scan_store(&range, reverse);
+        if rows.is_empty() {
+            return stored;
+        }
+        let (mut stored, mut buffered) = (stored.peekable(), rows.into_iter().peekable());
+        Box::new(std::iter::from_fn(move || {
+            while let Some((key, _)) = buffered.peek() {
+                let order = match stored.peek() {
+                    Some(Ok((stored, _))) if reverse => key.cmp(stored),
+                    Some(Ok((stored, _))) => stored.cmp(key),
+                    Some(Err(_)) => break,
+                    None => std::cmp::Ordering::Greater,
+                };
+                if order.is_lt() {
+                    break;
+                }
+                if order.is_eq() {
+                    stored.next();
+                }
+                if let Some((key, Some(value))) = buffered.next() {
+                    return Some(Ok((key, value)));
+                }
+            }
+            stored.next()
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{open, row};
+    use super::*;
+    use crate::meta::GroupMeta;
+    use crate::tablet::Change;
+    use crate::write_behind::Kinds;
+    use flotilla_model::keys::{self, ELEMENT};
+    use flotilla_model::view::Rows;
+    use flotilla_topology::ids::{GroupId, ReplicaId};
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        #[test]
+        fn a_scan_finds_the_last_write_of_each_row_wherever_it_is(
+            steps in vec((btree_map(0..40_u8, any::<Option<u8>>(), 0..20), any::<[u8; 3]>()), 1..40)
+        ) {
+            let (_dir, engine, tablet) = open();
+            let (meta, mut wanted) = (GroupMeta::new(tablet, ReplicaId(1)), BTreeMap::new());
+            let rows = TabletRows::for_writes(&engine, tablet).for_large_writes();
+            for (entry, [from, to, settled_at]) in steps {
+                let mut changes: Vec<Change> = Vec::new();
+                for (key, value) in entry {
+                    let value = value.map(|value| Bytes::from(vec![value]));
+                    changes.push((tablet.key(&row(key)), value.clone()));
+                    match value {
+                        Some(value) => wanted.insert(row(key), value),
+                        None => wanted.remove(&row(key)),
+                    };
+                }
+                engine.write_rows(GroupId(1), &meta, &changes);
+                let (all, part) = (keys::of_kind(ELEMENT), row(from % 30)..row(to % 50));
+                for (range, reverse) in [(&part, false), (&part, true), (&all, from % 2 == 0)] {
+                    let mut found = Vec::new();
+                    for row in rows.scan_part(all.clone(), range.clone(), reverse) {
+                        found.push(row.unwrap());
+                        if found.len() == usize::from(settled_at) {
+                            engine.settle(tablet, Kinds::ALL).unwrap();
+                        }
+                    }
+                    let wanted: Vec<_> = wanted.scan(range.clone(), reverse).flatten().collect();
+                    prop_assert_eq!(found, wanted);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_buffer_of_many_small_entries_is_settled() {
+        let (_dir, engine, tablet) = open();
+        let (meta, all) = (GroupMeta::new(tablet, ReplicaId(1)), keys::of_kind(ELEMENT));
+        let live = TabletRows::for_writes(&engine, tablet);
+        let changes = [1, 2].map(|key| (tablet.key(&row(key)), Some(Bytes::new())));
+        for (entries, stored) in [(100, 0), (1000, 2)] {
+            (0..entries).for_each(|_| engine.write_rows(GroupId(1), &meta, &changes));
+            assert_eq!(live.for_large_writes().scan(all.clone(), false).count(), 2);
+            assert_eq!(live.scan_store(&all, false).count(), stored);
+        }
+    }
+}
