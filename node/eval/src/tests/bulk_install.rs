@@ -11,8 +11,9 @@ use flotilla_protocol::command::Command;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeSet;
 
-/// Stages and commits a command with the timestamp that it would get as one entry.
-fn commit(world: &mut World, line: &str, piece_elements: usize) -> (String, Vec<Effect>) {
+/// Stages and commits a command with the timestamp that it would get as one entry. Also returns the
+/// lookups of its steps.
+fn commit(world: &mut World, line: &str, piece_elements: usize) -> (String, Vec<Effect>, usize) {
     let limits = Some(StepLimits { inline_elements: 4, piece_elements });
     let args = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     let (command, clock) = (Command::parse(args).unwrap(), world.clock);
@@ -24,18 +25,19 @@ fn commit(world: &mut World, line: &str, piece_elements: usize) -> (String, Vec<
         })
     };
     let ((_, plan), mut shipped) = attempt(world, None);
-    let mut plan = plan.expect(line);
+    let (mut plan, mut lookups) = (plan.expect(line), 0);
     while !plan.is_ready() {
         let (is_valid, effects) = world.entry(|txn| {
             txn.allow_steps(limits, None);
             plan.step(txn).unwrap()
         });
         assert!(is_valid, "{line}");
+        lookups += world.calls.lookups;
         shipped.extend(effects);
     }
     let ((reply, _), effects) = attempt(world, Some(plan));
     shipped.extend(effects);
-    (show(&reply), shipped)
+    (show(&reply), shipped, lookups)
 }
 
 fn install_piece(world: &mut World) -> bool {
@@ -72,11 +74,12 @@ fn assert_same_rows(one: &mut World, other: &mut World, what: &str) {
 
 #[test]
 fn pieces_leave_the_rows_of_one_entry_in_both_clusters() {
-    const LINES: [&str; 9] = [
+    const LINES: [&str; 10] = [
         "COPY z y REPLACE",
         "ZREMRANGEBYSCORE y 20 60",
         "ZRANGESTORE z z 5 -5",
         "RENAME y z",
+        "ZREMRANGEBYSCORE z (7 90",
         "ZREMRANGEBYRANK z 3 -3",
         "LREM l 0 v1",
         "LTRIM l 15 -15",
@@ -94,7 +97,7 @@ fn pieces_leave_the_rows_of_one_entry_in_both_clusters() {
         for (second, line) in (1..).zip(LINES) {
             let what = format!("{line}, seed {seed}");
             let (reply, effects) = whole.at(second * 1000).ship(line);
-            let (found, staged) = commit(bulk.at(second * 1000), line, 5 + rng.roll(60));
+            let (found, staged, _) = commit(bulk.at(second * 1000), line, 5 + rng.roll(60));
             assert_eq!(found, show(&reply), "{what}");
             whole_peer.take(&effects);
             bulk_peer.take(&staged);
@@ -147,7 +150,7 @@ fn a_piece_takes_one_scan_in_place_of_a_lookup_for_each_element() {
         ("XTRIM x MAXLEN 1", false, 0, 2),
         ("XTRIM x MAXLEN 1", true, 0, 3),
         ("ZREMRANGEBYSCORE z 0 98", false, 0, 2),
-        ("ZREMRANGEBYSCORE z 0 98", true, 1, 3),
+        ("ZREMRANGEBYSCORE z 0 98", true, 0, 3),
         ("RENAME z new", false, 0, 2),
         ("RENAME z new", true, 0, 2),
     ] {
@@ -172,5 +175,34 @@ fn a_piece_takes_one_scan_in_place_of_a_lookup_for_each_element() {
             |row: &&Bytes| row[0] != keys::BLOCK && before.get(*row) != world.rows.get(*row);
         let changed = all.into_iter().filter(differs).count();
         assert!(changed <= written * PIECE + 8, "{what}: {changed} rows are written");
+    }
+}
+
+#[test]
+fn a_synced_removal_looks_up_members_only_if_they_are_the_smaller_part() {
+    const MEMBERS: usize = 400;
+    for (line, is_by_name) in
+        [("ZREMRANGEBYSCORE y 10 +inf", true), ("ZREMRANGEBYSCORE y 70 +inf", false)]
+    {
+        let [mut whole, mut bulk] = [1, 1].map(|cluster| World::new(cluster, true));
+        for world in [&mut whole, &mut bulk] {
+            fill(world, &mut Rng::new(1), MEMBERS);
+            // The members that this replaces stay, under a key tombstone.
+            world.at(1000).ship("RENAME z y");
+            for number in (1..MEMBERS).step_by(7) {
+                world.ship(&format!("ZINCRBY y 0.5 m{number}"));
+                world.ship(&format!("ZREM y m{}", number + 1));
+            }
+        }
+        let expected = show(&whole.at(2000).ship(line).0);
+        let (reply, _, mut lookups) = commit(bulk.at(2000).uncached(), line, 100);
+        while install_piece(&mut bulk) {
+            lookups += bulk.calls.lookups;
+        }
+        assert_eq!(reply, expected);
+        assert_same_rows(&mut whole, &mut bulk, line);
+        let removed: usize = reply.trim_start_matches(':').parse().unwrap();
+        // In tests a quarter of all entries start a block, whose row is looked up.
+        assert_eq!(lookups < removed / 2, is_by_name, "{line}: {lookups} lookups for {removed}");
     }
 }

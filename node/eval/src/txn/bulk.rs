@@ -76,7 +76,8 @@ impl<'a> Txn<'a> {
         if ty == Type::Stream && self.is_synced() {
             self.probe_origin_index(key)?;
         }
-        if ty == Type::SortedSet && changes.iter().any(|it| it.value().is_none()) {
+        let removes = || changes.iter().any(|it| it.value().is_none());
+        if ty == Type::SortedSet && !self.is_synced() && removes() {
             // These are adjacent by score. A scan by name would cross the RocksDB tombstones of all
             // earlier pieces.
             return self.removed_members(key, changes);
@@ -123,8 +124,7 @@ impl<'a> Txn<'a> {
     /// Without sync a member is nothing but its score, which the order index has.
     fn removed_members(&self, key: &Key, changes: &[Change]) -> io::Result<Vec<Element>> {
         let (ty, mut found) = (Type::SortedSet, Vec::new());
-        let Some(first) = changes.first().filter(|_| !self.is_synced() && key.floor.is_none())
-        else {
+        let Some(first) = changes.first().filter(|_| key.floor.is_none()) else {
             return Ok(found);
         };
         let value = self.element(key, ty, &first.name)?.value(key.floor);

@@ -129,6 +129,21 @@ impl Txn<'_> {
         self.rows_of(key, ty, range, reverse, None)
     }
 
+    /// The names and states of a visible key's elements from `start` on, visible or not.
+    pub(crate) fn stored_elements(
+        &self,
+        key: &Key,
+        start: Bytes,
+    ) -> impl Iterator<Item = io::Result<(Bytes, Element)>> {
+        let (ty, range) = Self::range_of(key, Span { start, end: None });
+        let prefix = keys::element(key.slot, &key.name, ty, b"").len();
+        let all = keys::elements(key.slot, &key.name);
+        self.view.scan_collection(all, range, false, None).map(move |row| {
+            let (row, value) = row?;
+            Ok((row.slice(prefix..), self.read_element(&value)?))
+        })
+    }
+
     fn range_of(key: &Key, span: Span) -> (Type, Range<Bytes>) {
         let ty = Self::type_of(key);
         let mut range = keys::elements_of_type(key.slot, &key.name, ty);

@@ -4,6 +4,7 @@
 mod add;
 mod algebra;
 mod bounds;
+mod by_name;
 mod pop;
 mod range;
 

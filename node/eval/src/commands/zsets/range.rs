@@ -1,7 +1,7 @@
 //! Commands on a range of members, by rank, by score or lexicographically.
 
 use super::bounds::{Names, Scores, Section, places, ranks};
-use super::{answer, load, load_to_write};
+use super::{answer, by_name, load, load_to_write};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::commands::shared::stepwise::{self, Walk};
@@ -251,7 +251,12 @@ pub(crate) fn rem_range(txn: &mut Txn<'_>, args: &[Bytes], by: By) -> CommandRes
     let mut key = load_to_write(txn, &args[1])?;
     let members = match range.members(txn, &key, Budget::inline(txn, &key)) {
         Err(Stop::Reply(_)) if txn.takes_steps() => {
-            let recipe = range.recipe(txn, &key, removal)?;
+            let mut recipe = range.recipe(txn, &key, removal)?;
+            if let Ends::Scores(scores) = range.ends
+                && let Some(producer) = by_name::removing(txn, &key, Section::of_scores(scores))?
+            {
+                recipe = recipe.by_name(producer);
+            }
             let removed = stepwise::remove(txn, &mut key, Type::SortedSet, recipe)?;
             txn.save(key);
             return Ok(Reply::Int(removed as i64));
