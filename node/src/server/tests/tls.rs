@@ -131,6 +131,26 @@ async fn written_bytes_arrive_without_a_flush_through_a_full_socket() {
     }
 }
 
+#[tokio::test]
+async fn a_broken_connection_shows_a_missed_reply_only_if_the_client_had_closed_before_it() {
+    let (_dir, own) = certificate();
+    let acceptor = TlsAcceptor::from(ClientTls::load(&settings(&own)).unwrap().server());
+    for is_reply_late in [false, true] {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let connect = connector(&own, None, &TLS13).connect("localhost".try_into().unwrap(), far);
+        let (server, client) = tokio::join!(acceptor.accept(near), connect);
+        let (mut server, mut client) = (Encrypted::new(server.unwrap()), client.unwrap());
+        server.write_all(b"+").await.unwrap();
+        client.shutdown().await.unwrap();
+        assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+        if is_reply_late {
+            server.write_all(b"+").await.unwrap();
+        }
+        drop(client);
+        assert_eq!(server.write(&[]).await.is_err(), is_reply_late);
+    }
+}
+
 #[test]
 fn a_key_of_another_certificate_is_refused_by_name() {
     let ((_a, own), (_b, other)) = (certificate(), certificate());
