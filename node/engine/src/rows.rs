@@ -5,6 +5,7 @@ mod optimistic;
 mod unsettled;
 
 pub use optimistic::{OptimisticRows, read_consistently};
+pub use unsettled::UnsettledRows;
 
 use crate::gap_scan::Source;
 use crate::meta::GroupMeta;
@@ -24,7 +25,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Rows as they are at the moment of each call.
-#[derive(Clone)]
 pub struct TabletRows {
     engine: Arc<Engine>,
     tablet: TabletId,
@@ -34,8 +34,6 @@ pub struct TabletRows {
     key_caching: Caching,
     /// An element that is found absent is about to be written, so its absence is not cached.
     is_for_writes: bool,
-    /// Whether a scan first writes the buffered rows to RocksDB.
-    settles: bool,
 }
 
 impl TabletRows {
@@ -47,7 +45,6 @@ impl TabletRows {
             due_caching: Caching::Fill,
             key_caching: Caching::Fill,
             is_for_writes: false,
-            settles: true,
         }
     }
 
@@ -62,20 +59,12 @@ impl TabletRows {
     /// one, they poll the same few blocks, which are worth caching.
     pub fn for_maintenance(&self, has_backlog: bool) -> TabletRows {
         let due_caching = if has_backlog { Caching::Bypass } else { Caching::Fill };
-        TabletRows { due_caching, key_caching: Caching::Bypass, ..self.clone() }
-    }
-
-    /// The same rows for a leader's steps of large writes. A scan leaves it to another thread to
-    /// drain the write-behind buffer. It may show some of the writes that are applied while it runs,
-    /// all of which a leader has in its overlay.
-    pub fn for_large_writes(&self) -> TabletRows {
-        TabletRows { settles: false, ..self.clone() }
-    }
-
-    fn scan_settled(&self, range: Range<Bytes>, reverse: bool) -> RowIter<'_> {
-        match self.engine.settle(self.tablet, Kinds::within(&range)) {
-            Ok(()) => self.scan_store(&range, reverse),
-            Err(error) => Box::new(std::iter::once(Err(error.into()))),
+        TabletRows {
+            engine: self.engine.clone(),
+            tablet: self.tablet,
+            due_caching,
+            key_caching: Caching::Bypass,
+            is_for_writes: self.is_for_writes,
         }
     }
 
@@ -113,9 +102,9 @@ impl Rows for TabletRows {
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
-        match self.settles {
-            true => self.scan_settled(range, reverse),
-            false => self.scan_unsettled(range, reverse),
+        match self.engine.settle(self.tablet, Kinds::within(&range)) {
+            Ok(()) => self.scan_store(&range, reverse),
+            Err(error) => Box::new(std::iter::once(Err(error.into()))),
         }
     }
 

@@ -22,7 +22,7 @@ use crate::replica::stall::{self, UNKNOWN_AFTER};
 use crate::replica::transfer::{LeaderTransfer, RECHECK_INTERVAL};
 use flotilla_base::clock;
 use flotilla_engine::rocks::Engine;
-use flotilla_engine::rows::{FrozenRows, TabletRows};
+use flotilla_engine::rows::{FrozenRows, TabletRows, UnsettledRows};
 use flotilla_eval::large::StepLimits;
 use flotilla_raft::{ChangeError, Completion, Completions, RaftGroup, RaftRole, RaftStatus};
 use flotilla_script::Control;
@@ -558,12 +558,13 @@ impl Evaluator {
     /// two steps may pass before this task runs again.
     async fn large_step(&mut self) {
         self.follow_policy();
-        let (began, rows) = (Instant::now(), self.rows.for_large_writes());
+        let began = Instant::now();
         loop {
             let clock = self.clock();
             let Some(leader) = &mut self.leader else { return };
             let has_time = || self.work.is_empty() && began.elapsed() < LARGE_STEPS_TIME_MAX;
             let mut step = || {
+                let rows = UnsettledRows::new(&self.rows);
                 while has_time() && leader.stage_ahead(&rows, clock)? {}
                 leader.large_step(&rows, clock)
             };
