@@ -128,6 +128,36 @@ fn clients_and_a_region_that_takes_over_after_any_step_see_the_old_value_or_the_
 }
 
 #[test]
+fn pieces_that_are_staged_ahead_share_an_entry() {
+    for (lines, line) in CASES {
+        let (whole, solo) = (&mut filled(true, lines), &mut filled(true, lines));
+        solo.finish_steps();
+        assert_eq!(solo.attempt(line), None, "{line} is large");
+        let entries = solo.log.len();
+        while solo.stage_ahead() {}
+        solo.step();
+        assert!(solo.log.len() <= entries + 1, "{line}");
+        assert_eq!(solo.attempt(line), Some(whole.line(line)), "{line}");
+        let peer = &mut peer_of(solo);
+        peer.finish_steps();
+        assert_eq!(contents(peer), contents(whole), "{line}");
+    }
+}
+
+#[test]
+fn a_piece_that_was_staged_ahead_is_shipped_although_its_plan_is_dropped() {
+    let solo = &mut filled(true, SCORES);
+    solo.finish_steps();
+    assert_eq!(solo.attempt("RENAME a d"), None);
+    let entries = shipped(solo).len();
+    assert!(solo.stage_ahead());
+    solo.wall_ms = 500_001; // the source has expired
+    solo.step();
+    assert_eq!(shipped(solo).len(), entries + 1);
+    assert!(!has_pieces(solo));
+}
+
+#[test]
 fn a_command_takes_effect_once_whichever_step_its_leader_fails_after() {
     for synced in [false, true] {
         for (lines, line) in CASES {
