@@ -1,7 +1,8 @@
 //! Real client libraries against both ports of a node, over RESP2 and RESP3. `make setup-test`
 //! installs them; the scripts stand in `tests/clients`.
 
-use crate::harness::{Demo, light};
+use crate::harness::{Demo, alone, light};
+use crate::standalone::Standalone;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -78,6 +79,22 @@ fn the_cache_of_redis_py_works_with_a_configured_version() {
         .expect("python3 is installed");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn redis_py_with_its_defaults_trims_half_a_million_at_once_and_runs_a_large_store_once() {
+    let _machine = alone();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Standalone::start(&dir.path().join("data"), &dir.path().join("log"));
+    node.write("ready");
+    let output = Command::new("python3")
+        .args(["tests/clients/redis_py_large.py", &node.port.to_string()])
+        .env("PYTHONPATH", libraries().join("python"))
+        .output()
+        .expect("python3 is installed");
+    println!("{}", String::from_utf8_lossy(&output.stdout));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 fn redis_cli(port: &str, protocol: &str, more: Option<&str>) {
