@@ -15,6 +15,7 @@ use crate::tablet::{Change, TabletId};
 use crate::tuning::COMPACTION_BUFFERS;
 use expired::{Expired, merged};
 use flotilla_base::threads::may_block;
+use flotilla_model::keys::{ORDER, collection_prefix};
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadOptions, WriteBatch};
 use std::collections::BTreeMap;
@@ -98,6 +99,9 @@ struct Progress {
 pub(super) struct Reclaimer {
     /// Whether a delete has entered the write-behind buffer since the previous step.
     deleted: AtomicBool,
+    /// Whether a range delete has trimmed a collection since the last flush for tombstones. Scans of
+    /// that collection may step over the rows that it covers in the memtable.
+    trimmed: AtomicBool,
     accounts: Mutex<Accounts>,
     /// The tablets that expire locally, each with its count of newly expired strings.
     local_tablets: Mutex<BTreeMap<TabletId, u64>>,
@@ -126,6 +130,7 @@ impl Default for Reclaimer {
             rows_written: AtomicU64::new(0),
             reclaimed_bytes: AtomicU64::new(0),
             deleted: AtomicBool::new(false),
+            trimmed: AtomicBool::new(false),
             activity: Mutex::new(Activity { rows: 0, at: now, is_busy: false }),
             progress: Mutex::new(Progress {
                 plan: None,
@@ -198,6 +203,14 @@ impl Engine {
 
     /// Records the garbage that deleting ranges, each within one key, will leave in files.
     pub(super) fn account_ranges(&self, ranges: &[Range<Vec<u8>>]) {
+        // After the key's name comes its type, and then the sort key at which a trim starts.
+        let is_trim = |row: &[u8]| {
+            row.first() == Some(&ORDER)
+                && collection_prefix(row).is_some_and(|len| row.len() > len + 1)
+        };
+        if ranges.iter().filter_map(|range| range.start.get(TabletId::BYTES..)).any(is_trim) {
+            self.reclaimer.trimmed.store(true, Ordering::Relaxed);
+        }
         for share in ranges.chunks(ranges.len().div_ceil(RANGE_PROBES_MAX).max(1)) {
             let range = &share[rand::random_range(0..share.len())];
             let bytes = self.size_of(range) as i64;
@@ -369,11 +382,13 @@ impl Engine {
                 self.flush_horizons(&progress.expired)?;
             }
         } else if load != Load::Busy
-            && self.property("rocksdb.num-deletes-active-mem-table") >= FLUSH_TOMBSTONES
+            && (self.property("rocksdb.num-deletes-active-mem-table") >= FLUSH_TOMBSTONES
+                || self.reclaimer.trimmed.load(Ordering::Relaxed))
             // One more file in level 0 brings its next compaction closer by a write buffer.
             && let Some(left) = progress.allowance_bytes.checked_sub(self.write_buffer_bytes() as u64)
         {
             progress.allowance_bytes = left;
+            self.reclaimer.trimmed.store(false, Ordering::Relaxed);
             self.flush()?;
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 use super::redis::Rng;
 use super::world::World;
+use crate::txn::ranks::skip_ok;
 use crate::txn::trim::ROW_BY_ROW_MAX;
 use flotilla_topology::policy::FormatLevel;
 
@@ -70,4 +71,10 @@ fn a_trim_and_the_commands_after_it_read_few_rows() {
         assert!(world.rows_read < FEW / 2, "{line}: {reply} after {} rows", world.rows_read);
     }
     assert_eq!([world.cmd("LLEN l"), world.cmd("XLEN x")], ["2397", "10"]);
+}
+
+#[test]
+fn a_failed_read_is_not_skipped_on_the_way_to_a_bound() {
+    let rows = [Ok(0), Err(std::io::Error::other("disk")), Ok(2), Ok(3)];
+    assert!(skip_ok(rows.into_iter(), 3).map(Result::ok).eq([None, Some(3)]));
 }

@@ -24,7 +24,7 @@ pub(crate) mod mix;
 pub(crate) mod order;
 mod origin_index;
 pub(crate) mod plan;
-mod ranks;
+pub(crate) mod ranks;
 mod rival_expiry;
 pub(crate) mod sample_index;
 pub(crate) mod scan_cursors;

@@ -24,6 +24,14 @@ struct Counted<'k> {
     total: u64,
 }
 
+/// As [`Iterator::skip`], but keeps the errors among the skipped items.
+pub(crate) fn skip_ok<T>(
+    items: impl Iterator<Item = io::Result<T>>,
+    many: usize,
+) -> impl Iterator<Item = io::Result<T>> {
+    items.enumerate().filter_map(move |(at, item)| (at >= many || item.is_err()).then_some(item))
+}
+
 impl Txn<'_> {
     /// Counts the entries in a span. It reads each level up to the start of a larger block, and
     /// descends again into the block that the span ends in.
@@ -158,7 +166,7 @@ impl Txn<'_> {
             over = 0;
         }
         let over = usize::try_from(over).unwrap_or(usize::MAX);
-        Ok(self.in_order(key, &span, reverse).skip(over))
+        Ok(skip_ok(self.in_order(key, &span, reverse), over))
     }
 
     /// The visible elements of a visible key in a span, skipping the first `over`.
@@ -182,6 +190,6 @@ impl Txn<'_> {
             let found = self.locate(counted, beside.saturating_add(over as u64), reverse, span)?;
             (span, over) = (found.0, found.1 as usize);
         }
-        Ok(Box::new(self.in_order(key, &span, reverse).skip(over)))
+        Ok(Box::new(skip_ok(self.in_order(key, &span, reverse), over)))
     }
 }

@@ -15,6 +15,7 @@ use crate::commands::shared::stepwise::{self, Walk};
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::Txn;
 use crate::txn::plan::{Order, Recipe};
+use crate::txn::ranks::skip_ok;
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
@@ -148,7 +149,7 @@ impl Trim {
         let walk = |ids, reverse| stream.ids(txn, ids, reverse).take(COUNTED_MAX as usize + 1);
         let count = |ids| walk(ids, false).try_fold(0, |count, id| id.map(|_| count + 1));
         let nth = |steps: u64, reverse| match steps {
-            ..=COUNTED_MAX => walk(ALL, reverse).nth(steps as usize).transpose(),
+            ..=COUNTED_MAX => skip_ok(walk(ALL, reverse), steps as usize).next().transpose(),
             _ => Ok(None),
         };
         let (last, many) = match self.keep {

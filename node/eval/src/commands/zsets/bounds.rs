@@ -3,6 +3,7 @@
 use crate::commands::shared::args::{Stop, integer};
 use crate::commands::shared::doubles;
 use crate::txn::order::Entry;
+use crate::txn::ranks::skip_ok;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys;
@@ -200,7 +201,7 @@ impl Section {
     ) -> io::Result<Box<dyn Iterator<Item = io::Result<Entry>> + 't>> {
         match self.names {
             None => txn.in_span_from(key, &self.span, over, reverse),
-            Some(_) => Ok(Box::new(self.members(txn, key, reverse).skip(over))),
+            Some(_) => Ok(Box::new(skip_ok(self.members(txn, key, reverse), over))),
         }
     }
 
