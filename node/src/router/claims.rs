@@ -199,7 +199,7 @@ impl Claimant {
     }
 
     fn pass_on_receipt(self, hint: Option<String>) {
-        let mut receipt = self.presence.receipt();
+        let (mut receipt, presence) = (self.presence.receipt(), Arc::downgrade(&self.presence));
         let Claimant { router, mut request, sent, .. } = self;
         (request.claim.client, request.claim.reply) = (Client::Receiving, None);
         router.clone().places.workers.spawn(async move {
@@ -209,6 +209,8 @@ impl Claimant {
                     Ok(Err(_)) => break Client::Answered,
                     Err(_) => request.claim.age = sent.elapsed(),
                 }
+                // A close is dated by the last time at which the client was seen.
+                drop(presence.upgrade().and_then(|presence| presence.sender()));
                 // The leader answers if it keeps no reply for this copy.
                 if let Outcome::Done(_) = router.send_claim(&request, hint.as_deref()).await {
                     return;

@@ -30,7 +30,6 @@ use flotilla_protocol::command::{
     Command, CommandError, Family, Id, Place, Spec, is_container, subcommand,
 };
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Protocol, Reply};
-use futures::future::BoxFuture;
 use provisional::ProvisionalReplies;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -557,7 +556,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let (backend, deadline) = (self.session.shared.backend.clone(), self.deadline());
         if writes && self.has_more && !needs_final && self.session.pushes.is_none() {
             let transact = backend.transact_provisionally(view, transaction);
-            let applied = within_deadline(deadline, transact, writes).await;
+            let applied = self.watching(within_deadline(deadline, transact, writes)).await;
             let (reply, release) = applied.unwrap_or_else(|late| (late, None));
             if let Some(release) = release {
                 self.provisional.push(self.answers.len(), release, deadline);
@@ -565,7 +564,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             return self.admit(reply, writes);
         }
         let transact = backend.transact(view, transaction);
-        let (Ok(reply) | Err(reply)) = within_deadline(deadline, transact, writes).await;
+        let (Ok(reply) | Err(reply)) =
+            self.watching(within_deadline(deadline, transact, writes)).await;
         self.admit(reply, writes)
     }
 
@@ -777,25 +777,29 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let memory = Some(self.socket.replies.clone());
         let mut limits =
             BatchLimits::new(&sub_batch, view.reply_bytes_max, memory, self.deadline());
-        let presence = &self.session.presence;
-        limits.presence = writes.then(|| presence.clone());
-        let mut executing =
-            self.session.shared.backend.clone().execute_within(view, sub_batch, limits);
-        let unwatched = poll_fn(|cx| match executing.as_mut().poll(cx) {
-            Poll::Pending if presence.is_asked() => Poll::Ready(None),
-            polled => polled.map(Some),
-        });
-        let executed = match unwatched.await {
-            Some(executed) => executed,
-            None => Box::pin(self.watch_client(executing)).await,
-        };
+        limits.presence = writes.then(|| self.session.presence.clone());
+        let executing = self.session.shared.backend.clone().execute_within(view, sub_batch, limits);
+        let executed = self.watching(executing).await;
         let handled = executed.replies.len() + executed.postponed.len();
         assert_eq!(handled, commands, "the backend answers or postpones each command once");
         executed
     }
 
-    /// Waits for commands whose backend wants to know when their client closes the connection.
-    async fn watch_client(&mut self, mut executing: BoxFuture<'static, Executed>) -> Executed {
+    /// Waits for commands, and watches the socket once the backend wants to know when the client
+    /// closes it: for these commands, or for an earlier reply that is not written yet.
+    async fn watching<T>(&mut self, executing: impl Future<Output = T>) -> T {
+        let (presence, mut executing) = (&self.session.presence, std::pin::pin!(executing));
+        let unwatched = poll_fn(|cx| match executing.as_mut().poll(cx) {
+            Poll::Pending if presence.is_asked() || presence.owes_receipts() => Poll::Ready(None),
+            polled => polled.map(Some),
+        });
+        match unwatched.await {
+            Some(executed) => executed,
+            None => Box::pin(self.watch_client(executing)).await,
+        }
+    }
+
+    async fn watch_client<T>(&mut self, mut executing: impl Future<Output = T> + Unpin) -> T {
         let presence = self.session.presence.clone();
         presence.watch(&self.session.login.account().name, self.started);
         let since = Instant::now();

@@ -322,7 +322,12 @@ impl Resends {
     /// Notes that a copy's client still waits for its reply, and returns whether that is kept.
     fn note_receiving(&mut self, claim: &Claim, now: Instant) -> bool {
         let run = self.runs.iter_mut().find(|run| run.owner.id == claim.id && run.is_delivering());
-        run.map(|run| (run.owner.waited, run.owner.claimed) = (claim.age, now)).is_some()
+        let Some(Run { owner, .. }) = run else { return false };
+        owner.claimed = now;
+        if !owner.is_gone {
+            owner.waited = claim.age;
+        }
+        true
     }
 
     /// Ends a run. It stays if a resend may come, or its former owners have yet to hear of it.
