@@ -42,7 +42,7 @@ const SWEPT_WRITES_MAX: usize = 256;
 /// installations cannot starve a full sync. A syncer asks again sooner.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(5);
 
-/// An entry of this size takes no further piece ahead of its step.
+/// An entry of this size takes no further piece.
 const STAGED_AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// The pause after a step for each command or effect that has arrived since the step before. It is
@@ -217,6 +217,9 @@ impl Leader {
     /// Stages one piece and installs one. The pause after it grows with the other work.
     pub(crate) fn large_step(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         let began = self.run.now();
+        if self.run.overlay.entry_bytes() >= STAGED_AHEAD_BYTES_MAX {
+            self.close();
+        }
         self.install_piece(rows, clock)?;
         self.stage_piece(rows, clock)?;
         self.close();

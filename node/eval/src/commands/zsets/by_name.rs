@@ -10,11 +10,14 @@ use crate::txn::plan::{PieceBuilder, Producer, covers};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::behind;
+use flotilla_model::keys::order::Span;
 use flotilla_model::staged::Change;
 use std::io;
 
 /// The scans pass over at most this many members for each one that is removed.
 const MEMBERS_PER_REMOVAL_MAX: u64 = 2;
+/// The rows at each end of a set that show whether it consists mostly of tombstones.
+const SAMPLE_ROWS: usize = 256;
 
 /// Removes a range of scores from a visible key. `None` if the order index is the shorter way.
 pub(super) fn removing(txn: &Txn<'_>, key: &Key, scores: Section) -> io::Result<Option<Producer>> {
@@ -22,6 +25,16 @@ pub(super) fn removing(txn: &Txn<'_>, key: &Key, scores: Section) -> io::Result<
     let Some(count) = count else { return Ok(None) };
     if !txn.has_quick_ranks(key)? || scores.count(txn, key)? * MEMBERS_PER_REMOVAL_MAX < count {
         return Ok(None);
+    }
+    for reverse in [false, true] {
+        // The order index has no rows for removed members, of which there may be any number.
+        let (mut rows, mut visible) = (0, 0);
+        for row in txn.element_rows(key, Span::ALL, reverse).take(SAMPLE_ROWS) {
+            (rows, visible) = (rows + 1, visible + u64::from(row?.1.is_some()));
+        }
+        if visible * MEMBERS_PER_REMOVAL_MAX < rows {
+            return Ok(None);
+        }
     }
     let mut start = Bytes::new();
     Ok(Some(Box::new(move |txn: &Txn<'_>, keys: &[Key], piece: &mut PieceBuilder| {
