@@ -158,14 +158,14 @@ impl Task {
     /// decision finds out from the key whether it was applied.
     pub(super) fn doubt(&mut self, write: &Write) -> Next {
         (self.last, self.unconfirmed) = (Some(write.entry), Some(write.kind));
-        self.is_partial = true;
         self.aborts += 1;
         Next::Continue
     }
 
     /// The reason to skip the key after an error.
     pub(super) fn failure(&self, error: String) -> Reason {
-        if self.is_partial { Reason::Unfinished(error) } else { Reason::Refused(error) }
+        let may_be_written = self.is_partial || self.unconfirmed.is_some();
+        if may_be_written { Reason::Unfinished(error) } else { Reason::Refused(error) }
     }
 }
 
@@ -276,7 +276,8 @@ impl Applier<'_> {
                         self.skip(&task, &task.failure(why));
                     }
                     None if self.report.dry_run => self.finish(&task, &write),
-                    None => return Some((task, write)),
+                    // The key shows that a commit whose reply was lost is not applied.
+                    None => return Some((Task { unconfirmed: None, ..task }, write)),
                 }
             }
         }
