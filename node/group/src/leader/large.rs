@@ -48,11 +48,6 @@ const STAGED_AHEAD_BYTES_MAX: usize = 256 << 10;
 /// The pause after a step for each command or effect that has arrived since the step before. It is
 /// several times what one costs, so that waiting clients lengthen the next pause.
 const PAUSE_PER_COMMAND: Duration = Duration::from_micros(200);
-/// Other writes wait behind the entries of steps. While those of this many steps are in flight...
-const STEPS_IN_FLIGHT: usize = 3;
-/// ...the pause is this many times a step. That lets a busy node catch up, and still fills the
-/// pipeline of a group whose replicas are far apart.
-const BACKLOG_PAUSE_STEPS: u32 = 4;
 
 /// A time that a replica sets and its leader reads.
 pub(crate) type SnapshotRefused = Arc<Mutex<Option<Instant>>>;
@@ -95,10 +90,6 @@ pub(crate) struct LargeCommands {
     is_installed: bool,
     turn: Bytes,
     paused_until: Option<Instant>,
-    /// The sequence numbers that follow the entries of the last steps, oldest first.
-    step_ends: [u64; STEPS_IN_FLIGHT],
-    /// The end of the pause while all of those steps are in flight.
-    backlog_paused_until: Option<Instant>,
     /// The commands and effects that have arrived since the last step.
     arrived: usize,
     swept_at: Option<Instant>,
@@ -202,15 +193,11 @@ impl LargeCommands {
 impl Leader {
     /// When [`Leader::large_step`] has work, if it has any. `past` is any time that has passed.
     pub(crate) fn large_step_due(&self, past: Instant) -> Option<Instant> {
-        let large @ LargeCommands { staging, is_installed, .. } = &self.large;
+        let LargeCommands { staging, is_installed, paused_until, .. } = &self.large;
         if *is_installed && staging.iter().all(|it| it.plan.is_ready()) {
             return staging.iter().map(Staging::abandoned_at).min();
         }
-        let has_backlog = self.run.first_pending_seq() < large.step_ends[0];
-        Some(
-            if has_backlog { large.backlog_paused_until } else { large.paused_until }
-                .unwrap_or(past),
-        )
+        Some(paused_until.unwrap_or(past))
     }
 
     /// Stages a piece in the open entry, which [`Leader::large_step`] must close. Staging takes less
@@ -238,9 +225,6 @@ impl Leader {
         self.close();
         let ended = self.run.now();
         self.large.paused_until = Some(ended + self.large.take_pause(ended - began));
-        self.large.backlog_paused_until = Some(ended + (ended - began) * BACKLOG_PAUSE_STEPS);
-        self.large.step_ends.rotate_left(1);
-        self.large.step_ends[STEPS_IN_FLIGHT - 1] = self.run.open_seq();
         self.wake(rows, clock, false)
     }
 

@@ -38,22 +38,19 @@ fn the_timer_limits_a_pipeline_of_scripts() {
     assert!(matches!(outcomes[..], [Outcome::Done(_), Outcome::NotApplied { .. }]), "{outcomes:?}");
 }
 
-/// Advances by 2 ms with each reading.
-fn slow_timer() -> Instant {
+#[test]
+fn the_pause_after_a_large_step_follows_the_other_work() {
     thread_local! {
         static READINGS: Cell<u32> = const { Cell::new(0) };
     }
-    READINGS.set(READINGS.get() + 1);
-    NOW.get() + Duration::from_millis(2) * READINGS.get()
-}
-
-#[test]
-fn the_pause_after_a_large_step_follows_the_other_work() {
     let mut solo = Solo::new(false);
     solo.line(&format!("RPUSH a{}", " x".repeat(40)));
     assert_eq!(solo.attempt("LTRIM a 0 0"), None);
     solo.step();
-    solo.leader.run.timer = slow_timer;
+    solo.leader.run.timer = || {
+        READINGS.set(READINGS.get() + 1);
+        NOW.get() + Duration::from_millis(2) * READINGS.get()
+    };
     let mut pause_after = |commands: usize| {
         for _ in 0..commands {
             solo.line("SET other v");
@@ -70,25 +67,6 @@ fn the_pause_after_a_large_step_follows_the_other_work() {
     let (pause, step) = pause_after(100);
     assert_eq!(pause, step / 2);
     assert_eq!(pause_after(0).0, Duration::ZERO);
-}
-
-#[test]
-fn a_large_command_slows_down_while_three_of_its_steps_are_in_flight() {
-    let mut solo = Solo::new(false);
-    solo.line(&format!("RPUSH a{}", " v".repeat(100)));
-    assert_eq!(solo.attempt("LREM a 0 v"), None);
-    solo.step();
-    solo.leader.run.timer = slow_timer;
-    let is_due = |solo: &Solo| {
-        let now = solo.leader.run.now();
-        solo.leader.large_step_due(now).unwrap() <= now
-    };
-    for in_flight in 1..=3 {
-        solo.leader.large_step(&solo.rows, solo.clock()).unwrap();
-        assert_eq!(is_due(&solo), in_flight < 3);
-    }
-    solo.land();
-    assert!(is_due(&solo));
 }
 
 #[test]
