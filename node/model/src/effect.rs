@@ -97,8 +97,16 @@ fn chunk_effect(slot: Slot, key: Bytes, name: Bytes, chunk: Bytes) -> Effect {
     Effect::Element { slot, key, ty: Type::String, name, element: Element::of(Stamp::ZERO, chunk) }
 }
 
-/// A piece has no key and no timestamp: it counts only with its commit.
+/// As [`unchecked_staged_effect`], after decoding the changes of a piece.
 fn staged_effect(row: Bytes, value: Bytes) -> Result<Effect, DecodeError> {
+    if row.first() == Some(&keys::PIECE) {
+        decode_piece(&value)?;
+    }
+    unchecked_staged_effect(row, value)
+}
+
+/// A piece has no key and no timestamp: it counts only with its commit.
+fn unchecked_staged_effect(row: Bytes, value: Bytes) -> Result<Effect, DecodeError> {
     let (slot, key, stamp) = if row.first() == Some(&keys::INSTALL) {
         let install = Install::decode(&value)?;
         if install.row() != row || install.next != 0 {
@@ -107,7 +115,6 @@ fn staged_effect(row: Bytes, value: Bytes) -> Result<Effect, DecodeError> {
         (install.staged.id.slot, install.key, install.stamp)
     } else {
         let (id, _) = WriteId::of_piece(&row)?;
-        decode_piece(&value)?;
         (id.slot, Bytes::new(), Stamp::ZERO)
     };
     let element = Element::of(stamp, value);
@@ -177,16 +184,25 @@ impl Effect {
         (*element == Element::of(Stamp::ZERO, chunk.clone())).then_some((origin, index, chunk))
     }
 
-    /// The row key and value of a piece or commit of a large write, if the effect is one.
+    /// The row key and value of a piece or commit of a large write, if the effect is one. A
+    /// piece's changes are checked once, by [`effect_of`] or [`Effect::from_wire`].
     pub fn staged(&self) -> Option<(&Bytes, &Bytes)> {
         let Effect::Element { ty: Type::String, name, element, .. } = self else { return None };
         let value = element.register.as_ref()?.value.as_ref()?;
-        (staged_effect(name.clone(), value.clone()).ok()? == *self).then_some((name, value))
+        (unchecked_staged_effect(name.clone(), value.clone()).ok()? == *self)
+            .then_some((name, value))
     }
 
     /// Whether an encoded effect is [staged](Effect::staged).
     pub fn is_staged(wire: &[u8]) -> bool {
         wire.first() == Some(&KIND_STAGED)
+    }
+
+    /// The row key and value of an encoded effect that is [staged](Effect::staged), unchecked.
+    pub fn staged_in(wire: &Bytes) -> Option<(Bytes, Bytes)> {
+        let mut input = Decoder::shared(wire);
+        input.u8().ok().filter(|kind| *kind == KIND_STAGED)?;
+        Some((input.bytes(usize::MAX).ok()?, input.bytes(usize::MAX).ok()?))
     }
 
     /// The format level that a cluster needs in order to store it.
@@ -271,7 +287,11 @@ impl Effect {
                 let ty = Type::from_number(number).ok_or(unknown)?;
                 let name = input.bytes(usize::MAX)?;
                 let element = decode_element(&input.bytes(usize::MAX)?)?;
-                Ok(Effect::Element { slot, key, ty, name, element })
+                let effect = Effect::Element { slot, key, ty, name, element };
+                match effect.staged() {
+                    Some((row, value)) => staged_effect(row.clone(), value.clone()),
+                    None => Ok(effect),
+                }
             }
             KIND_CHUNK => {
                 let name = chunks::name(ClusterId(input.u8()?), input.u32()?);

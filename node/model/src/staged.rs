@@ -245,6 +245,25 @@ mod tests {
             let golden = [&[8, row.len() as u8][..], &row[..], &[value.len() as u8], &value[..]];
             assert_eq!(wire, golden.concat());
             assert_eq!(Effect::from_wire(&mut Decoder::shared(&wire)), Ok(effect));
+            assert_eq!(Effect::staged_in(&wire), Some((row, value)));
+        }
+    }
+
+    #[test]
+    fn a_damaged_piece_is_refused_also_as_an_ordinary_element() {
+        let (row, value) = rows().into_iter().find(|(row, _)| row[0] == keys::PIECE).unwrap();
+        let element = Element::of(Stamp::ZERO, value.slice(..value.len() - 1));
+        let mut ordinary = Encoder::with_capacity(64);
+        ordinary.put_u8(2);
+        ordinary.put_slot(Slot(5));
+        ordinary.put_bytes(b"");
+        ordinary.put_u8(Type::String.number());
+        ordinary.put_bytes(&row);
+        ordinary.put_bytes(&encode_element(&element));
+        let (slot, key, ty) = (Slot(5), Bytes::new(), Type::String);
+        let staged = encode_effect(&Effect::Element { slot, key, ty, name: row, element });
+        for wire in [staged, ordinary.into_bytes()] {
+            assert!(Effect::from_wire(&mut Decoder::shared(&wire)).is_err());
         }
     }
 

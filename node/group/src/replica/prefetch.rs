@@ -99,8 +99,9 @@ fn adds_elements(command: &Command) -> bool {
 
 /// The rows into which effects are merged. An invalid effect is left to the evaluator.
 fn reads_of_effects<'e>(bodies: impl Iterator<Item = &'e Bytes>) -> impl Iterator<Item = KeyReads> {
+    // The pieces of large writes and chunks travel as elements of a string, but have other rows.
+    let bodies = bodies.filter(|body| !Effect::is_staged(body));
     let effects = bodies.filter_map(|body| Effect::from_wire(&mut Decoder::shared(body)).ok());
-    // Chunks and the pieces of large writes travel as elements of a string, but have other rows.
     let mut effects =
         effects.filter(|it| !matches!(it, Effect::Element { ty: Type::String, .. })).peekable();
     iter::from_fn(move || {

@@ -5,7 +5,6 @@
 
 use crate::messages::sync::RemoteBatch;
 use bytes::Bytes;
-use flotilla_base::codec::Decoder;
 use flotilla_model::Effect;
 use flotilla_model::staged::{Change, Install, WriteId, decode_piece, encode_piece};
 
@@ -32,14 +31,8 @@ impl Markers {
     /// Those after the log index `after`. A write that the batch also ends does not count as begun.
     pub(super) fn of(batch: &RemoteBatch, after: u64) -> Markers {
         let (mut found, mut named) = (Markers::default(), Vec::new());
-        for shipped in
-            batch.effects.iter().filter(|it| it.index > after && Effect::is_staged(&it.body))
-        {
-            let Ok(effect) = Effect::from_wire(&mut Decoder::shared(&shipped.body)) else {
-                continue;
-            };
-            let Effect::Element { name: row, element, .. } = &effect else { continue };
-            let Some((_, value)) = element.last_value() else { continue };
+        for shipped in batch.effects.iter().filter(|it| it.index > after) {
+            let Some((row, value)) = &Effect::staged_in(&shipped.body) else { continue };
             match WriteId::of_piece(row) {
                 Ok((id, NUMBER)) => match decode_piece(value) {
                     Ok(keys) if !keys.is_empty() => named.push((id, keys)),
