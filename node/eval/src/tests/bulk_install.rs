@@ -181,14 +181,20 @@ fn a_piece_takes_one_scan_in_place_of_a_lookup_for_each_element() {
 #[test]
 fn a_synced_removal_looks_up_members_only_if_they_are_the_smaller_part() {
     const MEMBERS: usize = 400;
-    for (line, is_by_name) in
-        [("ZREMRANGEBYSCORE y 10 +inf", true), ("ZREMRANGEBYSCORE y 70 +inf", false)]
-    {
+    // Without added members, most rows of the set are hidden or removed.
+    for (line, added, is_by_name) in [
+        ("ZREMRANGEBYSCORE y 10 +inf", 700, true),
+        ("ZREMRANGEBYSCORE y 70 +inf", 700, false),
+        ("ZREMRANGEBYSCORE y 10 +inf", 0, false),
+    ] {
         let [mut whole, mut bulk] = [1, 1].map(|cluster| World::new(cluster, true));
         for world in [&mut whole, &mut bulk] {
             fill(world, &mut Rng::new(1), MEMBERS);
             // The members that this replaces stay, under a key tombstone.
             world.at(1000).ship("RENAME z y");
+            for number in 0..added {
+                world.ship(&format!("ZADD y {} m{}", number % 100, MEMBERS + 4 * number));
+            }
             for number in (1..MEMBERS).step_by(7) {
                 world.ship(&format!("ZINCRBY y 0.5 m{number}"));
                 world.ship(&format!("ZREM y m{}", number + 1));
