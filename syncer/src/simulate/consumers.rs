@@ -1,7 +1,9 @@
 //! Histories of a consumer group without a home, under the same faults as all others. Every cluster
 //! produces, and one or all of them consume. The checks use only the replies that clients got:
-//! * `delivered`: every entry is delivered, and exactly once if one cluster consumes.
-//! * `pending`: an entry is pending in the end unless it was acknowledged, and then it is not.
+//! * `delivered`: every entry is delivered, and exactly once if one cluster consumes. That also
+//!   holds if any cluster trims up to the group's last delivered ID, or with `ACKED`.
+//! * `pending`: an entry is pending in the end unless it was acknowledged, and then it is not. A
+//!   claim may release one that was trimmed.
 
 use super::commands::{self, KEYS};
 use super::rng::SimRng;
@@ -22,6 +24,7 @@ fn ids(reply: &Reply) -> Vec<String> {
         Reply::Bulk(id) if id.contains(&b'-') => vec![String::from_utf8_lossy(id).into_owned()],
         Reply::Array(items) => items.iter().flat_map(ids).collect(),
         Reply::Keyed(streams) => streams.iter().flat_map(|(_, entries)| ids(entries)).collect(),
+        Reply::Map(fields) => fields.iter().flat_map(|(_, value)| ids(value)).collect(),
         _ => Vec::new(),
     }
 }
@@ -42,9 +45,20 @@ fn call(world: &mut World, cluster: usize, line: &str) -> Reply {
     reply
 }
 
+/// Trims what the group has consumed, if the cluster has the group.
+fn trim(world: &mut World, rng: &mut SimRng) {
+    let cluster = rng.roll(world.clusters.len());
+    let Some(last) = ids(&call(world, cluster, &format!("XINFO GROUPS {KEY}"))).pop() else {
+        return;
+    };
+    let options = if rng.chance(70) { format!("MINID {last}") } else { "MAXLEN 0 ACKED".into() };
+    call(world, cluster, &format!("XTRIM {KEY} {options}"));
+}
+
 /// What the clients were told.
 #[derive(Default)]
 struct Clients {
+    trims: bool,
     added: BTreeSet<String>,
     delivered: Vec<String>,
     acknowledged: BTreeSet<String>,
@@ -73,17 +87,18 @@ impl Clients {
     }
 
     fn check(&self, world: &mut World, consuming: usize) -> Step {
-        let Clients { added, delivered, acknowledged } = self;
+        let Clients { added, delivered, acknowledged, .. } = self;
         let distinct: BTreeSet<String> = delivered.iter().cloned().collect();
         if distinct != *added || (consuming == 1 && delivered.len() != added.len()) {
             let what = format!("added {added:?}, delivered {delivered:?}");
             return Err(Broken { invariant: "delivered", what });
         }
         let pending = ids(&call(world, 0, &format!("XPENDING {KEY} g - + 9999")));
+        let left = ids(&call(world, 0, &format!("XRANGE {KEY} - +")));
         // A fenced cluster's delivery can outlive an acknowledgement that was collected meanwhile.
         let is_right = |id: &String| match acknowledged.contains(id) {
             true => !pending.contains(id) || world.mesh.fences > 0,
-            false => pending.contains(id),
+            false => pending.contains(id) || (self.trims && !left.contains(id)),
         };
         if added.iter().all(is_right) {
             return Ok(());
@@ -98,12 +113,16 @@ pub fn history(world: &mut World, seed: u64) -> Step {
     (world.profile.dead, world.has_consumers) = (None, true);
     let (mut rng, mut clients) = (SimRng::new(!seed), Clients::default());
     let consuming = rng.pick(&[1, world.clusters.len()]);
+    clients.trims = rng.chance(50);
     call(world, 0, &format!("XGROUP CREATE {KEY} g $ MKSTREAM"));
     let (steps, writes) = world.length();
     for step in 0..steps {
         world.step(false)?;
         if step < writes && rng.chance(10) {
             clients.act(world, &mut rng, consuming);
+            if clients.trims && rng.chance(20) {
+                trim(world, &mut rng);
+            }
         }
     }
     world.end_faults();

@@ -108,6 +108,33 @@ fn pieces_leave_the_rows_of_one_entry_in_both_clusters() {
     }
 }
 
+#[test]
+fn a_large_trim_by_id_spares_late_entries() {
+    let (mut east, mut west) = (World::new(1, true), World::new(2, true));
+    west.take(&east.ship("XGROUP CREATE x g 0 MKSTREAM").1);
+    for number in 1..=20 {
+        east.cmd(&format!("XADD x {number}-1 f v"));
+    }
+    east.cmd("XREADGROUP GROUP g c STREAMS x >");
+    for id in ["3-2", "17-2", "30-2", "31-2"] {
+        east.take(&west.ship(&format!("XADD x {id} f v")).1);
+    }
+    assert_eq!(commit(east.at(1000), "XTRIM x MINID 40", 5).0, "22");
+    while install_piece(&mut east) {}
+    assert_eq!(east.cmd("XRANGE x - +").replace('"', ""), "[[3-2 [f v]] [17-2 [f v]]]");
+}
+
+#[test]
+fn a_trim_with_a_mode_takes_steps_if_no_group_has_a_say() {
+    let mut world = World::new(1, true);
+    for number in 1..=20 {
+        world.cmd(&format!("XADD x {number}-1 f v"));
+    }
+    assert_eq!(commit(world.at(1000), "XADD x MAXLEN 1 ACKED 30-1 f v", 5).0, r#""30-1""#);
+    while install_piece(&mut world) {}
+    assert_eq!(world.cmd("XRANGE x - +").replace('"', ""), "[[30-1 [f v]]]");
+}
+
 /// A restore may name a member twice, and a concurrent write may have given it another score.
 #[test]
 fn members_that_move_or_repeat_in_a_piece_leave_the_rows_of_single_changes() {

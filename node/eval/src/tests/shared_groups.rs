@@ -129,6 +129,82 @@ fn an_entry_below_the_last_delivered_id_is_delivered_once_in_any_cluster() {
 }
 
 #[test]
+fn a_trim_by_id_spares_a_late_entry_but_none_above_the_last_delivered_id() {
+    for (at, trim) in [(EAST, "XTRIM s MINID 7"), (WEST, "XADD s MINID 7 9 f v")] {
+        let mut mesh = with_late_entry();
+        mesh.add(at, [6, 7]);
+        mesh.run(at, trim);
+        mesh.heal();
+        assert_eq!(mesh.run(NORTH, "XRANGE s - 7"), "3-0 7-0");
+        assert_eq!(mesh.run(NORTH, "XREADGROUP GROUP g c COUNT 1 STREAMS s >"), "3-0");
+        mesh.run(NORTH, "XTRIM s MINID 7");
+        assert_eq!(mesh.run(NORTH, "XRANGE s - 7"), "7-0");
+    }
+}
+
+#[test]
+fn a_trim_with_acked_spares_late_and_pending_entries() {
+    let mut mesh = with_late_entry();
+    mesh.run(WEST, "XACK s g 5");
+    mesh.run(WEST, "XADD s MAXLEN 0 ACKED 6 f v");
+    mesh.heal();
+    assert_eq!(mesh.run(EAST, "XRANGE s - +"), "1-0 3-0 6-0");
+    mesh.run(EAST, "XTRIM s MINID 6 DELREF");
+    mesh.heal();
+    assert_eq!([mesh.run(WEST, PENDING), mesh.run(WEST, READ)], ["", "3-0 6-0"]);
+}
+
+#[test]
+fn a_trim_by_id_spares_a_late_entry_in_a_copy() {
+    for is_synced in [false, true] {
+        let mut copy = World::new(8, is_synced);
+        restore(&with_late_entry().worlds[EAST], &mut copy);
+        assert_eq!(copy.cmd("XTRIM s MINID 6"), "2");
+        assert_eq!(ids(&copy.ship(READ).0), ["3-0"]);
+    }
+}
+
+#[test]
+fn a_worker_that_trims_up_to_its_position_gets_every_job() {
+    for jobs_per_arrival in [3, 100] {
+        let (mut mesh, mut done) = (Mesh::with(&[CREATE]), BTreeSet::new());
+        for round in 1..=120 {
+            if round <= 100 {
+                mesh.run(WEST, "XADD s * f v");
+                mesh.run(EAST, "XADD s * f v");
+            }
+            if round % jobs_per_arrival == 0 {
+                mesh.send(WEST, EAST);
+            }
+            let jobs = mesh.run(EAST, "XREADGROUP GROUP g c COUNT 10 STREAMS s >");
+            if !jobs.is_empty() {
+                mesh.run(EAST, &format!("XACK s g {jobs}"));
+                done.extend(jobs.split(' ').map(str::to_owned));
+            }
+            let info = mesh.info(EAST);
+            let last = info.split(' ').find_map(|it| it.strip_prefix("last-delivered-id="));
+            mesh.run(EAST, &format!("XTRIM s MINID {}", last.unwrap()));
+        }
+        mesh.heal();
+        assert_eq!((done.len(), mesh.worlds[WEST].cmd("XLEN s").as_str()), (200, "1"));
+    }
+}
+
+#[test]
+fn a_stalled_group_with_many_late_entries_does_not_stop_a_trim() {
+    let mut mesh = Mesh::with(&[CREATE, "XGROUP CREATE s h 0"]);
+    mesh.add(WEST, 1..=30);
+    mesh.add(EAST, [31]);
+    mesh.run(EAST, READ);
+    mesh.heal();
+    mesh.add(EAST, 32..=40);
+    mesh.run(EAST, "XREADGROUP GROUP h c STREAMS s >");
+    mesh.run(EAST, "XTRIM s MINID 40");
+    assert_eq!(mesh.run(EAST, "XRANGE s 32 +"), "40-0");
+    assert_eq!(mesh.run(EAST, READ).split(' ').count(), 31);
+}
+
+#[test]
 fn an_acknowledgement_wins_against_a_later_delivery_or_claim() {
     let mut mesh = Mesh::with(&[CREATE, "XADD s 1 f v", READ, "XADD s 2 f v", "XADD s 3 f v"]);
     mesh.run(EAST, READ);

@@ -127,7 +127,7 @@ const GROUPED: &[&str] = &[
 ];
 
 /// Masks what differs from run to run (times, the size of Redis' radix tree) and what Redis 7.2
-/// added.
+/// added. Redis 7.0 also miscounts a group's progress after a trim or delete.
 fn comparable(value: Value) -> Value {
     let Value::Array(mut items) = value else { return value };
     let is = |item: &Value, prefix: &str| matches!(item, Value::Bulk(Some(text)) if text.starts_with(prefix.as_bytes()));
@@ -137,7 +137,7 @@ fn comparable(value: Value) -> Value {
     }
     let mut times: Vec<usize> = Vec::new();
     for at in 1..items.len() {
-        if is(&items[at - 1], "radix-tree") {
+        if ["radix-tree", "entries-read", "lag"].iter().any(|name| is(&items[at - 1], name)) {
             items[at] = Value::Int(0);
         } else if is(&items[at - 1], "idle") || is(&items[at - 1], "seen-time") {
             times.push(at);
@@ -182,11 +182,10 @@ impl Pair {
 
     fn same(&mut self, words: &[Vec<u8>]) {
         self.history.push(String::from_utf8_lossy(&words.join(&b' ')).into_owned());
-        let (ours, mut theirs) = (comparable(self.ours(words)), comparable(self.redis.ask(words)));
+        let (ours, theirs) = (comparable(self.ours(words)), comparable(self.redis.ask(words)));
         if !matches!(theirs, Value::Line(_)) {
             self.create_consumers(words);
         }
-        accept_lag(&ours, &mut theirs);
         let recent = &self.history[self.history.len().saturating_sub(40)..];
         assert!(
             ours == theirs,
@@ -231,14 +230,57 @@ impl Pair {
     }
 }
 
-/// Redis 7.0 reports a negative lag if ENTRIESREAD exceeds the entries that were added.
-fn accept_lag(ours: &Value, theirs: &mut Value) {
-    match (ours, theirs) {
-        (Value::Array(ours), Value::Array(theirs)) => {
-            ours.iter().zip(theirs).for_each(|(ours, theirs)| accept_lag(ours, theirs));
+/// The entries read, the lag and the last delivered ID of the only group.
+fn progress(world: &mut World) -> [String; 3] {
+    let info = world.cmd("XINFO GROUPS s").replace(['"', '}', ']'], "");
+    let field = |name| info.split(' ').find_map(|it| it.strip_prefix(name)).unwrap().to_owned();
+    ["entries-read=", "lag=", "last-delivered-id="].map(field)
+}
+
+#[test]
+fn a_group_has_the_progress_of_redis_8_after_trims_and_deletes() {
+    const READ: &str = "XREADGROUP GROUP g c COUNT 1 STREAMS s >";
+    // As Redis 8.8.0 has replied.
+    let trimmed = [
+        ("XTRIM s MAXLEN 1", "1 1"),
+        (READ, "5 0"),
+        ("XADD s 6 f v", "5 1"),
+        ("XTRIM s MAXLEN 0", "5 0"),
+        ("XADD s 7 f v; XADD s 8 f v", "5 2"),
+        (READ, "7 1"),
+    ];
+    let both_deleted = [("XDEL s 2", "1 nil"), ("XDEL s 1", "1 2"), (READ, "3 1")];
+    let one_deleted = [("XDEL s 2", "1 nil"), (READ, "nil nil"), (READ, "4 0")];
+    for (entries, steps) in [(5, &trimmed[..]), (4, &both_deleted), (4, &one_deleted)] {
+        for mut world in super::redis8::worlds() {
+            (1..=entries).for_each(|id| drop(world.cmd(&format!("XADD s {id} f v"))));
+            world.cmd("XGROUP CREATE s g 0");
+            world.cmd(READ);
+            for (lines, expected) in steps {
+                lines.split("; ").for_each(|line| drop(world.cmd(line)));
+                assert_eq!(progress(&mut world)[..2].join(" "), *expected, "{lines}");
+            }
         }
-        (Value::Int(0..) | Value::Bulk(None), theirs @ Value::Int(..0)) => *theirs = ours.clone(),
-        _ => {}
+    }
+}
+
+#[test]
+fn a_known_lag_is_the_number_of_undelivered_entries() {
+    for seed in 0..40 {
+        let (mut world, mut rng, deletes) =
+            (World::new(1, seed % 2 == 0), Rng::new(seed), seed < 20);
+        world.cmd("XGROUP CREATE s g 0 MKSTREAM");
+        for id in 1..100 {
+            world.cmd(&match rng.roll(9) {
+                0 => format!("XTRIM s MAXLEN {}", rng.roll(6)),
+                1 if deletes => format!("XDEL s {}", id - rng.roll(id.min(6))),
+                2 | 3 => format!("XREADGROUP GROUP g c COUNT {} STREAMS s >", 1 + rng.roll(3)),
+                _ => format!("XADD s {id} f v"),
+            });
+            let [_, lag, last] = progress(&mut world);
+            let left = world.cmd(&format!("XRANGE s ({last} +")).matches("-0").count();
+            assert!(lag == left.to_string() || (deletes && lag == "nil"), "{seed}: {lag}, {left}");
+        }
     }
 }
 
@@ -456,7 +498,8 @@ fn a_group_from_redis_5_gets_the_entries_read_that_redis_estimates() {
         let body = [&[15][..], entries, &[1, 1, b'g', last_delivered, 0, 0, 0][..]].concat();
         pair.same(&restore("t", "0", &with_footer(&body), "REPLACE"));
         assert_eq!(pair.world.cmd("XLEN t"), "3");
-        pair.same(&words("XINFO GROUPS t"));
+        let info = words("XINFO GROUPS t");
+        assert_eq!(pair.ours(&info), pair.redis.ask(&info));
     }
 }
 

@@ -1,5 +1,6 @@
 //! XADD and XSETID: the commands that move a stream's last ID.
 
+use super::delete::{self, Mode};
 use super::error;
 use super::id::{NewId, StreamId};
 use super::positions::Positions;
@@ -46,10 +47,13 @@ pub(super) fn xadd(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     stream.add(txn, &rows::entry_name(id), &fields)?;
     let entries_added = shares.own.entries_added.saturating_add(1);
     stream.put_share(txn, CounterShare { last_id: id, entries_added, ..shares.own })?;
-    if let Some(trim) = trim {
+    if let Some(trim) = trim.filter(|trim| trim.mode == Mode::KeepRef) {
         trim.apply(txn, &mut stream)?;
     }
     stream.save(txn);
+    if let Some(trim) = trim.filter(|trim| trim.mode != Mode::KeepRef) {
+        delete::trim(txn, &args[1], trim)?;
+    }
     Ok(id.reply())
 }
 

@@ -1,10 +1,12 @@
-//! XDELEX and XACKDEL: remove entries with regard to the consumer groups that refer to them.
+//! Removes entries with regard to the consumer groups that refer to them: XDELEX, XACKDEL, and
+//! trims with DELREF or ACKED.
 
 use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;
 use super::rows::{self, Group};
-use super::stream::Stream;
-use super::{carried, error, trim};
+use super::stream::{ALL, Stream};
+use super::trim::{Trim, xdel};
+use super::{carried, error};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
@@ -15,6 +17,9 @@ use std::io;
 
 /// The most pairs of an ID and a consumer group that one DELREF or ACKED examines.
 const PAIRS_MAX: usize = 200_000;
+/// A trim with ACKED looks up the pending entries among this many at a time.
+const ACKED_BATCH_MIN: usize = 16;
+const ACKED_BATCH_MAX: usize = 256;
 
 const NOT_FOUND: i64 = -1;
 const DELETED: i64 = 1;
@@ -24,13 +29,20 @@ type Ids = BTreeSet<StreamId>;
 
 /// What happens if a group refers to an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mode {
+pub(super) enum Mode {
     /// The entry is removed, and stays pending.
     KeepRef,
     /// The entry is removed, and is no longer pending.
     DelRef,
     /// The entry stays until every group has delivered and acknowledged it.
     Acked,
+}
+
+impl Mode {
+    pub(super) fn named(word: &[u8]) -> Option<Mode> {
+        let all = [("KEEPREF", Mode::KeepRef), ("DELREF", Mode::DelRef), ("ACKED", Mode::Acked)];
+        all.into_iter().find_map(|(name, mode)| is(word, name).then_some(mode))
+    }
 }
 
 /// Reads the mode and `IDS numids id...`, in any order. The IDs are not checked.
@@ -51,12 +63,7 @@ fn parse(mut rest: &[Bytes]) -> Result<(Mode, &[Bytes]), Stop> {
                 after
             }
             [word, after @ ..] if mode.is_none() => {
-                mode = Some(match word.to_ascii_uppercase().as_slice() {
-                    b"KEEPREF" => Mode::KeepRef,
-                    b"DELREF" => Mode::DelRef,
-                    b"ACKED" => Mode::Acked,
-                    _ => return Err(Stop::syntax()),
-                });
+                mode = Some(Mode::named(word).ok_or_else(Stop::syntax)?);
                 after
             }
             _ => return Err(Stop::syntax()),
@@ -131,10 +138,81 @@ fn delete(txn: &mut Txn<'_>, key: &Bytes, mode: Mode, ids: &Ids) -> Result<Ids, 
             }
         }
     }
-    let mut xdel = vec![Bytes::from_static(b"XDEL"), key.clone()];
-    xdel.extend(ids.difference(&needed).map(|id| Bytes::from(id.to_string())));
-    trim::xdel(txn, &xdel)?;
+    let mut args = vec![Bytes::from_static(b"XDEL"), key.clone()];
+    args.extend(ids.difference(&needed).map(|id| Bytes::from(id.to_string())));
+    xdel(txn, &args)?;
     Ok(needed)
+}
+
+/// Trims a saved stream with DELREF or ACKED, and returns how many entries went. If groups have a
+/// say, the removals must fit one write.
+pub(super) fn trim(txn: &mut Txn<'_>, key: &Bytes, trim: Trim) -> Result<usize, Stop> {
+    let Some(mut stream) = Stream::load(txn, key)? else { return Ok(0) };
+    let reach @ (last, most) = trim.reach(txn, &mut stream)?;
+    if most == 0 || stream.edge(txn, false)?.is_none_or(|oldest| oldest > last) {
+        return Ok(0);
+    }
+    let mut groups = Vec::new();
+    for name in group_names(txn, key, PAIRS_MAX)? {
+        require_groups(txn)?;
+        let group = OpenGroup::require(txn, key, &name)?;
+        let has_pending = || group.pending_in(txn, None, ALL).next().transpose();
+        if trim.mode == Mode::Acked || has_pending()?.is_some() {
+            groups.push(group);
+        }
+    }
+    let ids = match trim.mode {
+        _ if groups.is_empty() => return trim.apply_to(txn, key),
+        Mode::Acked => acknowledged(txn, &groups, reach)?,
+        _ => trim.in_one_write(txn, &mut stream)?,
+    };
+    if ids.len() * groups.len() > PAIRS_MAX {
+        return Err(Stop::error(format!(
+            "ERR with DELREF, the number of entries times the number of consumer groups with \
+             pending entries may be at most {PAIRS_MAX}: repeat the trim with ~ and a LIMIT"
+        )));
+    }
+    let (Some(&first), Some(&last)) = (ids.first(), ids.last()) else { return Ok(0) };
+    for OpenGroup { name, .. } in groups.iter().filter(|_| trim.mode == Mode::DelRef) {
+        // Each group saves the key, so the next one is read again.
+        let (group, mut released) = (OpenGroup::require(txn, key, name)?, Ids::new());
+        for pending in group.pending_in(txn, None, first..=last) {
+            released.extend(Some(pending?.0).filter(|id| ids.binary_search(id).is_ok()));
+        }
+        acknowledge(txn, group, &released)?;
+    }
+    let Some(mut stream) = Stream::load(txn, key)? else { return Ok(0) };
+    for id in &ids {
+        stream.remove(txn, &rows::entry_name(*id))?;
+    }
+    stream.save(txn);
+    Ok(ids.len())
+}
+
+/// Up to `most` of the oldest entries until `last` that all groups have passed, and none has
+/// pending. There is at least one group.
+fn acknowledged(
+    txn: &Txn<'_>,
+    groups: &[OpenGroup],
+    (last, most): (StreamId, usize),
+) -> io::Result<Vec<StreamId>> {
+    let passed = groups.iter().map(|group| group.passed(txn)).collect::<io::Result<Vec<_>>>()?;
+    let last = passed.iter().map(|group| group.last).fold(last, StreamId::min);
+    let entries = groups[0].stream.origins(txn, None, (StreamId::ZERO, last));
+    let (mut entries, mut ids) = (entries.take(PAIRS_MAX / groups.len()), Vec::new());
+    while ids.len() < most {
+        let size = (most - ids.len()).clamp(ACKED_BATCH_MIN, ACKED_BATCH_MAX);
+        let batch = entries.by_ref().take(size).collect::<io::Result<Vec<_>>>()?;
+        let (Some(&(first, _)), Some(&(last, _))) = (batch.first(), batch.last()) else { break };
+        let pending = groups.iter().flat_map(|group| group.pending_in(txn, None, first..=last));
+        let pending = pending.map(|it| Ok(it?.0)).collect::<io::Result<Ids>>()?;
+        let is_done = |it: &(StreamId, _)| {
+            !pending.contains(&it.0) && passed.iter().all(|group| group.has(*it))
+        };
+        ids.extend(batch.into_iter().filter(is_done).map(|(id, _)| id));
+    }
+    ids.truncate(most);
+    Ok(ids)
 }
 
 fn group_names(txn: &mut Txn<'_>, key: &Bytes, most: usize) -> Result<Vec<Bytes>, Stop> {
@@ -152,22 +230,16 @@ fn group_names(txn: &mut Txn<'_>, key: &Bytes, most: usize) -> Result<Vec<Bytes>
 
 /// The IDs that a group has yet to deliver, or that are pending in it.
 fn needed_by(txn: &Txn<'_>, group: &OpenGroup, ids: &Ids) -> io::Result<Ids> {
-    let OpenGroup { stream, name, state, positions, .. } = group;
-    let passed = match positions {
-        Some(positions) => positions.passed(),
-        None => {
-            carried::passed(carried::load(txn, stream, name, state)?.as_ref(), state, carried::ANY)
-        }
-    };
+    let (stream, passed) = (&group.stream, group.passed(txn)?);
     let mut needed = Ids::new();
     for &id in ids {
-        let is_passed = if positions.is_none() {
-            passed.contains(carried::ANY, id)
+        let is_passed = if group.positions.is_none() {
+            passed.has((id, carried::ANY))
         } else if stream.entry(txn, id)?.is_some() {
             // An entry of another cluster may have arrived below the last delivered ID.
-            passed.contains(stream.written(txn, &rows::entry_name(id))?.cluster, id)
+            passed.has((id, stream.written(txn, &rows::entry_name(id))?.cluster))
         } else {
-            id <= state.last_delivered
+            id <= passed.last
         };
         if !is_passed || group.pending(txn, id)?.is_some() {
             needed.insert(id);

@@ -8,6 +8,7 @@
 //! nor the numbers, and derives both from its pending entries.
 
 use super::id::StreamId;
+use super::passed::Passed;
 use super::positions::{Positions, shares_groups};
 use super::rows::{self, Consumer, Group, NAME_BYTES_MAX, Owned, Pending, Value};
 use super::stream::{ALL, Stream, span_under};
@@ -100,6 +101,10 @@ impl OpenGroup {
     /// Its stored consumers and pending entries.
     pub(super) fn members(&self) -> Members<'_> {
         Members { stream: &self.stream, group: &self.name, is_shared: self.positions.is_some() }
+    }
+
+    pub(super) fn passed(&self, txn: &Txn<'_>) -> io::Result<Passed> {
+        Passed::of(txn, &self.stream, (&self.name, &self.state), self.positions.as_ref())
     }
 
     /// Writes the group and the consumers that have changed.

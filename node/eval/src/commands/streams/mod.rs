@@ -14,6 +14,7 @@ pub(crate) mod image;
 mod info;
 pub(crate) mod load;
 mod manage;
+mod passed;
 mod pending;
 pub(crate) mod portable;
 mod positions;

@@ -49,10 +49,16 @@ impl Counters {
         known.then(|| entries_added - self.length + i64::from(id == self.first_id))
     }
 
+    /// Whether all entries follow an ID without a hole. Those between may have been removed unread.
+    fn all_follow(&self, id: StreamId) -> bool {
+        id < self.first_id && !self.has_hole_from(StreamId::ZERO)
+    }
+
     /// Moves a group on to the entry `id`, which is the next one.
     pub(super) fn advance(&self, group: &mut Group, id: StreamId) {
+        let from = group.last_delivered.min(id);
         match group.entries_read {
-            Some(read) if !self.has_hole_from(id) => {
+            Some(read) if from >= self.first_id && !self.has_hole_from(from) => {
                 group.entries_read = Some(read.saturating_add(1));
             }
             _ if self.totals.entries_added > 0 => group.entries_read = self.added_up_to(id),
@@ -106,8 +112,11 @@ impl Counters {
 
     /// The number of entries that a group has yet to deliver.
     pub(super) fn lag(&self, group: &Group) -> Option<i64> {
-        if self.totals.entries_added == 0 {
+        if self.totals.entries_added == 0 || self.length == 0 {
             return Some(0);
+        }
+        if self.all_follow(group.last_delivered) {
+            return Some(self.length);
         }
         let counted = group.entries_read.filter(|_| !self.has_hole_from(group.last_delivered));
         // ENTRIESREAD may claim more entries than the stream ever had.

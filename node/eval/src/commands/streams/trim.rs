@@ -3,19 +3,23 @@
 //! Removals are ordinary element tombstones. They cannot be permanent like those of a list, because
 //! an explicit ID may be used again after DEL.
 //!
+//! A trim by MINID spares the entries that are [late](super::passed) in a consumer group.
+//!
 //! With `~`, entries are removed in blocks of about the size of Redis' nodes. A capped stream then
 //! has the lengths that clients know from Redis, and most appends remove nothing.
 
+use super::delete::{self, Mode};
 use super::id::StreamId;
+use super::passed::LateEntries;
 use super::rows::{self, CounterShare};
 use super::stream::{ALL, Stream};
 use super::{error, int};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::stepwise::{self, Walk};
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
-use crate::txn::Txn;
-use crate::txn::plan::{Order, Recipe};
+use crate::txn::plan::{Order, Recipe, StepLimits};
 use crate::txn::ranks::skip_ok;
+use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
@@ -48,12 +52,19 @@ enum Keep {
 pub(super) struct TrimOptions {
     keep: Option<Keep>,
     approximate: bool,
+    mode: Option<Mode>,
     limit: Option<usize>,
 }
 
 impl TrimOptions {
     /// Takes a trimming option from the front of `rest`, if there is one.
     pub(super) fn take(&mut self, rest: &mut &[Bytes]) -> Result<bool, Stop> {
+        if self.mode.is_none()
+            && let Some(mode) = rest.first().and_then(|word| Mode::named(word))
+        {
+            (self.mode, *rest) = (Some(mode), &rest[1..]);
+            return Ok(true);
+        }
         let [word, value, after @ ..] = *rest else { return Ok(false) };
         if is(word, "LIMIT") {
             let negative = |_| error("ERR The LIMIT argument must be >= 0.");
@@ -102,7 +113,8 @@ impl TrimOptions {
                     limit => limit.unwrap_or(DEFAULT_LIMIT),
                 };
                 let limit = self.approximate.then_some(limit);
-                return Ok(keep.map(|keep| Trim { keep, limit }));
+                let mode = self.mode.unwrap_or(Mode::KeepRef);
+                return Ok(keep.map(|keep| Trim { keep, limit, mode }));
             }
         };
         Err(error(problem))
@@ -115,24 +127,72 @@ pub(super) struct Trim {
     keep: Keep,
     /// With `~`, the most entries to remove.
     limit: Option<usize>,
+    pub(super) mode: Mode,
 }
 
 impl Trim {
-    /// Removes the oldest entries, and returns how many.
+    /// As [`Trim::apply`], for a stream that is saved.
+    pub(super) fn apply_to(self, txn: &mut Txn<'_>, key: &Bytes) -> Result<usize, Stop> {
+        let Some(mut stream) = Stream::load(txn, key)? else { return Ok(0) };
+        let removed = self.apply(txn, &mut stream)?;
+        if removed > 0 {
+            stream.save(txn);
+        }
+        Ok(removed)
+    }
+
+    /// The entries that [`Trim::apply`] would remove. It fails unless they fit one write.
+    pub(super) fn in_one_write(
+        self,
+        txn: &Txn<'_>,
+        stream: &mut Stream,
+    ) -> Result<Vec<StreamId>, Stop> {
+        let late = self.late_entries(txn, stream)?;
+        self.select(txn, stream, &late, None)
+    }
+
+    /// The last ID that it may remove, and how many entries at most in one write.
+    pub(super) fn reach(self, txn: &Txn<'_>, stream: &mut Stream) -> io::Result<(StreamId, usize)> {
+        let most = self.limit.unwrap_or(usize::MAX).min(removals_max(stream));
+        Ok(match self.keep {
+            Keep::From(id) => (id.previous().unwrap_or_default(), most),
+            Keep::Newest(kept) => {
+                let excess = stream.length(txn)?.saturating_sub(kept);
+                (StreamId::MAX, excess.min(most as u64) as usize)
+            }
+        })
+    }
+
+    /// Removes the oldest entries, whether or not they are pending, and returns how many.
     pub(super) fn apply(self, txn: &mut Txn<'_>, stream: &mut Stream) -> Result<usize, Stop> {
-        if let Some((ids, many)) = self.range(txn, stream)? {
+        let late = self.late_entries(txn, stream)?;
+        if !late.are_possible()
+            && let Some((ids, many)) = self.range(txn, stream)?
+        {
             let names = rows::entry_name(*ids.start())..=rows::entry_name(*ids.end());
             txn.trim_range(&mut stream.key, names, many)?;
             return Ok(many as usize);
         }
-        let ids = match self.select(txn, stream) {
-            Err(Stop::Reply(_)) if txn.takes_steps() => return self.apply_in_steps(txn, stream),
+        let ids = match self.select(txn, stream, &late, txn.step_limits()) {
+            Err(Stop::Reply(_)) if txn.takes_steps() => {
+                return self.apply_in_steps(txn, stream, &late);
+            }
             ids => ids?,
         };
         for id in &ids {
             stream.remove(txn, &rows::entry_name(*id))?;
         }
         Ok(ids.len())
+    }
+
+    /// The entries that the trim must spare. The groups are read only if it has any to remove.
+    fn late_entries(self, txn: &Txn<'_>, stream: &Stream) -> io::Result<LateEntries> {
+        match self.keep {
+            Keep::From(id) if stream.edge(txn, false)?.is_some_and(|oldest| oldest < id) => {
+                LateEntries::of(txn, stream)
+            }
+            _ => Ok(LateEntries::default()),
+        }
     }
 
     /// The IDs and the number of the entries that an exact trim removes, if range deletes are to do
@@ -178,14 +238,22 @@ impl Trim {
 
     /// An exact trim as a large write. The newest entry is not staged, because that of XADD does
     /// not exist before the commit.
-    fn apply_in_steps(self, txn: &mut Txn<'_>, stream: &mut Stream) -> Result<usize, Stop> {
+    fn apply_in_steps(
+        self,
+        txn: &mut Txn<'_>,
+        stream: &mut Stream,
+        late: &LateEntries,
+    ) -> Result<usize, Stop> {
         let Some(newest) = stream.edge(txn, true)? else { return Ok(0) };
         let (recipe, takes_newest) = match self.keep {
-            Keep::From(id) => (removing_below(id.min(newest)), newest < id),
-            Keep::Newest(0) => (removing_below(newest), true),
+            Keep::From(id) => {
+                let is_late = late.has(txn, &stream.key, &rows::entry_name(newest))?;
+                (removing_below(id.min(newest), late), newest < id && !is_late)
+            }
+            Keep::Newest(0) => (removing_below(newest, late), true),
             Keep::Newest(kept @ ..=COUNTED_MAX) => {
                 let mut kept = stream.ids(txn, ALL, true).take(kept as usize);
-                (removing_below(kept.try_fold(newest, |_, id| id)?), false)
+                (removing_below(kept.try_fold(newest, |_, id| id)?, late), false)
             }
             Keep::Newest(kept) => {
                 // The command starts again if another cluster removes an entry meanwhile.
@@ -199,7 +267,14 @@ impl Trim {
         Ok(staged as usize + usize::from(took_newest))
     }
 
-    fn select(self, txn: &Txn<'_>, stream: &mut Stream) -> Result<Vec<StreamId>, Stop> {
+    /// The entries to remove, if they fit one write, or the limit from which to take `steps`.
+    fn select(
+        self,
+        txn: &Txn<'_>,
+        stream: &mut Stream,
+        late: &LateEntries,
+        steps: Option<StepLimits>,
+    ) -> Result<Vec<StreamId>, Stop> {
         let length = usize::try_from(stream.length(txn)?).unwrap_or(usize::MAX);
         let (excess, kept_from) = match self.keep {
             Keep::Newest(kept) => {
@@ -210,20 +285,25 @@ impl Trim {
         if excess == 0 {
             return Ok(Vec::new());
         }
-        let row_bytes = escaped_len(&stream.key.name) + ROW_OVERHEAD_BYTES;
-        let fitting = WRITE_BYTES_MAX / (ROWS_PER_REMOVAL * row_bytes);
-        let steps = txn.step_limits().filter(|_| self.limit.is_none());
+        let fitting = removals_max(stream);
+        let steps = steps.filter(|_| self.limit.is_none());
         let fitting = steps.map_or(fitting, |steps| fitting.min(steps.inline_elements));
         let block = match self.limit {
-            Some(_) => block_entries(txn, stream)?.min(fitting.max(1)),
-            None => 1,
+            Some(_) if self.mode == Mode::KeepRef => {
+                block_entries(txn, stream)?.min(fitting.max(1))
+            }
+            _ => 1,
         };
         let whole_blocks = |many: usize| if many == length { many } else { many - many % block };
         let most = excess.min(self.limit.map_or(fitting + 1, |limit| limit.min(fitting)));
         let goes = |id: &StreamId| kept_from.is_none_or(|kept| *id < kept);
-        let oldest = stream.ids(txn, ALL, false).take(whole_blocks(most));
-        let oldest = oldest.take_while(|id| id.as_ref().map_or(true, goes));
-        let mut ids = oldest.collect::<Result<Vec<_>, _>>()?;
+        let mut ids = match kept_from.filter(|_| late.are_possible()) {
+            Some(kept) => late.others(txn, stream, kept, whole_blocks(most))?,
+            None => {
+                let oldest = stream.ids(txn, ALL, false).take(whole_blocks(most));
+                oldest.take_while(|id| id.as_ref().map_or(true, goes)).collect::<Result<_, _>>()?
+            }
+        };
         if ids.len() > fitting {
             return Err(Stop::error(format!(
                 "ERR one command may trim at most {fitting} entries of this stream: repeat XTRIM \
@@ -235,12 +315,25 @@ impl Trim {
     }
 }
 
-/// Removes the entries below an ID.
-fn removing_below(id: StreamId) -> Recipe {
-    let span = Span::before(rows::entry_name(id));
-    let producer = Walk::over(vec![span.clone()]).removing();
-    stepwise::revisable(producer, (Order::Name, span), |txn, keys, name| {
-        Ok(txn.field(&keys[0], name)?.map(|_| Change::removal(name.clone(), Vec::new())))
+/// How many removals fit one write.
+fn removals_max(stream: &Stream) -> usize {
+    WRITE_BYTES_MAX / (ROWS_PER_REMOVAL * (escaped_len(&stream.key.name) + ROW_OVERHEAD_BYTES))
+}
+
+/// Removes the entries below an ID, except late ones.
+fn removing_below(id: StreamId, late: &LateEntries) -> Recipe {
+    let (span, late) = (Span::before(rows::entry_name(id)), late.clone());
+    let removal = move |txn: &Txn<'_>, key: &Key, name: Bytes| -> io::Result<Option<Change>> {
+        Ok((!late.has(txn, key, &name)?).then(|| Change::removal(name, Vec::new())))
+    };
+    let staged = removal.clone();
+    let producer =
+        Walk::over(vec![span.clone()]).producing(move |txn, key, it, _| staged(txn, key, it.place));
+    stepwise::revisable(producer, (Order::Name, span), move |txn, keys, name| {
+        match txn.field(&keys[0], name)? {
+            Some(_) => removal(txn, &keys[0], name.clone()),
+            None => Ok(None),
+        }
     })
 }
 
@@ -258,14 +351,11 @@ pub(super) fn xtrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
             return Err(Stop::syntax());
         }
     }
-    let trim = options.finish(true)?;
-    let (Some(trim), Some(mut stream)) = (trim, Stream::load(txn, &args[1])?) else {
-        return Ok(Reply::Int(0));
+    let removed = match options.finish(true)? {
+        Some(trim) if trim.mode == Mode::KeepRef => trim.apply_to(txn, &args[1])?,
+        Some(trim) => delete::trim(txn, &args[1], trim)?,
+        None => 0,
     };
-    let removed = trim.apply(txn, &mut stream)?;
-    if removed > 0 {
-        stream.save(txn);
-    }
     Ok(int(removed as u64))
 }
 
