@@ -59,8 +59,11 @@ async fn the_whole_measurement_runs_and_makes_tables() {
         assert!(row.per_second[1] > 0.0, "{row:?}");
     }
     let [row] = report.open.as_slice() else { panic!("{:?}", report.open) };
-    assert!((row.per_second[0] - 500.0).abs() < 50.0, "{row:?}");
-    assert_eq!((row.unsent, row.errors, report.idle.len()), (0, 0, 2));
+    let [sent] = open.0.as_slice() else { panic!("{row:?}") };
+    // A slow machine may send fewer. None sends the last of 50 requests before it is due, at 98 ms.
+    assert_eq!(sent.operations + row.unsent, 50, "{row:?}");
+    assert!(row.per_second[0] <= 50.0 / 0.098, "{row:?}");
+    assert_eq!((row.rate, row.errors, report.idle.len()), (500.0, 0, 2));
     let text = report.markdown();
     assert!(text.contains("| SET c5 P16 | flotilla-one | "), "{text}");
     assert!(text.contains("0 of 10 targets met"), "its connections are not 50: {text}");

@@ -103,11 +103,9 @@ impl Worker {
         self
     }
 
+    /// Sends at least one batch, even if the machine stalls for the whole duration.
     async fn closed(&mut self, until: Option<Instant>) {
-        while until.is_none_or(|until| Instant::now() < until) {
-            if !self.batch(Instant::now()).await {
-                return;
-            }
+        while self.batch(Instant::now()).await && until.is_none_or(|until| Instant::now() < until) {
         }
     }
 
