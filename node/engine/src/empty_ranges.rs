@@ -210,7 +210,7 @@ impl EmptyRanges {
     /// `part` of the range `all`, without the gaps at its ends. Call it after taking the snapshot
     /// whose watermark is `note`.
     pub fn narrow(&self, note: u64, all: &Range<Bytes>, mut part: Range<Bytes>) -> Range<Bytes> {
-        if let Some(known) = self.state.lock().ranges.get(&all.start) {
+        if let Some(known) = self.state.lock().ranges.get(all) {
             for from_end in [false, true] {
                 known.gaps[Skip::Absent as usize].trim(note, &mut part, from_end);
             }
@@ -230,7 +230,7 @@ impl EmptyRanges {
     ) -> Option<Piece> {
         if !left.is_empty()
             && self.any.load(Ordering::SeqCst)
-            && let Some(known) = self.state.lock().ranges.get(&all.start)
+            && let Some(known) = self.state.lock().ranges.get(all)
         {
             return known.gaps[skip as usize].next_piece(note, left, reverse);
         }
@@ -257,11 +257,11 @@ impl EmptyRanges {
         let Some(empty) = empty else { return };
         let mut state = self.state.lock();
         let next = state.next;
-        if state.ranges.get(&all.start).is_none() {
+        if state.ranges.get(all).is_none() {
             state.ranges.insert(all.clone(), TrackedRange::new(next));
             self.any.store(true, Ordering::SeqCst);
         }
-        if let Some(known) = state.ranges.get(&all.start) {
+        if let Some(known) = state.ranges.get(all) {
             known.add_gap([note, next], skip, empty, steps);
         }
         state.unchecked += 1;
@@ -350,6 +350,28 @@ mod tests {
                         emptied.learn(*note, all.clone(), empty);
                     }
                     _ => {}
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn ranges_that_overlap_hide_no_row() {
+        let ranges = [(0, 9), (0, 4), (2, 4), (2, 9), (3, 12)].map(|(from, to)| row(from)..row(to));
+        for (one, other) in ranges.iter().flat_map(|one| ranges.iter().map(move |it| (one, it))) {
+            for put in (0..12).map(row) {
+                let emptied = EmptyRanges::default();
+                for all in [one, other] {
+                    emptied.learn(emptied.note(), all.clone(), all.clone());
+                }
+                emptied.end(emptied.begin(&[(put.to_vec(), Some(Bytes::new()))]));
+                for all in [one, other] {
+                    let left = emptied.narrow(emptied.note(), all, all.clone());
+                    assert_eq!(
+                        left.contains(&put),
+                        all.contains(&put),
+                        "{one:?} {other:?} {put:?}"
+                    );
                 }
             }
         }

@@ -364,6 +364,31 @@ mod tests {
     }
 
     #[test]
+    fn checking_that_a_new_stream_is_empty_hides_none_of_its_later_rows() {
+        use flotilla_model::Type::Stream;
+        use flotilla_model::view::{Overlay, View};
+        let (_dir, engine, tablet) = open();
+        let row = |number: u8| keys::element(Slot(1), b"s", Stream, &[number]);
+        let write = |number, value| {
+            let change = (tablet.key(&row(number)), value);
+            engine.write_rows(GroupId(1), &GroupMeta::new(tablet, ReplicaId(1)), &[change]);
+        };
+        let (live, all) = (TabletRows::for_writes(&engine, tablet), keys::elements(Slot(1), b"s"));
+        let scan = || Vec::from_iter(live.scan_part(all.clone(), all.clone(), false).flatten());
+        (0..20).for_each(|number| write(number, None));
+        assert_eq!(scan(), []);
+        let mut overlay = Overlay::new();
+        overlay.cache_ranges(engine.range_cache_budget());
+        // Often enough for the view's sample.
+        for _ in 0..100 {
+            let of_stream = keys::elements_of_type(Slot(1), b"s", Stream);
+            View::new(&live, &mut overlay).assume_empty(of_stream);
+        }
+        write(3, Some(Bytes::new()));
+        assert_eq!(scan(), [(row(3), Bytes::new())]);
+    }
+
+    #[test]
     fn cached_queue_gaps_hide_no_row_from_older_or_newer_snapshots() {
         let (_dir, engine, tablet) = open();
         let write = |key, put: bool| {

@@ -40,7 +40,7 @@ impl EndGaps {
     }
 
     fn narrow(&self, all: &Range<Bytes>, part: Range<Bytes>) -> Range<Bytes> {
-        match self.ranges.borrow_mut().get(&all.start) {
+        match self.ranges.borrow_mut().get(all) {
             Some(gaps) => gaps.narrow(part),
             None => part,
         }
@@ -52,7 +52,7 @@ impl EndGaps {
             return;
         }
         let ranges = &mut *self.ranges.borrow_mut();
-        match ranges.get(&all.start) {
+        match ranges.get(all) {
             Some(gaps) => gaps.learn(empty),
             None if took >= self.slow => ranges.insert(all.clone(), Gaps::new(empty)),
             None => {}

@@ -21,7 +21,8 @@ pub fn is_cacheable(empty: &Range<Bytes>) -> bool {
 }
 
 /// A two-generation cache with a value for each of some disjoint ranges, keyed by their starts. A
-/// range is evicted after `MOST` to twice as many others were read. Eviction only slows scans.
+/// range is evicted after `MOST` to twice as many others were read, or by one that overlaps it:
+/// [`Ranges::around`] would miss one of the two. Eviction only slows scans.
 #[derive(Debug)]
 pub struct Ranges<T, const MOST: usize> {
     /// The recently read ranges, then the older ones; each with its end.
@@ -36,14 +37,24 @@ impl<T, const MOST: usize> Default for Ranges<T, MOST> {
 
 impl<T, const MOST: usize> Ranges<T, MOST> {
     /// Looks up a range, and marks it as recently read.
-    pub fn get(&mut self, start: &Bytes) -> Option<&mut T> {
+    pub fn get(&mut self, Range { start, end }: &Range<Bytes>) -> Option<&mut T> {
         if let Some((start, known)) = self.generations[1].remove_entry(start) {
             self.keep(start, known);
         }
-        self.generations[0].get_mut(start).map(|(_, known)| known)
+        let (known_end, known) = self.generations[0].get_mut(start)?;
+        (*known_end == *end).then_some(known)
     }
 
+    /// Adds a range, and evicts those that overlap it.
     pub fn insert(&mut self, range: Range<Bytes>, known: T) {
+        for ranges in &mut self.generations {
+            while let Some((start, (end, _))) = ranges.range::<Bytes, _>(..&range.end).next_back()
+                && *end > range.start
+            {
+                let start = start.clone();
+                ranges.remove(&start);
+            }
+        }
         self.keep(range.start, (range.end, known));
     }
 

@@ -71,8 +71,8 @@ pub trait Rows {
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a>;
 
     /// As [`Rows::scan`] of `part`, which lies within `all`. An implementation may cache where
-    /// `all` has no rows, so different ranges passed as `all` must not overlap, and must not hold
-    /// key metadata rows.
+    /// `all` has no rows, so it must not hold key metadata rows. Different ranges passed as `all`
+    /// should not overlap: each would evict what is cached about the other.
     fn scan_part<'a>(
         &'a self,
         _all: Range<Bytes>,

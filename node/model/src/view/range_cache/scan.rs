@@ -82,8 +82,7 @@ impl View<'_> {
             return;
         };
         if self.takes_sample()
-            && let Some(Ok((row, _))) =
-                self.scan_stored(range.clone(), range.clone(), false, None).next()
+            && let Some(Ok((row, _))) = self.scan(range.clone(), false).next()
         {
             panic!("a new key has no rows, but {row:?} exists");
         }
