@@ -125,6 +125,23 @@ fn a_large_trim_by_id_spares_late_entries() {
 }
 
 #[test]
+fn a_large_trim_records_the_hole_that_it_leaves_behind_a_late_entry_of_a_copy() {
+    let (mut east, mut west) = (World::new(1, true), World::new(2, true));
+    west.take(&east.ship("XGROUP CREATE {x}y g 0 MKSTREAM").1);
+    for number in 1..=20 {
+        east.cmd(&format!("XADD {{x}}y {number}-1 f v"));
+    }
+    east.cmd("XREADGROUP GROUP g c COUNT 5 STREAMS {x}y >");
+    east.take(&west.ship("XADD {x}y 3-2 f v").1);
+    east.at(500).cmd("RENAME {x}y x");
+    assert_eq!(commit(east.at(1000), "XTRIM x MINID 20", 5).0, "19");
+    while install_piece(&mut east) {}
+    east.cmd("XREADGROUP GROUP g c STREAMS x >");
+    let info = east.cmd("XINFO GROUPS x").replace('"', "");
+    assert!(info.contains("lag=0"), "{info}");
+}
+
+#[test]
 fn a_trim_with_a_mode_takes_steps_if_no_group_has_a_say() {
     let mut world = World::new(1, true);
     for number in 1..=20 {

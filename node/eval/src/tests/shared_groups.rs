@@ -165,6 +165,32 @@ fn a_trim_by_id_spares_a_late_entry_in_a_copy() {
 }
 
 #[test]
+fn the_lag_in_a_copy_does_not_count_what_a_trim_removed_beyond_a_late_entry() {
+    let lags = |world: &mut World| -> Vec<String> {
+        let info = world.cmd("XINFO GROUPS s").replace(['"', '}', ']'], "");
+        info.split(' ').filter_map(|it| it.strip_prefix("lag=")).map(str::to_owned).collect()
+    };
+    for trim in ["XTRIM s MINID 8", "XTRIM s MINID 8 DELREF"] {
+        let mut mesh = with_late_entry();
+        mesh.add(EAST, 6..=8);
+        mesh.run(EAST, "XGROUP CREATE s h 0");
+        mesh.run(EAST, "XREADGROUP GROUP h c COUNT 3 STREAMS s >");
+        let mut restored = World::new(8, false);
+        restore(&mesh.worlds[EAST], &mut restored);
+        mesh.run(EAST, "RENAME s {s}t");
+        mesh.run(EAST, "RENAME {s}t s");
+        for copy in [&mut restored, mesh.worlds[EAST].at(100)] {
+            assert_eq!(lags(copy), ["4", "3"]);
+            assert_eq!(copy.cmd(trim), "4");
+            assert_eq!(lags(copy), ["2", "nil"]);
+            assert_eq!(ids(&copy.ship(READ).0), ["3-0", "8-0"]);
+            assert_eq!(ids(&copy.ship("XREADGROUP GROUP h c STREAMS s >").0), ["8-0"]);
+            assert_eq!(lags(copy), ["0", "0"]);
+        }
+    }
+}
+
+#[test]
 fn a_worker_that_trims_up_to_its_position_gets_every_job() {
     for jobs_per_arrival in [3, 100] {
         let (mut mesh, mut done) = (Mesh::with(&[CREATE]), BTreeSet::new());

@@ -18,6 +18,31 @@ fn appends_to_a_synced_stream_scan_its_order_index_once() {
 }
 
 #[test]
+fn capped_appends_seldom_step_over_all_stuck_entries_and_still_trim() {
+    const STUCK: u64 = 600;
+    const APPENDS: u64 = 80;
+    for mut world in worlds() {
+        world.cmd("XGROUP CREATE s g 0 MKSTREAM");
+        (1..=STUCK).for_each(|id| drop(world.cmd(&format!("XADD s {id} f v"))));
+        world.cmd("XREADGROUP GROUP g c STREAMS s >");
+        world.uncached().cmd("XTRIM s MAXLEN ~ 590 ACKED");
+        let (whole, mut read, mut id) = (world.rows_read as u64, 0, STUCK);
+        for (option, left_max) in [("", 50), ("LIMIT 4 ", 10)] {
+            for _ in 0..APPENDS {
+                id += 1;
+                world.chance = id;
+                world.uncached().cmd(&format!("XADD s MAXLEN ~ 590 {option}ACKED {id} f v"));
+                read += if option.is_empty() { world.rows_read as u64 } else { 0 };
+                world.cmd("XREADGROUP GROUP g c NOACK STREAMS s >");
+            }
+            let length: u64 = world.cmd("XLEN s").parse().unwrap();
+            assert!((STUCK..STUCK + left_max).contains(&length), "{option}{length}");
+        }
+        assert!(read < APPENDS * whole / 2, "{read} rows, and {whole} for a whole trim");
+    }
+}
+
+#[test]
 fn the_summary_of_pending_entries_skips_idle_consumers() {
     for mut world in worlds() {
         world.cmd("XGROUP CREATE s g 0 MKSTREAM");

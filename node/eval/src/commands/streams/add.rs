@@ -52,7 +52,8 @@ pub(super) fn xadd(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     }
     stream.save(txn);
     if let Some(trim) = trim.filter(|trim| trim.mode != Mode::KeepRef) {
-        delete::trim(txn, &args[1], trim)?;
+        let patience = trim.patience(txn, &args[1]);
+        delete::trim(txn, &args[1], trim, patience)?;
     }
     Ok(id.reply())
 }

@@ -145,8 +145,13 @@ fn delete(txn: &mut Txn<'_>, key: &Bytes, mode: Mode, ids: &Ids) -> Result<Ids, 
 }
 
 /// Trims a saved stream with DELREF or ACKED, and returns how many entries went. If groups have a
-/// say, the removals must fit one write.
-pub(super) fn trim(txn: &mut Txn<'_>, key: &Bytes, trim: Trim) -> Result<usize, Stop> {
+/// say, the removals must fit one write. ACKED gives up once `patience` entries had to stay.
+pub(super) fn trim(
+    txn: &mut Txn<'_>,
+    key: &Bytes,
+    trim: Trim,
+    patience: usize,
+) -> Result<usize, Stop> {
     let Some(mut stream) = Stream::load(txn, key)? else { return Ok(0) };
     let reach @ (last, most) = trim.reach(txn, &mut stream)?;
     if most == 0 || stream.edge(txn, false)?.is_none_or(|oldest| oldest > last) {
@@ -163,7 +168,7 @@ pub(super) fn trim(txn: &mut Txn<'_>, key: &Bytes, trim: Trim) -> Result<usize, 
     }
     let ids = match trim.mode {
         _ if groups.is_empty() => return trim.apply_to(txn, key),
-        Mode::Acked => acknowledged(txn, &groups, reach)?,
+        Mode::Acked => acknowledged(txn, &groups, reach, patience)?,
         _ => trim.in_one_write(txn, &mut stream)?,
     };
     if ids.len() * groups.len() > PAIRS_MAX {
@@ -182,6 +187,9 @@ pub(super) fn trim(txn: &mut Txn<'_>, key: &Bytes, trim: Trim) -> Result<usize, 
         acknowledge(txn, group, &released)?;
     }
     let Some(mut stream) = Stream::load(txn, key)? else { return Ok(0) };
+    if trim.mode == Mode::DelRef {
+        trim.late_entries(txn, &stream)?.record_hole(txn, &mut stream, last)?;
+    }
     for id in &ids {
         stream.remove(txn, &rows::entry_name(*id))?;
     }
@@ -195,12 +203,14 @@ fn acknowledged(
     txn: &Txn<'_>,
     groups: &[OpenGroup],
     (last, most): (StreamId, usize),
+    patience: usize,
 ) -> io::Result<Vec<StreamId>> {
     let passed = groups.iter().map(|group| group.passed(txn)).collect::<io::Result<Vec<_>>>()?;
     let last = passed.iter().map(|group| group.last).fold(last, StreamId::min);
     let entries = groups[0].stream.origins(txn, None, (StreamId::ZERO, last));
     let (mut entries, mut ids) = (entries.take(PAIRS_MAX / groups.len()), Vec::new());
-    while ids.len() < most {
+    let mut examined = 0;
+    while ids.len() < most && examined - ids.len() < patience {
         let size = (most - ids.len()).clamp(ACKED_BATCH_MIN, ACKED_BATCH_MAX);
         let batch = entries.by_ref().take(size).collect::<io::Result<Vec<_>>>()?;
         let (Some(&(first, _)), Some(&(last, _))) = (batch.first(), batch.last()) else { break };
@@ -209,6 +219,7 @@ fn acknowledged(
         let is_done = |it: &(StreamId, _)| {
             !pending.contains(&it.0) && passed.iter().all(|group| group.has(*it))
         };
+        examined += batch.len();
         ids.extend(batch.into_iter().filter(is_done).map(|(id, _)| id));
     }
     ids.truncate(most);

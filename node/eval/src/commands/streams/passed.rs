@@ -63,34 +63,58 @@ impl Passed {
 
 /// The groups of a stream that may have late entries.
 #[derive(Clone, Default)]
-pub(super) struct LateEntries(Vec<Passed>);
+pub(super) struct LateEntries {
+    groups: Vec<Passed>,
+    /// The last delivered IDs of all groups whose lag follows from the stream's counters.
+    counting: Vec<StreamId>,
+}
 
 impl LateEntries {
     pub(super) fn of(txn: &Txn<'_>, stream: &Stream) -> io::Result<LateEntries> {
-        let mut groups = Vec::new();
+        let (mut groups, mut counting) = (Vec::new(), Vec::new());
         for group in stream.named::<Group>(txn, rows::GROUPS) {
             let (name, mut state) = group?;
             let positions = Positions::load(txn, stream, &name, &mut state)?;
             let passed = Passed::of(txn, stream, (&name, &state), positions.as_ref())?;
+            if !passed.is_carried && positions.is_none_or(|it| !it.has_several_producers()) {
+                counting.push(passed.last);
+            }
             groups.extend((passed.is_shared || passed.is_carried).then_some(passed));
         }
-        Ok(LateEntries(groups))
+        Ok(LateEntries { groups, counting })
     }
 
     pub(super) fn are_possible(&self) -> bool {
-        !self.0.is_empty()
+        !self.groups.is_empty()
+    }
+
+    /// Call it before a trim of entries up to `last`. If a late entry stays below a group's
+    /// position and entries above that go, the group's lag must not count them.
+    pub(super) fn record_hole(
+        &self,
+        txn: &mut Txn<'_>,
+        stream: &mut Stream,
+        last: StreamId,
+    ) -> io::Result<()> {
+        let position = self.counting.iter().filter(|position| **position < last).max();
+        match position.filter(|_| self.are_possible()) {
+            Some(position) if has_late_entry_up_to(txn, stream, *position)? => {
+                stream.record_deletion(txn, last)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The lowest last delivered ID of the groups in which an entry is late.
     fn position_above(&self, entry: (StreamId, ClusterId)) -> Option<StreamId> {
-        let waiting = self.0.iter().filter(|group| entry.0 <= group.last && !group.has(entry));
+        let waiting = self.groups.iter().filter(|group| entry.0 <= group.last && !group.has(entry));
         waiting.map(|group| group.last).min()
     }
 
     /// Whether the entry with this element name is late.
     pub(super) fn has(&self, txn: &Txn<'_>, key: &Key, name: &[u8]) -> io::Result<bool> {
         let id = rows::id_in(name).map_err(corrupt)?;
-        if self.0.iter().all(|group| group.last < id) {
+        if self.groups.iter().all(|group| group.last < id) {
             return Ok(false);
         }
         let written = txn.element(key, Type::Stream, name)?.visible_stamp(key.floor);
@@ -123,4 +147,21 @@ impl LateEntries {
         }
         Ok(ids)
     }
+}
+
+fn has_late_entry_up_to(txn: &Txn<'_>, stream: &Stream, end: StreamId) -> io::Result<bool> {
+    for group in stream.named::<Group>(txn, rows::GROUPS) {
+        let (name, mut state) = group?;
+        let (next, last) = if let Some(it) = Positions::load(txn, stream, &name, &mut state)? {
+            (it.undelivered(txn, stream, 1)?.entries.pop().map(|(id, _)| id), state.last_delivered)
+        } else if let Some(it) = carried::load(txn, stream, &name, &state)? {
+            (carried::undelivered(txn, stream, (&it, &state), 1)?.pop(), it.last_delivered)
+        } else {
+            continue;
+        };
+        if next.is_some_and(|id| id <= last.min(end)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

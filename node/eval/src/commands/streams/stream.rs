@@ -237,6 +237,15 @@ impl Stream {
         Ok(shares)
     }
 
+    /// Raises the highest deleted ID, which tells that the counters miss a hole among the entries.
+    pub(super) fn record_deletion(&mut self, txn: &mut Txn<'_>, id: StreamId) -> io::Result<()> {
+        let shares = self.shares(txn)?;
+        if id <= shares.total().max_deleted_id {
+            return Ok(());
+        }
+        self.put_share(txn, CounterShare { max_deleted_id: id, ..shares.own })
+    }
+
     /// Writes this cluster's share of the counters.
     pub(crate) fn put_share(&mut self, txn: &mut Txn<'_>, share: CounterShare) -> io::Result<()> {
         let name = rows::share_name(txn.context.origin);

@@ -11,10 +11,11 @@
 use super::delete::{self, Mode};
 use super::id::StreamId;
 use super::passed::LateEntries;
-use super::rows::{self, CounterShare};
+use super::rows;
 use super::stream::{ALL, Stream};
 use super::{error, int};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
+use crate::commands::shared::random::Draws;
 use crate::commands::shared::stepwise::{self, Walk};
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::plan::{Order, Recipe, StepLimits};
@@ -39,6 +40,8 @@ const DEFAULT_LIMIT: usize = 100 * BLOCK_ENTRIES_MAX;
 const ROWS_PER_REMOVAL: usize = 3;
 /// The most entries that a large trim reads at once, to find where it ends.
 const COUNTED_MAX: u64 = 65_536;
+/// The least [`Trim::patience`].
+const PATIENCE_MIN: usize = 64;
 
 /// Which entries stay.
 #[derive(Debug, Clone, Copy)]
@@ -163,6 +166,16 @@ impl Trim {
         })
     }
 
+    /// How many entries that must stay an XADD with ACKED steps over, before it gives up. With `~`,
+    /// half of them go twice as far, a quarter four times, and so on. So entries that are stuck add
+    /// only their logarithm to the mean cost, and those behind them still go.
+    pub(super) fn patience(self, txn: &Txn<'_>, key: &[u8]) -> usize {
+        let Some(limit) = self.limit else { return usize::MAX };
+        let rarity = 2_usize.saturating_pow(Draws::new(txn, key).number(0).trailing_zeros());
+        // Within its LIMIT, a trim must catch up with the appends since the last complete one.
+        if rarity > limit / 4 { usize::MAX } else { PATIENCE_MIN.saturating_mul(rarity) }
+    }
+
     /// Removes the oldest entries, whether or not they are pending, and returns how many.
     pub(super) fn apply(self, txn: &mut Txn<'_>, stream: &mut Stream) -> Result<usize, Stop> {
         let late = self.late_entries(txn, stream)?;
@@ -179,6 +192,9 @@ impl Trim {
             }
             ids => ids?,
         };
+        if let Some(last) = ids.last() {
+            late.record_hole(txn, stream, *last)?;
+        }
         for id in &ids {
             stream.remove(txn, &rows::entry_name(*id))?;
         }
@@ -186,7 +202,7 @@ impl Trim {
     }
 
     /// The entries that the trim must spare. The groups are read only if it has any to remove.
-    fn late_entries(self, txn: &Txn<'_>, stream: &Stream) -> io::Result<LateEntries> {
+    pub(super) fn late_entries(self, txn: &Txn<'_>, stream: &Stream) -> io::Result<LateEntries> {
         match self.keep {
             Keep::From(id) if stream.edge(txn, false)?.is_some_and(|oldest| oldest < id) => {
                 LateEntries::of(txn, stream)
@@ -247,6 +263,9 @@ impl Trim {
         let Some(newest) = stream.edge(txn, true)? else { return Ok(0) };
         let (recipe, takes_newest) = match self.keep {
             Keep::From(id) => {
+                let below = StreamId::ZERO..=id.previous().unwrap_or_default();
+                let last = stream.ids(txn, below, true).next().transpose()?;
+                late.record_hole(txn, stream, last.unwrap_or_default())?;
                 let is_late = late.has(txn, &stream.key, &rows::entry_name(newest))?;
                 (removing_below(id.min(newest), late), newest < id && !is_late)
             }
@@ -353,7 +372,7 @@ pub(super) fn xtrim(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     }
     let removed = match options.finish(true)? {
         Some(trim) if trim.mode == Mode::KeepRef => trim.apply_to(txn, &args[1])?,
-        Some(trim) => delete::trim(txn, &args[1], trim)?,
+        Some(trim) => delete::trim(txn, &args[1], trim, usize::MAX)?,
         None => 0,
     };
     Ok(int(removed as u64))
@@ -369,10 +388,7 @@ pub(super) fn xdel(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         }
     }
     if removed > 0 {
-        let shares = stream.shares(txn)?;
-        if highest > shares.total().max_deleted_id {
-            stream.put_share(txn, CounterShare { max_deleted_id: highest, ..shares.own })?;
-        }
+        stream.record_deletion(txn, highest)?;
         stream.save(txn);
     }
     Ok(Reply::Int(removed))
