@@ -45,14 +45,24 @@ fn call(world: &mut World, cluster: usize, line: &str) -> Reply {
     reply
 }
 
+/// How a client removes the entries below an ID in a cluster.
+type TrimBelow = fn(&mut World, usize, &str);
+
+fn trim_by_id(world: &mut World, cluster: usize, id: &str) {
+    call(world, cluster, &format!("XTRIM {KEY} MINID {id}"));
+}
+
 /// Trims what the group has consumed, if the cluster has the group.
-fn trim(world: &mut World, rng: &mut SimRng) {
+fn trim(world: &mut World, rng: &mut SimRng, trim_below: TrimBelow) {
     let cluster = rng.roll(world.clusters.len());
     let Some(last) = ids(&call(world, cluster, &format!("XINFO GROUPS {KEY}"))).pop() else {
         return;
     };
-    let options = if rng.chance(70) { format!("MINID {last}") } else { "MAXLEN 0 ACKED".into() };
-    call(world, cluster, &format!("XTRIM {KEY} {options}"));
+    if rng.chance(70) {
+        trim_below(world, cluster, &last);
+    } else {
+        call(world, cluster, &format!("XTRIM {KEY} MAXLEN 0 ACKED"));
+    }
 }
 
 /// What the clients were told.
@@ -110,6 +120,10 @@ impl Clients {
 
 /// Runs a history in a new world.
 pub fn history(world: &mut World, seed: u64) -> Step {
+    history_with(world, seed, trim_by_id)
+}
+
+fn history_with(world: &mut World, seed: u64, trim_below: TrimBelow) -> Step {
     (world.profile.dead, world.has_consumers) = (None, true);
     let (mut rng, mut clients) = (SimRng::new(!seed), Clients::default());
     let consuming = rng.pick(&[1, world.clusters.len()]);
@@ -121,7 +135,7 @@ pub fn history(world: &mut World, seed: u64) -> Step {
         if step < writes && rng.chance(10) {
             clients.act(world, &mut rng, consuming);
             if clients.trims && rng.chance(20) {
-                trim(world, &mut rng);
+                trim(world, &mut rng, trim_below);
             }
         }
     }
@@ -138,4 +152,25 @@ pub fn history(world: &mut World, seed: u64) -> Step {
     world.check_converged()?;
     world.check_collected()?;
     clients.check(world, consuming)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulate::streams;
+
+    #[test]
+    fn a_trim_that_removes_late_entries_is_found() {
+        let spare_nothing: TrimBelow = |world, cluster, id| {
+            let below = ids(&call(world, cluster, &format!("XRANGE {KEY} - ({id}")));
+            if !below.is_empty() {
+                call(world, cluster, &format!("XDEL {KEY} {}", below.join(" ")));
+            }
+        };
+        let loses_a_job = |seed| {
+            let end = history_with(&mut World::new(seed, false), seed, spare_nothing);
+            end.is_err_and(|broken| broken.invariant == "delivered")
+        };
+        assert!((1..2000).filter(|seed| streams::is_used_by(*seed)).any(loses_a_job));
+    }
 }
