@@ -4,8 +4,9 @@
 //! differences, so applying it is a join, and applying it twice changes nothing.
 
 use crate::chunks::{self, Role, Version, base_row};
-use crate::element::Element;
 use crate::element::expiry::ElementExpiry;
+use crate::element::yielding::{KEY_EXPIRY, TOMBSTONE};
+use crate::element::{Element, KeptFieldExpiry};
 use crate::head::Head;
 use crate::keys::{self, RowKey};
 use crate::row::{decode_element, decode_head, decode_shipped_head, encode_element, encode_head};
@@ -125,7 +126,8 @@ fn head_delta(head: Head, origin: Origin, parts: Parts) -> Head {
     let role = if parts.contains(Parts::WHOLE) { Role::Whole } else { Role::Written };
     let written = head.chunked().filter(|_| parts.contains(Parts::REGISTER));
     let versions = written.map(|version| Version { role, ..*version }).into_iter().collect();
-    let Head { claim, floor, expiry, string, versions: _, count: _, expiring: _, forgotten: _ } =
+    let expiry = head.expiry_register();
+    let Head { claim, floor, expiry: _, string, versions: _, count: _, expiring: _, forgotten: _ } =
         head;
     Head {
         claim: claim.filter(|_| parts.contains(Parts::CLAIM)),
@@ -140,13 +142,21 @@ fn head_delta(head: Head, origin: Origin, parts: Parts) -> Head {
 }
 
 /// Reduces an element to the written `parts`. Only the resets made by the register's own command
-/// are kept: the others are shipped with the effects of their commands.
+/// are kept: the others are shipped with the effects of their commands. A yielding key tombstone
+/// takes all of them along, since it hides less without them.
 fn element_delta(element: Element, origin: Origin, parts: Parts) -> Element {
     let Element { register, mut resets, mut sums } = element;
     let register = register.filter(|_| parts.contains(Parts::REGISTER));
-    resets.retain(|reset| match ElementExpiry::of(reset) {
-        Some(_) => parts.contains(Parts::EXPIRY),
-        None => register.as_ref().is_some_and(|register| register.stamp == reset.by),
+    let has = |part| parts.contains(part);
+    let has_tombstone = (has(Parts::FLOOR) || has(Parts::CREATED))
+        && resets.iter().any(|reset| reset.slot == TOMBSTONE);
+    resets.retain(|reset| match (reset.slot, KeptFieldExpiry::of(reset)) {
+        (TOMBSTONE, _) => has_tombstone,
+        (KEY_EXPIRY, _) => has(Parts::KEPT),
+        (_, Some(kept)) => has(Parts::KEPT) || (kept.at == 0 && has(Parts::EXPIRY)),
+        _ if ElementExpiry::of(reset).is_some() => has(Parts::EXPIRY),
+        _ if has_tombstone && Element::is_of_total(reset) => true,
+        _ => register.as_ref().is_some_and(|register| register.stamp == reset.by),
     });
     sums.retain(|sum| parts.contains(Parts::SUM) && sum.slot == origin);
     let mut delta = Element { register, resets, sums };

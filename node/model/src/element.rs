@@ -7,7 +7,11 @@
 //! Methods that take no time treat a stored value as present, whether or not it has expired.
 
 pub(crate) mod expiry;
+mod kept_expiry;
 mod layered;
+pub(crate) mod yielding;
+
+pub use kept_expiry::KeptFieldExpiry;
 
 use crate::amount::Amount;
 use crate::floor::Floor;
@@ -32,7 +36,7 @@ pub struct Register {
     pub expires_ms: u64,
 }
 
-/// The `expires_ms` of a value whose expiry has moved to the expiry register. It outranks the same
+/// The `expires_ms` of a value that leaves its expiry to the expiry register. It outranks the same
 /// write with its expiry, expired or not, and no later write.
 const EXPIRY_MOVED: u64 = u64::MAX;
 
@@ -84,8 +88,8 @@ impl PartialOrd for Register {
 pub struct Sum {
     /// The cluster and incarnation that this total belongs to.
     pub slot: Origin,
-    /// The timestamp of the first increment. A key tombstone that hides it hides the whole total,
-    /// because later states still include increments from before the delete.
+    /// The timestamp of the first increment. A firm key tombstone that hides it hides the whole
+    /// total, because later states still include increments from before the delete.
     pub start: Stamp,
     /// The timestamp of the last increment.
     pub stamp: Stamp,
@@ -169,7 +173,9 @@ impl Element {
 
     /// The format level that a cluster needs in order to store it.
     pub fn level(&self) -> FormatLevel {
-        if self.has_level_4_parts() {
+        if self.has_level_5_parts() {
+            FormatLevel::FIVE
+        } else if self.has_level_4_parts() {
             FormatLevel::FOUR
         } else if self.expires_ms() != 0 {
             FormatLevel::TWO
@@ -183,6 +189,16 @@ impl Element {
         self.sums.iter().any(|sum| is_reserved(sum.slot) || Amount::is_float(sum.sum))
             || self.resets.iter().any(|it| is_reserved(it.slot) || Amount::is_float(it.sum))
             || self.register.as_ref().is_some_and(Register::has_moved_expiry)
+    }
+
+    /// Whether it has parts that a release below format level 5 would misread.
+    #[inline]
+    pub(crate) fn has_level_5_parts(&self) -> bool {
+        self.resets.iter().any(|reset| {
+            yielding::is_of_key(reset)
+                || KeptFieldExpiry::of(reset).is_some()
+                || ElementExpiry::of(reset).is_some_and(ElementExpiry::is_of_removal)
+        })
     }
 
     /// The CRDT join.
@@ -215,8 +231,7 @@ impl Element {
     /// matter.
     pub fn remove_for_good(&mut self, stamp: Stamp) {
         let gone = Reset { slot: PERMANENT_REMOVAL, stamp, sum: 0, by: stamp };
-        self.resets.retain(|reset| reset.slot != PERMANENT_REMOVAL);
-        self.resets.insert(0, gone); // sorts before every real origin
+        self.put_reset(gone);
         self.register = Some(Register::new(stamp, None));
     }
 
@@ -227,7 +242,7 @@ impl Element {
 
     /// The amount that a total adds to the register; `None` if it is hidden or fully overwritten.
     fn contribution(&self, sum: &Sum, floor: Floor) -> Option<Amount> {
-        if self.floor_at(floor, 0).hides(sum.tombstone_stamp()) {
+        if self.hides_total(sum, floor) {
             return None;
         }
         let amount = Amount::unpack(sum.sum);
@@ -242,6 +257,18 @@ impl Element {
 
     fn reset_of(&self, slot: Origin) -> Option<&Reset> {
         self.resets.iter().find(|reset| reset.slot == slot)
+    }
+
+    /// Stores a reset in place of the one of the same origin.
+    pub(crate) fn put_reset(&mut self, reset: Reset) {
+        match self.resets.binary_search_by_key(&reset.slot, |it| it.slot) {
+            Ok(place) => self.resets[place] = reset,
+            Err(place) => self.resets.insert(place, reset),
+        }
+    }
+
+    pub(crate) fn drop_reset(&mut self, slot: Origin) {
+        self.resets.retain(|reset| reset.slot != slot);
     }
 
     /// The sum of all contributions; `None` if no total contributes.
@@ -303,6 +330,13 @@ impl Element {
 
     /// Writes `value`, or a tombstone for `None`, and overwrites all current counter totals.
     pub fn write(&mut self, stamp: Stamp, value: Option<Bytes>) {
+        self.record_totals(stamp);
+        self.clear_register();
+        self.register = Some(Register::new(stamp, value));
+    }
+
+    /// Overwrites all current counter totals.
+    pub(crate) fn record_totals(&mut self, stamp: Stamp) {
         let seen = self.sums.iter().map(|sum| Reset {
             slot: sum.slot,
             stamp: sum.stamp,
@@ -312,8 +346,6 @@ impl Element {
         let seen: Vec<Reset> = seen.collect();
         let resets = std::mem::take(&mut self.resets);
         self.resets = join_by_origin(resets, seen, |r| r.slot, |r| r.rank());
-        self.clear_register();
-        self.register = Some(Register::new(stamp, value));
     }
 
     /// As [`Element::write`], for a value that expires at `expires_ms`, or never if that is 0.
@@ -332,8 +364,11 @@ impl Element {
 
     /// The next time at which [`Element::expire`] changes it, hidden or not; 0 for never.
     pub fn expires_ms(&self) -> u64 {
-        let pending = self.expiry().and_then(ElementExpiry::pending);
-        self.value_expiry().into_iter().chain(pending).min().unwrap_or(0)
+        self.expiries()
+            .filter_map(ElementExpiry::pending)
+            .chain(self.value_expiry())
+            .min()
+            .unwrap_or(0)
     }
 
     /// Whether it has expired by `ms`, and [`Element::expire`] has yet to record that.
@@ -440,6 +475,7 @@ impl Element {
     /// * A total that the survivor lacks entirely is tested by its start, because continuing a
     ///   deleted total would resurrect deleted increments.
     /// * Element tombstones and resets are always kept, except an expiry that was revoked.
+    /// * The parts of the key that a string's element stores stay as they are.
     pub fn next_to(&self, theirs: &Element, had: impl Fn(Stamp) -> bool) -> Element {
         if self.has_layers() || theirs.has_layers() {
             return self.next_to_layered(theirs, &had);
@@ -461,26 +497,32 @@ impl Element {
             sums: sums.copied().collect(),
         };
         kept.drop_revoked_expiry(theirs, had);
-        if kept == *self { kept } else { kept.join(theirs.clone()) }
+        if kept == *self { kept } else { kept.join(theirs.without_key_parts()) }
     }
 
     /// Drops the parts that the key tombstone `floor`, which must be final, hides. A hidden reset
     /// is dropped too: the totals that it affects are hidden, and one that starts later counts in
-    /// full.
+    /// full. Totals that only a yielding tombstone hides stay, since they may go on.
     pub fn trim(&mut self, floor: Floor) {
         self.change_layers(|layers| layers.trim(floor));
         if self.register.as_ref().is_some_and(|register| floor.hides(register.stamp)) {
             self.register = None;
         }
-        self.resets.retain(|reset| reset.slot == PERMANENT_REMOVAL || !floor.hides(reset.stamp));
-        self.sums.retain(|sum| !floor.hides(sum.tombstone_stamp()));
+        let firm = self.firm_part(floor);
+        self.resets.retain(|reset| {
+            let floor = if Element::is_of_total(reset) { firm } else { floor };
+            reset.slot == PERMANENT_REMOVAL
+                || yielding::is_of_key(reset)
+                || !floor.hides(reset.stamp)
+        });
+        self.sums.retain(|sum| !firm.hides(sum.tombstone_stamp()));
     }
 
     /// Whether no stored total needs the reset subtracted from it: the total is absent, is fully
     /// overwritten, or restarted after the reset.
     fn is_spent(&self, reset: &Reset) -> bool {
-        if ElementExpiry::of(reset).is_some() || reset.slot == layered::LAYERS {
-            return false; // see `collect_expiry` and `layered`
+        if is_reserved(reset.slot) {
+            return false; // each has its own rule
         }
         let sum = self.sums.iter().find(|sum| sum.slot == reset.slot);
         sum.is_none_or(|sum| sum.stamp <= reset.stamp || sum.start > reset.stamp)
@@ -493,7 +535,7 @@ impl Element {
     /// The timestamp of the element tombstone, unless increments still count on top of it or it
     /// must wait for the expiry register, which it may overrule.
     fn removal(&self) -> Option<Stamp> {
-        if self.expiry().is_some() {
+        if self.has_expiry() {
             return None;
         }
         let gone = self.register.as_ref().filter(|register| register.value.is_none())?;
@@ -551,7 +593,7 @@ impl Element {
         });
         let sums = self.sums.iter().map(|sum| sum.stamp);
         let resets = self.resets.iter().map(|reset| reset.by.max(reset.stamp));
-        let expiry = self.expiry().map(ElementExpiry::reached);
+        let expiry = self.expiries().map(ElementExpiry::reached);
         register.chain(sums).chain(resets).chain(expiry).max().unwrap_or(Stamp::ZERO)
     }
 }

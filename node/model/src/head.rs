@@ -1,5 +1,7 @@
 //! A key's metadata row: its type register, key tombstone and expiry, and the element of a string.
 
+mod unseen_writes;
+
 use crate::element::Element;
 use crate::floor::Floor;
 use crate::version::Version;
@@ -75,7 +77,8 @@ pub struct Head {
     /// The expiry register.
     pub expiry: Option<Expiry>,
     /// The value, if the type is string. Of a large string it holds only a summary: read values
-    /// with [`read_string`](crate::chunks::read_string).
+    /// with [`read_string`](crate::chunks::read_string). A key of any type also stores
+    /// [`Head::yielding`] and [`Head::kept_expiry`] here.
     pub string: Element,
     /// The stored versions of a large string, by origin. Local to each cluster: never joined.
     pub versions: Vec<Version>,
@@ -217,13 +220,15 @@ impl Head {
     }
 
     /// The CRDT join. The count, the expiring fields and the versions are taken from `self`.
-    pub fn join(mut self, other: Head) -> Head {
+    pub fn join(mut self, mut other: Head) -> Head {
+        let registers = self.take_registers().join(other.take_registers());
         self.floor = self.floor.max(other.floor);
         if let Some(claim) = other.claim {
-            self.join_claim(claim);
+            self.join_types(claim);
         }
         self.expiry = self.expiry.max(other.expiry);
         self.string = self.string.join(other.string);
+        self.put_registers(registers);
         self.forget(other.forgotten);
         self
     }
@@ -232,6 +237,13 @@ impl Head {
     /// all writes of the losing type, whose rows could otherwise be neither collected nor kept
     /// hidden permanently.
     pub fn join_claim(&mut self, claim: TypeRegister) {
+        match self.ty() == Some(claim.ty) {
+            true => self.join_types(claim),
+            false => self.change(|head, _| head.join_types(claim)),
+        }
+    }
+
+    fn join_types(&mut self, claim: TypeRegister) {
         let Some(mine) = self.claim else {
             self.claim = Some(claim);
             return;
@@ -255,7 +267,7 @@ impl Head {
     }
 
     /// The latest timestamp of the key's pending garbage, if any: a key tombstone, a removed
-    /// expiry, overwritten counter totals, a losing version, or the type register of a string
+    /// expiry, overwritten or hidden totals, a losing version, or the type register of a string
     /// without a value. The tombstone that a string overwrite leaves at the value's own timestamp
     /// takes no space, so it is not garbage.
     pub fn garbage(&self) -> Option<Stamp> {
@@ -264,15 +276,17 @@ impl Head {
         let dead = string && self.string.is_empty() && !claim.is_zero();
         let floor = match self.floor {
             floor if dead => Some(floor.stamp.max(claim)),
-            floor if floor.is_none() => None,
+            floor if floor.is_none() || self.needs_floor() => None,
             floor if floor.hides(claim) || claim.is_zero() => Some(floor.stamp.max(claim)),
             floor if string && floor == Floor::below(claim) => None,
             floor => Some(floor.stamp),
         };
+        let floor = floor
+            .map(|stamp| self.yielding().and_then(|it| it.created).unwrap_or(stamp).max(stamp));
         let void = self.expiry.filter(|expiry| expiry.at == 0);
         let void = void.map(|expiry| expiry.stamp.max(expiry_stamp(expiry.low)));
         let lost = self.versions.iter().filter_map(Version::lost_to).max();
-        floor.max(void).max(self.string.garbage()).max(lost)
+        floor.max(void).max(self.string.garbage()).max(self.unseen_garbage()).max(lost)
     }
 
     /// Whether nothing is left except the type register and the GC horizon, which the group records

@@ -50,7 +50,8 @@ pub use amount::{Amount, WideFloat};
 pub use block_count::BlockCount;
 pub use effect::{Effect, effect_of};
 pub use element::expiry::ElementExpiry;
-pub use element::{Element, Register, Reset, Sum};
+pub use element::yielding::{KeptExpiry, YieldingTombstone};
+pub use element::{Element, KeptFieldExpiry, Register, Reset, Sum};
 pub use floor::Floor;
 pub use head::{Count, ExpiringFields, Expiry, Head, TypeRegister};
 pub use message::{Audience, Message, MessageKind, ShippedMessage};
@@ -146,8 +147,12 @@ impl Parts {
     pub const SUM: Parts = Parts(16);
     /// The entry has all chunks of a large string, rather than a patch.
     pub const WHOLE: Parts = Parts(32);
+    /// The kept expiry of the key or the field. Format level 5.
+    pub const KEPT: Parts = Parts(64);
+    /// The note in a yielding key tombstone that the key was created again. Format level 5.
+    pub const CREATED: Parts = Parts(128);
     /// All parts that this release knows.
-    pub const ALL: Parts = Parts(63);
+    pub const ALL: Parts = Parts(255);
 
     /// Whether all of `other` is in here.
     pub fn contains(self, other: Parts) -> bool {
@@ -176,7 +181,8 @@ impl BitOrAssign for Parts {
 
 impl fmt::Debug for Parts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const NAMES: [&str; 6] = ["claim", "floor", "expiry", "register", "sum", "whole"];
+        const NAMES: [&str; 8] =
+            ["claim", "floor", "expiry", "register", "sum", "whole", "kept", "created"];
         let set = (0..NAMES.len()).filter(|bit| self.0 >> bit & 1 == 1).map(|bit| NAMES[bit]);
         f.debug_list().entries(set).finish()
     }

@@ -22,7 +22,8 @@
 //! that it can share the row's buffer. An element row is a version byte followed by an element with
 //! base zero. Expiring fields and versions need format level 2; level 1 refuses their flags.
 //! Float amounts and reserved origins need level 4, and set a flag for the same purpose.
-//! From level 5, a small dense HyperLogLog may be stored as the list of its registers.
+//! From level 5, a small dense HyperLogLog may be stored as the list of its registers. A row with a
+//! yielding key tombstone or a kept expiry has the same layout and version 2.
 //!
 //! In an unsynced namespace all timestamps are zero, so rows store none. If sync is enabled later,
 //! such rows are read with the timestamp of the enabling entry as their base, and are equivalent to
@@ -30,6 +31,7 @@
 //! timestamp, so that one of two clusters' strings wins together with its expiry, or lack of one.
 
 use crate::Type;
+use crate::element::yielding::is_of_key;
 use crate::element::{Element, Register, Reset, Sum};
 use crate::floor::Floor;
 use crate::head::{Count, ExpiringFields, Expiry, Head, TypeRegister};
@@ -41,6 +43,8 @@ use flotilla_topology::stamp::Stamp;
 
 /// The format that is written.
 const VERSION: u8 = 1;
+/// That of a row whose element needs format level 5.
+const LEVEL_5_VERSION: u8 = 2;
 
 /// Set in the type byte of a metadata row: the GC horizon follows.
 const GC_HORIZON: u8 = 128;
@@ -124,7 +128,7 @@ fn encode_head_with(head: &Head, listed: Option<&Bytes>) -> Bytes {
     let value = value.map_or(0, Bytes::len);
     let mut out = Encoder::with_capacity(64 + value);
     let base = head.claim.map_or(Stamp::ZERO, |claim| claim.stamp);
-    out.put_u8(VERSION);
+    out.put_u8(version_for(&head.string));
     let forgotten = if head.forgotten == 0 { 0 } else { GC_HORIZON };
     let expiring = if head.expiring.count == 0 { 0 } else { EXPIRING };
     let versions = if head.versions.is_empty() { 0 } else { VERSIONS };
@@ -162,6 +166,15 @@ fn encode_head_with(head: &Head, listed: Option<&Bytes>) -> Bytes {
     }
     put_element(&mut out, &head.string, base, listed);
     out.into_bytes()
+}
+
+fn version_for(element: &Element) -> u8 {
+    if element.has_level_5_parts() { LEVEL_5_VERSION } else { VERSION }
+}
+
+fn check_version(version: u8, element: &Element) -> Result<(), DecodeError> {
+    let other = DecodeError { expected: "the format version of the row's parts", offset: 0 };
+    if version == version_for(element) { Ok(()) } else { Err(other) }
 }
 
 fn head_flags(head: &Head, base: Stamp) -> u8 {
@@ -211,7 +224,7 @@ pub(crate) fn decode_shipped_head(row: &Bytes) -> Result<Head, DecodeError> {
 
 fn take_head(row: &Bytes, since: Stamp, is_stored: bool) -> Result<Head, DecodeError> {
     let mut input = Decoder::shared(row);
-    input.version(VERSION)?;
+    let version = input.version(LEVEL_5_VERSION)?;
     let first = input.u8()?;
     let ty = match first & !(GC_HORIZON | EXPIRING | VERSIONS | LOCKED) {
         0 => None,
@@ -255,6 +268,7 @@ fn take_head(row: &Bytes, since: Stamp, is_stored: bool) -> Result<Head, DecodeE
         head.versions = version::take_versions(&mut input)?;
     }
     head.string = take_element(&mut input, base, is_stored)?;
+    check_version(version, &head.string)?;
     if !head.string.has_valid_layers() || (!is_stored && head.string.needs_base_row()) {
         return Err(input.error("the layers of a HyperLogLog"));
     }
@@ -332,7 +346,7 @@ fn take_count(input: &mut Decoder<'_>, floor: Floor) -> Result<Count, DecodeErro
 pub fn encode_element(element: &Element) -> Bytes {
     let value = element.register.as_ref().and_then(|r| r.value.as_ref()).map_or(0, Bytes::len);
     let mut out = Encoder::with_capacity(16 + value);
-    out.put_u8(VERSION);
+    out.put_u8(version_for(element));
     put_element(&mut out, element, Stamp::ZERO, None);
     out.into_bytes()
 }
@@ -346,8 +360,12 @@ pub fn decode_element(row: &Bytes) -> Result<Element, DecodeError> {
 /// the base, because only a register without a timestamp refers to an element row's base.
 pub fn decode_element_since(row: &Bytes, since: Stamp) -> Result<Element, DecodeError> {
     let mut input = Decoder::shared(row);
-    input.version(VERSION)?;
+    let version = input.version(LEVEL_5_VERSION)?;
     let element = take_element(&mut input, since, false)?;
+    check_version(version, &element)?;
+    if element.resets.iter().any(is_of_key) {
+        return Err(input.error("an element without parts of its key"));
+    }
     if element.has_layers() {
         return Err(input.error("an element without the layers of a HyperLogLog"));
     }

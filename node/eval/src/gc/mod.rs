@@ -31,7 +31,7 @@ use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys::{self, RowKey};
-use flotilla_model::{Element, Expiry, Floor, Head, Parts, Stability, Type};
+use flotilla_model::{Element, Expiry, Floor, Head, Parts, Stability, Type, expiry_stamp};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use read_ahead::{ReadAhead, are_adjacent};
@@ -153,12 +153,17 @@ fn full_sync_is_open(txn: &Txn<'_>) -> bool {
 
 /// Whether collection has kept the visible value of an element of type `ty`. Exempts the injected
 /// bugs that break this, and counter totals that no command writes but a faulty peer could send.
-fn keeps_value(key: &Key, ty: Type, before: &Element, after: &Element) -> bool {
+fn keeps_value(key: &Key, ty: Type, before: &Element, after: Option<Bytes>) -> bool {
     let is_injected = flaws::has(Flaw::SumByLast) || flaws::has(Flaw::ExpiryAnyType);
     is_injected
         || key.head.ty() != Some(ty)
         || !before.has_valid_totals()
-        || before.value(key.floor) == after.value(key.floor)
+        || before.value(key.floor) == after
+}
+
+/// The same for the string of a key whose metadata was `before`.
+fn keeps_string(key: &Key, before: &Head, now_ms: u64) -> bool {
+    keeps_value(key, Type::String, &before.string, key.head.string.value(key.head.floor_at(now_ms)))
 }
 
 struct Collector<'c, 't> {
@@ -286,7 +291,7 @@ impl Collector<'_, '_> {
         if let Some(expired) = expired.filter(|expired| applies_to(expired, ty)) {
             left.trim(Floor::below(Stamp::floor_at_ms(hidden_until(expired))));
         }
-        if left.expiry().is_some() {
+        if left.has_expiry() {
             let floor = key.floor.max(self.txn.rival_floor(key)?);
             let forgotten_ms = left.collect_expiry(floor, self.rules.stability);
             self.done.forgotten_ms = self.done.forgotten_ms.max(forgotten_ms);
@@ -297,7 +302,7 @@ impl Collector<'_, '_> {
             left.collect(|stamp| self.stable(stamp));
         }
         debug_assert!(
-            keeps_value(key, ty, element, &left),
+            keeps_value(key, ty, element, left.value(key.floor)),
             "collection changes no visible element"
         );
         debug_assert!(
@@ -380,24 +385,22 @@ impl Collector<'_, '_> {
         if let Some(expired) = &expired {
             crate::counters::EXPIRED_KEYS.add(u64::from(expired.at != 0));
             if applies_to(expired, Type::String) {
-                key.head.string.trim(Floor::below(Stamp::floor_at_ms(end)));
+                key.head.string.trim(key.head.floor.max(Floor::below(Stamp::floor_at_ms(end))));
             }
             if key.head.ty() == Some(expired.ty) {
                 // Rows of a former type need no horizon: the type change left a key tombstone.
                 key.head.forget(end);
             }
             self.done.forgotten_ms = self.done.forgotten_ms.max(end);
-            key.head.expiry = None;
+            key.head.replace_expiry(None);
         }
         let rules = self.rules;
-        key.head.string.collect(|stamp| rules.stability.stable(stamp));
+        key.head.collect(|stamp| rules.stability.stable(stamp));
         self.txn.retire_versions(&mut key);
         self.txn.drop_versions(&mut key, |version| {
             version.lost_to().is_some_and(|winner| rules.stability.stable(winner))
         });
-        if !key.head.floor.is_none() && self.stable(key.head.floor.stamp) {
-            key.head.floor = Floor::NONE;
-        }
+        key.head.collect_floor(|stamp| rules.stability.stable(stamp));
         let floor_after = key.head.floor_at(self.txn.context.now_ms);
         if let Some(count) = key.head.count.as_mut().filter(|count| count.under == floor_before) {
             // The rows that only the old tombstone hid are gone, so the count is still right.
@@ -416,7 +419,7 @@ impl Collector<'_, '_> {
     /// Asserts the module's invariants for key metadata that was `before` until it was collected.
     fn assert_collected(&self, before: &Head, key: &Key) {
         debug_assert!(
-            keeps_value(key, Type::String, &before.string, &key.head.string),
+            keeps_string(key, before, self.txn.context.now_ms),
             "collection changes no visible string"
         );
         assert!(
@@ -443,7 +446,9 @@ impl Collector<'_, '_> {
         let stability = self.rules.stability;
         let seen = stability.stable(expiry.stamp) && stability.passed(hidden_until(&expiry));
         let void = key.head.floor.hides(expiry.stamp);
-        (passed && seen && !void).then_some(expiry)
+        let end = expiry_stamp(hidden_until(&expiry));
+        let is_final = || key.head.has_final_expiry(end, |stamp| stability.stable(stamp));
+        (passed && seen && !void && is_final()).then_some(expiry)
     }
 
     /// Removes the elements that the key tombstone and `expired` hide, starting at the row `from` or,

@@ -17,7 +17,7 @@
 //!   are reported as one conflict, on the key.
 //!
 //! Two local losses are certainly conflicts, so they are reported however old the writes are: a
-//! counter total that grew after the key tombstone that hides it, and elements that another cluster
+//! counter total that grew after the firm tombstone that hides it, and elements that another cluster
 //! saw expire although their expiry had been renewed here.
 
 pub(crate) mod digest;
@@ -237,7 +237,7 @@ fn join_head(
     let (before, floor_before) = (key.head.clone(), key.floor);
     txn.join_head(&mut key, theirs.clone())?;
     debug_assert!(
-        key.head.string.clone().join(theirs.string.clone()) == key.head.string,
+        key.head.clone().join(theirs.clone()).string == key.head.string,
         "merging the same value twice changes nothing"
     );
     detector.head_arrived(&key, theirs);
@@ -371,8 +371,9 @@ impl ConflictDetector<'_> {
         {
             self.arrived(LoserKind::Type, key, b"", (claim.stamp, won.stamp), None);
         }
-        if let (Some(expiry), Some(won)) = (theirs.expiry, head.expiry)
+        if let (Some(expiry), Some(won)) = (theirs.expiry_register(), head.expiry)
             && won != expiry
+            && (won.at != expiry.at || head.expiry_register().is_some())
         {
             self.arrived(LoserKind::Expiry, key, b"", (expiry.stamp, won.stamp), None);
         }
@@ -391,7 +392,7 @@ impl ConflictDetector<'_> {
             }
         } else if let Some(register) = &theirs.register
             // In a log, such a value is no new write: a renewal has shipped it again.
-            && (self.is_full_sync() || !register.has_moved_expiry())
+            && (self.is_full_sync() || !register.has_moved_expiry() || keeps_expiry(theirs))
         {
             let (lost, value) = (register.stamp, register.value.as_ref());
             if floor.hides(lost) {
@@ -402,7 +403,7 @@ impl ConflictDetector<'_> {
                 self.arrived(LoserKind::Register, key, name, (lost, won.stamp), value);
             }
         }
-        for sum in theirs.sums.iter().filter(|sum| floor.hides(sum.start)) {
+        for sum in theirs.sums.iter().filter(|sum| joined.has_lost_total(sum, floor)) {
             let total = total_of(sum);
             self.arrived(LoserKind::Floor, key, name, (sum.stamp, floor.stamp), Some(&total));
         }
@@ -412,7 +413,9 @@ impl ConflictDetector<'_> {
     fn head_replaced(&mut self, key: &Key, before: &Head) {
         let floor = key.head.floor;
         let is_lost = |sum: &&Sum| {
-            !before.floor.hides(sum.start) && floor.hides(sum.start) && !floor.hides(sum.stamp)
+            !before.string.hides_total(sum, before.floor)
+                && key.head.string.has_lost_total(sum, floor)
+                && !floor.hides(sum.stamp)
         };
         for sum in before.string.sums.iter().filter(is_lost) {
             self.add(LoserKind::Replaced, key, b"", (sum.stamp, floor.stamp), Some(&total_of(sum)));
@@ -502,6 +505,12 @@ impl ConflictDetector<'_> {
             self.replaced(key, name, (old.stamp, new.stamp), old.value.as_ref());
         }
     }
+}
+
+/// Whether an effect's value is a new write that keeps the field's expiry.
+fn keeps_expiry(element: &Element) -> bool {
+    let written = element.register.as_ref().map(|register| register.stamp);
+    element.kept_expiry().is_some_and(|kept| kept.at != 0 && Some(kept.stamp) >= written)
 }
 
 /// One cluster's counter total, as the value of a conflict.

@@ -3,6 +3,7 @@
 use super::world::World;
 use crate::merge::LoserKind;
 use flotilla_model::Effect;
+use flotilla_topology::policy::FormatLevel;
 
 type Reported = Vec<(LoserKind, String, String)>;
 
@@ -38,9 +39,12 @@ fn both_read(east: &mut Side, west: &mut Side, line: &str) -> String {
 }
 
 #[test]
-fn increments_after_an_unseen_reset_are_lost_and_both_clusters_report_the_total() {
-    for (reset, left) in [("DEL k", "nil"), ("SET k 0", "\"0\""), ("GETSET k 0", "\"0\"")] {
+fn increments_after_a_firm_tombstone_are_lost_and_both_clusters_report_the_total() {
+    for (level, reset, left) in
+        [(4, "DEL k", "nil"), (4, "GETSET k 0", "\"0\""), (5, "SET k x", "\"x\"")]
+    {
         let (mut east, mut west) = Side::pair();
+        east.world.policy.shipped_level = FormatLevel(level);
         west.run(1_000, "INCRBY k 5");
         west.send(&mut east);
         east.run(20_000, reset);
@@ -49,6 +53,21 @@ fn increments_after_an_unseen_reset_are_lost_and_both_clusters_report_the_total(
         assert_eq!(at_east.last(), Some(&(LoserKind::Floor, String::new(), "25".to_owned())));
         assert_eq!(east.send(&mut west), [(LoserKind::Replaced, String::new(), "25".to_owned())]);
         assert_eq!(both_read(&mut east, &mut west, "GET k"), left, "{reset}");
+    }
+}
+
+#[test]
+fn a_reset_is_a_conflict_only_for_unseen_increments_before_it() {
+    for (ms, lost) in
+        [(19_000, vec![(LoserKind::Floor, String::new(), "25".to_owned())]), (21_000, vec![])]
+    {
+        let (mut east, mut west) = Side::pair();
+        west.run(1_000, "INCRBY k 5");
+        west.send(&mut east);
+        east.run(20_000, "GETSET k 0");
+        west.run(ms, "INCRBY k 20");
+        assert_eq!(west.send(&mut east), lost);
+        assert_eq!(east.send(&mut west).len(), lost.len());
     }
 }
 

@@ -11,26 +11,26 @@ const EXPIRING: &str = "HSETEX h PXAT 200 FIELDS 1 f 10";
 const GET: &str = "HGET h f";
 const TIME: &str = "HPEXPIRETIME h FIELDS 1 f";
 
-fn ship(world: &mut World, lines: &str) -> Vec<Effect> {
+pub(super) fn ship(world: &mut World, lines: &str) -> Vec<Effect> {
     lines.split("; ").flat_map(|line| world.ship(line).1).collect()
 }
 
 /// Two clusters that both have these writes from 100 ms.
-fn sharing(lines: &str) -> [World; 2] {
+pub(super) fn sharing(lines: &str) -> [World; 2] {
     let (mut east, mut west) = (World::new(1, true), World::new(2, true));
     west.take(&ship(east.at(100), lines));
     [east, west]
 }
 
 /// East writes at `ms` and west 10 ms later. Then each gets the other's writes.
-fn concurrently([east, west]: &mut [World; 2], ms: u64, first: &str, second: &str) {
+pub(super) fn concurrently([east, west]: &mut [World; 2], ms: u64, first: &str, second: &str) {
     let (first, second) = (ship(east.at(ms), first), ship(west.at(ms + 10), second));
     east.take(&second);
     west.take(&first);
 }
 
 /// Runs active expiry and garbage collection, when both clusters have all writes before `ms`.
-fn collect(world: &mut World, peer: &World, ms: u64) {
+pub(super) fn collect(world: &mut World, peer: &World, ms: u64) {
     world.entry(|txn| expire_fields(txn, 10).unwrap());
     let (own, peer, until) = (world.origin.cluster, peer.origin.cluster, expiry_stamp(ms));
     let heard: VersionVector = [(own, until), (peer, until)].into();
@@ -41,14 +41,14 @@ fn collect(world: &mut World, peer: &World, ms: u64) {
 }
 
 #[track_caller]
-fn show([east, west]: &mut [World; 2], ms: u64, steps: &[(&str, &str)]) {
+pub(super) fn show([east, west]: &mut [World; 2], ms: u64, steps: &[(&str, &str)]) {
     expect(east.at(ms), steps);
     expect(west.at(ms), steps);
     assert_eq!(east.digest(ms), west.digest(ms));
 }
 
 #[track_caller]
-fn leave_no_row(pair: [World; 2], ms: u64) {
+pub(super) fn leave_no_row(pair: [World; 2], ms: u64) {
     for mut world in pair {
         maintain(world.at(ms));
         assert!(world.rows.keys().all(|row| row[0] == keys::SYNCED), "{:?}", world.rows);
@@ -167,6 +167,7 @@ fn a_field_gets_an_expiry_register_only_once_every_peer_can_read_it() {
 #[test]
 fn an_expired_field_waits_while_a_rival_expiry_of_the_key_may_void_its_own() {
     let [mut east, mut west] = sharing(&format!("{EXPIRING}; HSET h g 1; PEXPIREAT h 150"));
+    east.policy.shipped_level = FormatLevel::FOUR; // the increment keeps no expiry
     let mut early = ship(east.at(140), "PEXPIREAT h 900");
     early.extend(ship(east.at(160), "HINCRBY h f 5"));
     // West has seen the key expire, and its expiries keep hiding what was written before.

@@ -219,8 +219,8 @@ fn a_hidden_float_total_is_reported_as_a_number() {
     for line in ["INCRBYFLOAT k 1.25", "ZINCRBY k 1.25 m"] {
         let (mut east, mut west) = (World::new(1, true), World::new(2, true));
         east.take(&run(west.at(100), line));
-        east.at(200).cmd("DEL k");
+        east.at(200).cmd("SET k text");
         let losers = east.take(&run(west.at(300), line));
-        assert_eq!(losers.told[0].value, "2.5", "{line}");
+        assert_eq!(losers.told.last().unwrap().value, "2.5", "{line}");
     }
 }

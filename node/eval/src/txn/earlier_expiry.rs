@@ -9,7 +9,6 @@ use super::gc_progress::ElementScan;
 use super::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::{Element, Expiry, Floor, Head, Parts, Type, expiry_stamp, keys};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Hlc;
 use std::io;
 
@@ -37,7 +36,7 @@ impl Txn<'_> {
     /// Whether this cluster and all its peers collect what earlier expiries hide. If only some did,
     /// a fenced cluster that returns with a renewal would revive rows in the others alone.
     pub(crate) fn notes_earlier_expiries(&self) -> bool {
-        self.is_synced() && self.policy.level.min(self.policy.shipped_level) >= FormatLevel::FIVE
+        self.merges_at_level_5()
     }
 
     /// Adds the note if an earlier expiry can hide rows. A note that exists keeps its progress.

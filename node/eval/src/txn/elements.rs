@@ -357,8 +357,17 @@ impl Txn<'_> {
             FieldExpiry::Keep => before.deadline(key.floor, now_ms),
         };
         let mut element = before.clone();
-        let parts = self.replace_expiry(key, &mut element, expires_ms);
-        element.write_until(self.stamp(), value, if parts.is_none() { expires_ms } else { 0 });
+        let mut parts = match expiry {
+            FieldExpiry::Keep => self.keep_expiry(key, &mut element),
+            _ => Parts::NONE,
+        };
+        if parts.is_none() {
+            parts = self.replace_expiry(key, &mut element, expires_ms);
+            element.write_until(self.stamp(), value, if parts.is_none() { expires_ms } else { 0 });
+        } else {
+            element.write(self.stamp(), Some(value));
+            element.move_value_expiry();
+        }
         Self::recount(key, &before, &element);
         self.put_element(key, (ty, name), &before, element, parts | Parts::REGISTER)?;
         Ok(!self.is_visible(key, &before))
@@ -398,6 +407,9 @@ impl Txn<'_> {
         }
         let mut element = before.clone();
         let parts = self.replace_expiry(key, &mut element, 0);
+        if !parts.is_none() && self.merges_at_level_5() {
+            element.mark_expiry_of_removal();
+        }
         match ty {
             Type::List => element.remove_for_good(self.stamp()),
             _ => element.write(self.stamp(), None),

@@ -12,7 +12,7 @@
 use super::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::fields::{self, FieldIndex};
-use flotilla_model::{Element, ExpiringFields, Parts, Type, keys};
+use flotilla_model::{Element, ExpiringFields, Floor, Parts, Type, keys};
 use std::io;
 use std::ops::RangeInclusive;
 
@@ -200,13 +200,17 @@ impl Txn<'_> {
         (!element.floor_at(key.floor, now_ms).hides(written)).then_some(at)
     }
 
+    fn has_pending_expiry(&self, element: &Element, floor: Floor) -> bool {
+        element.standing_expiry(floor).is_some_and(|it| it.at > self.context.now_ms)
+    }
+
     /// Whether an increment must be written as a value, in order to expire with the field. At level
     /// 4 that takes a value from a lower level, whose expiry a concurrent register contradicts.
     pub(super) fn total_would_outlive(&self, key: &Key, element: &Element) -> bool {
         if !self.merges_at_level_4() {
             // Only a value can keep a new field from inheriting the register of a removed one.
             let now_ms = self.context.now_ms;
-            let is_pending = element.expiry().is_some_and(|it| it.at > now_ms);
+            let is_pending = self.has_pending_expiry(element, Floor::NONE);
             return element.deadline(key.floor, now_ms) != 0
                 || (is_pending && !self.is_visible(key, element));
         }
@@ -221,9 +225,7 @@ impl Txn<'_> {
         let now_ms = self.context.now_ms;
         element.pass_expiry(now_ms);
         let is_needed = match at {
-            0 => {
-                element.expiry().is_some_and(|it| it.at > now_ms && !key.head.floor.hides(it.stamp))
-            }
+            0 => [key.head.floor, key.floor].iter().any(|it| self.has_pending_expiry(element, *it)),
             _ => at > now_ms,
         };
         if !is_needed || !self.merges_at_level_4() {
@@ -234,17 +236,24 @@ impl Txn<'_> {
         Parts::EXPIRY
     }
 
+    /// Records the expiry that a write to a field sees. Returns the part to ship, or none if the
+    /// expiry register does not give the field a deadline.
+    pub(super) fn keep_expiry(&self, key: &Key, element: &mut Element) -> Parts {
+        let keeps = self.merges_at_level_5() && element.keep_expiry(self.stamp(), key.floor);
+        if keeps { Parts::KEPT } else { Parts::NONE }
+    }
+
     /// Makes an expired total restart and a new one expire with the value, and keeps a new field
     /// from inheriting the expiry of a removed one. Returns the part to ship besides the total.
     pub(super) fn prepare_increment(&self, key: &Key, element: &mut Element) -> Parts {
         element.pass_expiry(self.context.now_ms);
         if element.expires_by_value() && self.expiry_in_value(key, element).is_some() {
             element.copy_value_expiry(key.floor, self.context.forgotten_ms);
-            return Parts::EXPIRY;
+            return Parts::EXPIRY | self.keep_expiry(key, element);
         }
-        match element.expiry().is_some() && !self.is_visible(key, element) {
+        match element.has_expiry() && !self.is_visible(key, element) {
             true => self.replace_expiry(key, element, 0),
-            false => Parts::NONE,
+            false => self.keep_expiry(key, element),
         }
     }
 

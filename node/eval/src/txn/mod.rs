@@ -7,6 +7,8 @@
 //!   and a value with the same timestamp. Removing an element writes a register without a value,
 //!   and leaves the type register alone.
 //! * A write that creates a key voids any expiry left over from an emptied key of that name.
+//! * From format level 5, a value write records the expiry that it sees, and the tombstone of a
+//!   delete or of a new number yields to later writes that had not seen it.
 //! * A passed expiry is never converted to a key tombstone: it hides older writes by itself.
 
 mod blocks;
@@ -44,8 +46,8 @@ use flotilla_model::chunks::base_row::BaseRow;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::View;
 use flotilla_model::{
-    Count, Element, Expiry, Floor, Head, Message, MessageKind, Parts, Synced, Type, TypeRegister,
-    decode_element_since, decode_head_since,
+    Amount, Count, Element, Expiry, Floor, Head, Message, MessageKind, Parts, Synced, Type,
+    TypeRegister, decode_element_since, decode_head_since,
 };
 use flotilla_topology::ids::Origin;
 use flotilla_topology::policy::{FormatLevel, Policy, PublishScope};
@@ -235,6 +237,11 @@ impl<'a> Txn<'a> {
     /// cluster and all its peers can read their state. Reads and merges never depend on this.
     pub(crate) fn merges_at_level_4(&self) -> bool {
         self.is_synced() && self.policy.level.min(self.policy.shipped_level) >= FormatLevel::FOUR
+    }
+
+    /// The same for format level 5.
+    pub(crate) fn merges_at_level_5(&self) -> bool {
+        self.is_synced() && self.policy.level.min(self.policy.shipped_level) >= FormatLevel::FIVE
     }
 
     /// Decodes a metadata row. Evaluation must always use this, which fills in missing timestamps.
@@ -469,7 +476,7 @@ impl<'a> Txn<'a> {
     /// Deletes a key that exists.
     pub(crate) fn delete(&mut self, mut key: Key) {
         if self.is_synced() {
-            self.write_key_tombstone(&mut key);
+            self.write_key_tombstone(&mut key, self.merges_at_level_5());
             self.save(key);
         } else {
             self.erase(&mut key);
@@ -477,9 +484,12 @@ impl<'a> Txn<'a> {
         }
     }
 
-    fn write_key_tombstone(&mut self, key: &mut Key) {
+    fn write_key_tombstone(&mut self, key: &mut Key, yields: bool) {
         key.sweep |= key.head.ty().is_some_and(Type::has_elements);
-        key.head.floor = key.head.floor.max(Floor::below(self.stamp()));
+        match yields {
+            true => key.head.delete_yielding(self.stamp()),
+            false => key.head.delete_firmly(self.stamp()),
+        }
         key.parts |= Parts::FLOOR;
         key.head.count = None;
         key.floor = key.head.floor_at(self.context.now_ms);
@@ -489,10 +499,21 @@ impl<'a> Txn<'a> {
     /// Empties a key, whatever it holds, for a value that replaces all of it.
     pub(crate) fn overwrite(&mut self, key: &mut Key) {
         if self.is_synced() {
-            self.write_key_tombstone(key);
+            self.write_key_tombstone(key, false);
         } else {
             self.erase(key);
         }
+    }
+
+    /// Replaces whatever the key holds by a string without an expiry. Later increments that have not
+    /// seen this count on top of a number.
+    pub(crate) fn overwrite_with_string(&mut self, key: &mut Key, value: Bytes) {
+        match self.merges_at_level_5() && Amount::of_value(Type::String, &value).is_some() {
+            true => self.write_key_tombstone(key, true),
+            false => self.overwrite(key),
+        }
+        self.claim(key, Type::String);
+        self.write_string(key, value);
     }
 
     /// Prepares a value write by setting the type register. The key has type `ty` or does not
@@ -521,11 +542,30 @@ impl<'a> Txn<'a> {
             // see it and cannot derive the tombstone, so it is shipped.
             key.parts |= Parts::FLOOR;
         }
+        if self.merges_at_level_5() {
+            self.note_expiry_seen(key, creates);
+        }
         key.floor = key.head.floor_at(self.context.now_ms);
         key.ty = Some(ty);
         if creates && !keeps_count {
             // No element was visible, so the count starts at zero.
             key.head.count = Self::zero_count(key, ty);
+        }
+    }
+
+    /// Records whether a value write expects the key to expire, in case a delete is in flight.
+    fn note_expiry_seen(&self, key: &mut Key, creates: bool) {
+        if creates {
+            if key.head.note_creation(self.stamp()) {
+                key.parts |= Parts::CREATED;
+            }
+        // An addition to a HyperLogLog does not survive the delete.
+        } else if let Some(at) = key.head.deadline(self.context.now_ms)
+            && !key.head.string.has_layers()
+            && !key.is_partial()
+        {
+            key.head.keep_expiry(self.stamp(), at);
+            key.parts |= Parts::KEPT;
         }
     }
 
@@ -550,7 +590,7 @@ impl<'a> Txn<'a> {
         let (stamp, now, floor) = (self.stamp(), self.context.now_ms, key.head.floor);
         let inherited = key.head.expiry.filter(|e| e.ty == ty && !floor.hides(e.stamp));
         if let Some(old) = inherited.filter(|e| e.at > now && !flaws::has(Flaw::TtlInherited)) {
-            key.head.expiry = Some(Expiry { stamp, ty, at: 0, low: old.low });
+            key.head.replace_expiry(Some(Expiry { stamp, ty, at: 0, low: old.low }));
             key.parts |= Parts::EXPIRY;
         }
     }
@@ -568,10 +608,10 @@ impl<'a> Txn<'a> {
         let now = self.context.now_ms;
         let low = key.head.low(now);
         let had_expired = key.head.standing_expiry().is_some_and(|old| (1..=now).contains(&old.at));
-        key.head.expiry = match at {
+        key.head.replace_expiry(match at {
             0 if !self.is_synced() => None,
             at => Some(Expiry { stamp: self.stamp(), ty, at, low }),
-        };
+        });
         key.parts |= Parts::EXPIRY;
         let forgotten = self.gc_horizon_of(key);
         let before = std::mem::replace(&mut key.floor, key.head.floor_at(self.context.now_ms));

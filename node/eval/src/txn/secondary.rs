@@ -255,7 +255,8 @@ impl Txn<'_> {
         let Some(row) = row else { return Ok(Vec::new()) };
         let (mut element, mut values) = (self.read_element(&row)?, Vec::new());
         // The value and the expiry register may each have a time.
-        for field_ms in [0, element.expires_ms(), u64::MAX] {
+        let kept_ms = element.kept_expiry().map(|kept| kept.at);
+        for field_ms in [0, element.expires_ms()].into_iter().chain(kept_ms).chain([u64::MAX]) {
             element.expire(field_ms);
             for key_ms in [0, u64::MAX] {
                 let value = element.value(head.floor_at(key_ms));

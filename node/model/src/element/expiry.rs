@@ -6,9 +6,11 @@
 //! key's expiry, it is overruled by a later write or removal that precedes its time.
 //!
 //! It is stored as the [`Reset`] of a reserved origin, and so joined as a last-writer-wins register.
-//! Both timestamps are the command's, and the amount is `low << 65 | at << 1 | passed`.
+//! Both timestamps are the command's, and the amount is `low << 65 | at << 1 | passed`. From level 5,
+//! a [kept expiry](super::kept_expiry) may take its place.
 
-use super::{EXPIRY_MOVED, Element, Reset};
+use super::kept_expiry::{self, KeptFieldExpiry};
+use super::{EXPIRY_MOVED, Element, Register, Reset};
 use crate::expiry_stamp;
 use crate::floor::Floor;
 use crate::stability::Stability;
@@ -31,7 +33,8 @@ pub struct ElementExpiry {
     pub at: u64,
     /// Earlier expiries had hidden the writes before this time, which stay hidden.
     pub low: u64,
-    /// Whether [`Element::expire`] has found `at` reached. A join keeps this mark.
+    /// Whether [`Element::expire`] has found `at` reached. A join keeps this mark. With an `at` of
+    /// 0, see [`ElementExpiry::is_of_removal`].
     pub passed: bool,
 }
 
@@ -44,6 +47,11 @@ impl ElementExpiry {
             low: (reset.sum >> 65) as u64,
             passed: reset.sum & 1 == 1,
         })
+    }
+
+    /// Whether a removal of the field wrote it, so that it yields to a kept expiry.
+    pub fn is_of_removal(self) -> bool {
+        self.at == 0 && self.passed
     }
 
     /// The time at which it has yet to be marked as passed.
@@ -69,14 +77,45 @@ impl Element {
         self.resets.iter().find_map(ElementExpiry::of)
     }
 
+    /// The expiry register and the kept expiry, whether or not they apply.
     #[inline]
-    fn standing_expiry(&self, floor: Floor) -> Option<ElementExpiry> {
-        self.expiry().filter(|expiry| !floor.hides(expiry.stamp))
+    pub(super) fn expiries(&self) -> impl Iterator<Item = ElementExpiry> {
+        let kept = |reset| KeptFieldExpiry::of(reset).map(|kept| kept.as_register(0));
+        self.resets.iter().filter_map(move |it| ElementExpiry::of(it).or_else(|| kept(it)))
+    }
+
+    /// Whether it stores an expiry register or a kept expiry.
+    #[inline]
+    pub fn has_expiry(&self) -> bool {
+        self.expiries().next().is_some()
+    }
+
+    /// The expiry register, or the kept expiry in its place, unless the key tombstone `floor` voids
+    /// it. A later write may still overrule it.
+    #[inline]
+    pub fn standing_expiry(&self, floor: Floor) -> Option<ElementExpiry> {
+        let set = self.expiry().filter(|expiry| !floor.hides(expiry.stamp));
+        let kept = self.live_kept_expiry().filter(|kept| !floor.hides(kept.stamp));
+        match kept.filter(|_| set.is_none_or(ElementExpiry::is_of_removal)) {
+            Some(kept) => Some(kept.as_register(set.map_or(0, |expiry| expiry.low))),
+            None => set,
+        }
+    }
+
+    /// The timestamps at which a key tombstone changes which expiry applies.
+    fn expiry_stamps(&self) -> impl Iterator<Item = Stamp> {
+        let kept = self.kept_expiry().map(|kept| kept.stamp);
+        self.expiry().map(|expiry| expiry.stamp).into_iter().chain(kept)
     }
 
     /// Whether the field was overwritten or removed after the expiry was set and before its time.
+    /// A removal does not overrule it for the writes that it has not seen.
     fn overrules(&self, expiry: ElementExpiry) -> bool {
-        let written = self.register.as_ref().map(|register| register.stamp);
+        let keeps = |it: &Register| {
+            it.has_moved_expiry()
+                || (it.value.is_none() && !it.is_expired() && self.live_kept_expiry().is_some())
+        };
+        let written = self.register.as_ref().filter(|it| !keeps(it)).map(|it| it.stamp);
         written.is_some_and(|stamp| stamp > expiry.stamp && before(expiry.at).hides(stamp))
     }
 
@@ -106,7 +145,9 @@ impl Element {
     /// Marks the expiry register as passed if its time is at most `ms`.
     pub fn pass_expiry(&mut self, ms: u64) {
         for reset in &mut self.resets {
-            if ElementExpiry::of(reset).is_some_and(|expiry| (1..=ms).contains(&expiry.at)) {
+            let kept = || KeptFieldExpiry::of(reset).map(|kept| kept.at);
+            let at = ElementExpiry::of(reset).map(|expiry| expiry.at).or_else(kept);
+            if at.is_some_and(|at| (1..=ms).contains(&at)) {
                 reset.sum |= 1;
             }
         }
@@ -122,18 +163,20 @@ impl Element {
     /// [`Element::expire`] first. That includes what the group has collected and other clusters
     /// may still store: everything before its GC horizon, `forgotten_ms`, that is not stored here.
     pub fn set_expiry(&mut self, stamp: Stamp, at: u64, floor: Floor, forgotten_ms: u64) {
-        let hidden = self.expiry().map_or(0, |old| match floor.hides(old.stamp) {
-            true => self.hidden_until(old, 0).min(floor.stamp.hlc.ms()),
-            false => self.hidden_until(old, 0),
-        });
+        let under = |floor| self.standing_expiry(floor).map_or(0, |old| self.hidden_until(old, 0));
+        let hidden = under(floor).max(under(Floor::NONE).min(floor.stamp.hlc.ms()));
         let kept = self.starts().map(|start| start.hlc.ms()).filter(|ms| *ms >= hidden);
         let expired = self.register.as_ref().filter(|register| register.is_expired());
         let gone_ms = expired.map_or(0, |register| register.expires_ms).max(forgotten_ms);
         let low = kept.fold(gone_ms, u64::min).max(hidden).min(stamp.hlc.ms());
         let sum = (i128::from(low) << 65) | (i128::from(at) << 1);
-        self.drop_expiry();
-        let place = self.resets.partition_point(|reset| reset.slot < ORIGIN);
-        self.resets.insert(place, Reset { slot: ORIGIN, stamp, sum, by: stamp });
+        self.put_reset(Reset { slot: ORIGIN, stamp, sum, by: stamp });
+        self.cancel_kept_expiry(stamp);
+    }
+
+    /// Marks the expiry register, which has just been set to 0, as that of a removal.
+    pub fn mark_expiry_of_removal(&mut self) {
+        self.resets.iter_mut().filter(|reset| reset.slot == ORIGIN).for_each(|it| it.sum |= 1);
     }
 
     /// Whether the value has an expiry of its own, and no expiry register is as late as the value.
@@ -151,8 +194,8 @@ impl Element {
         }
     }
 
-    /// Leaves it to the expiry register when the value expires. The value keeps its timestamp, and
-    /// must be shipped again because other clusters drop it at its old expiry.
+    /// Leaves it to the expiry register when the value expires. A value that had its own expiry
+    /// keeps its timestamp, and must be shipped again because other clusters drop it at that time.
     pub fn move_value_expiry(&mut self) {
         if let Some(register) = &mut self.register {
             register.expires_ms = EXPIRY_MOVED;
@@ -160,28 +203,29 @@ impl Element {
     }
 
     fn drop_expiry(&mut self) {
-        self.resets.retain(|reset| reset.slot != ORIGIN);
+        self.resets.retain(|reset| !matches!(reset.slot, ORIGIN | kept_expiry::ORIGIN));
     }
 
     /// Whether it is invisible under `floor` and every later key tombstone. A tombstone that voids
     /// the expiry uncovers the totals that began after it.
     pub fn stays_hidden(&self, floor: Floor) -> bool {
-        let voided = self.standing_expiry(floor).map(|expiry| Floor::through(expiry.stamp));
-        !self.exists(floor) && voided.is_none_or(|floor| !self.exists(floor))
+        let mut voiding = self.expiry_stamps().map(Floor::through).filter(|it| *it > floor);
+        !self.exists(floor) && voiding.all(|floor| !self.exists(floor))
     }
 
     /// As [`Element::earliest_visible`], but an expiry that a key tombstone would void counts too.
     pub fn earliest_in_effect(&self, floor: Floor) -> Option<Stamp> {
-        let expiry = self.standing_expiry(floor).filter(|expiry| expiry.at != 0);
-        self.earliest_visible(floor).into_iter().chain(expiry.map(|expiry| expiry.stamp)).min()
+        let expires = self.standing_expiry(floor).is_some_and(|expiry| expiry.at != 0);
+        let stamps = self.expiry_stamps().filter(|stamp| expires && !floor.hides(*stamp));
+        stamps.chain(self.earliest_visible(floor)).min()
     }
 
     /// Drops a rejoining cluster's expiry if the survivor has removed it and collected that removal:
     /// it received the expiry, has none, and still stores something that the expiry would hide.
     pub(super) fn drop_revoked_expiry(&mut self, theirs: &Element, had: impl Fn(Stamp) -> bool) {
-        if let Some(expiry) = self.expiry()
+        if let Some(expiry) = self.standing_expiry(Floor::NONE)
             && had(expiry.stamp)
-            && theirs.expiry().is_none()
+            && !theirs.has_expiry()
             // The copy of a value's expiry is newer than its timestamp says.
             && theirs.register.as_ref().is_none_or(|register| register.expires_ms != expiry.at)
             && theirs.starts().any(|start| before(expiry.at).hides(start))
@@ -196,9 +240,13 @@ impl Element {
     }
 
     /// The expiry register, if it is garbage. An overruled one is not while it has totals to hide:
-    /// an overwrite after its time makes it apply again in the clusters that still store it.
+    /// an overwrite after its time makes it apply again in the clusters that still store it. The
+    /// register and a kept expiry are collected together, since either may uncover the other.
     fn spent_expiry(&self) -> Option<ElementExpiry> {
-        let expiry = self.expiry().filter(|expiry| expiry.pending().is_none())?;
+        let expiry = self.standing_expiry(Floor::NONE).or_else(|| self.expiries().next())?;
+        if self.expiries().any(|it| it.pending().is_some()) {
+            return None;
+        }
         if expiry.at == 0 && self.value_expiry().is_some() {
             return None; // a copy of the value's expiry would lose where this is still stored
         }
@@ -207,7 +255,9 @@ impl Element {
 
     /// The timestamp from which the expiry register can be collected.
     pub(super) fn expiry_garbage(&self) -> Option<Stamp> {
-        self.spent_expiry().map(|expiry| expiry.stamp.max(expiry_stamp(expiry.at)))
+        self.spent_expiry()?;
+        let times = self.expiries().map(|expiry| expiry.stamp.max(expiry_stamp(expiry.at)));
+        times.chain(self.expiry_stamps()).max()
     }
 
     /// Garbage-collects a passed or removed expiry with what it hides, once every live cluster has
@@ -218,12 +268,15 @@ impl Element {
         let hidden = self.hidden_until(expiry, 0);
         // The key's expiry voids this one, but may yet lose to one that hides less.
         let is_later = |start: Stamp| start > expiry.stamp && before(hidden).hides(start);
-        let is_undecided =
-            floor.hides(expiry.stamp) && (floor < before(hidden) || self.starts().any(is_later));
+        let has_choice = self.expiry().is_some() && self.live_kept_expiry().is_some();
+        let is_undecided = self.expiry_stamps().any(|stamp| floor.hides(stamp))
+            && (has_choice || floor < before(hidden) || self.starts().any(is_later));
         // A cluster that lacks the last write may have an earlier one that overrules the expiry.
         let decisive = self.register.as_ref().filter(|_| self.has_total_within(expiry));
-        let is_known = stability.stable(expiry.stamp)
-            && stability.passed(expiry.at.max(expiry.low))
+        let is_known = self.expiry_stamps().all(|stamp| stability.stable(stamp))
+            && self
+                .expiries()
+                .all(|it| stability.stable(it.stamp) && stability.passed(it.at.max(it.low)))
             && decisive.is_none_or(|register| stability.stable(register.stamp));
         if is_undecided || !is_known {
             return 0;

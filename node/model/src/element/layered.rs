@@ -15,7 +15,7 @@ use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::stamp::Stamp;
 
 /// An origin that no cluster has. Its reset says that the register holds layers.
-pub(super) const LAYERS: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(16) };
+const LAYERS: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(16) };
 
 /// A longer sketch may be stored in chunks.
 const INLINE_BYTES: usize = 32 << 10;
@@ -125,7 +125,7 @@ impl Element {
     /// Removes the register, with its mark.
     #[inline]
     pub(super) fn clear_register(&mut self) {
-        self.resets.retain(|reset| reset.slot != LAYERS);
+        self.drop_reset(LAYERS);
         self.register = None;
     }
 
@@ -134,8 +134,7 @@ impl Element {
         self.clear_register();
         if let Some(stamp) = layers.last_addition() {
             self.register = Some(Register::new(stamp, Some(layers.encode())));
-            let at = self.resets.partition_point(|reset| reset.slot < LAYERS);
-            self.resets.insert(at, mark(stamp));
+            self.put_reset(mark(stamp));
         }
     }
 
@@ -200,7 +199,7 @@ impl Element {
             }
             None => kept.register = self.register.clone().filter(|it| stays(it.stamp, it.stamp)),
         }
-        if kept == *self { kept } else { kept.join(theirs.clone()) }
+        if kept == *self { kept } else { kept.join(theirs.without_key_parts()) }
     }
 }
 

@@ -76,9 +76,7 @@ pub(crate) fn len_of(key: &Key) -> Result<Option<usize>, Stop> {
 
 /// Replaces whatever the key holds by a string without an expiry.
 pub(crate) fn replace(txn: &mut Txn<'_>, key: &mut Key, value: &Bytes) {
-    txn.overwrite(key);
-    txn.claim(key, Type::String);
-    txn.write_string(key, value.clone());
+    txn.overwrite_with_string(key, value.clone());
 }
 
 pub(crate) fn get(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {

@@ -1,0 +1,179 @@
+//! What a key tombstone leaves of the later writes that had not seen it, from format level 5.
+//!
+//! A [`YieldingTombstone`] and a [`KeptExpiry`] are registers of their own. Two fields of [`Head`]
+//! are derived from them, so that readers need not know of either:
+//! * `floor` is the higher of the yielding and the firm tombstone.
+//! * `expiry` is the kept one while the yielding tombstone has voided the expiry register, unless
+//!   the key was created again before that time. It then has the timestamp of the keeping write.
+//!
+//! Every change takes the derived parts out, applies the rules of the lower levels, and derives them
+//! again. The tombstone stays stored for as long as a total or an expiry depends on it.
+
+use super::{Expiry, Head};
+use crate::element::yielding::{KEY_EXPIRY, KeptExpiry, TOMBSTONE, YieldingTombstone, is_of_key};
+use crate::floor::Floor;
+use flotilla_topology::stamp::Stamp;
+use std::cmp::Reverse;
+
+#[cfg(test)]
+mod tests;
+
+/// The two registers, apart from their key. The key holds the firm tombstone meanwhile.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Registers {
+    yielding: Option<YieldingTombstone>,
+    kept: Option<KeptExpiry>,
+}
+
+impl Registers {
+    pub(super) fn join(self, other: Registers) -> Registers {
+        let rank = |it: &YieldingTombstone| (it.stamp, it.created.map(Reverse));
+        let yielding = self.yielding.into_iter().chain(other.yielding).max_by_key(rank);
+        Registers { yielding, kept: self.kept.max(other.kept) }
+    }
+}
+
+impl Head {
+    /// The key tombstone, if it yields. The effect of a creation has it without a `floor`.
+    pub fn yielding(&self) -> Option<YieldingTombstone> {
+        let stored = self.string.resets.iter().find_map(YieldingTombstone::of);
+        stored.filter(|it| it.floor() >= self.floor)
+    }
+
+    /// The expiry that the latest write to the expiring key saw, whether or not it applies.
+    pub fn kept_expiry(&self) -> Option<KeptExpiry> {
+        self.string.resets.iter().find_map(KeptExpiry::of)
+    }
+
+    /// The expiry, unless it is derived from [`Head::kept_expiry`].
+    pub fn expiry_register(&self) -> Option<Expiry> {
+        self.expiry.filter(|expiry| self.kept_expiry().is_none_or(|it| it.stamp != expiry.stamp))
+    }
+
+    /// Takes the registers out, with all that is derived from them.
+    #[inline]
+    pub(super) fn take_registers(&mut self) -> Registers {
+        if self.string.resets.is_empty() {
+            return Registers::default();
+        }
+        let (yielding, kept) = (self.yielding(), self.kept_expiry());
+        self.expiry = self.expiry_register();
+        self.floor = yielding.map_or(self.floor, |it| it.firm);
+        self.string.resets.retain(|reset| !is_of_key(reset));
+        Registers { yielding, kept }
+    }
+
+    /// Stores the registers that can still matter, and derives the tombstone and the expiry.
+    #[inline]
+    pub(super) fn put_registers(&mut self, Registers { yielding, kept }: Registers) {
+        let yielding = yielding.filter(|it| it.floor() > self.floor);
+        if let Some(it) = yielding {
+            self.string.put_reset(YieldingTombstone { firm: self.floor, ..it }.stored());
+            self.floor = it.floor();
+        }
+        let is_replaced = |it: &KeptExpiry| self.expiry.is_some_and(|set| set.stamp >= it.stamp);
+        let Some(kept) = kept.filter(|it| !self.floor.hides(it.stamp) && !is_replaced(it)) else {
+            return;
+        };
+        self.string.put_reset(kept.stored());
+        if let Some(ty) = self.ty()
+            && self.expiry.is_none_or(|set| self.floor.hides(set.stamp))
+            && yielding.is_some_and(|it| it.created.is_none_or(|by| by.hlc.ms() >= kept.at))
+        {
+            self.expiry = Some(Expiry { stamp: kept.stamp, ty, at: kept.at, low: 0 });
+        }
+    }
+
+    #[inline]
+    pub(super) fn change(&mut self, change: impl FnOnce(&mut Head, &mut Registers)) {
+        let mut registers = self.take_registers();
+        change(self, &mut registers);
+        self.put_registers(registers);
+    }
+
+    /// Writes a key tombstone that does not yield.
+    pub fn delete_firmly(&mut self, stamp: Stamp) {
+        self.change(|head, _| head.floor = head.floor.max(Floor::below(stamp)));
+    }
+
+    /// Writes a yielding key tombstone, which records the string's totals.
+    pub fn delete_yielding(&mut self, stamp: Stamp) {
+        self.string.record_totals(stamp);
+        let yielding = YieldingTombstone { stamp, created: None, firm: Floor::NONE };
+        self.change(|_, registers| registers.yielding = Some(yielding));
+    }
+
+    /// Records that a write creates the key. Returns whether that has changed the tombstone.
+    pub fn note_creation(&mut self, stamp: Stamp) -> bool {
+        let first = self.yielding().filter(|it| it.created.is_none() && it.stamp < stamp);
+        if let Some(it) = first {
+            let created = YieldingTombstone { created: Some(stamp), ..it };
+            self.change(|_, registers| registers.yielding = Some(created));
+        }
+        first.is_some()
+    }
+
+    /// Records that a value write saw the expiry time `at`.
+    pub fn keep_expiry(&mut self, stamp: Stamp, at: u64) {
+        self.change(|_, registers| registers.kept = Some(KeptExpiry { stamp, at }));
+    }
+
+    /// Replaces the expiry, also a kept one.
+    pub fn replace_expiry(&mut self, expiry: Option<Expiry>) {
+        self.string.drop_reset(KEY_EXPIRY);
+        self.expiry = expiry;
+    }
+
+    /// Whether the expiry or a stored total would change its meaning without the key tombstone.
+    pub fn needs_floor(&self) -> bool {
+        self.yielding().is_some()
+            && (self.expiry != self.expiry_register()
+                || self.string.sums.iter().any(|sum| self.floor.hides(sum.start)))
+    }
+
+    /// The latest timestamp of the garbage that these registers leave, besides the key tombstone.
+    pub(super) fn unseen_garbage(&self) -> Option<Stamp> {
+        if self.string.resets.is_empty() {
+            return None;
+        }
+        let kept = self.kept_expiry().filter(|_| self.expiry.is_none()).map(|it| it.stamp);
+        let Some(it) = self.yielding() else { return kept };
+        let hides_total = self.string.sums.iter().any(|sum| self.floor.hides(sum.stamp));
+        let firm = (!it.firm.is_none()).then_some(it.firm.stamp);
+        kept.max(firm).max(hides_total.then_some(it.stamp))
+    }
+
+    /// Whether every live cluster has the writes that a tombstone in flight could let outlive the
+    /// expiry. Only then can the expiry be collected, with what it hides before the time `end`.
+    pub fn has_final_expiry(&self, end: Stamp, stable: impl Fn(Stamp) -> bool) -> bool {
+        let mut totals = self.string.sums.iter().filter(|sum| sum.start < end && sum.stamp >= end);
+        totals.all(|sum| stable(sum.stamp)) && self.kept_expiry().is_none_or(|it| stable(it.stamp))
+    }
+
+    /// Garbage-collects the parts of the string, and of these registers, that no cluster can still
+    /// need. `stable` says whether all live clusters have confirmed a timestamp.
+    pub fn collect(&mut self, stable: impl Fn(Stamp) -> bool) {
+        if let Some(it) = self.yielding() {
+            // Until then a hidden total may go on, so it must keep its reset from being collected.
+            if stable(it.stamp) {
+                self.string.sums.retain(|sum| !it.floor().hides(sum.stamp));
+            }
+            if stable(it.firm.stamp) {
+                self.string.put_reset(YieldingTombstone { firm: Floor::NONE, ..it }.stored());
+            }
+        }
+        if self.expiry.is_none() && self.kept_expiry().is_some_and(|it| stable(it.stamp)) {
+            self.replace_expiry(None);
+        }
+        self.string.collect(stable);
+    }
+
+    /// Garbage-collects the key tombstone, after the rows that it hides and [`Head::collect`].
+    pub fn collect_floor(&mut self, stable: impl Fn(Stamp) -> bool) {
+        let created = self.yielding().and_then(|it| it.created);
+        if stable(self.floor.stamp) && created.is_none_or(stable) && !self.needs_floor() {
+            self.string.drop_reset(TOMBSTONE);
+            self.floor = Floor::NONE;
+        }
+    }
+}
