@@ -60,25 +60,27 @@ impl Route {
         ))
     }
 
-    /// Refuses effects of format level 4 unless the peer is known to be at that `level`. They may
-    /// have been written before an older peer was linked, or while it was fenced.
+    /// Refuses effects of format level 4 or later unless the peer is known to be at a `level` that
+    /// can store them. They may have been written before an older peer was linked, or while it was
+    /// fenced.
     pub fn check_effects<'b>(
         &self,
         level: Option<FormatLevel>,
-        mut bodies: impl Iterator<Item = &'b Bytes>,
+        bodies: impl Iterator<Item = &'b Bytes>,
     ) -> Result<(), String> {
-        // Published messages and home statements do not decode as effects.
-        let is_new = |body: &Bytes| {
-            let effect = Effect::from_wire(&mut Decoder::shared(body));
-            effect.is_ok_and(|effect| effect.level() >= FormatLevel::FOUR)
-        };
-        if level >= Some(FormatLevel::FOUR) || !bodies.any(is_new) {
+        if level >= Some(FormatLevel::CURRENT) {
             return Ok(());
         }
+        // Published messages and home statements do not decode as effects.
+        let effects = bodies.filter_map(|body| Effect::from_wire(&mut Decoder::shared(body)).ok());
+        let needed = effects.map(|effect| effect.level()).max();
+        let Some(needed) = needed.filter(|it| *it >= FormatLevel::FOUR && Some(*it) > level) else {
+            return Ok(());
+        };
         let (namespace, peer) = (&self.namespace, &self.peer_name);
         Err(match level {
             Some(level) => format!(
-                "namespace `{namespace}` has values that need format level 4, but cluster \
+                "namespace `{namespace}` has values that need format level {needed}, but cluster \
                  `{peer}` is at level {level}: upgrade every member of that cluster"
             ),
             None => format!("cluster `{peer}` has not reported its format level yet"),

@@ -1,9 +1,9 @@
-//! A peer below format level 4 that is linked after values of that level were written.
+//! A peer that is linked after values of a later format level than its own were written.
 
 use super::*;
 use flotilla_model::full_state::encode_effect;
 use flotilla_model::hyperloglog::Sketch;
-use flotilla_model::{Effect, Element, Floor, Head};
+use flotilla_model::{Effect, Element, Floor, Head, Type};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Hlc;
 
@@ -18,6 +18,23 @@ fn old_and_new() -> [Bytes; 2] {
         let head = Head { string, ..Head::default() };
         encode_effect(&Effect::Head { slot: Slot(0), key: Bytes::from_static(b"k"), head })
     })
+}
+
+/// The effects of a delete that yields, of a write to an expiring key, and of one to an expiring
+/// field.
+fn of_level_5() -> [Bytes; 3] {
+    let stamp = |ms| Stamp { hlc: Hlc::from_ms(ms), cluster: EAST };
+    let (slot, key) = (Slot(0), Bytes::from_static(b"k"));
+    let (mut deleted, mut written) = (Head::default(), Head::default());
+    deleted.delete_yielding(stamp(1));
+    written.keep_expiry(stamp(1), 9);
+    let mut element = Element::of(stamp(1), Bytes::from_static(b"v"));
+    element.set_expiry(stamp(2), 9, Floor::NONE, 0);
+    assert!(element.keep_expiry(stamp(3), Floor::NONE));
+    let [deleted, written] =
+        [deleted, written].map(|head| Effect::Head { slot, key: key.clone(), head });
+    let field = Effect::Element { slot, key, ty: Type::Hash, name: Bytes::new(), element };
+    [deleted, written, field].each_ref().map(encode_effect)
 }
 
 fn commit_effect(rig: &mut Rig, body: Bytes) {
@@ -42,25 +59,46 @@ fn level_4_rows_pass_only_to_a_peer_that_has_reported_that_level() {
     assert!(failed.state == LinkState::Refused && failed.reason.ends_with(REMEDY), "{failed:?}");
 }
 
+#[test]
+fn level_5_rows_pass_only_to_a_peer_that_has_reported_that_level() {
+    for row in of_level_5() {
+        let rows = [&old_and_new()[..], &[row]].concat();
+        let check = |level: Option<u8>| route().check_effects(level.map(FormatLevel), rows.iter());
+        assert_eq!([check(Some(5)), check(Some(6))], [Ok(()), Ok(())]);
+        assert!(check(None).unwrap_err().contains("has not reported"));
+        for level in [3, 4] {
+            let failed = FullSyncError::remote(check(Some(level)).unwrap_err());
+            let reason = format!("need format level 5, but cluster `west` is at level {level}");
+            assert!(failed.reason.contains(&reason), "{failed:?}");
+            assert_eq!(failed.state, LinkState::Refused);
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_stops_before_a_level_4_row_until_the_peer_is_upgraded() {
+async fn the_log_stops_before_a_row_of_a_later_level_until_the_peer_is_upgraded() {
     let ca = authority();
     let (node, address, _keep) = west(&ca).await;
     *node.level.lock() = FormatLevel::THREE;
     let mut rig = Rig::start(&ca, node, address);
-    let [old, new] = old_and_new();
+    let ([old, four], [five, ..]) = (old_and_new(), of_level_5());
     commit_effect(&mut rig, old);
     rig.all_arrive().await;
-    commit_effect(&mut rig, new);
-    rig.until("it is refused", |rig| rig.state() == LinkState::Refused).await;
-    rig.commit(5);
-    rig.until("later entries wait too", |rig| rig.view.status.lock().backlog_entries == 6).await;
-    let status = rig.view.status.lock().clone();
-    assert!(status.detail.ends_with(REMEDY), "{status:?}");
-    assert_eq!(rig.arrived(), 1);
-    *rig.node.level.lock() = FormatLevel::FOUR;
-    rig.all_arrive().await;
-    rig.until("it is live", |rig| rig.state() == LinkState::Live).await;
+    for (new, level) in [(four, 4), (five, 5)] {
+        let arrived = rig.arrived();
+        commit_effect(&mut rig, new);
+        rig.until("it is refused", |rig| rig.state() == LinkState::Refused).await;
+        rig.commit(5);
+        rig.until("later entries wait too", |rig| rig.view.status.lock().backlog_entries == 6)
+            .await;
+        let status = rig.view.status.lock().clone();
+        let reason = format!("level {level}, but cluster `west` is at level {}:", level - 1);
+        assert!(status.detail.contains(&reason), "{status:?}");
+        assert_eq!(rig.arrived(), arrived);
+        *rig.node.level.lock() = FormatLevel(level);
+        rig.all_arrive().await;
+        rig.until("it is live", |rig| rig.state() == LinkState::Live).await;
+    }
     let merged: usize = rig.node.groups.lock().values().map(|(_, merged)| merged.len()).sum();
-    assert_eq!(merged, 7, "once each");
+    assert_eq!(merged, 13, "once each");
 }
