@@ -185,6 +185,26 @@ fn a_removal_that_has_seen_every_write_leaves_no_expiry() {
 }
 
 #[test]
+fn a_kept_expiry_that_never_applied_stays_while_it_could_hide_a_total() {
+    let mut pair = sharing("HINCRBY k f 1; HPEXPIREAT k 300 FIELDS 1 f");
+    concurrently(&mut pair, 200, "HPERSIST k FIELDS 1 f", "HINCRBY k f 1");
+    maintain(pair[0].at(400));
+    concurrently(&mut pair, 500, "HPEXPIREAT k 9000 FIELDS 1 f; HDEL k f", "HINCRBY k f 5");
+    show(&mut pair, 600, &[("HGET k f", r#""5""#)]);
+    concurrently(&mut pair, 700, "HDEL k f", "HGET k f");
+    leave_no_row(pair, 800);
+}
+
+#[test]
+fn a_kept_expiry_that_one_cluster_has_collected_decides_nothing_in_the_other() {
+    let mut pair = sharing("HSETEX k PXAT 300 FIELDS 1 f 1; HINCRBY k f 1");
+    maintain(pair[0].at(400));
+    concurrently(&mut pair, 500, "HINCRBY k f 1", "HGET k f");
+    concurrently(&mut pair, 600, "HINCRBY k f 5; HPEXPIREAT k 900 FIELDS 1 f", "HDEL k f");
+    show(&mut pair, 700, &[("HGET k f", r#""5""#), (FIELD_TIME, "[-1]")]);
+}
+
+#[test]
 fn keepttl_undoes_no_change_of_a_fields_expiry() {
     for (first, time) in [
         ("HPEXPIREAT k 9000 FIELDS 1 f", "[9000]"),
@@ -201,7 +221,7 @@ fn keepttl_undoes_no_change_of_a_fields_expiry() {
 }
 
 #[test]
-fn the_new_state_is_written_only_once_every_peer_can_read_it() {
+fn the_new_state_is_written_only_without_a_home_and_once_every_peer_can_read_it() {
     for lines in [
         "INCR k; DEL k",
         "SET k 0",
@@ -210,12 +230,12 @@ fn the_new_state_is_written_only_once_every_peer_can_read_it() {
         "HSETEX k PX 50 FIELDS 1 f 1; HDEL k f",
         "HSETEX k PX 50 FIELDS 1 f 1; HSETEX k KEEPTTL FIELDS 1 f 2",
     ] {
-        for level in [FormatLevel::FOUR, FormatLevel::FIVE] {
+        for (level, has_home, is_new) in [(4, false, false), (5, true, false), (5, false, true)] {
             let mut world = World::new(1, true);
-            world.policy.shipped_level = level;
+            (world.policy.shipped_level, world.policy.has_home) = (FormatLevel(level), has_home);
             let effects = [ship(world.at(100), lines), world.state()].concat();
             let needed = effects.iter().map(Effect::level).max();
-            assert_eq!(needed == Some(FormatLevel::FIVE), level == FormatLevel::FIVE, "{lines}");
+            assert_eq!(needed == Some(FormatLevel::FIVE), is_new, "{lines}");
         }
     }
 }

@@ -407,7 +407,7 @@ impl Txn<'_> {
         }
         let mut element = before.clone();
         let parts = self.replace_expiry(key, &mut element, 0);
-        if !parts.is_none() && self.merges_at_level_5() {
+        if !parts.is_none() && self.spares_unseen_writes() {
             element.mark_expiry_of_removal();
         }
         match ty {

@@ -239,7 +239,7 @@ impl Txn<'_> {
     /// Records the expiry that a write to a field sees. Returns the part to ship, or none if the
     /// expiry register does not give the field a deadline.
     pub(super) fn keep_expiry(&self, key: &Key, element: &mut Element) -> Parts {
-        let keeps = self.merges_at_level_5() && element.keep_expiry(self.stamp(), key.floor);
+        let keeps = self.spares_unseen_writes() && element.keep_expiry(self.stamp(), key.floor);
         if keeps { Parts::KEPT } else { Parts::NONE }
     }
 

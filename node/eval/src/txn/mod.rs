@@ -7,8 +7,8 @@
 //!   and a value with the same timestamp. Removing an element writes a register without a value,
 //!   and leaves the type register alone.
 //! * A write that creates a key voids any expiry left over from an emptied key of that name.
-//! * From format level 5, a value write records the expiry that it sees, and the tombstone of a
-//!   delete or of a new number yields to later writes that had not seen it.
+//! * From format level 5 and without a home, a value write records the expiry that it sees, and the
+//!   tombstone of a delete or of a new number yields to later writes that had not seen it.
 //! * A passed expiry is never converted to a key tombstone: it hides older writes by itself.
 
 mod blocks;
@@ -244,6 +244,12 @@ impl<'a> Txn<'a> {
         self.is_synced() && self.policy.level.min(self.policy.shipped_level) >= FormatLevel::FIVE
     }
 
+    /// Whether tombstones yield, and writes keep the expiry that they see. A home has no concurrent
+    /// writers to provide for, and its rows stay readable for a fenced cluster of level 4.
+    fn spares_unseen_writes(&self) -> bool {
+        self.merges_at_level_5() && !self.policy.has_home
+    }
+
     /// Decodes a metadata row. Evaluation must always use this, which fills in missing timestamps.
     pub(crate) fn read_head(&self, row: &Bytes) -> io::Result<Head> {
         decode_head_since(row, self.context.synced.unstamped()).map_err(corrupt)
@@ -476,7 +482,7 @@ impl<'a> Txn<'a> {
     /// Deletes a key that exists.
     pub(crate) fn delete(&mut self, mut key: Key) {
         if self.is_synced() {
-            self.write_key_tombstone(&mut key, self.merges_at_level_5());
+            self.write_key_tombstone(&mut key, self.spares_unseen_writes());
             self.save(key);
         } else {
             self.erase(&mut key);
@@ -508,7 +514,7 @@ impl<'a> Txn<'a> {
     /// Replaces whatever the key holds by a string without an expiry. Later increments that have not
     /// seen this count on top of a number.
     pub(crate) fn overwrite_with_string(&mut self, key: &mut Key, value: Bytes) {
-        match self.merges_at_level_5() && Amount::of_value(Type::String, &value).is_some() {
+        match self.spares_unseen_writes() && Amount::of_value(Type::String, &value).is_some() {
             true => self.write_key_tombstone(key, true),
             false => self.overwrite(key),
         }
@@ -542,7 +548,7 @@ impl<'a> Txn<'a> {
             // see it and cannot derive the tombstone, so it is shipped.
             key.parts |= Parts::FLOOR;
         }
-        if self.merges_at_level_5() {
+        if self.spares_unseen_writes() {
             self.note_expiry_seen(key, creates);
         }
         key.floor = key.head.floor_at(self.context.now_ms);

@@ -4,7 +4,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
     Xadd = 170 {
         name: "xadd", arity: -5, flags: GROW_FAST.and(Flags::SHIPS_LEVEL_2),
         place: Group, split: No, keys: ONE, access: [UPDATES], events: StreamAdd,
-        complexity: "O(1), and O(N) of N entries trimmed",
+        complexity: "O(1), and the cost of XTRIM if it trims",
         between_clusters: "entries are united and generated IDs never collide; of two equal \
             explicit IDs the later write wins",
         summary: "Appends an entry to a stream, and trims it if MAXLEN or MINID is given.",
@@ -36,7 +36,9 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
     Xtrim = 175 {
         name: "xtrim", arity: -4, flags: WRITE.and(Flags::SHIPS_LEVEL_2),
         place: Group, split: No, keys: ONE, access: [REMOVES], events: ChangedIfCounted("xtrim"),
-        complexity: "O(N) of N entries removed", between_clusters: REMOVES_ENTRIES,
+        complexity: "O(N) of N entries removed; with MINID, DELREF or ACKED also of the groups \
+            and the entries that they keep",
+        between_clusters: REMOVES_ENTRIES,
         summary: "Removes the oldest entries, by MAXLEN or MINID.",
     }
     XsetId = 176 {

@@ -51,8 +51,8 @@ pub(super) const ONE_UNIT: &str = "arrives elsewhere as one unit, and there each
 pub(super) const REMOVES: &str = "removes what was written before it; a write that it has not seen \
     and that is later survives";
 pub(super) const REMOVES_KEY: &str = "removes what was written before it; a write that it has not \
-    seen and that is later survives, except increments of a cluster that had counted on the key \
-    before";
+    seen and that is later survives, with its expiry, except additions to an older HyperLogLog, \
+    and increments of a field or score that their cluster had incremented before";
 pub(super) const MOVES: &str = "a delete of the old name and an overwrite of the new one; a write \
     that it has not seen and that is later stays where it was made";
 pub(super) const EXPIRY: &str = "the later change of the expiry wins; once it is reached, it \
