@@ -18,7 +18,7 @@ const SMALL: [&str; 6] = ["--nodes", "1", "--partitions", "1", "--rtt", "10ms"];
 
 /// Connects to a region, and waits until it knows that its peers are at format level 4. Consumer
 /// groups are refused until then.
-fn connect(demo: &Demo, region: &str) -> Redis {
+pub fn connect(demo: &Demo, region: &str) -> Redis {
     let (mut redis, key) = (demo.redis(region, 0), format!("probe:{region}"));
     redis.becomes_despite(
         &["XGROUP", "CREATE", &key, "g", "0", "MKSTREAM"],

@@ -62,6 +62,7 @@ mod pubsub;
 mod random_members;
 mod read_leases;
 mod rebuilds;
+mod recipes;
 mod regions;
 mod rejoin;
 mod release;
