@@ -109,11 +109,12 @@ impl Element {
     }
 
     /// Whether the field was overwritten or removed after the expiry was set and before its time.
-    /// A removal does not overrule it for the writes that it has not seen.
+    /// A removal does not overrule it for the writes that have kept it. An older kept expiry does
+    /// not count, since other clusters may have collected that.
     fn overrules(&self, expiry: ElementExpiry) -> bool {
+        let is_kept = || self.live_kept_expiry().is_some_and(|kept| kept.stamp > expiry.stamp);
         let keeps = |it: &Register| {
-            it.has_moved_expiry()
-                || (it.value.is_none() && !it.is_expired() && self.live_kept_expiry().is_some())
+            it.has_moved_expiry() || (it.value.is_none() && !it.is_expired() && is_kept())
         };
         let written = self.register.as_ref().filter(|it| !keeps(it)).map(|it| it.stamp);
         written.is_some_and(|stamp| stamp > expiry.stamp && before(expiry.at).hides(stamp))
@@ -249,6 +250,12 @@ impl Element {
         }
         if expiry.at == 0 && self.value_expiry().is_some() {
             return None; // a copy of the value's expiry would lose where this is still stored
+        }
+        // A later removal would let the kept expiry hide these totals where it is still stored.
+        if let Some(kept) = self.live_kept_expiry()
+            && self.has_total_within(kept.as_register(self.hidden_until(expiry, 0)))
+        {
+            return None;
         }
         (!self.overrules(expiry) || !self.has_total_within(expiry)).then_some(expiry)
     }
