@@ -4,6 +4,7 @@
 use super::fields;
 use super::floats::Floats;
 use super::group::{MemoryRows, SimGroup};
+use super::resets::Resets;
 use super::rng::SimRng;
 use super::streams;
 use bytes::Bytes;
@@ -32,6 +33,8 @@ pub struct Mix {
     field_expiry: usize,
     /// The values that half of the commands treat as floats.
     floats: Option<Floats>,
+    /// What is reset, and the percentage of commands that are about that.
+    resets: Option<(Resets, usize)>,
 }
 
 impl Mix {
@@ -43,6 +46,7 @@ impl Mix {
             down: rng.chance(30),
             field_expiry: 0,
             floats: None,
+            resets: None,
         }
     }
 
@@ -55,7 +59,7 @@ impl Mix {
     pub const FILLS_SET: Mix = Mix { favours: 17, ..Mix::IDLE };
     /// Only PERSIST, which usually writes nothing.
     pub const IDLE: Mix =
-        Mix { streams: 0, favours: 18, down: false, field_expiry: 0, floats: None };
+        Mix { streams: 0, favours: 18, down: false, field_expiry: 0, floats: None, resets: None };
 
     /// Field expiry, among commands that meet it: on hashes, counters, key expiry and other types.
     pub fn with_field_expiry(self, rng: &mut SimRng) -> Mix {
@@ -83,6 +87,20 @@ impl Mix {
         Mix { favours, streams: rng.pick(&[60, 80, 80, 100]), ..self }
     }
 
+    /// Resets and deletes, among the writes that may survive them.
+    pub fn with_resets(self, rng: &mut SimRng) -> Mix {
+        let any_type = rng.pick(&[0, 4, 9, 10, 11, 12]);
+        let (resets, percent, favours) = rng.pick(&[
+            (Resets::Counters, 100, 0),
+            (Resets::ExpiringCounters, 100, 0),
+            (Resets::ExpiringCounters, 80, 0),
+            (Resets::ExpiringKeys, 35, any_type),
+            (Resets::ExpiringFields, 100, 0),
+            (Resets::ExpiringFields, 80, 4),
+        ]);
+        Mix { favours, resets: Some((resets, percent)), down: false, ..self }
+    }
+
     /// A command on `key`.
     pub fn command(self, rng: &mut SimRng, key: &str, now_ms: u64) -> String {
         if self.field_expiry > 0 && rng.chance(self.field_expiry) {
@@ -93,6 +111,9 @@ impl Mix {
         }
         if let Some(floats) = self.floats.filter(|_| rng.chance(50)) {
             return floats.command(rng, key, now_ms);
+        }
+        if let Some((resets, _)) = self.resets.filter(|(_, percent)| rng.chance(*percent)) {
+            return resets.command(rng, key, now_ms);
         }
         let one = matches!(self.favours, 1..4 | 15..18);
         let field = FIELDS[if one { 0 } else { rng.roll(2) }];

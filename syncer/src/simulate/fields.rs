@@ -1,6 +1,5 @@
 //! Hash field expiry in the simulator: random commands, and a check of the local indexes.
 
-use super::checker::Checker;
 use super::group::MemoryRows;
 use super::oracle::dump;
 use super::rng::SimRng;
@@ -9,32 +8,11 @@ use bytes::Bytes;
 use flotilla_model::keys::fields::{self, FieldIndex};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::{ExpiringFields, decode_element, decode_head};
-use flotilla_topology::policy::FormatLevel;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether the history of this seed uses field expiry: two in seven do.
 pub fn is_used_by(seed: u64) -> bool {
     matches!(seed % 7, 1 | 2)
-}
-
-impl World {
-    /// The history of a seed below format level 4. In some, the clusters reach that level one by
-    /// one. Those have no fences, so that the oracle is exact.
-    pub(super) fn with_older_rules(seed: u64, trace: bool) -> World {
-        let mut world = World::new(seed, trace);
-        world.clusters.iter_mut().flatten().for_each(|group| group.ship_at(FormatLevel::THREE));
-        world.checker = Checker::new(&world.clusters);
-        world.upgrades = world.profile.fences == 0 && world.profile.dead.is_none() && seed % 13 < 5;
-        world
-    }
-
-    /// Lets a cluster write at format level 4 from a random write on, in a history with upgrades.
-    pub(super) fn maybe_upgrade(&mut self, cluster: usize) {
-        if self.upgrades && self.rng.chance(15) {
-            self.clusters[cluster].iter_mut().for_each(|group| group.ship_at(FormatLevel::FOUR));
-            self.log(|| format!("cluster {cluster} writes at level 4"));
-        }
-    }
 }
 
 /// A random command on `key`. Most expiries pass within the history, and some are in the past for

@@ -210,11 +210,6 @@ impl SimGroup {
         self.leader.set_policy(policy);
     }
 
-    /// Whether it writes by the rules below format level 4.
-    pub fn has_older_peer(&self) -> bool {
-        self.leader.policy.shipped_level < FormatLevel::FOUR
-    }
-
     /// Restarts all nodes at a new incarnation of their cluster.
     pub fn restart_at_incarnation(&mut self, rng: &mut SimRng, origin: Origin) {
         let GroupContext { group, slots, born_synced, max_skew_ms, .. } = *self.context;

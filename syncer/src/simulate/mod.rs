@@ -12,8 +12,10 @@
 //! * `level`: after a fence, the survivors hold the same writes of the fenced cluster.
 //! * `converge`: all clusters show the same data, which matches an oracle that joined every effect
 //!   and never ran garbage collection or a full sync.
-//! * `counter_back`: no counter shows more than was added since its key was last deleted. This is
-//!   tracked independently of the merge rules, which could be equally wrong everywhere.
+//! * `counter_back`, `counter_lost`: no increment that a reset had seen counts again, and a string
+//!   has those made after its last reset. This is tracked independently of the merge rules, which
+//!   could be equally wrong everywhere.
+//! * `format_level`: no effect needs a higher format level than the clusters have.
 //! * `plain_rules`: commands and clusters agree with a second, naive implementation of the rules
 //!   that shares no code with the product (`checker`).
 //! * `field_index`: the indexes of hash field expiry match the stored fields.
@@ -53,6 +55,8 @@ pub mod homes;
 
 mod hyperloglogs;
 
+mod levels;
+
 mod link;
 
 mod merge;
@@ -60,6 +64,8 @@ mod merge;
 mod mesh;
 
 mod oracle;
+
+mod resets;
 
 mod scripts;
 
@@ -105,7 +111,7 @@ fn histories(
     only: Option<&str>,
     trace: bool,
 ) -> (World, Result<(), Broken>) {
-    let mut world = World::new(seed, trace);
+    let mut world = World::at_some_level(seed, trace);
     let mut end = history(&mut world, only);
     if end.is_ok() && fields::is_used_by(seed) {
         world = World::with_older_rules(seed, trace);
@@ -197,6 +203,7 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
     heed(world.converge(SETTLE_ROUNDS))?;
     heed(world.check_rules())?;
     heed(world.check_counters())?;
+    heed(world.check_level())?;
     heed(world.check_members())?;
     heed(world.check_streams())?;
     world.now_ms += LATER_MS;

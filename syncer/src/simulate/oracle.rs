@@ -18,6 +18,7 @@ use flotilla_model::{
 };
 use flotilla_raft::Body;
 use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
@@ -30,6 +31,8 @@ pub struct Oracle {
     seq: u64,
     /// For each log: the number of entries read, and the sequence guard after them.
     read: BTreeMap<(usize, usize), (usize, SequenceGuard)>,
+    /// The highest format level that an effect needs.
+    pub(super) level: FormatLevel,
     pub(super) added: Added,
     pub(super) members: Members,
     pub(super) streams: Committed,
@@ -123,11 +126,14 @@ impl Oracle {
                 Body::Membership(_) => {}
                 Body::Normal(bytes) => {
                     let decoded = Entry::decode(bytes).expect("entries are readable");
-                    if fence.admit(entry.log_id.term, decoded.header.evaluation)
-                        && decoded.header.origin.cluster == group.context.origin.cluster
-                    {
+                    if !fence.admit(entry.log_id.term, decoded.header.evaluation) {
+                        continue;
+                    }
+                    let cluster = group.context.origin.cluster;
+                    if decoded.header.origin.cluster == cluster {
                         self.join(at, entry.log_id, &decoded);
                     }
+                    self.added.note_stored(cluster, &decoded);
                 }
             }
         }
@@ -146,7 +152,8 @@ impl Oracle {
             return;
         }
         for effect in &effects {
-            self.added.note(effect);
+            self.level = self.level.max(effect.level());
+            self.added.note(effect, entry.header.first);
             self.members.note(effect);
             self.streams.note(effect);
             self.expiries.entry(effect.slot()).or_default().note(effect);

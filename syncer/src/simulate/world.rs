@@ -13,6 +13,7 @@ use super::link::{Assignment, Call, Pending, Route};
 use super::merge::FullSync;
 use super::mesh::Mesh;
 use super::oracle::Oracle;
+use super::resets;
 use super::rng::SimRng;
 use super::scripts;
 use super::streams;
@@ -22,6 +23,7 @@ use flotilla_group::leader::maintenance::{TICK_INTERVAL, TICK_INTERVAL_IDLE};
 use flotilla_group::leader::{LeaderClock, Work};
 use flotilla_group::sync::live_set::LiveSet;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -124,8 +126,8 @@ pub struct World {
     pub(super) hyperloglogs: Option<Workload>,
     /// Whether it is a history of a consumer group, whose commands the checker does not know.
     pub(super) has_consumers: bool,
-    /// Whether the format level rises during the history. The checker is then not used.
-    pub(super) upgrades: bool,
+    /// The format level to which the clusters rise during the history.
+    pub(super) upgrade: Option<FormatLevel>,
     /// Wall time of a perfect clock, in milliseconds.
     pub(super) now_ms: u64,
     pub(super) instant: Instant,
@@ -164,6 +166,9 @@ impl World {
         }
         if profile.dead.is_none() && streams::is_used_by(seed) {
             profile.mixes = vec![profile.mixes[0].with_streams(&mut rng); count];
+        }
+        if profile.dead.is_none() && resets::is_used_by(seed) {
+            profile.mixes = vec![profile.mixes[0].with_resets(&mut rng); count];
         }
         if profile.dead.is_none() && scripts::is_used_by(seed) {
             (profile.scripts, profile.colocated) = (true, scripts::is_colocated(seed));
@@ -206,7 +211,7 @@ impl World {
             homes: None,
             hyperloglogs: None,
             has_consumers: false,
-            upgrades: false,
+            upgrade: None,
             now_ms: 10,
             instant: Instant::now(),
             faults: true,
@@ -366,7 +371,7 @@ impl World {
             return self.clusters[at.0][at.1].observed.clear();
         }
         self.oracle.witness(at, &self.clusters[at.0][at.1]);
-        if self.hyperloglogs.is_some() || self.has_consumers || self.upgrades {
+        if self.hyperloglogs.is_some() || self.has_consumers || self.leaves_level_3() {
             return self.clusters[at.0][at.1].observed.clear();
         }
         self.checker.witness(at, &mut self.clusters[at.0][at.1]);

@@ -1,20 +1,21 @@
 //! Converts the node's entries, effects and replies to the checker's own types, and does nothing
 //! else.
 
-use super::field_expiry::FieldExpiry;
+use super::field_expiry::{FieldExpiry, KeptFieldExpiry};
 use super::history::{Entry as PlainEntry, KeyUpdate};
 use super::judge::Written;
 use super::local::Answer;
 use super::plain::{
-    Counter, CounterTotal, Element, Expiry, Key, KeyTombstone, Kind, ONLY, Register, Reset, Stamp,
-    Text, TypeRegister,
+    Counter, CounterTotal, Element, Expiry, Key, KeyTombstone, Kind, ONLY, PERMANENT_REMOVAL,
+    Register, Reset, Stamp, Text, TypeRegister,
 };
+use super::yielding::{KeptExpiry, Yielding};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_group::sync::cursor::Cursor;
 use flotilla_model::entry::{Entry, Header, RowOp};
 use flotilla_model::keys::{self, RowKey};
-use flotilla_model::{Effect, ElementExpiry, Parts, Type};
+use flotilla_model::{Effect, Parts, Type};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{GroupId, Origin};
@@ -47,33 +48,44 @@ fn element(from: &flotilla_model::Element) -> Element {
     let register = from.register.as_ref().map(|register| Register {
         stamp: plain_stamp(register.stamp),
         value: register.value.as_ref().map(|value| value.to_vec()),
-        until: register.expires_ms,
+        until: if register.has_moved_expiry() { 0 } else { register.expires_ms },
+        keeps_expiry: register.has_moved_expiry(),
     });
     let sums = from.sums.iter().map(|sum| {
         let (start, stamp) = (plain_stamp(sum.start), plain_stamp(sum.stamp));
         (counter(sum.slot), CounterTotal { start, stamp, sum: sum.sum })
     });
-    let resets =
-        from.resets.iter().filter(|reset| ElementExpiry::of(reset).is_none()).map(|reset| {
-            let (stamp, by) = (plain_stamp(reset.stamp), plain_stamp(reset.by));
-            (counter(reset.slot), Reset { stamp, sum: reset.sum, by })
-        });
+    // The other resets of cluster 0 store expiries and tombstones.
+    let is_reset = |who: Counter| who.0 != 0 || who == PERMANENT_REMOVAL;
+    let resets = from.resets.iter().filter(|reset| is_reset(counter(reset.slot))).map(|reset| {
+        let (stamp, by) = (plain_stamp(reset.stamp), plain_stamp(reset.by));
+        (counter(reset.slot), Reset { stamp, sum: reset.sum, by })
+    });
     let expiry = from.expiry().map(|it| FieldExpiry {
         stamp: plain_stamp(it.stamp),
         end: it.at,
         low: it.low,
+        of_removal: it.is_of_removal(),
     });
-    Element { register, sums: sums.collect(), resets: resets.collect(), expiry }
+    let kept = from.kept_expiry().map(|it| KeptFieldExpiry {
+        stamp: plain_stamp(it.stamp),
+        since: plain_stamp(it.since),
+        end: it.at,
+    });
+    Element { register, sums: sums.collect(), resets: resets.collect(), expiry, kept }
 }
 
 fn head(from: &flotilla_model::Head) -> Key {
+    let firm = from.yielding().map_or(from.floor, |it| it.firm);
     let mut key = Key {
         claim: from.claim.map(|c| TypeRegister { stamp: plain_stamp(c.stamp), kind: kind(c.ty) }),
-        floor: KeyTombstone {
-            stamp: plain_stamp(from.floor.stamp),
-            inclusive: from.floor.inclusive,
-        },
-        expiry: from.expiry.map(|e| Expiry {
+        floor: KeyTombstone { stamp: plain_stamp(firm.stamp), inclusive: firm.inclusive },
+        yielding: from.yielding().map(|it| Yielding {
+            stamp: plain_stamp(it.stamp),
+            created: it.created.map(plain_stamp),
+        }),
+        kept: from.kept_expiry().map(|it| KeptExpiry { stamp: plain_stamp(it.stamp), end: it.at }),
+        expiry: from.expiry_register().map(|e| Expiry {
             stamp: plain_stamp(e.stamp),
             kind: kind(e.ty),
             end: e.at,
@@ -81,8 +93,9 @@ fn head(from: &flotilla_model::Head) -> Key {
         }),
         ..Key::default()
     };
-    if !from.string.is_empty() {
-        key.elements.insert((Kind::Text, ONLY.to_vec()), element(&from.string));
+    let string = element(&from.string);
+    if string != Element::default() {
+        key.elements.insert((Kind::Text, ONLY.to_vec()), string);
     }
     key
 }
@@ -93,6 +106,8 @@ fn update(effect: &Effect) -> KeyUpdate {
         Effect::Head { head: from, .. } => head(from),
         Effect::Element { ty, name, element: from, .. } => {
             expired_ms = from.expiry().filter(|it| it.passed).map_or(0, |it| it.at);
+            expired_ms =
+                expired_ms.max(from.kept_expiry().filter(|it| it.passed).map_or(0, |it| it.at));
             let tombstone = from.register.as_ref().filter(|it| it.value.is_none());
             expired_ms = expired_ms.max(tombstone.map_or(0, |it| it.expires_ms));
             let mut key = Key::default();
@@ -124,14 +139,25 @@ pub fn writes(entry: &Entry) -> Vec<KeyUpdate> {
         let effect = flotilla_model::effect_of(entry.header.origin, key, value, Parts(*parts));
         let Some(effect) = effect.expect(READABLE) else { continue };
         let mut incoming = update(&effect);
-        // The base row of a HyperLogLog has no totals.
-        for name in incoming.written.delta.elements.keys().filter(|_| key[0] != keys::CHUNK) {
-            incoming.written.holds.insert(name.clone(), holds(key, value));
+        let written = &mut incoming.written;
+        match keys::decode(key).expect(READABLE) {
+            RowKey::Head { .. } => {
+                let head = flotilla_model::decode_head(value).expect(READABLE);
+                written.holds.insert((Kind::Text, ONLY.to_vec()), holds(&head.string));
+                written.lacks_yielding = head.yielding().is_none();
+            }
+            RowKey::Element { ty, name, .. } => {
+                let element = flotilla_model::decode_element(value).expect(READABLE);
+                written.holds.insert((kind(ty), name.to_vec()), holds(&element));
+            }
+            // The base row of a HyperLogLog has no totals.
+            _ => {}
         }
         match all.iter_mut().find(|update| update.key == incoming.key) {
             Some(update) => {
                 update.written.delta.join(&incoming.written.delta);
                 update.written.holds.append(&mut incoming.written.holds);
+                update.written.lacks_yielding |= incoming.written.lacks_yielding;
             }
             None => all.push(incoming),
         }
@@ -140,11 +166,7 @@ pub fn writes(entry: &Entry) -> Vec<KeyUpdate> {
 }
 
 /// The counters that have a total in a row.
-fn holds(row: &[u8], value: &Bytes) -> BTreeSet<Counter> {
-    let element = match keys::decode(row).expect(READABLE) {
-        RowKey::Head { .. } => flotilla_model::decode_head(value).expect(READABLE).string,
-        _ => flotilla_model::decode_element(value).expect(READABLE),
-    };
+fn holds(element: &flotilla_model::Element) -> BTreeSet<Counter> {
     element.sums.iter().map(|sum| counter(sum.slot)).collect()
 }
 

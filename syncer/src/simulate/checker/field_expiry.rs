@@ -1,6 +1,7 @@
 //! The reference rules for the expiry of a hash field, in a register or stored with the value.
 
-use super::plain::{Element, KeyTombstone, Stamp};
+use super::plain::{Element, KeyTombstone, Register, Stamp};
+use super::yielding::Hiding;
 
 /// The last change of a field's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -10,13 +11,48 @@ pub struct FieldExpiry {
     pub end: u64,
     /// Writes before this time had expired when it was set, and stay hidden.
     pub low: u64,
+    /// A removal of the field wrote it, from format level 5.
+    pub of_removal: bool,
+}
+
+/// The deadline that a field had where it was incremented, or set with KEEPTTL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeptFieldExpiry {
+    /// The write.
+    pub stamp: Stamp,
+    /// When that expiry was set, or when this was cancelled.
+    pub since: Stamp,
+    /// The expiry time in milliseconds, or 0 if it was cancelled.
+    pub end: u64,
 }
 
 impl Element {
-    /// The expiry, unless a delete voids it. An overwrite or a removal in time takes its end away.
+    /// The kept expiry, unless it was cancelled or a delete hides it.
+    fn live_kept(&self, floor: KeyTombstone) -> Option<KeptFieldExpiry> {
+        self.kept.filter(|kept| kept.end != 0 && !floor.hides(kept.stamp))
+    }
+
+    /// The expiry register. If a delete or a removal has voided it, the kept expiry takes its place.
+    pub fn operative_expiry(&self, floor: KeyTombstone) -> Option<FieldExpiry> {
+        let register = self.expiry.filter(|expiry| !floor.hides(expiry.stamp));
+        match self.live_kept(floor) {
+            Some(kept) if register.is_none_or(|register| register.of_removal) => {
+                let low = register.map_or(0, |register| register.low);
+                Some(FieldExpiry { stamp: kept.since, end: kept.end, low, of_removal: false })
+            }
+            _ => register,
+        }
+    }
+
+    /// The operative expiry. An overwrite or a removal in time takes its end away.
     fn counting_expiry(&self, floor: KeyTombstone) -> Option<FieldExpiry> {
-        let expiry = self.expiry.filter(|expiry| !floor.hides(expiry.stamp))?;
-        let written = self.register.as_ref().map_or(Stamp::default(), |register| register.stamp);
+        let expiry = self.operative_expiry(floor)?;
+        let may_overrule = |register: &&Register| match register.value {
+            Some(_) => !register.keeps_expiry,
+            None => self.live_kept(floor).is_none_or(|kept| kept.stamp < expiry.stamp),
+        };
+        let register = self.register.as_ref().filter(may_overrule);
+        let written = register.map_or(Stamp::default(), |register| register.stamp);
         let overruled = written > expiry.stamp && written.ms() < expiry.end;
         Some(if overruled { FieldExpiry { end: 0, ..expiry } } else { expiry })
     }
@@ -45,6 +81,6 @@ impl Element {
             return (!floor.hides(register.stamp)).then_some(register.until);
         }
         let end = self.counting_expiry(floor)?.end;
-        (end > now && self.value(floor).is_some()).then_some(end)
+        (end > now && self.value(Hiding::firm(floor)).is_some()).then_some(end)
     }
 }

@@ -89,9 +89,11 @@ fn set(mut w: Writer<'_>, pairs: &[&[u8]], time: Option<u64>, keeps: bool) -> Ev
     for pair in pairs.chunks_exact(2) {
         let (name, value) = (pair[0], pair[1].to_vec());
         if !past {
-            let kept = w.seen.untils.get(name).copied().filter(|_| keeps);
             w.claim(Kind::Hash, creates);
-            w.register_until(Kind::Hash, name, Some(value), time.or(kept).unwrap_or(0));
+            match keeps {
+                true => w.register_keeping(Kind::Hash, name, value),
+                false => w.register_until(Kind::Hash, name, Some(value), time.unwrap_or(0)),
+            }
         } else if w.value(name).is_some() {
             w.register(Kind::Hash, name, None);
         }

@@ -8,7 +8,7 @@
 mod compound;
 
 use super::judge::{Case, Written};
-use super::local::{Answer, ExecContext, execute};
+use super::local::{Answer, ExecContext, Level, execute};
 use super::ordered::shown;
 use super::plain::{Counter, Key, Kind, Seen, Stamp, Text};
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ pub struct Entry {
 
 /// The reference state of a group.
 struct Group {
-    older_rules: bool,
+    level: Level,
     is: GroupSpec,
     keys: BTreeMap<Text, Key>,
     clock: u64,
@@ -78,8 +78,6 @@ pub type CheckResult<T = ()> = Result<T, String>;
 /// The reference state of every group.
 #[derive(Default)]
 pub struct History {
-    /// Whether the groups that are added write by the rules below format level 4.
-    pub older_rules: bool,
     groups: BTreeMap<At, Group>,
     /// The join of all writes ever made.
     all: BTreeMap<Text, Key>,
@@ -197,7 +195,7 @@ impl History {
     /// Adds a group without entries.
     pub fn add(&mut self, at: At, is: GroupSpec) {
         let group = Group {
-            older_rules: self.older_rules,
+            level: Level::default(),
             is,
             keys: BTreeMap::new(),
             clock: 0,
@@ -206,6 +204,11 @@ impl History {
             arrived: BTreeMap::new(),
         };
         self.groups.insert(at, group);
+    }
+
+    /// Sets the rules by which a group writes from now on.
+    pub fn set_level(&mut self, at: At, level: Level) {
+        self.group(at).level = level;
     }
 
     fn group(&mut self, at: At) -> &mut Group {
@@ -256,7 +259,7 @@ impl History {
         // Use a timestamp that the command could have had: a delete at zero would look like a
         // no-op.
         let stamp = Stamp { clock: group.clock.max(now << 16) + 1, cluster: counter.0 };
-        let place = ExecContext { stamp, now, counter, fresh: &[], older_rules: group.older_rules };
+        let place = ExecContext { stamp, now, counter, fresh: &[], level: group.level };
         let (before, delta, answer) = group.execute(command, place)?;
         if delta != Key::default() {
             return Err(format!("{} wrote nothing, expected {delta:?}", command.line()));
@@ -376,7 +379,7 @@ impl Group {
             now,
             counter: self.is.counter,
             fresh: &fresh,
-            older_rules: self.older_rules,
+            level: self.level,
         };
         let (before, delta, answer) = self.execute(command, place)?;
         let name = &command.words[1];

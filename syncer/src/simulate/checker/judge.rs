@@ -13,8 +13,13 @@
 //!   every cluster has everything that it hides.
 //! * The `low` of a field's expiry may be any that shows the same, and an expiry that the key's
 //!   tombstone or expiry has voided need not be removed.
+//! * A write that creates a key need not mark a yielding tombstone that its row no longer holds.
+//! * With a yielding tombstone, an entry may repeat the firm one and any absorbed totals.
+//! * A field's kept expiry need not be cancelled once it is hidden or has passed. A cancellation
+//!   may be repeated with the expiry register.
 
-use super::plain::{Counter, Element, Key, KeyTombstone, Kind, Stamp, Text};
+use super::plain::{Counter, Element, Key, KeyTombstone, Kind, ONLY, Stamp, Text};
+use super::yielding::Yielding;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What an entry writes to a key.
@@ -25,6 +30,18 @@ pub struct Written {
     pub holds: BTreeMap<(Kind, Text), BTreeSet<Counter>>,
     /// The time of a field's expiry that the row marks as passed, or 0.
     pub expired_ms: u64,
+    /// The key's row holds no yielding tombstone.
+    pub lacks_yielding: bool,
+}
+
+impl Written {
+    /// Whether the entry gives the key `before` the yielding tombstone that `rules` has.
+    pub fn has_right_yielding(&self, before: &Key, rules: &Key) -> bool {
+        let (found, rule) =
+            (before.with(&self.delta).counting_yielding(), rules.counting_yielding());
+        let unmarked = rule.map(|rule| Yielding { created: None, ..rule });
+        found == rule || (self.lacks_yielding && found == unmarked)
+    }
 }
 
 /// The expected and the actual writes of one command to one key.
@@ -46,8 +63,14 @@ impl Case<'_> {
         if rules.claim != entry.claim {
             return Some(format!("type register {:?}, not {:?}", entry.claim, rules.claim));
         }
-        let known = self.before.with(rules).floor;
-        let derived = rules.floor == KeyTombstone::default() && entry.floor <= known;
+        let known = self.before.with(rules);
+        if !self.entry.has_right_yielding(self.before, &known) {
+            return Some(format!("{:?}, not {:?}", entry.yielding, rules.yielding));
+        }
+        if rules.kept != entry.kept {
+            return Some(format!("kept expiry {:?}, not {:?}", entry.kept, rules.kept));
+        }
+        let derived = rules.floor == KeyTombstone::default() && entry.floor <= known.floor;
         if rules.floor != entry.floor && !derived {
             return Some(format!("key tombstone {:?}, not {:?}", entry.floor, rules.floor));
         }
@@ -88,12 +111,22 @@ impl Case<'_> {
         let Some(rule) = rules.expiry else { return entry.expiry.is_none() };
         let known = self.before.with(self.rules);
         let Some(written) = entry.expiry else {
-            let old = self.before.elements.get(name).and_then(|element| element.expiry);
-            return rule.end == 0
-                && old.is_some_and(|old| known.floor_at(self.now).hides(old.stamp));
+            let old = self.before.elements.get(name);
+            let old = old.and_then(|element| element.operative_expiry(known.floor_at(self.now)));
+            return rule.end == 0 && old.is_none_or(|old| old.end <= self.now);
         };
-        (rule.stamp, rule.end) == (written.stamp, written.end)
+        (rule.stamp, rule.end, rule.of_removal) == (written.stamp, written.end, written.of_removal)
             && known.seen(self.now) == self.before.with(&self.entry.delta).seen(self.now)
+    }
+
+    fn has_right_kept(&self, name: &(Kind, Text), rules: &Element, entry: &Element) -> bool {
+        let floor = self.before.with(self.rules).floor_at(self.now);
+        let old = self.before.elements.get(name).and_then(|element| element.kept);
+        let is_spent = old.is_some_and(|old| floor.hides(old.stamp) || old.end <= self.now);
+        let need_not_cancel = rules.expiry.is_some() && (is_spent || entry.expiry.is_none());
+        let repeats =
+            entry.expiry.is_some() && entry.kept.is_some_and(|it| it.end == 0) && entry.kept == old;
+        rules.kept == entry.kept || (entry.kept.is_none() && need_not_cancel) || repeats
     }
 
     fn element(&self, name: &(Kind, Text), rules: &Element, entry: &Element) -> Option<String> {
@@ -103,13 +136,19 @@ impl Case<'_> {
         if !self.has_right_expiry(name, rules, entry) {
             return Some(format!("{:?}, not {:?}", entry.expiry, rules.expiry));
         }
+        if !self.has_right_kept(name, rules, entry) {
+            return Some(format!("{:?}, not {:?}", entry.kept, rules.kept));
+        }
         if rules.sums != entry.sums {
             return Some(format!("{:?}, not {:?}", entry.sums, rules.sums));
         }
         let before = self.before.elements.get(name);
         let known = |who: &Counter| before.and_then(|element| element.resets.get(who));
-        let mut delta = entry.resets.iter();
-        let more = delta.find(|(who, reset)| {
+        let may_repeat =
+            self.entry.delta.yielding.is_some() && (name.0, &name.1[..]) == (Kind::Text, ONLY);
+        let mut resets = entry.resets.clone();
+        resets.retain(|who, reset| !may_repeat || known(who).is_none_or(|old| old.loses_to(reset)));
+        let more = resets.iter().find(|(who, reset)| {
             let rule = rules.resets.get(who);
             let again = known(who) == Some(*reset) && rule.is_none_or(|rule| rule.loses_to(reset));
             rule != Some(*reset) && !again
@@ -123,7 +162,7 @@ impl Case<'_> {
         let mut missed = rules.resets.iter().filter(|(who, rule)| {
             let taken = known(who).is_some_and(|before| rule.loses_to(before));
             let here = self.holds(name, **who) || self.counts(name, **who);
-            !entry.resets.contains_key(who) && here && !taken
+            !resets.contains_key(who) && here && !taken
         });
         missed.next().map(|(_, rule)| format!("does not absorb counter total {rule:?}"))
     }
@@ -133,14 +172,15 @@ impl Case<'_> {
     }
 
     /// Whether a counter total contributed to the value before the command, and is not hidden by
-    /// the command's own key tombstone.
+    /// the command's own firm tombstone.
     fn counts(&self, name: &(Kind, Text), who: Counter) -> bool {
         let mut floored = self.before.clone();
         floored.floor = floored.floor.max(self.rules.floor);
         let floor = floored.floor_at(self.now);
+        let hiding = floored.hiding(name.0, floor);
         self.before
             .elements
             .get(name)
-            .is_some_and(|element| element.at(floor, self.now).adds(who, floor).is_some())
+            .is_some_and(|element| element.at(floor, self.now).adds(who, hiding).is_some())
     }
 }

@@ -6,13 +6,25 @@
 //! nothing.
 
 use super::amounts::{self, Form};
-use super::field_expiry::FieldExpiry;
+use super::field_expiry::{FieldExpiry, KeptFieldExpiry};
 use super::plain::{
     Counter, CounterTotal, Element, Expiry, Key, KeyTombstone, Kind, ONLY, PERMANENT_REMOVAL,
     Register, Reset, Seen, Stamp, Text, TypeRegister, integer,
 };
+use super::yielding::{KeptExpiry, Yielding};
 use super::{fields, ordered};
 use std::collections::BTreeMap;
+
+/// The format level by whose rules a group writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Level {
+    /// A field's expiry is part of its value, and floats are values.
+    Three,
+    /// Every key tombstone is firm, and no write keeps an expiry.
+    Four,
+    #[default]
+    Five,
+}
 
 /// Where and when a command is executed.
 #[derive(Debug, Clone, Copy)]
@@ -25,8 +37,7 @@ pub struct ExecContext<'a> {
     pub counter: Counter,
     /// The new list positions in the command's entry, in order.
     pub fresh: &'a [Text],
-    /// Whether the rules below format level 4 apply.
-    pub older_rules: bool,
+    pub level: Level,
 }
 
 /// A reply to a client.
@@ -69,6 +80,7 @@ pub fn execute(before: &Key, words: &[&[u8]], place: ExecContext<'_>) -> Evaluat
     let number = |at: usize| words.get(at).and_then(|word| integer(word));
     match (name.as_str(), words.len()) {
         ("SET", 3..) => set(writer, words),
+        ("GETSET", 3) => get_and_set(writer, words),
         ("INCRBY", 3) => increment(writer, Kind::Text, ONLY, number(2)),
         ("HINCRBY", 4) => increment(writer, Kind::Hash, words[2], number(3)),
         ("INCRBYFLOAT", 3) => add_float(writer, Kind::Text, ONLY, words[2]),
@@ -127,22 +139,56 @@ impl Writer<'_> {
         self.seen.values.get(name)
     }
 
-    /// Writes a key tombstone. The command's other writes survive it, since they have the same
+    /// Writes a firm key tombstone. The command's other writes survive it, since they have the same
     /// timestamp.
     fn floor(&mut self) {
         self.delta.floor = KeyTombstone::below(self.place.stamp);
     }
 
+    /// Writes a key tombstone that yields from level 5, and then absorbs the totals of a string.
+    fn yielding_floor(&mut self) {
+        if self.place.level != Level::Five {
+            return self.floor();
+        }
+        self.delta.yielding = Some(Yielding { stamp: self.place.stamp, created: None });
+        let name = (Kind::Text, ONLY.to_vec());
+        let resets = self.absorbed(&name);
+        if !resets.is_empty() {
+            self.delta.elements.insert(name, Element { resets, ..Element::default() });
+        }
+    }
+
+    /// The expiry of the key, unless the command's own tombstone hides it.
+    fn old_expiry(&self) -> Option<Expiry> {
+        self.before.unhidden_expiry().filter(|old| !self.delta.tombstone().hides(old.stamp))
+    }
+
     /// Writes the type register. A key that is created must not inherit the expiry of an earlier
-    /// key that was emptied.
+    /// key that was emptied or deleted. A write to one that exists keeps its deadline.
     pub(super) fn claim(&mut self, kind: Kind, creates: bool) {
-        let ExecContext { stamp, now, .. } = self.place;
+        let ExecContext { stamp, now, level, .. } = self.place;
         self.delta.claim = Some(TypeRegister { stamp, kind });
-        let floor = self.before.floor.max(self.delta.floor);
-        let there = self.before.expiry.filter(|e| e.kind == kind && !floor.hides(e.stamp));
+        let there = self.old_expiry().filter(|old| old.kind == kind);
         if let Some(old) = there.filter(|old| creates && old.end > now) {
             self.delta.expiry = Some(Expiry { stamp, kind, end: 0, low: old.low });
         }
+        if level != Level::Five || self.delta.tombstone().stamp == stamp {
+            return;
+        }
+        if !creates {
+            self.delta.kept = self.seen.end.map(|end| KeptExpiry { stamp, end });
+        } else if let Some(deleted) = self.before.counting_yielding()
+            && deleted.created.is_none()
+        {
+            self.delta.yielding = Some(Yielding { created: Some(stamp), ..deleted });
+        }
+    }
+
+    /// All counter totals of an element, as this command has seen them.
+    fn absorbed(&self, name: &(Kind, Text)) -> BTreeMap<Counter, Reset> {
+        let sums = self.before.elements.get(name).into_iter().flat_map(|element| &element.sums);
+        let by = self.place.stamp;
+        sums.map(|(who, sum)| (*who, Reset { stamp: sum.stamp, sum: sum.sum, by })).collect()
     }
 
     /// Writes an element's register, which absorbs all existing counter totals.
@@ -160,48 +206,72 @@ impl Writer<'_> {
     ) {
         let stamp = self.place.stamp;
         let name = (kind, name.to_vec());
-        let sums = self.before.elements.get(&name).map(|element| &element.sums);
-        let resets = sums
-            .into_iter()
-            .flatten()
-            .map(|(who, sum)| (*who, Reset { stamp: sum.stamp, sum: sum.sum, by: stamp }));
-        let resets: BTreeMap<Counter, Reset> = resets.collect();
-        let (until, end) = if self.place.older_rules { (until, 0) } else { (0, until) };
-        let register = Some(Register { stamp, value, until });
-        let expiry = self.field_expiry(&name, end);
-        self.delta
-            .elements
-            .insert(name, Element { register, resets, expiry, ..Element::default() });
+        let resets = self.absorbed(&name);
+        let (until, end) = if self.place.level == Level::Three { (until, 0) } else { (0, until) };
+        let expiry = self.field_expiry(&name, end, value.is_none());
+        let register = Some(Register { stamp, value, until, keeps_expiry: false });
+        self.delta.elements.insert(name, Element { register, resets, ..expiry });
+    }
+
+    /// Like `register`, for a value that keeps the deadline of its field, if that has one.
+    pub(super) fn register_keeping(&mut self, kind: Kind, name: &[u8], value: Text) {
+        let Some(kept) = self.kept_field_expiry(name) else {
+            let until = self.seen.untils.get(name).copied().unwrap_or(0);
+            return self.register_until(kind, name, Some(value), until);
+        };
+        let (stamp, name) = (self.place.stamp, (kind, name.to_vec()));
+        let register = Some(Register { stamp, value: Some(value), until: 0, keeps_expiry: true });
+        let resets = self.absorbed(&name);
+        let element = Element { register, resets, kept: Some(kept), ..Element::default() };
+        self.delta.elements.insert(name, element);
+    }
+
+    /// What a write records of the deadline of a visible field, from level 5.
+    fn kept_field_expiry(&self, name: &[u8]) -> Option<KeptFieldExpiry> {
+        let ExecContext { stamp, now, level, .. } = self.place;
+        let end = self.seen.untils.get(name).copied().filter(|_| level == Level::Five)?;
+        let field = &self.before.elements[&(Kind::Hash, name.to_vec())];
+        let since = field.operative_expiry(self.before.floor_at(now))?.stamp;
+        Some(KeptFieldExpiry { stamp, since, end })
     }
 
     /// Changes the expiry of a field. The older rules write its value again.
     pub(super) fn renew(&mut self, name: &[u8], end: u64) {
-        if self.place.older_rules {
+        if self.place.level == Level::Three {
             let value = self.value(name).cloned();
             self.claim(Kind::Hash, false);
             return self.register_until(Kind::Hash, name, value, end);
         }
         let name = (Kind::Hash, name.to_vec());
-        let expiry = self.field_expiry(&name, end);
-        self.delta.elements.insert(name, Element { expiry, ..Element::default() });
+        let expiry = self.field_expiry(&name, end, false);
+        self.delta.elements.insert(name, expiry);
     }
 
-    /// The register that makes a field expire at `end`. For 0, only one that is pending is replaced.
-    fn field_expiry(&self, name: &(Kind, Text), end: u64) -> Option<FieldExpiry> {
-        let ExecContext { stamp, now, .. } = self.place;
-        let old = self.before.elements.get(name);
-        if end == 0 && old?.expiry?.end <= now {
-            return None;
+    /// The register that makes a field expire at `end`, which cancels the kept expiry. For 0, only
+    /// an expiry that is pending is replaced.
+    fn field_expiry(&self, name: &(Kind, Text), end: u64, removes: bool) -> Element {
+        let ExecContext { stamp, now, level, .. } = self.place;
+        let old = self.before.elements.get(name).cloned().unwrap_or_default();
+        let key = self.before.with(&self.delta);
+        let floor = key.floor_at(now);
+        let all = [old.expiry, old.operative_expiry(key.tombstone()), old.operative_expiry(floor)];
+        if end == 0 && all.into_iter().flatten().all(|expiry| expiry.end <= now) {
+            return Element::default();
         }
-        let floor = self.before.with(&self.delta).floor_at(now);
-        Some(FieldExpiry { stamp, end, low: old.map_or(0, |old| old.expired_before(floor, now)) })
+        let (low, of_removal) = (old.expired_before(floor, now), removes && level == Level::Five);
+        let live = old.kept.filter(|kept| kept.end != 0);
+        Element {
+            expiry: Some(FieldExpiry { stamp, end, low, of_removal }),
+            kept: live.map(|kept| KeptFieldExpiry { since: stamp, end: 0, ..kept }),
+            ..Element::default()
+        }
     }
 
     /// The removal of an element that no later value brings back.
     pub(super) fn remove_for_good(&mut self, name: &[u8]) {
         let stamp = self.place.stamp;
         let resets = BTreeMap::from([(PERMANENT_REMOVAL, Reset { stamp, sum: 0, by: stamp })]);
-        let register = Some(Register { stamp, value: None, until: 0 });
+        let register = Some(Register { stamp, value: None, until: 0, keeps_expiry: false });
         let gone = Element { register, resets, ..Element::default() };
         self.delta.elements.insert((Kind::List, name.to_vec()), gone);
     }
@@ -209,25 +279,28 @@ impl Writer<'_> {
     /// Adds to this cluster's counter total, or starts a new total if the old one no longer counts.
     fn add(&mut self, kind: Kind, name: &[u8], amount: i128) {
         let ExecContext { stamp, now, counter, .. } = self.place;
-        let floor = self.before.with(&self.delta).floor_at(now);
-        let name = (kind, name.to_vec());
-        // A new field must not inherit the expiry of a removed one.
-        let expiry = self.field_expiry(&name, 0).filter(|_| self.value(&name.1).is_none());
+        let key = self.before.with(&self.delta);
+        let floor = key.floor_at(now);
+        let (hiding, name) = (key.hiding(kind, floor), (kind, name.to_vec()));
+        let expiry = match self.value(&name.1) {
+            Some(_) => Element { kept: self.kept_field_expiry(&name.1), ..Element::default() },
+            // A new field must not inherit the expiry of a removed one.
+            None => self.field_expiry(&name, 0, false),
+        };
         let old = self.before.elements.get(&name).map(|element| element.at(floor, now));
-        let goes_on = old.as_ref().filter(|element| element.adds(counter, floor).is_some());
+        let goes_on = old.as_ref().filter(|element| element.adds(counter, hiding).is_some());
         let sum = match goes_on.and_then(|element| element.sums.get(&counter)) {
             Some(old) => CounterTotal { stamp, sum: amounts::plus(old.sum, amount), ..*old },
             None => CounterTotal { start: stamp, stamp, sum: amount },
         };
         let sums = BTreeMap::from([(counter, sum)]);
-        self.delta.elements.insert(name, Element { sums, expiry, ..Element::default() });
+        self.delta.elements.insert(name, Element { sums, ..expiry });
     }
 
     /// Sets the key's expiry to `end`; 0 means never.
     fn set_expiry(&mut self, kind: Kind, end: u64) {
         let ExecContext { stamp, now, .. } = self.place;
-        let floor = self.before.floor.max(self.delta.floor);
-        let counts = self.before.counting_expiry().filter(|old| !floor.hides(old.stamp));
+        let counts = self.before.counting_expiry().and(self.old_expiry());
         let low = counts.map_or(0, |old| {
             let passed = if old.end <= now { old.end } else { 0 };
             passed.max(old.low)
@@ -239,7 +312,7 @@ impl Writer<'_> {
     fn expire_at(&mut self, kind: Kind, end: i64) {
         match u64::try_from(end) {
             Ok(end) if end > self.place.now => self.set_expiry(kind, end),
-            _ => self.floor(),
+            _ => self.yielding_floor(),
         }
     }
 }
@@ -267,17 +340,28 @@ fn set(mut w: Writer<'_>, words: &[&[u8]]) -> Evaluation {
     }
     if end.is_some_and(|end| end <= w.place.now) {
         if w.exists() {
-            w.floor();
+            w.yielding_floor();
         }
         return w.done(Answer::Ok);
     }
-    w.floor();
+    match Form::Decimal.read(words[2]) {
+        Some(_) => w.yielding_floor(),
+        None => w.floor(),
+    }
     w.claim(Kind::Text, true);
     w.register(Kind::Text, ONLY, value);
     if let Some(end) = if keeps { w.seen.end } else { end } {
         w.set_expiry(Kind::Text, end);
     }
     w.done(Answer::Ok)
+}
+
+fn get_and_set(w: Writer<'_>, words: &[&[u8]]) -> Evaluation {
+    if w.is_other_than(Kind::Text) {
+        return error("WRONGTYPE");
+    }
+    let answer = w.value(ONLY).cloned().map_or(Answer::Null, Answer::Bulk);
+    Evaluation { answer, ..set(w, words) }
 }
 
 fn increment(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: Option<i64>) -> Evaluation {
@@ -292,7 +376,7 @@ fn increment(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: Option<i64>) ->
     let Some(new) = old.checked_add(amount) else { return error("ERR") };
     let creates = !w.exists();
     w.claim(kind, creates);
-    match w.seen.untils.get(name).copied().filter(|_| w.place.older_rules) {
+    match w.seen.untils.get(name).copied().filter(|_| w.place.level == Level::Three) {
         Some(until) => w.register_until(kind, name, Some(new.to_string().into_bytes()), until),
         None => w.add(kind, name, amount.into()),
     }
@@ -308,11 +392,11 @@ fn add_float(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: &[u8]) -> Evalu
     let (Some(old), Some(amount)) = (old, Form::Decimal.read(amount)) else { return error("ERR") };
     let (new, creates, now) = (old + amount, !w.exists(), w.place.now);
     w.claim(kind, creates);
-    let floor = w.before.with(&w.delta).floor_at(now);
+    let key = w.before.with(&w.delta);
+    let hiding = key.hiding(kind, key.floor_at(now));
     let element = w.before.elements.get(&(kind, name.to_vec()));
-    let until = w.seen.untils.get(name).copied().unwrap_or(0);
-    if w.place.older_rules || element.is_some_and(|element| element.ignores_totals(floor, now)) {
-        w.register_until(kind, name, Some(form.write(new)), until);
+    if w.place.level == Level::Three || element.is_some_and(|it| it.ignores_totals(hiding, now)) {
+        w.register_keeping(kind, name, form.write(new));
     } else {
         w.add(kind, name, form.store(amount));
     }
@@ -335,7 +419,7 @@ fn append(mut w: Writer<'_>, tail: &[u8]) -> Evaluation {
 fn delete(mut w: Writer<'_>) -> Evaluation {
     let exists = w.exists();
     if exists {
-        w.floor();
+        w.yielding_floor();
     }
     w.done(Answer::Int(i64::from(exists)))
 }
@@ -345,7 +429,7 @@ fn get_and_delete(mut w: Writer<'_>) -> Evaluation {
         return error("WRONGTYPE");
     }
     let Some(value) = w.value(ONLY).cloned() else { return reply_only(Answer::Null) };
-    w.floor();
+    w.yielding_floor();
     w.done(Answer::Bulk(value))
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The simulator's oracle joins with the node's own code, so a wrong rule is wrong in both. This
 //! checker shares no code with the node's `model` and `eval`. It has its own timestamps, registers,
-//! counter totals, key tombstones, type registers and expiries (`plain`), its own definition of
+//! counter totals, key tombstones, type registers and expiries (`plain`, `yielding`), its own definition of
 //! what each command must write (`local`), and a state per group that is never garbage-collected
 //! (`history`). Only `border` knows the node's types, and only to convert them.
 //!
@@ -38,6 +38,8 @@ mod plain;
 
 mod streams;
 
+mod yielding;
+
 #[cfg(test)]
 mod tests;
 
@@ -51,9 +53,10 @@ use flotilla_group::sync::full::import_request::StateStep;
 use flotilla_model::entry::{Entry, SequenceGuard};
 use flotilla_raft::Body;
 use flotilla_topology::ids::GroupId;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use history::{At, CheckResult, Command, GroupSpec, History};
-use local::Answer;
+use local::{Answer, Level};
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
@@ -151,7 +154,6 @@ impl Checker {
         let mut checker = Checker::default();
         let mut all = clusters.iter().flatten();
         checker.history.colocated = all.all(|group| group.leader.policy.options.colocated);
-        checker.history.older_rules = clusters.iter().flatten().any(SimGroup::has_older_peer);
         for (cluster, groups) in clusters.iter().enumerate() {
             for (group, is) in groups.iter().map(|group| &group.context).enumerate() {
                 let slots = (is.slots.first.0, is.slots.last.0);
@@ -161,6 +163,16 @@ impl Checker {
             }
         }
         checker
+    }
+
+    /// Judges a group's further work by the rules of a format level.
+    pub fn set_level(&mut self, at: At, level: FormatLevel) {
+        let level = match level {
+            FormatLevel::THREE => Level::Three,
+            FormatLevel::FOUR => Level::Four,
+            _ => Level::Five,
+        };
+        self.history.set_level(at, level);
     }
 
     /// Reads a group's new log entries, and judges the work that its leaders have evaluated.
@@ -366,7 +378,7 @@ impl World {
     /// times.
     pub fn check_rules(&mut self) -> Step {
         self.check_found()?;
-        if self.mesh.fences > 0 || self.hyperloglogs.is_some() || self.upgrades {
+        if self.mesh.fences > 0 || self.hyperloglogs.is_some() || self.leaves_level_3() {
             return Ok(());
         }
         let clocks = self.clusters.iter().flatten().map(|group| group.state.meta.clock.ms());

@@ -9,7 +9,8 @@
 //! * The visible value is recomputed each time ([`Key::seen`]) and never stored.
 
 use super::amounts;
-use super::field_expiry::FieldExpiry;
+use super::field_expiry::{FieldExpiry, KeptFieldExpiry};
+use super::yielding::{Hiding, KeptExpiry, Yielding};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -109,6 +110,8 @@ pub struct Register {
     pub value: Option<Text>,
     /// An expiry that is stored with the value. From format level 4 the rules write none.
     pub until: u64,
+    /// The value was written to keep the field's expiry, and does not overrule it.
+    pub keeps_expiry: bool,
 }
 
 /// A counter id: a cluster and its incarnation.
@@ -157,12 +160,15 @@ pub struct Element {
     pub resets: BTreeMap<Counter, Reset>,
     /// The expiry of a hash field.
     pub expiry: Option<FieldExpiry>,
+    /// The expiry that the last writer of a hash field saw.
+    pub kept: Option<KeptFieldExpiry>,
 }
 
 impl Element {
     /// The CRDT join.
     pub fn join(&mut self, other: &Element) {
         self.expiry = self.expiry.max(other.expiry);
+        self.kept = self.kept.max(other.kept);
         if other.register > self.register {
             self.register.clone_from(&other.register);
         }
@@ -181,9 +187,9 @@ impl Element {
     }
 
     /// A counter's contribution to the value; `None` if its total is hidden or fully absorbed.
-    pub fn adds(&self, who: Counter, floor: KeyTombstone) -> Option<i128> {
+    pub fn adds(&self, who: Counter, hiding: Hiding) -> Option<i128> {
         let sum = self.sums.get(&who)?;
-        if floor.hides(sum.start) {
+        if hiding.starts.hides(sum.start) || hiding.floor.hides(sum.stamp) {
             return None;
         }
         match self.resets.get(&who) {
@@ -194,13 +200,14 @@ impl Element {
     }
 
     /// The visible value.
-    pub fn value(&self, floor: KeyTombstone) -> Option<Text> {
+    pub fn value(&self, hiding: Hiding) -> Option<Text> {
         if self.resets.contains_key(&PERMANENT_REMOVAL) {
             return None;
         }
-        let register = self.register.as_ref().filter(|register| !floor.hides(register.stamp));
+        let register =
+            self.register.as_ref().filter(|register| !hiding.floor.hides(register.stamp));
         let base = register.and_then(|register| register.value.as_ref());
-        let adds: Vec<i128> = self.sums.keys().filter_map(|who| self.adds(*who, floor)).collect();
+        let adds: Vec<i128> = self.sums.keys().filter_map(|who| self.adds(*who, hiding)).collect();
         if let Some(value) = amounts::float_value(base.map(Vec::as_slice), &adds) {
             return Some(value);
         }
@@ -220,24 +227,25 @@ impl Element {
     }
 
     /// Whether the value at a time leaves out integer totals, because its base is no integer.
-    pub fn ignores_totals(&self, floor: KeyTombstone, now: u64) -> bool {
-        let element = self.at(floor, now);
-        let adds = element.sums.keys().filter_map(|who| element.adds(*who, floor));
+    pub fn ignores_totals(&self, hiding: Hiding, now: u64) -> bool {
+        let element = self.at(hiding.floor, now);
+        let adds = element.sums.keys().filter_map(|who| element.adds(*who, hiding));
         let total = adds.fold(0, amounts::plus);
         total != 0
             && amounts::Form::of(total) == amounts::Form::Integer
-            && element.value(floor).is_some_and(|value| integer(&value).is_none())
+            && element.value(hiding).is_some_and(|value| integer(&value).is_none())
     }
 
     /// The timestamps of the visible parts. A counter total is represented by its first increment,
-    /// which is what key tombstones are compared with.
-    fn seen_stamps(&self, floor: KeyTombstone) -> impl Iterator<Item = Stamp> {
+    /// which is what key tombstones are compared with, or by the tombstone that it has survived.
+    fn seen_stamps(&self, hiding: Hiding) -> impl Iterator<Item = Stamp> {
+        let floor = hiding.floor;
         let gone = self.resets.contains_key(&PERMANENT_REMOVAL);
         let register = self.register.iter();
         let register = register.filter(move |register| register.value.is_some() && !gone);
         let register = register.map(|register| register.stamp).filter(move |s| !floor.hides(*s));
-        let sums = self.sums.iter().filter(move |(who, _)| self.adds(**who, floor).is_some());
-        register.chain(sums.map(|(_, sum)| sum.start))
+        let sums = self.sums.iter().filter(move |(who, _)| self.adds(**who, hiding).is_some());
+        register.chain(sums.map(move |(_, sum)| sum.start.max(floor.stamp)))
     }
 
     /// The highest timestamp in the element.
@@ -249,6 +257,7 @@ impl Element {
             .chain(sums)
             .chain(resets)
             .chain(self.expiry.map(|expiry| expiry.stamp))
+            .chain(self.kept.map(|kept| kept.stamp.max(kept.since)))
             .max()
             .unwrap_or_default()
     }
@@ -269,8 +278,12 @@ pub const ONLY: &[u8] = b"";
 pub struct Key {
     /// The last value write.
     pub claim: Option<TypeRegister>,
-    /// The last delete.
+    /// The highest firm key tombstone.
     pub floor: KeyTombstone,
+    /// The last yielding key tombstone.
+    pub yielding: Option<Yielding>,
+    /// The expiry that the last writer saw.
+    pub kept: Option<KeptExpiry>,
     /// The last change of the expiry.
     pub expiry: Option<Expiry>,
     /// The elements of every type that the key has had.
@@ -300,6 +313,8 @@ impl Key {
             self.floor = self.floor.max(KeyTombstone::through(mine.min(theirs).stamp));
         }
         self.claim = self.claim.max(other.claim);
+        self.yielding = self.yielding.into_iter().chain(other.yielding).reduce(Yielding::join);
+        self.kept = self.kept.max(other.kept);
         self.expiry = self.expiry.max(other.expiry);
         for (name, element) in &other.elements {
             self.elements.entry(name.clone()).or_default().join(element);
@@ -316,12 +331,12 @@ impl Key {
     /// The expiry, if it applies to the key's current type and no delete hides it.
     pub fn counting_expiry(&self) -> Option<Expiry> {
         let kind = self.claim?.kind;
-        self.expiry.filter(|expiry| expiry.kind == kind && !self.floor.hides(expiry.stamp))
+        self.unhidden_expiry().filter(|expiry| expiry.kind == kind)
     }
 
     /// The effective key tombstone at a time, including expiries that have passed.
     pub fn floor_at(&self, now: u64) -> KeyTombstone {
-        let mut floor = self.floor;
+        let mut floor = self.tombstone();
         if let Some(expiry) = self.counting_expiry() {
             floor = floor.max(KeyTombstone::below(Stamp::before_ms(expiry.low)));
             if expiry.end != 0 && expiry.end <= now {
@@ -341,9 +356,11 @@ impl Key {
     /// The visible state at a time.
     pub fn seen(&self, now: u64) -> Seen {
         let floor = self.floor_at(now);
+        let Some(TypeRegister { kind, .. }) = self.claim else { return Seen::default() };
+        let hiding = self.hiding(kind, floor);
         let values = self
             .present(now)
-            .filter_map(|(name, element)| element.value(floor).map(|value| (name.clone(), value)));
+            .filter_map(|(name, element)| element.value(hiding).map(|value| (name.clone(), value)));
         let values: BTreeMap<Text, Text> = values.collect();
         if values.is_empty() {
             return Seen::default();
@@ -353,19 +370,20 @@ impl Key {
         let untils = self.present(now);
         let untils =
             untils.filter_map(|(name, element)| Some((name.clone(), element.until(floor, now)?)));
-        Seen { kind: self.claim.map(|claim| claim.kind), values, end, untils: untils.collect() }
+        Seen { kind: Some(kind), values, end, untils: untils.collect() }
     }
 
     /// The lowest timestamp of anything that is visible at a time.
     pub fn lowest_seen(&self, now: u64) -> Option<Stamp> {
-        let floor = self.floor_at(now);
-        self.present(now).filter_map(|(_, element)| element.seen_stamps(floor).min()).min()
+        let hiding = self.hiding(self.claim?.kind, self.floor_at(now));
+        self.present(now).filter_map(|(_, element)| element.seen_stamps(hiding).min()).min()
     }
 
     /// Whether an expiry at `end` hides an element of this type that the key tombstone does not.
     pub fn expiry_hides_any(&self, kind: Kind, end: u64) -> bool {
         let of = self.elements.iter().filter(|((of, _), _)| *of == kind);
-        let mut stamps = of.flat_map(|(_, element)| element.seen_stamps(self.floor));
+        let mut stamps =
+            of.flat_map(|(_, element)| element.seen_stamps(self.hiding(kind, self.tombstone())));
         stamps.any(|stamp| stamp < Stamp::before_ms(end))
     }
 
@@ -374,6 +392,8 @@ impl Key {
         let claim = self.claim.map_or(Stamp::default(), |claim| claim.stamp);
         let expiry = self.expiry.map_or(Stamp::default(), |expiry| expiry.stamp);
         let elements = self.elements.values().map(Element::highest).max().unwrap_or_default();
-        claim.max(expiry).max(self.floor.stamp).max(elements)
+        let kept = self.kept.map_or(Stamp::default(), |kept| kept.stamp);
+        let created = self.yielding.and_then(|yielding| yielding.created).unwrap_or_default();
+        claim.max(expiry).max(self.tombstone().stamp).max(elements).max(kept).max(created)
     }
 }

@@ -10,7 +10,7 @@
 
 use super::super::judge::{Case, Written};
 use super::super::local::{Answer, ExecContext};
-use super::super::plain::{Element, Key, Stamp, Text};
+use super::super::plain::{Element, Key, Kind, Stamp, Text};
 use super::{At, CheckResult, Command, Entry, Group, History, KeyUpdate};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -104,7 +104,7 @@ impl Group {
         colocated: bool,
     ) -> CheckResult<Answer> {
         let (now, counter) = (command.now, self.is.counter);
-        let older_rules = self.older_rules;
+        let level = self.level;
         let mut writes: BTreeMap<Text, Vec<Key>> = BTreeMap::new();
         let answer = interpret(self, command, colocated, |one| {
             let name = &one.words[1];
@@ -113,8 +113,8 @@ impl Group {
             let of_key: Vec<KeyUpdate> =
                 updates.iter().filter(|update| update.key == *name).cloned().collect();
             let fresh = self.fresh(&of_key);
-            let (delta, answer) = one
-                .apply(&before, ExecContext { stamp, now, counter, fresh: &fresh, older_rules })?;
+            let (delta, answer) =
+                one.apply(&before, ExecContext { stamp, now, counter, fresh: &fresh, level })?;
             if delta != Key::default() {
                 if !(entry.first..=entry.last).contains(&stamp) {
                     return Err(format!("{} writes outside the entry's timestamps", one.line()));
@@ -136,7 +136,7 @@ impl Group {
                 [rules] => Case { before: &before, rules, entry, now }.wrong(),
                 all => {
                     let rules = all.iter().fold(before.clone(), |key, delta| key.with(delta));
-                    difference(&before.with(&entry.delta), &rules, now)
+                    difference(&before, entry, &rules, now)
                 }
             };
             if let Some(wrong) = wrong {
@@ -152,23 +152,33 @@ impl Group {
 
 /// The registers and counter totals that the key's tombstone does not hide. A field with an expiry
 /// is also without what has expired, which the group may have collected.
-fn unhidden(element: &Element, key: &Key, now: u64) -> Element {
-    let floor = if element.expiry.is_some() { key.floor_at(now) } else { key.floor };
+fn unhidden(kind: Kind, element: &Element, key: &Key, now: u64) -> Element {
+    let expires = element.expiry.is_some() || element.kept.is_some();
+    let floor = if expires { key.floor_at(now) } else { key.tombstone() };
     let element = element.at(floor, now);
     let register = element.register.clone().filter(|register| !floor.hides(register.stamp));
     let mut sums = element.sums.clone();
-    sums.retain(|who, _| element.adds(*who, floor).is_some());
+    sums.retain(|who, _| element.adds(*who, key.hiding(kind, floor)).is_some());
     Element { register, sums, ..Element::default() }
 }
 
 /// How the key's state after an entry differs from the state that the rules give, if it does.
-fn difference(found: &Key, rules: &Key, now: u64) -> Option<String> {
+fn difference(before: &Key, entry: &Written, rules: &Key, now: u64) -> Option<String> {
+    let found = &before.with(&entry.delta);
     let essence = |key: &Key| {
         let elements =
-            key.elements.iter().map(|(name, one)| (name.clone(), unhidden(one, key, now)));
+            key.elements.iter().map(|(name, one)| (name.clone(), unhidden(name.0, one, key, now)));
         let elements: Vec<_> = elements.filter(|(_, one)| *one != Element::default()).collect();
         let expiry = key.counting_expiry().map(|expiry| (expiry.stamp, expiry.end));
-        (key.claim, key.floor, expiry, elements, LATER_MS.map(|ms| key.seen(now + ms)))
+        (
+            key.claim,
+            key.floor,
+            key.living_kept(),
+            expiry,
+            elements,
+            LATER_MS.map(|ms| key.seen(now + ms)),
+        )
     };
-    (essence(found) != essence(rules)).then(|| format!("becomes {found:?}, not {rules:?}"))
+    let is_same = essence(found) == essence(rules) && entry.has_right_yielding(before, rules);
+    (!is_same).then(|| format!("becomes {found:?}, not {rules:?}"))
 }

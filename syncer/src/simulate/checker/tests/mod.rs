@@ -8,20 +8,23 @@ mod expiries;
 
 mod fields;
 
+mod resets;
+
 mod tombstones;
 
 mod full_sync;
 
 mod whole;
 
-use super::field_expiry::FieldExpiry;
+use super::field_expiry::{FieldExpiry, KeptFieldExpiry};
 use super::history::{At, CheckResult, Command, Entry, GroupSpec, History, KeyUpdate};
 use super::judge::Written;
-use super::local::Answer;
+use super::local::{Answer, Level};
 use super::plain::{
     Counter, CounterTotal, Element, Expiry, Key, KeyTombstone, Kind, Register, Reset, Stamp, Text,
     TypeRegister,
 };
+use super::yielding::{KeptExpiry, Yielding};
 use std::collections::BTreeSet;
 
 /// Clusters 1, 2 and 3, with one group each. A command gets the first timestamp of its millisecond.
@@ -49,10 +52,16 @@ fn words(line: &str) -> Vec<Text> {
 }
 
 impl Scenario {
+    /// At format level 4, where every key tombstone is firm.
     fn new() -> Scenario {
+        Scenario::at_level(Level::Four)
+    }
+
+    fn at_level(level: Level) -> Scenario {
         let mut history = History::default();
         for cluster in 1..=3 {
             history.add(at(cluster), GroupSpec { counter: counter(cluster), slots: ALL });
+            history.set_level(at(cluster), level);
         }
         Scenario { history, entries: 0 }
     }
@@ -131,7 +140,9 @@ impl Scenario {
 /// * `hash`, `text`: a type register.
 /// * `floor`: a key tombstone. `over 4@2`: the tombstone of a losing type register.
 /// * `ends hash 30`, `ends hash 30 low 5`: an expiry.
-/// * `f=1`, `f gone`: a value and a removal.
+/// * `yields`: a yielding tombstone. `after 4@2`: marks that one as followed by a creation.
+/// * `keeps 30`: the key's kept expiry. `f saw 30 of 4@2`: a field's. `f cancels 4@2`: its end.
+/// * `f=1`, `f gone`: a value and a removal. `f voided`: the void expiry of a removal.
 /// * `f sum 4 since 26`: a counter total.
 /// * `f takes 4@26.2`: absorbs the total of 4 that cluster 2 had at 26 ms.
 /// * `f keeps 2`: the row still holds cluster 2's total.
@@ -140,7 +151,7 @@ fn parse_delta(text: &str, stamp: Stamp) -> Written {
     let mut kind = Kind::Hash;
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
         let words: Vec<&str> = part.split(' ').collect();
-        if ["hash", "text"].contains(&words[0]) {
+        if ["hash", "text", "."].contains(&words[0]) {
             kind = kind_of(words[0]);
         }
         part_of(&mut written, kind, &words, stamp);
@@ -160,15 +171,20 @@ fn split(word: &str, by: char) -> (&str, &str) {
     word.split_once(by).unwrap_or_else(|| panic!("{word} has a {by}"))
 }
 
+fn stamp_of(word: &str) -> Stamp {
+    let (ms, cluster) = split(word, '@');
+    stamp(number(ms), number(cluster))
+}
+
 fn part_of(written: &mut Written, kind: Kind, words: &[&str], at: Stamp) {
     let key = &mut written.delta;
     match words {
         ["hash" | "text"] => key.claim = Some(TypeRegister { stamp: at, kind }),
         ["floor"] => key.floor = KeyTombstone::below(at),
-        ["over", of] => {
-            let (ms, cluster) = split(of, '@');
-            key.floor = KeyTombstone::through(stamp(number(ms), number(cluster)));
-        }
+        ["over", of] => key.floor = KeyTombstone::through(stamp_of(of)),
+        ["yields"] => key.yielding = Some(Yielding { stamp: at, created: None }),
+        ["after", of] => key.yielding = Some(Yielding { stamp: stamp_of(of), created: Some(at) }),
+        ["keeps", end] => key.kept = Some(KeptExpiry { stamp: at, end: number(end) }),
         ["ends", kind, end, rest @ ..] => {
             let low = rest.get(1).map_or(0, |low| number(low));
             let (kind, end) = (kind_of(kind), number(end));
@@ -193,14 +209,26 @@ fn part_of(written: &mut Written, kind: Kind, words: &[&str], at: Stamp) {
 }
 
 fn set(element: &mut Element, stamp: Stamp, value: Option<Text>) {
-    element.register = Some(Register { stamp, value, until: 0 });
+    element.register = Some(Register { stamp, value, until: 0, keeps_expiry: false });
 }
 
 fn element_of(element: &mut Element, words: &[&str], at: Stamp) {
     match words {
         ["until", end, rest @ ..] => {
             let low = rest.get(1).map_or(0, |low| number(low));
-            element.expiry = Some(FieldExpiry { stamp: at, end: number(end), low });
+            element.expiry =
+                Some(FieldExpiry { stamp: at, end: number(end), low, of_removal: false });
+        }
+        ["voided"] => {
+            element.expiry = Some(FieldExpiry { stamp: at, end: 0, low: 0, of_removal: true })
+        }
+        ["saw", end, "of", since] => {
+            let (since, end) = (stamp_of(since), number(end));
+            element.kept = Some(KeptFieldExpiry { stamp: at, since, end });
+            element.register.iter_mut().for_each(|register| register.keeps_expiry = true);
+        }
+        ["cancels", of] => {
+            element.kept = Some(KeptFieldExpiry { stamp: stamp_of(of), since: at, end: 0 })
         }
         ["gone"] => set(element, at, None),
         ["sum", sum, "since", start] => {
