@@ -25,6 +25,8 @@ use tokio::sync::oneshot;
 
 pub const HOME: Origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
 
+const PEER: Origin = Origin { cluster: ClusterId(2), ..HOME };
+
 pub const GROUP: GroupId = GroupId(1);
 
 /// A group of one replica, in memory. Entries take effect when [`Solo::land`] is called.
@@ -40,18 +42,30 @@ pub struct Solo {
     /// The wall clock, in milliseconds.
     pub wall_ms: u64,
     pub(crate) waited: Instant,
+    /// The entries of its peer that [`Solo::pull`] has read, and the batches that it has merged.
+    pulled: (usize, u64),
 }
 
 impl Solo {
     pub fn new(synced: bool) -> Solo {
+        Solo::of(HOME, synced)
+    }
+
+    /// A synced group in each of two clusters.
+    pub fn pair() -> [Solo; 2] {
+        [HOME, PEER].map(|origin| Solo::of(origin, true))
+    }
+
+    fn of(origin: Origin, synced: bool) -> Solo {
         let context = Arc::new(GroupContext {
             group: GROUP,
             slots: SlotRange::ALL,
             born_synced: synced,
-            origin: HOME,
+            origin,
             max_skew_ms: 500,
         });
-        let proposer = Proposer::start(1, SequenceGuard { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let proposer =
+            Proposer::start(1, SequenceGuard { term: 1, next_seq: 1 }, Hlc::ZERO, origin);
         Solo {
             leader: Leader::new(context.clone(), proposer),
             rows: BTreeMap::new(),
@@ -62,6 +76,7 @@ impl Solo {
             log: Vec::new(),
             wall_ms: 1_000,
             waited: Instant::now(),
+            pulled: (0, 0),
         }
     }
 
@@ -125,7 +140,7 @@ impl Solo {
         self.leader.run.stop();
         self.proposed.clear();
         let fence = SequenceGuard { term: self.term, next_seq: self.log.len() as u64 + 1 };
-        let proposer = Proposer::start(self.term, fence, self.applied, HOME);
+        let proposer = Proposer::start(self.term, fence, self.applied, self.context.origin);
         self.leader = Leader::new(self.context.clone(), proposer);
         self.leader.publish_inherited_events(&self.rows).unwrap();
     }
@@ -222,7 +237,9 @@ impl Solo {
     /// The effects that a syncer would ship for this entry.
     pub fn shipped(&self, entry: &Entry) -> Vec<Effect> {
         let effect = |op: &RowOp| match op {
-            RowOp::Put { key, value, parts } => effect_of(HOME, key, value, Parts(*parts)).unwrap(),
+            RowOp::Put { key, value, parts } => {
+                effect_of(self.context.origin, key, value, Parts(*parts)).unwrap()
+            }
             _ => None,
         };
         entry.ops.iter().filter_map(effect).collect()
@@ -230,18 +247,46 @@ impl Solo {
 
     /// Merges what another cluster has shipped.
     pub fn merge(&mut self, from: u64, effects: &[Effect]) {
-        let batch = remote_batch(from, effects);
+        let origin = if self.context.origin == HOME { PEER } else { HOME };
+        let batch = RemoteBatch { origin, ..remote_batch(from, effects) };
         let (answer, mut result) = oneshot::channel();
         self.submit(Work::Remote { batch, answer });
         self.land();
         let result = format!("{:?}", result.try_recv().unwrap());
         assert!(result.contains("Accepted"), "{result}");
     }
+
+    /// Merges the new writes of the other group of a [pair](Solo::pair).
+    pub fn pull(&mut self, peer: &Solo) {
+        self.wall_ms = self.wall_ms.max(peer.wall_ms);
+        let shipped = peer.log[self.pulled.0..].iter().map(|entry| peer.shipped(entry));
+        for effects in shipped.filter(|effects| !effects.is_empty()) {
+            self.merge(self.pulled.1, &effects);
+            self.pulled.1 += 1;
+        }
+        self.pulled.0 = peer.log.len();
+    }
+
+    /// A pair that has the `shared` commands, and then has merged the first group's `earlier` ones
+    /// with the second's `later` ones. Commands are separated by semicolons.
+    pub fn merged(shared: &str, earlier: &str, later: &str) -> [Solo; 2] {
+        let run = |solo: &mut Solo, lines: &str, after_ms| {
+            solo.wall_ms += after_ms;
+            lines.split_terminator("; ").for_each(|line| drop(solo.line(line)));
+        };
+        let [mut one, mut other] = Solo::pair();
+        run(&mut other, shared, 0);
+        one.pull(&other);
+        run(&mut one, earlier, 10);
+        run(&mut other, later, 20);
+        one.pull(&other);
+        other.pull(&one);
+        [one, other]
+    }
 }
 
 /// The batch in which another cluster ships the effects of its entry `from + 1`.
 pub(crate) fn remote_batch(from: u64, effects: &[Effect]) -> RemoteBatch {
-    let origin = Origin { cluster: ClusterId(2), ..HOME };
     let last = effects.iter().map(Effect::max_stamp).max().unwrap();
     let effects = effects.iter().map(|effect| RemoteEffect {
         index: from + 1,
@@ -250,7 +295,7 @@ pub(crate) fn remote_batch(from: u64, effects: &[Effect]) -> RemoteBatch {
     });
     RemoteBatch {
         target: GROUP,
-        origin,
+        origin: PEER,
         source_group: GROUP,
         source_slots: SlotRange::ALL,
         from: LogId { term: u64::from(from > 0), index: from },

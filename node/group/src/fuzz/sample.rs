@@ -104,6 +104,13 @@ pub fn elements() -> Vec<Element> {
     let gone = Element { register: Some(gone), ..Element::default() };
     let sums = vec![sum(1, i128::MIN), sum(2, -7), sum(3, i128::from(u64::MAX))];
     let reset = Reset { slot: ORIGIN, stamp: stamp(4, 2), sum: 12, by: stamp(5, 1) };
+    let mut kept = value.clone();
+    kept.set_expiry(stamp(6, 1), 1_700_000_000_000, Floor::NONE, 0);
+    kept.keep_expiry(stamp(8, 2), Floor::NONE);
+    let mut removed = kept.clone();
+    removed.set_expiry(stamp(9, 1), 0, Floor::NONE, 0);
+    removed.mark_expiry_of_removal();
+    removed.write(stamp(9, 1), None);
     vec![
         Element::default(),
         value.clone(),
@@ -112,6 +119,8 @@ pub fn elements() -> Vec<Element> {
         Element { sums: sums.clone(), resets: vec![reset], ..value },
         Element { sums, resets: vec![reset], ..gone },
         expiring,
+        kept,
+        removed,
     ]
 }
 
@@ -153,6 +162,21 @@ pub fn heads() -> Vec<Head> {
     });
     let string = hyperloglog(stamp(4, 2), b"a").join(hyperloglog(stamp(5, 1), b"b"));
     heads.push(Head { claim: claim(Type::String), string, ..Head::default() });
+    for ty in [Type::String, Type::Hash] {
+        let string = Element { sums: vec![sum(2, 7)], ..Element::default() };
+        let mut head = Head {
+            claim: claim(ty),
+            floor: Floor::through(stamp(1, 2)),
+            string,
+            ..Head::default()
+        };
+        head.delete_yielding(stamp(7, 1));
+        heads.push(head.clone());
+        head.keep_expiry(stamp(8, 2), 1_700_000_000_000);
+        heads.push(head.clone());
+        head.note_creation(stamp(9, 1));
+        heads.push(head);
+    }
     heads
 }
 

@@ -148,11 +148,31 @@ impl KeyCount {
         census.elements += visible;
         census.keys += u64::from(visible > 0);
         census.dead_heads += u64::from(visible == 0);
-        // A key tombstone just below a string's own timestamp takes no space and hides no stored
-        // row.
+        // A key tombstone is no garbage if it lies just below a string's own timestamp, or if a
+        // surviving total or a kept expiry depends on it.
         let bare = visible > 0 && head.garbage().is_none();
         census.floors += u64::from(!head.floor.is_none() && !bare);
         let lapsed = |end: u64| end == 0 || end <= now_ms;
         census.lapsed += u64::from(head.expiry.is_some_and(|expiry| lapsed(expiry.at)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Solo;
+
+    #[test]
+    fn a_tombstone_on_which_a_later_write_depends_is_no_garbage() {
+        for (shared, later, floors) in [
+            ("INCR k", "INCR k", 0),
+            ("HSET k f v; PEXPIREAT k 9000", "HSET k f w", 0),
+            ("HSET k f v", "HSET k f w", 1),
+        ] {
+            let [_, solo] = Solo::merged(shared, "DEL k", later);
+            let census = count(&solo.rows, solo.wall_ms).unwrap();
+            assert_eq!((census.keys, census.elements), (1, 1), "{shared}");
+            assert_eq!((census.floors, census.lapsed), (floors, 0), "{shared}");
+        }
     }
 }

@@ -85,6 +85,20 @@ fn expired_fields_are_reported_and_then_their_empty_hash() {
 }
 
 #[test]
+fn a_write_that_survives_a_delete_is_reported_and_so_is_its_expiry() {
+    let (mut solo, [_, mut peer]) = (notifying(true), Solo::pair());
+    peer.line("SET k 1 PXAT 2000");
+    solo.pull(&peer);
+    solo.line("DEL k");
+    peer.wall_ms += 100;
+    peer.line("INCR k");
+    assert_eq!(solo.events_of(|it| it.pull(&peer)), ["set k", "expire k"]);
+    peer.line("INCR k");
+    assert_eq!(solo.events_of(|it| it.pull(&peer)), ["set k"]);
+    assert_eq!(solo.events_of(|it| it.maintain(1000)), ["expired k"]);
+}
+
+#[test]
 fn merged_effects_give_the_plain_events_of_their_type() {
     let (mut peer, mut solo) = (Solo::new(true), notifying(true));
     solo.wall_ms = 9_000;

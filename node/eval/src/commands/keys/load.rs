@@ -196,13 +196,13 @@ pub(super) fn make_way(
 ) -> io::Result<bool> {
     if key.is_partial() {
         tally.missing += 1;
-        txn.delete(key);
+        empty(txn, key);
     } else if key.ty.is_some() {
         tally.existing += 1;
         if only_missing {
             return Ok(false);
         }
-        txn.delete(key);
+        empty(txn, key);
     } else {
         tally.missing += 1;
         if txn.notifies() && KeyState::of(txn, &key)?.expired {
@@ -216,6 +216,17 @@ pub(super) fn make_way(
         }
     }
     Ok(true)
+}
+
+/// Empties a key for its restored value. Unlike a delete, this leaves nothing of the old value's
+/// counter totals and expiry to the concurrent writes of other clusters.
+fn empty(txn: &mut Txn<'_>, mut key: Key) {
+    if txn.is_synced() {
+        txn.overwrite(&mut key);
+        txn.save(key);
+    } else {
+        txn.delete(key);
+    }
 }
 
 /// Whether a key is as the piece that got the mark `marked` has left it.

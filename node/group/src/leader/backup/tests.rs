@@ -156,6 +156,17 @@ fn run_of(answer: Answer) -> InPlaceRun {
 }
 
 #[test]
+fn a_restored_key_gets_neither_the_total_nor_the_expiry_that_a_concurrent_write_continues() {
+    let [mut solo, mut peer] = Solo::merged("INCRBY k 5; PEXPIREAT k 9000", "", "");
+    begin_in_place(&mut solo, 1, false);
+    write(&mut solo, (1, 1), piece(Type::String, 0, &["70"], Some(0)));
+    peer.wall_ms += 10;
+    peer.line("INCR k");
+    solo.pull(&peer);
+    assert_eq!([solo.line("GET k"), solo.line("TTL k")], ["$2 70", ":-1"]);
+}
+
+#[test]
 fn a_list_is_restored_in_place_once_and_is_locked_between_its_pieces() {
     for synced in [false, true] {
         let solo = &mut Solo::new(synced);
