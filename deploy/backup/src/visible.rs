@@ -385,6 +385,25 @@ mod tests {
     }
 
     #[test]
+    fn a_write_that_has_survived_a_reset_is_restored_with_its_expiry() {
+        let (counter, field) = ("INCRBY k 10; PEXPIREAT k 9000", "HSETEX k PXAT 9000 FIELDS 1 0 7");
+        for (shared, earlier, later) in [
+            (counter, "DEL k", "INCRBY k 2"),
+            (counter, "GETSET k 1", "INCRBYFLOAT k 0.5"),
+            ("HSET k 0 v; PEXPIREAT k 9000", "DEL k", "HSET k 1 w"),
+            (field, "HDEL k 0", "HINCRBY k 0 2"),
+            (field, "DEL k", "HSETEX k KEEPTTL FIELDS 1 0 v"),
+        ] {
+            for mut source in Solo::merged(shared, earlier, later) {
+                let read =
+                    if shared == field { "HPEXPIRETIME k FIELDS 1 0" } else { "PEXPIRETIME k" };
+                assert!(source.line(read).ends_with(":9000"), "{earlier}; {later}");
+                assert_same(&mut source, "k");
+            }
+        }
+    }
+
+    #[test]
     fn a_large_string_is_restored_with_its_patches() {
         for synced in [false, true] {
             let mut source = Solo::new(synced);

@@ -211,8 +211,36 @@ const WRITES: [&str; 30] = [
     "XGROUP DESTROY k g",
 ];
 
+const RESETS: [&str; 2] = [
+    "INCRBY k #|INCRBY k #|GETSET k #|SET k text|DEL k|PEXPIRE k 2#|PERSIST k|HSET k # v",
+    "HINCRBY k # 5|HSETEX k KEEPTTL FIELDS 1 # 7|HSETEX k PX 2# FIELDS 1 # 1|HDEL k #|DEL k|\
+     PEXPIRE k 2#|HPEXPIRE k 3# FIELDS 1 #|HSET k # 2",
+];
+
 proptest! {
     #![proptest_config(seeded())]
+
+    #[test]
+    fn the_changes_of_concurrent_resets_add_up_to_a_snapshot(
+        family in 0..RESETS.len(),
+        steps in prop::collection::vec((any::<bool>(), 0..11usize, 0..2u64), 1..40),
+    ) {
+        let ([mut here, mut there], mut follower) = (Solo::pair(), Follower::default());
+        for (is_here, write, number) in steps {
+            let (solo, peer) = if is_here { (&mut here, &there) } else { (&mut there, &here) };
+            match RESETS[family].split('|').nth(write) {
+                Some(write) => drop(solo.line(&write.replace('#', &number.to_string()))),
+                None => solo.pull(peer),
+            }
+            let now_ms = here.wall_ms + 1 + number * 4;
+            (here.wall_ms, there.wall_ms) = (now_ms, now_ms);
+            follower.follow(&here);
+            let keys = read(&follower.records, now_ms);
+            prop_assert_eq!(&keys, &read(&follower.snapshot(now_ms), now_ms));
+            let expiry = keys.get(&b"k"[..]).map_or(-2, |key| key.1.map_or(-1, |ms| ms as i64));
+            prop_assert_eq!(here.line("PEXPIRETIME k"), format!(":{expiry}"));
+        }
+    }
 
     #[test]
     fn the_changes_add_up_to_a_snapshot(
@@ -240,18 +268,19 @@ proptest! {
     }
 }
 
+fn show(Record { op, element, value, expires_ms, .. }: &Record) -> String {
+    let text = |bytes: &Bytes| match bytes.len() {
+        0..64 => String::from_utf8_lossy(bytes).into_owned(),
+        length => format!("({length})"),
+    };
+    let parts = [element.as_ref().map(text), value.as_ref().map(text)];
+    let parts = parts.into_iter().chain([expires_ms.map(|ms| format!("@{ms}"))]).flatten();
+    parts.fold(format!("{op:?}"), |all, part| format!("{all} {part}"))
+}
+
 /// The records of a command, one line each.
 fn records_of(solo: &mut Solo, follower: &mut Follower, line: &str) -> Vec<String> {
     solo.line(line);
-    let show = |Record { op, element, value, expires_ms, .. }: &Record| {
-        let text = |bytes: &Bytes| match bytes.len() {
-            0..64 => String::from_utf8_lossy(bytes).into_owned(),
-            length => format!("({length})"),
-        };
-        let parts = [element.as_ref().map(text), value.as_ref().map(text)];
-        let parts = parts.into_iter().chain([expires_ms.map(|ms| format!("@{ms}"))]).flatten();
-        parts.fold(format!("{op:?}"), |all, part| format!("{all} {part}"))
-    };
     follower.follow(solo).iter().map(show).collect()
 }
 
@@ -266,6 +295,8 @@ fn a_small_change_of_a_large_key_has_a_small_record() {
         check("HINCRBY k a 1", &["Put a 2"]);
         check("HSET k a 2", &[]);
         check("HPEXPIREAT k 5000 FIELDS 1 a", &["Put a 2 @5000"]);
+        check("HSETEX k KEEPTTL FIELDS 1 a 3", &["Put a 3 @5000"]);
+        check("HINCRBY k a 1", &["Put a 4 @5000"]);
         check("HDEL k b", &["Remove b"]);
         check("PEXPIREAT k 9000", &["Expire @9000"]);
         check("HDEL k a", &["Delete"]);
@@ -276,6 +307,45 @@ fn a_small_change_of_a_large_key_has_a_small_record() {
         check("SETRANGE big 102400 y", &["Patch 98304 (4096)", "Patch 102400 y"]);
         check("PEXPIREAT big 9000", &["Expire @9000"]);
         check("SET big small", &["Set small"]);
+    }
+}
+
+#[test]
+fn a_write_that_survives_a_reset_is_exported_once_with_its_expiry() {
+    let (counter, field) = ("INCRBY k 10; PEXPIREAT k 9000", "HSETEX k PXAT 9000 FIELDS 2 f 7 g 7");
+    let hash = "HSET k f v; PEXPIREAT k 9000";
+    let keepttl = "HSETEX k KEEPTTL FIELDS 1 f v";
+    // The records in the region of the reset, and then those in the region of the later write.
+    for (shared, reset, write, expected) in [
+        (counter, "DEL k", "INCR k", ["Delete, Set 1 @9000", "Set 11 @9000, Set 1 @9000"]),
+        (counter, "SET k 5", "INCR k", ["Set 5, Set 6 @9000", "Set 11 @9000, Set 6 @9000"]),
+        (
+            hash,
+            "DEL k",
+            "HSET k g w",
+            ["Delete, Set @9000, Put g w", "Put g w, Set @9000, Put g w"],
+        ),
+        (
+            field,
+            "HDEL k f",
+            "HINCRBY k f 1",
+            ["Remove f, Put f 1 @9000", "Put f 8 @9000, Put f 1 @9000"],
+        ),
+        (
+            field,
+            "HPEXPIREAT k 9500 FIELDS 1 f",
+            keepttl,
+            ["Put f 7 @9500, Put f v @9500", "Put f v @9000, Put f v @9500"],
+        ),
+    ] {
+        let known =
+            Solo::merged(shared, "", "").map(|solo| Follower::default().follow(&solo).len());
+        let found =
+            Solo::merged(shared, reset, write).into_iter().zip(known).map(|(solo, known)| {
+                Vec::from_iter(Follower::default().follow(&solo)[known..].iter().map(show))
+                    .join(", ")
+            });
+        assert_eq!(Vec::from_iter(found), expected, "{reset}; {write}");
     }
 }
 
