@@ -86,7 +86,7 @@ impl Comparison<'_> {
         // An overwrite of a string has a key tombstone too, which says nothing more.
         let is_set = head.string.register.as_ref().is_some_and(|it| it.stamp == deleted);
         let is_delete = !is_set && (deleted.cluster.0 != 0 || hides_theirs);
-        let expiry = head.expiry.map(|expiry| match expiry.at {
+        let expiry = head.expiry_register().map(|expiry| match expiry.at {
             0 => (expiry.stamp, json!({ "op": "persist" })),
             at => (expiry.stamp, json!({ "op": "expire", "expires": format_time(at) })),
         });
@@ -98,13 +98,14 @@ impl Comparison<'_> {
         let Some(named) = named(ty, name) else { return parts };
         let mut element = element.clone();
         element.pass_expiry(self.now_ms);
+        let floor = self.returning.head.floor_at(self.now_ms);
         if let Some(register) = self.renewal(&element).as_ref().or(element.register.as_ref()) {
             let mut record = named.clone();
             record["op"] = if register.value.is_some() { "put" } else { "remove" }.into();
             let mut value = register.value.clone();
             if let Some(all) = element.layers(flotilla_model::Floor::NONE) {
                 // A tombstone can hide a HyperLogLog whose last addition is later.
-                let visible = element.layers(self.returning.head.floor_at(self.now_ms));
+                let visible = element.layers(floor);
                 if visible.is_none() {
                     record["obsolete"] = true.into();
                 }
@@ -115,19 +116,26 @@ impl Comparison<'_> {
                 [value] => record["value"] = text(value),
                 fields => record["value"] = fields.iter().map(|it| text(it)).collect(),
             }
-            if register.expires_ms != 0 && !register.has_moved_expiry() {
-                record["expires"] = format_time(register.expires_ms).into();
-            }
-            parts.push((register.stamp, record));
-        }
-        for sum in &element.sums {
-            let mut record = named.clone();
-            record["op"] = "increment".into();
-            let at = element.deadline(self.returning.head.floor_at(self.now_ms), self.now_ms);
+            let at = match register.has_moved_expiry() {
+                true => element.standing_expiry(floor).map_or(0, |expiry| expiry.at),
+                false => register.expires_ms,
+            };
             if at != 0 {
                 record["expires"] = format_time(at).into();
             }
-            let value = element.value(self.returning.head.floor_at(self.now_ms));
+            parts.push((register.stamp, record));
+        }
+        // A string's deleted totals stay stored for a while, in case they go on.
+        let is_deleted =
+            |sum: &Sum| ty == Type::String && self.returning.head.floor.hides(sum.stamp);
+        for sum in element.sums.iter().filter(|sum| !is_deleted(sum)) {
+            let mut record = named.clone();
+            record["op"] = "increment".into();
+            let at = element.deadline(floor, self.now_ms);
+            if at != 0 {
+                record["expires"] = format_time(at).into();
+            }
+            let value = element.value(floor);
             let value = value.or_else(|| element.value(flotilla_model::Floor::NONE));
             let value = value.and_then(|value| arguments(ty, value).pop());
             record["value"] = value.map_or(Value::Null, |value| text(&value));
@@ -144,7 +152,9 @@ impl Comparison<'_> {
 
     /// A field's last change of expiry as a write of its value, unless it was overwritten since.
     fn renewal(&self, element: &Element) -> Option<Register> {
-        let written = element.register.as_ref().map(|it| it.stamp);
+        // A later value that keeps the expiry stands for both, if it has a record.
+        let replaces = |it: &&Register| !it.has_moved_expiry() || self.is_cut_off(it.stamp);
+        let written = element.register.as_ref().filter(replaces).map(|it| it.stamp);
         let expiry = element.expiry().filter(|it| Some(it.stamp) >= written)?;
         // An obsolete record shows its value too.
         let floor = Some(self.returning.head.floor_at(self.now_ms));

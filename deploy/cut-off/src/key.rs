@@ -45,8 +45,11 @@ pub(super) struct KeyRows {
 
 /// The timestamps of the writes in a metadata row, apart from its string.
 pub(super) fn head_stamps(head: &Head) -> impl Iterator<Item = Stamp> {
-    let stamps =
-        [Some(head.floor.stamp), head.claim.map(|it| it.stamp), head.expiry.map(|it| it.stamp)];
+    let stamps = [
+        Some(head.floor.stamp),
+        head.claim.map(|it| it.stamp),
+        head.expiry_register().map(|it| it.stamp),
+    ];
     // Cluster 0 marks a tombstone that was derived from an expiry.
     stamps.into_iter().flatten().filter(|stamp| stamp.cluster.0 != 0)
 }
@@ -106,7 +109,7 @@ impl KeyRows {
         let expires = self.head.deadline(now_ms).unwrap_or(0).to_be_bytes();
         let each = self.visible(now_ms).map(|(ty, name, element)| {
             let floor = element.floor_at(floor, now_ms);
-            let renewal = element.expiry().filter(|it| it.at > now_ms && !floor.hides(it.stamp));
+            let renewal = element.standing_expiry(floor).filter(|it| it.at > now_ms);
             let expires =
                 renewal.map_or(expires.to_vec(), |it| [expires, it.at.to_be_bytes()].concat());
             let Stamp { hlc, cluster } = element.visible_stamp(floor).unwrap_or_default();

@@ -126,7 +126,7 @@ impl SavedKey {
                     }
                     let item = contents.items.entry(record.name.clone()).or_default();
                     item.value.clone_from(&record.item.value);
-                    if record.op == Op::Put {
+                    if record.op == Op::Put || record.item.expires_ms != 0 {
                         item.expires_ms = record.item.expires_ms;
                     }
                 }

@@ -145,7 +145,8 @@ fn an_increment_has_its_lost_amount_if_that_can_be_known() {
         ("INCRBY k 100", "INCRBY k 3; INCRBY k 4", "", json!(7)),
         ("SET k 100", "DECRBY k 7", "DEL k", json!(-7)),
         ("HINCRBY k f 100", "HINCRBY k f 7", "HSET k f 0", json!(7)),
-        ("INCRBY k 100", "INCRBY k 7", "SET k 0", Value::Null),
+        ("INCRBY k 100", "INCRBY k 7", "SET k 0", json!(7)),
+        ("INCRBY k 100", "INCRBY k 7", "SET k text", Value::Null),
         ("INCRBY k 100", "INCRBYFLOAT k 0.5", "", json!("0.5")),
         ("HINCRBYFLOAT k f 1.5", "HINCRBYFLOAT k f 2", "HDEL k f", json!(2)),
         ("ZINCRBY k 10 m", "ZINCRBY k -0.25 m", "", json!("-0.25")),
@@ -156,6 +157,51 @@ fn an_increment_has_its_lost_amount_if_that_can_be_known() {
         let reported = regions.save().effective().find_map(Record::lost_amount);
         assert_eq!(reported.map_or(Value::Null, amount_json), amount, "{cut_off}");
     }
+}
+
+#[test]
+fn a_deleted_total_has_no_record() {
+    for (reset, op) in [("DEL k", "delete"), ("GETSET k 0", "put")] {
+        let records = Regions::new("INCR k", &format!("INCR k; {reset}")).records();
+        assert_eq!(Vec::from_iter(records.iter().map(|it| &it["op"])), [op]);
+    }
+}
+
+#[test]
+fn a_write_that_has_survived_a_removal_is_applied_with_its_expiry() {
+    let (counter, field) = ("INCRBY k 10; PEXPIREAT k 9000", "HSETEX k PXAT 9000 FIELDS 1 f 10");
+    for (shared, removal, write, op, read, reply) in [
+        (counter, "DEL k", "INCRBY k 2", "increment", "GET k", "$1 4"),
+        (counter, "GETSET k 1", "INCRBY k 2", "increment", "GET k", "$1 5"),
+        (field, "HDEL k f", "HINCRBY k f 2", "increment", "HGET k f", "$1 4"),
+        (field, "HDEL k f", "HSETEX k KEEPTTL FIELDS 1 f v", "put", "HGET k f", "$1 v"),
+    ] {
+        let [mut home, mut old] = Solo::merged(shared, removal, write);
+        (old.wall_ms, home.wall_ms) = (CUT_MS, SAVE_MS);
+        old.line(write);
+        let mut regions = Regions { old, home, is_wiped: false };
+        let records = regions.records();
+        assert_eq!(Vec::from_iter(records.iter().map(|it| &it["op"])), [op], "{write}");
+        assert!(op == "put" || records[0]["amount"] == 2, "{records:?}");
+        regions.step(&regions.save(), None);
+        assert!(regions.are_equal(), "{records:?}");
+        assert_eq!(regions.home.line(read), reply);
+        let expiry = if shared == field { "HPEXPIRETIME k FIELDS 1 f" } else { "PEXPIRETIME k" };
+        assert!(regions.home.line(expiry).ends_with(":9000"), "{write}");
+    }
+}
+
+#[test]
+fn an_increment_that_creates_its_field_again_is_applied_with_the_kept_expiry() {
+    let [mut home, mut old] = Solo::merged("HSETEX k PXAT 9000 FIELDS 1 f 10", "", "");
+    home.line("HDEL k f");
+    (old.wall_ms, home.wall_ms) = (CUT_MS, SAVE_MS);
+    old.line("HINCRBY k f 2");
+    old.pull(&home);
+    let mut regions = Regions { old, home, is_wiped: false };
+    assert!(regions.step(&regions.save(), None).is_some());
+    assert_eq!(regions.home.line("HGET k f"), "$1 2");
+    assert_eq!(regions.home.line("HPEXPIRETIME k FIELDS 1 f"), "*1 :9000");
 }
 
 #[test]
@@ -174,6 +220,8 @@ fn random_writes_are_applied_exactly_once() {
         "HSET k # #|HSET k # # # #|HDEL k #|HINCRBY k # #|HPEXPIREAT k 900# FIELDS 1 #",
         "HSET k # #|HDEL k #|HINCRBY k # #|HINCRBYFLOAT k # #.5",
         "HSETEX k PXAT 900# FIELDS 1 # #|HPERSIST k FIELDS 1 #|HDEL k #|HINCRBYFLOAT k # #.5",
+        "HSETEX k PXAT 900# FIELDS 1 # #|HSETEX k KEEPTTL FIELDS 1 # #|HDEL k #|HINCRBY k # #",
+        "INCRBY k #|GETSET k #|SET k text|DEL k",
         "SADD k # #|SREM k #",
         "ZADD k #.5 # -inf #|ZREM k #|ZINCRBY k 0.# #",
         "RPUSH k # # #|LPUSH k # #|LPOP k|RPOP k|LSET k # #|LREM k 1 #|LINSERT k AFTER # #",
