@@ -10,7 +10,7 @@ impl World {
         let world = World::new(seed, trace);
         match seed % 17 {
             0 | 1 => world.starting_at(FormatLevel::FOUR, None),
-            4 | 5 => world.starting_at(FormatLevel::FOUR, Some(FormatLevel::FIVE)),
+            14 | 15 => world.starting_at(FormatLevel::FOUR, Some(FormatLevel::FIVE)),
             _ => world,
         }
     }

@@ -46,7 +46,7 @@ fn finds_inherited_expiries() {
 
 #[test]
 fn finds_counter_totals_that_outlive_a_delete() {
-    finds_from(Flaw::SumByLast, 405, HISTORIES);
+    finds_from(Flaw::SumByLast, 462, HISTORIES);
 }
 
 #[test]
