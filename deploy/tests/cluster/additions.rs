@@ -14,7 +14,7 @@ use flotilla_chaos::resp::Value;
 use std::ops::Range;
 
 const REGIONS: [&str; 2] = ["east", "west"];
-const SMALL: [&str; 6] = ["--nodes", "1", "--partitions", "1", "--rtt", "10ms"];
+pub const SMALL: [&str; 6] = ["--nodes", "1", "--partitions", "1", "--rtt", "10ms"];
 
 /// Connects to a region, and waits until it knows that its peers are at format level 4. Consumer
 /// groups are refused until then.
@@ -30,7 +30,7 @@ pub fn connect(demo: &Demo, region: &str) -> Redis {
 }
 
 /// Runs each region's commands in a cut, with later timestamps in the west, and lets them merge.
-fn write_concurrently(demo: &Demo, east: &str, west: &str) {
+pub fn write_concurrently(demo: &Demo, east: &str, west: &str) {
     demo.verify_equal();
     demo.ctl(&["cut", "east", "west"]);
     run(&mut demo.redis("east", 0), east);

@@ -67,6 +67,7 @@ mod regions;
 mod rejoin;
 mod release;
 mod replaced;
+mod resets;
 mod returning_regions;
 mod returns;
 mod rewind_checkpoints;

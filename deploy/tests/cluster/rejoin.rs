@@ -59,7 +59,7 @@ impl Demo {
     }
 
     /// Both directions name west, and nothing calls them healthy or equal.
-    fn west_has_diverged(&self) {
+    pub fn west_has_diverged(&self) {
         for (from, reason) in [("west", "sender-rolled-back"), ("east", "receiver-rolled-back")] {
             let stopped = |link: &Json| link["state"] == "refused" && link["reason"] == reason;
             for link in self.links_become(from, "stop", stopped) {
@@ -73,11 +73,11 @@ impl Demo {
         assert!(!status.status.success() && text.contains("flotilla link rejoin west"), "{text}");
     }
 
-    fn rejoin_west(&self) -> String {
+    pub fn rejoin_west(&self) -> String {
         self.does(&["link", "rejoin", "west", "--timeout", "90s"])
     }
 
-    fn tombstones_are_collected(&self) {
+    pub fn tombstones_are_collected(&self) {
         eventually("tombstones are collected", || {
             let census = self.tool(&["census"]);
             if census.status.success() { Ok(()) } else { Err(said(&census)) }
