@@ -153,7 +153,8 @@ fn element_delta(element: Element, origin: Origin, parts: Parts) -> Element {
     resets.retain(|reset| match (reset.slot, KeptFieldExpiry::of(reset)) {
         (TOMBSTONE, _) => has_tombstone,
         (KEY_EXPIRY, _) => has(Parts::KEPT),
-        (_, Some(kept)) => has(Parts::KEPT) || (kept.at == 0 && has(Parts::EXPIRY)),
+        (_, Some(kept)) if kept.at == 0 => has(Parts::EXPIRY),
+        (_, Some(kept)) => has(Parts::KEPT) && kept.stamp.cluster == origin.cluster,
         _ if ElementExpiry::of(reset).is_some() => has(Parts::EXPIRY),
         _ if has_tombstone && Element::is_of_total(reset) => true,
         _ => register.as_ref().is_some_and(|register| register.stamp == reset.by),

@@ -197,7 +197,8 @@ impl Element {
         self.resets.iter().any(|reset| {
             yielding::is_of_key(reset)
                 || KeptFieldExpiry::of(reset).is_some()
-                || ElementExpiry::of(reset).is_some_and(ElementExpiry::is_of_removal)
+                || ElementExpiry::of(reset)
+                    .is_some_and(|it| it.is_of_removal() || it.written != it.stamp)
         })
     }
 

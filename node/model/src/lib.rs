@@ -149,7 +149,7 @@ impl Parts {
     pub const WHOLE: Parts = Parts(32);
     /// The kept expiry of the key or the field. Format level 5.
     pub const KEPT: Parts = Parts(64);
-    /// The note in a yielding key tombstone that the key was created again. Format level 5.
+    /// The note in a yielding key tombstone that a later write saw no expiry. Format level 5.
     pub const CREATED: Parts = Parts(128);
     /// All parts that this release knows.
     pub const ALL: Parts = Parts(255);

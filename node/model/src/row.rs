@@ -269,6 +269,9 @@ fn take_head(row: &Bytes, since: Stamp, is_stored: bool) -> Result<Head, DecodeE
     }
     head.string = take_element(&mut input, base, is_stored)?;
     check_version(version, &head.string)?;
+    if !head.has_valid_tombstones() {
+        return Err(input.error("a firm key tombstone below the yielding one"));
+    }
     if !head.string.has_valid_layers() || (!is_stored && head.string.needs_base_row()) {
         return Err(input.error("the layers of a HyperLogLog"));
     }

@@ -483,7 +483,10 @@ impl ConflictDetector<'_> {
         if new.stamp < old.stamp {
             // A write of both value and expiry is judged by its value.
             let mut values = theirs.register.iter().chain(&ours.register);
-            if new.at != old.at && values.all(|it| it.stamp != new.stamp) {
+            if new.at != old.at
+                && new.written == new.stamp
+                && values.all(|it| it.stamp != new.stamp)
+            {
                 self.arrived(LoserKind::Expiry, key, name, (new.stamp, old.stamp), None);
             }
             return;
@@ -510,7 +513,7 @@ impl ConflictDetector<'_> {
 /// Whether an effect's value is a new write that keeps the field's expiry.
 fn keeps_expiry(element: &Element) -> bool {
     let written = element.register.as_ref().map(|register| register.stamp);
-    element.kept_expiry().is_some_and(|kept| kept.at != 0 && Some(kept.stamp) >= written)
+    element.live_kept_expiry().is_some_and(|kept| Some(kept.stamp) >= written)
 }
 
 /// One cluster's counter total, as the value of a conflict.

@@ -133,6 +133,30 @@ fn an_expiry_that_was_decided_after_the_delete_stays() {
 }
 
 #[test]
+fn counts_that_began_after_the_reset_without_an_expiry_get_none() {
+    let mut pair = sharing("INCR k; PEXPIREAT k 600");
+    concurrently(&mut pair, 200, "SET k 0; INCR k", "INCR k");
+    show(&mut pair, 700, &[("GET k", r#""2""#), (TIME, "-1")]);
+    for removal in ["HDEL k f", "DEL k"] {
+        let mut pair = sharing("HSETEX k PXAT 600 FIELDS 1 f 1");
+        concurrently(&mut pair, 200, &format!("{removal}; HINCRBY k f 5"), "HINCRBY k f 1");
+        maintain(pair[0].at(650));
+        show(&mut pair, 700, &[("HGET k f", r#""6""#), (FIELD_TIME, "[-1]")]);
+        concurrently(&mut pair, 800, "DEL k", "HLEN k");
+        leave_no_row(pair, 900);
+    }
+}
+
+#[test]
+fn a_field_that_is_created_again_undoes_no_expiry_of_the_new_field() {
+    for removal in ["HDEL k f", "DEL k"] {
+        let mut pair = sharing(&format!("HSETEX k PXAT 600 FIELDS 1 f 1; {removal}"));
+        concurrently(&mut pair, 200, "HSETEX k PXAT 900 FIELDS 1 f 1", "HINCRBY k f 1");
+        show(&mut pair, 300, &[("HGET k f", r#""2""#), (FIELD_TIME, "[900]")]);
+    }
+}
+
+#[test]
 fn a_write_gets_no_expiry_that_it_has_not_seen() {
     let mut pair = sharing("HSET k f 1");
     concurrently(&mut pair, 200, "PEXPIREAT k 600; DEL k", "HSET k g v");
@@ -173,7 +197,7 @@ fn a_field_that_survives_its_removal_keeps_the_expiry_that_it_saw() {
 fn an_unseen_increment_before_the_removal_keeps_its_expiry_too() {
     let mut pair = sharing("HINCRBY k f 1; HPEXPIREAT k 600 FIELDS 1 f");
     pair.reverse();
-    concurrently(&mut pair, 200, "HINCRBY k f 5", "HDEL k f");
+    concurrently(&mut pair, 200, "HINCRBY k f 5", "HINCRBY k f 1; HDEL k f");
     show(&mut pair, 300, &[("HGET k f", r#""5""#), (FIELD_TIME, "[600]")]);
 }
 

@@ -251,10 +251,22 @@ impl Txn<'_> {
             element.copy_value_expiry(key.floor, self.context.forgotten_ms);
             return Parts::EXPIRY | self.keep_expiry(key, element);
         }
-        match element.has_expiry() && !self.is_visible(key, element) {
-            true => self.replace_expiry(key, element, 0),
-            false => self.keep_expiry(key, element),
+        let deleted = key.head.yielding().filter(|_| key.ty == Some(Type::Hash));
+        if !element.has_expiry() && deleted.is_none() {
+            return Parts::NONE;
         }
+        if self.is_visible(key, element) {
+            return self.keep_expiry(key, element);
+        }
+        let parts = self.replace_expiry(key, element, 0);
+        let refuses = parts.is_none()
+            && self.spares_unseen_writes()
+            && element.refuse_kept_expiries(
+                self.stamp(),
+                key.head.floor,
+                deleted.map(|it| it.stamp),
+            );
+        if refuses { Parts::EXPIRY } else { parts }
     }
 
     /// Changes the expiry of a visible field. From format level 4 it sets no type

@@ -561,17 +561,14 @@ impl<'a> Txn<'a> {
 
     /// Records whether a value write expects the key to expire, in case a delete is in flight.
     fn note_expiry_seen(&self, key: &mut Key, creates: bool) {
-        if creates {
-            if key.head.note_creation(self.stamp()) {
-                key.parts |= Parts::CREATED;
+        match key.head.deadline(self.context.now_ms).filter(|_| !creates) {
+            None if key.head.note_creation(self.stamp()) => key.parts |= Parts::CREATED,
+            // An addition to a HyperLogLog does not survive the delete.
+            Some(at) if !key.head.string.has_layers() && !key.is_partial() => {
+                key.head.keep_expiry(self.stamp(), at);
+                key.parts |= Parts::KEPT;
             }
-        // An addition to a HyperLogLog does not survive the delete.
-        } else if let Some(at) = key.head.deadline(self.context.now_ms)
-            && !key.head.string.has_layers()
-            && !key.is_partial()
-        {
-            key.head.keep_expiry(self.stamp(), at);
-            key.parts |= Parts::KEPT;
+            _ => {}
         }
     }
 

@@ -254,16 +254,17 @@ impl Txn<'_> {
         let row = self.view.get(&keys::element(slot, name, Type::Hash, &attribute.field))?;
         let Some(row) = row else { return Ok(Vec::new()) };
         let (mut element, mut values) = (self.read_element(&row)?, Vec::new());
-        // The value and the expiry register may each have a time.
-        let kept_ms = element.kept_expiry().map(|kept| kept.at);
-        for field_ms in [0, element.expires_ms()].into_iter().chain(kept_ms).chain([u64::MAX]) {
-            element.expire(field_ms);
+        // The value, the expiry register and the kept expiries may each have a time.
+        loop {
             for key_ms in [0, u64::MAX] {
                 let value = element.value(head.floor_at(key_ms));
                 values.extend(value.filter(|value| !values.contains(value)));
             }
+            match element.expires_ms() {
+                0 => return Ok(values),
+                field_ms => element.expire(field_ms),
+            }
         }
-        Ok(values)
     }
 
     fn drop_index_rows(&mut self, range: Range<Bytes>) -> io::Result<()> {

@@ -9,7 +9,7 @@
 //! Both timestamps are the command's, and the amount is `low << 65 | at << 1 | passed`. From level 5,
 //! a [kept expiry](super::kept_expiry) may take its place.
 
-use super::kept_expiry::{self, KeptFieldExpiry};
+use super::kept_expiry::KeptFieldExpiry;
 use super::{EXPIRY_MOVED, Element, Register, Reset};
 use crate::expiry_stamp;
 use crate::floor::Floor;
@@ -36,6 +36,8 @@ pub struct ElementExpiry {
     /// Whether [`Element::expire`] has found `at` reached. A join keeps this mark. With an `at` of
     /// 0, see [`ElementExpiry::is_of_removal`].
     pub passed: bool,
+    /// The command that wrote it. That is `stamp`, except after [`Element::refuse_kept_expiries`].
+    pub written: Stamp,
 }
 
 impl ElementExpiry {
@@ -46,6 +48,7 @@ impl ElementExpiry {
             at: (reset.sum >> 1) as u64,
             low: (reset.sum >> 65) as u64,
             passed: reset.sum & 1 == 1,
+            written: reset.by,
         })
     }
 
@@ -104,7 +107,7 @@ impl Element {
 
     /// The timestamps at which a key tombstone changes which expiry applies.
     fn expiry_stamps(&self) -> impl Iterator<Item = Stamp> {
-        let kept = self.kept_expiry().map(|kept| kept.stamp);
+        let kept = self.kept_expiries().map(|kept| kept.stamp);
         self.expiry().map(|expiry| expiry.stamp).into_iter().chain(kept)
     }
 
@@ -172,12 +175,31 @@ impl Element {
         let low = kept.fold(gone_ms, u64::min).max(hidden).min(stamp.hlc.ms());
         let sum = (i128::from(low) << 65) | (i128::from(at) << 1);
         self.put_reset(Reset { slot: ORIGIN, stamp, sum, by: stamp });
-        self.cancel_kept_expiry(stamp);
+        self.cancel_kept_expiries(stamp);
     }
 
     /// Marks the expiry register, which has just been set to 0, as that of a removal.
     pub fn mark_expiry_of_removal(&mut self) {
         self.resets.iter_mut().filter(|reset| reset.slot == ORIGIN).for_each(|it| it.sum |= 1);
+    }
+
+    /// Keeps a field that is created again from getting a kept expiry in flight, after a removal or
+    /// the yielding key tombstone `deleted`. The register takes that one's timestamp, so it undoes no
+    /// expiry that another cluster has given the new field. Returns whether it was written.
+    pub fn refuse_kept_expiries(
+        &mut self,
+        by: Stamp,
+        floor: Floor,
+        deleted: Option<Stamp>,
+    ) -> bool {
+        let voided = match self.standing_expiry(floor) {
+            Some(expiry) => expiry.is_of_removal().then_some((expiry.stamp, expiry.low)),
+            None => deleted.map(|stamp| (stamp, 0)),
+        };
+        if let Some((stamp, low)) = voided {
+            self.put_reset(Reset { slot: ORIGIN, stamp, sum: i128::from(low) << 65, by });
+        }
+        voided.is_some()
     }
 
     /// Whether the value has an expiry of its own, and no expiry register is as late as the value.
@@ -204,7 +226,7 @@ impl Element {
     }
 
     fn drop_expiry(&mut self) {
-        self.resets.retain(|reset| !matches!(reset.slot, ORIGIN | kept_expiry::ORIGIN));
+        self.resets.retain(|reset| reset.slot != ORIGIN && KeptFieldExpiry::of(reset).is_none());
     }
 
     /// Whether it is invisible under `floor` and every later key tombstone. A tombstone that voids
@@ -252,9 +274,8 @@ impl Element {
             return None; // a copy of the value's expiry would lose where this is still stored
         }
         // A later removal would let the kept expiry hide these totals where it is still stored.
-        if let Some(kept) = self.live_kept_expiry()
-            && self.has_total_within(kept.as_register(self.hidden_until(expiry, 0)))
-        {
+        let hidden = self.hidden_until(expiry, 0);
+        if self.kept_expiries().any(|kept| self.has_total_within(kept.as_register(hidden))) {
             return None;
         }
         (!self.overrules(expiry) || !self.has_total_within(expiry)).then_some(expiry)
@@ -263,8 +284,7 @@ impl Element {
     /// The timestamp from which the expiry register can be collected.
     pub(super) fn expiry_garbage(&self) -> Option<Stamp> {
         self.spent_expiry()?;
-        let times = self.expiries().map(|expiry| expiry.stamp.max(expiry_stamp(expiry.at)));
-        times.chain(self.expiry_stamps()).max()
+        self.expiries().map(|expiry| expiry.written.max(expiry_stamp(expiry.at))).max()
     }
 
     /// Garbage-collects a passed or removed expiry with what it hides, once every live cluster has
@@ -283,7 +303,7 @@ impl Element {
         let is_known = self.expiry_stamps().all(|stamp| stability.stable(stamp))
             && self
                 .expiries()
-                .all(|it| stability.stable(it.stamp) && stability.passed(it.at.max(it.low)))
+                .all(|it| stability.stable(it.written) && stability.passed(it.at.max(it.low)))
             && decisive.is_none_or(|register| stability.stable(register.stamp));
         if is_undecided || !is_known {
             return 0;

@@ -1,8 +1,10 @@
-//! The expiry that the latest increment or `KEEPTTL` write of a hash field saw, from format level 5.
+//! The expiry that each cluster's latest increment or `KEEPTTL` write of a hash field saw, from format
+//! level 5.
 //!
 //! Such a write must not undo a concurrent renewal, so it leaves the expiry register alone. But if
-//! it survives a removal or a key tombstone that voids that register, it must still expire. The kept
-//! expiry then takes the register's place. A command that writes the register cancels it.
+//! it survives a removal or a key tombstone that voids that register, it must still expire. The latest
+//! kept expiry then takes the register's place. A command that writes the register cancels those that
+//! it has seen, which is why each cluster has its own.
 //!
 //! It is stored as the [`Reset`] of a reserved origin, whose amount is `at << 1 | passed`.
 
@@ -12,7 +14,13 @@ use crate::floor::Floor;
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::stamp::Stamp;
 
-pub(super) const ORIGIN: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(4) };
+/// The reserved origin of a cluster's kept expiry has this incarnation, plus the cluster's id.
+const FIRST_INCARNATION: u32 = 256;
+
+fn origin_of(write: Stamp) -> Origin {
+    let incarnation = Incarnation(FIRST_INCARNATION + u32::from(write.cluster.0));
+    Origin { cluster: ClusterId(0), incarnation }
+}
 
 /// The expiry that a write to a hash field saw. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,27 +40,29 @@ impl KeptFieldExpiry {
     /// The kept expiry that a reset stores, if it stores one.
     #[inline]
     pub fn of(reset: &Reset) -> Option<KeptFieldExpiry> {
-        let Reset { slot: ORIGIN, stamp, sum, by } = *reset else { return None };
-        Some(KeptFieldExpiry { stamp, since: by, at: (sum >> 1) as u64, passed: sum & 1 == 1 })
+        let Reset { slot, stamp, sum, by: since } = *reset;
+        let (at, passed) = ((sum >> 1) as u64, sum & 1 == 1);
+        (slot == origin_of(stamp)).then_some(KeptFieldExpiry { stamp, since, at, passed })
     }
 
     /// It in the place of an expiry register, which every overwrite after `since` overrules.
     pub(super) fn as_register(self, low: u64) -> ElementExpiry {
-        ElementExpiry { stamp: self.since, at: self.at, low, passed: self.passed }
+        let KeptFieldExpiry { stamp: written, since: stamp, at, passed } = self;
+        ElementExpiry { stamp, at, low, passed, written: written.max(stamp) }
     }
 }
 
 impl Element {
-    /// The kept expiry, whether or not it applies.
+    /// The kept expiries, whether or not they apply.
     #[inline]
-    pub fn kept_expiry(&self) -> Option<KeptFieldExpiry> {
-        self.resets.iter().find_map(KeptFieldExpiry::of)
+    pub fn kept_expiries(&self) -> impl Iterator<Item = KeptFieldExpiry> {
+        self.resets.iter().filter_map(KeptFieldExpiry::of)
     }
 
-    /// The kept expiry, unless it was cancelled.
+    /// The latest kept expiry that was not cancelled.
     #[inline]
-    pub(super) fn live_kept_expiry(&self) -> Option<KeptFieldExpiry> {
-        self.kept_expiry().filter(|kept| kept.at != 0)
+    pub fn live_kept_expiry(&self) -> Option<KeptFieldExpiry> {
+        self.kept_expiries().filter(|kept| kept.at != 0).max_by_key(|kept| kept.stamp)
     }
 
     /// Records the expiry that a write at `stamp` sees under the key tombstone `floor`. Returns
@@ -62,7 +72,7 @@ impl Element {
         let is_deadline = self.expiry_after(floor, stamp.hlc.ms()) == Some(deadline);
         let Some(seen) = self.standing_expiry(floor).filter(|_| is_deadline) else { return false };
         self.put_reset(Reset {
-            slot: ORIGIN,
+            slot: origin_of(stamp),
             stamp,
             sum: i128::from(seen.at) << 1,
             by: seen.stamp,
@@ -70,10 +80,12 @@ impl Element {
         true
     }
 
-    /// Cancels the kept expiry. That of a write which was not seen still wins against this.
-    pub(super) fn cancel_kept_expiry(&mut self, by: Stamp) {
-        if let Some(KeptFieldExpiry { stamp, .. }) = self.live_kept_expiry() {
-            self.put_reset(Reset { slot: ORIGIN, stamp, sum: 0, by: by.max(stamp) });
+    /// Cancels the kept expiries. That of a write which was not seen still wins against this.
+    pub(super) fn cancel_kept_expiries(&mut self, by: Stamp) {
+        for reset in &mut self.resets {
+            if KeptFieldExpiry::of(reset).is_some_and(|kept| kept.at != 0) {
+                (reset.sum, reset.by) = (0, by.max(reset.stamp));
+            }
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) const KEY_EXPIRY: Origin = Origin { cluster: ClusterId(0), incarnatio
 pub struct YieldingTombstone {
     /// The timestamp of the delete or overwrite.
     pub stamp: Stamp,
-    /// The first write that created the key again, knowing of the tombstone.
+    /// The first later value write that knew of the tombstone, and saw a key without an expiry or none.
     pub created: Option<Stamp>,
     /// The highest earlier tombstone that does not yield.
     pub firm: Floor,

@@ -4,7 +4,7 @@
 //! are derived from them, so that readers need not know of either:
 //! * `floor` is the higher of the yielding and the firm tombstone.
 //! * `expiry` is the kept one while the yielding tombstone has voided the expiry register, unless
-//!   the key was created again before that time. It then has the timestamp of the keeping write.
+//!   a write since has counted on the key not expiring. It has the timestamp of the keeping write.
 //!
 //! Every change takes the derived parts out, applies the rules of the lower levels, and derives them
 //! again. The tombstone stays stored for as long as a total or an expiry depends on it.
@@ -48,6 +48,15 @@ impl Head {
     /// The expiry, unless it is derived from [`Head::kept_expiry`].
     pub fn expiry_register(&self) -> Option<Expiry> {
         self.expiry.filter(|expiry| self.kept_expiry().is_none_or(|it| it.stamp != expiry.stamp))
+    }
+
+    /// Whether a yielding tombstone, if it has one, is above its firm one.
+    pub(crate) fn has_valid_tombstones(&self) -> bool {
+        self.string
+            .resets
+            .iter()
+            .find_map(YieldingTombstone::of)
+            .is_none_or(|it| it.firm < it.floor())
     }
 
     /// Takes the registers out, with all that is derived from them.
@@ -103,7 +112,7 @@ impl Head {
         self.change(|_, registers| registers.yielding = Some(yielding));
     }
 
-    /// Records that a write creates the key. Returns whether that has changed the tombstone.
+    /// Records that a value write sees no expiry. Returns whether that has changed the tombstone.
     pub fn note_creation(&mut self, stamp: Stamp) -> bool {
         let first = self.yielding().filter(|it| it.created.is_none() && it.stamp < stamp);
         if let Some(it) = first {

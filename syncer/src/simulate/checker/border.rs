@@ -63,16 +63,22 @@ fn element(from: &flotilla_model::Element) -> Element {
     });
     let expiry = from.expiry().map(|it| FieldExpiry {
         stamp: plain_stamp(it.stamp),
+        created: (it.written != it.stamp).then(|| plain_stamp(it.written)),
         end: it.at,
         low: it.low,
         of_removal: it.is_of_removal(),
     });
-    let kept = from.kept_expiry().map(|it| KeptFieldExpiry {
-        stamp: plain_stamp(it.stamp),
-        since: plain_stamp(it.since),
-        end: it.at,
+    let kept = from.kept_expiries().flat_map(|it| {
+        let (stamp, since) = (plain_stamp(it.stamp), plain_stamp(it.since));
+        KeptFieldExpiry { stamp, since, end: it.at }.alone()
     });
-    Element { register, sums: sums.collect(), resets: resets.collect(), expiry, kept }
+    Element {
+        register,
+        sums: sums.collect(),
+        resets: resets.collect(),
+        expiry,
+        kept: kept.collect(),
+    }
 }
 
 fn head(from: &flotilla_model::Head) -> Key {
@@ -106,8 +112,8 @@ fn update(effect: &Effect) -> KeyUpdate {
         Effect::Head { head: from, .. } => head(from),
         Effect::Element { ty, name, element: from, .. } => {
             expired_ms = from.expiry().filter(|it| it.passed).map_or(0, |it| it.at);
-            expired_ms =
-                expired_ms.max(from.kept_expiry().filter(|it| it.passed).map_or(0, |it| it.at));
+            let passed = from.kept_expiries().filter(|it| it.passed);
+            expired_ms = passed.map(|it| it.at).fold(expired_ms, u64::max);
             let tombstone = from.register.as_ref().filter(|it| it.value.is_none());
             expired_ms = expired_ms.max(tombstone.map_or(0, |it| it.expires_ms));
             let mut key = Key::default();

@@ -2,11 +2,14 @@
 
 use super::plain::{Element, KeyTombstone, Register, Stamp};
 use super::yielding::Hiding;
+use std::collections::BTreeMap;
 
 /// The last change of a field's expiry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct FieldExpiry {
     pub stamp: Stamp,
+    /// A later increment that created the field again, and so keeps out kept expiries.
+    pub created: Option<Stamp>,
     /// The expiry time in milliseconds, or 0 for never.
     pub end: u64,
     /// Writes before this time had expired when it was set, and stay hidden.
@@ -26,10 +29,17 @@ pub struct KeptFieldExpiry {
     pub end: u64,
 }
 
+impl KeptFieldExpiry {
+    /// It as the only one of an element, under its cluster.
+    pub fn alone(self) -> BTreeMap<u8, KeptFieldExpiry> {
+        BTreeMap::from([(self.stamp.cluster, self)])
+    }
+}
+
 impl Element {
-    /// The kept expiry, unless it was cancelled or a delete hides it.
+    /// The latest kept expiry that was not cancelled, and that no delete hides.
     fn live_kept(&self, floor: KeyTombstone) -> Option<KeptFieldExpiry> {
-        self.kept.filter(|kept| kept.end != 0 && !floor.hides(kept.stamp))
+        self.kept.values().copied().filter(|kept| kept.end != 0 && !floor.hides(kept.stamp)).max()
     }
 
     /// The expiry register. If a delete or a removal has voided it, the kept expiry takes its place.
@@ -38,7 +48,12 @@ impl Element {
         match self.live_kept(floor) {
             Some(kept) if register.is_none_or(|register| register.of_removal) => {
                 let low = register.map_or(0, |register| register.low);
-                Some(FieldExpiry { stamp: kept.since, end: kept.end, low, of_removal: false })
+                Some(FieldExpiry {
+                    stamp: kept.since,
+                    end: kept.end,
+                    low,
+                    ..FieldExpiry::default()
+                })
             }
             _ => register,
         }

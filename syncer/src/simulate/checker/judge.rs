@@ -13,11 +13,13 @@
 //!   every cluster has everything that it hides.
 //! * The `low` of a field's expiry may be any that shows the same, and an expiry that the key's
 //!   tombstone or expiry has voided need not be removed.
-//! * A write that creates a key need not mark a yielding tombstone that its row no longer holds.
+//! * A write need not mark a yielding tombstone that its row no longer holds.
+//! * An increment that creates a field may write an expiry register that loses to a collected one.
 //! * With a yielding tombstone, an entry may repeat the firm one and any absorbed totals.
 //! * A field's kept expiry need not be cancelled once it is hidden or has passed. A cancellation
 //!   may be repeated with the expiry register.
 
+use super::field_expiry::FieldExpiry;
 use super::plain::{Counter, Element, Key, KeyTombstone, Kind, ONLY, Stamp, Text};
 use super::yielding::Yielding;
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,25 +110,30 @@ impl Case<'_> {
     }
 
     fn has_right_expiry(&self, name: &(Kind, Text), rules: &Element, entry: &Element) -> bool {
-        let Some(rule) = rules.expiry else { return entry.expiry.is_none() };
+        let old = self.before.elements.get(name).and_then(|element| element.expiry);
+        let written = entry.expiry.filter(|it| it.created.is_none() || Some(*it) > old);
+        let Some(rule) = rules.expiry else { return written.is_none() };
         let known = self.before.with(self.rules);
-        let Some(written) = entry.expiry else {
+        let Some(written) = written else {
             let old = self.before.elements.get(name);
             let old = old.and_then(|element| element.operative_expiry(known.floor_at(self.now)));
             return rule.end == 0 && old.is_none_or(|old| old.end <= self.now);
         };
-        (rule.stamp, rule.end, rule.of_removal) == (written.stamp, written.end, written.of_removal)
+        rule == FieldExpiry { low: rule.low, ..written }
             && known.seen(self.now) == self.before.with(&self.entry.delta).seen(self.now)
     }
 
     fn has_right_kept(&self, name: &(Kind, Text), rules: &Element, entry: &Element) -> bool {
         let floor = self.before.with(self.rules).floor_at(self.now);
-        let old = self.before.elements.get(name).and_then(|element| element.kept);
-        let is_spent = old.is_some_and(|old| floor.hides(old.stamp) || old.end <= self.now);
-        let need_not_cancel = rules.expiry.is_some() && (is_spent || entry.expiry.is_none());
-        let repeats =
-            entry.expiry.is_some() && entry.kept.is_some_and(|it| it.end == 0) && entry.kept == old;
-        rules.kept == entry.kept || (entry.kept.is_none() && need_not_cancel) || repeats
+        rules.kept.keys().chain(entry.kept.keys()).all(|cluster| {
+            let old = self.before.elements.get(name).and_then(|it| it.kept.get(cluster));
+            let (rule, written) = (rules.kept.get(cluster), entry.kept.get(cluster));
+            let is_spent = old.is_some_and(|old| floor.hides(old.stamp) || old.end <= self.now);
+            let need_not_cancel = rules.expiry.is_some() && (is_spent || entry.expiry.is_none());
+            let repeats =
+                entry.expiry.is_some() && written.is_some_and(|it| it.end == 0) && written == old;
+            rule == written || (written.is_none() && need_not_cancel) || repeats
+        })
     }
 
     fn element(&self, name: &(Kind, Text), rules: &Element, entry: &Element) -> Option<String> {

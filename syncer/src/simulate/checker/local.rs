@@ -175,8 +175,8 @@ impl Writer<'_> {
         if level != Level::Five || self.delta.tombstone().stamp == stamp {
             return;
         }
-        if !creates {
-            self.delta.kept = self.seen.end.map(|end| KeptExpiry { stamp, end });
+        if let Some(end) = self.seen.end {
+            self.delta.kept = Some(KeptExpiry { stamp, end });
         } else if let Some(deleted) = self.before.counting_yielding()
             && deleted.created.is_none()
         {
@@ -222,7 +222,7 @@ impl Writer<'_> {
         let (stamp, name) = (self.place.stamp, (kind, name.to_vec()));
         let register = Some(Register { stamp, value: Some(value), until: 0, keeps_expiry: true });
         let resets = self.absorbed(&name);
-        let element = Element { register, resets, kept: Some(kept), ..Element::default() };
+        let element = Element { register, resets, kept: kept.alone(), ..Element::default() };
         self.delta.elements.insert(name, element);
     }
 
@@ -259,12 +259,31 @@ impl Writer<'_> {
             return Element::default();
         }
         let (low, of_removal) = (old.expired_before(floor, now), removes && level == Level::Five);
-        let live = old.kept.filter(|kept| kept.end != 0);
+        let live = old.kept.values().filter(|kept| kept.end != 0);
+        let cancel = |kept: &KeptFieldExpiry| KeptFieldExpiry { since: stamp, end: 0, ..*kept };
         Element {
-            expiry: Some(FieldExpiry { stamp, end, low, of_removal }),
-            kept: live.map(|kept| KeptFieldExpiry { since: stamp, end: 0, ..kept }),
+            expiry: Some(FieldExpiry { stamp, created: None, end, low, of_removal }),
+            kept: live.flat_map(|kept| cancel(kept).alone()).collect(),
             ..Element::default()
         }
+    }
+
+    /// A new field must not inherit the expiry of a removed one, nor get a kept one in flight.
+    fn new_field_expiry(&self, name: &(Kind, Text)) -> Element {
+        let ExecContext { stamp, now, level, .. } = self.place;
+        let key = self.before.with(&self.delta);
+        let old = self.before.elements.get(name).cloned().unwrap_or_default();
+        let all = [key.tombstone(), key.floor_at(now)].map(|floor| old.operative_expiry(floor));
+        if level != Level::Five || all.iter().flatten().any(|expiry| expiry.end > now) {
+            return self.field_expiry(name, 0, false);
+        }
+        let deleted = key.counting_yielding().filter(|_| name.0 == Kind::Hash);
+        let voided = match all[0] {
+            Some(expiry) => Some(expiry).filter(|expiry| expiry.of_removal),
+            None => deleted.map(|it| FieldExpiry { stamp: it.stamp, ..FieldExpiry::default() }),
+        };
+        let expiry = voided.map(|it| FieldExpiry { created: Some(stamp), of_removal: false, ..it });
+        Element { expiry, ..Element::default() }
     }
 
     /// The removal of an element that no later value brings back.
@@ -283,9 +302,11 @@ impl Writer<'_> {
         let floor = key.floor_at(now);
         let (hiding, name) = (key.hiding(kind, floor), (kind, name.to_vec()));
         let expiry = match self.value(&name.1) {
-            Some(_) => Element { kept: self.kept_field_expiry(&name.1), ..Element::default() },
-            // A new field must not inherit the expiry of a removed one.
-            None => self.field_expiry(&name, 0, false),
+            Some(_) => {
+                let kept = self.kept_field_expiry(&name.1).map(KeptFieldExpiry::alone);
+                Element { kept: kept.unwrap_or_default(), ..Element::default() }
+            }
+            None => self.new_field_expiry(&name),
         };
         let old = self.before.elements.get(&name).map(|element| element.at(floor, now));
         let goes_on = old.as_ref().filter(|element| element.adds(counter, hiding).is_some());

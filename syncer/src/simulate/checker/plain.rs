@@ -161,14 +161,17 @@ pub struct Element {
     /// The expiry of a hash field.
     pub expiry: Option<FieldExpiry>,
     /// The expiry that the last writer of a hash field saw.
-    pub kept: Option<KeptFieldExpiry>,
+    pub kept: BTreeMap<u8, KeptFieldExpiry>,
 }
 
 impl Element {
     /// The CRDT join.
     pub fn join(&mut self, other: &Element) {
         self.expiry = self.expiry.max(other.expiry);
-        self.kept = self.kept.max(other.kept);
+        for (cluster, kept) in &other.kept {
+            let mine = self.kept.entry(*cluster).or_insert(*kept);
+            *mine = (*mine).max(*kept);
+        }
         if other.register > self.register {
             self.register.clone_from(&other.register);
         }
@@ -257,7 +260,8 @@ impl Element {
             .chain(sums)
             .chain(resets)
             .chain(self.expiry.map(|expiry| expiry.stamp))
-            .chain(self.kept.map(|kept| kept.stamp.max(kept.since)))
+            .chain(self.expiry.and_then(|expiry| expiry.created))
+            .chain(self.kept.values().map(|kept| kept.stamp.max(kept.since)))
             .max()
             .unwrap_or_default()
     }

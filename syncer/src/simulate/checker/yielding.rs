@@ -7,7 +7,7 @@ use super::plain::{Expiry, Key, KeyTombstone, Kind, Stamp};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Yielding {
     pub stamp: Stamp,
-    /// The first write that knew of it and created the key again.
+    /// The first later value write that knew of it, and saw no expiry.
     pub created: Option<Stamp>,
 }
 

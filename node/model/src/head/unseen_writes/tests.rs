@@ -84,7 +84,7 @@ fn a_field_with_a_kept_expiry_has_these_bytes() {
     let bytes = [
         "0251 000000000001000001 02",
         "0001 000000000002000001 f001 000000000002000001",
-        "0004 000000000003000002 f001 000000000002000001 35",
+        "008202 000000000003000002 f001 000000000002000001 35",
     ];
     assert_eq!(format!("{row:x}"), bytes.concat().replace(' ', ""));
     assert_eq!(decode_element(&row), Ok(element));

@@ -153,7 +153,7 @@ impl Group {
 /// The registers and counter totals that the key's tombstone does not hide. A field with an expiry
 /// is also without what has expired, which the group may have collected.
 fn unhidden(kind: Kind, element: &Element, key: &Key, now: u64) -> Element {
-    let expires = element.expiry.is_some() || element.kept.is_some();
+    let expires = element.expiry.is_some() || !element.kept.is_empty();
     let floor = if expires { key.floor_at(now) } else { key.tombstone() };
     let element = element.at(floor, now);
     let register = element.register.clone().filter(|register| !floor.hides(register.stamp));

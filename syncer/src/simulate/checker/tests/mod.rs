@@ -217,18 +217,19 @@ fn element_of(element: &mut Element, words: &[&str], at: Stamp) {
         ["until", end, rest @ ..] => {
             let low = rest.get(1).map_or(0, |low| number(low));
             element.expiry =
-                Some(FieldExpiry { stamp: at, end: number(end), low, of_removal: false });
+                Some(FieldExpiry { stamp: at, end: number(end), low, ..FieldExpiry::default() });
         }
         ["voided"] => {
-            element.expiry = Some(FieldExpiry { stamp: at, end: 0, low: 0, of_removal: true })
+            element.expiry =
+                Some(FieldExpiry { stamp: at, of_removal: true, ..FieldExpiry::default() })
         }
         ["saw", end, "of", since] => {
             let (since, end) = (stamp_of(since), number(end));
-            element.kept = Some(KeptFieldExpiry { stamp: at, since, end });
+            element.kept = KeptFieldExpiry { stamp: at, since, end }.alone();
             element.register.iter_mut().for_each(|register| register.keeps_expiry = true);
         }
         ["cancels", of] => {
-            element.kept = Some(KeptFieldExpiry { stamp: stamp_of(of), since: at, end: 0 })
+            element.kept = KeptFieldExpiry { stamp: stamp_of(of), since: at, end: 0 }.alone()
         }
         ["gone"] => set(element, at, None),
         ["sum", sum, "since", start] => {

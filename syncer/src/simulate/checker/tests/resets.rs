@@ -25,8 +25,8 @@ fn a_total_that_goes_on_after_a_reset_keeps_its_unseen_part() {
         scenario.did(2, 15, "INCRBY s 1", "text; . sum 11 since 10").arrives(2, 1);
         scenario.shows(1, 21, "s", if line == "DEL s" { "none -2" } else { "string 0 -1" });
         scenario.did(2, 30, "INCRBY s 2", "text; . sum 13 since 10").all_arrives();
-        scenario.never(2, 40, "INCRBY s 4", &["text; . sum 4 since 40"]);
-        scenario.did(2, 40, "INCRBY s 4", "text; . sum 17 since 10");
+        scenario.never(2, 40, "INCRBY s 4", &["text; . sum 4 since 40; after 20@1"]);
+        scenario.did(2, 40, "INCRBY s 4", "text; . sum 17 since 10; after 20@1");
         scenario.converges_to(41, "s", "string 7 -1");
     }
 }
