@@ -151,14 +151,24 @@ impl Group {
 }
 
 /// The registers and counter totals that the key's tombstone does not hide. A field with an expiry
-/// is also without what has expired, which the group may have collected.
-fn unhidden(kind: Kind, element: &Element, key: &Key, now: u64) -> Element {
+/// is also without what has expired, which the group may have collected. Totals that have expired
+/// with the key count only if the entry's row still holds them.
+fn unhidden(
+    (name, element): (&(Kind, Text), &Element),
+    key: &Key,
+    entry: &Written,
+    now: u64,
+) -> Element {
     let expires = element.expiry.is_some() || !element.kept.is_empty();
     let floor = if expires { key.floor_at(now) } else { key.tombstone() };
     let element = element.at(floor, now);
     let register = element.register.clone().filter(|register| !floor.hides(register.stamp));
     let mut sums = element.sums.clone();
-    sums.retain(|who, _| element.adds(*who, key.hiding(kind, floor)).is_some());
+    sums.retain(|who, _| {
+        let is_held = entry.holds.get(name).is_some_and(|holds| holds.contains(who));
+        let floor = if is_held { floor } else { key.floor_at(now) };
+        element.adds(*who, key.hiding(name.0, floor)).is_some()
+    });
     Element { register, sums, ..Element::default() }
 }
 
@@ -166,8 +176,10 @@ fn unhidden(kind: Kind, element: &Element, key: &Key, now: u64) -> Element {
 fn difference(before: &Key, entry: &Written, rules: &Key, now: u64) -> Option<String> {
     let found = &before.with(&entry.delta);
     let essence = |key: &Key| {
-        let elements =
-            key.elements.iter().map(|(name, one)| (name.clone(), unhidden(name.0, one, key, now)));
+        let elements = key
+            .elements
+            .iter()
+            .map(|(name, one)| (name.clone(), unhidden((name, one), key, entry, now)));
         let elements: Vec<_> = elements.filter(|(_, one)| *one != Element::default()).collect();
         let expiry = key.counting_expiry().map(|expiry| (expiry.stamp, expiry.end));
         (
