@@ -56,7 +56,8 @@ fn golden_bytes() {
     let set: &[u8] = &[0, 0, 0, 0, 0, 2, 0, 0, 3];
     let amount: &[u8] = &[0x96, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x08];
     assert_eq!(encode_element(&element), [&[1, 0x50, 1, 0, 1][..], set, amount, set].concat());
-    let expiry = ElementExpiry { stamp: stamp(2, 3), at: 5, low: 1, passed: true };
+    let expiry =
+        ElementExpiry { stamp: stamp(2, 3), written: stamp(2, 3), at: 5, low: 1, passed: true };
     assert_eq!((element.expiry(), element.level()), (Some(expiry), FormatLevel::FOUR));
 }
 
