@@ -111,7 +111,7 @@ impl<'a> Region<'a> {
     }
 
     fn take(&mut self) -> String {
-        self.step("Stream queues", "take", &[("worker-1", self.name), ("5000", "1")])
+        self.step("Stream queues", "take", &[("worker-1", self.name), ("2000", "1")])
     }
 
     fn claim(&mut self) -> String {

@@ -365,11 +365,18 @@ impl Element {
 
     /// The next time at which [`Element::expire`] changes it, hidden or not; 0 for never.
     pub fn expires_ms(&self) -> u64 {
-        self.expiries()
-            .filter_map(ElementExpiry::pending)
-            .chain(self.value_expiry())
-            .min()
-            .unwrap_or(0)
+        self.pending_times().min().unwrap_or(0)
+    }
+
+    /// The last of those times that `ms` has reached. A read at `ms` depends on its having passed.
+    #[inline]
+    pub fn last_due_ms(&self, ms: u64) -> Option<u64> {
+        self.pending_times().filter(|at| *at <= ms).max()
+    }
+
+    #[inline]
+    fn pending_times(&self) -> impl Iterator<Item = u64> {
+        self.expiries().filter_map(ElementExpiry::pending).chain(self.value_expiry())
     }
 
     /// Whether it has expired by `ms`, and [`Element::expire`] has yet to record that.

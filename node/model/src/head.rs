@@ -273,10 +273,11 @@ impl Head {
     pub fn garbage(&self) -> Option<Stamp> {
         let claim = self.claim.map_or(Stamp::ZERO, |claim| claim.stamp);
         let string = self.ty() == Some(Type::String);
-        let dead = string && self.string.is_empty() && !claim.is_zero();
+        let dead = string && self.string.has_only_key_parts() && !claim.is_zero();
         let floor = match self.floor {
+            _ if self.needs_floor() => None,
             floor if dead => Some(floor.stamp.max(claim)),
-            floor if floor.is_none() || self.needs_floor() => None,
+            floor if floor.is_none() => None,
             floor if floor.hides(claim) || claim.is_zero() => Some(floor.stamp.max(claim)),
             floor if string && floor == Floor::below(claim) => None,
             floor => Some(floor.stamp),

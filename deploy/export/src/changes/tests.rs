@@ -318,7 +318,7 @@ fn a_write_that_survives_a_reset_is_exported_once_with_its_expiry() {
     // The records in the region of the reset, and then those in the region of the later write.
     for (shared, reset, write, expected) in [
         (counter, "DEL k", "INCR k", ["Delete, Set 1 @9000", "Set 11 @9000, Set 1 @9000"]),
-        (counter, "SET k 5", "INCR k", ["Set 5, Set 6 @9000", "Set 11 @9000, Set 6 @9000"]),
+        (counter, "SET k 0", "INCR k", ["Set 0, Set 1 @9000", "Set 11 @9000, Set 1 @9000"]),
         (
             hash,
             "DEL k",

@@ -68,7 +68,7 @@ impl Work {
             let element = txn.element(&key, Type::Hash, &name)?;
             self.done.deleted += 1;
             self.bytes += element.last_value().map_or(0, |(_, value)| value.len());
-            was_visible |= element.deadline(key.floor, 0) == ms;
+            was_visible |= (ms..=txn.context.now_ms).contains(&element.deadline(key.floor, 0));
             match element.expires_ms() == ms {
                 true => expire_field(txn, &mut key, &name, &element)?,
                 false => txn.drop_row(row),

@@ -65,6 +65,15 @@ fn a_dropped_row_falls_back_to_the_peers_older_state() {
 }
 
 #[test]
+fn a_number_that_the_peer_deleted_leaves_no_row() {
+    let mut world = World::new(1, true);
+    world.at(100).cmd("SET n 5");
+    covered(&mut world, &[], 150, 100);
+    super::field_expiry::maintain(world.at(200));
+    assert!(world.rows.is_empty(), "{:?}", world.rows);
+}
+
+#[test]
 fn rejoin_keeps_tombstones() {
     let mut world = World::new(1, true);
     world.at(100);

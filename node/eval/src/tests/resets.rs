@@ -120,6 +120,8 @@ fn an_expiry_that_was_decided_after_the_delete_stays() {
         ("HSET k f v", "DEL k; HSET k g v; PEXPIREAT k 900", "900"),
         ("SADD k m", "SUNIONSTORE k k", "-1"),
         ("INCR k", "SET k text", "-1"),
+        ("INCR k", "SET k 500", "-1"),
+        ("INCR k", "SET k 1.5", "-1"),
         ("INCR k", "SET k 0 PXAT 900", "900"),
         ("INCR k", "PERSIST k", "-1"),
         ("INCR k", "PEXPIREAT k 900", "900"),
@@ -226,6 +228,24 @@ fn a_kept_expiry_that_one_cluster_has_collected_decides_nothing_in_the_other() {
     concurrently(&mut pair, 500, "HINCRBY k f 1", "HGET k f");
     concurrently(&mut pair, 600, "HINCRBY k f 5; HPEXPIREAT k 900 FIELDS 1 f", "HDEL k f");
     show(&mut pair, 700, &[("HGET k f", r#""5""#), (FIELD_TIME, "[-1]")]);
+}
+
+#[test]
+fn an_earlier_kept_expiry_does_not_hide_that_a_read_needs_a_tick() {
+    let mut pair = sharing("HSETEX k PXAT 600 FIELDS 1 f 1");
+    concurrently(&mut pair, 200, "HPEXPIREAT k 900 FIELDS 1 f", "HINCRBY k f 1");
+    expect(pair[0].at(700), &[("HGET k f", r#""2""#)]);
+    expect(pair[0].at(900), &[("HGET k f", "nil")]);
+    assert!(pair[0].needs_tick);
+}
+
+#[test]
+fn a_renewal_keeps_an_older_clusters_value_that_has_overruled_an_expiry() {
+    let mut pair = sharing("HSET k f 1");
+    pair[1].policy.shipped_level = FormatLevel::THREE;
+    concurrently(&mut pair, 200, "HPEXPIREAT k 300 FIELDS 1 f", "HSETEX k PXAT 900 FIELDS 1 f 2");
+    concurrently(&mut pair, 400, "HPERSIST k FIELDS 1 f", "HLEN k");
+    show(&mut pair, 1000, &[("HGET k f", r#""2""#)]);
 }
 
 #[test]

@@ -60,8 +60,8 @@ impl Txn<'_> {
 
     /// An element as of the command's time: see [`Element::expire`].
     pub(crate) fn current(&self, mut element: Element) -> Element {
-        if element.is_due(self.context.now_ms) {
-            self.observe_expiry(element.expires_ms());
+        if let Some(ms) = element.last_due_ms(self.context.now_ms) {
+            self.observe_expiry(ms);
             element.expire(self.context.now_ms);
         }
         element
@@ -69,8 +69,8 @@ impl Txn<'_> {
 
     /// Whether an element of the key is visible at the command's time.
     pub(super) fn is_visible(&self, key: &Key, element: &Element) -> bool {
-        if element.is_due(self.context.now_ms) {
-            self.observe_expiry(element.expires_ms());
+        if let Some(ms) = element.last_due_ms(self.context.now_ms) {
+            self.observe_expiry(ms);
         }
         element.exists_at(key.floor, self.context.now_ms)
     }
@@ -285,11 +285,12 @@ impl Txn<'_> {
         if self.merges_at_level_4() {
             let before = self.element(key, Type::Hash, &field.name)?;
             let (mut element, mut parts) = (self.current(before.clone()), Parts::EXPIRY);
-            if self.expiry_in_value(key, &element).is_some() {
-                element.move_value_expiry();
+            let moves = self.expiry_in_value(key, &element).is_some();
+            element.set_expiry(self.stamp(), at, key.floor, self.context.forgotten_ms);
+            if moves {
+                element.move_value_expiry(); // only now, as it may have overruled the old register
                 parts |= Parts::REGISTER;
             }
-            element.set_expiry(self.stamp(), at, key.floor, self.context.forgotten_ms);
             Self::recount(key, &before, &element);
             return self.put_element(key, (Type::Hash, &field.name), &before, element, parts);
         }

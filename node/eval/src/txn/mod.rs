@@ -512,11 +512,17 @@ impl<'a> Txn<'a> {
     }
 
     /// Replaces whatever the key holds by a string without an expiry. Later increments that have not
-    /// seen this count on top of a number.
+    /// seen this count on top of a number. Only a zero, which is a reset, may expire with them.
     pub(crate) fn overwrite_with_string(&mut self, key: &mut Key, value: Bytes) {
-        match self.spares_unseen_writes() && Amount::of_value(Type::String, &value).is_some() {
-            true => self.write_key_tombstone(key, true),
-            false => self.overwrite(key),
+        let number = || Amount::of_value(Type::String, &value);
+        match self.spares_unseen_writes().then(number).flatten() {
+            Some(number) => {
+                self.write_key_tombstone(key, true);
+                if number != Amount::Decimal(0) {
+                    key.head.note_creation(self.stamp());
+                }
+            }
+            None => self.overwrite(key),
         }
         self.claim(key, Type::String);
         self.write_string(key, value);
@@ -548,7 +554,7 @@ impl<'a> Txn<'a> {
             // see it and cannot derive the tombstone, so it is shipped.
             key.parts |= Parts::FLOOR;
         }
-        if self.spares_unseen_writes() {
+        if self.spares_unseen_writes() && key.head.floor.stamp != self.stamp() {
             self.note_expiry_seen(key, creates);
         }
         key.floor = key.head.floor_at(self.context.now_ms);

@@ -9,8 +9,8 @@ use crate::floor::Floor;
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::stamp::{Hlc, Stamp};
 
-/// Its reset has the tombstone's timestamp, `created` or that timestamp again, and the firm
-/// tombstone as `hlc << 9 | cluster << 1 | inclusive`.
+/// Its reset has the tombstone's timestamp, and `created` or that timestamp again. The amount has the
+/// firm tombstone: `hlc << 10 | cluster << 2 | inclusive << 1 | is_created`.
 pub(crate) const TOMBSTONE: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(2) };
 /// Its reset has the write's timestamp twice, and the expiry time.
 pub(crate) const KEY_EXPIRY: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(3) };
@@ -22,7 +22,8 @@ pub(crate) const KEY_EXPIRY: Origin = Origin { cluster: ClusterId(0), incarnatio
 pub struct YieldingTombstone {
     /// The timestamp of the delete or overwrite.
     pub stamp: Stamp,
-    /// The first later value write that knew of the tombstone, and saw a key without an expiry or none.
+    /// The first write that knew of the tombstone and left a value that it did not expect to expire.
+    /// For an overwrite with anything but zero, that is the overwrite itself.
     pub created: Option<Stamp>,
     /// The highest earlier tombstone that does not yield.
     pub firm: Floor,
@@ -41,16 +42,17 @@ pub struct KeptExpiry {
 impl YieldingTombstone {
     pub(crate) fn of(reset: &Reset) -> Option<YieldingTombstone> {
         let Reset { slot: TOMBSTONE, stamp, sum, by } = *reset else { return None };
-        let firm = Stamp { hlc: Hlc((sum >> 9) as u64), cluster: ClusterId((sum >> 1) as u8) };
-        let firm = Floor { stamp: firm, inclusive: sum & 1 == 1 };
-        Some(YieldingTombstone { stamp, created: (by > stamp).then_some(by), firm })
+        let firm = Stamp { hlc: Hlc((sum >> 10) as u64), cluster: ClusterId((sum >> 2) as u8) };
+        let firm = Floor { stamp: firm, inclusive: sum & 2 != 0 };
+        Some(YieldingTombstone { stamp, created: (sum & 1 != 0).then_some(by), firm })
     }
 
     pub(crate) fn stored(self) -> Reset {
         let YieldingTombstone { stamp, created, firm } = self;
-        let sum = (i128::from(firm.stamp.hlc.0) << 9)
-            | (i128::from(firm.stamp.cluster.0) << 1)
-            | i128::from(firm.inclusive);
+        let sum = (i128::from(firm.stamp.hlc.0) << 10)
+            | (i128::from(firm.stamp.cluster.0) << 2)
+            | (i128::from(firm.inclusive) << 1)
+            | i128::from(created.is_some());
         Reset { slot: TOMBSTONE, stamp, sum, by: created.unwrap_or(stamp) }
     }
 
@@ -104,6 +106,11 @@ impl Element {
     /// Whether a reset records a cluster's total.
     pub(crate) fn is_of_total(reset: &Reset) -> bool {
         !is_reserved(reset.slot) && reset.slot != super::PERMANENT_REMOVAL
+    }
+
+    /// Whether it is empty but for the parts of the key.
+    pub(crate) fn has_only_key_parts(&self) -> bool {
+        self.register.is_none() && self.sums.is_empty() && self.resets.iter().all(is_of_key)
     }
 
     /// A copy without the parts of the key.

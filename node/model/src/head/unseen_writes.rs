@@ -114,7 +114,7 @@ impl Head {
 
     /// Records that a value write sees no expiry. Returns whether that has changed the tombstone.
     pub fn note_creation(&mut self, stamp: Stamp) -> bool {
-        let first = self.yielding().filter(|it| it.created.is_none() && it.stamp < stamp);
+        let first = self.yielding().filter(|it| it.created.is_none() && it.stamp <= stamp);
         if let Some(it) = first {
             let created = YieldingTombstone { created: Some(stamp), ..it };
             self.change(|_, registers| registers.yielding = Some(created));

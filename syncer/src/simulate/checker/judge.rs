@@ -14,7 +14,7 @@
 //! * The `low` of a field's expiry may be any that shows the same, and an expiry that the key's
 //!   tombstone or expiry has voided need not be removed.
 //! * A write need not mark a yielding tombstone that its row no longer holds.
-//! * An increment that creates a field may write an expiry register that loses to a collected one.
+//! * An increment that creates a field may repeat a collected expiry register, or lose to it.
 //! * With a yielding tombstone, an entry may repeat the firm one and any absorbed totals.
 //! * A field's kept expiry need not be cancelled once it is hidden or has passed. A cancellation
 //!   may be repeated with the expiry register.
@@ -112,7 +112,11 @@ impl Case<'_> {
     fn has_right_expiry(&self, name: &(Kind, Text), rules: &Element, entry: &Element) -> bool {
         let old = self.before.elements.get(name).and_then(|element| element.expiry);
         let written = entry.expiry.filter(|it| it.created.is_none() || Some(*it) > old);
-        let Some(rule) = rules.expiry else { return written.is_none() };
+        let repeats = |it: FieldExpiry| {
+            let is_same = |old: FieldExpiry| (old.stamp, old.end) == (it.stamp, it.end);
+            it.created.is_some() && old.is_some_and(is_same)
+        };
+        let Some(rule) = rules.expiry else { return written.is_none_or(repeats) };
         let known = self.before.with(self.rules);
         let Some(written) = written else {
             let old = self.before.elements.get(name);

@@ -369,6 +369,10 @@ fn set(mut w: Writer<'_>, words: &[&[u8]]) -> Evaluation {
         Some(_) => w.yielding_floor(),
         None => w.floor(),
     }
+    // Only a zero may get the expiry that another cluster has kept.
+    if Form::Decimal.read(words[2]) != Some(0.0) {
+        w.delta.yielding.iter_mut().for_each(|it| it.created = Some(it.stamp));
+    }
     w.claim(Kind::Text, true);
     w.register(Kind::Text, ONLY, value);
     if let Some(end) = if keeps { w.seen.end } else { end } {

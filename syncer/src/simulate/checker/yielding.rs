@@ -7,7 +7,7 @@ use super::plain::{Expiry, Key, KeyTombstone, Kind, Stamp};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Yielding {
     pub stamp: Stamp,
-    /// The first later value write that knew of it, and saw no expiry.
+    /// The first later value write that knew of it and saw no expiry, or its own unless that is zero.
     pub created: Option<Stamp>,
 }
 
