@@ -389,7 +389,7 @@ mod tests {
         let (counter, field) = ("INCRBY k 10; PEXPIREAT k 9000", "HSETEX k PXAT 9000 FIELDS 1 0 7");
         for (shared, earlier, later) in [
             (counter, "DEL k", "INCRBY k 2"),
-            (counter, "GETSET k 1", "INCRBYFLOAT k 0.5"),
+            (counter, "GETSET k 0", "INCRBYFLOAT k 0.5"),
             ("HSET k 0 v; PEXPIREAT k 9000", "DEL k", "HSET k 1 w"),
             (field, "HDEL k 0", "HINCRBY k 0 2"),
             (field, "DEL k", "HSETEX k KEEPTTL FIELDS 1 0 v"),

@@ -172,7 +172,7 @@ fn a_write_that_has_survived_a_removal_is_applied_with_its_expiry() {
     let (counter, field) = ("INCRBY k 10; PEXPIREAT k 9000", "HSETEX k PXAT 9000 FIELDS 1 f 10");
     for (shared, removal, write, op, read, reply) in [
         (counter, "DEL k", "INCRBY k 2", "increment", "GET k", "$1 4"),
-        (counter, "GETSET k 1", "INCRBY k 2", "increment", "GET k", "$1 5"),
+        (counter, "GETSET k 0", "INCRBY k 2", "increment", "GET k", "$1 4"),
         (field, "HDEL k f", "HINCRBY k f 2", "increment", "HGET k f", "$1 4"),
         (field, "HDEL k f", "HSETEX k KEEPTTL FIELDS 1 f v", "put", "HGET k f", "$1 v"),
     ] {

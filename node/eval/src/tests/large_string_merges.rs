@@ -33,7 +33,7 @@ struct Entry {
 }
 
 struct Cluster {
-    /// At level 2, and the twin.
+    /// With chunks, and the twin.
     worlds: [World; 2],
     log: Vec<Entry>,
     cursors: [usize; 3],
@@ -74,9 +74,12 @@ fn is_patch(effect: &Effect) -> bool {
 impl Mesh {
     fn new(seed: u64) -> Mesh {
         let mut rng = Rng::new(seed);
+        // Deletes yield from level 5, so the twins are no oracle there.
+        let is_level_5 = seed % 5 == 4;
         let cluster = |own: usize| {
             let mut worlds = [0, 1].map(|_| World::new(id(own).0, true));
             worlds[0].flight_max = rng.roll(3);
+            worlds[0].policy.shipped_level = FormatLevel(4 + u8::from(is_level_5));
             set_level(&mut worlds[1], FormatLevel::ONE);
             let others = (0..3).filter(|other| *other != own);
             let told = others.map(|other| (id(other), VersionVector::new())).collect();
@@ -89,7 +92,7 @@ impl Mesh {
             clusters,
             now: 10,
             is_fenced: false,
-            compares_twins: true,
+            compares_twins: !is_level_5,
             written: vec![Reply::Null],
             patches_of_lost_versions: 0,
         }
@@ -183,7 +186,10 @@ impl Mesh {
     fn full_sync(&mut self, (from, to): (usize, usize)) -> [Vec<Effect>; 2] {
         self.write(from, 0);
         let state = self.clusters[from].worlds.each_mut().map(World::state);
-        assert!(state[0].iter().all(|effect| effect.level() == FormatLevel::ONE));
+        assert!(state[0].iter().all(|effect| match effect {
+            Effect::Head { head, .. } => head.versions.is_empty(),
+            element => element.chunk().is_none(),
+        }));
         self.receive((from, to), &state, self.clusters[from].log.len());
         state
     }
