@@ -7,7 +7,8 @@
 //! * Only commands that list or search keys show the command before the release. Its changed keys
 //!   are locked, its sources are held against writes, its reply waits for the unlock, and its
 //!   notifications for the release (see `events`).
-//! * Any write to a pinned key releases it, except a merge that is joined into the old value.
+//! * Any write to a pinned key releases it, except a merge that is joined into the old value. In
+//!   a rename's own cluster, a write to the source that the rename hides is not joined.
 //! * The release counts as a change for WATCH.
 //! * Another cluster releases its pin before it merges what the origin wrote after its own release
 //!   (see `marker`), and before it accepts writes as the new home.

@@ -10,6 +10,7 @@ use flotilla_model::staged::Install;
 use flotilla_model::view::{Batch, Rows, View};
 use flotilla_model::{Effect, Type, keys};
 use flotilla_topology::ids::LogId;
+use flotilla_topology::stamp::Stamp;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,12 @@ impl Merging {
     pub(in crate::leader) fn concerns_pins(&self) -> bool {
         self.cursor.is_some()
     }
+}
+
+/// Whether a delete at `stamp` hides the change of an element.
+fn precedes(effect: &Effect, stamp: Stamp) -> bool {
+    let Effect::Element { element, .. } = effect else { return false };
+    element.max_stamp() < stamp || element.sums.iter().any(|sum| sum.start < stamp)
 }
 
 impl Leader {
@@ -106,8 +113,17 @@ impl Leader {
             if !effects.iter().any(|(_, effect)| old.keys.contains(effect.key())) {
                 continue;
             }
-            let Some(value) = self.joined(rows, clock, &old, effects.iter().map(|it| &it.1))?
-            else {
+            let renamed = self.large.old.pins[index].install.stamp;
+            let is_lost = |(_, effect): &&(u64, Effect)| {
+                old.keys[1..].contains(effect.key()) && precedes(effect, renamed)
+            };
+            // Readers in the command's own cluster must not see a write that the rename has missed.
+            let is_own = old.id.began.cluster == self.context.origin.cluster;
+            let value = match is_own && effects.iter().any(is_lost) {
+                true => None,
+                false => self.joined(rows, clock, &old, effects.iter().map(|it| &it.1))?,
+            };
+            let Some(value) = value else {
                 self.release(rows, clock, index)?;
                 continue;
             };

@@ -364,6 +364,26 @@ fn an_old_value_has_the_writes_that_were_pending_and_those_merged_since() {
 }
 
 #[test]
+fn no_reader_sees_a_write_to_the_source_that_a_rename_has_missed() {
+    for (written_ms, seen) in [(1_500, None), (3_000, Some(":21"))] {
+        let solo = &mut filled(true);
+        let mut other = Peer::of(solo).solo;
+        other.wall_ms = written_ms;
+        other.line("ZADD {k}live 50 late");
+        for number in 1..=20 {
+            solo.line(&format!("ZADD {{k}}live {number} m{number}"));
+        }
+        solo.wall_ms = 2_900;
+        assert_eq!(commit(solo, "RENAME {k}live {k}old"), "+OK");
+        assert_eq!(read(solo, "ZCARD {k}live").unwrap(), ":20");
+        solo.merge(0, &other.shipped(other.log.last().unwrap()));
+        assert_eq!(read(solo, "ZCARD {k}live").filter(|count| count != ":0").as_deref(), seen);
+        solo.finish_steps();
+        assert_eq!(read(solo, "ZCARD {k}old").unwrap(), ":20");
+    }
+}
+
+#[test]
 fn another_cluster_serves_old_values_but_never_with_a_later_write_of_the_origin() {
     for ending in ["in time", "late", "with a home", "after a change of leader"] {
         let home = &mut filled(true);
