@@ -67,13 +67,25 @@ pub fn said(output: &Output) -> String {
     format!("{}\n{}{}", output.status, String::from_utf8_lossy(out), String::from_utf8_lossy(err))
 }
 
-/// Sends a signal. The exit after `-TERM` or `-KILL` counts as planned.
+/// Sends a signal, and waits for `-STOP` to take effect. The exit after `-TERM` or `-KILL` counts as planned.
 pub fn signal(name: &str, pid: u64) {
     if matches!(name, "-TERM" | "-KILL") {
         crashes::plan_exit(pid);
     }
     let status = Command::new("kill").args([name, &pid.to_string()]).status().expect("kill runs");
     assert!(status.success(), "kill {name} {pid}: {status}");
+    if name == "-STOP" {
+        // Until one thread has handled the signal, the others go on.
+        eventually("every thread has stopped", || {
+            let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten();
+            let stats = threads.flatten().flat_map(|it| std::fs::read(it.path().join("stat")));
+            let mut stats = stats.map(|stat| String::from_utf8_lossy(&stat).into_owned());
+            let runs = |stat: &String| {
+                stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['T', 'Z', 'X']))
+            };
+            stats.find(runs).map_or(Ok(()), Err)
+        });
+    }
 }
 
 /// Whether the process with this pid runs.
