@@ -4,6 +4,13 @@
 //! After a lossless takeover, the survivor's watermarks cover every write that the old home has
 //! acknowledged. A cold start can end that on either side: the survivor may have been wiped,
 //! restored or repaired, and the old home may have forgotten its policy.
+//!
+//! It stays unknown whether a write was acknowledged:
+//! * after `flotilla failover`, without `--wait-regions 1`, or below format level 5,
+//! * if the old home had fenced a cluster, was given `--manual --force`, or made the write after a
+//!   restart that the survivor never heard of,
+//! * if the survivor may have lost data: all replicas of a group have restarted since it last heard
+//!   from the old home, it was force-recovered, or it has fenced another cluster.
 
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_group::sync::history::Gap;

@@ -2,6 +2,9 @@
 //!
 //! After a wipe or a restore they do not, because they also cover the period that was lost. A group
 //! loses writes only in a cold start, and its sync snapshot has the time of the last one.
+//!
+//! A restart cannot always be told from a restore. A value that was written shortly before the
+//! restart and overwritten after it therefore counts as changed.
 
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_topology::stamp::Hlc;

@@ -1,4 +1,7 @@
 //! The Redis commands that turn a key's contents into other contents, one transaction at a time.
+//!
+//! Readers see a large change arrive in parts: one transaction for each 8 MiB, about 30,000
+//! elements or 2,048 stream entries. The key is read again before each.
 
 use super::key::{Contents, Item, entry_id};
 use bytes::Bytes;

@@ -2,6 +2,18 @@
 //!
 //! A file has the last state of each element and no commands. So keys are linked by marks: hashes of
 //! what one write leaves in all its keys. Marks that are equal by chance only skip a key needlessly.
+//!
+//! A key is linked to a skipped key if it:
+//! * has a record with the same timestamp, as after `LMOVE`, `SMOVE`, `RENAME` or `MSET`,
+//! * would lose a value or member that the skipped key gains, as after a move whose source or
+//!   destination was written again,
+//! * has a removal in the millisecond of a `put` to the skipped key, as after a move by a
+//!   transaction or script, or
+//! * in a partitioned namespace, has a record in the same millisecond, as after any transaction or
+//!   script.
+//!
+//! In a partitioned namespace, only keys of one slot are linked. A key that gains a value is
+//! written before the key that loses it.
 
 use super::journal::Kind;
 use super::key::{hash, payload};

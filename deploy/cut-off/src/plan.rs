@@ -1,4 +1,6 @@
 //! Decides, without I/O, what to do with one saved key.
+//!
+//! A hash field that expires in the home after the save counts as a change.
 
 use super::edits::{Edits, TRANSACTION_COMMANDS_MAX};
 use super::journal::{Entry, Kind, State, Write};

@@ -1,5 +1,13 @@
 //! One run of `cut-off apply`: checks the file and the login, links the keys, applies them in
 //! batches, and waits for the standbys.
+//!
+//! A run fails if a failover may have cut its writes off, or if the standbys confirm nothing for 20
+//! s. If all other regions are fenced, it only warns. If the home moves before the standbys have
+//! confirmed a run, the next run checks its keys again, and writes them or lists them as
+//! `uncertain`. SIGINT and SIGTERM end a run after the current batch, and leave no key uncertain.
+//!
+//! A run needs about 200 bytes of memory for each key in the file, 50 for each record, and 100 for
+//! each key, list or stream entry and merged element in the journal.
 
 use crate::apply::{Applier, Options, Pass};
 use crate::file::{Index, RecordFile};

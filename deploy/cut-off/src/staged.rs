@@ -1,5 +1,7 @@
 //! Writes a collection that is too large for one transaction as one large write of the home: its
 //! parts are staged, and one command commits them unless the key has changed since it was read.
+//!
+//! A change of only a field's expiry is missed while a large replacement of its hash is being sent.
 
 use super::key::{Contents, Item};
 use bytes::Bytes;

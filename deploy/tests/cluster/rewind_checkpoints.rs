@@ -3,7 +3,7 @@
 use crate::harness::{Demo, Redis, eventually, flotilla, light, said};
 use std::path::PathBuf;
 
-const MANUAL: &str = include_str!("../../../docs/operate/returning-regions.md");
+const MANUAL: &str = include_str!("../../../docs/operate/region-down.md");
 const NOTE: &str = "`flotilla backup --cluster east --before-rewind 2 --out DIR`";
 const KEYS: usize = 40;
 

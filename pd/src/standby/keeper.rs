@@ -4,6 +4,14 @@
 //! keeps no state, so it may be killed at any step, another PD may continue, and an operator may
 //! run the command at the same time. It starts only if the peers allow that ([`Decision`]), and saves
 //! the cut-off writes in its own directory (`files`).
+//!
+//! The return starts once the cluster's groups have leaders, every peer's PD answers and the new
+//! home is open. It is retried at least once a minute. If two takeovers have made two clusters
+//! fence each other, the one that lost the later takeover lifts its fence and returns.
+//!
+//! A wiped cluster first creates each missing namespace that has an automatic home elsewhere, with
+//! the survivor's partitions, options and replicas. With too few nodes for those replicas, it uses
+//! the highest count among its own namespaces.
 
 use super::{Standby, files};
 use flotilla_base::backoff::Backoff;

@@ -2,6 +2,11 @@
 //!
 //! Streams take turns. Each turn is worth the same number of bytes, which a stream may spend on a
 //! part of one frame or on several frames. Its share therefore does not depend on their size.
+//!
+//! The cap counts log streams, full syncs and anti-entropy samples, after compression.
+//! Acknowledgements, replies to a peer's full sync and control messages never wait, and are not
+//! counted. The cap is an average: a burst can hold 50 ms of it, up to 64 KiB for each group, and a
+//! whole sample. A link that waits for the cap is not stalled.
 
 use crate::wire::Message;
 use crate::wire::audit::AuditMessage;

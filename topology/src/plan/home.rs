@@ -1,4 +1,11 @@
 //! The automatic home with which two linked clusters and a witness meet an rpo of 0.
+//!
+//! What else the file has can change the result:
+//! * A `write_latency` below that of a waiting write is refused.
+//! * So is a region in `survive` that has half of the voters or more, because writes would stop.
+//! * No home is selected if `survive` lists only losses that leave both clusters serving, or if two
+//!   stretched clusters meet the rpo by themselves.
+//! * No home is selected with a third cluster, so the file must meet the rpo without one.
 
 use super::latency::Distances;
 use super::setups::{SetupKind, confirmed_write};

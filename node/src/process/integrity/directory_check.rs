@@ -4,6 +4,9 @@
 //! start the node shows PD the version that it found, and then raises the generation, before any
 //! replica runs. If PD is down, the replicas start anyway and the check follows when it is back,
 //! unless the files are visibly a copy.
+//!
+//! If nodes were moved together and their copies are needed for a quorum, PD accepts the copies
+//! once the nodes of all voters are up, unless a replica of those groups is damaged.
 
 use super::{Integrity, stores};
 use crate::router::Places;

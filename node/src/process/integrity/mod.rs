@@ -10,6 +10,11 @@
 //!   and a quorum without it.
 //!
 //! A standalone node has nothing to rebuild from, and refuses to start.
+//!
+//! A node that finds the damage while running executes itself again under the same process id,
+//! which closes client connections once. A first I/O error in a read may be transient, so the node
+//! exits with code 1 and keeps its stores. The file counts as damaged only if it fails again after
+//! a restart.
 
 mod directory_check;
 pub mod repair;

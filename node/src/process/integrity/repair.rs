@@ -4,6 +4,9 @@
 //! run again under their old ids. That may give up acknowledged writes, so it first only says what
 //! it would drop. The damaged files are never changed or deleted, and an interrupted repair can be
 //! run again.
+//!
+//! If RocksDB's `MANIFEST` or `CURRENT` is damaged, the list of table files is rebuilt from those
+//! that are there.
 
 mod plan;
 

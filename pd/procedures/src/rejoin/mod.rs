@@ -5,6 +5,12 @@
 //! follows from it, and repeats that until all links are live, so it can be interrupted and run
 //! again. As a rule it does not fence the cluster: the peers then keep their tombstones until it has
 //! them, and the new incarnation alone makes them refuse the old one.
+//!
+//! A fenced cluster keeps a raised incarnation that no peer has seen yet. If some peers have seen
+//! it and another still has the fence, the command raises it once more, which costs another full
+//! sync. The command refuses while one peer has diverged from another, until it is fenced there. If
+//! two rejoins overlap and this cluster is an older copy with one peer, the command makes that
+//! fence itself.
 
 pub(crate) mod notices;
 mod plan;

@@ -11,6 +11,11 @@
 //!
 //! A group in an index is never replaced, and half-rewound rows are never kept. A checkpoint that
 //! cannot be taken does not stop the rewind. All methods block.
+//!
+//! A checkpoint copies nothing, but keeps the files that compactions replace. The node deletes it
+//! after `keep_before_rewind`, or as soon as its largest compaction would not fit above the disk
+//! reserve. Beyond 16 rewinds it first deletes those that repeated an unfinished one, then the
+//! oldest.
 
 pub(crate) mod index;
 mod start;
