@@ -1,5 +1,7 @@
 //! The machine's CPU idle time and steal time. Without the latter, a slow minute on the host would
 //! look like a slowdown of Flotilla.
+//!
+//! When steal time is high, compare throughput only within a round, and do not compare latencies.
 
 use std::fmt;
 

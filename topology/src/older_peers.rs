@@ -2,6 +2,8 @@
 //!
 //! PDs up to release 0.3.0 report no [`Facts`], and read the notices below, so their wording must
 //! stay. Refusals are text in every released protocol.
+//!
+//! Lost leases, stalls and restores cannot be derived, and stay unknown.
 
 use crate::api::{ClusterStatus, Facts, HOME_PROBLEM_PREFIX, LinkStatus, RESTORE_PROBLEM_PREFIX};
 use crate::ids::ClusterId;

@@ -1,4 +1,7 @@
 //! The disk's baseline: the rate and latency of writing and syncing a small block.
+//!
+//! It is the median time of a 128-byte write and `fdatasync`, over 200 ms before each measurement,
+//! and serves as the unit of open-loop latencies.
 
 use anyhow::{Context, Result};
 use std::fs::OpenOptions;

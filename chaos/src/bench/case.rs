@@ -1,4 +1,10 @@
 //! The benchmarked commands and their encoding.
+//!
+//! A case such as `SET c50 P16` has 50 connections with 16 requests in flight on each. Requests
+//! pick randomly among `--keys` preloaded keys, and values are 128 incompressible bytes. `--values`
+//! uses at most 64 MiB of values in total. `--families` runs INCR, HSET, HGET, LPUSH, LPOP, SADD,
+//! ZADD, ZRANGE of 10, and MGET and MSET of 10 keys, on 1000 collections, and leaves out etcd and
+//! the cluster ports.
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;

@@ -3,6 +3,10 @@
 //! A connection is an HTTP/2 connection to one node. With a pipeline of 16 it has 16 requests in
 //! flight at any time, each answered independently. RESP waits for a whole batch, so this favours
 //! etcd.
+//!
+//! The nodes have an 8 GiB quota and otherwise default settings. They get puts and linearizable
+//! ranges, spread over the nodes. Latencies are per request, and gRPC costs the generator more CPU
+//! than RESP, which the report shows under `generator`.
 
 use super::case::{self, Command, Material};
 use super::generator::{Door, Measured, Target};

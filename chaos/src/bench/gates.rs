@@ -2,6 +2,22 @@
 //!
 //! All apply to `flotilla-one`: one node receives the load, while the group leaders are spread over
 //! all nodes. Ratios are computed within each round, and the median of the rounds is reported.
+//!
+//! On two processors, no single function dominates these cases. They are limited as follows:
+//! * SET P1: by phases that hardly overlap. One node replies, reads and evaluates, and only then do
+//!   the other nodes and the disks work. Starting the next batch sooner makes batches smaller, and
+//!   is slower.
+//! * SET P16: by CPU, because three nodes each copy, find and store every row.
+//! * GET P1: by sending replies, and by read barriers from other nodes. Cluster clients and
+//!   follower read leases avoid the barrier.
+//! * GET P16: by misses of the processor's cache in the row cache, and by the split of each
+//!   pipeline by group.
+//! * Latency at half load: by queueing. A write waits for the preceding batch and then for its own.
+//!   Entries are smaller and more numerous than at full load, so little CPU is left for background
+//!   work.
+//!
+//! The bytes written to disk come from three logs, a 4 KiB block per sync, and the zeros in new log
+//! files.
 
 use super::case::{Case, Command};
 use super::kind::Kind;

@@ -1,4 +1,7 @@
 //! What an open connection that does nothing costs in memory.
+//!
+//! The figure is the growth of resident memory per connection after one `PING`. It is measured
+//! first, so that freed memory is not reused. `standalone` takes at most 9,900 connections.
 
 use super::kind::Kind;
 use super::{Server, usage};

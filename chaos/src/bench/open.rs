@@ -4,6 +4,8 @@
 //! turn. A connection sends a request when it is due, or as soon as the one before it is answered;
 //! its time counts from when it was due in both cases. So a server that stalls for a second is
 //! charged with all requests that were due in that second, not with one (no coordinated omission).
+//!
+//! Requests that are still waiting after three times the duration count as unsent.
 
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,

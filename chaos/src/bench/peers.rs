@@ -1,4 +1,7 @@
 //! The servers that are started here: redis-server in two ways, kvrocks, a standalone node.
+//!
+//! `redis` has `appendonly yes` and `appendfsync always`, and `redis-unsynced` has no persistence.
+//! `kvrocks` has `rocksdb.write_options.sync yes`. The standalone node has four groups.
 
 use super::generator::{Door, Target};
 use super::kind::Kind;

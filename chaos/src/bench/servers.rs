@@ -1,4 +1,7 @@
 //! The endpoints of the Flotilla cluster, and which keys to send where.
+//!
+//! The nodes use mutual TLS. With the server `flotilla`, a single connection uses another node in
+//! each round. The report says `NOT SPREAD` if a node leads no group after 20 s.
 
 use super::case;
 use super::generator::{Door, Target};

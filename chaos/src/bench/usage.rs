@@ -1,4 +1,10 @@
 //! CPU time and memory of processes, and bytes that a disk was given to write, from /proc.
+//!
+//! CPU time is the user and system time of all of a server's processes, including PD. Deferred work
+//! such as compaction falls into a later measurement.
+//!
+//! Disk bytes are those that any process wrote to the disk of `--dir`, from `/proc/diskstats`.
+//! `/proc/PID/io` would count a whole folio of up to 2 MiB for one dirty block.
 
 use anyhow::{Context, Result};
 use std::os::unix::fs::MetadataExt;

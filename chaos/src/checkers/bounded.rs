@@ -2,6 +2,8 @@
 //! breaks.
 //!
 //! Judged by what the system says of the processes and by what they publish as metrics.
+//!
+//! Every process is sampled once a second, and the report gives the peaks.
 
 use super::Violation;
 use std::collections::BTreeMap;

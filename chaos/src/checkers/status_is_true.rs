@@ -7,6 +7,9 @@
 //!
 //! Only what was observed counts. A gap in the samples or attempts ends a span, and a PD that does
 //! not answer is not healthy.
+//!
+//! A gap counts from 3 s. The checker measures delay: a write that is skipped while later ones
+//! arrive is left to `converge`.
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,8 @@
 //! `collected`: once writes stop, deleted and expired keys leave no rows on any replica of any
 //! cluster.
+//!
+//! Keys are removed with `DEL`, `HDEL`, `PEXPIRE` and `SET PX`, in a cluster other than the one
+//! that wrote them.
 
 use super::Report;
 use super::trial::{Settings, Trial};

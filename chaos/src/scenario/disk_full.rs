@@ -5,6 +5,9 @@
 //! The seed chooses the sizes, the order of the nodes that are written through, and the disks that
 //! the other program fills. With an odd seed, one node is down while the writes fill the disks.
 //! With two clusters, the namespace has an automatic home, and the writes follow it.
+//!
+//! A node whose disk the other program has filled is also killed and restarted. No refused write
+//! may be stored. Reads may fail only in a region that is being rewound.
 
 mod values;
 

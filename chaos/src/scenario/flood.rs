@@ -1,6 +1,10 @@
 //! `flood`: clients flood one node without reading replies, or send incomplete huge values. The
 //! node must throttle, refuse or disconnect them, stay within its configured memory, and keep
 //! serving other clients.
+//!
+//! The node has 128 MiB. The flood lasts 75 s, and sends all but the last byte of 16 MiB requests,
+//! up to 1.5 times the client memory limit. No process may grow by more than `memory`, the client
+//! memory limit and 64 KiB per client. Other clients may wait at most 500 ms.
 
 use super::Report;
 use super::trial::{Settings, Trial};

@@ -1,5 +1,10 @@
 //! A new cluster joins clusters that hold data and are under load. Processes on both sides are
 //! killed repeatedly during its full sync, and clients must keep being served.
+//!
+//! The others add the new cluster 6 s apart. A sending syncer, a receiving syncer and a leader are
+//! killed in rotation. All replicas must end with the same number of keys and elements, and 20,000
+//! keys are read in the new cluster. The scenario fails if the sync finishes before the kills: use
+//! more keys.
 
 use super::Report;
 use super::meters::{MERGED_BYTES, MERGED_ROWS, Meters, SHIPPED_BYTES};

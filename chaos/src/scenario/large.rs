@@ -1,5 +1,8 @@
 //! `large`: a set, a hash, a sorted set and a list of millions of elements each are built, read, ranked
 //! and deleted, and leave nothing behind; and no node holds them in memory.
+//!
+//! Sizes, members, ranks, ranges and scans must be right, each within a second. Memory may grow by
+//! at most 300 MiB beyond the caches.
 
 use super::Report;
 use super::trial::{Settings, Trial};

@@ -4,6 +4,18 @@
 //! Each round stops one node, and others take over its groups. One client per group writes through
 //! a surviving node (`Pulses`), so the gap that it sees is the group's. All acknowledged writes
 //! must survive and be linearizable.
+//!
+//! The cluster has three nodes and 12 groups. A round starts after PD's preferred leaders have led
+//! for 1.2 s, and stops a node that leads the most groups. The target is a pause of at most 1.5 s
+//! after `kill -9`, and of at most 50 ms after SIGTERM.
+//!
+//! The probe writes 2 ms after each reply. A pause is the longest interval between acknowledged
+//! writes, from the signal until `--fault` has passed and every group has taken 50 more writes. The
+//! report also gives that interval for the second before the fault, which is the machine's noise,
+//! and for the node's return.
+//!
+//! A leadership transfer is limited by its syncs. Groups that do not move can also pause for
+//! `wave_wait_ms`, because they share write batches with those that do.
 
 use super::Report;
 use super::takeover::summary;

@@ -1,4 +1,7 @@
 //! The random mix: rounds of every fault that applies, each round in a new random order.
+//!
+//! The run ends at the first failure. Its last lines count the trials of each fault, and name those
+//! that it did not reach.
 
 use super::{Accident, Report, Scenario, Settings, World};
 use rand::rngs::SmallRng;

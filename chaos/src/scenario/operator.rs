@@ -1,4 +1,8 @@
 //! What operators do with links and clusters, under load.
+//!
+//! In `link-ops`, a link is paused, resumed, rewound and fully synced. In `fence-return`, a cluster
+//! that has shipped everything dies, is fenced, and returns empty with a higher `incarnation`. Its
+//! clients are stopped meanwhile.
 
 use super::crossing;
 use super::meters::{MERGED_BYTES, Meters};

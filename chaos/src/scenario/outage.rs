@@ -1,4 +1,8 @@
 //! An outage within the backlog budget, after which the cluster catches up from the logs.
+//!
+//! Halfway through, a syncer and a node of a connected cluster and a node of the isolated one are
+//! killed and restarted. Writes must cross between the connected clusters within 20 s. With two
+//! clusters there may be no full sync; with more, only to and from the isolated one.
 
 use super::Report;
 use super::meters::{MERGED_BYTES, MERGED_ROWS, Meters, SHIPPED_BYTES};

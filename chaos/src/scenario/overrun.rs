@@ -1,5 +1,10 @@
 //! An outage beyond the backlog budget: the other clusters purge their logs, so a full sync is
 //! needed.
+//!
+//! The connected clusters overwrite the same keys until they have written `--times` the budget, and
+//! delete `--deletes` keys. Logs and directories must stop growing beyond twice the budget, and no
+//! deleted key may reappear. With `--fence-after`, the others fence the cluster and collect their
+//! deletes, and it rejoins with its data.
 
 use super::Report;
 use super::meters::{LOG_DISK, LOGGED_BYTES, MERGED_ROWS, Meters, SYNCER_SNAPSHOTS};

@@ -1,4 +1,8 @@
 //! The workloads that run beside every trial's load, for the online checkers.
+//!
+//! A scenario continues until pairs were read 100 times in other clusters, and two deleted items of
+//! each kind were seen to be gone. It fails if that takes longer than clusters may take to
+//! converge.
 
 use super::trial::Settings;
 use super::world::World;

@@ -1,4 +1,8 @@
 //! Connects the `status_is_true` checker to a trial: starts its probe and reports its findings.
+//!
+//! It runs in every scenario except `collect` and `large`, which inject no faults and count keys
+//! exactly. The event log gives the longest time for which a healthy status hid a symptom, which
+//! shows how close a passing trial came to the limit.
 
 use super::trial::Trial;
 use crate::checkers::status_is_true::{self, Findings, Health, Sample, Timelines};

@@ -5,6 +5,22 @@
 //! its times count from when each request was due (`bench::Timeline`). Large values are written
 //! over and over beside it, and the last node is stopped and restarted repeatedly. It gets SIGTERM,
 //! so it is a follower by the time it exits.
+//!
+//! The load is GET, SET, HGET, HSET and INCR on 50 connections, and the maximum is measured for
+//! 10 s. The large values are 32 of 64 KiB per second.
+//!
+//! The scenario exercises these sources of stalls, and the node's measures against them:
+//! * Flushing before a log purge: one flush for all groups, in the background.
+//! * Bursts of flushes and compactions: the rate limiter, compaction pacing, nice 10, small files,
+//!   and write buffer jitter.
+//! * Zero-filling new log files: they are written in 1 MiB pieces, and that is skipped after a
+//!   restart.
+//! * Deleting many log files at once: they are deleted 100 ms apart.
+//! * `raft-engine` copying old entries forward: those groups are purged first.
+//! * A returning node: it catches up at a limited rate from a retained log instead of snapshots.
+//! * An absent node: it is probed with empty messages instead of entries read from the log.
+//! * Leadership moving to a lagging node: the target is asked how far it has applied.
+//! * A new leader searching the log for each member's match point: it tries the end first.
 
 use super::Report;
 use super::meters::{LOG_DISK, LOGGED_BYTES, Meters, SNAPSHOT_BYTES, UNCOMPACTED};

@@ -1,4 +1,22 @@
 //! What a scenario breaks, and how it is repaired.
+//!
+//! * `kill-leader`, `kill-follower`, `kill-pd`, `kill-syncer`: `kill -9` of the node that leads the
+//!   most groups, of another node, of a PD, or of a syncer.
+//! * `kill-cluster`, `kill-datacenter`: `kill -9` of a whole cluster, or of one datacenter of a
+//!   cluster that spans three or more.
+//! * `pause-leader`, `pause-syncer`: SIGSTOP, so that the process wakes as a stale leader, or after
+//!   another syncer has taken over its groups.
+//! * `cut-one-way`: a partition between two datacenters in one direction, then the other, for at
+//!   least 7 s each, to outlast the links' 5 s timeout.
+//! * `long-cut`: one datacenter is isolated.
+//! * `bad-wan`: jitter, loss, reordering, duplication and corruption on all routes.
+//! * `clock-jump`: the wall clock of a node or a cluster jumps 3 s forward or back, and later
+//!   returns.
+//! * `storm`: one kill after another until `--kills` and `--writes` are reached, with occasional
+//!   network and clock faults.
+//!
+//! The invariant `serves` requires that a cluster with a majority acknowledges writes, that another
+//! syncer takes over from a dead one, and that no process dies by itself.
 
 use super::Scenario;
 use super::crossing;

@@ -4,6 +4,10 @@
 //! * An impairment set to zero draws no random numbers, so it does not affect the others. The same
 //!   seed gives the same datagrams the same fate.
 //! * Datagrams arrive in order, even when the delay shrinks, unless jitter or reordering applies.
+//!
+//! A reordered datagram is held back by 2 to 8 ms, and a duplicate follows up to 8 ms later.
+//! Corruption flips one random bit, and of two copies one stays intact. Under a rate limit, a
+//! datagram is dropped after 50 ms of queueing.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

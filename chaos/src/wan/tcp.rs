@@ -5,6 +5,10 @@
 //! * A connection holds at most `STREAM_BYTES_MAX` per direction; then its sender is not read.
 //! * The first bytes arrive one and a half round trips after the dial, as a handshake costs. (The
 //!   kernel answers the dial itself at once; the relay cannot hide that.)
+//!
+//! TCP hides loss, reordering, duplication and corruption from applications, where they appear as
+//! jitter. So only delay, jitter, the rate limit and cuts apply here, and TCP's congestion control
+//! never sees loss.
 
 use super::alarm::Alarm;
 use super::lane::Lane;

@@ -3,6 +3,9 @@
 //!
 //! Datagrams move in batches as the kernel groups them (GRO in, GSO out): one system call carries
 //! tens of packets. The fate of each datagram is decided one by one.
+//!
+//! Checksums are recomputed after the relay, so a flipped bit reaches QUIC, whose authentication
+//! must catch it.
 
 use super::lane::Lane;
 use super::shaper::{Arrival, Fate};

@@ -1,4 +1,6 @@
 //! `FLOTILLA CLEAN` and `flotilla clean`.
+//!
+//! `FLOTILLA_CLEAN_KEYS` sets the keys of the timing test (a million).
 
 use crate::expiry::{keys_from, pipeline};
 use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, light, said};

@@ -1,5 +1,7 @@
 //! Real client libraries against both ports of a node, over RESP2 and RESP3. `make setup-test`
 //! installs them; the scripts stand in `tests/clients`.
+//!
+//! `FLOTILLA_CLIENTS` names the directory of the client libraries.
 
 use crate::harness::{Demo, alone, light};
 use crate::standalone::Standalone;

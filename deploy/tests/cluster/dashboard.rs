@@ -1,5 +1,8 @@
 //! The dashboard in Chromium, against a demo under load. The scripts are in `tests/dashboard`.
 //! `FLOTILLA_SCREENSHOTS` names a directory for a screenshot of each state.
+//!
+//! `FLOTILLA_CHROMIUM` names the browser, if it is not `chromium` on the `PATH`. The charted lag
+//! must stay within 2 s of the truth throughout a cut of `FLOTILLA_DASHBOARD_CUT_SECONDS` (30).
 
 use crate::clients::libraries;
 use crate::harness::{Demo, binary, busy, said};

@@ -1,4 +1,7 @@
 //! The expiration policies on a cluster: exact reads, Raft traffic, equal replicas and disk space.
+//!
+//! `FLOTILLA_EXPIRY_KEYS` sets the keys of the timing test (a million), and `FLOTILLA_EXPIRY_NODES`
+//! its nodes (1).
 
 use crate::conflicts::digests;
 use crate::harness::{Demo, Redis, alone, eventually, light, metric};

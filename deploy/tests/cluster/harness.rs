@@ -1,6 +1,18 @@
 //! Starts demos and nodes, runs commands, sends Redis requests, and waits for conditions.
 //!
 //! A panic or an unplanned exit of any process that was started here fails the test.
+//!
+//! The harness hides no other fault either:
+//! * A server that does not stop cleanly fails the test.
+//! * A Redis command is sent once. Where a node is meant to close the connection, call
+//!   `Redis::await_close` or `Redis::reconnect`.
+//! * `Redis::becomes` repeats a write only after the errors that `retries` lists. Name any other
+//!   with `becomes_despite`.
+//! * An operator's command runs once. `Demo::does_when_possible` first waits until its dry run
+//!   passes.
+//!
+//! `FLOTILLA_NODE_MEMORY` sets the `memory` of the nodes in the timing tests of large commands and
+//! of a clean (128MiB). Publish figures from 1GiB or more.
 
 mod crashes;
 mod machine;

@@ -1,4 +1,6 @@
 //! Home namespaces: switchover, failover and failback with real clusters.
+//!
+//! `FLOTILLA_SWITCHOVERS` sets the number of switchovers under load (20).
 
 use crate::harness::{Demo, Redis, alone, eventually, light, said, show};
 use flotilla_chaos::resp::Value;

@@ -1,4 +1,6 @@
 //! `flotilla import`, from real servers and their RDB files.
+//!
+//! `FLOTILLA_IMPORT_KEYS` and `FLOTILLA_IMPORT_FAILOVER_KEYS` set the keys of the two large tests.
 
 mod homes;
 mod inputs;

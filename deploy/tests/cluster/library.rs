@@ -1,4 +1,7 @@
 //! A project outside the checkout depends on the library by a git URL, and runs its example.
+//!
+//! It is built in `~/.cache/flotilla/library-example` with a new lock file, so it needs the crate
+//! registry.
 
 use crate::harness::{Process, alone, eventually, free_ports, said};
 use flotilla_net::http_client;

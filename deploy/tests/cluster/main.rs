@@ -1,5 +1,8 @@
 //! Tests with real processes: the `flotilla` binary as users run it. They use free ports and
 //! temporary directories, and wait for conditions. Only one busy cluster runs at a time.
+//!
+//! `FLOTILLA_BIN` names another binary to test, as `make test-packaged` does. The slow tests are
+//! marked as ignored, and `make test-slow` runs them.
 
 mod additions;
 mod admin_tools;

@@ -1,4 +1,7 @@
 //! The Ansible playbooks, run over SSH against hosts with systemd: see `tests/playbooks/run.py`.
+//!
+//! That needs root, cgroup v2 and about 4 GiB of memory. `make test` runs `limits.py` beside it,
+//! which checks `--limit` without root.
 
 use crate::harness::{alone, binary, flotilla, said};
 use serde_json::Value;

@@ -1,4 +1,6 @@
 //! Prefix routing and prefix scans.
+//!
+//! `FLOTILLA_PREFIX_KEYS` sets the keys of the timing test (a million).
 
 use crate::harness::{Demo, Redis, alone, eventually, light, said, show};
 use flotilla_chaos::resp::Value;

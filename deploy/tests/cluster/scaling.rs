@@ -1,4 +1,6 @@
 //! Clusters grow, shrink and repair themselves while they serve.
+//!
+//! `FLOTILLA_SCALING_GROUPS` sets the number of groups (16).
 
 use crate::harness::{Demo, PATIENCE, binary, busy, eventually, light, said};
 use flotilla_chaos::checkers::{acked_survives, linearizable};

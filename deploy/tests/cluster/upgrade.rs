@@ -1,4 +1,7 @@
 //! A rolling upgrade of two linked clusters from release 0.1.0, under load.
+//!
+//! `.ci/released-binary` builds each release once from the repository's history, unless a variable
+//! that it lists, such as `FLOTILLA_RELEASED_BIN`, names the binary.
 
 mod homes;
 

@@ -1,4 +1,7 @@
 //! Background work continues after a restart, and keeps up with writers.
+//!
+//! `make test-slow T=level_off TEST_ARGS=--nocapture` prints the rows and disk use of two linked
+//! clusters that take expiring keys for `FLOTILLA_EXPIRY_SECONDS` (600).
 
 use crate::audit::{compare_often, passes_since};
 use crate::expiry::pipeline;

@@ -9,6 +9,15 @@
 //! |---|---|---|
 //! | 0x3A `INDEX` | expiry time in ms (8), slot, key | empty |
 //! | 0x76 `HORIZON` | | version, and the key of the first index row not passed, without its kind |
+//!
+//! A write replaces the whole row of a string, so its effect does not depend on whether a replica
+//! has dropped the old one. The digest of a replica leaves out the disposable rows.
+//!
+//! A key of several rows cannot be dropped locally: a leader that had dropped it could not erase
+//! its elements from a slower replica, and they would reappear there in the next key of that name.
+//!
+//! `expired_keys` in `INFO stats` counts a string a few seconds after its expiry. `flotilla census`
+//! counts it as a dead key until the replica has dropped it.
 
 use crate::keys::HEAD;
 use crate::row::plain_string_expiry;

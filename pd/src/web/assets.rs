@@ -1,4 +1,6 @@
 //! The files of the page, compiled into the binary.
+//!
+//! They are in `pd/src/page`: ES modules without a build step, and uPlot (MIT licence).
 
 use axum::Router;
 use axum::http::{HeaderName, header};

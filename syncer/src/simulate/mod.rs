@@ -30,6 +30,22 @@
 //!
 //! `calibrate` shows that these checks work: it injects one bug at a time and counts the histories
 //! until it is detected.
+//!
+//! After a fence, `deleted_is_back` also checks that no write is visible despite a later delete.
+//! `counter_lost` applies only without fences, and not where a firm tombstone, an expiry or another
+//! type hides the increments.
+//!
+//! A history has two to four clusters, and up to two active syncers per group. Seeds differ in what
+//! else they exercise:
+//! * Two in seven use hash field expiry, and run a second time below format level 4 or across an
+//!   upgrade to it.
+//! * Two in seven run `FLUSHDB` and Lua scripts, some of which fail half way. Half of those have a
+//!   colocated namespace, where a script writes several keys.
+//! * One in seven increments floats or scores.
+//! * One in seven resets counters and deletes expiring keys and fields while other clusters write
+//!   to them.
+//! * Two in seventeen stay at format level 4, and two more move from there to 5.
+//! * One in eleven runs a second history of HyperLogLogs, and one in seven of a consumer group.
 
 pub mod calibrate;
 

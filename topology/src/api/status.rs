@@ -20,6 +20,8 @@ pub struct Status {
 }
 
 /// The facts behind a status's problems and notices. Every field is optional in JSON.
+///
+/// PD reports them so that no decision has to parse the text of problems or notices.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -58,7 +60,8 @@ pub struct Facts {
     pub incomplete: Vec<super::IncompleteGroup>,
     /// The running nodes with damaged replicas whose groups have too few intact ones for a quorum.
     pub needs_repair: Vec<String>,
-    /// The index of the first problem that is not about homes, restores or fenced peers.
+    /// The index of the first problem that is not about homes, restores or fenced peers. Such a
+    /// problem blocks a switchover.
     pub first_local_problem: Option<usize>,
     /// The size and load of each group that a node has reported, by id.
     pub groups: Vec<super::GroupLoad>,

@@ -1,6 +1,14 @@
 //! What a [`Question`] would answer after an operator's command.
 //!
 //! A [`Change`] adds defects to the copies that it affects, and the table of `condition` judges them.
+//!
+//! A command declares its questions in `deploy/src/admin/questions.rs`, and prints the answers
+//! before it acts. Only `member ok-to-stop` fails on a no.
+//! * `member ok-to-stop`, `link pause`, `link fence`, `link remove` and `namespace drop` ask
+//!   `Write` of each home: does it keep its lease, and a standby that confirms?
+//! * `namespace drop`, `member force-recover` and `node repair` ask `Survive` of each other copy.
+//!   One whose PD was not asked never counts as whole.
+//! * `clean` and `restore --in-place` ask `Survive` of the copies to which the change replicates.
 
 use super::{Answer, Condition, Defect, Question, Regions};
 use crate::api::{ClusterStatus, FailoverPolicy};

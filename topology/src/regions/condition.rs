@@ -2,6 +2,27 @@
 //!
 //! An observer notes the [`Defect`]s that it sees in a [`Condition`]: `observe` does that from PD's
 //! status, and a node from its own replicas. One table then answers every [`Question`].
+//!
+//! The table answers for each defect with yes, a warning or no, and the worst answer counts. A node
+//! also asks its syncers for the peers' homes and for their open streams, so it needs no PD. Each
+//! caller supplies the lag that it accepts.
+//!
+//! The questions are asked by:
+//! * `Intact`: crises, `failback` and `link rejoin`.
+//! * `InService`: `failover`.
+//! * `Failover`, `Switchover`: those commands, and the crisis that advises one.
+//! * `Write`: crises, `cut-off apply`, `SENTINEL` and `/available?writable=1`.
+//! * `Read`: `SENTINEL REPLICAS`, `INFO` and so `import`, and `/available`.
+//! * `Backup`: `backup` and `export`.
+//! * `Survive`: the dashboard's estimate of what a failure would lose, and the rewind of another
+//!   copy.
+//!
+//! A condition is a second or two old, so three checks do not rely on it: a group's write gate, a
+//! voter's promise, and a node's refusal of a snapshot whose rows are incomplete.
+//!
+//! To add a state, add a `Defect` and note it in an observer. The table and its test do not compile
+//! until the state has an answer to every question. To advise a command, use an `Action` of
+//! `remedy`.
 
 use crate::ids::ClusterId;
 use std::fmt;

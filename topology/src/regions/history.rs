@@ -1,4 +1,9 @@
 //! Which history a data tool reads or writes, and whether its writes would survive a takeover.
+//!
+//! A tool notes the history of its copy before it writes: the home's assignment and the cluster's
+//! incarnation. `await_survival` in `node/client` then waits until every unfenced standby has
+//! confirmed the writes, by the safe times. It fails if the cluster was fenced or has rejoined, or
+//! after 20 s without progress.
 
 use super::{Defect, Regions};
 use crate::api::{ClusterMap, Home, Status};

@@ -2,7 +2,7 @@
 //! whole, and what an operator should do. No I/O.
 //!
 //! The status, the dashboard, the procedures, discovery and the data tools all decide by this
-//! module, so that a command accepts what the others advise. See `docs/internals/conditions.md`.
+//! module, so that a command accepts what the others advise. Start with `condition`.
 
 mod after;
 mod condition;

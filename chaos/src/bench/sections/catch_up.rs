@@ -3,6 +3,10 @@
 //!
 //! The clock starts when data flows again. How long the syncer takes to notice that the network is
 //! back depends on the length of the partition, and is reported separately.
+//!
+//! The control has 50 clients at P16. In the setup `backlog`, the backlog exceeds the syncers'
+//! memory, so most of it comes from the Raft logs. That setup has one round at 60 ms and one at
+//! 200 ms, each on new clusters.
 
 use super::clusters::all_ok;
 use super::{Bound, CONNECTIONS, Figure, Linked, Method, Region, ms};

@@ -1,4 +1,8 @@
 //! The clusters under test, and how to find out that a peer has received everything.
+//!
+//! Clusters have three nodes and four groups, and the relay puts 60 ms of round trip between them.
+//! Clients use the plain port of one node, and write to one cluster only. A control stays up beside
+//! the cluster under test, and the rounds alternate between them.
 
 use super::super::Node;
 use super::super::generator::Target;

@@ -1,4 +1,8 @@
 //! The result of a section: figures with their controls and targets.
+//!
+//! In the JSON output, each of the `figures` of a section has an `id`, and `measured`, `control`
+//! and `ratio` as median, minimum and maximum. A target whose control is not installed says
+//! `NOT MEASURED`. A section in which a request fails has no figures, and the exit code is then 1.
 
 use super::super::gates::GateResult;
 use super::super::sample::{shown, spread};

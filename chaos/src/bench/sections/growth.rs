@@ -2,6 +2,11 @@
 //! figure of the same node when it was small.
 //!
 //! A phase starts on a settled node, and its CPU time counts until the node has settled again.
+//!
+//! Each size gets random overwrites and as many reads at P16. Each round then kills the node and
+//! stops it cleanly, both straight after 20,000 overwrites. The figures are the CPU per overwrite
+//! and per read, the time from a start until reads and writes succeed, and disk per GB. Each may at
+//! most double.
 
 use super::super::case::Command;
 use super::super::generator::Bulk;

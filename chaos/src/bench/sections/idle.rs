@@ -1,4 +1,8 @@
 //! The CPU time of clusters that have no clients.
+//!
+//! They are those of the default demo: two clusters with 16 synced databases. The section waits
+//! 30 s and then measures 30 s, which includes one tick of every group; `--sample-seconds` scales
+//! both. An idle node spends its time on those ticks, on pings, and on the syncer's poll.
 
 use super::super::{Fleet, usage};
 use super::{Bound, Figure};

@@ -2,6 +2,14 @@
 //!
 //! The phases follow each other without a pause, so each meets the compactions that the previous
 //! one has left.
+//!
+//! There is one round at P16, and the fill is in random order. The targets are the rates of Kvrocks
+//! with its defaults, and a wait of at most 1 s for any pipeline.
+//!
+//! CPU limits the load. Each `SET` reads the old row, which probes a filter in every level 0 file.
+//! That is a quarter of the node's time, partly on a prefetch thread, and an overwrite also loads
+//! the row's block. Kvrocks writes without reading. Slots also scatter ascending keys, which
+//! Kvrocks would not have to compact.
 
 use super::super::case::Command;
 use super::super::generator::Bulk;

@@ -3,6 +3,14 @@
 //!
 //! Probes are written on a schedule, whether or not earlier ones have arrived, so a stall counts
 //! once for every probe that it delays. All rounds form one run, because a p99 needs the samples.
+//!
+//! The load is 2,000 writes a second, and starts when the nodes have settled. 100 of these are
+//! probes, for which the peer is polled every 0.5 ms plus the time of a read. The lag is not
+//! reported if the load falls far behind. The setup `one-node` has lower targets.
+//!
+//! Beyond the network, the lag consists of the commit on each side, and about ten thread wake-ups
+//! in sequence, each of which waits for a processor. `scheduling = "normal"` and `wave_wait_ms = 0`
+//! both make it longer.
 
 use super::super::case::Command;
 use super::super::generator::Pace;

@@ -1,5 +1,9 @@
 //! Commands that change all elements of a large collection: how long they take beside Kvrocks, and
 //! how long another key waits meanwhile.
+//!
+//! On the unsynced and the synced node of `types`, it times `RENAME` of a sorted set with shuffled
+//! scores, and a `ZREMRANGEBYSCORE`, `LTRIM` and `XTRIM` that leave 10 elements. Another client
+//! writes a key of the same group every 10 ms, and may wait at most 250 ms.
 
 use super::clusters::all_ok;
 use super::store::NO_KVROCKS;

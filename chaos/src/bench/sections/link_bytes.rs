@@ -1,5 +1,8 @@
 //! Bytes on the link per byte of keys and values, for JSON documents that one client writes one at
 //! a time. The control writes the same kind of documents in pipelines, so that batches are large.
+//!
+//! A document has about 230 bytes, and a pipeline has 500. The figures are the bytes on the log
+//! streams, and the UDP bytes through the relay.
 
 use super::clusters::all_ok;
 use super::{Bound, Figure, Linked, Method, turns};

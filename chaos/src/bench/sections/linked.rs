@@ -2,6 +2,10 @@
 //!
 //! CPU time is counted until the peers have everything, so a receiver that falls behind does not
 //! look cheap.
+//!
+//! The CPU time of the receiving side is per peer. A link costs the sender a fourth member, the
+//! syncer, to which it replicates each entry. The receiver saves only the clients' sockets and the
+//! parsing.
 
 use super::super::case::{Case, Command};
 use super::super::usage;

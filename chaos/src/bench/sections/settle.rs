@@ -1,5 +1,9 @@
 //! Waits until servers have finished their flushes and compactions. It looks only at /proc, so it
 //! treats all servers and builds alike.
+//!
+//! A server has settled when, for 500 ms, it has used at most a fifth of a core and written at most
+//! 256 KiB. That includes the compactions that a load has caused, but not the flush of its last
+//! write buffer.
 
 use super::super::usage;
 use anyhow::{Result, ensure};

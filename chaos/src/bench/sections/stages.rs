@@ -1,4 +1,7 @@
 //! The stages of the lag, from the difference between two scrapes of the sending syncers.
+//!
+//! They come from `flotilla_link_stage_seconds`: each stage's mean, and the bucket that holds its
+//! p99. A stage that the measured build does not report is left empty.
 
 use super::Figure;
 use crate::vitals::samples;

@@ -1,4 +1,10 @@
 //! A single server that a section loads, restarts and deletes: a Flotilla node, or Kvrocks.
+//!
+//! It is loaded from 50 connections, and every value is 1 KiB of new random bytes. `ingest` and
+//! `ycsb` run Kvrocks twice: with its defaults, which do not sync, and with
+//! `rocksdb.write_options.sync yes`. Only one server runs at a time, and its data is deleted before
+//! the next starts. The page cache is not limited, so reads reach the disk only if the files exceed
+//! the machine's memory.
 
 use super::super::generator::{self, Bulk, Measured};
 use super::super::{peers, usage};

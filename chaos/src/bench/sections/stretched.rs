@@ -1,5 +1,7 @@
 //! Write latency in a cluster that spans three datacenters, beside the round trip from the leader
 //! to the nearest other datacenter, with which it forms a majority.
+//!
+//! Two of the datacenters are 20 ms apart. SET is sent to a group's leader, by 1 and by 50 clients.
 
 use super::super::case::{Case, Command, key};
 use super::super::generator::Target;

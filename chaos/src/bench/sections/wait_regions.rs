@@ -1,5 +1,7 @@
 //! What `--wait-regions 1` costs: SET latency beside the round trip to the peer, and throughput
 //! beside the same clusters when they do not wait.
+//!
+//! Latency is that of one client. Throughput is that of 50, with pipelines of 16 and 128.
 
 use super::super::case::{Case, Command};
 use super::echo::echo;

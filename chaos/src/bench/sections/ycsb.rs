@@ -2,6 +2,9 @@
 //!
 //! As in YCSB, keys follow a scrambled Zipf distribution and clients do not pipeline. Unlike there,
 //! a record is one string, which an update replaces.
+//!
+//! A has 50 % writes and B has 5 %, and both follow a round of reads. Kvrocks gets 60 % of the
+//! node's `memory` as block cache, which is what the node's two caches have.
 
 use super::super::case::Command;
 use super::super::generator::Bulk;

@@ -4,6 +4,8 @@
 //! winning write must not have been overwritten in its own cluster.
 //!
 //! This relies on each value being written only once across all histories.
+//!
+//! The check is skipped after a fence.
 
 use super::{Cells, INVARIANT, broken_counter, broken_value, missing, named, written};
 use crate::checkers::{Finals, Violation};

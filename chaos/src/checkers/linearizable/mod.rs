@@ -12,6 +12,8 @@
 //! not observe need not have been placed.
 //!
 //! `model` is the sequential specification of Redis; `search` is the backtracking search.
+//!
+//! The search has a step limit, and an undecided result does not pass.
 
 mod model;
 mod search;

@@ -1,4 +1,7 @@
 //! Wall clocks that jump far ahead and return.
+//!
+//! Afterwards writes must cross every link within 30 s, and keys with a TTL of 30 minutes must
+//! still exist.
 
 use crate::scenario::trial::Trial;
 use crate::scenario::world;

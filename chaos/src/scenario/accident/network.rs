@@ -1,4 +1,12 @@
 //! Network accidents that leave every process reachable: a thin link and a partial partition.
+//!
+//! Over the thin link, a 10 MiB value and a small key must arrive intact and in order within 60 s.
+//! In a partial partition, every group must take writes through every node within 30 s, and again
+//! at the end.
+//!
+//! Nodes in one datacenter normally connect directly. For `partial-partition`, `accidents` and the
+//! random mix, the first two nodes of each cluster get datacenter names of their own, such as
+//! `east.n1` and `east.n2`, and reach each other through the relay without delay.
 
 use super::recovery::retry;
 use crate::checkers::Violation;

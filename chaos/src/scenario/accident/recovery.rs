@@ -1,4 +1,7 @@
 //! Waiting for clusters to recover, as a supervisor and an operator would.
+//!
+//! A damaged or restored node, and the processes of a rejoining cluster, are restarted up to three
+//! times each. Any other exit fails the trial.
 
 use crate::checkers::Violation;
 use crate::checkers::status_is_true::Health;

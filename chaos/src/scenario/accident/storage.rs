@@ -1,6 +1,13 @@
 //! Accidents to the directory of one node: a damaged file, or a restored older copy.
 //!
 //! The node may exit and is restarted. Clients get no allowance: the other two replicas are intact.
+//!
+//! A Raft log is damaged after `kill -9`, and an SST file after a clean shutdown. Status must
+//! become healthy, and every replica's rows must be readable. Then another node is killed, and
+//! every group must still take writes.
+//!
+//! The seed determines the victim, but the damaged offset also depends on the sizes of its files.
+//! The event log names the file, byte and bit.
 
 use super::recovery::{Supervisor, retry};
 use crate::damage::{self, Damage, FileKind, Harm};

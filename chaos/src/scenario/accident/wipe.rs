@@ -5,6 +5,9 @@
 //! their writes have been shipped until it has rejoined, and every checker applies to their whole
 //! history. The writes in between use keys of their own: those that were not shipped only have to
 //! converge, and those made after the wipe must survive.
+//!
+//! Status must report the cluster's links as `refused`. After `flotilla link rejoin`, every cluster
+//! must have what was shipped before the wipe, and no deleted key may be back.
 
 use super::recovery::{Keys, Supervisor, problems, retry};
 use crate::checkers::status_is_true;

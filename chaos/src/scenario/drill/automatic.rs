@@ -1,4 +1,16 @@
 //! Drills of automatic homes: east is lost and comes back, and no command repairs anything.
+//!
+//! East has a witness or a third region beside it. The drill kills it, freezes it, or cuts it off
+//! in one or both directions, and waits until clients write elsewhere. Then it brings east back,
+//! and waits until that is a standby. Only then does it run `failback`. The return may be
+//! disturbed: east is wiped, restored, killed or cut off again, one process of any region is
+//! killed, or an operator runs `failback --keep-homes`. Even seeds use `--wait-regions 1`. The data
+//! tools do not run.
+//!
+//! `check` applies `one_writer` without a grace period and, with `--wait-regions 1`,
+//! `acked_survives`. Both exempt what east accepts between a wipe or restore and its rejoin. Such
+//! writes must be in a cut-off file. The event log has the time from the loss until another region
+//! accepted a write.
 
 use super::Drill;
 use super::check::Loss;

@@ -1,5 +1,16 @@
 //! Drills with a member that is present but useless. An automatic home, a manual home and a
 //! namespace without a home run side by side.
+//!
+//! They are `default`, whose home is east with `--wait-regions 1`, `manual` and `homeless`. The
+//! additional checks:
+//! * `acked_survives`: in `default`, no acknowledged write is lost and no counter goes back, also
+//!   after a restore. In `homeless`, a key whose TTL east renewed during the damage survives in
+//!   every region.
+//! * `status_is_true`: if any PD says that a failover could happen now, another region accepts
+//!   writes within 25 s of east's loss.
+//! * `serves`: while the damage is the only fault, a wait for a write to `default` takes at most
+//!   25 s. While east can commit, `manual` pauses for at most 8 s (18 s after it was down), until
+//!   east is restored or a command moves homes.
 
 mod inject;
 mod plan;

@@ -1,5 +1,23 @@
 //! The disaster-recovery drill: an operator's procedure and a second event under load, then the
 //! remedies that status names, then the checks. All of it runs in one task.
+//!
+//! A drill has two or three regions of one node each, with clients that try to write in all of
+//! them. It destroys at most one copy of the data. The invariants:
+//! * `one_writer`: regions do not take turns acknowledging writes to a slot. A region is exempt
+//!   while no peer can tell it of the home, and for 10 s after that or after it lost its state. No
+//!   two surviving writes got the same counter value, and `SET balance 0 NX` never replaces the
+//!   preloaded 500.
+//! * `last_copy_survives`: every region ends with the preloaded keys and the writes that `WAITDC`
+//!   confirmed for all peers. Other writes may be in a cut-off file instead, or gone if the drill
+//!   destroyed them at their origin. A file also suffices if the drill destroyed a confirming copy.
+//! * `success_is_whole`: when an undisturbed command exits with 0, its target has the preloaded
+//!   keys and accepts writes in the moved namespaces.
+//! * `advice_works`: at most 12 remedies, none with `--force`, reach a healthy state within 120 s.
+//!   Then `verify` finds the regions equal, and each namespace has one writer.
+//!
+//! To check the drill itself, set `FLOTILLA_FLAW` for a binary from `make build-checked`. It takes
+//! one protection out, and the seed must then fail: `LostStateTrusted` for seed 1,
+//! `FailbackDeletesFirst` for 2, `FailoverUnchecked` for 3, and `PeerHomesIgnored` for 4.
 
 mod automatic;
 mod check;

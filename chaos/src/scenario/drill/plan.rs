@@ -1,4 +1,14 @@
 //! The steps of a drill, as a pure function of the seed.
+//!
+//! The procedure is a switchover, a failover and failback, a rejoin after a fence, wipe or restore,
+//! or a namespace drop and create. The second event comes between or during its commands: a kill,
+//! cut, wipe or restore, an interrupted or repeated command, a second operator, or a premature
+//! failover.
+//! * Seed 1: an empty standby takes writes, and rejoins.
+//! * Seed 2: the new home dies during the failback's full sync.
+//! * Seed 3: a failover is tried to a half-filled region.
+//! * Seed 4: the old home restarts after a failover.
+//! * From seed 5, any 48 consecutive seeds cover all pairs of procedure and second event.
 
 use super::damaged::Damage;
 use super::repairs::RepairStep;

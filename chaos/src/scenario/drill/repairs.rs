@@ -1,4 +1,15 @@
 //! Drills of the commands that drop data or approve a stop, beside an automatic home.
+//!
+//! East is that home, with `--wait-regions 1`, and with `--strict` for even seeds. Where the crisis
+//! says that no copy has everything, the drill combines the copies as the manual says. The
+//! additional checks:
+//! * `last_copy_survives`: a standby that takes over has the preloaded keys. Every region ends with
+//!   12 consumer groups, and with every acknowledged write except those that only the harmed copy
+//!   had.
+//! * `advice_works`: after each approved stop, a wait for a write takes at most 25 s. If data was
+//!   lost, a restore of the checkpoint that status names brings all of it back.
+//!
+//! With `FLOTILLA_FLAW=IncompleteUnmarked`, seeds 1 and 2 must lose data, and get it back that way.
 
 mod groups;
 mod nodes;

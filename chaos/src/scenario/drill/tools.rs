@@ -2,6 +2,17 @@
 //!
 //! A tool may fail or wait at any time. Only its successes are checked. With `--tools`, a single
 //! tool runs across an automatic failover, and must also succeed when it is repeated.
+//!
+//! Beside a procedure, the tools run in every region, and each is killed after 20 s and started
+//! again. The checks:
+//! * `backup --verify` and `export` (`success_is_whole`): after exit code 0, the result has the
+//!   preloaded keys and the surviving writes that its region had acknowledged before. Every export
+//!   is read, and the smallest backup of each region and namespace is restored. A region that lost
+//!   data is exempt until 10 s after a peer can tell it.
+//! * `backup --follow --keep 5s` (`last_copy_survives`): the newest base never has fewer rows than
+//!   there are preloaded keys, and in the end the archive restores them all.
+//! * `restore --in-place` (`success_is_whole`): after exit code 0, deleted marker keys are back in
+//!   that region. Once all is healthy, they come back in every region.
 
 mod claim;
 mod import;

@@ -1,4 +1,6 @@
 //! The data of the backup tests, and how it is compared.
+//!
+//! `FLOTILLA_BACKUP_ELEMENTS` sets the elements of each large collection.
 
 use crate::harness::{Redis, eventually, show};
 use flotilla_chaos::resp::Value;

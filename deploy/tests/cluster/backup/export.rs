@@ -1,4 +1,6 @@
 //! Exports, read through their DuckDB views.
+//!
+//! `FLOTILLA_EXPORT_SECONDS` sets how long the slow test measures the delay from commit to file.
 
 mod load;
 mod rdb;

@@ -1,6 +1,9 @@
 //! Divides the machine's processors and ports among the tests that run at the same time.
 //!
 //! `make` gives every test a thread, so these reservations decide which tests run together.
+//!
+//! One busy test and two light ones run at a time. `make test TEST_ARGS=--show-output` prints how
+//! long each took.
 
 use flotilla_chaos::process::HeldPort;
 use parking_lot::{Condvar, Mutex};

@@ -1,4 +1,7 @@
 //! The comparison with Redis 8, for commands and options that Redis 7.0 lacks.
+//!
+//! It uses Redis 8.8, and also compares their arities, flags and key positions. It is a slow test:
+//! `make test` only checks that every such command has steps.
 
 use super::servers::{Flotilla, Redis, Release};
 use super::talk::{Connection, Reply};

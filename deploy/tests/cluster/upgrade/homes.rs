@@ -1,4 +1,7 @@
 //! Rolling upgrades from releases 0.2.0 to 0.4.0, during which a home moves between the releases.
+//!
+//! It moves in both directions: by switchover from 0.2.0 on, and by automatic failover from 0.3.0
+//! on.
 
 use super::{CLUSTERS, Installation, THIS_CLUSTER, Writer, install, released_binary, under_load};
 use crate::automatic::{ISOLATED, KILLED, Writers, lose};

@@ -3,6 +3,9 @@
 //!
 //! One row moves the horizon past any number of strings. Only if `expired` events are published
 //! does the leader visit them, since each then needs a message.
+//!
+//! Once a second, if a listed string has expired, the leader commits a tick that carries the
+//! horizon: the group's time. No later leader's clock is behind it.
 
 use crate::limits::{DueOutcome, step};
 use crate::notify::expired::{report, reports_expiry};

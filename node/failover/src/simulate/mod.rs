@@ -13,6 +13,8 @@
 //! | `two_copies` | A strict home acknowledges no write that only it has. |
 //! | `home_stays` | The loss of one process or one link moves no home. |
 //! | `writes_resume` | Writes resume within 10 s of the loss of the home, and once all faults end. |
+//!
+//! A history has two or three clusters, and clocks drift by 8 %. `--calibrate` injects wrong rules.
 
 mod cluster;
 mod damage;

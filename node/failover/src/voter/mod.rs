@@ -2,6 +2,11 @@
 //!
 //! The caller stores [`Voter::records`] whenever they have changed, before it sends anything. It
 //! stores [`Voter::positions`] at intervals.
+//!
+//! Storing the positions also tests a voter's storage. A witness does so every second. While that
+//! fails it refuses gossip, but still renews the grants that its file covers. A leading PD with
+//! automatic namespaces stores them every 30 s and tests its store every 5 s. It does not vote
+//! while a write hangs or fails.
 
 mod candidate;
 mod describe;

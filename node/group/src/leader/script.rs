@@ -3,6 +3,9 @@
 //! A script is evaluated into a draft, like a transaction, so it is one entry in the log. Its own
 //! error keeps the writes before it, as in Redis. A broken limit drops the draft, and with it the
 //! whole transaction that the script may be part of.
+//!
+//! Each leader has one Lua state, which is made on first use. Heartbeats, lease claims and health
+//! reports read Raft's status and the applied state, so they do not wait for a long script.
 
 mod functions;
 mod host;

@@ -1,4 +1,7 @@
 //! The libraries that are written in Rust. Parsers are kept apart from their Lua bindings.
+//!
+//! The instruction hook does not run inside C functions. Pattern matching, `string.rep` and the
+//! four extra libraries are therefore written here, and check the clock themselves.
 
 mod bit;
 mod cjson;

@@ -3,6 +3,11 @@
 //! While a channel space is in use on a node, one task (`follower`) keeps a long poll open to each
 //! node of the cluster. `positions` decides what to ask for and what to deliver, and [`answer`]
 //! serves a poll.
+//!
+//! A node receives all messages of the space, and matches them itself. Polls for messages are
+//! renewed every 2 s, and do not wake idle groups. While a node has tracking clients, its polls
+//! also ask for the keys that entries wrote and for keys that have expired. Those polls are renewed
+//! four times a second, and keep a group from becoming idle.
 
 mod follower;
 mod positions;

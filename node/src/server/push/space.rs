@@ -4,6 +4,17 @@
 //! Connections ask for a *round* and wait for it. A round is complete when every reachable node has
 //! answered a poll that began after the request. So the messages that were acknowledged before it
 //! are in the mailboxes, and every reachable node counts this node's current subscriptions.
+//!
+//! The confirmation of `SUBSCRIBE` therefore costs a round trip to every node. It waits at most 1 s
+//! for one that does not answer, and not at all once the client sends another command.
+//!
+//! * A subscription takes effect when the node reads the command, before it is confirmed. It may
+//!   also get a message that was acknowledged just before and was still on its way to this node.
+//! * A node's first subscription, or its first after 10 s without any, takes effect only after one
+//!   round trip to the leaders. Wait for the confirmation where that matters.
+//! * In a subscriber's connection, the reply to `PING` follows the messages that were acknowledged
+//!   before it, as long as their leaders can be reached and the client sends nothing else
+//!   meanwhile.
 
 use super::directory::Directory;
 use super::mailbox::Push;

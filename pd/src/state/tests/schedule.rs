@@ -1,4 +1,6 @@
 //! Operations, against a model of the nodes and their Raft groups.
+//!
+//! `FLOTILLA_SCHEDULE_SEEDS` sets the number of random histories (40).
 
 mod disks;
 mod model;

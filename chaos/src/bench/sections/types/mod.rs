@@ -2,6 +2,20 @@
 //!
 //! Every server gets the same commands, and each dataset gets new servers. The CPU time of a write
 //! counts until the peer has it, the memtables are flushed and the server has settled.
+//!
+//! Three servers run one after the other, with 50 connections at P16, or at P1 with large values:
+//! * A cluster of one node, with the memory of a standalone node.
+//! * The same with a synced namespace and a peer. Only the written node's CPU time counts, but the
+//!   syncers and the peer share the processors and so lower its rate.
+//! * Kvrocks with its defaults, which do not sync.
+//!
+//! The data is flushed before the first read. Later compactions are not counted. Garbage collection
+//! counts only if it starts before the server has settled, so the synced figure of `del` is
+//! unreliable. An error, a nil, a reply of the wrong length, or a 0 where something had to be found
+//! or added fails the section.
+//!
+//! Each workload has two targets: `--cpu-target` for Kvrocks' CPU time divided by Flotilla's, and
+//! at most 1.5 for the synced CPU time divided by the unsynced.
 
 mod table;
 mod workloads;

@@ -2,6 +2,12 @@
 //!
 //! Sizes follow the scale: at 100,000, `any(10)` is one of 10,000 numbers, and a load of 300 per
 //! mille has 30,000 commands. The loads are long enough for about a second of CPU time.
+//!
+//! `--keys` sets the scale, from a tenth to ten times the default. By default the datasets are:
+//! * Strings: 25,000 of 128 bytes, 1,000 of 16 KiB, and 200 of 100 KiB.
+//! * Hashes: 20,000 of 10 fields, and one of 50,000.
+//! * Sets and sorted sets: 10,000 of 10 members, and one of 50,000.
+//! * 10 lists of 5,000 elements, and 50 streams of 400 entries.
 
 use super::super::CONNECTIONS;
 use crate::bench::steps::{Step, Template};

@@ -1,4 +1,6 @@
 //! Makes one member or link useless, and repairs it.
+//!
+//! A hung disk needs `strace`, and permission to attach it to a process.
 
 use crate::scenario::drill::faults::WITNESS;
 use crate::scenario::drill::plan::Name;

@@ -1,4 +1,21 @@
 //! The steps of a drill with a damaged member, as a pure function of the seed.
+//!
+//! There are two regions and a witness, unless a case has three regions. The cases, by seed:
+//! * 1: three regions, and west has no syncer.
+//! * 2, 3: both regions die. East (2) or west (3) starts first, from an older snapshot.
+//! * 4: east runs, but is isolated.
+//! * 5, 7: the disk of east's (5) or west's (7) node hangs.
+//! * 6: the witness cannot create its file.
+//! * 8, 9: east's PD (8) or syncer (9) is frozen.
+//! * 10: three regions, and the link between the standbys drops all datagrams, while their PDs
+//!   reach each other.
+//! * 11: nothing passes from the witness to west.
+//! * 12, 13: the disk of the witness (12) or of west's PD (13) hangs.
+//!
+//! Except in cases 2 to 5, the drill then kills or freezes east. With an even seed it follows the
+//! remedy that `status` gives for the crisis. With an odd seed east comes back, and after the
+//! repair all must become healthy by itself. Before the repair, the drill runs the commands that
+//! the problems in `status` name.
 
 use super::Damage;
 use crate::scenario::drill::faults::WITNESS;

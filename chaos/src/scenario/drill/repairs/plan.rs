@@ -1,4 +1,14 @@
 //! The steps of a drill of repairs, as a pure function of the seed.
+//!
+//! One copy loses rows, by `node repair` or by `member force-recover --recreate-empty`. The cases,
+//! by seed:
+//! * A repair in west (1) or east (13), or a forced recovery there (11, 14). The other region is
+//!   frozen or killed once all is healthy again.
+//! * A repair in west (4) or east (7), or a forced recovery there (5, 8). The other region is
+//!   frozen or killed before the command.
+//! * A repair (10) or a forced recovery (2) in west after a takeover, while east waits to return.
+//! * 3, 6, 9, 12 and 15 instead stop every member that `member ok-to-stop` approves, while the
+//!   witness, nothing, east, west or a third region is down. Cases 9 and 12 are never strict.
 
 use super::RepairStep::{AwaitHome, CheckTakeover, CreateGroups, DamageTable, DetectDamage};
 use super::RepairStep::{ExcuseWrites, FollowRemedies, LoseNode, RecreateEmpty};

@@ -1,4 +1,12 @@
 //! Checks what a backup, archive or export states against the clients' history. No I/O.
+//!
+//! An output must have every surviving write from before the time that it states, and no abandoned
+//! one. An export's `complete_until` must hold even with a warning.
+//!
+//! A backup or export of east may have abandoned writes if it began less than 3 s after the
+//! takeover, because a home with a lease cannot know their fate. A restore from an archive has no
+//! such exemption. An output may lack the other region's writes of the last 3 s, or 13 s for a
+//! standby.
 
 use super::DEFAULT;
 use crate::scenario::drill::check::{History, Write};

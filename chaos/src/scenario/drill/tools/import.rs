@@ -1,4 +1,6 @@
 //! Imports across a failover, from a Redis that the drill starts.
+//!
+//! It needs `redis-server` 7.0 or later in `PATH`.
 
 use super::PAUSE;
 use super::run::OUTAGE_TIME;

@@ -1,4 +1,26 @@
 //! The steps of a drill of one data tool, as a pure function of the seed.
+//!
+//! There are two regions and a witness. East, an automatic home, is cut off and returns, and the
+//! drill ends with a failback. The checks of `--auto` apply. The cases, by seed:
+//! * 1: `backup --verify` runs repeatedly in both regions. Every backup without a warning is
+//!   restored.
+//! * 2: `backup --follow` archives both regions. Times before, during and after the loss are
+//!   restored.
+//! * 3: `export` runs repeatedly in both regions, as JSON Lines and RDB. Every result is read.
+//! * 4: `export --follow` exports both regions, and all records are replayed in the end.
+//! * 5: `import` loads an RDB file into east.
+//! * 6: `import --follow` has a source that changes during the cut. With an even seed the cut-over
+//!   follows the failback. With an odd one the source also changes after the takeover, and the
+//!   cut-over is in west.
+//! * 7: `restore --in-place` restores deleted keys in east.
+//! * 8: `cut-off apply` applies the increments that a first failover has cut off across a second
+//!   one.
+//! * 9: `restore --rebuild --force` rebuilds deleted keys, and the cut follows the first of them.
+//!   The clusters are not deployed again.
+//!
+//! In seeds 10 to 27, east is also killed within a second of the cut. Cases 5, 7 and 8 are then cut
+//! at their first writes, and otherwise just before they start. Seeds 10 to 18 and 28 to 36 use
+//! `--wait-regions 1`, except in case 8.
 
 use crate::scenario::drill::plan::{DrillPlan, EAST, NAMESPACES, REGIONS, Step};
 use rand::rngs::SmallRng;

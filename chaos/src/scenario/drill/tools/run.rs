@@ -1,4 +1,7 @@
 //! Runs a data tool: once, under a supervisor, or until it succeeds.
+//!
+//! `advice_works` requires that a tool that fails or warns succeeds without a warning within 40 s
+//! when it is repeated after east's return.
 
 use super::PAUSE;
 use crate::scenario::drill::check::ADVICE_WORKS;

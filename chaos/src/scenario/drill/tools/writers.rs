@@ -1,4 +1,11 @@
 //! Tools that write across a failover. The job of each is to give the keys `job:N` one value.
+//!
+//! After exit code 0 without a warning, a tool's 2,000 keys must have their value in the new home,
+//! and in both regions after the failback.
+//!
+//! A writer that failed is repeated at the current home: a file import with `--restart` and
+//! `cut-off apply` with `--retry-uncertain`, if one plain repeat is not enough. Once east has
+//! rejoined, a restore in place is rolled back there, and a rebuild is repeated once more.
 
 use super::DEFAULT;
 use super::run::OUTAGE_TIME;

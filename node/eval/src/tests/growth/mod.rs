@@ -1,5 +1,13 @@
 //! Walks the command table, and compares the rows that each command reads and writes at two sizes
 //! with the complexity that Redis documents. Logarithmic cost counts as constant.
+//!
+//! The sizes are ten times apart. Each case runs unsynced, and synced without garbage collection,
+//! as when a peer is away. The test fails for a command without a case, and for an exception that
+//! is not needed or not in `docs/reference/costs.md`.
+//!
+//! The rows are in memory, and count as if the gap cache were warm. They have no name index;
+//! `prefix_tests` in `node/group` counts rows with one. Scripts, `FT.*`, `MOVE`, `MIGRATE` and
+//! `FLUSHALL` are not measured.
 
 mod calls;
 mod cases;
