@@ -2,6 +2,9 @@
 //!
 //! All snapshots are taken before any is read, so their times are close together however long the
 //! reading takes. Nothing is written to the cluster.
+//!
+//! If a node fails during the copy, its groups get new snapshots, which widens that window. A
+//! running import or clean does not make a namespace incomplete: those are ordinary writes.
 
 pub(crate) mod kept;
 

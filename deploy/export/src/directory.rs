@@ -6,6 +6,11 @@
 //! data/         complete data files, which never change
 //! .work/        the lock, the copy of the rows or its last `seq`, and the file being written
 //! ```
+//!
+//! A directory is refused if it holds other files or an export of another format, namespace or
+//! cluster, or if another exporter is writing to it. A namespace that was dropped and created again
+//! is another one, and so is a cluster in which every node has a new data directory. A new
+//! directory is readable by its owner only.
 
 use crate::format::Format;
 use flotilla_backup::{Error, Result, cluster, from_json_of, to_json};

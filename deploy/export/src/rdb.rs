@@ -2,6 +2,11 @@
 //!
 //! The rows are copied to a scratch store beside the file. The file gets its name only when it is
 //! complete and durable, and never replaces another one.
+//!
+//! It is never compressed, and is readable by its owner only. Collections of any size are written
+//! element by element, in bounded memory. A consumer's last active time becomes the time at which
+//! it was last seen. Redis has one set of function libraries, so the export fails unless one
+//! database has every library that the others have, with the same code.
 
 mod contents;
 

@@ -3,6 +3,13 @@
 //! Invariants:
 //! * A group's hold exists before its snapshot is taken, and moves only to a durable cursor.
 //! * A group's cursor is removed, durably, before its rows are replaced.
+//!
+//! An exporter retries while a group is unavailable. It exits if it cannot reach PD at its start,
+//! if it cannot write, or if its namespace is dropped. Without `--follow`, it also fails if its
+//! cluster rejoins meanwhile. It records the home's epoch and the cluster's incarnation, and logs a
+//! change.
+//!
+//! Compaction also frees the copies of strings that expired under the `local` policy.
 
 use crate::directory::{Directory, Export, Request};
 use crate::format::Format;

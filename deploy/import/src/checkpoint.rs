@@ -4,6 +4,12 @@
 //! * A cluster that accepts a checkpoint's tokens has all that was copied before it. `WAITDC` only
 //!   decides when a newer checkpoint replaces it.
 //! * The snapshot and the journal are kept from the checkpoint on.
+//!
+//! A checkpoint is stored before the first key, and every 2 s while following, with the home's
+//! epoch and the cluster's incarnation. Without a home there are none, and the end does not wait
+//! for another region. Without the rights to `INFO`, `WAITDC` and tokens, the import works, but
+//! cannot confirm its writes or continue in another home. Repeating an import whose writes were not
+//! confirmed fails if a failover has undone them.
 
 use crate::client::Client;
 use crate::destination::{Import, home};

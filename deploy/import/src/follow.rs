@@ -11,6 +11,10 @@
 //! * After any error, such as `-UNKNOWN`, the key is copied again instead.
 //! * `exact` is not stored. After a restart, the first change of each key copies it whole, which
 //!   overwrites whatever was replayed after the stored offset.
+//!
+//! A large key is also copied whole for each round with changes that cannot be replayed, and if it
+//! has field expiries or expires within 10 minutes. So is a large list when an element moves into
+//! it from a small list for the first time, or from a list that is being copied.
 
 use crate::checkpoint;
 use crate::client::{Connection, parallel};

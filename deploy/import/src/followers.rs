@@ -1,4 +1,12 @@
 //! Follows all shards of the source in turn, watches their state, and cuts over once for all.
+//!
+//! `DEL`, `UNLINK` and `HDEL` are copied but do not count as writes that prevent the cut-over,
+//! because Redis also sends them for expired data. A replica's link may be up but stalled, so the
+//! cut-over from a replica waits for the master's next ping, up to 10 s by default.
+//!
+//! If a master crashes, the others are still followed, and a replica has `--timeout` to take over.
+//! A master that freezes or drops off the network holds them up until the cluster marks it as
+//! failed, after `cluster-node-timeout`.
 
 use crate::client::Patience;
 use crate::destination::{Import, home};

@@ -1,4 +1,8 @@
 //! Runs an import that follows, across gaps in the stream and failovers in a Redis Cluster.
+//!
+//! After a failover the import continues with the new master, without a new snapshot. If that one
+//! lacks writes that the importer has received, it counts as restarted. A master that a failover
+//! turns into a replica is still followed.
 
 use crate::client::RETRY_PAUSE;
 use crate::destination::Import;

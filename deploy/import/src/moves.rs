@@ -1,4 +1,9 @@
 //! Continues an import in the target's new home, from the last checkpoint.
+//!
+//! The home is sought in `--to`, and at the address that a standby names, with the same
+//! credentials. If none is in reach for `--timeout`, the exit code is 3. If the new home lacks the
+//! checkpoint, or a cluster has rejoined and there is none, it is 1, and the copy needs
+//! `--restart`.
 
 use crate::checkpoint;
 use crate::destination::Import;

@@ -1,4 +1,9 @@
 //! What to import, and how progress is reported.
+//!
+//! Databases that are empty in the source are left alone, so a source without keys deletes nothing.
+//! Each namespace has its own functions, so every imported one gets the libraries. No limit applies
+//! to the values that `--db` or `--exclude` leave out. A pattern can be added when resuming, once
+//! its keys have been deleted in the target.
 
 use crate::endpoint::Endpoint;
 use flotilla_protocol::command::glob_matches;

@@ -1,5 +1,8 @@
 //! The framing of an RDB file: its header, its checksum, and the opcodes between its values. The
 //! values are decoded by `flotilla_eval`.
+//!
+//! Bytes after the checksum are accepted with a warning, unless they are another RDB file: Redis
+//! would load only the first of several joined files.
 
 use crate::error::{Error, Result, shown};
 use crate::samples::Samples;

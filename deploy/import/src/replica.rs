@@ -1,4 +1,7 @@
 //! The replica's side of Redis replication: the handshake, the snapshot and the stream.
+//!
+//! A shutdown of the source waits for the importer: about a second, or for `shutdown-timeout` while
+//! the snapshot is being copied.
 
 use crate::client::{Connection, REPLY_TIMEOUT, RETRY_PAUSE, history_lost};
 use crate::endpoint::Endpoint;

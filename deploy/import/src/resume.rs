@@ -1,4 +1,13 @@
 //! Decides what the stored state of an earlier run means for this one.
+//!
+//! An interrupted import without `--follow` finishes its snapshot, even if the source has been
+//! written to since. If the source is idle by then, it is compared, even with `--no-compare`.
+//! Otherwise the result gives the snapshot's date.
+//!
+//! Repeating a finished import prints the old result only if the file is the same, or the server's
+//! counters prove that it has had no write, and if each database of the target passes `spot_check`.
+//! Otherwise it fails. A repeated `--cutover` asks both sides too, and so needs their passwords and
+//! TLS options.
 
 use crate::compare::{Side, scan_all};
 use crate::destination::Import;

@@ -1,5 +1,12 @@
 //! Copies a server with SCAN and DUMP, for sources that do not offer PSYNC. That is no snapshot:
 //! each key is copied as it is when the scan reaches it.
+//!
+//! The data is read three times: to check, to copy and to compare. After an interruption, or if the
+//! source's counters have changed during the scan, it is compared even with `--no-compare`. Before
+//! Redis 7.0, expiries come from `PTTL`, and are compared to within 2 s.
+//!
+//! With Flotilla as the source, a target namespace of the same name must be empty, even with
+//! `--flush` or `--merge`, because it could be the source's own or be synced with it.
 
 use crate::client::{Worker, parallel};
 use crate::compare::{self, DUMP_KEYS, Side, fetch};

@@ -1,4 +1,9 @@
 //! Finds out what kind of server a connection has reached, and whether its data is current.
+//!
+//! Each connection to the target first checks that it has reached Flotilla, so a wrong `--to`
+//! cannot flush a Redis. Several `--to` that reach unlinked clusters or different standalone nodes
+//! are refused. The source is checked at the start, after the snapshots or a scan, every second
+//! while following, and at the cut-over.
 
 use crate::client::Connection;
 use crate::error::{Error, Result};

@@ -1,5 +1,10 @@
 //! Writes a collection as one large write of the target: its parts are staged, and the last one
 //! commits them. Readers see the old value until then, also if the importer stops.
+//!
+//! That needs format level 5, the right to `RESTORE`, and a `limits.value_bytes_max` of at least
+//! 256 KiB with room to spare for an element. Otherwise a collection above 4 MiB is deleted and
+//! written in parts, which readers and backups can see. Its size counts each element with its key's
+//! name and 64 bytes more.
 
 use crate::client::{Client, Connection};
 use crate::error::{Error, Result, shown};

@@ -1,5 +1,10 @@
 //! Collects the progress of snapshots and full syncs for `flotilla status`, from the `/health` of
 //! the nodes and syncers that may be sending any. A healthy cluster causes no request.
+//!
+//! The JSON has them under `transfers`. A receiver that the writes outrun is a warning, which
+//! leaves the exit code alone, and has a `cause` under `outrun`. `disk` and `memory` mean that the
+//! leader had no room to hold the log, so the transfer starts over. `rate` means that the receiver
+//! reads the log, but lacks more entries than 30 s before.
 
 use flotilla_net::http_client;
 use flotilla_topology::api::{ClusterStatus, GroupInfo, LinkState, Outrun, Transfer};

@@ -1,5 +1,10 @@
 //! Fits a node to its host: divides the limit on open files, and warns about settings that make a
 //! store slow or small.
+//!
+//! At a limit of 1,024 files, clients get 240, RocksDB 160, the RPC port 80 and the log 80. At
+//! 65,536 they get 54,336, 4,096, 4,096 and 1,024. A standalone node gives the shares of other
+//! processes to clients. The log's share is a reserve, not a cap. If the clients' share is below
+//! `limits.connections_max`, the node warns, and `CONFIG GET maxclients` shows the lower number.
 
 use crate::config::{Config, available_memory_bytes};
 use flotilla_net::{http, transport};

@@ -7,6 +7,13 @@
 //! * A change is in effect on this node when [`Users::edit`] returns.
 //!
 //! Rules and their checks are in `flotilla_protocol::acl`, and logins are in `server`.
+//!
+//! A change also reaches requests that wait. A pop that has already begun is delivered, but
+//! commands and HTTP requests are checked again after `CLIENT PAUSE`. A client that has not read
+//! its replies is disconnected if the rest of its pipeline is no longer allowed.
+//!
+//! Password hashes are shown by `ACL LIST` and `ACL GETUSER` only. They are not in the cluster map,
+//! on any HTTP port, in logs or in the output of `flotilla`.
 
 mod accounts;
 mod edit;

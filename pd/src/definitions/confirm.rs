@@ -1,5 +1,10 @@
 //! `--wait-regions` for definitions: the home's PD asks the standbys' PDs to pull now, and each
 //! answers from what its cluster has committed. The nodes repeat a request that is left pending.
+//!
+//! Changes in a former home wait too, until a peer has its last writes. With three clusters one
+//! standby confirms; if the other takes over, it gets the change from that one with the usual
+//! delay. A node that does not know yet that its strict home has no standby, or no lease, applies
+//! the change and answers `-UNKNOWN`.
 
 use super::Definitions;
 use super::local::{list_namespace, list_users};

@@ -7,6 +7,27 @@
 //! * A PD changes only its own cluster, and takes nothing from a fenced peer.
 //! * Bodies, and so password hashes, go only to the PD of a peer that is not removed or paused,
 //!   and only with the option. A fenced peer gets only the users, so that revocations reach it.
+//!
+//! PDs compare their definitions with or without the option, by names, times and 64-bit
+//! fingerprints. A cluster that starts from old disks takes the changes and deletions that it has
+//! missed. What a wiped cluster defined before it met its peers again overwrites nothing.
+//! `flotilla user reset` resets one cluster, and each of its users is then a conflict.
+//!
+//! A user `default` that was set in only one cluster before replication began is a conflict,
+//! because copying it could lock clients out or let them in. A cluster that has had the option from
+//! its first start, or a wiped one in which it was not set, takes it.
+//!
+//! A cluster remembers the last 1,024 deletions of users, and as many of each namespace's libraries
+//! and indexes. If it has forgotten some, an older definition that only a peer has is a conflict.
+//!
+//! Loading the same code again counts as a change, but an ACL command that changes nothing in its
+//! cluster revokes nothing. A user that is deleted and created again at once may arrive as one
+//! change, and then keeps its connections in the other clusters.
+//!
+//! In each round the leading PD reads its nodes' ledgers without a barrier, so idle groups stay
+//! parked. It pulls those of the peer, fetches the bodies that are newer, and applies them by
+//! compare-and-swap. The ledger marks a change as unfinished until the namespace's other groups
+//! have copied it.
 
 mod confirm;
 mod local;

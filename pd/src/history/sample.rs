@@ -1,6 +1,10 @@
 //! Turns a cluster's status into one row of its history. No I/O.
 //!
 //! A value that is unknown is left out, never recorded as 0. `docs/operate/dashboard.md` lists the series.
+//!
+//! The lag is sampled from reports that are up to 1.5 s old. The time to catch up is the backlog,
+//! or the rest of a full sync, divided by its decrease over the last 5 s. A series takes about 50
+//! KB of memory, and a cluster has about 12, plus those of each peer.
 
 use super::links::Link;
 use super::table::Row;

@@ -1,4 +1,12 @@
 //! Accounts for the disk space that nodes have left for new replicas.
+//!
+//! A node gets no replicas, not even empty ones, while it is below its reserve, has stopped
+//! replicas, or has a directory that may be an older copy. New groups are placed by count, and on a
+//! node with no space to spare only if their replica count or the spread rule needs it.
+//!
+//! The replacement or drain of a dead node waits only if the group's smallest live replica does not
+//! fit either, without the headroom. PD does not check a wiped or damaged replica that is rebuilt
+//! on its own node.
 
 use crate::units::format_size;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,9 @@
 //! Balances leaders by the commands that their groups serve.
+//!
+//! A group weighs its commands per second on all replicas, as a moving average over 30 s. A
+//! transaction or script counts as one command, and so does each write from a linked cluster. The
+//! margin is 20 % of the two nodes' mean weight to start, and 10 % to continue. PD moves no leader
+//! for its load while a preferred leader's node is down or has run for less than 90 s.
 
 use super::weights::{Measure, Weights};
 use super::{GroupLeader, Host, spread_leaders};

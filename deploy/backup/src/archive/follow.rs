@@ -1,4 +1,11 @@
 //! The process that writes an archive: it polls all groups in rounds, and takes bases meanwhile.
+//!
+//! A base is taken every `--base-every`, and after a gap, a new namespace, or a change of a home, a
+//! policy, a setting or a user. If a second archiver starts on the same location, one of the two
+//! exits. One that is already running stores a new peer's first sync as ordinary writes.
+//!
+//! An idle archive replaces its catalog every 10 s, or every quarter of `--max-lag` if that is
+//! less.
 
 use super::catalog::{Base, CATALOG, Catalog, ChainState};
 use super::segment::{Part, Segment};

@@ -2,6 +2,9 @@
 //!
 //! Only namespaces with a home have one live state. The archiver derives these times from PD's
 //! status in each round.
+//!
+//! So it misses a stale time that passes while it or PD is down, but it finds an abandoned one
+//! afterwards. The record of a deposed home is dropped if that cluster stays the home.
 
 use flotilla_base::time::format_time;
 use flotilla_topology::api::{NamespaceInfo, Status};

@@ -3,6 +3,10 @@
 //! The keys become new writes of the target cluster, so linked clusters follow. No whole key is
 //! deleted, and nothing is written before every target and every file has been checked. Each group
 //! records how far it has come, so a repeated command resumes.
+//!
+//! A warning counts the keys that were deleted between the runs, and `--only-missing` brings them
+//! back. That option also keeps a large key that a client creates before its last piece. The wait
+//! for the standbys fails after 20 s without progress.
 
 mod rebuild;
 

@@ -4,6 +4,14 @@
 //! The order is what keeps a failure harmless: check the targets, read and check every file, lock
 //! all groups of all targets, load, and unlock. The state of an unfinished restore is in the groups
 //! themselves, so any machine can resume it or roll it back.
+//!
+//! A failure while locking releases the locks. After one while unlocking, some groups serve their
+//! complete data and the others stay locked. Repeating a finished restore changes nothing, and
+//! fails if most of its keys are gone.
+//!
+//! Keys of any size are restored. They cause no keyspace notifications, apart from `expired` if the
+//! target has that setting already. Missing numbered databases that are empty in the backup are
+//! skipped.
 
 mod batches;
 pub mod in_place;

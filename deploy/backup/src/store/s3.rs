@@ -1,6 +1,9 @@
 //! Which of S3's errors pass, and what to do about the others.
 //!
 //! The library retries by HTTP status: 408, 429 and 5xx. It exposes S3's error codes only as text.
+//!
+//! Expired credentials end an archiver with exit code 1, so that its supervisor starts it with new
+//! ones.
 
 use crate::error::Error;
 use object_store::client::HttpError;

@@ -1,5 +1,8 @@
 //! An upper bound on the length of an export's JSON lines, for `view.sql`. DuckDB allocates twice
 //! that much in each thread, so the bound rises only when a line needs it.
+//!
+//! The bound is `maximum_object_size`, and is raised before a longer line is published. A session
+//! that was open before then may report that it is exceeded, and must read `view.sql` again.
 
 use crate::directory::failed;
 use flotilla_backup::Result;

@@ -1,5 +1,8 @@
 //! What `flotilla backup`, `restore` and `export` share: how they reach a cluster or a standalone
 //! node and a location, how they follow logs, and how they report progress and errors.
+//!
+//! With `--follow`, changed certificate files are read again without a restart. A new certificate
+//! must have the same name.
 
 use crate::admin::pds::{Operator, print_plan};
 use crate::admin::period::parse_period;

@@ -3,6 +3,10 @@
 //! Users, homes and policies come before the keys, so that no client finds the data unguarded.
 //! Every step checks what is there already, so the command can be interrupted and repeated. A
 //! namespace whose rebuild has finished is never changed again.
+//!
+//! Repeating a finished rebuild states how many keys are missing, and fails if most are. With
+//! `--users` it adds the missing users. A rebuild waits up to 60 s for members that are starting,
+//! and a witness that is down holds it up for 2 minutes.
 
 mod ending;
 mod failover;

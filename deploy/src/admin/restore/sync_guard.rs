@@ -1,4 +1,6 @@
 //! Keeps `flotilla namespace sync` from merging a restored copy with another cluster's old one.
+//!
+//! The check needs the state file to ask the other clusters. With `--pd-rpc` it can only warn.
 
 use crate::admin::backup::access::{self, exit};
 use crate::admin::pds::{self, Operator};

@@ -1,4 +1,8 @@
 //! The configuration file of each process of a deployment, validated as its server would.
+//!
+//! Unless `settings` overrides them, `raft.rtt_ms` is the largest round-trip time within a
+//! stretched cluster, `bootstrap.nodes` and `bootstrap.replicas` follow the cluster, and
+//! `bootstrap.colocated` is true if `bootstrap.partitions` is not set.
 
 use anyhow::Context;
 use flotilla_base::config::ConfigError;

@@ -7,6 +7,12 @@
 //! DIR/inventory.json  DIR/prometheus-targets.json  DIR/rendered.json
 //! ```
 //! Nothing is written unless the whole file is valid.
+//!
+//! A certificate shares its file with its key, so that both are replaced in one step. All files in
+//! `hosts/` and `client/`, and the CA's key, have mode 0600. Names, addresses and directories may
+//! hold only characters that mean nothing to YAML, Jinja, a shell or systemd. A password is copied
+//! as a file, so it can be any line of text. The Prometheus targets have the labels `cluster`,
+//! `datacenter`, `host` and `process`.
 
 use super::certificates::{Certificates, Step};
 use super::site::{Files, Site, json_file};

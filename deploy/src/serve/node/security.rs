@@ -1,5 +1,9 @@
 //! The flags of a standalone node for its password and for TLS. A cluster member has the same
 //! settings in its configuration file.
+//!
+//! A TLS handshake may take 10 s, and counts towards `limits.connections_max`. Beyond that limit a
+//! TLS client sees a failed handshake. Sessions are not resumed. The node refuses an expired
+//! certificate, and warns of whichever of its two certificates expires first.
 
 use clap::Args;
 use flotilla_node::config::{ClientTlsFiles, Config};

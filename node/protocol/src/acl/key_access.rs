@@ -1,5 +1,8 @@
 //! What a request does to each of its keys: the `access` of its table row, unless its subcommand or
 //! its options change that.
+//!
+//! `COPY` reads its first key and writes its second. `INCR`, `LPOP`, and `SET` with `GET` or `IFEQ`
+//! need both rights. `EXISTS` and `STRLEN` need either.
 
 use super::catalog::entry_of;
 use crate::command::{Command, Id, KeyAccess, ROWS, SUBCOMMAND_DETAILS};

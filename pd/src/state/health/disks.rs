@@ -1,4 +1,7 @@
 //! Reports the nodes that are short of disk space: what follows from it, and the one remedy.
+//!
+//! For a node that is down, the disk is reported as of its last heartbeat, until PD itself
+//! restarts.
 
 use crate::state::State;
 use crate::state::durable::GroupRecord;

@@ -4,6 +4,9 @@
 //! hears nothing from the nodes, and missing if the syncer is dead. The figure of the group's
 //! leader misses nothing, but trails the peer's acknowledgements by a second or two. PD uses the
 //! syncer's figure unless the leader's is larger by more than that delay.
+//!
+//! The leader finds the oldest write after the peer's acknowledged position in its own log, so its
+//! figure needs no syncer, and survives restarts and leader changes.
 
 use crate::state::State;
 use crate::state::problems::named_groups;

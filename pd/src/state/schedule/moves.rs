@@ -8,6 +8,14 @@
 //! * A group has at most one move, so its voters are those from before the move or after it.
 //! * A rollback swaps the two lists. It is possible while the leaving replicas are in `former`:
 //!   until then their nodes keep their data.
+//!
+//! A leaving replica that leads first transfers its leadership to one that stays. Apart from that,
+//! the leadership moves during a snapshot only if its node stops or fails, because a change of
+//! leader starts the snapshot over. A move is rolled back if its target's disk fills up, or if the
+//! target is down for 30 s or for `schedule.replace_after`, whichever is shorter.
+//!
+//! A replica leaves the map only when its group's leader reports voters without it, on a map that
+//! includes the last rollback.
 
 use super::replace::Voters;
 use crate::state::State;

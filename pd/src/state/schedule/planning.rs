@@ -7,6 +7,8 @@
 //!   the voters after it will be on live nodes.
 //! * No move starts towards a disk that it would fill, together with the moves in flight.
 //! * Replacements have their own share of the limit on moves, so a long drain cannot delay them.
+//!
+//! The time for which a node has been down restarts when PD restarts or another PD takes over.
 
 mod free_space;
 

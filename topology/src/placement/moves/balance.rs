@@ -1,4 +1,14 @@
 //! Chooses the optional moves: those that even out the bytes of the nodes, or free space on one.
+//!
+//! A group weighs its compressed data files, as the median of its replicas, measured every 10 s,
+//! and at least 2 MiB. It moves if two nodes differ by more than its weight plus a margin: 10 % of
+//! their mean weight to start, and 5 % to continue. Sizes that have fallen lately, as with
+//! compactions, widen the margin. If every group is too large for the difference, a larger one is
+//! swapped for a smaller one, unless `schedule.moves_max` is 1.
+//!
+//! While all groups have at most 1 MiB, the nodes of each datacenter end within one replica of each
+//! other, and among equal choices the groups of each namespace are spread. A target must keep room
+//! for its data to grow by a quarter, or by about a sixth if the move frees space.
 
 use super::{Change, Members, Planner, SIZE_FLOOR, is_free};
 use crate::placement::disks::{Disks, NoRoom};

@@ -9,6 +9,10 @@
 //! * A move to another node comes first, because it keeps the copy until the new one is complete.
 //! * There is no loop. Below half of its reserve, a node must gain space by the rebuild, which it
 //!   cannot with a copy that was just rebuilt. A replica that has no data is never rebuilt.
+//!
+//! A rebuild also needs automatic moves not to be paused, and the node to be above its reserve with
+//! 1.25 times the group's present size in place of the old copy. A node's stopped replicas count
+//! together, and those that would not shrink are kept if possible.
 
 use crate::state::State;
 use crate::state::durable::GroupRecord;
