@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use syn::punctuated::Punctuated;
 use syn::visit::{self, Visit};
 
-/// What each crate may depend on besides `topology`, as in `docs/internals/architecture.md`.
+/// What each crate may depend on besides `topology`.
 const ALLOWED: &[(&str, &str)] = &[
     ("topology", ""),
     ("node/base", ""),

@@ -1,5 +1,9 @@
 //! The changes that a user's rules reflect, as version vectors. They tell a change that was made
 //! after another from one that was concurrent with it. Format level 4.
+//!
+//! A history has version vectors for the user's deletions, `on`/`off`, passwords and rights, and
+//! 16-bit tags of its last 8 revoked passwords. Where both versions have one, a part whose vector
+//! covers the other's wins, and concurrent parts are merged.
 
 use crate::fingerprint;
 use flotilla_topology::ids::ClusterId;

@@ -1,4 +1,8 @@
 //! The versions of one set of definitions, with tombstones for the deleted ones.
+//!
+//! A ledger is stored in the first group's log entry that changes its set, or in PD's record
+//! `definitions`. If a definition's fingerprint differs from the ledger's, the definition was
+//! restored, and the time of its last change is unknown.
 
 #[doc(hidden)]
 pub use crate::hash::fingerprint;

@@ -4,6 +4,9 @@
 //!
 //! `since_ms` is when that replication started: the later of the times at which each cluster had
 //! the option, the peer and the synced namespace. A wipe starts it again.
+//!
+//! The newer version must have been made since then, and the older one made or found equal since
+//! then. Anything else is a conflict.
 
 use crate::history::History;
 #[doc(hidden)]

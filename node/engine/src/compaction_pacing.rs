@@ -5,6 +5,9 @@
 //! requests queue meanwhile. One that is always slow stalls bulk loads. The rate of RocksDB's
 //! limiter cannot be changed at run time, so the compaction filter (`expiry_filter`) sleeps
 //! between rows instead.
+//!
+//! Compactions do not pause when the disk is short of space, or while an idle node reclaims space.
+//! A stopping node abandons its compactions.
 
 use rocksdb::CompactionDecision;
 use rocksdb::compaction_filter::CompactionFilter;

@@ -10,6 +10,9 @@
 //!   deletes happened earlier, and a put splits the gap before the row reaches the store.
 //! * Recent puts into a tracked range are recorded, and are left out of the gaps that a scan
 //!   reports unless its snapshot is known to contain them.
+//!
+//! In a synced namespace, gaps also cover deleted elements that await garbage collection. The cache
+//! leaves out keys whose names exceed about 500 bytes.
 
 mod gap_set;
 

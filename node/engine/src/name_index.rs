@@ -9,6 +9,10 @@
 //!   before it reaches the store, and the reader looks the index up after taking its snapshot.
 //! * It has existed since then. Every step's snapshot has all unrecorded writes, and none that the
 //!   reader's snapshot lacks, so a step has seen the key.
+//!
+//! A dry clean uses the index too, but a clean that deletes does not. While an index is incomplete,
+//! a scan visits all slots. A prefix that is longer than the stored part of a name costs as much as
+//! that part. An index that overflows the memory limit is emptied.
 
 use crate::empty_ranges::EmptyRanges;
 use crate::tablet::{Change, TabletId};

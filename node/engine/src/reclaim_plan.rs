@@ -4,6 +4,11 @@
 //! compaction: each may cause a few bytes to be rewritten, which bounds the added write
 //! amplification. Compactions that only make scans faster, or that free little, come out of an
 //! allowance that only an idle node has.
+//!
+//! A deleted byte causes at most 2 bytes to be compacted on a busy node, 4 on an idle one, 16 below
+//! the disk reserve, and 32 while a namespace is above its size limit. RocksDB's deletion-triggered
+//! compaction is not used: it marks files whatever the load, so a queue would compact level 0 after
+//! every flush instead of every eighth.
 
 use crate::garbage::{Entry, Garbage, SECTION_BYTES, range_of};
 use std::collections::{BTreeSet, VecDeque};

@@ -7,6 +7,8 @@
 //! Otherwise one reader could see a write in the store and the next reader miss it in the cache.
 //!
 //! Each row has a single writer at a time: the task of the group that owns its tablet.
+//!
+//! A new row is not cached until it is read.
 
 mod deleted_ranges;
 mod scans;

@@ -1,4 +1,9 @@
 //! A group's rows as the evaluator and reads see them: the node's store, restricted to one tablet.
+//!
+//! Scrubs, anti-entropy checks, digests, full syncs, backups and key counts do not fill the block
+//! cache. Neither do expiry and garbage collection, except for their index scans while there is no
+//! backlog, and for the first step through a collection's elements. The sender of a Raft snapshot
+//! also reads past the block cache.
 
 mod cached_scan;
 mod optimistic;

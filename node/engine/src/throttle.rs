@@ -5,6 +5,9 @@
 //! long as a compaction, and leaves their clients with an unknown outcome. Writes are therefore
 //! rate-limited earlier, where they can still be rejected, and the rate falls as the store
 //! approaches a stall. There is no limit while the store keeps up.
+//!
+//! A throttled follower leaves the entries that it has not applied in its log, and applies them at
+//! once if it is elected. `tuning` has the backlogs at which the pressure rises.
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

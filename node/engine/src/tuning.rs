@@ -1,4 +1,9 @@
 //! RocksDB configuration: sizes, levels, filters, and the backlog at which writes are throttled.
+//!
+//! Bloom filters have 10 bits per key. Filters and indexes are partitioned and kept in the block
+//! cache, so a cache miss reads one block and not a file's whole filter. An SST file starts at the
+//! size of a small write buffer, or a quarter of a large one. Only one compaction runs while the
+//! disk is short of space.
 
 use crate::background::Threads;
 use crate::expiry_filter::Filters;

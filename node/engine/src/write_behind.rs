@@ -9,6 +9,9 @@
 //! * A tablet's buffer is written as one batch, together with the group's applied position, and one
 //!   batch at a time. RocksDB therefore always holds a prefix of the group's log.
 //! * Adding rows and reading a single row never wait for RocksDB.
+//!
+//! Applying waits while the buffers hold 24 MiB for each thread that drains them, or three times
+//! `storage.write_buffer_bytes` if that is less.
 
 mod window;
 

@@ -3,6 +3,9 @@
 //! Small buffers insert faster, replay faster after a crash, and need little disk space for their
 //! compactions. Large ones rewrite a large store less often. A store therefore starts with small
 //! buffers, doubles them as it grows, and halves them again as its disk fills up.
+//!
+//! Each node shrinks its buffers by a random share, because replicas write the same rows and should
+//! not all compact at once.
 
 use crate::tuning::{COMPACTION_SPACE_BUFFERS, SMALL_BYTES_MAX};
 

@@ -11,6 +11,11 @@
 //!
 //! Here -2^124 <= n < 2^124. Amounts are added with integer arithmetic, so every machine gets the
 //! same bits.
+//!
+//! An integer total becomes a decimal one with its first float increment. The visible value of a
+//! string or field is the exact sum of the base and all totals. A score's amount has a 112-bit
+//! mantissa and a 12-bit exponent. Its visible value is the sum in the order of the counter ids,
+//! with 125 bits, rounded once to a double.
 
 mod decimal;
 #[cfg(test)]

@@ -16,6 +16,9 @@
 //!   applied, its batch is refused with `MissingPatchBase`, and the sender starts a full sync.
 //!
 //! Full syncs and digests see whole values and no versions.
+//!
+//! Every row repeats the key's name, so for names above 256 bytes the chunks and the largest value
+//! without chunks both grow: a chunk is at least 16 times as long as the name.
 
 pub mod base_row;
 

@@ -8,6 +8,10 @@
 //!   count, so neither a rolling restart nor a partition slows the next failover.
 //!
 //! Safety does not depend on this module, since Raft allows any delay of an election.
+//!
+//! In one datacenter, the backoff starts at 0.6 to 1.2 s and doubles up to 4.8 to 9.6 s. A leader
+//! does not transfer its leadership to the preferred node while it would back off, which is for at
+//! most 46 s after the last election. A late vote or heartbeat response counts for up to 2.4 s.
 
 use parking_lot::Mutex;
 use std::sync::OnceLock;

@@ -5,6 +5,10 @@
 //! waits for them to expire: a proposal, a membership change, a leadership transfer, and this
 //! replica's vote. No other leader can be elected without one of the last three, because the rest
 //! of a majority has acknowledged a longer leader lease (see `leader_lease`).
+//!
+//! A hold waits a fifth longer than the lease, for clock drift, and the leader's own lease outlasts
+//! both. `TTL`, `PTTL` and reads of keys that are about to expire still ask the leader, whose clock
+//! decides. A leader that does not support read leases is asked twice per barrier.
 
 use crate::leader_lease::{LEASE, Moment, with_drift};
 use parking_lot::Mutex;

@@ -9,6 +9,12 @@
 //! * It counts what `network::match_point` and `network::slow_member` answer locally.
 //! * It assumes this process's lease duration, but other processes may have different settings.
 //! * Its clock stops while the machine is suspended.
+//!
+//! The lease clock keeps running while a machine is suspended. A read under the lease still waits
+//! until the leader has applied every commit index that it has sent to other replicas, so a client
+//! never reads older data at the leader than it has read at a follower. A leader drops its lease
+//! before it transfers leadership. A sole voter always has a lease, and a leader that is not a
+//! voter never has one.
 
 use flotilla_topology::election::Timing;
 use parking_lot::RwLock;

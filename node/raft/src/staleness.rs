@@ -5,6 +5,9 @@
 //! for long on a saturated link. A leader that has lost its majority does not know what others
 //! commit. It notices within one lease and stops advertising a commit index (see `commit_notify`),
 //! so any state may be up to one lease older than it appears.
+//!
+//! A replica answers `READONLY` reads while this bound is at most 5 s, or two of the longest
+//! election timeouts if that is longer (from `raft.rtt_ms` 179 up).
 
 use crate::status::Reader;
 use parking_lot::Mutex;

@@ -6,6 +6,16 @@
 //! reserve, writes are refused by [level](flotilla_topology::policy::DiskLevel). The node's
 //! background work, including at startup, therefore fits in the remaining space. Part of that space
 //! is held in the ballast, so that it is there even if another program fills the disk.
+//!
+//! While space is scarce, the node also deletes spare log files, and does not fill new ones with
+//! zeros. Every 5 s it purges the log entries that no replica or linked cluster is known to lack,
+//! and deletes their files. A group with several voters keeps a short tail, because a follower
+//! cannot know what the others lack.
+//!
+//! The ballast holds half of the reserve, but at most 32 small write buffers. The node shrinks it
+//! so that half as much stays unallocated, and by 2 MiB whenever the log or a state file finds the
+//! disk full. Another 8 MiB are released only by a start. With no ballast left, the log and RocksDB
+//! wait for space; a write that was refused for lack of space has changed nothing.
 
 use crate::config::Config;
 use crate::process::StartError;

@@ -11,6 +11,9 @@
 //! A receiver that stops while it is current gets no hold. Only the leader knows the progress of
 //! replicas. The positions of peers are replicated, and a full sync renews its position while it
 //! runs, so every replica holds the log for peers, and a new leader can still serve them.
+//!
+//! If the ordinary limits then cut the receiver off, the node logs a warning and counts it in
+//! `flotilla_log_holds_given_up_total`.
 
 mod outrun;
 

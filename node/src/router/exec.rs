@@ -3,6 +3,11 @@
 //!
 //! Every batch allocates and copies this future, so the paths that wait for a timer or for another
 //! node are boxed.
+//!
+//! A single quick read of one key in a group that was just written is forwarded to the leader. At a
+//! follower it would need a barrier, a commit-index update and an apply of its own. This happens at
+//! most once per entry, only within one datacenter, and not if several reads followed the previous
+//! entry.
 
 use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::claims::is_claimable;

@@ -5,6 +5,9 @@
 //!   reserve are a majority. Without a full disk, a lost majority is no concern of this module.
 //! * Below half of its reserve a replica stops appending, unless its group would then lose its
 //!   majority. In that case the group has stopped growing, and needs the replica for deletes.
+//!
+//! Nodes probe each other's disks once a second, and ten times a second while one is short of
+//! space.
 
 use flotilla_eval::admission::DISK_FULL;
 use flotilla_topology::api::{ClusterMap, GroupInfo};

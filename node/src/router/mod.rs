@@ -15,6 +15,9 @@
 //!   atomic, the whole is not. Any other is rejected with an error that gives the remedy.
 //! * A transaction executes in a single group, or is rejected with an error that gives the remedy.
 //! * A blocking command is re-executed as often as needed; see `wait`.
+//!
+//! A command that waits for a large write is retried for up to an hour. A node without a replica of
+//! the group starts at the leader in the map, and retries at other replicas.
 
 mod barrier;
 mod claims;

@@ -9,6 +9,8 @@
 //! Writes never wait on an idle node, never longer than `wave_wait_ms`, and not once the batch is
 //! so large that growing it would gain nothing. A client's commands stay adjacent and in order
 //! within one request, and each has its own outcome.
+//!
+//! This applies to nodes with one or two threads. Reads and retries never wait.
 
 use flotilla_base::threads::Workers;
 use flotilla_group::messages::exec::{COMMANDS_MAX, Outcome};

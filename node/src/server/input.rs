@@ -1,5 +1,9 @@
 //! A client's input buffer: holds unconsumed bytes, grows with the requests, and reports its memory
 //! use.
+//!
+//! The buffer for a large request is allocated once, at the size that the client announces, and
+//! counts as client memory as it fills. Beyond the limit on announced sizes, a buffer grows by half
+//! at a time.
 
 use super::memory::{Budget, Charge, FREE_BYTES};
 use bytes::BytesMut;

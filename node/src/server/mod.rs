@@ -19,6 +19,9 @@
 //!   to the clients' memory as they are built (`batch_limits`).
 //!
 //! Data command semantics, group locations and redirections belong to the `Backend`.
+//!
+//! A connection writes messages and invalidations only between replies, so an invalidation never
+//! overtakes the value that it invalidates.
 
 mod acl_log;
 pub(crate) mod activity;

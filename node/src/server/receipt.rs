@@ -3,6 +3,10 @@
 //! A client that has closed only its sending side looks like one that has gone, until it is sent
 //! something: only the latter answers with a reset. A reset without a close before it proves
 //! nothing, since some clients end every connection that way.
+//!
+//! A client that had timed out is not sent a large command's reply. Any other has missed it if the
+//! write fails, or if the client closes and its socket answers with a reset. In doubt the reply
+//! counts as received, since to skip an intended command is worse than to repeat one.
 
 use bytes::BufMut;
 use std::time::Duration;

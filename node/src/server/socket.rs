@@ -1,4 +1,12 @@
 //! A client's socket and its buffers: reading, writing and memory accounting.
+//!
+//! Large requests are read one after another, so a hundred such clients delay the others no more
+//! than one does.
+//!
+//! Most clients send a whole pipeline before they read. While a client does not read, the node
+//! buffers whichever is smaller: up to 16 MiB of its replies, or its unexecuted requests, up to the
+//! size of one request and within the client memory limit. Beyond that the node stops reading from
+//! the socket, and closes the connection after 60 s without progress.
 
 use super::batch::{Answer, BATCH_BYTES_MAX};
 use super::clients::ClientRecord;

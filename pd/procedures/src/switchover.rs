@@ -3,6 +3,9 @@
 //! The new assignment goes to the PD of the target alone, and reaches the other clusters through
 //! the links. The old home therefore keeps accepting writes until the target has adopted it, and
 //! the pause is about one trip from the old home to the new one.
+//!
+//! The command only sends the assignment to the target's PD and watches the result, so no heartbeat
+//! or poll delays a write.
 
 use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, link_fault, name_at};
 use crate::questions;

@@ -4,6 +4,9 @@
 //!
 //! Once a node reports a newer epoch than PD's, PD makes no more decisions until it is restarted
 //! with the right store. The cluster keeps serving with the maps it has.
+//!
+//! A node drops a group only if PD has issued that group's id, and rejects a map that knows fewer
+//! groups than it does.
 
 use super::live::Ahead;
 use super::{Done, State};

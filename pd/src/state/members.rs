@@ -1,4 +1,6 @@
 //! Cluster membership: registration, heartbeats and removal of nodes and syncers.
+//!
+//! Time during which PD itself did not listen does not count as a member's silence.
 
 use super::durable::{Durable, NodeRecord, SyncerRecord};
 use super::speakers::taken;

@@ -1,4 +1,7 @@
 //! Namespaces and their Raft groups: creation, replica placement, options, sync, and deletion.
+//!
+//! Sync is only ever switched on, and PD remembers whether a namespace was created with it. PD
+//! publishes the request and assigns syncers, and each group's leader switches through its own log.
 
 use super::durable::{GroupRecord, NamespaceRecord};
 use super::members::check_name;

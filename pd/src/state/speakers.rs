@@ -7,6 +7,10 @@
 //! is refused while the owner is alive. None of this is persisted: after PD starts, the first
 //! process it hears from owns the name until another registers, and the member's advertised address
 //! decides between the two.
+//!
+//! A node whose name was taken while it was unreachable exits, and a syncer waits until the name is
+//! free. A stopping node deregisters, and a node that starts elsewhere waits 5 s for its
+//! predecessor.
 
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::PdRequest;

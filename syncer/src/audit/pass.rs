@@ -4,6 +4,8 @@
 //! A slot that is equal in its first sample is done. The others are kept and sampled again while
 //! the pass continues; when there are more than [`SUSPECTS_MAX`] of them, no new stripe starts.
 //! Reading takes at most 1/[`PACE`] of the time.
+//!
+//! A slot that keeps changing for 4 samples is split into 64 buckets, and then into 4096.
 
 use super::rule::{CellVerdict, Sides, Suspect};
 use super::stripe::{SLOTS_MAX, Width};

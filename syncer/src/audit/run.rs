@@ -5,6 +5,12 @@
 //! move to another syncer or a failure. Below format level 4 there are none. The first pass starts
 //! at a random slot and wraps around, so that even then restarts keep no slot from being compared.
 //! Only a pass that has covered every slot counts as complete.
+//!
+//! A pass starts at most once per `audit_every`. Its requests use a low-priority stream, and a
+//! sample takes about 35 bytes per non-empty cell. A difference is reported at once.
+//!
+//! A pass starts over if either cluster has a new incarnation. A checkpoint is written only right
+//! after a sample, and does not delay parking. Peers, backups and exports do not receive it.
 
 use super::pass::{Next, Pass, Request, SamplePair, SlotVerdict};
 use super::progress::Progress;

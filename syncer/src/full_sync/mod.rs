@@ -13,6 +13,18 @@
 //! * `pin`: what the sending group records about a peer during a full sync.
 //!
 //! The messages are defined in `wire::full_sync`.
+//!
+//! A row range is one slot, or 4096 rows of a larger slot, so large keys are split too. A
+//! comparison step covers at most 32,768 rows in 2048 slots. If the receiver has nothing in a
+//! range, the sender skips the key comparison. A full sync is closed if log shipping overtakes it.
+//! These rules schedule full syncs:
+//!
+//! * Several clusters that sync into one start at different slots, so each finds what the others
+//!   have already delivered.
+//! * A group for which no replica can take a snapshot yet lets other groups go first. A full sync
+//!   for an operator or a fence keeps shipping the log while it is queued.
+//! * Renewing an assignment would abort the group's full syncs, so a peer that needs the log read
+//!   again waits up to 30 s for them.
 
 pub mod send;
 

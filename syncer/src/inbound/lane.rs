@@ -3,6 +3,9 @@
 //! A call costs the target a log entry, which is as much as tens of writes. So a sub-batch is sent
 //! at once only if no call is in flight. Those that arrive during a commit, empty or not, are
 //! joined into the next call. The result is a batch that the sender could have built itself.
+//!
+//! After a failure, the sub-batches of a call are resent one by one. Empty sub-batches are never
+//! skipped: acknowledgements, tokens and garbage collection need the cursor of every target.
 
 use super::receiver::Action;
 use crate::local::{RETRY_FIRST, RETRY_LAST};

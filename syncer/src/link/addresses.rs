@@ -1,4 +1,6 @@
 //! Dials every address of a host name, of either family, and keeps the first that answers.
+//!
+//! At most 16 addresses of a name are dialed.
 
 use super::{LinkError, transport};
 use futures::StreamExt;

@@ -4,6 +4,13 @@
 //! while the application sends less than the path carries. A trickle thus builds up a window many
 //! times the size of the path, and the next burst loses most of its packets. The cap is twice the
 //! most that the path has delivered within one round trip, so the window can still double in each.
+//!
+//! While more than 2 % is lost, the cap is 1.2 times the delivered bytes instead of twice.
+//!
+//! A connection that has carried only a trickle has a small congestion window, which at most
+//! doubles per round trip. Its first burst therefore needs at least 9 round trips to get from 32
+//! KiB to 16 MiB. The cap then stays until the path is saturated for about 4 round trips and
+//! delivers less.
 
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory};
 use quinn_proto::RttEstimator;

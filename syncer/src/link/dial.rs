@@ -1,5 +1,8 @@
 //! Maintains one connection to a peer cluster: dials its syncers in turn, performs the handshake,
 //! estimates the clock offset, and redials when the connection is lost.
+//!
+//! The first syncer to dial follows from a hash of this syncer's name and cluster. Syncers with
+//! consecutive numbers in their names start at different ones.
 
 use super::addresses::{endpoint_for, first_to_answer};
 use super::bandwidth::Limiter;

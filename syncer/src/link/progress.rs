@@ -4,6 +4,8 @@
 //! The receiver therefore reports each second in which a part of a frame arrives. A saturated path
 //! counts as well, because quinn serves streams in turn: for a while with any receiver, since a
 //! stream's turn may not have come yet, and without a limit with a release that sends no reports.
+//!
+//! A link stays `stalled` until bytes move again, even if its stream was reopened.
 
 use super::dial::Link;
 use super::stream::Wire;

@@ -1,5 +1,10 @@
 //! Detects a connection that is up but useless. A peer's syncer may answer pings yet reach none of
 //! its cluster's nodes, while the peer's next syncer reaches all of them.
+//!
+//! If a group gets no answer from those nodes for 10 s, the sender tries the next syncer. It does
+//! so at once if no group has been served in the last 40 s. Otherwise it does so at most every 5
+//! minutes, and not during a full sync that is making progress. That interval doubles, up to 4
+//! hours, while switching does not help.
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -13,6 +13,11 @@
 //!
 //! If the entries after the receiver's cursor have been purged, the link stops with `needs-merge`,
 //! because continuing would leave a gap.
+//!
+//! The syncer sends no row of format level 4 or 5 to a cluster below the row's level, such as one
+//! that is linked later or returns from a fence. The group's log or full sync stops before the
+//! batch that holds one. The link is then `refused`, and continues by itself once that cluster is
+//! upgraded.
 
 mod status;
 

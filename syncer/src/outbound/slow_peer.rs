@@ -2,6 +2,11 @@
 //! learner, which reads the log once, at the pace of the slowest. A peer that stays unreachable,
 //! parked (held for clock skew) or too slow is detached, and later gets a full sync if the log
 //! would otherwise have to be re-read from far back.
+//!
+//! A syncer that starts while a peer is unreachable starts without it. When the peer returns, the
+//! group's assignment is renewed and the learner starts again at the peer's position. With three or
+//! more clusters, the other peers wait a few seconds while the log is read again. If the peer lacks
+//! more than its window, it gets a full sync first, while the learner keeps serving the others.
 
 use super::Outbound;
 use crate::outbound::shipper::Event;

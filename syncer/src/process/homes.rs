@@ -3,6 +3,9 @@
 //! A group learns of a new home through its links, but not while the link is refused: after a
 //! fence, a wipe or a restore. Syncers therefore also exchange the assignments in their maps, even
 //! with a fenced peer. That can close a group, and never opens one that another has replaced.
+//!
+//! The exchange happens in the handshake and once a second. A fenced peer's assignments count only
+//! if it has fenced this cluster too.
 
 use crate::link::dial::HomesListener;
 use crate::local::leaders::Leaders;

@@ -3,6 +3,10 @@
 //! Removing a peer stops only that peer's links. Changes to a peer are passed to its links. A new
 //! peer is noticed by every assignment that started without it. A new incarnation of this cluster
 //! makes every peer a new one, so that all connections and assignments start again.
+//!
+//! Pauses, rewinds and changes of a peer's status reach a link through the cluster map and affect
+//! only that link. Removing a peer closes only its links, and adding one renews every assignment. A
+//! fenced peer's connection is refused, with the reason, at its next ping.
 
 use crate::link::dial::{Dialer, LinkStatus as Connection};
 use crate::local::mesh::MeshPeer;

@@ -6,6 +6,17 @@
 //! * Malformed input is an error and closes the stream; every allocation that it can cause has a
 //!   named limit.
 //! * An unknown version or kind is an error, never skipped: the reader stops with a reason.
+//!
+//! Version 2 is that of release 0.1.0. Version 3 adds history checks and progress reports. Version
+//! 4 adds the format level, which each answer to a ping carries, a namespace's colocation and
+//! routing, and the mesh version that all groups have applied. Version 5 adds the homes, with the
+//! live nodes for discovery, dependencies, and single keys in a rejoin. A body is compressed with
+//! zstd if that saves a tenth.
+//!
+//! The stream of a colocated namespace says so when it opens, for the log and for a full sync. The
+//! receiver refuses it unless it has reached level 2 and has one group for that namespace. Turning
+//! colocation off lets the link resume, and transactions that are still in the log may then arrive
+//! in parts.
 
 pub mod audit;
 pub mod full_sync;

@@ -1,4 +1,13 @@
 //! The process's threads: their scheduling, and how blocking work is kept from stalling a runtime.
+//!
+//! Threads batch their work in two ways:
+//!
+//! * Yielding before I/O. A task lets other ready tasks run before it evaluates, sends or syncs.
+//!   Commands of several connections then share an entry, and several groups share a message or a
+//!   sync.
+//! * Few wake-ups. One log sync wakes Raft once for all groups. An apply stays on its thread unless
+//!   it is large, deletes ranges or finds the write-behind buffer full. Status watchers are woken
+//!   only by changes of leader or membership.
 
 mod executor;
 mod long_work;

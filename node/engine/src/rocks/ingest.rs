@@ -6,6 +6,9 @@
 //! After a crash its tablet has no owner, and is dropped when the store is opened.
 //!
 //! Nothing has read the new tablet, so no cache has entries for it, and it has no garbage.
+//!
+//! While free space is below `limits.disk_reserve`, a snapshot that outgrows both 16 MiB and half
+//! of the free space is refused.
 
 use super::reclaim::DiskSpace;
 use super::{Engine, EngineError};

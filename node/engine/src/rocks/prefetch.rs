@@ -6,6 +6,10 @@
 //! a row over costs CPU time, and so happens only while reads are seen to be expensive. Many
 //! threads read while the disk is the cause, and the spare cores while it is the search of many
 //! cached files.
+//!
+//! While reads are costly but do not wait for the disk, up to half of `threads` prefetch, so none
+//! if that is 1. The newest row is read first, so that these threads and the evaluator seldom look
+//! up the same row.
 
 mod queue;
 

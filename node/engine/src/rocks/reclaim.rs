@@ -4,6 +4,19 @@
 //!
 //! Nothing here changes what a read returns. The write path only takes the lock of [`Accounts`],
 //! which is never held during I/O.
+//!
+//! The allowance for compactions that free little is saved up to 512 MiB. A compaction runs in
+//! slices, and is paced like any other unless the node is idle. A slice starts only if its output
+//! should fit on the disk. A stopping node abandons it and plans again after the next start.
+//!
+//! Dropped tablets come from `namespace drop`, a replaced replica or an installed snapshot. Files
+//! that lie within the tablet are deleted outright once no older RocksDB snapshot is open, which
+//! needs only the space for a flush. Files shared with other tablets are compacted like other
+//! garbage.
+//!
+//! The Raft log also holds the deleted values. When a node has freed more data than it has left,
+//! and is not busy, it shrinks the log for one minute as on a nearly full disk. Entries that a
+//! replica or peer lacks stay, and so does the file being written.
 
 mod expired;
 mod size_limit;

@@ -5,6 +5,9 @@
 //! drains the buffer if it has rows of the scanned kind, and takes a RocksDB snapshot, which is
 //! valid unless RocksDB already has a later write. That snapshot serves all further scans, and the
 //! rows that are written meanwhile, so writes seldom abort a read that has started to scan.
+//!
+//! Taking the snapshot may have to wait while RocksDB stalls writes. If a write has replaced a row
+//! before a snapshot has it, the command starts again after the whole buffer has been written.
 
 use super::cached_scan::CachedScan;
 use super::{FrozenRows, TabletRows};

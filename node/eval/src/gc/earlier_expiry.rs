@@ -11,6 +11,9 @@
 //!
 //! A key has one note, and later expiries do not disturb its scan. Each expiry hides all rows before
 //! it, so a row is scanned only a few times before it is removed.
+//!
+//! This starts once all clusters are at format level 5. Each group then reads its keys once, 512 a
+//! second, to find those from below that level.
 
 use super::Collector;
 use crate::limits::step;

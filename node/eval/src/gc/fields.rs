@@ -5,6 +5,9 @@
 //! timestamp. Both still hide older writes in flight and lose against a renewal, until the garbage
 //! collector removes them. The step changes nothing visible and is never shipped.
 //! Each cluster takes it on its own, and need not wait for its peers or for a full sync.
+//!
+//! The leader finds due hashes through the index 0x35. A step covers at most 256 fields (512 in a
+//! synced namespace) and about 1 MiB.
 
 use crate::limits::DueOutcome;
 use crate::limits::{STEP_BYTES_MAX, step};

@@ -2,6 +2,11 @@
 //!
 //! One scan replaces the lookups of the elements where they are adjacent, and the order index is
 //! updated at the end, with one write for each block.
+//!
+//! An unsynced removal from a sorted set scans the order index. A synced one needs counter
+//! totals, so it looks up each member, unless it is a `ZREMRANGEBYSCORE` of at least half of the
+//! set, which is staged by name if most rows are live. Rows are deleted one by one: a range
+//! tombstone for each piece would slow every other key.
 
 use super::blocks::{Restamp, depth};
 use super::order::{IndexEntry, place_of, score_of, value_of};

@@ -8,6 +8,11 @@
 //! * The key's element count includes expired fields. Readers subtract them.
 //! * A command whose result depends on an expiry that the applied clock has not reached asks for a
 //!   tick, so that a leader with a slower clock cannot show the field again.
+//!
+//! Before a hash's earliest expiry, and in hashes without field expiry, reads do not touch the
+//! indexes. After it, `HLEN` subtracts the due rows of the field expiry index from the stored
+//! count. In an unsynced namespace it counts the other rows instead if they are fewer. Each cluster
+//! derives both indexes for itself; they are not shipped or included in digests.
 
 use super::{Key, Txn, corrupt};
 use bytes::Bytes;

@@ -5,6 +5,8 @@
 //! set the value. A scan of the index can therefore skip what the key tombstone hides without a
 //! second read. A removed element has no value and no index row. A score with counter totals has
 //! several timestamps: see `split_scores`.
+//!
+//! `Txn::store`, the only writer of element rows, maintains the index.
 
 use super::blocks::depth;
 use super::bulk::Deferred;

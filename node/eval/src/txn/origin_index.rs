@@ -4,6 +4,12 @@
 //! The index is local to a cluster, and takes the block rows that a stream's order index does not
 //! use. Entries are added to it only while the stream stores a progress element, which implies
 //! format level 4. Its header says up to which ID there may be entries from before that.
+//!
+//! A row key is `0x33 | slot | escaped key | type`, followed by `0x01`, the cluster and the ID, or
+//! by `0x02` for the header.
+//!
+//! A read seeks once per gap between ranges, however idle or far behind a cluster is. Entries that
+//! are older than the index are scanned, and each reading cluster records how far it got.
 
 use super::order::{is_hidden, order_of};
 use super::stream::{ENTRY, is_entry};

@@ -8,6 +8,9 @@
 //! * An index has the entries of its documents and no others, and its state counts them.
 //! * Every hash has its current document, unless it is marked as deferred or the index's build has
 //!   not reached it.
+//!
+//! A search checks volatile and deferred hashes against their own rows, and trusts the index for
+//! all others.
 
 use super::{Txn, corrupt};
 use crate::limits::step;

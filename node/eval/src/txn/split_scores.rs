@@ -6,6 +6,8 @@
 //! rewrites it. Readers must find such members without a scan of the key, so each score of several
 //! parts has a row that sorts by the earliest timestamp and holds the latest. A total counts by its
 //! start, so further increments do not change that row.
+//!
+//! Every ordered read finds the partly hidden members in these rows and sorts them in memory.
 
 use super::order::{Entry, is_hidden, order_of, place_of, score_of};
 use super::{Key, Txn, corrupt};

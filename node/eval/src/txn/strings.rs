@@ -6,6 +6,18 @@
 //!
 //! A medium value is fastest to read and write in one row, but then every change ships all of it. In
 //! a synced namespace at format level 4 it therefore moves into chunks when it is edited in place.
+//!
+//! Other clusters also store it in chunks after any write that does not replace the whole key, such
+//! as `SET KEEPTTL`. A plain `SET` keeps it in one row, and a HyperLogLog of that size is never
+//! split.
+//!
+//! Commands on a key's expiry, type or length read only the metadata row. `MEMORY USAGE` counts the
+//! full length, including chunks of zeros. A delete, an overwrite or an expiry deletes each chunk,
+//! or uses a range delete once the entry holds 2 MiB.
+//!
+//! While this cluster or a linked one is at level 1, a write stores the whole value in the metadata
+//! row. Such a value stays readable, and its first write at level 2 converts it, which logs it
+//! once.
 
 use super::mix::Mix;
 use super::{Key, Txn};

@@ -2,6 +2,9 @@
 //!
 //! The cost does not follow their number, and the trim is one entry. A synced namespace cannot do
 //! this, since each removed element needs a tombstone.
+//!
+//! This applies to trims of more than 4,096 elements. The exporter derives its records from the
+//! rows in the deleted ranges.
 
 use super::order::order_of;
 use super::{Key, Txn};

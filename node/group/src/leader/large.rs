@@ -5,6 +5,31 @@
 //! an ordinary write to the home's gate, to WATCH and to the client. Other writes to the command's
 //! keys are postponed meanwhile. A new leader stages again, but continues what is committed. From
 //! format level 5 those attempts are claims, see `resends`.
+//!
+//! A transaction or script that meets a held key waits as a whole. A blocking command waits within
+//! its own timeout, but `XREADGROUP` of a consumer's history waits as it does without `BLOCK`.
+//!
+//! A switchover before the commit ends the command with `-READONLY`. If a failover cuts the commit
+//! off, the failback saves the whole command among the cut-off writes. That saving waits while a
+//! command is applied, and delays the group's next large commands.
+//!
+//! Writes are also postponed if they go to keys that match a `BY` or `GET` pattern of a `SORT`. The
+//! leader drops a plan if:
+//!
+//! * a source expires, is flushed or gets a remote write that it cannot revise, after which the
+//!   command starts again;
+//! * the disk is too full for the next piece;
+//! * the group closes, as when its home moves;
+//! * the command has not been sent for 5 s, not counting up to 2 minutes that the leader spends in
+//!   scripts and long transactions.
+//!
+//! After each step the leader pauses for 0.2 ms per command or remote effect that has arrived since
+//! the step before, but at most for half of the step's time. Large writes take turns, and a step
+//! holds one piece of each phase in memory. A plan that sorts also holds its input in a B-tree,
+//! which it fills and drains in steps. An error that a step finds is the reply to the command's
+//! next attempt.
+//!
+//! A postponed command is answered with an empty leader name.
 
 use super::backup::staged;
 use super::old_values::OldValues;

@@ -2,6 +2,8 @@
 //!
 //! The node that admitted a command may have a newer map than the leader's node. Such work is left
 //! not applied, and so is retried: executing it would put level-2 data into a version-1 entry.
+//!
+//! A leader that is still at level 1 also refuses level-2 effects from other clusters.
 
 use super::{Leader, LeaderClock, Work};
 use crate::messages::backup::Progress;

@@ -7,6 +7,31 @@
 //!
 //! Runs live in the leader's memory: after a change of leader the next claims register them again,
 //! with the replies of those that are committed.
+//!
+//! At `reply_deadline_ms`, a large command that has begun gets `-UNKNOWN` and goes on. One that
+//! only waits for another gets `-TRYAGAIN`, and is not applied. If the leader has not answered at
+//! all by then, the reply is `-UNKNOWN`, and it takes a resend to run a large command.
+//!
+//! If a client closes within 100 ms of sending a small write, a resend takes its reply only while
+//! the first copy runs, and never in the category `@fast`.
+//!
+//! These can still run twice:
+//! * a command after another write to its keys, which may have undone it. For a large `LTRIM`,
+//!   `LREM`, `ZREMRANGEBYRANK`, `XADD` or store into a source, that write must delete or replace a
+//!   key, and for a large `RENAME` it must create the source again;
+//! * a command whose client gives up just as the reply arrives, unless its close and a TCP reset
+//!   both reach the node within 100 ms, without TLS or a proxy in between;
+//! * a small write whose client gives up while it is being applied, as for any other write;
+//! * transactions, scripts, and the commands of a resent pipeline that did not wait;
+//! * a command whose resend follows a change of leader, if the first copy has ended or was
+//!   committed through a node that has failed;
+//! * writes beyond 256 that wait in one group, or beyond 2 MiB of them. Large commands have twice
+//!   that.
+//!
+//! An identical command waits until one of the two clients is known to be gone, or both to have
+//! waited side by side. A claim may have been delayed, so for a large command that takes two claims
+//! of the owner. Ordinary attempts at the command are postponed while its run goes on or keeps a
+//! reply, for at most 10 s after the last claim.
 
 use super::home::Admission;
 use super::{Leader, LeaderClock};

@@ -3,6 +3,11 @@
 //!
 //! A claim is version 2 of RPC kind 20, and needs format level 5. It has one outcome, whose reply
 //! is a [`Progress`]. It is postponed as long as there is no news.
+//!
+//! A claim names the copy, its user and its age, and says whether the client has gone; a connection
+//! watches its socket only for this. Only a claim commits a plan. The leader reports the commit
+//! with the reply, and the end once the keys are unlocked. Later claims carry that reply, so a new
+//! leader does not run the command again.
 
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};

@@ -9,6 +9,10 @@
 //! * A job is answered only after the last entry of its log prefix has taken effect, even if it
 //!   wrote nothing, so that what it read from the overlay is committed.
 //! * Every job is answered exactly once: done, not applied, or unknown.
+//!
+//! Replies that wait in this way include failed conditions, empty replies, and replies to a syncer
+//! such as "this batch is a duplicate". If nothing is in flight, the leader confirms its leadership
+//! instead.
 
 pub(crate) mod gc_horizon;
 pub mod jobs;

@@ -1,5 +1,8 @@
 //! A replica's part in safe times, `WAITDC` and tokens: it issues marks, and reports what it has of
 //! other clusters' writes (see `sync::receipts`).
+//!
+//! If there was a write since the last request for a mark, the leader commits an entry that is
+//! shipped at once.
 
 use crate::leader::Work;
 use crate::messages::marks::{Arrival, ArrivalRequest, POLL_MAX};

@@ -3,6 +3,10 @@
 //! The limit is on time without progress, not on the age of a command: a large command can take
 //! long to evaluate, to write and to apply, with nothing wrong. Only a leader that may have lost
 //! its majority gives up early.
+//!
+//! A leader counts as working if it is the only voter, if it is applying a committed entry, or, for
+//! a time that follows the bytes in flight, while its majority answers heartbeats. Evaluation time
+//! does not count.
 
 use flotilla_raft::RaftStatus;
 use std::time::{Duration, Instant};

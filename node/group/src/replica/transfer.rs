@@ -4,6 +4,20 @@
 //! and one still in flight when the next term begins may have an unknown outcome. So the evaluator
 //! stops taking work, drains what is in flight, and only then notifies the target replica. Work
 //! that arrives in the meantime stays queued until the next leader is known.
+//!
+//! The whole transfer has these steps:
+//!
+//! 1. The leader sends the target its commit index, and waits up to 100 ms until the target has
+//!    applied it. Writes continue.
+//! 2. It holds new work, and waits up to 40 ms until its entries in flight have finished and the
+//!    target has them. Writes pause from here on.
+//! 3. It drops its lease and sends the transfer request, again if that could not be sent.
+//! 4. The target syncs its own vote and asks for votes. Another voter syncs its vote and answers.
+//! 5. The new leader sends the term's blank entry, and serves once a majority has synced it. That
+//!    the vote was won is stored without waiting for a sync.
+//! 6. That message tells the former leader its successor. It returns the work that it holds with
+//!    that name, and the router retries there without a pause. A stopping node keeps its internal
+//!    port open until then, for 500 ms at most.
 
 use crate::messages::exec::BARRIERS_MAX;
 use bytes::Bytes;

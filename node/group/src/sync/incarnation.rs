@@ -5,6 +5,9 @@
 //! it compares it with the state of every live cluster and drops already-deleted rows: a row that
 //! only it has, and that they once had, was deleted. Until then the group collects no garbage and
 //! gives no sync snapshot to another cluster.
+//!
+//! In those full syncs all slots are compared, even empty ones. The keys that differ are sent
+//! first, and then all rows of each range that still differs.
 
 use crate::context::GroupContext;
 use crate::sync::full::import_request::SyncSnapshotMeta;

@@ -10,6 +10,9 @@
 //!   run ahead of its own, and then does not take the watermark for a time.
 //!
 //! Both are kept in one row, which earlier releases ignore. Losing part of it refuses a token.
+//!
+//! The snapshots that survivors exchange after a fence name the history of each watermark, so a
+//! token also holds for a write that came that way.
 
 use crate::context::GroupContext;
 use crate::messages::marks::{Arrival, ArrivalRequest};

@@ -8,6 +8,34 @@
 //! It is stored as the [`Reset`] of a reserved origin, and so joined as a last-writer-wins register.
 //! Both timestamps are the command's, and the amount is `low << 65 | at << 1 | passed`. From level 5,
 //! a [kept expiry](super::kept_expiry) may take its place.
+//!
+//! These rules apply to the register and its mark that it has passed:
+//!
+//! * Each cluster sets the mark on its own, within about a second, and then updates the key's count
+//!   and publishes `hexpired`. A full sync may carry the mark, and advances the receiver's clock
+//!   with it.
+//! * The value and totals stay until the expiry is collected, which raises the group's GC horizon.
+//!   A new expiry hides everything before that horizon that the field no longer stores, because
+//!   another cluster may still hold it.
+//! * A key tombstone voids an older register. A write that overwrites, removes or creates a field
+//!   cancels a pending one. The renewal of a concurrently deleted field keeps a row without a value
+//!   until its time, which `flotilla census` counts as a tombstone.
+//! * A key's expiry voids an older register too, but can lose a merge in one cluster and be
+//!   inherited by later expiries in another. A cluster notes such a loser in the garbage index, and
+//!   keeps the fields that it could uncover until every live cluster has the key's present expiry.
+//! * A rejoining cluster drops a register that the survivor has received and no longer has, if the
+//!   survivor still stores something that it would hide.
+//!
+//! A value that was written below level 4, or before sync was enabled, holds its expiry itself.
+//! Each cluster replaces such a value with a tombstone on its own, within about a second and also
+//! while peers are unreachable. The tombstone keeps the write's timestamp and is not shipped, so it
+//! cannot delete a renewal in flight. A full sync may carry it, and then advances the receiver's
+//! clock to the expiry. It is collected once every live cluster has all writes from before the
+//! expiry.
+//!
+//! At level 4, the first increment of such a value copies its expiry into the register, under the
+//! value's timestamp. The first renewal ships the value again under that timestamp, with a mark in
+//! place of its expiry that outranks the tombstone. Neither wins against a concurrent write.
 
 use super::kept_expiry::KeptFieldExpiry;
 use super::{EXPIRY_MOVED, Element, Register, Reset};

@@ -7,6 +7,8 @@
 //! it has seen, which is why each cluster has its own.
 //!
 //! It is stored as the [`Reset`] of a reserved origin, whose amount is `at << 1 | passed`.
+//!
+//! Creating the field again keeps out all kept expiries.
 
 use super::expiry::ElementExpiry;
 use super::{Element, Reset};

@@ -8,6 +8,16 @@
 //!
 //! Every change takes the derived parts out, applies the rules of the lower levels, and derives them
 //! again. The tombstone stays stored for as long as a total or an expiry depends on it.
+//!
+//! A delete, or a `SET` of a number, writes a yielding tombstone. It records the string's totals,
+//! and hides a total by its last addition instead of its first. The highest firm tombstone is kept
+//! beside it until that is stable. A hidden total stays stored until the tombstone is stable,
+//! because it may still go on.
+//!
+//! Each value write to an expiring key writes a kept expiry. The first write that knows of the
+//! tombstone and sees no expiry ends it, and so does a `SET` of any number but zero. If the write
+//! that kept an expiry is hidden all the same, `flotilla census` counts its row as garbage until
+//! that time. Each of these registers takes 20 to 30 bytes.
 
 use super::{Expiry, Head};
 use crate::element::yielding::{KEY_EXPIRY, KeptExpiry, TOMBSTONE, YieldingTombstone, is_of_key};

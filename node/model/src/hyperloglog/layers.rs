@@ -14,6 +14,10 @@
 //! | 0, or 10 | if layers were replaced, a timestamp and whether it is included |
 //! | 1 | the number of layers |
 //! | rest | each layer, oldest first: start (9), last addition (9), length, packed registers |
+//!
+//! The layers take the place of the value in the metadata row and are never stored in chunks. A
+//! layer takes 3 bytes per used register up to 256 of them, and then 2 KiB per bit of the highest
+//! register. Without a base row, a write ships its whole layer.
 
 use super::packed::Packed;
 use super::sketch::{DENSE_BYTES, Sketch};

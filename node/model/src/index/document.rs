@@ -2,6 +2,8 @@
 //! without the hash's old values.
 //!
 //! Format 1: a version byte, the layout, whether it is volatile, and the terms of each attribute.
+//!
+//! A document has one entry per term, and one per combination of terms in a pair of fields.
 
 use super::catalog::{ATTRIBUTES_MAX, Index};
 use super::rows::List;

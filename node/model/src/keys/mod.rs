@@ -6,6 +6,7 @@
 //! | 0x20 `ELEMENT` | slot, escaped key, type, name | `Element` |
 //! | 0x30 `EXPIRY` index | expiry time in ms (8), slot, key | empty |
 //! | 0x31 `GARBAGE` index | HLC (8), slot, escaped key, [type, name] | GC scan position, or empty |
+//! | 0x31, with HLC zero | slot, escaped key, 0x01, type | the note of an earlier expiry |
 //! | 0x32 `ORDER`, 0x33 `BLOCK` | see `order` | |
 //! | 0x34 `FIELD_EXPIRY`, 0x35 `FIELD_DUE` | see `fields` | |
 //! | 0x36 `INDEX_ENTRY`, 0x37 `INDEX_DOCUMENT` | see `index::rows` | |
@@ -28,12 +29,17 @@
 //! | 0x6E `HOME_STATEMENT` | origin, source group | the home that this group has confirmed |
 //! | 0x6F `RECEIPTS` | | ended histories and fast clocks of other clusters |
 //! | 0x70 `LOSER` | number (8) | a write that lost a conflict with another cluster's |
+//! | 0x71, 1 | 0 and a library's name, or 1 and a function's in lower case | function libraries |
 //! | 0x71, 2, 1 | | the setting `notify-keyspace-events` |
 //! | 0x71, 3 | | the catalog of secondary indexes |
+//! | 0x71, 4 | | time, command and client of the last flush or clean of an archived group |
 //! | 0x71, 5 | 0 or 1 | the versions of the function libraries, or of the indexes |
 //! | 0x72 | | the first expiry index row without an `expired` event |
+//! | 0x73 | | how far each archive and export has stored the log |
+//! | 0x74 | | the progress of the latest restore, and whether the group refuses clients |
 //! | 0x75 `WITHHELD` | number (8) | a keyspace notification that waits for a large command |
 //! | 0x77 `DEPENDENCY` | | writes of another group that peers must get first |
+//! | 0x78 | | the progress of the latest in-place restore |
 //! | 0x79 | | the position of the search for earlier expiries; empty at its end |
 //! | 0x7A `STAGED` | | the large key that a restore is staging |
 //! | 0x7B `PIECE`, 0x7C `INSTALL` | see `staged` | |
@@ -44,6 +50,11 @@
 //! so rows sort by (slot, key, element) and the row ranges of different keys never overlap. The
 //! engine prefixes the node-local tablet number, which is not part of the row key: row keys appear
 //! in log entries and are identical on all replicas.
+//!
+//! Rows 0x6C, 0x77, 0x78 and the rows 4 and 5 of 0x71 need format level 3. Rows 0x7A to 0x7D need
+//! level 4. Rows 0x75, 0x79, 0x7E and the note of an earlier expiry need level 5. Row 0x6C also
+//! holds the homes that the group has confirmed since it was open, and its policy of automatic
+//! failover. Row 0x6D also lists the clusters that are cut off.
 
 pub mod fields;
 pub mod order;

@@ -3,6 +3,9 @@
 //!
 //! The log engine can reuse files itself, but never gives them back, and reclaims nothing below a
 //! size that is fixed when it opens. Keeping them here lets the log shrink on a nearly full disk.
+//!
+//! A new log starts with spare files (`*.spare`) of zeros, and reclaimed files become spares, up to
+//! `storage.log_reclaim_bytes`. Files before a gap in the numbering are deleted at start.
 
 use super::format::{FILE_HEADER_BYTES, signed_header};
 use parking_lot::Mutex;

@@ -7,6 +7,22 @@
 //! receiver disagrees, because it is ahead of or behind the leader; those are woken. A replica that
 //! is no longer named, because its leader woke, was replaced, exited or is unreachable, starts an
 //! election as if heartbeats had stopped.
+//!
+//! These rules decide when a group parks and wakes:
+//!
+//! * A voter that no longer finds a group in the coalesced heartbeat waits a lease plus a random
+//!   time and starts an election: 0.9 to 1.4 s in one datacenter. It refuses votes until the lease
+//!   is over, so one voter that cannot hear the leader cannot depose it. A process that was itself
+//!   stopped does not count that time as silence.
+//! * A majority is enough to park, so a node that is down keeps no group awake. The leader probes a
+//!   replica that lacks entries or a commit index with an empty message every 300 ms.
+//! * The leader wakes for proposals, reads, membership changes, transfers, vote requests, a member
+//!   that disagrees, and a majority that is silent for a lease. After the last two it waits 9 s
+//!   before it parks again. A voter wakes on any other Raft message. A node or syncer that does not
+//!   support coalesced heartbeats never agrees.
+//! * A synced group parks once its syncer has the whole log. The syncer is no part of a majority,
+//!   and its poll of the leader's position does not wake the group. A group does not park during a
+//!   membership change, or while a new replica catches up.
 
 use super::RaftGroups;
 use crate::group::RaftGroup;

@@ -2,6 +2,9 @@
 //!
 //! To the leader such a replica looks like one that cannot be reached, so it catches up by the
 //! usual means once it has room. Refusing is always safe: nothing was acknowledged.
+//!
+//! Such a replica still answers heartbeats and votes. Its leader asks every 300 ms whether it has
+//! room.
 
 use crate::peer::Network;
 use crate::wire::NO_ROOM;

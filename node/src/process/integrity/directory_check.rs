@@ -7,6 +7,9 @@
 //!
 //! If nodes were moved together and their copies are needed for a quorum, PD accepts the copies
 //! once the nodes of all voters are up, unless a replica of those groups is damaged.
+//!
+//! A directory's version is a generation, which PD stores, and the position of the log, which PD
+//! keeps in memory.
 
 use super::{Integrity, stores};
 use crate::router::Places;

@@ -4,6 +4,10 @@
 //! The rate follows the size of the stores, so that a pass ends within [`PASS_PERIOD`]. A long pass
 //! saves its position in `scrub.json`, and resumes there after a restart. That file is only a hint:
 //! if it is missing, damaged or of another version, the pass starts over.
+//!
+//! The disk spends at most half of its time on a scrub. A pass that has read more than its estimate
+//! keeps doubling its rate, so that it overtakes the writer of a queue. The next pass follows a
+//! resumed one without a pause.
 
 use super::{Integrity, state};
 use crate::router::Places;

@@ -1,5 +1,8 @@
 //! Raises this cluster's own incarnation: the step of `flotilla link rejoin` that is otherwise an
 //! edit of PD's configuration. The peers notice the new incarnation and send their state.
+//!
+//! After the incarnation is raised, the nodes reopen their groups, and the syncers their
+//! connections. A peer that has fenced the cluster lets it return. The others need no fence.
 
 use super::{groups, unchanged};
 use crate::state::{Refusal, State, refuse};

@@ -7,6 +7,9 @@
 //!   follow it (`stuck`). The learner id is never reused.
 //! * A learner appears in the map only after its syncer has reported that it is running.
 //! * At most [`TENURES_PER_STEP`] assignments begin per step, so a step fits one transaction.
+//!
+//! A new or restarted syncer gets groups from a live one only after 5 s, so that a flapping syncer
+//! moves none.
 
 use crate::state::durable::{CHANGES_MAX, Durable, GroupRecord, Tenure};
 use crate::state::{Assigned, Done, Refusal, State, refuse};

@@ -8,6 +8,11 @@
 //! * A replica is replaced only while a quorum of its group's other voters is alive and one of them
 //!   leads. Otherwise the group is left unchanged and reported.
 //! * The witnessed version of a directory never decreases within one incarnation of the cluster.
+//!
+//! The node runs only the newest replica that the map gives it, and deletes the old one before the
+//! new one starts. The old id remains a voter until the new one is promoted, so the other voters
+//! commit both membership changes. If the new replica is moved meanwhile, the map lists it for as
+//! long as the old id, which therefore never starts again.
 
 mod stale;
 

@@ -9,6 +9,9 @@
 //! When a peer lifts a fence, its groups discard their record of those syncs, and it may fence
 //! again before we learn of either change. So it gets another full sync for every new version of
 //! its mesh, as long as both sides have fenced the same cluster.
+//!
+//! PD leaves out namespaces that the survivor does not sync, and keeps the fenced cluster's record
+//! until all survivors have merged this cluster's state.
 
 use crate::state::links::PeerRecord;
 use crate::state::problems::count_groups;

@@ -5,6 +5,8 @@
 //! reassigned to a syncer that follows all of its own groups. The stuck syncer then takes over no
 //! groups from others for [`BARRED_MS`]. Otherwise rebalancing would give the groups straight back;
 //! and if the group itself is at fault, this limits how often it moves.
+//!
+//! The bar ends when the syncer restarts, and does not apply to the only syncer.
 
 use crate::state::State;
 use crate::state::problems::count_groups;

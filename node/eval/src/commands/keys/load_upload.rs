@@ -6,6 +6,11 @@
 //! A token is the encoded [`Staged`]. It is valid only if the *receipt* has the same bytes and the
 //! key's name, so a client can neither use it twice nor commit the pieces of another key. The
 //! receipt is not shipped. It takes the row of the next piece, and so is deleted with abandoned ones.
+//!
+//! `flotilla import` and `cut-off apply` use these options. The first token is empty. With
+//! `UNCHANGED hlc count`, the write commits only if the key has no later write, and this many
+//! elements; otherwise the reply is null. A new leader continues the write, and a new home does
+//! not. After null, the tool starts the key again.
 
 use super::contents::{self, Contents};
 use super::load::Item;

@@ -11,6 +11,14 @@
 //!   which it was staged, which tells its piece.
 //! * A step that rewrites a piece also appends an empty one, which is never rewritten. A cluster
 //!   that misses the step thus has a gap in the pieces, and refuses the commit.
+//!
+//! The commit also resolves ranks again, and revises the elements that the range's ends have
+//! passed.
+//!
+//! A copy of a list numbers its elements afresh, which cannot be revised. After a restart it puts
+//! one new step before each old position instead, about 16 bytes, until an undisturbed copy numbers
+//! them again. `LTRIM` notes only the elements that arrive within its ranges, and `LREM` those that
+//! lose its value. A store that sorts cannot be revised; its last plan uses `snapshot` instead.
 
 use super::{PieceBuilder, Producer, READS_PER_WRITE, Recipe};
 use crate::txn::order::place_of;

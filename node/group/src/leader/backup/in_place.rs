@@ -4,6 +4,12 @@
 //! others. Each batch is written once and in order: its rows and the count share an entry.
 //!
 //! From format level 4, a key of several pieces is a large write, which its last piece commits.
+//!
+//! Below format level 4, an in-place restore writes a large key in several entries. Each but the
+//! last sets the key's expiry to `PARTIAL_KEY_EXPIRY_MS`, and commands refuse a key with that
+//! expiry. The mark is thus replicated with the elements, and a key tombstone voids it. Leaders
+//! find such keys in the expiry index and name them in their heartbeats. A client that gives a
+//! collection exactly that expiry gets the next millisecond.
 
 use super::{refused, staged};
 use crate::leader::Leader;

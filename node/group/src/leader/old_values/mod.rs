@@ -12,6 +12,17 @@
 //! * The release counts as a change for WATCH.
 //! * Another cluster releases its pin before it merges what the origin wrote after its own release
 //!   (see `marker`), and before it accepts writes as the new home.
+//!
+//! These reads wait for the lock instead:
+//! * reads that also name another key, and reads of a key that is being restored from a backup;
+//! * all reads, if the command is a `SORT` with patterns, or below format level 5;
+//! * all reads, once other regions have changed some thousands of the key's elements meanwhile.
+//!
+//! Client-side caches are invalidated during the command, and again at its end. `FT.SEARCH` waits
+//! while changes are applied to a hash that its index covers. Commands that list keys count a key
+//! that is being emptied until the end.
+//!
+//! The source of a rename is locked too, by a write without changes.
 
 mod events;
 mod marker;

@@ -10,6 +10,12 @@
 //!
 //! An id takes the place of the incarnation in a total and in the header of a local entry. No
 //! release compares it with a real incarnation there. Earlier releases also ignore this row.
+//!
+//! A counter grows by about 30 bytes for each id under which it is incremented, until it is
+//! overwritten or deleted. The first 256 cold starts of a group get a new provisional id each, and
+//! later ones share 256 more. From then on, a restore has a 1 in 256 chance of reusing an id of the
+//! lost history, which loses what that history added to a counter before its peers had acknowledged
+//! its cold start.
 
 use super::{GAPS_MAX, Gap, put_gaps, take_gaps};
 use crate::messages::sync::AckedPosition;

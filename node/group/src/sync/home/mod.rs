@@ -29,6 +29,11 @@
 //!    when it learned of the home, has passed rule 6, or has been rewound.
 //! 8. An open group answers a rival first assignment with a greater one of its own.
 //! 9. A group that has lost rows is closed until it has been refilled (see `incomplete`).
+//!
+//! Rule 6 also applies if a voter of automatic failover remembers history that the group has lost.
+//! In rule 8, the rival assignment has epoch 1 and the answer epoch 2, so a namespace that is
+//! created again cannot take the home. In rule 3, the rejoin first commits a notice that keeps the
+//! group open in the next incarnation.
 
 mod admission;
 pub mod guard;

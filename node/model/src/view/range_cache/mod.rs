@@ -8,6 +8,15 @@
 //! Invariant: a segment equals what the view shows in its range. Every write of a group passes
 //! through the overlay, which updates the segment, and a new leader starts with a new overlay. With
 //! debug assertions, a sample of the answers is compared with the rows.
+//!
+//! A rollback or range delete drops what the cache knows of that key. A key that is not cached
+//! costs its next write one iterator per range. Only in an unsynced namespace does a new key need
+//! no iterator, and no lookup of its elements.
+//!
+//! The leaders of a node that use the cache share a fifth of `storage.row_cache_bytes` in equal
+//! parts, and evict the keys that were not read recently. The blocks of one key may take half of a
+//! leader's part. A key above its limit drops its less recently used half. Rows with keys above 512
+//! bytes are read from storage.
 
 mod scan;
 mod segments;

@@ -7,6 +7,9 @@
 //! * A log whose front moves, because a receiver reads it, frees its files by itself. Its entries
 //!   are copied only out of files that hold almost nothing of such logs.
 //! * A log that stands still is copied if that frees twice its size.
+//!
+//! Syncs of all groups wait during a copy, which is why the node first purges the groups that are
+//! in the way.
 
 use super::group_id;
 use super::live::{Layout, locate};

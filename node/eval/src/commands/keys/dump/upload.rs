@@ -2,6 +2,9 @@
 //!
 //! A token works once, so any step may be sent again after `-UNKNOWN`. It then takes the first
 //! copy's reply, runs in its place, or gets null. After null, no copy can be applied any more.
+//!
+//! If a resent commit gets null, its first copy may have been applied: `cut-off apply` then reads
+//! the key, and an import copies it again. An import also resends a commit after a lost connection.
 
 use super::parts::{PART_BYTES_MAX, RdbParts};
 use super::rdb::RdbItem;
