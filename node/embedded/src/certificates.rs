@@ -26,6 +26,11 @@ fn roles(config: &Config) -> &'static [Role] {
 /// `authority` is the directory of the cluster's certificate authority, which is created if it does
 /// not exist. No node reads it. Its key lets anyone into the cluster, so keep it off the nodes'
 /// machines, and copy to each only that node's directory.
+///
+/// Every node gets `ca.pem`, `node-NAME.pem` and `node-NAME.key`. One that runs PD also gets such a
+/// pair for `pd-NAME`, and one for `client-NAME`, which raises the replica count and also serves
+/// the command line. `flotilla cert issue` writes the same files. A node logs a warning on each of
+/// a certificate's last 30 days.
 pub fn issue_certificates(
     config: &Config,
     authority: impl AsRef<Path>,

@@ -21,6 +21,10 @@
 //! The library installs no signal handler, allocator, logger, panic hook or metrics recorder, and
 //! never exits the process. A program can run several nodes, from a Tokio runtime of either
 //! flavour; each node has threads of its own.
+//!
+//! RocksDB's flush and compaction threads are shared by the whole process, and stay until it exits.
+//! The compaction threads run at a lower priority. Metrics do not tell the nodes of one process
+//! apart.
 
 #![warn(missing_docs)]
 

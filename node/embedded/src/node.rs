@@ -24,6 +24,9 @@ const READY_POLL: Duration = Duration::from_millis(25);
 /// changed nothing, and [`Error::Unknown`] if it may have been applied. Dropping the future of a
 /// write also leaves its outcome unknown.
 ///
+/// The node repeats for 5 s what was certainly not applied, so an election usually shows only as a
+/// delay.
+///
 /// Dropping the node starts a [`shutdown`](RaftNode::shutdown) in the background and does not wait
 /// for it, so the ports and the directory stay in use for a moment.
 pub struct RaftNode {
@@ -101,6 +104,8 @@ impl RaftNode {
     }
 
     /// One page of the keys that start with a prefix, in key order, with their values.
+    ///
+    /// Pass `Page::next` as `Scan::after` until it is `None`. A scan is not a snapshot.
     pub async fn scan_prefix(&self, scan: Scan) -> Result<Page, Error> {
         self.kv().scan_prefix(scan).await
     }
@@ -108,6 +113,10 @@ impl RaftNode {
     /// Lets the node `name` hold replicas, and waits up to a minute until it has its share. Start
     /// that node first, with `raft.join`. This also takes back a node that
     /// [`remove_node`](RaftNode::remove_node) has drained. Needs PD.
+    ///
+    /// If `done` is false, PD goes on, and the call can be repeated. With one partition and three
+    /// replicas, a fourth node is a spare: it forwards calls, and gets a replica when another node
+    /// is removed or has been down for 10 minutes.
     pub async fn add_node(&self, name: &str) -> Result<MemberChange, Error> {
         self.kv().join(name, None, MEMBERS_WAIT).await
     }
@@ -141,6 +150,10 @@ impl RaftNode {
 
     /// Waits until the node has stopped, for whatever reason. A node stops by itself where a node
     /// process would exit, so a program should wait for this beside its other work.
+    ///
+    /// If only the embedded PD fails, the node logs an error and goes on without it. When the
+    /// cluster's incarnation is raised, the node reopens its groups and keeps running. After
+    /// `StopError::DirectoryInUse`, restart the process.
     pub async fn stopped(&self) -> Result<(), StopError> {
         self.supervisor.stopped().await
     }

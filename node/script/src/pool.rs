@@ -3,6 +3,10 @@
 //! A call takes memory as its heap grows, and waits if there is none. That cannot deadlock, because
 //! a whole heap's worth is set aside for the call that holds the most, which therefore never waits.
 //! Heaps between calls have a part of their own, since nothing would make them give it back.
+//!
+//! A call that allocates less than 1 MiB never waits. One of up to 8 MiB waits only if other such
+//! calls have used up their reserve. Larger ones wait in order of arrival. A waiting call can be
+//! killed, and the wait does not count as its CPU time.
 
 use crate::limits::MEMORY_BYTES_MAX;
 use parking_lot::{Condvar, Mutex};

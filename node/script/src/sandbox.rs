@@ -1,4 +1,11 @@
 //! One Lua state with its compiled scripts, and the calls into it.
+//!
+//! There is no `os`, `io`, `debug` or `require`, and `loadstring` takes only text. Numbers that are
+//! out of range convert as in Redis on x86-64. These differ from Redis:
+//! * `tostring` of a table or function shows a serial number instead of an address.
+//! * `stop`, `restart`, `setpause` and `setstepmul` of `collectgarbage` do nothing.
+//! * `bad argument #N` counts the string itself in calls such as `text:find(...)`.
+//! * `next` finds nothing in `_G` or a library; `pairs` does.
 
 use crate::compile::{Compiler, load_error};
 use crate::control::{CallKind, Control, TimeLimit};

@@ -1,5 +1,12 @@
 //! The reply deadline (`reply_deadline_ms`): a client gets an answer before its own timeout makes
 //! it resend a write that may have been applied.
+//!
+//! In a pipeline, the time counts from when the node starts on a batch of up to 1024 commands, or
+//! from the last replies that it sent. The deadline does not limit the wait of a blocking command,
+//! and cannot interrupt a read that is being evaluated.
+//!
+//! Without a deadline, a leader that is the only voter or is still applying waits 60 s, and one
+//! that replicates a large write waits up to 60 s. Each wait restarts on progress.
 
 use super::failures;
 use flotilla_protocol::resp::Reply;

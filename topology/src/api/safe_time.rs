@@ -2,6 +2,16 @@
 //!
 //! Times are milliseconds since 1970. They come from committed rows of this cluster, so they stay
 //! known after the peer is lost. An unknown time is `None`, never 0.
+//!
+//! The safe time allows for clock error. It is the peer's watermark less 1 s, which covers
+//! timestamps up to 1 s ahead of the true time. If the peer's timestamps are seen further ahead,
+//! which parks the link, the safe time is also limited to the last timestamp of this cluster that
+//! the peer had received. It then relies on this cluster's clocks only, and may step back or become
+//! unknown. One case is not covered: timestamps more than 1 s ahead that arrive so late that they
+//! no longer look early.
+//!
+//! An idle group without a home sends its clock every 30 s, so the safe time can trail by that much
+//! although nothing is missing.
 
 use super::ClusterStatus;
 use crate::ids::{ClusterId, GroupId, NamespaceId};

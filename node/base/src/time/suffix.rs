@@ -3,6 +3,14 @@
 //! Keys spell times in too many ways to read them all: the end of `2026-03-01/14` may be an hour or
 //! a customer. So this only recognizes what could belong to the time. A false match keeps a key
 //! for longer, and a missed one deletes it early.
+//!
+//! In a key, what follows an ISO time without a zone may belong to it, so the key has several
+//! readings:
+//! * With a number, as in `2026-03-01/14` but not `2026-03-01:web1`: the whole day, or the hour,
+//!   minute or second that was read.
+//! * With `AM` or `PM`: the whole day.
+//! * With what looks like a zone or an offset, as in `2026-03-01T06:05_PST`: also 14 hours earlier
+//!   and 12 later.
 
 /// Zone names that are recognized in any case, and the areas of the tz database.
 const ZONES: &str = "est edt cst cdt mst mdt pst pdt akst akdt hst brt bst cet cest eet eest msk \

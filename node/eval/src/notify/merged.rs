@@ -1,6 +1,10 @@
 //! The events of effects from other clusters. An effect does not say which command made it, so a
 //! key gets the plain events of its type, once for all the effects that are merged together. A
 //! write that loses its conflict gives none.
+//!
+//! New values give `set`, `hset`, `rpush`, `sadd`, `zadd` or `xadd`, and removals `hdel`, `lrem`,
+//! `srem`, `zrem` or `xdel`. Keys also give `new`, `del`, `expire` and `persist`. Writes beyond 20
+//! MiB of one merge give no events.
 
 use super::{Class, KeyState, expired};
 use crate::limits::WRITE_BYTES_MAX;

@@ -8,6 +8,10 @@
 //! * Each expiry is reported once, and before the next write to its key (`expired`).
 //!
 //! [`Policy::events`]: flotilla_topology::policy::Policy::events
+//!
+//! Expired hash fields give `hexpired`, and `del` if they were the last, unless they are written
+//! again before they are removed. `SET` or `MSETEX` with a time in the past gives `del` if the key
+//! existed. `MOVE` gives `move_to` before `move_from`, and its two databases have no common order.
 
 pub(crate) mod expired;
 pub(crate) mod merged;

@@ -1,5 +1,29 @@
 //! The plan of a command that is too large for one entry: it stages the command's changes, a piece
 //! at a time. A plan lives in the leader's memory, and changes no key. See `large` for the rest.
+//!
+//! A command includes the remote writes that have arrived by its commit, and later arrivals are
+//! concurrent writes. `LTRIM` and `LREM` may treat an earlier arrival as concurrent too, but `LREM`
+//! keeps an element that has got another value.
+//!
+//! Staging starts again if a source is created, deleted or overwritten as a whole, gets a full
+//! sync, or is changed by another region's large command. It also starts again if other regions
+//! change about 100,000 different elements (16 MiB of names), or write faster than it catches up.
+//! Some commands restart sooner:
+//! * `SORT`, a geo store with `COUNT`, and `ZRANGESTORE ... BYLEX LIMIT` if scores differ: when
+//!   another region changes any element.
+//! * `RENAME`, `RENAMENX` and `COPY` of a list: the same, but only the first time.
+//! * A geo store around a member: when another region moves that member.
+//! * `LREM` with a count other than 0: when another region replaces an element that has the value.
+//! * A trim with a `MAXLEN` above 65,536: when another region removes an entry.
+//! * `SORT` with patterns: when a value that it has read expires, or another region, an earlier
+//!   large command or a bulk deletion may have changed one.
+//!
+//! At its third restart, a `SORT` or a geo store with `COUNT` keeps reading its source as it was
+//! then, unless that is also its destination. A command that would need a fourth runs as one write.
+//!
+//! The memory of a plan that sorts counts each element, its sort key and 128 more bytes.
+//! `SORT ... BY nosort` of a list or sorted set has no such limit. A `SORT` with more than 64
+//! patterns holds all keys of the group against writes.
 
 mod revisions;
 mod snapshot;

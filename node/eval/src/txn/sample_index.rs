@@ -10,6 +10,9 @@
 //! index can therefore bias a draw, but never return an element that does not exist. It is built
 //! again when a draw finds an overfull bucket, when the size of the key has changed by an eighth,
 //! and after a number of draws that pays for the scan.
+//!
+//! A draw reads about 80 rows. The indexes of a group take at most about 5 MiB on a replica, and as
+//! much again on its leader. With more large keys in use than fit, each draw pays for a scan step.
 
 use super::{Key, Txn};
 use bytes::Bytes;

@@ -11,6 +11,9 @@
 //! goes through the proposer's overlay, which reports the keys that were touched (`view::waited`).
 //! A woken client's command is evaluated after the write that woke it. The wait queue (`WaitQueue`)
 //! decides which client is woken.
+//!
+//! The next client is woken when a pop leaves elements, or after 20 ms, in case the woken client is
+//! gone. Keys serve their clients in the order in which they became ready, as in Redis.
 
 mod readers;
 #[cfg(test)]

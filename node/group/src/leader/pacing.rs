@@ -6,6 +6,9 @@
 //! further steps, which run before queued work. Both rates double for each [`DOUBLING_INTERVAL`]
 //! that the backlog lasts. At the highest rate a step removes as many keys as there were rows
 //! written for it, so writers cannot outrun it.
+//!
+//! The pause stays at its maximum while the group's commits or the node's storage are behind. The
+//! work is listed in replicated indexes, so a new leader continues it.
 
 use super::maintenance::EXPIRE_BATCH;
 use std::time::{Duration, Instant};

@@ -6,6 +6,9 @@
 //! not supported. `Command` is a request whose name and arity have been validated.
 //!
 //! Commands are not executed here: the connection answers some (`server`), and groups the rest.
+//!
+//! `Id` gets no more variants, because programs may match on it. `MSETEX` has the `Id` of `MSETNX`,
+//! and `XDELEX` and `XACKDEL` that of `XDEL`. `Spec::name` and `Spec::position` are unique.
 
 mod access;
 mod events;

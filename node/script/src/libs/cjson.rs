@@ -1,4 +1,7 @@
 //! The `cjson` library. Its settings last until the end of the call.
+//!
+//! `cjson.encode` always writes a table with a key from 2^31 up as an object. Redis can drop that
+//! key if there are also small ones.
 
 use super::json;
 use super::tree::Builder;

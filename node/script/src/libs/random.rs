@@ -1,6 +1,8 @@
 //! `math.random` and `math.randomseed`. The host seeds each call, so a simulation is repeatable.
 //!
 //! The generator is POSIX's `lrand48`, so a script's own seed gives the same numbers as in Redis.
+//!
+//! Unlike in Redis, the bounds of `math.random` may exceed 32 bits.
 
 use crate::convert::truncate;
 use crate::native::{Module, Shared};

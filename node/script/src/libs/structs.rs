@@ -1,4 +1,7 @@
 //! The `struct` library: packs values into binary records. Native sizes are those of x86-64.
+//!
+//! `struct.unpack` reads a signed integer of more than 8 bytes from its low 8 bytes. Redis can give
+//! it a wrong sign.
 
 use super::RESULTS_MAX;
 use crate::heap::append;

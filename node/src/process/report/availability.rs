@@ -5,6 +5,12 @@
 //! answer in the form of Redis Enterprise's REST API, which client libraries ask for.
 //!
 //! `probe` measures the lag, but only while checks keep coming. `rule` decides.
+//!
+//! The endpoints in `/v1/bdbs` are the hosts of all nodes and the host in the request; a client
+//! must connect to Redis under one of those names. The availability route answers as `/ready`. With
+//! `extend_check=lag` it answers as `/available`, with `availability_lag_tolerance_ms` as the
+//! tolerance, and with `writable=1` if the namespace has a home. It also takes `namespace` and
+//! `writable`.
 
 mod probe;
 mod rule;

@@ -2,6 +2,9 @@
 //!
 //! Each key is deleted at some moment between the call and the reply. As in `flush`, a step with
 //! an unknown outcome is not repeated.
+//!
+//! The client's node logs the namespace and the arguments when a clean starts. A prefix with a
+//! whole hash tag or routing prefix needs only its own slot. `WAITDC` and tokens cover the deletes.
 
 use crate::router::Router;
 use crate::router::commands::flush::GROUPS_AT_ONCE;

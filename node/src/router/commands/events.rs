@@ -2,6 +2,9 @@
 //!
 //! As in Redis, one change covers all numbered databases. A named namespace has its own setting and
 //! its own channels, in which it is database 0.
+//!
+//! `CONFIG GET` asks a group's leader; with a pattern, it leaves the setting out after a second
+//! without an answer.
 
 use crate::router::Router;
 use crate::router::split::group_of;

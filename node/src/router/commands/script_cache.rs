@@ -1,4 +1,9 @@
 //! A node's cache of script bodies, by digest. It is shared by all namespaces and is not stored.
+//!
+//! Before it answers `NOSCRIPT`, a node asks the other nodes of its cluster. The client's node
+//! sends the body to a leader that lacks it. `SCRIPT FLUSH` empties the cache on every node that
+//! answers within 500 ms. Inside `MULTI`, `SCRIPT` takes effect when `EXEC` begins, even if a
+//! watched key has changed.
 
 use bytes::Bytes;
 use flotilla_script::Digest;

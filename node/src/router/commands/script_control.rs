@@ -1,5 +1,9 @@
 //! Kills scripts and sets their time limit. A script runs at whichever node leads its group, so
 //! both go to every node.
+//!
+//! A kill answers `-NOTBUSY` if every node has reported no script, and `-UNKNOWN` if none has
+//! killed one but some have not answered within 3 s. A script starts again if its group loses its
+//! leader just as it is killed.
 
 use crate::router::{Places, Router};
 use bytes::Bytes;

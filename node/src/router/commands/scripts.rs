@@ -3,6 +3,9 @@
 //!
 //! A connection pool may load a script through one node and call it through another, so a node
 //! asks the others before it answers `NOSCRIPT`.
+//!
+//! On a busy machine a script runs for longer than its limit of CPU time. A write through another
+//! node therefore waits while the leader confirms that it leads, for up to 60 times the limit.
 
 use super::homes::check_definitions;
 use crate::router::Router;

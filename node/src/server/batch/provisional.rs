@@ -1,6 +1,16 @@
 //! The replies of a batch whose transactions are applied, but still wait for a peer cluster.
 //!
 //! Invariant: no answer leaves the batch before `await_releases`.
+//!
+//! A transaction starts when the one before it is committed in the home, and each reply is sent
+//! once it is confirmed. These take a round trip to the peer of their own:
+//! * each run of plain writes or scripts between two transactions;
+//! * a transaction that contains `SELECT` or changes subscriptions, or whose connection has
+//!   subscriptions or `CLIENT TRACKING`;
+//! * below format level 4, a transaction that is forwarded to another node.
+//!
+//! `SLOWLOG` and the latency statistics leave out the wait that a transaction shares with later
+//! commands.
 
 use super::Batch;
 use crate::server::{Deadline, failures, unknown_outcome};

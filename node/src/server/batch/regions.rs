@@ -1,4 +1,11 @@
 //! The part of a batch that executes WAITDC, FLOTILLA TOKEN and FLOTILLA AFTER.
+//!
+//! A token names the history of each group as well as a timestamp. One whose writes were lost is
+//! therefore never accepted, even after later writes have arrived. One whose writes arrived stays
+//! valid when its cluster is lost.
+//!
+//! A waiting client counts as blocked, and `CLIENT UNBLOCK` or a disconnect ends its wait. The wait
+//! continues through changes of leaders and syncers.
 
 use super::super::blocked::{BlockedClient, Ended};
 use super::super::local::regions::{Request, Wanted, timed_out};

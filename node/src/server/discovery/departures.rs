@@ -5,6 +5,13 @@
 //! whether they wrote before or write later, as a pool's idle ones do. With it, all clients are
 //! closed, as Sentinel does when it demotes a Redis. Other nodes may still send clients here for a
 //! moment, so there are rules for later connections too.
+//!
+//! Those rules count from when this node named the new master:
+//! * A connection that was opened within 3 s, and subscribes or tracks keys, is closed when those 3
+//!   s end.
+//! * Any other that was opened within 3 s is closed at its first `-READONLY`. `PUBLISH` also gets
+//!   that reply, unless the namespace publishes to the mesh or has just got its first home.
+//! * Any connection that gets `-READONLY` within 60 s is closed after that reply.
 
 use super::switches::CHANNEL;
 use super::{Persona, Writability};

@@ -2,6 +2,21 @@
 //!
 //! Replies and events come from one state, so a client that asks after an event sees its effect.
 //! Neither needs a group or PD.
+//!
+//! The last known master is flagged `s_down` once its home has been silent for 3 s, or while this
+//! node is cut off from its cluster. Its replicas are then flagged too. If no master has been known
+//! since this node started, the reply is `-IDONTKNOW`. `SENTINEL SENTINELS` lists the other
+//! Sentinel ports of this cluster and, with a home, of its peers.
+//!
+//! A standby that is *down* is not offered. It is down while it is fenced, cut off or rejoining,
+//! its link with the home has been paused or stopped for 3 s, or its safe time is unknown or over
+//! 90 s old. Its `INFO replication` then says `master_link_status:down`. While the home does not
+//! answer or a syncer is down, a standby reports its link as down but is still offered, so that
+//! readers keep a copy.
+//!
+//! The events are `+switch-master`, `+sdown`, `-sdown`, `+slave` and `+sentinel`, in Sentinel's
+//! formats. Each node publishes them to its own subscribers, once for every name that is affected.
+//! All replicas are announced again after a switch.
 
 use super::switches::{CHANNEL, follow};
 use super::{ALIASES, Directory, Endpoint};

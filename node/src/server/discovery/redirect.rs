@@ -1,5 +1,9 @@
 //! `cluster_follows_home`: outside the home, the cluster port presents itself as a replica of one
 //! node of the home, which has all slots. That node redirects clients further.
+//!
+//! A command with a key or a shard channel gets `-MOVED`, except that a read after `READONLY` is
+//! answered from the local copy. Other commands, and all while no node of the home is known, behave
+//! as without the option. Subscribers and tracking connections are closed when the home leaves.
 
 use crate::server::session::Session;
 use flotilla_protocol::command::{Command, Flags};

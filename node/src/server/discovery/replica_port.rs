@@ -1,4 +1,10 @@
 //! Refuses reads on the replica port that could miss the writes of a new home.
+//!
+//! The port is separate because Predis and redis-client refuse a replica whose `ROLE` is `master`.
+//!
+//! In an automatic home, that port answers reads with `-TRYAGAIN` while its node lacks the lease.
+//! After the home has left, it does so for at least 5 s, and until the link from the new home is
+//! up. A manual home has no lease, so its reads are stale until it hears of a failover.
 
 use crate::server::local;
 use crate::server::session::Session;

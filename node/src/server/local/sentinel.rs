@@ -3,6 +3,13 @@
 //!
 //! A node that knows no master answers as a Sentinel that does not monitor it, because that is the
 //! answer on which every client asks the next one.
+//!
+//! That answer is nil from `GET-MASTER-ADDR-BY-NAME`, no entry in `MASTERS`, and `-TRYAGAIN` from
+//! `MASTER`. A home that is not open yet answers so too, and so does a node of the home for its
+//! first 10 s, until it has heard from every peer.
+//!
+//! The replicas are the standbys: the peers' nodes in the home, and the local ones elsewhere. Those
+//! that are down have `s_down` and `master-link-status err`.
 
 use super::super::discovery::{Directory, Endpoint, masters};
 use super::super::session::Session;

@@ -1,5 +1,10 @@
 //! The subscriptions of other nodes, as their polls report them. They serve only to count: the
 //! delivery of messages does not depend on them.
+//!
+//! A subscription is counted everywhere once it is confirmed. The subscribers of a node that has
+//! died are counted for about 5 s more, and a node that has just started learns of the others'
+//! within about a second. Counting stops at 32 million steps of pattern matching for one message;
+//! further patterns still get the message.
 
 use bytes::Bytes;
 use flotilla_group::messages::feed::{POLL_WAIT_MAX, Poll, SubscriptionKind};

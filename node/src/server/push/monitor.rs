@@ -1,4 +1,7 @@
 //! MONITOR: one line for each command of this node's clients.
+//!
+//! A transaction is shown when it has been executed. Passwords appear as `(redacted)`, and a line
+//! shows 1 MiB of arguments at most.
 
 use super::mailbox::Push;
 use crate::server::clients::ClientRecord;

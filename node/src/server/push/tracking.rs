@@ -2,6 +2,13 @@
 //!
 //! Invariant: a client leaves a key's entry only with an invalidation, by its own write under
 //! NOLOOP, or by turning tracking off. So the table is bounded by invalidating keys early.
+//!
+//! The node invalidates all keys when it may have missed a change: after a change of leader, after
+//! 2 s without an answer from a group, and after `FLUSHDB` of a large unsynced namespace. Otherwise
+//! `FLUSHDB` invalidates the keys that it deletes.
+//!
+//! A key may also be invalidated although its value is unchanged, for example when garbage
+//! collection rewrites it.
 
 use super::mailbox::Push;
 use crate::server::clients::ClientRecord;

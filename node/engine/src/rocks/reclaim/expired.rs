@@ -10,6 +10,9 @@
 //! The estimate has a ledger of its own. In the ledger of deletes, inserts cancel garbage, because
 //! they make RocksDB compact the tombstones down. Expired strings have no tombstones, and can stay
 //! in cold files for ever. This ledger is not stored: after a restart the index is counted again.
+//!
+//! On an idle node, a compaction starts about 10 s after the expiry. Less than 256 KiB in fewer
+//! than 1,024 keys may stay. A group without a leader drops nothing new.
 
 use crate::garbage::{Entry, Garbage, Ledger};
 use crate::rocks::{Engine, EngineError};

@@ -1,4 +1,9 @@
 //! Chooses the index rows that hold a search's matches in the order of its reply.
+//!
+//! `SORTBY` takes the page from a sorted list if the query is `*`, ranges of the sort field, one
+//! tag, or one tag and such ranges. With a tag, both fields must be among the first five, and a
+//! `TAG` to sort by must be the later one. Other queries add a point read per match. Sorting `*` by
+//! a `NOINDEX` field reads every hash.
 
 use super::filter::{Condition, Filter};
 use bytes::Bytes;

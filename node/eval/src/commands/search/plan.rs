@@ -2,6 +2,17 @@
 //!
 //! A [`Source`] yields every hash that matches, and maybe others. A query can have several, and
 //! there are no statistics to tell which is the shortest, so `execute` reads them in turns.
+//!
+//! Each field has a sorted list, and so has each pair among the first five. A search reads:
+//! * for one field, or a tag and another tag or a range among the first five: the matches;
+//! * for two ranges, or a tag prefix and another field, among those: the matches, and up to 12
+//!   entries and a seek for each distinct value in the range or under the prefix (of two ranges, in
+//!   the one with fewer);
+//! * for more fields, or later ones: the shortest list that applies, and a point read for each of
+//!   its entries;
+//! * for a union: the sum of its branches;
+//! * for negations alone: every hash of the index;
+//! * for `*`: the page, or every hash if the user's key patterns do not cover the index's prefixes.
 
 use super::filter::{Condition, Filter};
 use flotilla_model::index::Definition;

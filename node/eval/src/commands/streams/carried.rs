@@ -7,6 +7,9 @@
 //! In a synced namespace the element becomes the start of a shared group (see `positions`).
 //! Otherwise reads step over its runs, and remove it after the last one. Until then the group's
 //! entries read are unknown, so a group that knows them need not look for the element.
+//!
+//! A copy keeps up to 1,024 separate runs of late entries, and repeats the delivered entries
+//! between further ones.
 
 use super::id::StreamId;
 use super::rows::{self, Group, Progress};

@@ -1,4 +1,8 @@
 //! XCLAIM, XAUTOCLAIM and the CLAIM of XREADGROUP: move pending entries to another consumer.
+//!
+//! Every XREADGROUP with CLAIM scans the group's pending entries, up to the 100,000 lowest IDs. A
+//! blocked client checks for idle entries at intervals of a quarter of the idle time, between 0.1 s
+//! and 1 s.
 
 use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;

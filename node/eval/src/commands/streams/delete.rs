@@ -1,5 +1,9 @@
 //! Removes entries with regard to the consumer groups that refer to them: XDELEX, XACKDEL, and
 //! trims with DELREF or ACKED.
+//!
+//! With `DELREF` or `ACKED`, `~` removes no blocks, but only applies its `LIMIT`. A trim with
+//! `ACKED` steps over the old entries that must stay. Beyond 64 of them, only some `XADD` with `~`
+//! do.
 
 use super::group::{OpenGroup, require_groups};
 use super::id::StreamId;

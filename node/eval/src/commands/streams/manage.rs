@@ -1,4 +1,10 @@
 //! XGROUP: creates and removes consumer groups and consumers.
+//!
+//! Concurrent writes in clusters without a home merge as follows:
+//! * `SETID` and a delivery: the new position holds, and the entry is pending.
+//! * `DESTROY` or `DEL`, and a read: the group is gone. A new one of that name inherits the read's
+//!   consumer and pending entries. A read after the `DEL` leaves an empty stream.
+//! * `DELCONSUMER` and a delivery to it: the consumer stays, with only the new entries.
 
 use super::group::{OpenGroup, check_name, no_such_group, require_groups};
 use super::id::StreamId;

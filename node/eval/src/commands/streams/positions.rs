@@ -10,6 +10,12 @@
 //!
 //! A cluster that was wiped or restored gets its lost entries back after it has written later ones.
 //! It writes those under another counter share, so a run never grows past a share's last ID.
+//!
+//! A group stays shared when its namespace gets a home. A restored group counts as created: if a
+//! wiped cluster creates it again before its rejoin, it repeats the entries from before the
+//! restore. A read steps over at most 100,000 delivered entries that are older than the stream's
+//! first group. When consumers move to another cluster, their first reads without `BLOCK` can
+//! therefore be empty.
 
 use super::carried::{self, ANY, GAPS_MAX};
 use super::id::StreamId;

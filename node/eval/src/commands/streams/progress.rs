@@ -3,6 +3,9 @@
 //! Both follow from counters, without a scan. They are unknown while a deleted entry may lie in the
 //! part of the stream that they describe. The lag of a shared group is counted instead, if the
 //! order of IDs does not tell which entries it has passed.
+//!
+//! With several producing clusters, `lag` is exact below 10,000 and an estimate from there on.
+//! `last-delivered-id` is the highest delivered ID.
 
 use super::carried;
 use super::id::StreamId;

@@ -2,6 +2,9 @@
 //!
 //! Invariant: every command that writes an entry also writes this cluster's counter share. So a
 //! key tombstone that leaves an entry visible leaves a share visible too.
+//!
+//! `XDEL` and `XSETID` write the share too, so either leaves an empty stream after a concurrent,
+//! earlier `DEL`.
 
 use super::id::StreamId;
 use super::rows::{self, CounterShare, Fields, Value};

@@ -7,6 +7,10 @@
 //!
 //! An element from before the group was shared has no tag, and RESTORE may use its name again. The
 //! first write moves it to a name that is tagged with its own timestamp.
+//!
+//! A delivery can reach a cluster before its entry. Claims and reads there pass over a missing
+//! entry and leave it pending, until that cluster can tell that it was deleted. `XACK` always
+//! removes it.
 
 use super::id::StreamId;
 use super::rows::{self, Pending};

@@ -7,6 +7,12 @@
 //!
 //! With `~`, entries are removed in blocks of about the size of Redis' nodes. A capped stream then
 //! has the lengths that clients know from Redis, and most appends remove nothing.
+//!
+//! A block has 100 entries, or about 4 KiB if that is fewer. Beyond a group's first 1,000 late
+//! entries, MINID may also leave delivered ones to a later trim.
+//!
+//! The cost of `XADD` does not grow with the number of entries that were ever trimmed, even while a
+//! peer cluster is unreachable and their tombstones cannot be collected.
 
 use super::delete::{self, Mode};
 use super::id::StreamId;

@@ -1,4 +1,8 @@
 //! Pins the keys of other clusters' large commands, and keeps all pins current through merges.
+//!
+//! In a namespace with a home, a cluster that is slower than the origin delays no write, so its
+//! readers wait for all of the difference. They also wait if the cluster lags by the whole command.
+//! Only a full sync shows a key in parts, as it does for any large key.
 
 use super::marker::Markers;
 use super::{OldValue, is_small};

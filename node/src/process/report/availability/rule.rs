@@ -3,6 +3,14 @@
 //! A cut link and a dead peer look the same. If both sides failed on that, the loss of one region
 //! would take the other out of service too. So silence fails only the side that has to give way:
 //! the one that accepts no writes.
+//!
+//! A cluster does not fail for an unreachable home while another checked namespace has its home
+//! there, or has keys and no home. Empty namespaces without a home, such as unused databases, do
+//! not count.
+//!
+//! For its first 15 s a node also fails while it has not reached a peer, so that a region that
+//! comes back takes no traffic before it has caught up. The first check fails until the cluster has
+//! caught up once.
 
 use flotilla_topology::ids::ClusterId;
 use std::time::{Duration, Instant};

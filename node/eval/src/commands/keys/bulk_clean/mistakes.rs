@@ -1,4 +1,13 @@
 //! Selections that are well formed, but have a second reading that is more likely to be meant.
+//!
+//! These are refused:
+//! * A time range from the past to more than a year from now, if its end is a number that also
+//!   reads as a date. `2026030114` is a Unix time in 2034. `9999999999` and `2100-01-01` are
+//!   accepted.
+//! * A bound that repeats a prefix of two or more bytes: `PREFIX cpu: TO cpu:17`. The same number
+//!   as the prefix is accepted: `PREFIX 20 FROM 20 TO 21`.
+//! * A date in `FROM` or `TO` on the open side of a time range:
+//!   `--since 2026-01-01 --to 2026-03-01`. With a time in field 1, also `20260301` or `now`.
 
 use super::options::{BulkClean, KeyTime, quoted};
 use flotilla_base::time::{self, NANOS_PER_DAY, NANOS_PER_MS, Nanos};

@@ -4,6 +4,10 @@
 //! and deleted entries and a list of field names, which entries with the same fields share. Each
 //! entry has flags, its ID relative to the base, its fields and values, and its number of items.
 //! The stream's counters and its consumer groups follow the nodes.
+//!
+//! From the formats of Redis 8.6 and 8.8, RESTORE drops the records of `XADD ... IDMP`, and gives
+//! the entries that `XNACK` released to a consumer with an empty name. A group from Redis 5 gets an
+//! estimated `entries-read`.
 
 use super::decode::{Reader, form};
 use super::encode::{put_number, put_text};

@@ -4,6 +4,11 @@
 //! In an unsynced namespace, a hash is visible until one of its expiries is due. In a synced one, a
 //! merge can also leave a volatile hash without a visible field, and no index lists those. There
 //! the count is known only once every volatile hash has been found.
+//!
+//! A hash with an expiry on its key or on a field adds a point read for the key and one per queried
+//! field. If the index has such hashes, the total of `*` also reads the partition's expired keys
+//! that are still stored, and in a synced namespace all its keys with an expiry. If those are many,
+//! or a merge has left a hash's field count unknown, it reads every hash instead.
 
 use super::{READ_WORK, Searcher};
 use crate::commands::shared::args::Stop;
