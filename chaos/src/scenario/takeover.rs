@@ -1,4 +1,7 @@
 //! How fast another syncer takes over from one that was killed, under load.
+//!
+//! One of two syncers is killed repeatedly. The report gives the median and the worst time until
+//! writes cross again.
 
 use super::Report;
 use super::trial::{Settings, Trial};

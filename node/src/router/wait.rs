@@ -8,6 +8,7 @@
 //! * The command is retried on the ready key alone, as if it named no other.
 //! * XREAD polls only once its `$` is resolved, which its first attempt normally does.
 //! * XREADGROUP with CLAIM looks for idle entries after each poll that times out.
+//! * Polls use separate connections between nodes, so they do not crowd out other calls.
 
 use crate::router::exec::moved_to;
 use crate::router::split::group_of;

@@ -17,7 +17,7 @@
 //! Each value write to an expiring key writes a kept expiry. The first write that knows of the
 //! tombstone and sees no expiry ends it, and so does a `SET` of any number but zero. If the write
 //! that kept an expiry is hidden all the same, `flotilla census` counts its row as garbage until
-//! that time. Each of these registers takes 20 to 30 bytes.
+//! that expiry. Each of these registers takes 20 to 30 bytes.
 
 use super::{Expiry, Head};
 use crate::element::yielding::{KEY_EXPIRY, KeptExpiry, TOMBSTONE, YieldingTombstone, is_of_key};
