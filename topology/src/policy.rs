@@ -21,12 +21,17 @@ impl FormatLevel {
     /// Release 0.1.0, which does not report a level.
     pub const ONE: FormatLevel = FormatLevel(1);
     /// Adds namespace options, scripts, pub/sub, streams, hash field expiry and users.
+    ///
+    /// Also needed for functions, indexes, `WAITDC`, tokens, client-side caching, keyspace
+    /// notifications, flushes, cleans, `MOVE`, `RESTORE-ASKING`, `MEMORY USAGE`, ranks with
+    /// `WITHSCORE`, prefix scans, archives, restores, and operations other than `member replace`.
     pub const TWO: FormatLevel = FormatLevel(2);
     /// Adds the rows with which a home namespace is rewound, and dependencies between groups.
     pub const THREE: FormatLevel = FormatLevel(3);
     /// Adds strict homes, fences that spare namespaces, and homes that stay open in a rejoin.
     pub const FOUR: FormatLevel = FormatLevel(4);
-    /// Adds the mark of a copy that has lost rows.
+    /// Adds the mark of a copy that has lost rows, and fast ranks in a key that was deleted and
+    /// refilled.
     pub const FIVE: FormatLevel = FormatLevel(5);
     /// The level of this release.
     pub const CURRENT: FormatLevel = FormatLevel::FIVE;

@@ -332,7 +332,8 @@ impl Config {
     ///
     /// Values have the forms of a node's file, except percentages. Unknown keys are errors.
     /// `memory` is at least 64 MiB. A wildcard `raft.address` needs `raft.advertise_host`, and
-    /// `raft.join` may be empty only on a node with `pd`.
+    /// `raft.join` may be empty only on a node with `pd`. Lowering `pd.replicas` does not shrink an
+    /// existing cluster.
     pub fn load(path: impl AsRef<Path>) -> Result<Config, ConfigError> {
         let config: Config = read_toml(path.as_ref())?;
         config.validate()?;

@@ -14,6 +14,7 @@
 //!
 //! The next client is woken when a pop leaves elements, or after 20 ms, in case the woken client is
 //! gone. Keys serve their clients in the order in which they became ready, as in Redis.
+//! Only the ready key is tried, so another key of the wrong type does not fail a blocked client.
 
 mod readers;
 #[cfg(test)]

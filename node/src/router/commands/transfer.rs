@@ -8,6 +8,8 @@
 //!   The move then starts over.
 //! * If either database has a home, other clusters get the copy before the delete.
 //! * A reply other than `-UNKNOWN` means that no extra copy is left.
+//!
+//! With `--wait-regions 1`, even a MOVE of a missing key waits for another region.
 
 use crate::router::Router;
 use crate::router::commands::keyspace::database_of;

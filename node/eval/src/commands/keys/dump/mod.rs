@@ -10,6 +10,9 @@
 //! * The decompressed size is limited (`decode::UNPACKED_BYTES_MAX`), and so is the write size, as
 //!   for every command.
 //! * Decoding finishes before the first write, so an invalid payload changes nothing.
+//! * Redundant fields must agree, and no field or member may occur twice.
+//!
+//! RESTORE leaves out hash fields that have expired.
 //!
 //! Between clusters RESTORE is an overwrite, like SET and COPY: a key tombstone and the elements,
 //! all with the command's timestamp.
