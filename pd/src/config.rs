@@ -55,32 +55,41 @@ pub const BACKLOG_BUDGET_MIN: u64 = 64 << 20;
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Name, unique in the cluster, as in the certificate.
+    /// Name of this PD, unique in the cluster and as in its certificate: 1 to 64 characters of
+    /// `a-z A-Z 0-9 . _ -`.
     #[serde(deserialize_with = "lenient::name")]
     pub name: String,
-    /// Id of the cluster, as in all its certificates.
+    /// Cluster id, 1 to 255, as in the certificate.
     #[serde(deserialize_with = "lenient::number")]
     pub cluster: ClusterId,
-    /// Name of the cluster.
+    /// Cluster name, with the same syntax as `name`. It must match the topology file.
     #[serde(deserialize_with = "lenient::name")]
     pub cluster_name: String,
-    /// Present life of the cluster; raised when it is restored, cloned or forcibly recovered.
+    /// Incarnation of the cluster.
+    /// [`flotilla link rejoin`](../operate/region-down.md#rejoin-after-a-wipe-or-restore) raises it
+    /// in PD's store, and the higher of the two then counts. Default: 1.
+    ///
+    /// It is raised when the cluster is restored, cloned or forcibly recovered.
     #[serde(default = "first_incarnation", deserialize_with = "lenient::number")]
     pub incarnation: Incarnation,
-    /// Where the embedded store is kept.
+    /// Directory of the embedded store, the [dashboard's history](../operate/dashboard.md#history),
+    /// and the cut-off writes that a [returning
+    /// region](../operate/automatic-failover.md#returning-regions) saves.
     #[serde(deserialize_with = "path")]
     pub dir: PathBuf,
     /// Where to listen.
     pub listen: Listen,
-    /// `host:port` where others reach the rpc port, when it differs from `listen.rpc`.
+    /// RPC address that others dial. Required with etcd if `listen.rpc` is a wildcard address.
+    /// Default: `listen.rpc`.
     #[serde(default, deserialize_with = "lenient::partial_address")]
     pub advertise: Option<String>,
     /// Certificates of the rpc port.
     pub tls: TlsFiles,
-    /// Where records are kept.
+    /// Where PD keeps its state: `"embedded"` for RocksDB under `dir`, or a table `[store.etcd]`.
+    /// Default: `"embedded"`.
     #[serde(default, deserialize_with = "store")]
     pub store: StoreConfig,
-    /// The topology file: datacenters of this cluster, and the clusters that it is linked with.
+    /// Path of the topology file, which gives the cluster's datacenters and peers. Default: none.
     #[serde(default, deserialize_with = "path")]
     pub topology: Option<PathBuf>,
     /// When and how the namespace `default` is created.
@@ -89,19 +98,29 @@ pub struct Config {
     /// When and how fast replicas are moved.
     #[serde(default, deserialize_with = "schedule::table")]
     pub schedule: ScheduleConfig,
-    /// Bytes of log that a group keeps for each peer that lags. Beyond, the peer needs a merge; the
-    /// time until then is the runway of its link.
+    /// Log that each group retains for a lagging peer; at least 64 MiB. A peer that falls further
+    /// behind, and makes no progress, needs a full sync. Default: 1 GiB.
+    ///
+    /// The time until this limit is the link's `runway_seconds`.
     #[serde(default = "default_backlog_budget", deserialize_with = "lenient::size")]
     pub backlog_budget_bytes: u64,
-    /// How old the oldest of it may get, in seconds; the same happens beyond.
+    /// Maximum age of that retained log. Default: 86,400.
+    ///
+    /// Exceeding it has the same effect as exceeding `backlog_budget_bytes`.
     #[serde(default = "default_backlog_seconds", deserialize_with = "lenient::seconds")]
     pub backlog_budget_seconds: u64,
-    /// A peer that has been away beyond its backlog budget for so many seconds is fenced, when all other
-    /// clusters find the same. Default: never, an operator decides.
+    /// [Fence a peer automatically](../operate/links.md#automatic-fencing) after it has been
+    /// unreachable and beyond the backlog budget for this long. Needs three or more clusters. A
+    /// cluster fences only while all its other links move and no other peer is fenced elsewhere.
+    /// The time restarts when PD restarts. Default: never.
+    ///
+    /// All other clusters must find the same. Without this key, an operator decides.
     #[serde(default, deserialize_with = "lenient::seconds")]
     pub fence_after_seconds: Option<u64>,
-    /// Does nothing. Versions before this one found the PDs of other clusters by it; they stand in the
-    /// topology file.
+    /// Ignored, whatever it contains; PD logs a warning. Peers come from the topology file and from
+    /// `flotilla link add`. Default: none.
+    ///
+    /// Earlier versions found the PDs of other clusters by it.
     #[serde(default)]
     pub peers: Option<IgnoredAny>,
 }
@@ -110,11 +129,12 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listen {
-    /// Mutual TLS: nodes, syncers, command lines.
+    /// Internal RPC port, with mutual TLS, for nodes, syncers, the command line, and the PDs and
+    /// nodes of other clusters.
     #[serde(deserialize_with = "lenient::address")]
     pub rpc: String,
-    /// The page, metrics, health and read-only JSON, without authentication: keep it on loopback,
-    /// or in a network where everybody may read.
+    /// Dashboard, read-only JSON, metrics and health, without authentication. Keep it on loopback
+    /// or on a trusted network.
     #[serde(deserialize_with = "lenient::address")]
     pub http: String,
 }
@@ -165,17 +185,28 @@ enum StoreKeys {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EtcdKeys {
+    /// List of all etcd members, each as `host:port`, `http://host:port` or, with `store.etcd.tls`,
+    /// `https://host:port`. Required with etcd.
     #[serde(deserialize_with = "lenient::list")]
     endpoints: Vec<String>,
+    /// Lease of the leading PD, 2 to 60. Another PD takes over about this long after the leader
+    /// dies. Default: 5.
     #[serde(default = "default_lease", deserialize_with = "lenient::seconds")]
     lease_seconds: u16,
     tls: Option<EtcdTls>,
+    /// The etcd user that PD logs in as. It needs to read and write the prefix
+    /// `/flotilla/<cluster id>/`. PD logs in again when its token has expired. Default: none.
     #[serde(default, deserialize_with = "lenient::name")]
     user: Option<String>,
+    /// That user's password. Set exactly one of this key, `password_file` and `password_env`.
+    /// Default: none.
     #[serde(default, deserialize_with = "lenient::secret")]
     password: Option<Password>,
+    /// File that holds that password. Like the TLS files, it is read again for each new connection.
+    /// Default: none.
     #[serde(default, deserialize_with = "path")]
     password_file: Option<PathBuf>,
+    /// Name of an environment variable that holds that password. Default: none.
     password_env: Option<String>,
 }
 
@@ -251,19 +282,33 @@ pub struct BootstrapConfig {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct BootstrapKeys {
+    /// Number of live nodes that PD waits for before it creates the namespace `default`.
+    /// Default: 3.
     #[serde(deserialize_with = "lenient::number")]
     nodes: Option<usize>,
+    /// Number of groups of `default`, 1 to 1,024. It cannot be changed afterwards. Default: 1 if
+    /// colocated, else 8.
     #[serde(deserialize_with = "lenient::number")]
     partitions: Option<u32>,
+    /// Replicas per group of `default` and the databases: 1, 3 or 5, and at most `bootstrap.nodes`.
+    /// Default: 3, or 1 if `bootstrap.nodes` is below 3.
     #[serde(deserialize_with = "lenient::number")]
     replicas: Option<u8>,
+    /// Whether `default` is [colocated](../concepts/namespaces.md). Default: `false`.
     #[serde(deserialize_with = "lenient::flag")]
     colocated: bool,
+    /// Number of databases including database 0, 1 to 16. Those above 0 are always colocated. They
+    /// are created once, together with `default`. Default: 16 if colocated, else 1.
     #[serde(deserialize_with = "lenient::number")]
     databases: Option<u8>,
+    /// A delimiter such as `":"`, with which `default` is [routed by
+    /// prefix](../develop/prefixes.md). It cannot be changed afterwards. Default: none.
     route_prefix: Option<String>,
+    /// Number of parts in that routing prefix, 1 to 16. Default: 1.
     #[serde(deserialize_with = "lenient::number")]
     route_parts: Option<u8>,
+    /// The expiration policy of `default`: `"consistent"` or `"local"`. A topology of several
+    /// clusters needs the first. It cannot be changed afterwards. Default: `"consistent"`.
     #[serde(deserialize_with = "lenient::word")]
     expiration: Expiration,
 }

@@ -26,7 +26,7 @@ pub struct StateFile {
 /// A cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
-    /// Name, as in the configuration.
+    /// Cluster name, which `--cluster` selects.
     pub name: String,
     /// Its storage servers.
     #[serde(default)]
@@ -46,38 +46,39 @@ pub struct ClusterState {
 /// A certificate for the command line, PEM files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientFiles {
-    /// The CA certificate.
+    /// Trusted certificate authorities. `client` is optional, but every RPC needs it. Its paths may
+    /// be relative to the state file. Required in `client`.
     pub ca: PathBuf,
-    /// The client certificate.
+    /// Certificate with the role `client` for this cluster. Required in `client`.
     pub cert: PathBuf,
-    /// The certificate's private key.
+    /// Private key of that certificate. Required in `client`.
     pub key: PathBuf,
 }
 
 /// A storage server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeState {
-    /// Name, as in the configuration.
+    /// Name of the node.
     pub name: String,
-    /// The datacenter that it runs in.
+    /// Datacenter of the node.
     pub datacenter: String,
-    /// Process id.
+    /// Process id of the node.
     pub pid: u32,
-    /// Plain port.
+    /// Address of the node's plain port.
     pub resp: String,
-    /// Cluster port.
+    /// Address of the node's cluster port.
     pub cluster_resp: String,
-    /// Metrics and health.
+    /// HTTP address of the node.
     pub http: String,
-    /// The HTTP API, if it is on.
+    /// Address of the node's [HTTP API](http-api.md). Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
-    /// The Sentinel port, if it is on.
+    /// Address of the node's Sentinel port. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sentinel: Option<String>,
-    /// Internal port.
+    /// RPC address of the node.
     pub rpc: String,
-    /// Path of the log file.
+    /// Log file of the node.
     pub log: PathBuf,
 }
 
@@ -85,51 +86,62 @@ pub struct NodeState {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PdState {
-    /// Name, as in the configuration.
+    /// Name of the PD. Default: empty.
     pub name: String,
-    /// The datacenter that it runs in.
+    /// Datacenter of the PD. Default: empty.
     pub datacenter: String,
-    /// Process id.
+    /// Process id of the PD. Default: 0.
     pub pid: u32,
-    /// The page and the JSON; empty where only its own machine reaches them.
+    /// HTTP address of that PD. If it is set, read-only commands query it instead of the RPC port.
+    /// Default: empty.
+    ///
+    /// Empty where only its own machine reaches that port.
     pub http: String,
-    /// Internal port.
+    /// RPC address of a PD. Commands that change the cluster need it. The array `pd` itself is
+    /// required. Default: empty.
     pub rpc: String,
-    /// Path of the log file.
+    /// Log file of the PD. Default: empty.
     pub log: PathBuf,
 }
 
 /// A syncer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncerState {
-    /// Name, as in the configuration.
+    /// Name of the syncer.
     pub name: String,
-    /// The datacenter that it runs in.
+    /// Datacenter of the syncer.
     pub datacenter: String,
-    /// Process id.
+    /// Process id of the syncer.
     pub pid: u32,
-    /// Metrics and health.
+    /// HTTP address of the syncer.
     pub http: String,
-    /// Internal port.
+    /// RPC address of the syncer.
     pub rpc: String,
-    /// Where other clusters reach it, without the emulated WAN.
+    /// Link address of the syncer, bypassing the emulated network.
     pub link: String,
-    /// Path of the log file.
+    /// Log file of the syncer.
     pub log: PathBuf,
 }
 
 /// The demo that runs the clusters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemoState {
-    /// Process id.
+    /// Process id of the demo.
     pub pid: u32,
     /// `async`, `stretched` or `plain`.
     pub mode: String,
-    /// Its directory.
+    /// Directory of the demo.
     pub dir: PathBuf,
-    /// The socket on which it takes commands.
+    /// Socket to which `flotilla demo-ctl` sends commands.
     pub control: PathBuf,
     /// Its witness, if it runs one.
+    ///
+    /// * `name`: Name of the witness. `demo.witness` exists only with `--witness`. Default: empty.
+    /// * `datacenter`: Datacenter of the witness. Default: empty.
+    /// * `pid`: Process id of the witness. Default: 0.
+    /// * `http`: HTTP address of the witness. Default: empty.
+    /// * `rpc`: RPC address of the witness, bypassing the emulated network. Default: empty.
+    /// * `log`: Log file of the witness. Default: empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<PdState>,
 }

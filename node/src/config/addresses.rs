@@ -9,14 +9,20 @@ use std::collections::BTreeMap;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Listen {
+    /// Plain port, for any Redis client.
     #[serde(deserialize_with = "lenient::address")]
     resp: String,
+    /// Cluster port, for Redis Cluster clients.
     #[serde(deserialize_with = "lenient::address")]
     cluster_resp: String,
+    /// Internal RPC port, with mutual TLS.
     #[serde(deserialize_with = "lenient::address")]
     rpc: String,
+    /// Metrics and health, without authentication.
     #[serde(deserialize_with = "lenient::address")]
     http: String,
+    /// Port of the [HTTP API](http-api.md), with the users and the TLS of the client ports.
+    /// Default: none: off.
     #[serde(default, deserialize_with = "lenient::address")]
     api: Option<String>,
 }

@@ -20,14 +20,16 @@ pub struct ApiConfig {
     /// takes it from `listen.api`.
     #[serde(skip)]
     pub listen: Option<String>,
-    /// Whether to use a free port if that of `listen` is taken.
+    /// Uses a free port if that of `listen.api` is taken, instead of failing to start.
+    /// Default: `false`; `true` in the demo.
     #[serde(deserialize_with = "lenient::flag")]
     pub port_fallback: bool,
-    /// Names that requests without TLS may have in their `Host` header, besides IP addresses,
-    /// `localhost` and the host of `listen`. `*` allows any.
+    /// Names that a request without TLS may have as its `Host`, besides IP addresses, `localhost`
+    /// and the host of `listen.api`. `"*"` allows any, and so allows DNS rebinding. Default: none.
     #[serde(deserialize_with = "lenient::list")]
     pub hosts: Vec<String>,
-    /// Open connections. They also count towards `limits.connections_max`.
+    /// Open connections to `listen.api`. They also count towards `limits.connections_max`.
+    /// Default: 1024.
     #[serde(deserialize_with = "lenient::number")]
     pub connections_max: usize,
 }

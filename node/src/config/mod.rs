@@ -41,47 +41,68 @@ pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Name, unique in the cluster, as in the certificate.
+    /// Node name, unique in the cluster and equal to the name in the certificate. It cannot contain
+    /// `/`.
     #[serde(deserialize_with = "lenient::name")]
     pub name: String,
-    /// Id of the cluster, as in the certificate.
+    /// Cluster id, 1 to 255, as in the certificate.
     #[serde(deserialize_with = "lenient::number")]
     pub cluster: ClusterId,
-    /// The node's failure domain.
+    /// Failure domain of the node. PD spreads each group's replicas over datacenters.
     #[serde(deserialize_with = "lenient::name")]
     pub datacenter: String,
-    /// The data directory.
+    /// Data directory. It must be empty, missing, or created by this node.
     #[serde(deserialize_with = "path")]
     pub dir: PathBuf,
-    /// PD's rpc addresses, `host:port`. Empty only in standalone mode.
+    /// List of the RPC addresses of all PDs of the cluster. Required.
+    ///
+    /// Empty only in standalone mode.
     #[serde(default, deserialize_with = "lenient::addresses")]
     pub pd: Vec<String>,
     /// The addresses to listen on.
     #[serde(deserialize_with = "addresses::listen")]
     pub listen: NodeAddresses,
     /// Addresses advertised to clients and other processes, if they differ from `listen`.
+    ///
+    /// * `resp`: Plain-port address that the node publishes. Set it when `listen` has a wildcard
+    ///   address. Default: `listen.resp`.
+    /// * `cluster_resp`: Cluster-port address that clients get in `-MOVED` and `CLUSTER` replies.
+    ///   Default: `listen.cluster_resp`.
+    /// * `rpc`: RPC address that other processes dial. Default: `listen.rpc`.
+    /// * `http`: HTTP address that the node publishes. Default: `listen.http`.
     #[serde(default, deserialize_with = "addresses::partial")]
     pub advertise: Option<NodeAddresses>,
-    /// Overrides `advertise` for processes in the given datacenters (NAT, VPN).
+    /// Overrides `advertise` for processes in each `<datacenter>`.
+    ///
+    /// * `resp`: Plain-port address as seen from the named datacenter, for NAT or a VPN.
+    ///   Default: `advertise.resp`.
+    /// * `cluster_resp`: Cluster-port address as seen from that datacenter.
+    ///   Default: `advertise.cluster_resp`.
+    /// * `rpc`: RPC address as seen from that datacenter. Default: `advertise.rpc`.
+    /// * `http`: HTTP address as seen from that datacenter. Default: `advertise.http`.
     #[serde(default, deserialize_with = "addresses::partial_by_datacenter")]
     pub advertise_to: BTreeMap<String, NodeAddresses>,
     /// Certificates of the internal port. Needed unless standalone.
     #[serde(default)]
     pub tls: Option<TlsFiles>,
-    /// Bytes for block cache, write buffers and log tails. Default: a quarter of
-    /// [`available_memory_bytes`].
+    /// Budget from which the `storage` defaults are derived; at least 64 MiB. Client buffers come
+    /// on top of it. Default: 1/4 of the [available
+    /// memory](../operate/sizing.md#memory-and-open-files).
+    ///
+    /// In bytes. See [`available_memory_bytes`].
     #[serde(default, deserialize_with = "lenient::size")]
     pub memory: Option<u64>,
     /// Memory and disk allowances of the data store and the Raft log.
     #[serde(default)]
     pub storage: Storage,
-    /// Password of the user `default`.
+    /// [Password](../operate/security.md#the-password) of the user `default`. Set at most one of
+    /// this key, `requirepass_file` and `requirepass_env`. Default: none.
     #[serde(default, deserialize_with = "lenient::secret")]
     pub requirepass: Option<String>,
-    /// A file that holds that password instead.
+    /// File that holds that password. Default: none.
     #[serde(default, deserialize_with = "path")]
     pub requirepass_file: Option<PathBuf>,
-    /// The name of an environment variable that holds that password instead.
+    /// Name of an environment variable that holds that password. Default: none.
     #[serde(default)]
     pub requirepass_env: Option<String>,
     /// TLS on the client ports and the HTTP API.
@@ -96,34 +117,44 @@ pub struct Config {
     /// Raft timing, derived from the largest round trip between voters (`rtt_ms`).
     #[serde(default)]
     pub raft: RaftTiming,
-    /// Threads that serve clients. Default: one per core. With one or two threads, Raft shares the
-    /// first; with more, it runs separately.
+    /// Threads that serve clients. The defaults of `raft_threads` and `compaction_threads` follow
+    /// it. Default: one per core, within the cgroup's CPU quota.
     #[serde(default, deserialize_with = "lenient::number")]
     pub threads: Option<usize>,
-    /// Group commit: how many milliseconds a write may wait for this node's previous write batch to
-    /// finish, so that more writes are sent together. 0 disables the wait. Default: see
-    /// [`Config::wave_wait_ms`].
+    /// Group commit: the longest that a write waits for the node's previous write batch, 0 to 100.
+    /// Batching saves CPU and adds up to one round trip. Set 0 if CPUs are idle and disks or
+    /// networks are slow. Default: 10 if `threads` is 1 or 2 and `raft.rtt_ms` is below 1, else 0.
+    ///
+    /// [`Config::wave_wait_ms`] applies the default.
     #[serde(default, deserialize_with = "lenient::millis")]
     pub wave_wait_ms: Option<u64>,
-    /// Length in milliseconds of the follower read leases that this node requests. During a lease
-    /// it serves reads of a rarely written group without contacting the leader, and a write to that
-    /// group may wait up to this long. The default, 0, disables leases: if the machine and its
-    /// clocks were paused, however briefly, the node would serve stale values until its lease
-    /// expires.
+    /// Length of the follower read leases that this node requests, 0 to 100; 5 suits one
+    /// datacenter. Leases speed up reads of groups that get no writes, and delay the next write by
+    /// up to this long. **Use them only where [clocks never
+    /// pause](../concepts/guarantees.md#paused-machines).** Default: 0 (off).
+    ///
+    /// During a lease the node serves reads without contacting the leader. If the machine and its
+    /// clocks were paused, however briefly, it would serve stale values until the lease expires.
     #[serde(default, deserialize_with = "lenient::millis")]
     pub read_lease_ms: u64,
-    /// Milliseconds after which a client gets `-TRYAGAIN` or `-UNKNOWN` in place of a reply that is
-    /// not ready. Set it below the clients' timeout. The default, 0, sets no deadline.
+    /// Longest wait for a reply, 100 to 60,000. A command without a result by then gets `-TRYAGAIN`
+    /// or `-UNKNOWN`, even if its leader is still working. Set it below the timeout of [clients
+    /// that resend](../develop/clients.md#timeouts-and-retries). Default: 0 (off).
     #[serde(default, deserialize_with = "lenient::millis")]
     pub reply_deadline_ms: u64,
-    /// A second cluster port, on the host of `listen.cluster_resp`, under which cluster clients
-    /// know this node as a replica. 0 picks a free port.
+    /// A second cluster port, on the host of `listen.cluster_resp`, at which [cluster clients see
+    /// this node as a replica](../develop/clients.md#masters-and-replicas-on-the-cluster-port).
+    /// Clients are given the advertised host with this port number. 0 picks a free port. Set it on
+    /// all nodes or none. Default: none; a free port in the demo.
     #[serde(default, deserialize_with = "lenient::number")]
     pub replica_port: Option<u16>,
-    /// Whether this node runs Lua scripts and functions. Default: true.
+    /// Whether this node runs [Lua scripts and functions](../develop/scripting.md#security). Set it
+    /// alike on all nodes. Default: `true`.
     #[serde(default = "scripts_by_default", deserialize_with = "lenient::flag")]
     pub scripts: bool,
-    /// The kernel scheduling policy of the process's threads.
+    /// `"batch"` uses `SCHED_BATCH`: a woken thread does not preempt a running one, so a busy node
+    /// switches less. Use `"normal"` if the node shares its machine with CPU-bound processes.
+    /// Default: `"batch"`.
     #[serde(default, deserialize_with = "lenient::word")]
     pub scheduling: Scheduling,
     /// Number of groups in a standalone node's default namespace; `None` uses the number recorded
@@ -154,28 +185,39 @@ pub enum Scheduling {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Open client connections on both RESP ports together. A node lowers it at start if the limit
-    /// on open files does not allow that many.
+    /// Client connections on all client ports together. The node lowers it if the [limit on open
+    /// files](../operate/sizing.md#memory-and-open-files) is too low. Default: 10,000.
     #[serde(deserialize_with = "lenient::number")]
     pub connections_max: usize,
-    /// Maximum size of a key, in bytes.
+    /// Longest key. The default is also the maximum, because every row of a collection repeats its
+    /// key. Default: 64 KiB.
     #[serde(deserialize_with = "lenient::size")]
     pub key_bytes_max: usize,
-    /// Bytes of one argument that is not a key.
+    /// Longest value or field. The default is also the maximum, because a log entry carries whole
+    /// values. Default: 16 MiB.
+    ///
+    /// Applies to every argument that is not a key.
     #[serde(deserialize_with = "lenient::size")]
     pub value_bytes_max: usize,
-    /// Maximum number of arguments of a command.
+    /// Arguments of one command. Default: 1,048,576.
     #[serde(deserialize_with = "lenient::number")]
     pub arguments_max: usize,
-    /// Bytes of replies that one connection may have waiting. Reads beyond it are refused.
+    /// Replies that one connection may have waiting; at least `limits.value_bytes_max`. A read with
+    /// a larger reply is refused. In a pipeline with writes, commands are refused once the replies
+    /// before them take half of it. Default: 256 MiB.
     #[serde(deserialize_with = "lenient::size")]
     pub output_bytes_max: usize,
-    /// Bytes that all clients of the node together may hold in requests and replies, beyond 64 KiB
-    /// each. Default: a quarter of [`available_memory_bytes`], from 32 MiB to 1 GiB.
+    /// Memory that all clients together may hold in requests and unsent replies, beyond 64 KiB
+    /// each; at least 32 MiB. See [Client memory](#client-memory). Default: 1/4 of the available
+    /// memory, within 32 MiB to 1 GiB.
+    ///
+    /// See [`available_memory_bytes`].
     #[serde(deserialize_with = "lenient::size")]
     pub clients_memory_max: usize,
-    /// Commands that add data are refused when the data directory's disk has fewer free bytes than
-    /// this. The reserve is for deletes, and for the node's own work.
+    /// Free space below which the node [refuses writes that can add
+    /// data](../operate/troubleshooting.md#a-disk-is-nearly-full). Deletes, flushes, compactions
+    /// and the log use the reserve, so it must be at least 60 times `storage.write_buffer_bytes`,
+    /// or 480 MiB if that is less. Default: 512 MiB.
     #[serde(deserialize_with = "lenient::size")]
     pub disk_reserve: u64,
 }
@@ -219,20 +261,29 @@ const PARK_AFTER_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftTiming {
-    /// Largest round trip between two voters of a group, in milliseconds. 0 inside a datacenter.
+    /// Largest round-trip time between voters, below 2,000; fractions are allowed. Heartbeat and
+    /// election timeouts derive from it, so set it in a stretched cluster. Nodes may differ during
+    /// a rolling change. Above 166, a leader with few writes sometimes contacts a majority before a
+    /// read; from 500 it always does. Default: 0.
+    ///
+    /// 0 inside a datacenter.
     #[serde(deserialize_with = "lenient::fractional_millis")]
     pub rtt_ms: f64,
-    /// A group that this node leads is parked (quiesced) after this many milliseconds without reads
-    /// or writes: it sends no heartbeats until the next request. 0 disables parking.
+    /// Idle time after which a group led by this node is quiesced and stops sending heartbeats,
+    /// whether it is synced or not. 0 means never; the maximum is one day. Default: 3,000.
+    ///
+    /// Idle means without reads or writes. The next request wakes the group.
     #[serde(deserialize_with = "lenient::millis")]
     pub park_after_ms: u64,
-    /// Rate limit for sending one group's snapshot to a replica that is behind the retained log. A
-    /// busy node lowers it to as little as 1/8. 0 means unlimited.
+    /// Maximum rate of one group's snapshot to a replica that is behind the retained log. A busy
+    /// node lowers it to as little as 1/8. 0 means unlimited; otherwise at least 1 MiB.
+    /// Default: 64 MiB.
     #[serde(deserialize_with = "lenient::rate")]
     pub snapshot_bytes_per_second: u64,
-    /// Rate limit for sending old log entries to lagging replicas, over all groups. A busy node
-    /// lowers it to as little as 1/32. Twice the rate of new entries is allowed on top. 0 means
-    /// unlimited.
+    /// Maximum rate of old log entries to lagging replicas, over all groups. A busy node lowers it
+    /// to as little as 1/32. Twice the rate of new entries is added, so that a replica always
+    /// catches up. Syncers have a separate limit of 2 to 16 times this rate. 0 means unlimited;
+    /// otherwise at least 1 MiB. Default: 32 MiB.
     #[serde(deserialize_with = "lenient::rate")]
     pub catch_up_bytes_per_second: u64,
 }

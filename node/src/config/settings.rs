@@ -73,42 +73,65 @@ impl Settings {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Options {
-    /// What the cluster port answers for. Default: `All` in a cluster that was upgraded directly
-    /// from release 0.1.0, otherwise `Shard`.
+    /// Whether `SCAN`, `KEYS` and `DBSIZE` on the cluster port answer for the node's shard or for
+    /// all keys, and [how followers are listed](../operate/upgrading.md#the-cluster-port). Set it
+    /// alike on all nodes. Default: `"shard"`; `"all"` after an upgrade from format level 1.
+    ///
+    /// Format level 1 is that of release 0.1.0, and only a direct upgrade from it counts.
     #[serde(deserialize_with = "some_word")]
     pub cluster_port_keys: Option<ClusterPortKeys>,
-    /// Whether only clients on loopback may log in as a user that has no password.
+    /// [Refuses remote clients](../operate/security.md#protected-mode) whose user has no password.
+    /// Default: `false`.
     #[serde(deserialize_with = "lenient::flag")]
     pub protected_mode: bool,
-    /// Threads that run Raft apart from those that serve clients. Default: see
-    /// [`Settings::raft_threads`].
+    /// Additional threads that run Raft; 1 to 256. By default, with one or two `threads`, Raft
+    /// shares the first. Default: 1/4 of `threads`, and at least 2 from four threads on.
+    ///
+    /// [`Settings::raft_threads`] applies the default.
     #[serde(deserialize_with = "lenient::number")]
     pub raft_threads: Option<usize>,
-    /// Threads that compact RocksDB's files. Default: see [`Settings::compaction_threads`].
+    /// Threads that compact RocksDB's files; 1 to 256. A quarter as many flush, and half as many
+    /// write applied rows to RocksDB. Default: 1/2 of `threads`, within 2 to 16.
+    ///
+    /// [`Settings::compaction_threads`] applies the default.
     #[serde(deserialize_with = "lenient::number")]
     pub compaction_threads: Option<usize>,
-    /// Milliseconds of CPU time after which a script is stopped. Default: 5000.
+    /// Milliseconds of CPU time after which a [script](../develop/scripting.md#long-scripts) is
+    /// stopped. 0, or more than an hour, means an hour. A value above the default also applies to
+    /// [transactions](limits.md#transactions). Also named `busy_reply_threshold`; both names may
+    /// have hyphens. Set it alike on all nodes. Default: 5000.
     #[serde(deserialize_with = "lenient::millis")]
     #[serde(alias = "lua-time-limit")]
     #[serde(alias = "busy_reply_threshold", alias = "busy-reply-threshold")]
     pub lua_time_limit: Option<u64>,
-    /// A port on the host of `listen.resp` that answers as a Redis Sentinel; 0 picks a free one.
-    /// With it, the node closes all clients of a namespace whose home leaves.
+    /// A port on the host of `listen.resp` that [answers as a Redis
+    /// Sentinel](../develop/discovery.md), usually 26379. With it, the node closes all clients of a
+    /// namespace whose home leaves. Clients are given the advertised host with this port number. 0
+    /// picks a free port. Set it on all nodes or none. Default: none; set in the demo.
     #[serde(deserialize_with = "lenient::number")]
     pub sentinel_port: Option<u16>,
-    /// A second plain port, at which Sentinel clients see this node as a replica.
+    /// A second plain port on that host, whose role is always `slave`. The Sentinel port offers
+    /// those of the home as replicas, with linearizable reads. Without it, the replicas are
+    /// standbys, whose reads can be stale. Needs `sentinel_port`. 0 picks a free port.
+    /// Default: none; a free port in the demo.
     #[serde(deserialize_with = "lenient::number")]
     pub sentinel_replica_port: Option<u16>,
-    /// Whether the cluster port redirects clients to a namespace's home in another cluster.
+    /// The cluster port [redirects clients to the
+    /// home](../develop/discovery.md#following-the-home-on-the-cluster-port). Default: `false`.
     #[serde(deserialize_with = "lenient::flag")]
     pub cluster_follows_home: bool,
-    /// Whether the lag check of `/v1/bdbs/UID/availability` also passes in a standby that keeps
-    /// up, as in release 0.2.0.
+    /// [redis-py's lag check](../develop/regions.md#redis-py) also passes in a standby that keeps
+    /// up, unless the request has `writable=1`. Default: `false`.
+    ///
+    /// The check is `/v1/bdbs/UID/availability`. Release 0.2.0 always behaved this way.
     #[serde(deserialize_with = "lenient::flag")]
     pub bdbs_ignore_home: bool,
-    /// The Redis version that HELLO and INFO report, for clients that insist on one.
+    /// The version that `HELLO` and `INFO` report, as three numbers, for clients that insist on
+    /// one. It changes no behaviour, and scripts still see 7.2.4. Default: `"7.2.4"`.
     pub redis_version: Option<String>,
-    /// How long the data from before a rewind is kept; zero keeps none. Default: a day.
+    /// How long the node keeps the [checkpoint from before a
+    /// rewind](../operate/region-down.md#undo-a-rewind), which includes deleted data. 0 takes none,
+    /// and deletes those that exist. Default: `"24h"`.
     #[serde(deserialize_with = "lenient::duration")]
     pub keep_before_rewind: Option<Duration>,
 }

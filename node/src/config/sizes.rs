@@ -9,27 +9,35 @@ use serde::Deserialize;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Storage {
-    /// RocksDB's block cache. Default: 45 % of `memory`.
+    /// RocksDB block cache. Default: 45% of `memory`.
     #[serde(deserialize_with = "lenient::size")]
     pub block_cache_bytes: Option<u64>,
-    /// The row cache in front of RocksDB. Default: 15 % of `memory`.
+    /// Caches in front of RocksDB: four fifths for frequently read rows, one fifth for the [ranges
+    /// that writes scan](../internals/storage.md#the-range-cache). [Prefix
+    /// scans](../develop/prefixes.md#cost) may use another quarter of this, up to 128 MiB.
+    /// Default: 15% of `memory`.
     #[serde(deserialize_with = "lenient::size")]
     pub row_cache_bytes: Option<u64>,
-    /// Largest size of each of the eight write buffers (memtables). Above 8 MiB it is used only by
-    /// a large store with ample disk space. Default: 1/64 of `memory`, from 2 to 64 MiB.
+    /// Largest size of each of the eight RocksDB write buffers; at least 1 MiB. More than 8 MiB is
+    /// [used only by a large store](../internals/storage.md#rocksdb-settings) with ample disk
+    /// space. Default: 1/64 of `memory`, within 2 to 64 MiB.
     #[serde(deserialize_with = "lenient::size")]
     pub write_buffer_bytes: Option<u64>,
-    /// Write rate limit of flushes and compactions. It is auto-tuned down to as little as 1/20
-    /// while they have little work. Default: 5 GiB.
+    /// Maximum write rate of flushes and compactions; at least 16 MiB. The actual limit falls to
+    /// 1/20 of this, and grows by 5% per second while it is exhausted, but hardly at all on busy
+    /// CPUs. Default: 5 GiB.
     #[serde(deserialize_with = "lenient::rate")]
     pub background_bytes_per_second: Option<u64>,
-    /// Size of one Raft log file. Default: 1/16 of `memory`, from 8 to 64 MiB.
+    /// Size of one Raft log file; at least 1 MiB. Two files are zero-filled in advance, and files
+    /// are reused. Default: 1/16 of `memory`, within 8 to 64 MiB.
     #[serde(deserialize_with = "lenient::size")]
     pub log_file_bytes: Option<u64>,
-    /// Total size of the log files at which old ones are reclaimed. Default: 16 files.
+    /// Total log size above which the node frees old files; at least two files. Default: 16 log
+    /// files.
     #[serde(deserialize_with = "lenient::size")]
     pub log_reclaim_bytes: Option<u64>,
-    /// Recent entries that are kept in memory. Default: 1/16 of `memory`, from 4 to 32 MiB.
+    /// Recent log entries kept in memory. One group may use a quarter. Default: 1/16 of `memory`,
+    /// within 4 to 32 MiB.
     #[serde(deserialize_with = "lenient::size")]
     pub log_tail_bytes: Option<u64>,
     /// The data store's share of the limit on open files. The node sets it at start.

@@ -12,12 +12,18 @@ const REPLACE_AFTER_MIN_MS: f64 = 5_000.0;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ScheduleConfig {
-    /// Whether PD evens out replicas and leaders. Default: true.
+    /// Whether PD [evens out](../operate/scaling.md#balancing) the bytes and the load of the nodes,
+    /// and moves replicas off [nodes that fill up](../operate/scaling.md#nodes-that-fill-up).
+    /// Default: `true`.
+    ///
+    /// Covers both replicas and leaders.
     #[serde(deserialize_with = "lenient::flag")]
     pub rebalance: Option<bool>,
-    /// How long a node must be down before its replicas are replaced, or `never`. Default: `10m`.
+    /// How long a node must be down before PD replaces its replicas: at least `"5s"`, or `"never"`.
+    /// The time restarts when PD restarts or another PD takes over. Default: `"10m"`.
     pub replace_after: Option<String>,
-    /// Replica moves in flight, 1 to 16. Default: 4.
+    /// Replica moves in flight in the cluster, 1 to 16. Replacements of dead nodes have as many
+    /// again. Default: 4.
     #[serde(deserialize_with = "lenient::number")]
     pub moves_max: Option<usize>,
 }

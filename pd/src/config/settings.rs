@@ -48,12 +48,14 @@ impl Settings {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Options {
-    /// Names that requests for the dashboard and its JSON may have in their `Host` header, besides
-    /// IP addresses, `localhost` and the hosts of this PD's own addresses. `*` or an empty list
-    /// allows any.
+    /// Further [host names](../operate/security.md#the-dashboard) of the dashboard, besides IP
+    /// addresses, `localhost` and the hosts of this PD's own addresses. `"*"` allows any. So does
+    /// an empty list, with a warning. `/metrics`, `/health` and `/ready` accept any name.
+    /// Default: none.
     #[serde(deserialize_with = "lenient::list")]
     pub http_hosts: Vec<String>,
-    /// Replicate function libraries, indexes and users with the peers that have this option too.
+    /// Replicate [functions, indexes and users](../operate/definitions.md) with the peers that have
+    /// this option too. Give all PDs of a cluster the same value. Default: `false`.
     pub follow_definitions: bool,
 }
 

@@ -29,35 +29,49 @@ pub const AUDIT_EVERY_MIN: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Name, unique in the cluster, as in the certificate.
+    /// Name, unique among the cluster's syncers and equal to the name in the certificate. It cannot
+    /// contain `/`.
     #[serde(deserialize_with = "lenient::name")]
     pub name: String,
-    /// Id of the cluster, as in the certificate.
+    /// Cluster id, 1 to 255, as in the certificate.
     #[serde(deserialize_with = "lenient::number")]
     pub cluster: ClusterId,
-    /// The datacenter in which the syncer runs.
+    /// Datacenter of the syncer.
     #[serde(deserialize_with = "lenient::name")]
     pub datacenter: String,
-    /// PD's rpc addresses, `host:port`.
+    /// List of the RPC addresses of all PDs of the cluster.
     #[serde(deserialize_with = "lenient::addresses")]
     pub pd: Vec<String>,
     /// Where to listen.
     pub listen: Addresses,
     /// Addresses that others shall use, when they differ from `listen`.
+    ///
+    /// * `rpc`: RPC address that nodes dial. Default: `listen.rpc`.
+    /// * `link`: Link address that the syncer publishes. Default: `listen.link`.
+    /// * `http`: HTTP address that the syncer publishes. Default: `listen.http`.
     #[serde(default, deserialize_with = "partial")]
     pub advertise: Option<Addresses>,
     /// Certificates of the rpc port and of links.
+    ///
+    /// * `ca`: PEM file with the trusted certificate authorities, including those of all peers.
     pub tls: TlsFiles,
-    /// Where the last map is kept, so that a restart needs no PD. Default: nowhere.
+    /// Directory in which the syncer caches the cluster map, so that it can start while PD is down.
+    /// Default: none.
     #[serde(default, deserialize_with = "path")]
     pub dir: Option<PathBuf>,
-    /// The bytes that may await acknowledgement by peers, over all groups. The same amount again
-    /// may await this cluster's leaders. At the first limit learners lag; at the second, peers are
-    /// throttled.
+    /// Buffer for writes that peers have not acknowledged; at least 4 MiB. Each pair of group and
+    /// peer gets an equal share, within 4 to 32 MiB. The syncer may use as much again for incoming
+    /// writes, and 1/32 of it, within 2 to 16 MiB, is the [window](../operate/links.md#the-backlog)
+    /// of each incoming stream. A full buffer applies backpressure to replication, never to
+    /// clients. Default: 512 MiB.
+    ///
+    /// At the outgoing limit learners lag; at the incoming limit peers are throttled.
     #[serde(default = "default_memory", deserialize_with = "lenient::size")]
     pub memory: u64,
-    /// How often each group is compared with those of every live peer, as in `10m`; `0s` switches
-    /// it off.
+    /// Interval of the anti-entropy check of each group against each peer; at least `"1s"`. `"0s"`
+    /// turns the check off. Default: `"1h"`.
+    ///
+    /// Only live peers are checked.
     #[serde(default = "default_audit_every", deserialize_with = "lenient::duration")]
     pub audit_every: Duration,
 }
@@ -66,13 +80,14 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Addresses {
-    /// TCP, mutual TLS: the Raft traffic of its learners.
+    /// Internal RPC port, with mutual TLS. The cluster's nodes send their Raft logs here.
     #[serde(deserialize_with = "lenient::address")]
     pub rpc: String,
-    /// UDP, QUIC with mutual TLS: other clusters.
+    /// UDP port for QUIC links from other clusters, with mutual TLS.
     #[serde(deserialize_with = "lenient::address")]
     pub link: String,
-    /// Metrics and health, without authentication: keep it on loopback, or on a trusted network.
+    /// Metrics, health and link status, without authentication. Keep it on loopback or on a trusted
+    /// network.
     #[serde(deserialize_with = "lenient::address")]
     pub http: String,
 }

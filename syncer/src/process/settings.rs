@@ -41,10 +41,14 @@ impl Settings {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Options {
-    /// The bytes per second that this syncer may send to each peer; 0 for no cap.
+    /// [Cap](../operate/links.md#cap-the-bandwidth) on what this syncer sends to each peer, in bits
+    /// (`"100mbit"`) or bytes (`"12MiB/s"`, or a number) per second; at least `"1mbit"`. `"none"`
+    /// or `0` sets no cap. Default: `"none"`.
+    ///
+    /// Held in bytes per second.
     #[serde(deserialize_with = "bandwidth")]
     pub bandwidth: u64,
-    /// Overrides `bandwidth`, by the peer's name.
+    /// The cap for the peer cluster named `<peer>`. Default: `bandwidth`.
     #[serde(deserialize_with = "bandwidths")]
     pub bandwidth_to: BTreeMap<String, u64>,
 }

@@ -20,7 +20,10 @@ pub(crate) struct At<T> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawFile {
+    /// `"async"`, `"stretched"` or `"mixed"`. It must agree with the listed clusters, and `"mixed"`
+    /// needs such a list. Default: derived.
     pub mode: Option<Spanned<String>>,
+    /// List of region names. Default: none.
     #[serde(default, deserialize_with = "typed::list")]
     pub regions: Vec<Spanned<String>>,
     #[serde(default)]
@@ -46,10 +49,19 @@ pub(crate) struct RawFile {
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawWants {
+    /// Recovery point objective: the longest span of acknowledged writes that may be lost with a
+    /// datacenter. The dashboard compares the lag with it, unless it [selects an automatic
+    /// home](../operate/automatic-failover.md#require-an-rpo-of-0), as 0 does with two clusters and
+    /// a witness. A `write_latency` below that of a waiting write is then refused, and so is a
+    /// region in `survive` that has half of the voters or more. Two stretched clusters that meet
+    /// the objective by themselves get no home. Default: not checked.
     #[serde(default, deserialize_with = "typed::text")]
     pub rpo: Option<Spanned<String>>,
+    /// Longest acceptable write latency while nothing has failed. Default: not checked.
     #[serde(default, deserialize_with = "typed::text")]
     pub write_latency: Option<Spanned<String>>,
+    /// List of failures after which all data must still be served: names of datacenters or regions,
+    /// or `"datacenter"`, `"region"` or `"link"` for any one of that kind. Default: not checked.
     #[serde(default, deserialize_with = "typed::list")]
     pub survive: Vec<Spanned<String>>,
 }
@@ -57,15 +69,20 @@ pub(crate) struct RawWants {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawDatacenter {
+    /// Name of a failure domain. A file has 1 to 64. The name cannot be that of a region, nor
+    /// `datacenter`, `region` or `link`. Required.
     pub name: Option<Spanned<String>>,
+    /// Region of the datacenter, from `regions`. Default: none.
     pub region: Option<Spanned<String>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawRtt {
+    /// Two datacenter names. Every pair needs exactly one `[[rtt]]`. Required.
     #[serde(default, deserialize_with = "typed::list")]
     pub between: Vec<Spanned<String>>,
+    /// Round-trip time of that pair, as `ping` shows it; at most 10 s. Required.
     #[serde(default, deserialize_with = "typed::text")]
     pub rtt: Option<Spanned<String>>,
 }
@@ -73,17 +90,33 @@ pub(crate) struct RawRtt {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawCluster {
+    /// Cluster id, 1 to 255. Never change or reuse one: it is part of every timestamp and
+    /// certificate. Required.
     #[serde(default, deserialize_with = "typed::integer")]
     pub id: Option<Spanned<i64>>,
+    /// Cluster name. Required.
     pub name: Option<Spanned<String>>,
+    /// List of 1 to 12 datacenters. More than one makes the cluster stretched. If clusters are
+    /// listed, every datacenter must have a cluster or a witness. Required.
     #[serde(default, deserialize_with = "typed::list")]
     pub datacenters: Vec<Spanned<String>>,
+    /// List of the RPC addresses at which other clusters reach its PDs. Default: those of its
+    /// hosts; else required.
     #[serde(default, deserialize_with = "typed::list")]
     pub pd: Vec<Spanned<String>>,
+    /// List of the UDP addresses at which other clusters reach its syncers. Default: those of its
+    /// hosts; else required with several clusters.
     #[serde(default, deserialize_with = "typed::list")]
     pub syncers: Vec<Spanned<String>>,
+    /// Replicas per group that the check assumes: 1, 3 or 5. Rendering makes it
+    /// `bootstrap.replicas`. Default: 3.
     #[serde(default, deserialize_with = "typed::integer")]
     pub replicas: Option<Spanned<i64>>,
+    /// Settings of this cluster's processes.
+    ///
+    /// * `node`: Overrides `settings.node` for one cluster, key by key. Default: none.
+    /// * `pd`: Overrides `settings.pd`. Several PDs need `store.etcd` here. Default: none.
+    /// * `syncer`: Overrides `settings.syncer`. Default: none.
     #[serde(default)]
     pub settings: RawSettings,
 }
@@ -91,32 +124,58 @@ pub(crate) struct RawCluster {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawWitness {
+    /// Id of a [witness](../operate/automatic-failover.md#the-witness), 1 to 255, which no cluster
+    /// has ever had. Witnesses need at least two clusters. There may be up to 4, and no more than
+    /// clusters. Required.
     #[serde(default, deserialize_with = "typed::integer")]
     pub id: Option<Spanned<i64>>,
+    /// Its name, which no cluster has. Required.
     pub name: Option<Spanned<String>>,
+    /// Its datacenter, which has no cluster and no other witness. Required.
     pub datacenter: Option<Spanned<String>>,
+    /// The address at which the nodes and PDs of all clusters reach it. Default: that of its host;
+    /// else required.
     pub rpc: Option<Spanned<String>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawLink {
+    /// Name of the sending cluster. With no `[[link]]`, all clusters are linked. Otherwise the file
+    /// must list every pair in both directions, because links do not relay. Required.
     pub from: Option<Spanned<String>>,
+    /// Name of the receiving cluster. A link has no other options; it always uses mutual TLS.
+    /// Required.
     pub to: Option<Spanned<String>>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawDeploy {
+    /// User on the hosts: root, or one who may use `sudo`. Default: as in SSH's configuration.
     pub ssh_user: Option<Spanned<String>>,
+    /// SSH port of the hosts. Default: as in SSH's configuration.
     #[serde(default, deserialize_with = "typed::integer")]
     pub ssh_port: Option<Spanned<i64>>,
+    /// Parent of the data directories `node`, `pd`, `syncer` and `witness`. An absolute path of
+    /// `a-z A-Z 0-9 . _ -`, outside `/home`, `/root` and `/tmp`, which the units hide.
+    /// Default: `/var/lib/flotilla`.
     pub dir: Option<Spanned<String>>,
+    /// File on the control machine with the [password](../operate/security.md#the-password) of the
+    /// user `default`. Default: none.
     pub password_file: Option<Spanned<String>>,
+    /// Validity of new process certificates, 1 to 3,650 days. Default: 365.
     #[serde(default, deserialize_with = "typed::integer")]
     pub certificate_days: Option<Spanned<i64>>,
+    /// List of files on the control machine, up to 1 MiB each, that every host gets in
+    /// `/etc/flotilla/`. Settings can name them there, as for `client_tls` or an etcd password.
+    /// Default: none.
     #[serde(default, deserialize_with = "typed::list")]
     pub files: Vec<Spanned<String>>,
+    /// Port numbers from 1024. `<port>` is one of `resp`, `cluster_resp`, `replica` (0 for none),
+    /// `sentinel` and `sentinel_replica` (0 for none, the default), `node_rpc`, `node_http`,
+    /// `pd_rpc`, `pd_http`, `syncer_rpc`, `link`, `syncer_http`, `witness_rpc` and `witness_http`.
+    /// Default: [these](../operate/deployment.md#prepare-the-machines).
     #[serde(default, deserialize_with = "typed::integers")]
     pub ports: BTreeMap<String, Spanned<i64>>,
 }
@@ -124,10 +183,14 @@ pub(crate) struct RawDeploy {
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawSettings {
+    /// Table with keys of `node.toml` for all nodes. Names, addresses, `dir`, `tls` and
+    /// `requirepass` follow from the other keys and are refused. Default: none.
     #[serde(default)]
     pub node: toml::Table,
+    /// The same for `pd.toml`. Default: none.
     #[serde(default)]
     pub pd: toml::Table,
+    /// The same for `syncer.toml`. Default: none.
     #[serde(default)]
     pub syncer: toml::Table,
 }
@@ -135,23 +198,45 @@ pub(crate) struct RawSettings {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawHost {
+    /// Name of the machine and of its processes. Not `all`, `ungrouped`, `localhost`, `flotilla` or
+    /// `cluster_*`. Required.
     pub name: Option<Spanned<String>>,
+    /// IP address or DNS name at which clients and its own cluster reach it. Required.
     pub address: Option<Spanned<String>>,
+    /// Its datacenter. Each datacenter of a cluster needs a node. Required.
     pub datacenter: Option<Spanned<String>>,
+    /// Its cluster, if the datacenter has several. Default: that of the datacenter.
     pub cluster: Option<Spanned<String>>,
+    /// List of `node`, `pd` and `syncer`. Empty for a machine that is [being
+    /// removed](../operate/playbooks.md#remove-a-node). The one host in the datacenter of a witness
+    /// has only the role `witness`, and no `cluster`, `settings` or `files`. Default: `["node"]`.
     #[serde(default, deserialize_with = "roles")]
     pub roles: Option<Vec<Spanned<String>>>,
+    /// IP address that its processes bind. Default: the address, or `0.0.0.0` for a DNS name.
     pub listen: Option<Spanned<String>>,
+    /// Where other clusters and the command line reach it. Default: the address.
     pub public_address: Option<Spanned<String>>,
+    /// Address or alias for SSH. Default: the public address.
     pub ssh_host: Option<Spanned<String>>,
+    /// User on this host. Default: `deploy.ssh_user`.
     pub ssh_user: Option<Spanned<String>>,
+    /// SSH port of this host. Default: `deploy.ssh_port`.
     #[serde(default, deserialize_with = "typed::integer")]
     pub ssh_port: Option<Spanned<i64>>,
+    /// Parent of its data directories. Default: `deploy.dir`.
     pub dir: Option<Spanned<String>>,
+    /// Further files for this host. Each replaces one of the same name in `deploy.files`.
+    /// Default: none.
     #[serde(default, deserialize_with = "typed::list")]
     pub files: Vec<Spanned<String>>,
+    /// The number of each `<port>` on this host. Default: as in `deploy.ports`.
     #[serde(default, deserialize_with = "typed::integers")]
     pub ports: BTreeMap<String, Spanned<i64>>,
+    /// Settings of this host's processes.
+    ///
+    /// * `node`: Overrides the node settings of the file and the cluster. Default: none.
+    /// * `pd`: The same for its PD. Default: none.
+    /// * `syncer`: The same for its syncer. Default: none.
     #[serde(default)]
     pub settings: RawSettings,
 }

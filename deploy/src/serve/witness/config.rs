@@ -17,15 +17,18 @@ pub struct WitnessConfig {
     /// Name, as in the topology file and the certificate.
     #[serde(deserialize_with = "lenient::name")]
     pub name: String,
-    /// Id, as in the topology file and the certificate.
+    /// Id, 1 to 255, as in the topology file and the certificate.
     #[serde(deserialize_with = "lenient::number")]
     pub id: ClusterId,
-    /// Where its promises are stored.
+    /// Directory in which the witness stores its promises.
     #[serde(deserialize_with = "path")]
     pub dir: PathBuf,
     /// Where to listen.
     pub listen: WitnessListen,
     /// Certificates of the RPC port.
+    ///
+    /// * `ca`: PEM file with the trusted certificate authorities, including those of all clusters.
+    /// * `cert`: PEM file with the certificate for `flotilla://ID/pd/NAME`, and any intermediates.
     pub tls: TlsFiles,
 }
 
@@ -33,7 +36,7 @@ pub struct WitnessConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WitnessListen {
-    /// Mutual TLS: the nodes and PDs of all clusters.
+    /// RPC port, with mutual TLS, for the nodes and PDs of all clusters.
     #[serde(deserialize_with = "lenient::address")]
     pub rpc: String,
     /// Metrics and health, without authentication.

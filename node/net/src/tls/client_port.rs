@@ -20,19 +20,22 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 #[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientTlsFiles {
-    /// The certificate that clients see, and any intermediates.
+    /// PEM file with the certificate and any intermediates for [TLS on the client ports and the
+    /// HTTP API](../operate/security.md#tls). Default: none.
     #[serde(deserialize_with = "config::path")]
     pub cert: PathBuf,
-    /// Its private key.
+    /// PEM file with its private key. Required with `client_tls.cert`.
     #[serde(deserialize_with = "config::path")]
     pub key: PathBuf,
-    /// The authorities of client certificates. Without it, clients are not asked for one.
+    /// PEM file with the authorities of client certificates. If it is set, clients need a
+    /// certificate. Default: none.
     #[serde(default, deserialize_with = "config::path")]
     pub ca: Option<PathBuf>,
-    /// Admits clients without a certificate although `ca` is set.
+    /// Admits clients without a certificate although `client_tls.ca` is set. Default: `false`.
     #[serde(default, deserialize_with = "lenient::flag")]
     pub client_cert_optional: bool,
     /// Also serves clients that do not use TLS, while applications are being moved to it.
+    /// Default: `false`.
     #[serde(default, deserialize_with = "lenient::flag")]
     pub allow_plaintext: bool,
 }

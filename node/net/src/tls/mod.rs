@@ -54,13 +54,13 @@ const PEM_BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
-    /// The trusted certificate authorities, one or more.
+    /// PEM file with one or more trusted certificate authorities.
     #[serde(deserialize_with = "config::path")]
     pub ca: PathBuf,
-    /// This process's certificate, and intermediates if there are any.
+    /// PEM file with this process's certificate and any intermediates.
     #[serde(deserialize_with = "config::path")]
     pub cert: PathBuf,
-    /// Its private key.
+    /// PEM file with this process's private key.
     #[serde(deserialize_with = "config::path")]
     pub key: PathBuf,
 }

@@ -38,13 +38,14 @@ impl fmt::Debug for Password {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EtcdTls {
-    /// The authorities of etcd's server certificates.
+    /// PEM file with the authorities of etcd's certificates, which must name the hosts in
+    /// `endpoints`. It turns TLS on. Default: none.
     #[serde(deserialize_with = "config::path")]
     pub ca: PathBuf,
-    /// PD's client certificate, if etcd asks for one.
+    /// PEM file with PD's client certificate, for an etcd with `--client-cert-auth`. Default: none.
     #[serde(default, deserialize_with = "config::path")]
     pub cert: Option<PathBuf>,
-    /// Its private key.
+    /// PEM file with its private key. Required with `store.etcd.tls.cert`.
     #[serde(default, deserialize_with = "config::path")]
     pub key: Option<PathBuf>,
 }
