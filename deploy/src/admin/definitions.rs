@@ -40,6 +40,9 @@ enum Command {
     Diff,
     /// Resolve conflicts: make the other clusters take one cluster's version, or delete what it
     /// lacks.
+    ///
+    /// All peers of that cluster must be reachable or fenced. Exits with 1 if a name is not in
+    /// conflict.
     Copy {
         /// Only the definitions with these names. Default: all that are in conflict.
         #[arg(value_name = "NAME")]

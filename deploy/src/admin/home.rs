@@ -41,7 +41,8 @@ pub struct SwitchoverArgs {
     /// Name or id of the new home.
     #[arg(long, value_name = "CLUSTER")]
     to: String,
-    /// Move only this namespace; may be repeated. Default: all that have a home.
+    /// Move only this namespace, or databases such as `0-15`; may be repeated. Default: all that
+    /// have a home.
     #[arg(long, value_name = "NAME")]
     namespace: Vec<String>,
     #[command(flatten)]
@@ -105,8 +106,8 @@ pub struct FailoverArgs {
     /// Name or id of the new home.
     #[arg(long, value_name = "CLUSTER")]
     to: String,
-    /// Move only this namespace; may be repeated. Default: all whose home is lost. The fence
-    /// always covers the whole cluster.
+    /// Move only this namespace, or databases such as `0-15`; may be repeated. Default: all whose
+    /// home is lost. The fence always covers the whole cluster.
     #[arg(long, value_name = "NAME")]
     namespace: Vec<String>,
     /// Fence exactly this cluster; may be repeated. Default: the homes that are lost.
@@ -129,7 +130,8 @@ pub struct FailbackArgs {
     /// Name or id of the cluster to bring back. Needed only if several were cut off.
     #[arg(long, value_name = "CLUSTER")]
     to: Option<String>,
-    /// Return only this namespace to it; may be repeated. The cluster always rejoins as a whole.
+    /// Return only this namespace to it, or databases such as `0-15`; may be repeated. The cluster
+    /// always rejoins as a whole.
     #[arg(long, value_name = "NAME")]
     namespace: Vec<String>,
     /// File for the writes that were cut off. An existing file is kept, and the new one gets a

@@ -33,11 +33,12 @@ enum Command {
     /// the last acknowledgement, clock offset and anti-entropy result.
     List(ListArgs),
     /// Stop replicating to a peer until it is resumed. Logs are retained for it, up to the backlog
-    /// budget.
+    /// budget. The peer's writes are still accepted.
     Pause(PeerArgs),
     /// Resume replication to a paused peer.
     Resume(PeerArgs),
-    /// Reopen all streams to a peer, at the positions that the peer reports. It undoes nothing.
+    /// Reopen all streams to a peer, at the positions that the peer reports. It is cheap, and
+    /// undoes nothing.
     #[command(visible_alias = "reconnect")]
     Rewind(PeerArgs),
     /// Run a full sync: compare all rows with a peer's and send those it is missing.
@@ -47,14 +48,23 @@ enum Command {
     /// no home: if a region with homes is down, follow `flotilla status` instead.
     Fence(FenceArgs),
     /// Lift this cluster's fence of a peer. This is one step of `link rejoin`: prefer that.
+    ///
+    /// The peer can then rejoin with a higher `incarnation`.
     Return(PeerArgs),
     /// Bring back a cluster that was wiped, restored from an older copy or fenced: raise its
     /// incarnation, let it return everywhere, and wait until all its links are live. After a
     /// failover, use `flotilla failback` instead.
+    ///
+    /// It needs a state file with every cluster, and refuses a cluster that awaits a failback.
+    /// Without --force, it changes nothing if no link needs it.
     Rejoin(home::RejoinArgs),
     /// Add a peer without restarting PD, or re-add one that was removed.
+    ///
+    /// Its id and name must differ from those of this cluster and every other peer. The name alone
+    /// restores a removed peer, as fenced.
     Add(AddArgs),
-    /// Remove a peer. It must be paused or fenced first.
+    /// Remove a peer. It must be paused, or fenced by all other clusters with their reconciliation
+    /// complete.
     Remove(FenceArgs),
 }
 
@@ -93,8 +103,8 @@ struct AddArgs {
     /// file or as a former peer.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     id: Option<u8>,
-    /// Link address (`host:port`, UDP) of one of the peer's syncers; repeat for each syncer.
-    /// Optional if PD already knows the peer.
+    /// Link address (`host:port`, UDP) of one of the peer's syncers; repeat for each syncer, up to
+    /// 64. Optional if PD already knows the peer.
     #[arg(long, value_name = "ADDR")]
     syncer: Vec<String>,
     /// Round-trip time to the peer, used to size windows and timeouts.

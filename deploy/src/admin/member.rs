@@ -43,7 +43,8 @@ enum Command {
     /// still hosts replicas.
     Remove(RemoveArgs),
     /// Bring back the groups that have lost their majority for good, from their most advanced
-    /// survivors. Can lose acknowledged writes. Without --yes, only prints what would be lost.
+    /// survivors. Can lose acknowledged writes. Without --yes, only prints what would be lost, and
+    /// what the other clusters have.
     ForceRecover(force_recover::ForceRecoverArgs),
 }
 

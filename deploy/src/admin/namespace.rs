@@ -42,7 +42,7 @@ const GROUPS_WARNING: &str = "without a home (`flotilla namespace home`), consum
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the namespaces of every cluster.
+    /// List the namespaces of every cluster, with their options, sizes and limits.
     List(ListArgs),
     /// Create a namespace. Safe to repeat with the same settings.
     #[command(mut_arg("dry_run", |arg| arg.help("Not supported: `namespace drop` undoes this")))]
@@ -58,16 +58,30 @@ enum Command {
     Home(home::AssignArgs),
     /// Let commands, transactions and scripts use any keys of a one-partition namespace together,
     /// even if it is synced.
+    ///
+    /// A peer with several partitions refuses the link until --off. Transactions that are still in
+    /// the log may then arrive there in parts.
     Colocate(ColocateArgs),
     /// Choose whether published messages also reach subscribers in linked clusters.
     Publish(PublishArgs),
     /// Delete a namespace and all its data in one cluster. Cannot be undone. Without --yes, only
     /// prints what would be deleted.
+    ///
+    /// Writes that were not yet sent to peers are lost. The command first says what the other
+    /// clusters have, and whether this is the last whole copy.
     Drop(DropArgs),
     /// Have every replica of a namespace or group flush its applied state now, so that a restart
     /// replays no log. This is not a backup.
+    ///
+    /// It prints each replica's position before and after, and exits with 6 if a replica cannot be
+    /// reached.
     Snapshot(namespace_logs::LogArgs),
-    /// Take a snapshot, and delete the log entries that no replica, linked cluster or archive needs.
+    /// Take a snapshot, and delete the log entries that no replica, linked cluster, archive or
+    /// export needs.
+    ///
+    /// It prints each replica's position before and after, and exits with 6 if a replica cannot be
+    /// reached. A replica that lacks deleted entries after a change of leader is sent the whole
+    /// state.
     PurgeLog(namespace_logs::LogArgs),
 }
 
@@ -82,7 +96,7 @@ struct ListArgs {
 
 #[derive(Debug, Args)]
 struct CreateArgs {
-    /// Name of the namespace: 1 to 64 characters of `a-z A-Z 0-9 . _ -`.
+    /// Name of the namespace: 1 to 64 characters of `a-z A-Z 0-9 . _ -`, but not `0`.
     name: String,
     /// Number of Raft groups that its slots are split across, 1 to 1024.
     #[arg(long, default_value_t = 8, default_value_if("colocated", "true", "1"))]
@@ -100,7 +114,7 @@ struct CreateArgs {
     /// Number of delimited parts in the routing prefix, 1 to 16.
     #[arg(long, value_name = "N", default_value_t = 1, requires = "route_prefix")]
     route_parts: u8,
-    /// How expired keys are removed. Cannot be changed later.
+    /// How expired keys are removed. Cannot be changed later. `local` excludes sync.
     #[arg(long, value_name = "POLICY", default_value = "consistent")]
     expiration: ExpirationPolicy,
     /// Replicas of each group: 1, 3 or 5.
@@ -145,7 +159,8 @@ struct AlterArgs {
     #[arg(long, group = "setting", conflicts_with = "leader_datacenter")]
     any_leader_datacenter: bool,
     /// Refuse commands that add data while the namespace is larger than this in this cluster, such
-    /// as 50GiB. `none` removes the limit. Cannot be combined with the other settings.
+    /// as 50GiB. The minimum is 1MiB, and `none` removes the limit. Cannot be combined with the
+    /// other settings.
     #[arg(long, group = "setting", value_name = "SIZE", value_parser = MaxSize::parse)]
     #[arg(allow_hyphen_values = true, conflicts_with_all = [
         "replicas", "datacenters", "all_datacenters", "leader_datacenter", "any_leader_datacenter",

@@ -35,7 +35,8 @@ pub struct OperationsArgs {
     /// Only this cluster.
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// Wait until no operation is running or due.
+    /// Wait until no operation is running or due. A dead node is not due before
+    /// `schedule.replace_after`.
     #[arg(long)]
     wait: bool,
     /// Stop waiting after this long, with exit code 5. Default: no limit.
@@ -61,6 +62,9 @@ enum Command {
         submission: Submission,
     },
     /// Make a node the leader of a group, and keep it so.
+    ///
+    /// The operation waits while the group rebuilds a replica or backs off, and fails if the node
+    /// does not lead within 30 s. Cancelling it lets PD choose again.
     TransferLeader {
         /// The group's id.
         group: u32,

@@ -26,7 +26,7 @@ pub struct UserArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the users with their rules. Password hashes are not shown.
+    /// List the users with their rules. A password hash is shown as `#...`.
     List {
         /// Print as JSON.
         #[arg(long)]

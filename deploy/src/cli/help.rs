@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Each heading of `--help`, and its subcommands.
-const GROUPS: [(&str, &[&str]); 6] = [
+pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Serving", &["node", "pd", "syncer", "witness"]),
     ("Inspect", &["status", "lag", "operations", "verify", "census"]),
     ("Regions", &["link", "switchover", "failover", "failback", "cut-off", "definitions"]),

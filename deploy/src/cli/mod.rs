@@ -2,6 +2,8 @@
 
 mod help;
 mod lenient;
+#[cfg(all(test, feature = "lab"))]
+mod reference;
 
 use crate::admin::home;
 use crate::admin::operations;
@@ -55,8 +57,14 @@ pub enum Command {
     /// Run a witness, which votes in automatic failovers and holds no data.
     Witness(witness::WitnessArgs),
     /// Show the members, namespaces, links and problems of clusters.
+    ///
+    /// It also shows sizes, notes, the progress of snapshots and full syncs, and any crisis. Exit
+    /// code 0 means that no cluster has a problem.
     Status(status::StatusArgs),
     /// Show the replication lag of each link.
+    ///
+    /// It shows the state, the current lag, p50 and p99 of the last minute, the backlog and the
+    /// safe times. Exit code 0 means that all links are live.
     Lag(lag::LagArgs),
     /// List, pause, rewind, fully sync, fence, add and remove links between clusters.
     Link(link::LinkArgs),
@@ -65,12 +73,18 @@ pub enum Command {
     /// List, create, alter and drop namespaces, and turn on their replication.
     Namespace(namespace::NamespaceArgs),
     /// Show, pause and cancel moves of replicas and leaders.
+    ///
+    /// It lists PD's active operations and the last 32 finished ones. The state is `running`,
+    /// `rolling back`, `done`, `cancelled` or `failed`. A step changes the replicas or the leader
+    /// of one group, and the total is an estimate until the operation ends.
     Operations(operations::OperationsArgs),
     /// Move the home of namespaces to another cluster, without losing a write.
     Switchover(home::SwitchoverArgs),
     /// Move the home of namespaces away from a lost cluster, and fence that cluster.
     Failover(home::FailoverArgs),
     /// Bring a cluster back after a failover, and return its namespaces to it.
+    ///
+    /// It saves the writes that were cut off, rewinds the old home and switches back.
     Failback(home::FailbackArgs),
     /// Apply the writes that a failover cut off and a failback saved.
     CutOff(crate::admin::cut_off::CutOffArgs),
@@ -87,8 +101,14 @@ pub enum Command {
     /// Write a namespace and its changes as JSON Lines or Parquet, or an RDB file for Redis.
     Export(Box<export::ExportArgs>),
     /// Check that clusters hold the same data.
+    ///
+    /// It prints the first keys of slots that differ. Exit code 0 means that the clusters are
+    /// equal.
     Verify(verify::VerifyArgs),
     /// Count live rows and rows that await garbage collection.
+    ///
+    /// It scans every replica of the synced namespaces, and counts visible keys and elements and
+    /// each kind of garbage for each node. Exit code 0 means that no garbage remains.
     Census(census::CensusArgs),
     /// Copy the data of a running Redis or Valkey, or of an RDB file.
     Import(Box<crate::admin::import::ImportArgs>),
@@ -119,7 +139,7 @@ pub enum Lab {
     Simulate(simulate::SimulateArgs),
     /// Feed corrupted input to every decoder.
     Fuzz(fuzz::FuzzArgs),
-    /// Benchmark Flotilla against Redis, etcd and others.
+    /// Benchmark Flotilla against Redis, Kvrocks, etcd and others.
     Bench(Box<bench::BenchArgs>),
 }
 

@@ -28,7 +28,7 @@ const READ_PATIENCE: Duration = Duration::from_secs(10);
 /// Commands for a running demo.
 #[derive(Debug, Clone, PartialEq, Subcommand)]
 pub enum Verb {
-    /// Change the network between two datacenters, in both directions.
+    /// Change the network between two datacenters, in both directions. Omitted settings stay.
     Wan {
         /// First datacenter.
         a: String,
@@ -84,7 +84,8 @@ pub enum Verb {
         /// Name of a process or a datacenter.
         name: String,
     },
-    /// Start or stop the clients that write in each datacenter.
+    /// Turn the clients `on` or `off`: 200 operations per second in each datacenter. `flotilla
+    /// verify` needs them stopped.
     Load {
         /// Whether the clients run.
         switch: Switch,

@@ -4,7 +4,7 @@
 
 mod added;
 mod apis;
-mod control;
+pub mod control;
 pub mod files;
 pub mod fleet;
 pub mod layout;
@@ -45,19 +45,22 @@ const RTT_MAX: Duration = Duration::from_secs(2);
 /// Arguments of `flotilla demo`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
-    /// One cluster per datacenter with links between them, or one cluster spanning all.
+    /// One cluster per datacenter with links between them, or one cluster spanning all. A cluster
+    /// is named after its datacenter, and a stretched one `demo`.
     #[arg(long, default_value = "async")]
     mode: Mode,
-    /// Datacenter names. A single name starts one plain cluster.
+    /// Up to 8 datacenter names. A single name starts one plain cluster.
     #[arg(long, value_delimiter = ',', default_value = "east,west")]
     datacenters: Vec<String>,
-    /// Nodes in each datacenter. Default: 3, or 1 when stretched over three datacenters or more.
+    /// Nodes in each datacenter, up to 20. Default: 3, or 1 when stretched over three datacenters
+    /// or more.
     #[arg(long)]
     nodes: Option<usize>,
-    /// Syncers per linked cluster.
+    /// Syncers per linked cluster, up to 6.
     #[arg(long, default_value_t = 1)]
     syncers: usize,
     /// Run a witness in a datacenter of its own, so that two clusters can fail over automatically.
+    /// The process and its datacenter are both named `witness`.
     #[arg(long)]
     witness: bool,
     /// Split the namespace `default` across this many Raft groups, 1 to 64. Default: what the
@@ -70,7 +73,8 @@ pub struct DemoArgs {
     /// How long a node must be down before PD replaces its replicas, at least 5s. Default: 10m.
     #[arg(long, value_parser = parse_duration)]
     replace_after: Option<Duration>,
-    /// Do not replicate functions, indexes and users between the clusters.
+    /// Do not replicate functions, indexes and users between the clusters. A --dir remembers this
+    /// choice. It also applies to directories from before release 0.3.0.
     #[arg(long)]
     local_definitions: bool,
     /// Give the nodes no Sentinel port. Readers and subscribers then stay connected when a home
@@ -83,8 +87,8 @@ pub struct DemoArgs {
     /// First port; each datacenter uses the next 100 ports.
     #[arg(long, default_value_t = 7000)]
     port: u16,
-    /// Directory for configuration, certificates, logs and data. Existing data is reused. Default:
-    /// a temporary directory, deleted on exit.
+    /// Directory for configuration, certificates, logs and data. A later run reuses the data, and
+    /// regenerates everything else. Default: a temporary directory, deleted on exit.
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Path of the state file that other commands read. Default: state.json in the demo's
@@ -94,7 +98,8 @@ pub struct DemoArgs {
     /// Do not read commands from standard input.
     #[arg(long)]
     no_prompt: bool,
-    /// Run a light client load in each datacenter, on keys `demo:*` with a TTL.
+    /// Run a light client load in each datacenter, on keys `demo:*` with a TTL. Without it, the
+    /// demo starts with no keys.
     #[arg(long)]
     load: bool,
     #[command(flatten)]

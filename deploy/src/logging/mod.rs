@@ -34,6 +34,9 @@ static SET_FILTER: OnceLock<SetFilter> = OnceLock::new();
 #[derive(Debug, Clone, Args)]
 pub struct LogArgs {
     /// Log levels, optionally per crate or module: `info`, `warn,flotilla_raft=debug`.
+    ///
+    /// With `debug` or `trace`, libraries such as `openraft` stay at `warn` unless they are named.
+    /// Default: `info` for servers, else `warn`.
     #[arg(long, global = true, help_heading = "Logging", value_name = "LEVELS")]
     log: Option<String>,
     /// Format of log lines.

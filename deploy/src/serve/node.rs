@@ -36,9 +36,9 @@ pub struct NodeArgs {
     #[arg(long, default_value_t = 7379, requires = "standalone",
         value_parser = clap::value_parser!(u16).range(1..=65533))]
     port: u16,
-    /// Number of Raft groups of a standalone node's database 0, fixed when the data directory is
-    /// created. With more than one, keys that are used together need one hash tag. Default: the
-    /// directory's existing number, or 1 for a new directory.
+    /// Number of Raft groups of a standalone node's database 0, 1 to 64, fixed when the data
+    /// directory is created. With more than one, keys that are used together need one hash tag.
+    /// Default: the directory's existing number, or 1 for a new directory.
     #[arg(long, requires = "standalone", value_parser = clap::value_parser!(u32).range(1..=64))]
     partitions: Option<u32>,
     /// Port of a standalone node's HTTP API; 0 picks a free one. Default: PORT+30000, or a free

@@ -1,6 +1,8 @@
 //! Checks of the repository itself: the layering of the code, and the completeness of the manual.
 
 mod checkout;
+mod configuration;
+mod http_api;
 mod layers;
 mod manual;
 mod settings;

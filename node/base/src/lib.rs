@@ -16,6 +16,8 @@ pub mod flaws;
 #[cfg(feature = "lab")]
 pub mod fuzz;
 pub mod integer;
+#[cfg(feature = "testing")]
+pub mod manual;
 pub mod memory;
 pub mod text;
 pub mod threads;

@@ -46,7 +46,7 @@ pub struct OkToStopArgs {
     /// How long --wait waits before it answers no.
     #[arg(long, default_value = "600s", value_parser = parse_duration, requires = "wait")]
     timeout: Duration,
-    /// Print as JSON.
+    /// Print as JSON: `ok`, `reasons`, `warnings` and `notes`.
     #[arg(long)]
     json: bool,
 }

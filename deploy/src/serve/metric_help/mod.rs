@@ -75,46 +75,23 @@ fn plain(markdown: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_base::manual::{assert_current, table};
     use std::collections::BTreeSet;
 
-    const HEADER: &str = "| Metric | Type | Labels | Meaning |\n|---|---|---|---|";
-
-    fn row(Metric { name, kind, labels, meaning }: &Metric) -> String {
+    fn row(Metric { name, kind, labels, meaning }: &Metric) -> [String; 4] {
         let kind = format!("{kind:?}").to_lowercase();
-        format!("\n| `{name}` | {kind} | {labels} | {meaning} |").replace("|  |", "| |")
+        [format!("`{name}`"), kind, labels.to_string(), meaning.to_string()]
     }
 
-    /// The page with each of its tables generated again. The other paragraphs stay.
-    fn regenerated(page: &str) -> String {
-        let (mut tables, mut heading, mut blocks) = (tables(), "", Vec::new());
-        for block in page.trim_end().split("\n\n") {
-            if block.starts_with('#') {
-                heading = block.trim_start_matches(['#', ' ']);
-            }
-            if block.starts_with(HEADER) {
-                let (title, metrics) = tables.next().expect("the code has every table of the page");
-                assert_eq!(title, heading);
-                blocks.push(HEADER.to_owned() + &metrics.iter().map(row).collect::<String>());
-            } else {
-                blocks.push(block.to_owned());
-            }
-        }
-        assert_eq!(tables.next().map(|(title, _)| title), None, "the page lacks a table");
-        blocks.join("\n\n") + "\n"
-    }
-
-    /// FLOTILLA_UPDATE_README=1 rewrites the tables instead of comparing them.
     #[test]
     fn the_manual_shows_these_metrics() {
-        let path = "../docs/reference/metrics.md";
-        let page = std::fs::read_to_string(path).unwrap();
-        if std::env::var_os("FLOTILLA_UPDATE_README").is_some() {
-            return std::fs::write(path, regenerated(&page)).unwrap();
-        }
-        assert!(
-            page == regenerated(&page),
-            "docs/reference/metrics.md is stale: FLOTILLA_UPDATE_README=1 make quick T=the_manual"
-        );
+        let mut tables = tables();
+        assert_current("reference/metrics.md", |block| {
+            let (title, metrics) = tables.next().expect("the code has every table of the page");
+            assert_eq!(title, block);
+            table(["Metric", "Type", "Labels", "Meaning"], metrics.iter().map(row))
+        });
+        assert_eq!(tables.next().map(|(title, _)| title), None, "the page lacks a table");
     }
 
     #[test]

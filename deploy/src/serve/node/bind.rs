@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 #[group(conflicts_with = "config")]
 pub struct BindArgs {
     /// IP address of all ports of a standalone node, such as 0.0.0.0 in a container. Remote clients
-    /// need a password. Default: 127.0.0.1.
+    /// need a password. With 0.0.0.0, the cluster port advertises 127.0.0.1. Default: 127.0.0.1.
     #[arg(long, value_name = "IP")]
     bind: Option<IpAddr>,
     /// With --bind, also serve remote clients that have no password.

@@ -144,27 +144,8 @@ fn list(names: impl IntoIterator<Item = &'static str>) -> String {
 mod tests {
     use super::markdown;
 
-    const BEGIN: &str = "<!-- commands -->\n";
-    const END: &str = "<!-- /commands -->";
-
-    /// FLOTILLA_UPDATE_README=1 rewrites the table instead of comparing it.
     #[test]
     fn the_manual_shows_this_table() {
-        // Tests run in their crate's directory; a path of the build would be another clone's when
-        // clones share a target directory.
-        let path = "../../docs/reference/commands.md";
-        let text = std::fs::read_to_string(path).unwrap();
-        let begin = text.find(BEGIN).expect("the page has a start marker") + BEGIN.len();
-        let end = begin + text[begin..].find(END).expect("the page has an end marker");
-        if std::env::var_os("FLOTILLA_UPDATE_README").is_some() {
-            let updated = format!("{}{}{}", &text[..begin], markdown(), &text[end..]);
-            std::fs::write(path, updated).unwrap();
-            return;
-        }
-        let same = text[begin..end] == markdown();
-        assert!(
-            same,
-            "docs/reference/commands.md is stale: FLOTILLA_UPDATE_README=1 make quick T=the_manual"
-        );
+        flotilla_base::manual::assert_current("reference/commands.md", |_| markdown());
     }
 }
