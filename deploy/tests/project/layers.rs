@@ -23,7 +23,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("deploy/backup", "base net raft model engine protocol eval group client"),
     ("deploy/import", "base net model protocol eval client"),
     ("deploy/export", "base model eval group backup"),
-    ("deploy/cut-off", "base net model protocol eval group client"),
+    ("pd/cut-off", "base net model protocol eval group client"),
     ("pd/procedures", "base net failover group client cut-off"),
     ("node", "base net failover raft model engine protocol script definitions eval group client"),
     ("syncer", "base net raft model engine protocol script eval group client"),
