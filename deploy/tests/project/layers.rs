@@ -55,6 +55,21 @@ fn crates_depend_only_on_lower_layers_and_one_of_them_on_openraft() {
 }
 
 #[test]
+fn no_crate_outside_deploy_depends_on_one_inside_it() {
+    let (inside, outside): (Vec<_>, Vec<_>) =
+        sources::crates().into_iter().partition(|folder| folder.starts_with("deploy"));
+    for tool in inside.iter().map(|folder| sources::manifest(folder)) {
+        let name = tool["package"]["name"].as_str().unwrap();
+        for folder in &outside {
+            let mut tables = sources::manifest(folder).into_iter();
+            let depends =
+                tables.any(|(key, all)| key.ends_with("dependencies") && all.get(name).is_some());
+            assert!(!depends, "{folder} must not depend on {name}");
+        }
+    }
+}
+
+#[test]
 fn no_top_level_modules_import_each_other_in_a_cycle() {
     for folder in sources::crates() {
         let graph = imports(&sources::modules(&folder));
