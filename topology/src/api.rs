@@ -12,6 +12,7 @@ mod homes;
 mod levels;
 mod links;
 mod load;
+mod lookup;
 mod operations;
 mod recovery;
 mod safe_time;
