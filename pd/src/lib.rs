@@ -18,7 +18,7 @@ pub mod standby;
 
 mod web;
 
-mod history;
+mod time_series;
 
 mod checkpoints;
 

@@ -7,9 +7,9 @@
 
 use crate::definitions::Definitions;
 use crate::driver::{DriverHandle, encode};
-use crate::history::Recorder;
 use crate::standby::service::ReturnService;
 use crate::state::Input;
+use crate::time_series::Recorder;
 use crate::voting;
 use bytes::Bytes;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};

@@ -1,5 +1,5 @@
 // The parts of PD's JSON that the page reads. The Rust types are in `topology/src/api`,
-// `pd/src/web`, `pd/src/history` and `node/failover/src/status.rs`.
+// `pd/src/web`, `pd/src/time_series` and `node/failover/src/status.rs`.
 
 export type Level = "ok" | "warn" | "bad";
 

@@ -7,7 +7,7 @@ mod peers;
 mod stakes;
 
 use crate::driver::DriverHandle;
-use crate::history::{self, EVENTS_KEPT, Recorder, Row, Window};
+use crate::time_series::{self, EVENTS_KEPT, Recorder, Row, Window};
 use axum::Router;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
@@ -177,7 +177,7 @@ async fn everything(State(web): State<Arc<Web>>) -> Response {
     overview.check_rpo(rpo_seconds);
     let now_ms = flotilla_base::clock::wall_ms();
     let stakes = stakes(&overview.clusters, rpo_seconds);
-    let current = web.recorder.history.current(now_ms / 1000);
+    let current = web.recorder.tracks.current(now_ms / 1000);
     let page = assets::FINGERPRINT.as_str();
     let failover = web.driver.failover_status().await;
     Json(Shown { page, now_ms, rpo_seconds, stakes, failover, current, overview }).into_response()
@@ -196,7 +196,7 @@ async fn points(
     // Off the runtime's threads, which also serve heartbeats.
     let encoded = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        Json(web.recorder.history.points(window, history::now())).into_response()
+        Json(web.recorder.tracks.points(window, time_series::now())).into_response()
     });
     encoded.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
@@ -206,7 +206,7 @@ async fn events(
     query: Result<Query<EventsQuery>, QueryRejection>,
 ) -> Response {
     match query.map(|query| query.limit.unwrap_or(EVENTS_DEFAULT)) {
-        Ok(limit @ 1..=EVENTS_KEPT) => Json(web.recorder.history.events(limit)).into_response(),
+        Ok(limit @ 1..=EVENTS_KEPT) => Json(web.recorder.tracks.events(limit)).into_response(),
         Ok(_) => bad_request(&format!("limit must be 1 to {EVENTS_KEPT}")),
         Err(rejection) => bad_request(&rejection.body_text()),
     }

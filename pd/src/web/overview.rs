@@ -1,8 +1,8 @@
 //! Builds the status page's data: every cluster that this PD knows, the links between them in both
 //! directions, and a one-sentence health summary. No I/O.
 
-use crate::history::Link;
 use crate::state::summary;
+use crate::time_series::Link;
 use flotilla_topology::api::{ClusterMap, LinkState, LinkStatus, Standing, Status};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId};
 use flotilla_topology::regions::{Crisis, CrisisKind, Regions};

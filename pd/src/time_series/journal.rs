@@ -3,7 +3,7 @@
 //! New chunks are appended without a sync, and the file is rewritten when it has grown. Losing it
 //! costs only charts, so no error here stops PD, and a line that cannot be read is skipped.
 
-use super::store::History;
+use super::store::Tracks;
 use super::track::Chunk;
 use flotilla_base::files;
 use flotilla_topology::ids::ClusterId;
@@ -36,10 +36,10 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Reads the file in `dir` into `history`, if there is one.
-    pub fn open(dir: &Path, history: &History, now: u64) -> Journal {
+    /// Reads the file in `dir` into `tracks`, if there is one.
+    pub fn open(dir: &Path, tracks: &Tracks, now: u64) -> Journal {
         let path = dir.join(FILE);
-        match load(&path, history, now) {
+        match load(&path, tracks, now) {
             Ok(0) => {}
             Ok(lines) => tracing::info!("skipped {lines} unusable lines of {}", path.display()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -49,8 +49,8 @@ impl Journal {
     }
 
     /// Writes what the file lacks.
-    pub fn save(&mut self, history: &History) {
-        let saved = self.write(history);
+    pub fn save(&mut self, tracks: &Tracks) {
+        let saved = self.write(tracks);
         if let (Err(error), false) = (&saved, self.has_warned) {
             let dir = self.dir.display();
             tracing::warn!("cannot save the dashboard's history in {dir}: {error}");
@@ -58,8 +58,8 @@ impl Journal {
         self.has_warned = saved.is_err();
     }
 
-    fn write(&mut self, history: &History) -> io::Result<()> {
-        let ends = history.ends();
+    fn write(&mut self, tracks: &Tracks) -> io::Result<()> {
+        let ends = tracks.ends();
         let was_rewound = ends.iter().any(|(id, end)| self.written.get(id) > Some(end));
         let appended = self.appended.take().filter(|it| *it < APPENDED_BYTES_MAX && !was_rewound);
         if appended.is_none() {
@@ -69,7 +69,7 @@ impl Journal {
         for (cluster, end) in ends {
             let written = self.written.entry(cluster).or_default();
             if end > *written {
-                let chunk = history.chunk(cluster, *written, usize::MAX);
+                let chunk = tracks.chunk(cluster, *written, usize::MAX);
                 *written = chunk.until;
                 serde_json::to_writer(&mut lines, &Line { cluster, chunk })?;
                 lines.push(b'\n');
@@ -88,11 +88,11 @@ impl Journal {
 }
 
 /// Returns the number of lines that were skipped.
-fn load(path: &Path, history: &History, now: u64) -> io::Result<usize> {
+fn load(path: &Path, tracks: &Tracks, now: u64) -> io::Result<usize> {
     let mut skipped = 0;
     for line in BufReader::new(File::open(path)?.take(FILE_BYTES_MAX)).split(b'\n') {
         let line = serde_json::from_slice::<Line>(&line?);
-        let is_used = line.is_ok_and(|line| history.merge(line.cluster, line.chunk, now).is_ok());
+        let is_used = line.is_ok_and(|line| tracks.merge(line.cluster, line.chunk, now).is_ok());
         skipped += usize::from(!is_used);
     }
     Ok(skipped)

@@ -4,7 +4,7 @@ use super::journal::{FILE, Journal};
 use super::sample::Sampler;
 use super::table::SERIES_MAX;
 use super::track::{Chunk, EVENTS_KEPT, MINUTES_KEPT, SECONDS_KEPT, Track};
-use super::{History, Row, Window};
+use super::{Row, Tracks, Window};
 use flotilla_topology::api::{
     ClusterHealth, ClusterMap, ClusterStatus, GroupLag, LagStages, LinkState, LinkStatus,
     LinkTraffic, NodeAddresses, NodeInfo, NodeUsage, PeerCluster,
@@ -25,38 +25,36 @@ fn chunk(at: u64, values: &[(&str, f32)]) -> Chunk {
 }
 
 /// Records the seconds `START + n`, each with a lag of `n`.
-fn record(history: &History, seconds: impl Iterator<Item = u64>) {
+fn record(tracks: &Tracks, seconds: impl Iterator<Item = u64>) {
     for n in seconds {
-        history
-            .merge(EAST, chunk(START + n, &[("lag_seconds@west", n as f32)]), START + n)
-            .unwrap();
+        tracks.merge(EAST, chunk(START + n, &[("lag_seconds@west", n as f32)]), START + n).unwrap();
     }
 }
 
-fn values(history: &History, range: u64, step: u64, now: u64) -> Vec<Vec<Option<f32>>> {
-    let points = history.points(Window::new(Some(range), Some(step)).unwrap(), now);
+fn values(tracks: &Tracks, range: u64, step: u64, now: u64) -> Vec<Vec<Option<f32>>> {
+    let points = tracks.points(Window::new(Some(range), Some(step)).unwrap(), now);
     points.series.into_iter().map(|series| series.values).collect()
 }
 
 #[test]
 fn a_second_without_a_sample_is_a_gap() {
-    let history = History::new([EAST]);
-    record(&history, [0, 1, 3].into_iter());
+    let tracks = Tracks::new([EAST]);
+    record(&tracks, [0, 1, 3].into_iter());
     let wanted = [None, Some(0.0), Some(1.0), None, Some(3.0), None];
-    assert_eq!(values(&history, 6, 1, START + 4), [wanted]);
-    assert_eq!(history.current(START + 4)["east"]["lag_seconds@west"], 3.0);
-    assert!(history.current(START + 60).is_empty(), "an old sample is not the current one");
+    assert_eq!(values(&tracks, 6, 1, START + 4), [wanted]);
+    assert_eq!(tracks.current(START + 4)["east"]["lag_seconds@west"], 3.0);
+    assert!(tracks.current(START + 60).is_empty(), "an old sample is not the current one");
 }
 
 #[test]
 fn a_minute_keeps_the_worst_lag_the_mean_rate_and_the_sum_of_conflicts() {
-    let history = History::new([EAST]);
+    let tracks = Tracks::new([EAST]);
     for (n, value) in [(0, 2.0), (30, 10.0), (59, 3.0), (121, 7.0)] {
         let keys = ["commands_per_second", "conflicts@type", "disk_free_bytes", "lag_seconds@west"];
-        history.merge(EAST, chunk(START + n, &keys.map(|key| (key, value))), START + n).unwrap();
+        tracks.merge(EAST, chunk(START + n, &keys.map(|key| (key, value))), START + n).unwrap();
     }
     let wanted = [5.0, 15.0, 2.0, 10.0].map(|first| [Some(first), None, Some(7.0)]);
-    assert_eq!(values(&history, 180, 60, START + 122), wanted);
+    assert_eq!(values(&tracks, 180, 60, START + 122), wanted);
 }
 
 #[test]
@@ -79,7 +77,7 @@ fn a_track_is_bounded_and_recovers_from_a_wrong_clock() {
 #[test]
 fn a_copy_fills_its_gaps_once_and_follows_its_own_clock() {
     for skew in [0, 3_600] {
-        let (source, copy) = (History::new([EAST]), History::new([EAST]));
+        let (source, copy) = (Tracks::new([EAST]), Tracks::new([EAST]));
         let mut follower = Follower::new(EAST);
         let mut pull = |now: u64| {
             for _ in 0..2 {
@@ -116,20 +114,20 @@ const GOLDEN: &str = concat!(
 fn the_journal_has_a_fixed_format_and_skips_what_it_cannot_read() {
     let dir = tempfile::tempdir().unwrap();
     let (path, now) = (dir.path().join(FILE), START + 3);
-    let history = History::new([EAST]);
-    let mut journal = Journal::open(dir.path(), &history, START);
-    record(&history, 0..2);
-    journal.save(&history);
+    let tracks = Tracks::new([EAST]);
+    let mut journal = Journal::open(dir.path(), &tracks, START);
+    record(&tracks, 0..2);
+    journal.save(&tracks);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), GOLDEN);
-    record(&history, 2..4);
-    journal.save(&history);
+    record(&tracks, 2..4);
+    journal.save(&tracks);
     let saved = std::fs::read_to_string(&path).unwrap();
     let later = GOLDEN.replace(r#""version":1"#, r#""version":2"#).replace("1.0]", "9.0]");
     std::fs::write(&path, format!("{later}garbage\n{saved}{}", &GOLDEN[..40])).unwrap();
     for _ in 0..2 {
-        let loaded = History::new([EAST]);
+        let loaded = Tracks::new([EAST]);
         Journal::open(dir.path(), &loaded, now).save(&loaded);
-        assert_eq!(values(&loaded, 4, 1, now), values(&history, 4, 1, now));
+        assert_eq!(values(&loaded, 4, 1, now), values(&tracks, 4, 1, now));
         assert_eq!(loaded.events(10).len(), 1);
     }
     assert_eq!(std::fs::read_to_string(&path).unwrap().lines().count(), 1, "it was rewritten");
@@ -148,11 +146,11 @@ proptest! {
             "version": 1, "name": "east", "until": until, "events": [],
             "minutes": table, "seconds": table,
         });
-        let history = History::new([EAST]);
-        history.merge(EAST, serde_json::from_value(chunk).unwrap(), START).unwrap();
-        history.chunk(EAST, after, 3);
+        let tracks = Tracks::new([EAST]);
+        tracks.merge(EAST, serde_json::from_value(chunk).unwrap(), START).unwrap();
+        tracks.chunk(EAST, after, 3);
         for step in [1, 60] {
-            let series = values(&history, 600, step, START);
+            let series = values(&tracks, 600, step, START);
             prop_assert!(series.iter().all(|values| values.len() as u64 == 600 / step));
         }
     }

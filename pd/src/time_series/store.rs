@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 const CURRENT_SECONDS_MAX: u64 = 4;
 
 /// The history of this cluster, and of the others in the topology file.
-pub(crate) struct History(Mutex<BTreeMap<ClusterId, Track>>);
+pub(crate) struct Tracks(Mutex<BTreeMap<ClusterId, Track>>);
 
 /// The last `range` seconds, with a point every `step` seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,9 +68,9 @@ pub(crate) struct ClusterEvent {
     pub text: String,
 }
 
-impl History {
-    pub(super) fn new(clusters: impl IntoIterator<Item = ClusterId>) -> History {
-        History(Mutex::new(clusters.into_iter().map(|id| (id, Track::default())).collect()))
+impl Tracks {
+    pub(super) fn new(clusters: impl IntoIterator<Item = ClusterId>) -> Tracks {
+        Tracks(Mutex::new(clusters.into_iter().map(|id| (id, Track::default())).collect()))
     }
 
     pub(super) fn merge(&self, cluster: ClusterId, chunk: Chunk, now: u64) -> Result<(), String> {

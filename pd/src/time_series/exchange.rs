@@ -3,7 +3,7 @@
 //! It asks for everything after the end of its copy, so after a partition or a restart the gap is
 //! filled in. The clocks of clusters may differ, and the copy is kept by the local one.
 
-use super::store::History;
+use super::store::Tracks;
 use super::track::Chunk;
 use bytes::Bytes;
 use flotilla_net::transport::{Class, Client, RpcError, RpcRefused, kinds};
@@ -33,15 +33,15 @@ struct Response {
 
 /// Answers a request for the track of `cluster`.
 pub(super) fn respond(
-    history: &History,
+    tracks: &Tracks,
     cluster: ClusterId,
     request: &[u8],
     now: u64,
 ) -> Result<Bytes, String> {
     let Request { after } = serde_json::from_slice(request)
         .map_err(|error| format!("malformed request for history: {error}"))?;
-    let chunk = history.chunk(cluster, after, ROWS_MAX);
-    let more = history.ends().get(&cluster).is_some_and(|end| *end > chunk.until);
+    let chunk = tracks.chunk(cluster, after, ROWS_MAX);
+    let more = tracks.ends().get(&cluster).is_some_and(|end| *end > chunk.until);
     let response = serde_json::to_vec(&Response { now, more, chunk });
     response.map(Bytes::from).map_err(|error| error.to_string())
 }
@@ -70,9 +70,9 @@ impl Follower {
         Follower { cluster, offset: 0 }
     }
 
-    pub async fn pull(&mut self, pd: &Client, history: &History) -> Pulled {
-        match pd.call(Class::Bulk, kinds::PD_HISTORY, self.request(history), DEADLINE).await {
-            Ok(response) => self.take(&response, history, super::now()),
+    pub async fn pull(&mut self, pd: &Client, tracks: &Tracks) -> Pulled {
+        match pd.call(Class::Bulk, kinds::PD_HISTORY, self.request(tracks), DEADLINE).await {
+            Ok(response) => self.take(&response, tracks, super::now()),
             Err(RpcError::Refused(it)) if it.code == RpcRefused::UNKNOWN_KIND => {
                 Pulled::Unsupported
             }
@@ -80,13 +80,13 @@ impl Follower {
         }
     }
 
-    pub fn request(&self, history: &History) -> Bytes {
-        let end = history.ends().get(&self.cluster).copied().unwrap_or(0);
+    pub fn request(&self, tracks: &Tracks) -> Bytes {
+        let end = tracks.ends().get(&self.cluster).copied().unwrap_or(0);
         let after = if end == 0 { 0 } else { end.saturating_add_signed(-self.offset) };
         serde_json::to_vec(&Request { after }).expect("a number is valid JSON").into()
     }
 
-    pub fn take(&mut self, response: &[u8], history: &History, now: u64) -> Pulled {
+    pub fn take(&mut self, response: &[u8], tracks: &Tracks, now: u64) -> Pulled {
         let Ok(Response { now: theirs, more, mut chunk }) = serde_json::from_slice(response) else {
             return Pulled::Unsupported;
         };
@@ -97,9 +97,9 @@ impl Follower {
             return Pulled::All;
         }
         chunk.shift(self.offset);
-        let before = history.ends();
-        match history.merge(self.cluster, chunk, now) {
-            Ok(()) if more && history.ends().get(&self.cluster) != before.get(&self.cluster) => {
+        let before = tracks.ends();
+        match tracks.merge(self.cluster, chunk, now) {
+            Ok(()) if more && tracks.ends().get(&self.cluster) != before.get(&self.cluster) => {
                 Pulled::Part
             }
             Ok(()) => Pulled::All,

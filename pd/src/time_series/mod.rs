@@ -17,7 +17,7 @@ mod tests;
 mod track;
 
 pub(crate) use links::Link;
-pub(crate) use store::{History, Window};
+pub(crate) use store::{Tracks, Window};
 pub(crate) use table::Row;
 pub(crate) use track::EVENTS_KEPT;
 
@@ -64,7 +64,7 @@ async fn sleep_until_in_second(ms: u64) {
 
 /// Records, copies and saves the history.
 pub(crate) struct Recorder {
-    pub history: History,
+    pub tracks: Tracks,
     pub versions: Versions,
     /// The `rpo` of the topology file.
     pub rpo_seconds: Option<f64>,
@@ -84,10 +84,10 @@ impl Recorder {
         stop: &CancellationToken,
     ) -> Result<Arc<Recorder>, ConfigError> {
         let others = config.other_pds()?;
-        let history = History::new(others.keys().copied().chain([config.cluster]));
+        let tracks = Tracks::new(others.keys().copied().chain([config.cluster]));
         let recorder = Arc::new(Recorder {
-            journal: Mutex::new(Journal::open(&config.dir, &history, now())),
-            history,
+            journal: Mutex::new(Journal::open(&config.dir, &tracks, now())),
+            tracks,
             versions: Versions::default(),
             rpo_seconds: config.rpo_seconds()?,
             cluster: config.cluster,
@@ -108,13 +108,13 @@ impl Recorder {
     /// Answers another PD's request for this cluster's track.
     pub fn serve(&self, request: &[u8]) -> Result<Bytes, String> {
         self.driver.view().ok_or("this PD is not the leader")?;
-        exchange::respond(&self.history, self.cluster, request, now())
+        exchange::respond(&self.tracks, self.cluster, request, now())
     }
 
     /// Writes the history to PD's directory.
     pub async fn save(self: Arc<Self>) {
         // A panic has been reported already.
-        let _ = spawn_blocking(move || self.journal.lock().save(&self.history)).await;
+        let _ = spawn_blocking(move || self.journal.lock().save(&self.tracks)).await;
     }
 
     async fn keep_saving(self: Arc<Self>) {
@@ -135,7 +135,7 @@ impl Recorder {
             if let PdResponse::NotLeader { leader: Some(leader) } = self.driver.not_leader() {
                 client.take_if(|client: &mut Client| client.addr() != leader);
                 let client = client.get_or_insert_with(|| dial(leader, self.cluster, &tls));
-                while follower.pull(client, &self.history).await == Pulled::Part {}
+                while follower.pull(client, &self.tracks).await == Pulled::Part {}
             }
             sleep_until_in_second(PULL_AT_MS).await;
         }
@@ -157,7 +157,7 @@ impl Recorder {
             let facts = events::facts(&status, &self.unreachable.lock(), self.rpo_seconds);
             let chunk =
                 Chunk::of_sample(&status.map.name, at, &row, watcher.observe(pd, facts, at));
-            self.history.merge(self.cluster, chunk, at).expect("the own track takes own samples");
+            self.tracks.merge(self.cluster, chunk, at).expect("the own track takes own samples");
         }
     }
 
@@ -167,7 +167,7 @@ impl Recorder {
         while !pds.is_empty() {
             let (mut pulled, mut responds) = (Pulled::Nothing, false);
             for _ in 0..pds.len() {
-                pulled = follower.pull(&pds[0], &self.history).await;
+                pulled = follower.pull(&pds[0], &self.tracks).await;
                 responds |= pulled != Pulled::Nothing;
                 if matches!(pulled, Pulled::All | Pulled::Part) {
                     break;
