@@ -14,6 +14,7 @@ mod links;
 mod load;
 mod lookup;
 mod operations;
+mod peer_link;
 mod recovery;
 mod safe_time;
 mod size_limits;
@@ -40,6 +41,7 @@ pub use operations::{
     Operation, OperationKind, OperationState, Placement, PlacementRules, ReplicaMove, SchedulePlan,
     ScheduleRequest, ScheduleStatus,
 };
+pub use peer_link::PeerLink;
 pub use recovery::{
     ForcedRecovery, GroupRecovery, HostedReplicas, IncompleteGroup, LogAction, LogOutcome,
     LogRequest, RecoveryPlan, RecoveryRequest, ReplicaLog,

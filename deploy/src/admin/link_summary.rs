@@ -1,10 +1,7 @@
-//! Per-link summaries for the CLI: aggregates the status of all groups on a link, and reports the
-//! worst state among them.
+//! Per-link summaries for the CLI, as JSON and as text.
 
 pub use flotilla_procedures::report::long;
-use flotilla_topology::api::{
-    ClusterStatus, LinkAudit, LinkLag, LinkState, LinkStatus, PeerCluster, Standing,
-};
+use flotilla_topology::api::{ClusterStatus, LinkState, PeerLink, Standing};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -61,10 +58,6 @@ pub struct LinkSummary {
 }
 
 impl LinkSummary {
-    fn with_lag(self, lag: LinkLag) -> LinkSummary {
-        LinkSummary { current_lag_seconds: lag.seconds(), lag_seconds: lag.at_least, ..self }
-    }
-
     /// The current lag, for people.
     pub fn lag_shown(&self) -> String {
         match self.current_lag_seconds {
@@ -116,64 +109,40 @@ impl LinkSummary {
 /// All outgoing links of a cluster.
 pub fn outgoing(status: &ClusterStatus) -> Vec<LinkSummary> {
     let map = &status.map;
-    let synced = |group: &&flotilla_topology::api::GroupInfo| {
-        map.namespaces.iter().any(|ns| ns.id == group.namespace && ns.spec.synced)
-    };
-    let groups_wanted = map.groups.iter().filter(synced).count();
-    let links = map.peers.iter().map(|peer| {
-        let links: Vec<&LinkStatus> =
-            status.links.iter().filter(|link| link.peer == peer.id).collect();
-        LinkSummary {
-            received_ms: status.received_from(peer.id, None),
-            delivered_ms: status.delivered_to(peer.id, None),
-            ..summary(&map.name, peer, &links, groups_wanted).with_lag(status.lag_to(peer.id))
-        }
+    let groups_wanted = map.synced_groups().count();
+    let links = map.peers.iter().map(|peer| LinkSummary {
+        received_ms: status.received_from(peer.id, None),
+        delivered_ms: status.delivered_to(peer.id, None),
+        ..summarize(&map.name, &PeerLink::of(status, peer), groups_wanted)
     });
     links.collect()
 }
 
-fn summary(
-    from: &str,
-    to: &PeerCluster,
-    links: &[&LinkStatus],
-    groups_wanted: usize,
-) -> LinkSummary {
-    // States are declared from best to worst.
-    let worst = links.iter().max_by_key(|link| link.state);
+fn summarize(from: &str, link: &PeerLink<'_>, groups_wanted: usize) -> LinkSummary {
+    let worst = link.worst_groups().last();
     let mut states = BTreeMap::new();
-    links.iter().for_each(|link| *states.entry(link.state.word()).or_default() += 1);
-    let audits = || links.iter().map(|link| link.audit.as_ref());
-    let sum = |of: fn(&LinkAudit) -> u64| audits().flatten().map(of).sum::<u64>();
-    let ages: Option<Vec<f64>> = audits().map(|audit| audit?.age_seconds).collect();
-    let mut medians: Vec<f64> = links.iter().filter_map(|link| link.lag_p50_seconds).collect();
-    medians.sort_by(f64::total_cmp);
+    link.groups.iter().for_each(|group| *states.entry(group.state.word()).or_default() += 1);
     LinkSummary {
         from: from.to_owned(),
-        to: to.name.clone(),
-        state: worst.map(|link| link.state),
-        detail: worst.map_or("no syncer has reported", |link| &link.detail).to_owned(),
-        groups: links.len(),
+        to: link.peer.name.clone(),
+        state: link.worst_state(),
+        detail: worst.map_or("no syncer has reported", |group| &group.detail).to_owned(),
+        groups: link.groups.len(),
         groups_wanted,
-        current_lag_seconds: None,
-        lag_seconds: 0.0,
-        lag_p50_seconds: medians.get(medians.len() / 2).copied(),
-        lag_p99_seconds: links
-            .iter()
-            .filter_map(|link| link.lag_p99_seconds)
-            .max_by(f64::total_cmp),
-        backlog_entries: links.iter().map(|link| link.backlog_entries).sum(),
-        backlog_bytes: links.iter().map(|link| link.backlog_bytes).sum(),
-        standing: to.standing,
+        current_lag_seconds: link.lag.seconds(),
+        lag_seconds: link.lag.at_least,
+        lag_p50_seconds: link.median_p50_seconds(),
+        lag_p99_seconds: link.largest_p99_seconds(),
+        backlog_entries: link.backlog_entries(),
+        backlog_bytes: link.backlog_bytes(),
+        standing: link.peer.standing,
         states,
-        runway_seconds: links.iter().filter_map(|link| link.runway_seconds).min_by(f64::total_cmp),
-        floor_age_seconds: links
-            .iter()
-            .filter_map(|link| link.floor_age_seconds)
-            .max_by(f64::total_cmp),
-        clock_offset_ms: links.iter().find_map(|link| link.clock_offset_ms),
-        different_slots: sum(|audit| audit.different_slots),
-        undecided_slots: sum(|audit| audit.undecided_slots),
-        audit_age_seconds: ages.unwrap_or_default().into_iter().max_by(f64::total_cmp),
+        runway_seconds: link.runway_seconds(),
+        floor_age_seconds: link.floor_age_seconds(),
+        clock_offset_ms: link.groups.iter().find_map(|group| group.clock_offset_ms),
+        different_slots: link.different_slots(),
+        undecided_slots: link.undecided_slots(),
+        audit_age_seconds: link.audit_age_seconds(),
         received_ms: None,
         delivered_ms: None,
     }
@@ -192,7 +161,13 @@ pub fn shown_or_dash(seconds: Option<f64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_topology::api::{LinkAudit, LinkLag, LinkStatus, PeerCluster};
     use flotilla_topology::ids::{ClusterId, GroupId};
+
+    fn summary(peer: &PeerCluster, groups: &[&LinkStatus], groups_wanted: usize) -> LinkSummary {
+        let link = PeerLink { peer, groups: groups.to_vec(), lag: LinkLag::of([]) };
+        summarize("east", &link, groups_wanted)
+    }
 
     fn link(group: u32, state: LinkState, p50: Option<f64>) -> LinkStatus {
         LinkStatus {
@@ -217,7 +192,8 @@ mod tests {
     fn an_unknown_lag_is_not_shown_as_zero() {
         let with = |at_least, complete| {
             let lag = LinkLag { at_least, group: None, complete };
-            let link = summary("east", &PeerCluster::default(), &[], 3).with_lag(lag);
+            let peer = &PeerCluster::default();
+            let link = summarize("east", &PeerLink { peer, groups: vec![], lag }, 3);
             format!("{}, {}", link.lag_shown(), link.backlog_shown())
         };
         assert_eq!(with(0.0, true), "0.0 ms, 0");
@@ -231,7 +207,7 @@ mod tests {
             let audit =
                 LinkAudit { undecided_slots, age_seconds: Some(21.0), ..Default::default() };
             let link = LinkStatus { audit: Some(audit), ..link(1, LinkState::Live, None) };
-            summary("east", &PeerCluster::default(), &[&link], 1).compared()
+            summary(&PeerCluster::default(), &[&link], 1).compared()
         };
         assert_eq!(compared(0), "equal 21 s ago");
         assert_eq!(compared(7), "7 slots undecided 21 s ago");
@@ -245,7 +221,7 @@ mod tests {
             link(3, LinkState::CatchingUp, None),
         ];
         let west = PeerCluster { name: "west".into(), ..PeerCluster::default() };
-        let found = summary("east", &west, &all.iter().collect::<Vec<_>>(), 3);
+        let found = summary(&west, &all.iter().collect::<Vec<_>>(), 3);
         assert_eq!((found.state, found.detail.as_str()), (Some(LinkState::Stalled), "group 2"));
         assert_eq!((found.lag_p50_seconds, found.lag_p99_seconds), (Some(0.05), Some(0.1)));
         assert_eq!(found.backlog_entries, 3);
@@ -254,13 +230,13 @@ mod tests {
         assert_eq!((found.runway_seconds, found.floor_age_seconds), (Some(1.0), Some(30.0)));
         assert_eq!((found.different_slots, found.audit_age_seconds), (3, None));
         assert_eq!(found.compared(), "3 SLOTS DIFFER");
-        let one = summary("east", &west, &[&all[1]], 1);
+        let one = summary(&west, &[&all[1]], 1);
         assert_eq!(one.audit_age_seconds, Some(50.0));
-        let none = summary("east", &west, &[], 3);
+        let none = summary(&west, &[], 3);
         assert_eq!(none.compared(), "not compared yet");
         assert_eq!((none.state_word(), none.is_live()), ("not reported", false));
         let live = [link(1, LinkState::Live, None)];
-        assert!(summary("east", &west, &[&live[0]], 1).is_live());
-        assert!(!summary("east", &west, &[&live[0]], 2).is_live());
+        assert!(summary(&west, &[&live[0]], 1).is_live());
+        assert!(!summary(&west, &[&live[0]], 2).is_live());
     }
 }

@@ -3,9 +3,10 @@
 //! Each status is reduced to a [`Fact`] per subject, such as a member or a link. A change becomes
 //! an event once it has held for two samples, so a blip between two heartbeats is not listed.
 
-use super::links::Link;
 use crate::state::summary;
-use flotilla_topology::api::{ClusterHealth, ClusterStatus, LinkState, OperationState, Standing};
+use flotilla_topology::api::{
+    ClusterHealth, ClusterStatus, LinkState, OperationState, PeerLink, Standing,
+};
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::{ClusterId, Role};
 use serde::{Deserialize, Serialize};
@@ -140,7 +141,7 @@ pub(super) fn facts(
         operation_facts(&mut facts, health);
     }
     for peer in &status.map.peers {
-        let link = Link::of(status, peer);
+        let link = PeerLink::of(status, peer);
         peer_facts(&mut facts, &link, unreachable.contains(&peer.id));
         link_facts(&mut facts, &link, rpo_seconds);
     }
@@ -231,7 +232,7 @@ fn operation_facts(facts: &mut Facts, health: &ClusterHealth) {
     }
 }
 
-fn peer_facts(facts: &mut Facts, link: &Link<'_>, is_unreachable: bool) {
+fn peer_facts(facts: &mut Facts, link: &PeerLink<'_>, is_unreachable: bool) {
     let name = &link.peer.name;
     let standing = match link.peer.standing {
         Standing::Live => Fact::new(Severity::Ok, format!("Peer `{name}` is live again.")),
@@ -248,9 +249,9 @@ fn peer_facts(facts: &mut Facts, link: &Link<'_>, is_unreachable: bool) {
     facts.insert(format!("peer pd {name}"), pd);
 }
 
-fn link_facts(facts: &mut Facts, link: &Link<'_>, rpo_seconds: Option<f64>) {
+fn link_facts(facts: &mut Facts, link: &PeerLink<'_>, rpo_seconds: Option<f64>) {
     let name = &link.peer.name;
-    if let Some(state) = link.state() {
+    if let Some(state) = link.state_by_lag() {
         let (level, what) = match state {
             LinkState::Live => (Severity::Ok, "is live"),
             LinkState::CatchingUp => (Severity::Info, "is catching up"),
@@ -276,8 +277,7 @@ fn link_facts(facts: &mut Facts, link: &Link<'_>, rpo_seconds: Option<f64>) {
         let text = format!("The lag to `{name}` {what} the RPO of {rpo} s.");
         facts.insert(format!("rpo {name}"), Fact::new(level, text));
     }
-    let mut audits = link.groups.iter().filter_map(|group| group.audit.as_ref());
-    let data = match audits.any(|audit| audit.different_slots > 0) {
+    let data = match link.different_slots() > 0 {
         true => Fact::new(Severity::Bad, format!("The data differs from that of `{name}`.")),
         false => Fact::new(Severity::Ok, format!("No difference from `{name}` is reported now.")),
     };

@@ -8,7 +8,6 @@
 mod events;
 mod exchange;
 mod journal;
-mod links;
 mod sample;
 mod store;
 mod table;
@@ -16,7 +15,6 @@ mod table;
 mod tests;
 mod track;
 
-pub(crate) use links::Link;
 pub(crate) use store::{Tracks, Window};
 pub(crate) use table::Row;
 pub(crate) use track::EVENTS_KEPT;

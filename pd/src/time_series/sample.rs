@@ -6,9 +6,8 @@
 //! or the rest of a full sync, divided by its decrease over the last 5 s. A series takes about 50
 //! KB of memory, and a cluster has about 12, plus those of each peer.
 
-use super::links::Link;
 use super::table::Row;
-use flotilla_topology::api::{ClusterStatus, LagStages, Latency, LinkState, NodeUsage};
+use flotilla_topology::api::{ClusterStatus, LagStages, Latency, LinkState, NodeUsage, PeerLink};
 use flotilla_topology::ids::ClusterId;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -38,7 +37,7 @@ impl Sampler {
         self.conflicts.retain(|name, _| status.map.nodes.iter().any(|node| node.name == *name));
         self.progress.retain(|id, _| status.map.peers.iter().any(|peer| peer.id == *id));
         for peer in &status.map.peers {
-            let link = Link::of(status, peer);
+            let link = PeerLink::of(status, peer);
             let safe_ms = status.received_from(peer.id, None);
             let safe_age = safe_ms.map(|safe_ms| now_ms.saturating_sub(safe_ms) as f64 / 1000.0);
             let more = [
@@ -69,13 +68,13 @@ impl Sampler {
     }
 
     /// The time until a link has caught up at its recent pace; `None` unless it is gaining.
-    fn catch_up_seconds(&mut self, link: &Link<'_>, now_ms: u64) -> Option<f64> {
-        let (state, left) = match link.state() {
-            Some(state @ LinkState::CatchingUp) => {
-                (state, link.sum(|it| it.backlog_entries as f64))
-            }
+    fn catch_up_seconds(&mut self, link: &PeerLink<'_>, now_ms: u64) -> Option<f64> {
+        let (state, left) = match link.state_by_lag() {
+            Some(state @ LinkState::CatchingUp) => (state, link.backlog_entries() as f64),
             Some(state @ LinkState::Merging) => {
-                (state, link.sum(|it| it.merge_done.map_or(0.0, |done| 1.0 - done)))
+                let left =
+                    link.groups.iter().map(|it| it.merge_done.map_or(0.0, |done| 1.0 - done));
+                (state, left.sum())
             }
             _ => {
                 self.progress.remove(&link.peer.id);
@@ -113,7 +112,7 @@ fn cluster_values(row: &mut Row, nodes: &BTreeMap<String, NodeUsage>) {
     put(row, "disk_free_bytes", free.map(|bytes| bytes as f64));
 }
 
-fn link_values(link: &Link<'_>) -> [(&'static str, Option<f64>); 8] {
+fn link_values(link: &PeerLink<'_>) -> [(&'static str, Option<f64>); 8] {
     let traffic = || link.groups.iter().filter_map(|group| group.traffic);
     let stages = || traffic().filter_map(|traffic| traffic.stages);
     let batches: f64 = stages().map(|it| it.batches as f64).sum();
@@ -121,11 +120,11 @@ fn link_values(link: &Link<'_>) -> [(&'static str, Option<f64>); 8] {
         let total: f64 = stages().map(|it| stage(&it) * it.batches as f64).sum();
         (batches > 0.0).then(|| total / batches)
     };
-    let reported = |sum: f64| (!link.groups.is_empty()).then_some(sum);
+    let reported = |sum: u64| (!link.groups.is_empty()).then_some(sum as f64);
     [
         ("lag_seconds", link.lag.seconds()),
-        ("backlog_entries", reported(link.sum(|it| it.backlog_entries as f64))),
-        ("backlog_bytes", reported(link.sum(|it| it.backlog_bytes as f64))),
+        ("backlog_entries", reported(link.backlog_entries())),
+        ("backlog_bytes", reported(link.backlog_bytes())),
         ("writes_per_second", traffic().map(|it| it.writes_per_second).reduce(|a, b| a + b)),
         ("bytes_per_second", traffic().map(|it| it.bytes_per_second).reduce(|a, b| a + b)),
         ("stage_local_seconds", mean(|it| it.local_seconds)),
@@ -136,13 +135,13 @@ fn link_values(link: &Link<'_>) -> [(&'static str, Option<f64>); 8] {
 
 /// The time until the backlog is too large or too old. The backlog of a live link varies with the
 /// load, which is no trend.
-fn backlog_limit_seconds(link: &Link<'_>, status: &ClusterStatus) -> Option<f64> {
-    let state = link.state()?;
+fn backlog_limit_seconds(link: &PeerLink<'_>, status: &ClusterStatus) -> Option<f64> {
+    let state = link.state_by_lag()?;
     if matches!(state, LinkState::Live | LinkState::Fenced | LinkState::Merging) {
         return None;
     }
     let is_ageing = !state.moves() && link.lag.at_least > 0.0;
     let by_age = (status.map.backlog.age_seconds as f64 - link.lag.at_least).max(0.0);
-    let by_size = link.groups.iter().filter_map(|group| group.runway_seconds);
+    let by_size = link.runway_seconds().into_iter();
     by_size.chain(is_ageing.then_some(by_age)).reduce(f64::min)
 }

@@ -2,8 +2,7 @@
 //! directions, and a one-sentence health summary. No I/O.
 
 use crate::state::summary;
-use crate::time_series::Link;
-use flotilla_topology::api::{ClusterMap, LinkState, LinkStatus, Standing, Status};
+use flotilla_topology::api::{LinkState, PeerLink, Standing, Status};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId};
 use flotilla_topology::regions::{Crisis, CrisisKind, Regions};
 use serde::Serialize;
@@ -92,7 +91,7 @@ impl ClusterView {
 }
 
 /// A link between two clusters, over all its groups. Numbers are of the sending side.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize)]
 pub struct LinkView {
     /// Name of the sending cluster.
     pub from: String,
@@ -226,87 +225,51 @@ fn leaders_of(status: &Status) -> BTreeMap<GroupId, String> {
         .collect()
 }
 
-fn largest(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
-    values.flatten().fold(None, |max: Option<f64>, value| Some(max.map_or(value, |m| m.max(value))))
-}
-
-fn smallest(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
-    values.flatten().fold(None, |min: Option<f64>, value| Some(min.map_or(value, |m| m.min(value))))
-}
-
 /// `None` when `from` has no link to `to`, or when nobody is there to ask about it: what is not known
 /// for good is no news.
 fn link_between(from: &ClusterView, to: &ClusterView) -> Option<LinkView> {
     if !from.asked {
         return None;
     }
-    let mut view = LinkView {
+    let Some(status) = &from.status else {
+        return Some(LinkView {
+            from: from.name.clone(),
+            to: to.name.clone(),
+            detail: format!("the PD of {} is not responding", from.name),
+            ..LinkView::default()
+        });
+    };
+    let link = PeerLink::of(status, status.map.peer(to.id)?);
+    let (state, groups) = (link.state_by_lag(), link.groups.len());
+    let groups_wanted = status.map.synced_groups().count();
+    let detail = match link.worst_groups().max_by_key(|group| group.backlog_entries) {
+        Some(worst) => worst.detail.as_str(),
+        None if groups_wanted == 0 => "no namespace is synced, so nothing is sent",
+        None => "no syncer of the sending cluster reports this link: start one",
+    };
+    Some(LinkView {
         from: from.name.clone(),
         to: to.name.clone(),
-        state: None,
-        detail: String::new(),
-        groups: 0,
-        groups_wanted: 0,
-        affected: 0,
-        current_lag_seconds: None,
-        lag_seconds: 0.0,
-        lag_group: None,
-        lag_p50_seconds: None,
-        lag_p99_seconds: None,
-        backlog_entries: 0,
-        backlog_bytes: 0,
-        rtt_ms: None,
-        standing: None,
-        runway_seconds: None,
-        merge_done: None,
-        different_slots: 0,
-        undecided_slots: 0,
-        audit_age_seconds: None,
-    };
-    let Some(status) = &from.status else {
-        view.detail = format!("the PD of {} is not responding", from.name);
-        return Some(view);
-    };
-    let peer = status.map.peers.iter().find(|peer| peer.id == to.id)?;
-    view.rtt_ms = peer.rtt_ms;
-    view.standing = Some(peer.standing);
-    let links: Vec<&LinkStatus> = status.links.iter().filter(|link| link.peer == to.id).collect();
-    view.groups = links.len();
-    view.groups_wanted = synced_groups(&status.map);
-    view.lag_p50_seconds = largest(links.iter().map(|link| link.lag_p50_seconds));
-    view.lag_p99_seconds = largest(links.iter().map(|link| link.lag_p99_seconds));
-    view.runway_seconds = smallest(links.iter().map(|link| link.runway_seconds));
-    view.merge_done = smallest(links.iter().map(|link| link.merge_done));
-    let audits = || links.iter().map(|link| link.audit.as_ref());
-    view.different_slots = audits().flatten().map(|audit| audit.different_slots).sum();
-    view.undecided_slots = audits().flatten().map(|audit| audit.undecided_slots).sum();
-    let ages: Option<Vec<f64>> = audits().map(|audit| audit?.age_seconds).collect();
-    view.audit_age_seconds = largest(ages.unwrap_or_default().into_iter().map(Some));
-    view.backlog_entries = links.iter().map(|link| link.backlog_entries).sum();
-    view.backlog_bytes = links.iter().map(|link| link.backlog_bytes).sum();
-    let lag = status.lag_to(to.id);
-    (view.current_lag_seconds, view.lag_seconds) = (lag.seconds(), lag.at_least);
-    view.lag_group = lag.group;
-    match links.iter().max_by_key(|link| (link.state, link.backlog_entries)) {
-        Some(worst) => {
-            view.state = Link::of(status, peer).state();
-            view.detail.clone_from(&worst.detail);
-            let as_bad = links.iter().filter(|link| link.state == worst.state).count();
-            view.affected = if view.state == Some(worst.state) { as_bad } else { links.len() };
-        }
-        None if view.groups_wanted == 0 => {
-            view.detail = "no namespace is synced, so nothing is sent".to_owned();
-        }
-        None => {
-            view.detail = "no syncer of the sending cluster reports this link: start one".to_owned()
-        }
-    }
-    Some(view)
-}
-
-fn synced_groups(map: &ClusterMap) -> usize {
-    let synced = |id| map.namespaces.iter().any(|one| one.id == id && one.spec.synced);
-    map.groups.iter().filter(|group| synced(group.namespace)).count()
+        state,
+        detail: detail.to_owned(),
+        groups,
+        groups_wanted,
+        affected: if state == link.worst_state() { link.worst_groups().count() } else { groups },
+        current_lag_seconds: link.lag.seconds(),
+        lag_seconds: link.lag.at_least,
+        lag_group: link.lag.group,
+        lag_p50_seconds: link.largest_p50_seconds(),
+        lag_p99_seconds: link.largest_p99_seconds(),
+        backlog_entries: link.backlog_entries(),
+        backlog_bytes: link.backlog_bytes(),
+        rtt_ms: link.peer.rtt_ms,
+        standing: Some(link.peer.standing),
+        runway_seconds: link.runway_seconds(),
+        merge_done: link.merge_done(),
+        different_slots: link.different_slots(),
+        undecided_slots: link.undecided_slots(),
+        audit_age_seconds: link.audit_age_seconds(),
+    })
 }
 
 /// The one sentence: the worst thing that is known, in the words of the page.

@@ -14,6 +14,12 @@ impl ClusterMap {
         self.groups.iter().filter(move |group| group.namespace == namespace)
     }
 
+    /// The groups of all synced namespaces.
+    pub fn synced_groups(&self) -> impl Iterator<Item = &GroupInfo> {
+        let is_synced = |id| self.namespace(id).is_some_and(|namespace| namespace.spec.synced);
+        self.groups.iter().filter(move |group| is_synced(group.namespace))
+    }
+
     /// The namespace with this id.
     pub fn namespace(&self, id: NamespaceId) -> Option<&NamespaceInfo> {
         self.namespaces.iter().find(|namespace| namespace.id == id)

@@ -3,8 +3,9 @@
 use super::*;
 use crate::web::stakes::{ClusterStake, Stake, stakes};
 use flotilla_topology::api::{
-    ClusterHealth, ClusterMap, ClusterStatus, GroupInfo, GroupLag, LinkAudit, NamespaceInfo,
-    NamespaceSpec, NodeAddresses, NodeInfo, PeerCluster, ReplicaInfo, ReplicaStatus, SafeTime,
+    ClusterHealth, ClusterMap, ClusterStatus, GroupInfo, GroupLag, LinkAudit, LinkStatus,
+    NamespaceInfo, NamespaceSpec, NodeAddresses, NodeInfo, PeerCluster, ReplicaInfo, ReplicaStatus,
+    SafeTime,
 };
 use flotilla_topology::ids::{LogId, NamespaceId};
 use flotilla_topology::slot::SlotRange;
