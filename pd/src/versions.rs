@@ -26,8 +26,8 @@ struct Caller {
 }
 
 fn locked_key_problem(map: &ClusterMap, key: &LockedKey, reader: Role) -> Option<String> {
-    let group = map.groups.iter().find(|it| it.id == key.group)?;
-    let namespace = map.namespaces.iter().find(|it| it.id == group.namespace)?;
+    let group = map.group(key.group)?;
+    let namespace = map.namespace(group.namespace)?;
     // The dashboard has no login, and shows what any PD has read.
     let shown = match reader {
         Role::Client => format!("the key \"{}\"", key.name),

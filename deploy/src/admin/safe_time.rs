@@ -43,7 +43,7 @@ pub fn table<'s>(all: impl Iterator<Item = &'s ClusterStatus>, by_namespace: boo
             let mut times = status.safe_times(peer.id);
             if by_namespace {
                 rows.extend(times.filter_map(|time| {
-                    let info = status.map.namespaces.iter().find(|it| it.id == time.namespace)?;
+                    let info = status.map.namespace(time.namespace)?;
                     Some(row(&info.spec.name, time.received_ms))
                 }));
             } else if times.next().is_some() {

@@ -48,7 +48,7 @@ impl Definitions {
         }
         let _permit = self.confirmations.try_acquire().map_err(|_| BUSY)?;
         let map = &*view.map;
-        let id = map.groups.iter().find(|it| it.id == ledgers.group).map(|it| it.namespace);
+        let id = map.group(ledgers.group).map(|it| it.namespace);
         let info = map.namespaces.iter().find(|it| Some(it.id) == id);
         let info = info.ok_or("the namespace is gone")?;
         let mut calls = FuturesUnordered::new();

@@ -35,15 +35,15 @@ pub(super) struct Local {
 
 /// The first group of a namespace, and its leader or else another live node with a replica.
 fn first_group(map: &ClusterMap, namespace: NamespaceId) -> Option<(&GroupInfo, &NodeInfo)> {
-    let group = map.groups.iter().find(|group| group.namespace == namespace)?;
+    let group = map.groups_of(namespace).next()?;
     let leader = group.leader.iter().map(|leader| &leader.node);
     let mut names = leader.chain(group.replicas.iter().map(|replica| &replica.node));
-    let node = names.find_map(|name| map.nodes.iter().find(|it| it.alive && it.name == *name))?;
+    let node = names.find_map(|name| map.node(name).filter(|it| it.alive))?;
     Some((group, node))
 }
 
 fn locate<'a>(map: &'a ClusterMap, name: &str) -> Result<(&'a GroupInfo, &'a NodeInfo), String> {
-    let info = map.namespaces.iter().find(|info| info.spec.synced && info.spec.name == name);
+    let info = map.namespace_named(name).filter(|info| info.spec.synced);
     let found = info.and_then(|info| first_group(map, info.id));
     found.ok_or_else(|| format!("no live node of `{}` has a synced `{name:.64}`", map.name))
 }
@@ -89,7 +89,7 @@ impl Local {
     fn client(&self, map: &ClusterMap, node: &NodeInfo) -> Client {
         let mut clients = self.nodes.lock();
         clients.retain(|name, client| {
-            map.nodes.iter().any(|it| it.name == *name && it.addresses.rpc == client.addr())
+            map.node(name).is_some_and(|it| it.addresses.rpc == client.addr())
         });
         let expect =
             Expect { cluster: map.cluster, role: Role::Node, name: Some(node.name.clone()) };

@@ -117,7 +117,7 @@ impl Definitions {
                 self.peers.lock().clear();
                 continue;
             };
-            self.peers.lock().retain(|id, _| view.map.peers.iter().any(|peer| peer.id == *id));
+            self.peers.lock().retain(|id, _| view.map.peer(*id).is_some());
             self.report().await;
             for cluster in view.map.peers.iter().cloned() {
                 if let Ok(mut exchange) = self.peer(cluster.id).exchange.clone().try_lock_owned() {

@@ -172,7 +172,7 @@ impl Definitions {
         comparison.compare_events(&own, &exchange.listed);
         // The peer may have been fenced while it was asked.
         let view = self.view()?;
-        if !view.map.peers.iter().any(|now| now.id == peer.id && now.counts()) {
+        if !view.map.peer(peer.id).is_some_and(|now| now.counts()) {
             return Ok(());
         }
         let sides = Sides { view: &view, peer, pds: &exchange.pds };

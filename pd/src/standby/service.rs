@@ -95,9 +95,7 @@ impl ReturnService {
 
     fn client(&self, name: &str) -> Option<Client> {
         let map = Arc::clone(&self.driver.view()?.map);
-        let address = |name: &str| {
-            map.nodes.iter().find(|node| node.name == name).map(|node| node.addresses.rpc.as_str())
-        };
+        let address = |name: &str| map.node(name).map(|node| node.addresses.rpc.as_str());
         let mut nodes = self.nodes.lock();
         nodes.retain(|name, client| address(name) == Some(client.addr()));
         let address = address(name)?.to_owned();

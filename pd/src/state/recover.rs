@@ -122,7 +122,7 @@ fn syncer(info: &SyncerInfo) -> (String, SyncerRecord) {
 fn namespaces(map: &ClusterMap) -> Result<BTreeMap<NamespaceId, NamespaceRecord>, LoadError> {
     let mut all = BTreeMap::new();
     for info in &map.namespaces {
-        let ours = map.groups.iter().filter(|group| group.namespace == info.id);
+        let ours = map.groups_of(info.id);
         let Some(first_group) = ours.clone().map(|group| group.id).min() else {
             return Err(LoadError::Map(format!("namespace `{}` has no groups", info.spec.name)));
         };
@@ -159,7 +159,7 @@ fn group(info: &GroupInfo, map: &ClusterMap) -> GroupRecord {
 /// may have been garbage-collected without waiting for them.
 fn peers(map: &ClusterMap, settings: &Settings) -> BTreeMap<ClusterId, PeerRecord> {
     let listed = |id| settings.peers.iter().any(|peer| peer.id == id);
-    let known = |id| map.peers.iter().any(|peer| peer.id == id);
+    let known = |id| map.peer(id).is_some();
     let present = map.peers.iter().map(|peer| PeerRecord {
         peer: PeerCluster { overdue: false, ..peer.clone() },
         added: !listed(peer.id),

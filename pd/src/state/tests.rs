@@ -242,7 +242,7 @@ impl World {
     }
 
     fn group(&self, id: GroupId) -> GroupInfo {
-        self.state.map().groups.iter().find(|group| group.id == id).unwrap().clone()
+        self.state.map().group(id).unwrap().clone()
     }
 }
 

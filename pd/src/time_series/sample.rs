@@ -34,8 +34,8 @@ impl Sampler {
             cluster_values(&mut row, &health.usage);
             self.count_conflicts(&mut row, &health.usage);
         }
-        self.conflicts.retain(|name, _| status.map.nodes.iter().any(|node| node.name == *name));
-        self.progress.retain(|id, _| status.map.peers.iter().any(|peer| peer.id == *id));
+        self.conflicts.retain(|name, _| status.map.node(name).is_some());
+        self.progress.retain(|id, _| status.map.peer(*id).is_some());
         for peer in &status.map.peers {
             let link = PeerLink::of(status, peer);
             let safe_ms = status.received_from(peer.id, None);

@@ -24,7 +24,7 @@ async fn a_cluster_is_born_and_watchers_are_told() {
     let created = admin.call(PdRequest::CreateNamespace { spec: spec("jobs") }).await.unwrap();
     let PdResponse::Namespace { namespace } = created else { panic!("{created:?}") };
     let seen = until("jobs", &mut map, |map| map.namespaces.len() == 2).await;
-    assert_eq!(seen.groups.iter().filter(|group| group.namespace == namespace.id).count(), 2);
+    assert_eq!(seen.groups_of(namespace.id).count(), 2);
 
     for name in ["n1", "n2", "n3"] {
         let client = world.client(&[&pd], Role::Node, name);

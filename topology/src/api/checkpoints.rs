@@ -129,10 +129,10 @@ fn missing_groups(
     parts: &[(&str, &NodeCheckpoint)],
     rewind: RewindStart,
 ) -> Vec<GroupId> {
-    let groups = map.groups.iter().filter(|info| info.namespace == namespace);
+    let groups = map.groups_of(namespace);
     let mut missing = BTreeSet::from_iter(groups.map(|info| info.id));
     for (node, part) in parts {
-        if !missing.is_empty() && map.nodes.iter().any(|it| it.name == *node && it.alive) {
+        if !missing.is_empty() && map.node(node).is_some_and(|it| it.alive) {
             for kept in part.groups.iter().filter(|it| it.precedes(part.incarnation, rewind)) {
                 missing.remove(&kept.group);
             }

@@ -147,7 +147,7 @@ impl ClusterMap {
 
     /// The same by the namespace's name.
     pub fn home_named(&self, namespace: &str) -> Option<&NamespaceHome> {
-        self.home_of(self.namespaces.iter().find(|info| info.spec.name == namespace)?.id)
+        self.home_of(self.namespace_named(namespace)?.id)
     }
 }
 

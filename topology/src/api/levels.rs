@@ -33,13 +33,13 @@ impl ClusterMap {
         // Every command asks. Ids count from 1, so until a namespace is dropped they are positions.
         let at_its_id = self.namespaces.get((namespace.0 as usize).wrapping_sub(1));
         let info = at_its_id.filter(|info| info.id == namespace);
-        let info = info.or_else(|| self.namespaces.iter().find(|info| info.id == namespace));
+        let info = info.or_else(|| self.namespace(namespace));
         info.map_or(Routing::Key, |info| info.options.routing)
     }
 
     /// The part of a namespace's policy that the map decides. A node adds its own limits.
     pub fn policy(&self, namespace: NamespaceId) -> Policy {
-        let info = self.namespaces.iter().find(|info| info.id == namespace);
+        let info = self.namespace(namespace);
         let synced = info.is_some_and(|info| info.spec.synced);
         let peers = self.lowest_peer_level().filter(|_| synced);
         Policy {

@@ -58,7 +58,7 @@ pub struct NamespaceSize {
 impl ClusterMap {
     /// The size limit of a namespace, if it has one.
     pub fn size_limit(&self, namespace: NamespaceId) -> Option<SizeLimit> {
-        self.namespaces.iter().find(|info| info.id == namespace)?.options.size_limit
+        self.namespace(namespace)?.options.size_limit
     }
 
     /// Whether a namespace refuses commands that add data.
@@ -73,7 +73,7 @@ impl ClusterMap {
 
     /// The cause and the remedy in one line, if a namespace is over its size limit.
     pub fn size_limit_problem(&self, namespace: NamespaceId) -> Option<String> {
-        let info = self.namespaces.iter().find(|info| info.id == namespace)?;
+        let info = self.namespace(namespace)?;
         let limit = info.options.size_limit.filter(|limit| limit.exceeded)?;
         let name = &info.spec.name;
         let mut text = format!(

@@ -341,7 +341,7 @@ impl Regions<'_> {
     /// The command that gives a cluster the namespace as its peers have it.
     fn create(&self, id: ClusterId, namespace: &str) -> Option<Action> {
         let (cluster, map) = (self.name(id), &self.statuses.get(&id)?.map);
-        if map.namespaces.iter().any(|info| info.spec.name == namespace) {
+        if map.namespace_named(namespace).is_some() {
             return Some(Action::Sync(namespace.to_owned(), cluster));
         }
         let info = self.statuses.values().find_map(|status| status.synced(namespace))?;

@@ -41,7 +41,7 @@ pub struct Regions<'a> {
 impl ClusterStatus {
     /// The namespace with this name, if it is synced.
     pub fn synced(&self, namespace: &str) -> Option<&NamespaceInfo> {
-        self.map.namespaces.iter().find(|info| info.spec.name == namespace && info.spec.synced)
+        self.map.namespace_named(namespace).filter(|info| info.spec.synced)
     }
 
     /// The groups of a synced namespace.
@@ -52,7 +52,7 @@ impl ClusterStatus {
 
     /// Whether this cluster has fenced another.
     pub fn has_fenced(&self, peer: ClusterId) -> bool {
-        self.map.peers.iter().any(|it| it.id == peer && !it.counts())
+        self.map.peer(peer).is_some_and(|it| !it.counts())
     }
 
     /// When this cluster found that `cluster`, which may be itself, is cut off from a namespace.
@@ -109,7 +109,7 @@ impl<'a> Regions<'a> {
     }
 
     fn others(&self, id: ClusterId) -> impl Iterator<Item = &'a ClusterStatus> {
-        let is_linked = move |it: &&ClusterStatus| it.map.peers.iter().any(|peer| peer.id == id);
+        let is_linked = move |it: &&ClusterStatus| it.map.peer(id).is_some();
         self.statuses.values().copied().filter(is_linked)
     }
 

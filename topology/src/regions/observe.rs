@@ -34,7 +34,7 @@ impl Regions<'_> {
             {
                 it.note_peer(Defect::LostState, at.map.cluster, None);
             }
-            let is_paused = at.map.peers.iter().any(|peer| peer.id == id && peer.paused);
+            let is_paused = at.map.peer(id).is_some_and(|peer| peer.paused);
             let writes =
                 || at.map.home_named(namespace).is_none_or(|it| it.home.cluster == at.map.cluster);
             it.note(Defect::Detached, is_paused && writes());

@@ -96,8 +96,7 @@ impl Memory {
                 let (merge, rewind) = self.peer_epochs.entry(peer.id).or_default();
                 assert!(peer.merge_epoch >= *merge && peer.rewind_epoch >= *rewind);
                 (*merge, *rewind) = (peer.merge_epoch, peer.rewind_epoch);
-                let came_back = self.ever_peers.contains(&peer.id)
-                    && last.peers.iter().all(|known| known.id != peer.id);
+                let came_back = self.ever_peers.contains(&peer.id) && last.peer(peer.id).is_none();
                 assert!(!came_back || peer.standing == Standing::Fenced, "back, and not fenced");
             }
             self.ever_peers.extend(map.peers.iter().map(|peer| peer.id));
@@ -265,7 +264,7 @@ proptest! {
         let (a, b) = (world.held("s0").len(), world.held("s1").len());
         let map = world.state.map();
         let is_synced = |group: &&GroupInfo| {
-            map.namespaces.iter().any(|ns| ns.id == group.namespace && ns.spec.synced)
+            map.namespace(group.namespace).is_some_and(|ns| ns.spec.synced)
         };
         let synced = map.groups.iter().filter(is_synced).count();
         prop_assert!(a + b == synced && a.abs_diff(b) <= 1, "{} + {} of {}", a, b, synced);
@@ -285,7 +284,7 @@ proptest! {
             else { panic!("not created") };
         let home = |node: &str| node[1..].parse::<usize>().unwrap() % datacenters;
         let mut leaders = vec![0usize; nodes];
-        for group in world.state.map().groups.iter().filter(|g| g.namespace == namespace.id) {
+        for group in world.state.map().groups_of(namespace.id) {
             let mut per = vec![0usize; datacenters];
             group.replicas.iter().for_each(|replica| per[home(&replica.node)] += 1);
             prop_assert!(per.iter().max().unwrap() - per.iter().min().unwrap() <= 1);

@@ -38,7 +38,7 @@ fn sync_is_switched_on_once_and_for_good() {
     let ask = |dry_run| PdRequest::SyncNamespace { name: "old".into(), dry_run };
     let info = |world: &World| {
         let map = world.state.map();
-        map.namespaces.iter().find(|ns| ns.spec.name == "old").unwrap().clone()
+        map.namespace_named("old").unwrap().clone()
     };
     assert!(!info(&world).born_synced() && !info(&world).spec.synced);
 
@@ -89,7 +89,7 @@ fn the_largest_namespace_fits_one_transaction() {
 }
 
 fn options_of(world: &World, name: &str) -> NamespaceOptions {
-    world.state.map().namespaces.iter().find(|info| info.spec.name == name).unwrap().options
+    world.state.map().namespace_named(name).unwrap().options
 }
 
 #[test]

@@ -214,7 +214,7 @@ impl Cluster {
     fn lead(&mut self, id: GroupId) {
         let Some(leader) = self.groups[&id].leader.clone() else { return };
         let (map, voters) = (self.up[&leader.node].clone(), self.groups[&id].voters.clone());
-        let Some(info) = map.groups.iter().find(|info| info.id == id) else { return };
+        let Some(info) = map.group(id) else { return };
         let leaves = !info.replicas.contains(&leader);
         let mut able = info.replicas.iter().filter(|it| voters.contains(it) && self.runs(it));
         let successor = able.find(|it| leaves || it.node == info.preferred_leader);
@@ -319,7 +319,7 @@ impl Cluster {
         let (map, moves) = (self.map(), self.schedule().moves);
         assert!(moves.len() <= 2 * self.world.settings.schedule.moves_max, "{moves:?}");
         for (id, Raft { voters, .. }) in &self.groups {
-            let info = map.groups.iter().find(|info| info.id == *id).unwrap();
+            let info = map.group(*id).unwrap();
             let listed = |it: &ReplicaInfo| info.replicas.contains(it) || info.former.contains(it);
             assert!(voters.iter().all(listed), "a voter of {voters:?} is not in {info:?}");
             assert!(info.replicas.iter().any(|replica| replica.node == info.preferred_leader));
