@@ -62,7 +62,7 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    fn told(points: impl IntoIterator<Item = (u64, u64)>) -> Growth {
+    fn growth_of(points: impl IntoIterator<Item = (u64, u64)>) -> Growth {
         let mut growth = Growth::default();
         points.into_iter().for_each(|(now_ms, bytes)| growth.tell(now_ms, bytes));
         growth
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_steady_growth_is_seen_to_its_end() {
-        let growth = told((0..=60).map(|s| (s * 1000, s * 1_000_000)));
+        let growth = growth_of((0..=60).map(|s| (s * 1000, s * 1_000_000)));
         assert_eq!(growth.per_second(), Some(1_000_000.0));
         let runway = growth.runway_seconds(100_000_000).unwrap();
         assert!((runway - 40.0).abs() < 1e-9, "{runway}");
@@ -80,17 +80,17 @@ mod tests {
     #[test]
     fn what_does_not_grow_has_none() {
         assert_eq!(Growth::default().runway_seconds(GIB), None);
-        assert_eq!(told([(0, 5)]).runway_seconds(GIB), None, "one sample is no rate");
-        assert_eq!(told([(0, 0), (4_000, 999)]).runway_seconds(GIB), None, "nor is a moment");
-        assert_eq!(told((0..60).map(|s| (s * 1000, 7))).runway_seconds(GIB), None);
-        assert_eq!(told((0..60).map(|s| (s * 1000, 700 - s))).runway_seconds(GIB), None);
-        let breathes = told([(0, 0), (60_000, 300)]);
+        assert_eq!(growth_of([(0, 5)]).runway_seconds(GIB), None, "one sample is no rate");
+        assert_eq!(growth_of([(0, 0), (4_000, 999)]).runway_seconds(GIB), None, "nor is a moment");
+        assert_eq!(growth_of((0..60).map(|s| (s * 1000, 7))).runway_seconds(GIB), None);
+        assert_eq!(growth_of((0..60).map(|s| (s * 1000, 700 - s))).runway_seconds(GIB), None);
+        let breathes = growth_of([(0, 0), (60_000, 300)]);
         assert_eq!(breathes.runway_seconds(GIB), None, "years are nobody's concern");
     }
 
     #[test]
     fn only_the_last_minute_counts_and_memory_is_bounded() {
-        let quiet_then_fast = told(
+        let quiet_then_fast = growth_of(
             (0..600).map(|s| (s * 1000, 0)).chain((600..=670).map(|s| (s * 1000, (s - 600) * 10))),
         );
         assert_eq!(quiet_then_fast.per_second(), Some(10.0));

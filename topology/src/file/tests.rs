@@ -217,13 +217,13 @@ proptest! {
         prop_assert!(problems.all().iter().all(|p| (1..=lines).contains(&p.line)));
         prop_assert!(problems.all().iter().all(|p| !p.remedy.is_empty()));
         let text = problems.to_string();
-        for (hurt, told) in chosen {
+        for (hurt, expected) in chosen {
             let mut alone = file.clone();
             hurt(&mut alone);
             let alone = alone.check().unwrap_err().to_string();
-            prop_assert!(alone.contains(told), "{told}: {alone}");
-            let undone = told.starts_with("cluster id 1") && text.contains("cluster id 0");
-            prop_assert!(undone || text.contains(told), "{told}: {text}");
+            prop_assert!(alone.contains(expected), "{expected}: {alone}");
+            let undone = expected.starts_with("cluster id 1") && text.contains("cluster id 0");
+            prop_assert!(undone || text.contains(expected), "{expected}: {text}");
         }
     }
 

@@ -94,8 +94,8 @@ fn wants_that_do_not_hold_are_told_beside_other_problems() {
     file.clusters[0].pd = vec!["nowhere".to_owned()];
     file.rtts.clear();
     let text = file.check().unwrap_err().to_string();
-    for told in ["is not host:port", "between d0 and d1 is missing", "loss of datacenter d0"] {
-        assert!(text.contains(told), "{told}: {text}");
+    for expected in ["is not host:port", "between d0 and d1 is missing", "loss of datacenter d0"] {
+        assert!(text.contains(expected), "{expected}: {text}");
     }
 }
 
@@ -151,8 +151,8 @@ fn peers_are_all_other_clusters_at_their_distance() {
 fn the_check_speaks_to_people_and_programs() {
     let check = Check::of(&far_apart(2, 2).to_toml());
     let text = check.text("t.toml");
-    for told in ["mode async: ", "c0 -> c1  60 ms", "datacenter d0", "c1 serves; c0 is gone"] {
-        assert!(text.contains(told), "{told}: {text}");
+    for expected in ["mode async: ", "c0 -> c1  60 ms", "datacenter d0", "c1 serves; c0 is gone"] {
+        assert!(text.contains(expected), "{expected}: {text}");
     }
     let json = serde_json::to_value(&check).unwrap();
     assert_eq!(json["ok"], true);

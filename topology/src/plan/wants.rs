@@ -100,10 +100,10 @@ fn rpo(draft: &Draft, clusters: &[Cluster], outcomes: &[Outcome]) -> Option<Prob
     let asked: Vec<&Loss> =
         words.iter().flat_map(|word| meant(word, outcomes)).map(|o| &o.loss).collect();
     // What is not survived at all was told where that was asked for.
-    let told = |outcome: &Outcome| !survive.is_empty() && !outcome.survived;
+    let is_reported = |outcome: &Outcome| !survive.is_empty() && !outcome.survived;
     let worst = outcomes
         .iter()
-        .filter(|outcome| asked.contains(&&outcome.loss) && !told(outcome))
+        .filter(|outcome| asked.contains(&&outcome.loss) && !is_reported(outcome))
         .max_by(|a, b| lost_ms(a).total_cmp(&lost_ms(b)));
     let worst = worst.filter(|outcome| lost_ms(outcome) > wanted.ms())?;
     let lost = match worst.rpo_ms {
