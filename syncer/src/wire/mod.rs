@@ -31,9 +31,9 @@ use flotilla_group::messages::sync::{
     put_vector, take_vector,
 };
 use flotilla_group::messages::token::WriteMark;
-use flotilla_group::sync::history::History;
 use flotilla_group::sync::home::Statement;
 use flotilla_group::sync::home::peer_nodes::ClientNode;
+use flotilla_group::sync::rollback_detection::History;
 use flotilla_model::entry::SequenceGuard;
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_topology::api::View;

@@ -101,7 +101,7 @@ fn bytes_of_version_3_stay_as_they_are() {
         slots: SlotRange::ALL,
         applied: LogId { term: 2, index: 6 },
         latest: Hlc(9),
-        gaps: vec![flotilla_group::sync::history::Gap { after: Hlc(3), before: Hlc(8) }],
+        gaps: vec![flotilla_group::sync::rollback_detection::Gap { after: Hlc(3), before: Hlc(8) }],
         heard: Vec::new(),
         barred: Incarnation(4),
     };

@@ -60,7 +60,7 @@ fn kept() -> Vec<Target> {
         vector: sample::vector(),
     };
     let slots = vec![SlotRange::partition(0, 3), SlotRange::partition(2, 3)];
-    let life = IncarnationState {
+    let state = IncarnationState {
         life: Incarnation(2),
         owed: BTreeMap::from([(ClusterId(3), slots.clone())]),
     };
@@ -75,7 +75,7 @@ fn kept() -> Vec<Target> {
         Target::new("cursor", vec![cursor], |b| Cursor::decode(b), Cursor::encode).sealed(),
         Target::new("synced", vec![sample::stamp(8, 2)], |b| synced::decode(b), synced::encode)
             .sealed(),
-        Target::new("life", vec![life], |b| IncarnationState::decode(b), IncarnationState::encode)
+        Target::new("life", vec![state], |b| IncarnationState::decode(b), IncarnationState::encode)
             .sealed(),
         Target::new(
             "levelled",

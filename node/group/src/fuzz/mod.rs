@@ -4,16 +4,16 @@ mod backup;
 mod definitions;
 mod expiry;
 mod feed;
-mod history;
 mod home;
 mod large;
 mod marks;
 mod messages;
+mod rollback_detection;
 pub mod sample;
 mod scripts;
 
-pub use history::sample_history;
 pub use marks::sample_mark;
+pub use rollback_detection::sample_history;
 
 use bytes::{Bytes, BytesMut};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -43,7 +43,7 @@ pub fn targets() -> Vec<Target> {
     all.extend(crate::fuzz::messages::targets());
     all.extend(expiry::targets());
     all.extend(large::targets());
-    all.extend(history::targets());
+    all.extend(rollback_detection::targets());
     all.extend(marks::targets());
     all.extend(home::targets());
     all.extend(feed::targets());

@@ -12,7 +12,6 @@
 
 pub(crate) mod backup;
 pub mod blocking;
-mod history;
 pub(crate) mod home;
 mod indexes;
 pub(crate) mod large;
@@ -27,6 +26,7 @@ mod overdue;
 pub(crate) mod pacing;
 mod policy;
 mod resends;
+mod rollback_detection;
 pub(crate) mod script;
 mod space;
 pub(crate) mod transaction;
@@ -225,7 +225,7 @@ pub struct Leader {
     pub(crate) maintenance: Maintenance,
     /// Clients blocked on keys.
     pub(crate) wait_queue: WaitQueue,
-    history: history::Tracking,
+    rollback_detection: rollback_detection::Tracking,
     gate: WriteGate,
     /// The Lua state, once a script has needed it, and when it was last used.
     sandbox: Option<(Box<Sandbox>, Instant)>,
@@ -252,7 +252,7 @@ impl Leader {
             proposals: Vec::new(),
             maintenance,
             wait_queue,
-            history: Default::default(),
+            rollback_detection: Default::default(),
             gate: WriteGate::default(),
             sandbox: None,
             scripts: Arc::default(),
@@ -603,7 +603,8 @@ impl Leader {
         }
         self.close();
         self.follow_history(rows, clock)?;
-        self.gate.end_hold(clock, self.history == history::Tracking::Confirmed);
+        self.gate
+            .end_hold(clock, self.rollback_detection == rollback_detection::Tracking::Confirmed);
         self.maintenance.has_home = self.policy.has_home;
         // Maintenance changes nothing visible. A watch knows by itself when its key expires.
         self.run.overlay.watches.mute(true);

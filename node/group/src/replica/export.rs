@@ -196,8 +196,8 @@ pub fn refusal(
     if LocalRow::read(&view)?.is_cut_off() {
         return Ok(Some(flotilla_topology::refusal::cut_off("sending")));
     }
-    let life = IncarnationState::read(&view)?;
-    Ok(life.and_then(|life| life.refuses_cut(context.origin.incarnation)))
+    let state = IncarnationState::read(&view)?;
+    Ok(state.and_then(|state| state.refuses_cut(context.origin.incarnation)))
 }
 
 /// The metadata of a sync snapshot that consists of `meta` and `rows`.
@@ -212,7 +212,7 @@ pub fn snapshot_meta(
     let cursors = cursor::read_view(&view)?;
     let mut vector = version_vector(&cursors, context.slots);
     // The group's own entry is the id of its history, see `sync::receipts`.
-    let history = Some(crate::sync::history::current_id(&view)?).filter(|id| id.0 > 0);
+    let history = Some(crate::sync::rollback_detection::current_id(&view)?).filter(|id| id.0 > 0);
     vector.extend(history.map(|id| (context.origin.cluster, context.stamp(id))));
     let fenced = cursors.iter().filter(|((origin, _), _)| set.gave_up(origin.cluster));
     Ok(SyncSnapshotMeta {

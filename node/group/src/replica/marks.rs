@@ -10,7 +10,7 @@ use crate::messages::sync::Answer;
 use crate::messages::token::WriteMark;
 use crate::proposer::EntryOutcome;
 use crate::replica::Group;
-use crate::sync::{history, incarnation, receipts};
+use crate::sync::{incarnation, receipts, rollback_detection};
 use flotilla_base::clock;
 use flotilla_model::view::{Overlay, View};
 use flotilla_topology::api::GroupSafeTime;
@@ -42,7 +42,7 @@ impl Group {
             let mut announced = self.announced.lock();
             *announced = (*announced).max(Some(written));
         }
-        let history = self.with_view(history::current_id)?;
+        let history = self.with_view(rollback_detection::current_id)?;
         let (group, slots) = (self.context.group, self.context.slots);
         Ok(Answer::Done(WriteMark { group, slots, history, written }))
     }

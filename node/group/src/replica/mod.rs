@@ -12,7 +12,7 @@ mod queue;
 
 mod prefetch;
 
-mod history;
+mod rollback_detection;
 
 mod home;
 

@@ -52,13 +52,13 @@ impl IncarnationState {
     pub(crate) fn decode(value: &[u8]) -> Result<IncarnationState, DecodeError> {
         let mut input = Decoder::new(unseal(value)?);
         input.version(INCARNATION_VERSION)?;
-        let life = Incarnation(input.u32()?);
+        let incarnation = Incarnation(input.u32()?);
         let mut owed = BTreeMap::new();
         for _ in 0..input.count(CLUSTERS_MAX, 1)? {
             owed.insert(input.cluster()?, take_ranges(&mut input)?);
         }
         input.finish()?;
-        Ok(IncarnationState { life, owed })
+        Ok(IncarnationState { life: incarnation, owed })
     }
 
     /// Reads the group's row. There is none until the group has applied its first live set.
@@ -73,12 +73,14 @@ impl IncarnationState {
 
     /// The reason to refuse a sync snapshot in this incarnation, if there is one: the replica lags
     /// and has not applied the incarnation, or the group is still rejoining.
-    pub fn refuses_cut(&self, life: Incarnation) -> Option<String> {
+    pub fn refuses_cut(&self, incarnation: Incarnation) -> Option<String> {
         if flaws::has(Flaw::GivenEarly) {
             return None;
         }
-        if self.life < life {
-            return Some(format!("this replica has not applied cluster incarnation {life} yet"));
+        if self.life < incarnation {
+            return Some(format!(
+                "this replica has not applied cluster incarnation {incarnation} yet"
+            ));
         }
         let owed: Vec<String> = self.owed.keys().map(ToString::to_string).collect();
         (!self.is_whole()).then(|| {
@@ -109,7 +111,7 @@ pub(crate) fn take_ranges(from: &mut Decoder<'_>) -> Result<Vec<SlotRange>, Deco
 
 /// Whether the group has recorded its cluster's current incarnation.
 pub(crate) fn is_current(view: &View<'_>, context: &GroupContext) -> io::Result<bool> {
-    Ok(IncarnationState::read(view)?.is_some_and(|life| life.life >= context.origin.incarnation))
+    Ok(IncarnationState::read(view)?.is_some_and(|state| state.life >= context.origin.incarnation))
 }
 
 /// The reason to refuse full syncs while the group has not recorded its cluster's new incarnation.
@@ -119,13 +121,13 @@ pub(crate) fn full_sync_refusal(
     view: &View<'_>,
     context: &GroupContext,
 ) -> io::Result<Option<String>> {
-    let life = context.origin.incarnation;
-    let known = IncarnationState::read(view)?.filter(|known| known.life < life);
+    let incarnation = context.origin.incarnation;
+    let known = IncarnationState::read(view)?.filter(|known| known.life < incarnation);
     let refused = known.filter(|_| !flaws::has(Flaw::CoveredByJoin));
     Ok(refused.map(|known| {
         format!(
-            "the group is still at cluster incarnation {} and has not applied incarnation {life} \
-             yet: try again",
+            "the group is still at cluster incarnation {} and has not applied incarnation \
+             {incarnation} yet: try again",
             known.life
         )
     }))
@@ -137,43 +139,43 @@ pub(crate) fn follow(view: &mut View<'_>, context: &GroupContext, set: &LiveSet)
     let incarnation = context.origin.incarnation;
     let counts = |cluster: &ClusterId| set.live.contains(cluster) && !set.fenced.contains(cluster);
     let known = IncarnationState::read(view)?;
-    let mut life = match known.clone() {
+    let mut state = match known.clone() {
         None => IncarnationState { life: incarnation, owed: BTreeMap::new() },
-        Some(life) if life.life < incarnation && flaws::has(Flaw::NoCover) => {
-            IncarnationState { life: incarnation, ..life }
+        Some(state) if state.life < incarnation && flaws::has(Flaw::NoCover) => {
+            IncarnationState { life: incarnation, ..state }
         }
-        Some(life) if life.life < incarnation => {
+        Some(state) if state.life < incarnation => {
             let owed = set.live.iter().map(|cluster| (*cluster, vec![context.slots]));
             IncarnationState { life: incarnation, owed: owed.collect() }
         }
-        Some(life) => life,
+        Some(state) => state,
     };
-    life.owed.retain(|cluster, _| counts(cluster));
-    if known.as_ref() != Some(&life) {
-        life.write(view);
+    state.owed.retain(|cluster, _| counts(cluster));
+    if known.as_ref() != Some(&state) {
+        state.write(view);
     }
     Ok(())
 }
 
 /// Whether the group is rejoining and still needs a full sync from this cluster.
 pub(crate) fn needs_full_sync(view: &View<'_>, cluster: ClusterId) -> io::Result<bool> {
-    Ok(IncarnationState::read(view)?.is_some_and(|life| life.owed.contains_key(&cluster)))
+    Ok(IncarnationState::read(view)?.is_some_and(|state| state.owed.contains_key(&cluster)))
 }
 
 /// Whether the group needs no further full sync to rejoin.
 pub(crate) fn has_rejoined(view: &View<'_>) -> io::Result<bool> {
-    Ok(IncarnationState::read(view)?.is_none_or(|life| life.is_whole()))
+    Ok(IncarnationState::read(view)?.is_none_or(|state| state.is_whole()))
 }
 
 /// Records that the full sync of this snapshot's slots is no longer needed to rejoin.
 pub(crate) fn record_full_sync(view: &mut View<'_>, cut: &SyncSnapshotMeta) -> io::Result<()> {
-    let Some(mut life) = IncarnationState::read(view)? else { return Ok(()) };
-    let Some(owed) = life.owed.get_mut(&cut.origin.cluster) else { return Ok(()) };
+    let Some(mut state) = IncarnationState::read(view)? else { return Ok(()) };
+    let Some(owed) = state.owed.get_mut(&cut.origin.cluster) else { return Ok(()) };
     *owed = owed.iter().flat_map(|slots| slots.without(&cut.slots)).collect();
     if owed.is_empty() {
-        life.owed.remove(&cut.origin.cluster);
+        state.owed.remove(&cut.origin.cluster);
     }
-    life.write(view);
+    state.write(view);
     Ok(())
 }
 
@@ -188,8 +190,8 @@ mod tests {
     fn the_incarnation_row_round_trips_and_slot_ranges_subtract() {
         let whole = SlotRange { first: Slot(10), last: Slot(20) };
         let owed = BTreeMap::from([(ClusterId(2), vec![whole]), (ClusterId(3), Vec::new())]);
-        let life = IncarnationState { life: Incarnation(7), owed };
-        assert_eq!(IncarnationState::decode(&life.encode()).unwrap(), life);
+        let state = IncarnationState { life: Incarnation(7), owed };
+        assert_eq!(IncarnationState::decode(&state.encode()).unwrap(), state);
         let part = |first, last| SlotRange { first: Slot(first), last: Slot(last) };
         let left = |other| whole.without(&other).collect::<Vec<_>>();
         assert_eq!(left(part(0, 5)), [whole]);
@@ -204,11 +206,11 @@ mod tests {
         let (group, slots) = (GroupId(7), SlotRange::ALL);
         let context = GroupContext { group, slots, born_synced: true, origin, max_skew_ms: 0 };
         let refuses = |known: Option<u32>| {
-            let life = known.map(|life| IncarnationState {
-                life: Incarnation(life),
+            let state = known.map(|incarnation| IncarnationState {
+                life: Incarnation(incarnation),
                 ..IncarnationState::default()
             });
-            let row = life.map(|life| (keys::single(keys::LIFE), life.encode()));
+            let row = state.map(|state| (keys::single(keys::LIFE), state.encode()));
             let rows: BTreeMap<Bytes, Bytes> = row.into_iter().collect();
             full_sync_refusal(&View::new(&rows, &mut Overlay::new()), &context).unwrap()
         };

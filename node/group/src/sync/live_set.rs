@@ -50,9 +50,9 @@ impl LiveSet {
             set.iter().for_each(|cluster| out.put_cluster(*cluster));
         }
         out.put_varint(self.barred.len() as u64);
-        for (cluster, life) in &self.barred {
+        for (cluster, incarnation) in &self.barred {
             out.put_cluster(*cluster);
-            out.put_varint(u64::from(life.0));
+            out.put_varint(u64::from(incarnation.0));
         }
         out.seal(0);
         out.into_bytes()
@@ -112,8 +112,8 @@ impl LiveSet {
 
     /// The fenced clusters, each with its last known incarnation.
     pub fn barred_now(&self) -> Vec<(ClusterId, Incarnation)> {
-        let life = |cluster| self.barred.get(cluster).copied().unwrap_or_default();
-        self.fenced.iter().map(|cluster| (*cluster, life(cluster))).collect()
+        let incarnation = |cluster| self.barred.get(cluster).copied().unwrap_or_default();
+        self.fenced.iter().map(|cluster| (*cluster, incarnation(cluster))).collect()
     }
 
     /// The group's current set, if it has one.
@@ -141,8 +141,8 @@ pub fn stability(
     counting: &BTreeSet<ClusterId>,
 ) -> Stability {
     let heard: VersionVector = cursor::version_vector(cursors, slots).into_iter().collect();
-    let told = counting.iter().map(|live| (*live, reported_by(*live, slots, cursors)));
-    Stability { own, heard, told: told.collect() }
+    let reported = counting.iter().map(|live| (*live, reported_by(*live, slots, cursors)));
+    Stability { own, heard, told: reported.collect() }
 }
 
 /// The version vector that a cluster has reported over its own link: the minimum over its groups
@@ -153,15 +153,15 @@ fn reported_by(cluster: ClusterId, slots: SlotRange, cursors: &Cursors) -> Versi
     let Some(sources) = cursor::sources_of(cursors, newest, slots) else {
         return VersionVector::new();
     };
-    let mut told: Option<VersionVector> = None;
+    let mut reported: Option<VersionVector> = None;
     for source in sources {
         let this: VersionVector = source.vector.iter().copied().collect();
-        told = Some(match told {
+        reported = Some(match reported {
             None => this,
-            Some(told) => combined(&told, &this),
+            Some(reported) => combined(&reported, &this),
         });
     }
-    told.unwrap_or_default()
+    reported.unwrap_or_default()
 }
 
 fn combined(a: &VersionVector, b: &VersionVector) -> VersionVector {
@@ -196,7 +196,7 @@ pub(crate) fn fenced(view: &View<'_>, origin: Origin) -> io::Result<Option<Strin
     if set.fenced.contains(&origin.cluster) {
         return Ok(Some(flotilla_topology::refusal::fenced()));
     }
-    if set.barred.get(&origin.cluster).is_some_and(|life| origin.incarnation <= *life) {
+    if set.barred.get(&origin.cluster).is_some_and(|last| origin.incarnation <= *last) {
         let line = format!(
             "incarnation {origin} was fenced here: rejoin with a higher `incarnation` (flotilla \
              link rejoin), so that data deleted in the meantime does not reappear"
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_fenced_incarnation_stays_barred() {
-        let life =
+        let origin =
             |incarnation| Origin { cluster: ClusterId(2), incarnation: Incarnation(incarnation) };
         let mut rows: BTreeMap<Bytes, Bytes> = BTreeMap::new();
         let adopt = |rows: &mut BTreeMap<Bytes, Bytes>, fenced: &[u8], cursors: &Cursors| {
@@ -283,13 +283,16 @@ mod tests {
             let view = View::new(rows, &mut overlay);
             refusal(&view, (origin, GroupId(7)), SlotRange::ALL).unwrap().is_none()
         };
-        assert!(taken(&rows, life(1)));
+        assert!(taken(&rows, origin(1)));
         adopt(&mut rows, &[2], &Cursors::new());
-        assert!(!taken(&rows, life(1)) && !taken(&rows, life(2)), "fenced");
+        assert!(!taken(&rows, origin(1)) && !taken(&rows, origin(2)), "fenced");
         adopt(&mut rows, &[], &Cursors::new());
-        assert!(!taken(&rows, life(1)) && taken(&rows, life(2)), "rejoined as a later incarnation");
-        rows.insert(keys::cursor(life(3), GroupId(7)), Bytes::new());
-        assert!(!taken(&rows, life(2)) && taken(&rows, life(3)), "an earlier incarnation");
+        assert!(
+            !taken(&rows, origin(1)) && taken(&rows, origin(2)),
+            "rejoined as a later incarnation"
+        );
+        rows.insert(keys::cursor(origin(3), GroupId(7)), Bytes::new());
+        assert!(!taken(&rows, origin(2)) && taken(&rows, origin(3)), "an earlier incarnation");
     }
 
     #[test]

@@ -85,10 +85,10 @@ impl Reconciliation {
         let mut out = Encoder::new();
         out.put_u8(RECONCILIATION_VERSION);
         out.put_varint(self.0.len() as u64);
-        for ((fenced, by), (life, slots)) in &self.0 {
+        for ((fenced, by), (incarnation, slots)) in &self.0 {
             out.put_cluster(*fenced);
             out.put_cluster(*by);
-            out.put_u32(life.0);
+            out.put_u32(incarnation.0);
             put_ranges(&mut out, slots);
         }
         out.seal(0);
@@ -101,8 +101,8 @@ impl Reconciliation {
         let mut progress = BTreeMap::new();
         for _ in 0..input.count(RECORDS_MAX, 1)? {
             let pair = (input.cluster()?, input.cluster()?);
-            let life = Incarnation(input.u32()?);
-            progress.insert(pair, (life, take_ranges(&mut input)?));
+            let incarnation = Incarnation(input.u32()?);
+            progress.insert(pair, (incarnation, take_ranges(&mut input)?));
         }
         input.finish()?;
         Ok(Reconciliation(progress))
@@ -154,8 +154,8 @@ pub(crate) fn counting(
 /// the snapshot.
 pub(crate) fn opened(view: &View<'_>, mut cut: SyncSnapshotMeta) -> io::Result<SyncSnapshotMeta> {
     let set = LiveSet::read(view)?.unwrap_or_default();
-    let is_over = |(fenced, life): &(ClusterId, Incarnation)| {
-        set.live.contains(fenced) && set.barred.get(fenced).is_some_and(|last| life <= last)
+    let is_over = |(fenced, incarnation): &(ClusterId, Incarnation)| {
+        set.live.contains(fenced) && set.barred.get(fenced).is_some_and(|last| incarnation <= last)
     };
     cut.fenced.retain(|fenced| !is_over(fenced));
     Ok(cut)
@@ -191,9 +191,9 @@ pub(crate) fn merged(
 ) -> io::Result<()> {
     if !cut.fenced.is_empty() {
         let mut progress = Reconciliation::read(view)?;
-        for (fenced, life) in &cut.fenced {
+        for (fenced, incarnation) in &cut.fenced {
             let record = progress.0.entry((*fenced, cut.origin.cluster)).or_default();
-            record.0 = record.0.max(*life);
+            record.0 = record.0.max(*incarnation);
             if !record.1.contains(&cut.slots) {
                 record.1.push(cut.slots);
             }
@@ -283,9 +283,9 @@ mod tests {
     }
 
     /// A snapshot of one half of cluster 2, with this incarnation and watermark of cluster 9.
-    fn cut(part: u32, life: u32, closed: u64) -> SyncSnapshotMeta {
-        let (cluster, life) = (ClusterId(9), Incarnation(life));
-        let origin = Origin { cluster, incarnation: life };
+    fn cut(part: u32, incarnation: u32, closed: u64) -> SyncSnapshotMeta {
+        let (cluster, incarnation) = (ClusterId(9), Incarnation(incarnation));
+        let origin = Origin { cluster, incarnation };
         let (group, slots) = (GroupId(1), SlotRange::ALL);
         SyncSnapshotMeta {
             origin: by(2, 0).0,
@@ -297,7 +297,7 @@ mod tests {
             vector: Vec::new(),
             forgotten_ms: 0,
             heard: vec![SourceWatermark { origin, group, slots, closed: stamp(closed) }],
-            fenced: vec![(cluster, life)],
+            fenced: vec![(cluster, incarnation)],
             home: None,
             histories: Vec::new(),
             holes: None,

@@ -146,9 +146,9 @@ impl SyncSnapshotMeta {
             home.put(out);
         }
         out.put_varint(self.fenced.len() as u64);
-        for (cluster, life) in &self.fenced {
+        for (cluster, incarnation) in &self.fenced {
             out.put_cluster(*cluster);
-            out.put_varint(u64::from(life.0));
+            out.put_varint(u64::from(incarnation.0));
         }
     }
 

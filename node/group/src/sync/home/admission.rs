@@ -4,7 +4,7 @@ use super::{HomeRow, LocalRow, Moment, Statement, VETTED_MS, has_rows, rewind, s
 use crate::context::GroupContext;
 use crate::sync::cursor::{self, SourceGroup};
 use crate::sync::full::import_request::SyncSnapshotMeta;
-use crate::sync::history::{self, record::Record};
+use crate::sync::rollback_detection::{self, record::Record};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys;
 use flotilla_model::view::View;
@@ -143,7 +143,7 @@ fn vet(
 
 /// Rule 6, for a loss that a syncer has found.
 pub(crate) fn rolled_back(view: &mut View<'_>, moment: Moment) -> io::Result<()> {
-    let is_new = history::current_id(view)? > LocalRow::read(view)?.trusted_at;
+    let is_new = rollback_detection::current_id(view)? > LocalRow::read(view)?.trusted_at;
     if is_new && !flaws::has(Flaw::LostStateTrusted) { cut_off(view, moment) } else { Ok(()) }
 }
 

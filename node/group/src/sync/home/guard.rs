@@ -4,8 +4,8 @@
 
 use super::{HomeRow, LocalRow};
 use crate::context::GroupContext;
-use crate::sync::history::record::Record;
 use crate::sync::live_set::LiveSet;
+use crate::sync::rollback_detection::record::Record;
 use crate::sync::{incarnation, incomplete, receipts};
 use flotilla_failover::messages::Terms;
 use flotilla_failover::policy::Guard;

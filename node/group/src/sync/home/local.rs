@@ -1,6 +1,6 @@
 //! The part of a group's home state that no other cluster sees. The row exists from format level 3.
 
-use crate::sync::history::{Gap, put_gaps, take_gaps};
+use crate::sync::rollback_detection::{Gap, put_gaps, take_gaps};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_failover::policy::Guard;

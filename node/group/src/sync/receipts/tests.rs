@@ -1,8 +1,8 @@
 use super::*;
 use crate::leader::Work;
 use crate::messages::sync::RemoteBatch;
-use crate::sync::history::Gap;
 use crate::sync::live_set::LiveSet;
+use crate::sync::rollback_detection::Gap;
 use crate::testing::{GROUP, HOME, Solo};
 use flotilla_model::entry::SequenceGuard;
 use flotilla_model::view::Overlay;

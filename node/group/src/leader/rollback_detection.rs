@@ -1,12 +1,12 @@
-//! The leader's part in `sync::history`: it records cold starts and lost rows, and picks the id
-//! under which local commands store counter totals.
+//! The leader's part in `sync::rollback_detection`: it records cold starts and lost rows, and
+//! picks the id under which local commands store counter totals.
 
 use super::{Leader, LeaderClock};
 use crate::proposer::EntryOutcome;
-use crate::sync::history::record::{Record, passed};
-use crate::sync::history::{Gap, current_id};
 use crate::sync::home::{self, HomeRow, Moment};
 use crate::sync::incomplete::{self, LossNote, Mark};
+use crate::sync::rollback_detection::record::{Record, passed};
+use crate::sync::rollback_detection::{Gap, current_id};
 use flotilla_model::Synced;
 use flotilla_model::view::{Rows, View};
 use flotilla_topology::policy::FormatLevel;
@@ -31,7 +31,7 @@ pub(super) enum Tracking {
 impl Leader {
     /// Whether [`Leader::begin_history`] has been called.
     pub(crate) fn tracks_history(&self) -> bool {
-        self.history != Tracking::Off
+        self.rollback_detection != Tracking::Off
     }
 
     /// Marks the group as incomplete if this replica has lost rows. Call it before a new leader
@@ -63,7 +63,7 @@ impl Leader {
         clock: LeaderClock,
         cold_after: Option<Hlc>,
     ) -> io::Result<()> {
-        self.history = Tracking::Unsynced;
+        self.rollback_detection = Tracking::Unsynced;
         let synced = self.run.synced(&self.context, rows)?;
         if !synced.is_on() {
             return Ok(());
@@ -106,7 +106,9 @@ impl Leader {
         self.choose_counter_id(rows)?;
         let view = View::new(rows, &mut self.run.overlay);
         let asks_voters = self.gate.is_guarded() && self.policy.shipped_level >= FormatLevel::FOUR;
-        if self.history == Tracking::Unconfirmed && (asks_voters || passed(&view)?.is_some()) {
+        if self.rollback_detection == Tracking::Unconfirmed
+            && (asks_voters || passed(&view)?.is_some())
+        {
             self.gate.hold(clock, current_id(&view)?, asks_voters);
         }
         Ok(())
@@ -131,7 +133,7 @@ impl Leader {
     /// Starts the history or confirms a cold start, once that is possible. The open entry must be
     /// empty.
     pub(super) fn follow_history(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
-        match self.history {
+        match self.rollback_detection {
             Tracking::Unsynced => self.begin_history(rows, clock, None),
             Tracking::Unconfirmed => self.choose_counter_id(rows),
             Tracking::Off | Tracking::Confirmed => Ok(()),
@@ -145,7 +147,8 @@ impl Leader {
         // An incomplete group may lack its own totals, and must not begin them again.
         let passed = if Mark::read(&view)?.is_some() { None } else { passed(&view)? };
         let provisional = record.unconfirmed(passed.unwrap_or(Hlc::ZERO));
-        self.history = provisional.map_or(Tracking::Confirmed, |_| Tracking::Unconfirmed);
+        self.rollback_detection =
+            provisional.map_or(Tracking::Confirmed, |_| Tracking::Unconfirmed);
         self.run.home.incarnation = provisional.unwrap_or(record.id);
         Ok(())
     }

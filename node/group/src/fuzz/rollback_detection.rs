@@ -2,8 +2,8 @@
 
 use crate::fuzz::sample::{self, AT, GROUP, ORIGIN};
 use crate::messages::sync::Answer;
-use crate::sync::history::record::Record;
-use crate::sync::history::{Gap, History, HistoryRequest};
+use crate::sync::rollback_detection::record::Record;
+use crate::sync::rollback_detection::{Gap, History, HistoryRequest};
 use flotilla_base::fuzz::Target;
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::slot::SlotRange;

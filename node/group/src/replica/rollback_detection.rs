@@ -1,13 +1,13 @@
-//! The replica's part in `sync::history`: it recognises a cold start, and answers a syncer's
-//! request for the group's history.
+//! The replica's part in `sync::rollback_detection`: it recognises a cold start, and answers a
+//! syncer's request for the group's history.
 
 use crate::messages::sync::Answer;
 use crate::replica::{AppliedState, Group};
 use crate::sync::cursor;
 use crate::sync::full::import_request::SourceWatermark;
-use crate::sync::history::History;
-use crate::sync::history::record::Record;
 use crate::sync::live_set::LiveSet;
+use crate::sync::rollback_detection::History;
+use crate::sync::rollback_detection::record::Record;
 use flotilla_base::clock;
 use flotilla_model::view::{Overlay, View};
 use flotilla_topology::ids::{ClusterId, Incarnation};
