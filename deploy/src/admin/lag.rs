@@ -4,6 +4,7 @@
 use crate::admin::find::{self, Told, Where};
 use crate::admin::link_summary::{self, LinkSummary};
 use crate::admin::safe_time;
+use crate::admin::table::columns;
 use crate::serve::{self, Stop};
 use clap::Args;
 use std::io::IsTerminal;
@@ -97,17 +98,4 @@ fn table(all: &[LinkSummary]) -> String {
         ]
     }));
     columns(&rows)
-}
-
-/// Columns as wide as their widest cell.
-pub fn columns<const N: usize>(rows: &[[String; N]]) -> String {
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..N).map(width).collect();
-    let mut out = String::new();
-    for row in rows {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
-        out.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
-        out.push('\n');
-    }
-    out
 }

@@ -6,11 +6,11 @@
 
 use crate::admin::find::{self, Where};
 use crate::admin::home;
-use crate::admin::lag::columns;
 use crate::admin::link_summary::{self, LinkSummary};
 use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator, ask, print_plan};
 use crate::admin::questions;
+use crate::admin::table::columns;
 use crate::serve;
 use clap::{Args, Subcommand};
 use flotilla_topology::api::{LinkOp, PdRequest, PeerCluster, Status};

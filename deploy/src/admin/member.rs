@@ -8,9 +8,9 @@ mod force_recover;
 mod ok_to_stop;
 
 use crate::admin::find::{self, Where};
-use crate::admin::lag::columns;
 use crate::admin::operations::{Submission, submit};
 use crate::admin::pds::{self, Operator};
+use crate::admin::table::columns;
 use crate::exit::Exit;
 use crate::serve;
 use clap::{Args, Subcommand, ValueEnum};

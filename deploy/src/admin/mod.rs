@@ -36,6 +36,7 @@ pub mod restore;
 pub mod safe_time;
 pub mod state;
 pub mod status;
+mod table;
 pub mod topology;
 mod transfers;
 pub mod user;

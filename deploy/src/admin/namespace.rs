@@ -5,7 +5,6 @@
 
 use crate::admin::find::{self, Where};
 use crate::admin::home;
-use crate::admin::lag::columns;
 use crate::admin::namespace_everywhere;
 use crate::admin::namespace_logs;
 use crate::admin::namespace_size;
@@ -14,6 +13,7 @@ use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator};
 use crate::admin::questions;
 use crate::admin::restore::sync_guard;
+use crate::admin::table::columns;
 use crate::exit::Exit;
 use crate::serve;
 use clap::{Args, Subcommand, ValueEnum};

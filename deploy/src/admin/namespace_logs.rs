@@ -1,8 +1,8 @@
 //! `flotilla namespace snapshot` and `purge-log`: what nodes otherwise do by themselves, now.
 
-use crate::admin::lag::columns;
 use crate::admin::nodes;
 use crate::admin::pds::{self, Operator};
+use crate::admin::table::columns;
 use crate::exit::{self, Exit};
 use crate::serve;
 use clap::Args;

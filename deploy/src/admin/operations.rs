@@ -8,7 +8,7 @@ mod submit;
 pub use submit::{Submission, submit};
 
 use crate::admin::find::{self, Answers, Known, Where};
-use crate::admin::lag::columns;
+use crate::admin::table::columns;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;

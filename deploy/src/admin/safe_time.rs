@@ -1,7 +1,7 @@
 //! Shows safe times in `flotilla status` and `flotilla lag`.
 
-use crate::admin::lag::columns;
 use crate::admin::link_summary::long;
+use crate::admin::table::columns;
 use chrono::{DateTime, SecondsFormat};
 use flotilla_base::clock;
 use flotilla_topology::api::ClusterStatus;
