@@ -48,8 +48,7 @@ impl Definitions {
         }
         let _permit = self.confirmations.try_acquire().map_err(|_| BUSY)?;
         let map = &*view.map;
-        let id = map.group(ledgers.group).map(|it| it.namespace);
-        let info = map.namespaces.iter().find(|it| Some(it.id) == id);
+        let info = map.group(ledgers.group).and_then(|group| map.namespace(group.namespace));
         let info = info.ok_or("the namespace is gone")?;
         let mut calls = FuturesUnordered::new();
         for peer in map.peers.iter().filter(|it| it.standing == Standing::Live && !it.paused) {

@@ -263,10 +263,7 @@ proptest! {
         memory.look(&world);
         let (a, b) = (world.held("s0").len(), world.held("s1").len());
         let map = world.state.map();
-        let is_synced = |group: &&GroupInfo| {
-            map.namespace(group.namespace).is_some_and(|ns| ns.spec.synced)
-        };
-        let synced = map.groups.iter().filter(is_synced).count();
+        let synced = map.synced_groups().count();
         prop_assert!(a + b == synced && a.abs_diff(b) <= 1, "{} + {} of {}", a, b, synced);
     }
 
