@@ -9,10 +9,9 @@
 //! than RESP, which the report shows under `generator`.
 
 use super::case::{self, Command, Material};
-use super::generator::{Door, Measured, Target};
 use super::kind::Kind;
-use super::peers::{PATIENCE, empty_dir};
-use super::{Config, Server};
+use super::load::{Door, Measured, Target};
+use super::setup::{Config, PATIENCE, Server, empty_dir};
 use crate::process::{HeldPort, Plan, Runner};
 use anyhow::{Context, Result, bail};
 use etcd_client::{Client, Txn, TxnOp};

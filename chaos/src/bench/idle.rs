@@ -4,7 +4,8 @@
 //! first, so that freed memory is not reused. `standalone` takes at most 9,900 connections.
 
 use super::kind::Kind;
-use super::{Server, usage};
+use super::setup::Server;
+use super::usage;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use std::fmt::{self, Write};

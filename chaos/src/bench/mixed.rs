@@ -1,11 +1,13 @@
 //! A mixed load on nodes that are given by their addresses: as fast as it goes, or at a fixed rate.
 
+use super::case;
 use super::case::{Case, Command};
-use super::generator::{self, Door, Load, Measured, Pace, Target};
+use super::generator;
 use super::keys::Keys;
+use super::load::{Door, Load, Measured, Pace, Target};
 use super::open::Schedule;
+use super::setup::VALUE_BYTES;
 use super::timeline::Timeline;
-use super::{VALUE_BYTES, case};
 use crate::resp::{Client, Value};
 use anyhow::{Result, bail};
 use std::time::Duration;

@@ -12,6 +12,7 @@
 //!
 //! | module | owns |
 //! |---|---|
+//! | `setup`, `load` | shared types: settings and servers; a load and its result |
 //! | `kind`, `peers`, `etcd`, `servers` | server names; servers started here; cluster endpoints |
 //! | `case`, `steps`, `keys` | commands and their encoding; key distributions |
 //! | `generator`, `worker`, `replies`, `open` | load: connections, replies, open-loop schedule |
@@ -30,6 +31,7 @@ mod generator;
 mod idle;
 mod keys;
 mod kind;
+mod load;
 mod mixed;
 mod open;
 mod open_table;
@@ -40,6 +42,7 @@ mod sample;
 pub mod sections;
 mod servers;
 mod session;
+mod setup;
 mod steps;
 mod subscriber;
 mod table;
@@ -56,96 +59,9 @@ pub use idle::{IDLE_MAX, IdleRow, check as check_idle};
 pub use kind::Kind;
 pub use mixed::{Held, MixedLoad};
 pub use open_table::OpenRow;
-pub use peers::empty_dir;
 pub use report::Report;
 pub use sample::Samples;
 pub use session::{Session, Variation};
+pub use setup::{Config, Fleet, Node, STANDALONE_GROUPS, VALUE_BYTES, empty_dir};
 pub use table::{Row, Table};
 pub use timeline::{Timeline, Times};
-
-use generator::Target;
-use std::path::PathBuf;
-use std::time::Duration;
-
-/// The default value size in bytes.
-pub const VALUE_BYTES: usize = 128;
-
-/// Groups of the server `standalone`.
-pub const STANDALONE_GROUPS: u32 = 4;
-
-/// A Flotilla node to be measured.
-#[derive(Debug, Clone)]
-pub struct Node {
-    /// Its name, as shown.
-    pub name: String,
-    /// Process ID.
-    pub pid: u32,
-    /// `host:port` of the plain port.
-    pub resp: String,
-    /// `host:port` of the cluster port; without it only the plain ports are measured.
-    pub cluster_resp: Option<String>,
-}
-
-/// A Flotilla cluster to be measured.
-#[derive(Debug, Clone, Default)]
-pub struct Fleet {
-    /// The cluster's storage nodes.
-    pub nodes: Vec<Node>,
-    /// Other processes whose CPU belongs to it: placement drivers, syncers.
-    pub others: Vec<(String, u32)>,
-}
-
-/// How to measure.
-#[derive(Debug, Clone)]
-pub struct Config {
-    /// Path or name of the redis-server executable.
-    pub redis_server: PathBuf,
-    /// Path or name of the etcd executable.
-    pub etcd: PathBuf,
-    /// Path of the kvrocks executable.
-    pub kvrocks: Option<PathBuf>,
-    /// Path of the flotilla executable, for the standalone node.
-    pub flotilla: PathBuf,
-    /// Where servers that are started here and the canary write: the disk that Flotilla writes to.
-    pub dir: PathBuf,
-    /// Rounds over all cases and servers.
-    pub rounds: usize,
-    /// How long one measurement takes.
-    pub duration: Duration,
-    /// Number of distinct keys.
-    pub keys: u32,
-    /// Bytes of a value.
-    pub value_bytes: usize,
-}
-
-impl Config {
-    /// Five rounds of two seconds, 100,000 keys, values of 128 bytes.
-    pub fn new(dir: PathBuf) -> Config {
-        Config {
-            redis_server: "redis-server".into(),
-            etcd: "etcd".into(),
-            kvrocks: None,
-            flotilla: "flotilla".into(),
-            dir,
-            rounds: 5,
-            duration: Duration::from_secs(2),
-            keys: 100_000,
-            value_bytes: VALUE_BYTES,
-        }
-    }
-}
-
-/// A server under test.
-struct Server {
-    kind: Kind,
-    targets: Vec<Target>,
-    processes: Vec<(String, u32)>,
-    /// How many keys it holds, and the bytes of their values.
-    loaded: Option<(u32, usize)>,
-}
-
-impl Server {
-    fn new(kind: Kind, targets: Vec<Target>, processes: Vec<(String, u32)>) -> Server {
-        Server { kind, targets, processes, loaded: None }
-    }
-}

@@ -3,9 +3,10 @@
 //! `redis` has `appendonly yes` and `appendfsync always`, and `redis-unsynced` has no persistence.
 //! `kvrocks` has `rocksdb.write_options.sync yes`. The standalone node has four groups.
 
-use super::generator::{Door, Target};
+use super::etcd;
 use super::kind::Kind;
-use super::{Config, STANDALONE_GROUPS, Server, etcd};
+use super::load::{Door, Target};
+use super::setup::{Config, PATIENCE, STANDALONE_GROUPS, Server, empty_dir};
 use crate::process::{HeldPort, Plan, Runner};
 use crate::resp::Client;
 use anyhow::{Context, Result, bail};
@@ -13,8 +14,6 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a server may take to start or to answer a question.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 /// Clients that redis-server and kvrocks let in: more than `--idle` may ask for.
 const CLIENTS_MAX: &str = "60000";
 /// Ports that a standalone node takes: plain, cluster, metrics.
@@ -35,15 +34,6 @@ pub(super) async fn start(kind: Kind, runner: &Runner, config: &Config) -> Resul
         Kind::Standalone => standalone(STANDALONE_GROUPS, runner, config).await,
         kind => bail!("{kind} is a cluster endpoint, not a separate server"),
     }
-}
-
-/// Makes a directory, or empties it: what an earlier run left would be loaded.
-pub fn empty_dir(dir: PathBuf) -> Result<PathBuf> {
-    if dir.exists() {
-        std::fs::remove_dir_all(&dir).with_context(|| format!("cannot empty {}", dir.display()))?;
-    }
-    std::fs::create_dir_all(&dir)?;
-    Ok(dir)
 }
 
 async fn redis(kind: Kind, synced: bool, runner: &Runner, config: &Config) -> Result<Server> {

@@ -1,10 +1,10 @@
 //! The results of a run, as one document.
 
-use super::Config;
 use super::gates::{self, Gate};
 use super::idle::{self, IdleRow};
 use super::open_table::{self, OpenRow};
 use super::sample::{Samples, shown, spread};
+use super::setup::Config;
 use super::table::Table;
 use serde::{Deserialize, Serialize};
 

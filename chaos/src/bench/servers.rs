@@ -4,10 +4,9 @@
 //! each round. The report says `NOT SPREAD` if a node leads no group after 20 s.
 
 use super::case;
-use super::generator::{Door, Target};
 use super::kind::Kind;
-use super::peers::PATIENCE;
-use super::{Fleet, Node, Server};
+use super::load::{Door, Target};
+use super::setup::{Fleet, Node, PATIENCE, Server};
 use crate::resp::{Client, Value};
 use anyhow::{Context, Result, bail};
 use flotilla_topology::slot::Slot;

@@ -1,13 +1,15 @@
 //! One run: servers that stay up, and measurements of them in turn.
 
 use super::case::{self, Case};
-use super::generator::{self, Load, Measured, Pace};
+use super::generator;
 use super::keys::{Keys, Zipf};
 use super::kind::Kind;
+use super::load::{Load, Measured, Pace};
 use super::open::Schedule;
 use super::sample::{Sample, Samples};
+use super::setup::{Config, Fleet, PATIENCE, Server};
 use super::subscriber::Subscriber;
-use super::{Config, Fleet, Server, canary, idle, peers, servers, usage};
+use super::{canary, idle, peers, servers, usage};
 use crate::process::Runner;
 use crate::processors::Processors;
 use crate::resp::Client;
@@ -255,7 +257,7 @@ async fn prepare(server: &Server, load: &Load) -> Result<()> {
     if commands.is_empty() {
         return Ok(());
     }
-    let mut client = Client::connect(&server.targets[0].address, peers::PATIENCE).await?;
+    let mut client = Client::connect(&server.targets[0].address, PATIENCE).await?;
     for some in commands.chunks(PREPARE_PIPELINE) {
         let replies = client.pipeline(some).await?;
         let error = replies.iter().find(|reply| matches!(reply, crate::resp::Value::Error(_)));

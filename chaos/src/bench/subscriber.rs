@@ -1,7 +1,7 @@
 //! The subscriber of a PUBLISH case. It must receive every message, or the sample counts as failed.
 
 use super::case::CHANNEL;
-use super::peers::PATIENCE;
+use super::setup::PATIENCE;
 use crate::resp::encode;
 use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

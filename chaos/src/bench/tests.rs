@@ -3,6 +3,8 @@
 use super::sample::tests::case;
 use super::*;
 use crate::process::{Runner, State};
+use std::path::PathBuf;
+use std::time::Duration;
 
 fn short(dir: PathBuf) -> Config {
     let duration = Duration::from_millis(100);

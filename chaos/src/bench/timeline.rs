@@ -1,11 +1,12 @@
 //! Open-loop latencies per interval. A request counts in the interval in which it was due.
 
-use super::generator::LATENCY_MAX_US;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The highest latency that the histogram can record.
+pub(super) const LATENCY_MAX_US: u64 = 20_000_000;
 /// The most intervals kept. Later requests count in the last one.
 const PARTS_MAX: usize = 2000;
 

@@ -2,10 +2,11 @@
 
 use super::case::{self, Command, Material};
 use super::etcd::{self, KvClient};
-use super::generator::{Bulk, LATENCY_MAX_US, Load, Pace};
+use super::load::{Bulk, Load, Pace};
 use super::open::{Schedule, Timer};
 use super::replies::Replies;
 use super::steps::Steps;
+use super::timeline::LATENCY_MAX_US;
 use hdrhistogram::Histogram;
 use rand::Rng;
 use std::time::{Duration, Instant};

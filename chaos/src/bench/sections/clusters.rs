@@ -5,7 +5,7 @@
 //! the cluster under test, and the rounds alternate between them.
 
 use super::super::Node;
-use super::super::generator::Target;
+use super::super::load::Target;
 use super::{Method, REPLY_TIMEOUT, plain};
 use crate::resp::{Client, Value};
 use crate::wan::Relay;

@@ -9,7 +9,7 @@
 //! most double.
 
 use super::super::case::Command;
-use super::super::generator::Bulk;
+use super::super::load::Bulk;
 use super::store::{PIPELINE, Store, VALUE_BYTES};
 use super::{Bound, Figure, Method, ms};
 use anyhow::{Result, ensure};

@@ -12,7 +12,7 @@
 //! Kvrocks would not have to compact.
 
 use super::super::case::Command;
-use super::super::generator::Bulk;
+use super::super::load::Bulk;
 use super::super::usage;
 use super::store::{Compared, PIPELINE, Phase, Store};
 use super::{Bound, Figure, Method, per_second};

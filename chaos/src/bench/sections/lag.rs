@@ -13,7 +13,7 @@
 //! both make it longer.
 
 use super::super::case::Command;
-use super::super::generator::Pace;
+use super::super::load::Pace;
 use super::super::open::{Schedule, Timer};
 use super::clusters::all_ok;
 use super::echo::echo;

@@ -1,8 +1,8 @@
 //! One cluster beside its peers: writes against three Valkey nodes, and reads against one Redis.
 
 use super::super::case::Command;
-use super::super::generator::Target;
 use super::super::kind::Kind;
+use super::super::load::Target;
 use super::{Bound, Figure, Method, PIPELINES, Region, case, per_second, turns, valkey};
 use crate::process::Runner;
 use anyhow::Result;

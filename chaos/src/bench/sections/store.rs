@@ -6,7 +6,8 @@
 //! the next starts. The page cache is not limited, so reads reach the disk only if the files exceed
 //! the machine's memory.
 
-use super::super::generator::{self, Bulk, Measured};
+use super::super::generator;
+use super::super::load::{Bulk, Measured};
 use super::super::{peers, usage};
 use super::{Figure, Method, REPLY_TIMEOUT, case, checked, plain, settle};
 use crate::bench::{Command, case::key};

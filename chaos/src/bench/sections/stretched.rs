@@ -4,7 +4,7 @@
 //! Two of the datacenters are 20 ms apart. SET is sent to a group's leader, by 1 and by 50 clients.
 
 use super::super::case::{Case, Command, key};
-use super::super::generator::Target;
+use super::super::load::Target;
 use super::echo::echo;
 use super::{CONNECTIONS, Figure, Method, plain, quantile};
 use crate::wan::Relay;

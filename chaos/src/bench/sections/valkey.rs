@@ -1,8 +1,9 @@
 //! The peer for writes: a Valkey primary and two replicas, all with `appendfsync always`. With
 //! `WAITAOF 1 1 0` after each pipeline, a write is synced on a majority, as in Flotilla.
 
-use super::super::generator::{Door, Target};
-use super::super::peers::{empty_dir, launch, redis_args};
+use super::super::load::{Door, Target};
+use super::super::peers::{launch, redis_args};
+use super::super::setup::empty_dir;
 use super::REPLY_TIMEOUT;
 use crate::process::{HeldPort, Runner};
 use crate::resp::{Client, Value};

@@ -7,8 +7,8 @@
 //! node's `memory` as block cache, which is what the node's two caches have.
 
 use super::super::case::Command;
-use super::super::generator::Bulk;
 use super::super::keys::{Keys, Zipf};
+use super::super::load::Bulk;
 use super::store::{Compared, Phase, Store, VALUE_BYTES};
 use super::{Figure, Method, per_second};
 use anyhow::{Context, Result};

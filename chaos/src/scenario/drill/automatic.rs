@@ -14,9 +14,9 @@
 
 use super::Drill;
 use super::check::Loss;
-use super::plan::{
-    DrillPlan, EAST, HOMELESS, MANUAL, NAMESPACES, NOTICE, Name, REGIONS, Step, pick,
-};
+use super::names::{EAST, HOMELESS, MANUAL, NAMESPACES, Name, REGIONS};
+use super::plan::{DrillPlan, NOTICE, pick};
+use super::step::Step;
 use Step::{AwaitStandby, AwaitTakeover, Cut, CutOneWay, Freeze, Kill, KillProcess, LoseHome};
 use Step::{MustRun, Restore, Snapshot, Start, WaitMs, Wipe};
 use anyhow::{Context, Result, ensure};

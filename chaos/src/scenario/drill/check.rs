@@ -1,6 +1,6 @@
 //! Checks the clients' history against the data that is left. No I/O.
 
-use super::plan::{AUTOMATIC, EAST, HOMELESS, MANUAL, Name};
+use super::names::{AUTOMATIC, EAST, HOMELESS, MANUAL, Name};
 use crate::checkers::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

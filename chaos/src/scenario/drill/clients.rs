@@ -2,7 +2,7 @@
 
 use super::Drill;
 use super::check::Write;
-use super::plan::Name;
+use super::names::Name;
 use crate::resp::{Client, Value};
 use anyhow::{Context, Result, bail, ensure};
 use rand::distr::{Alphanumeric, SampleString};

@@ -2,7 +2,7 @@
 
 use super::Drill;
 use super::check::{Period, SUCCESS_IS_WHOLE};
-use super::plan::JOBS;
+use super::names::JOBS;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value as Json;
 use std::future::pending;

@@ -15,10 +15,9 @@
 mod inject;
 mod plan;
 
-pub(super) use inject::{Damage, Injected};
-
 use super::check::ACKED_SURVIVES;
-use super::plan::{AUTOMATIC, EAST, HOMELESS, MANUAL};
+use super::names::{AUTOMATIC, EAST, HOMELESS, MANUAL};
+use super::step::Damage;
 use super::{Drill, SERVES, eventually, retry};
 use crate::checkers::status_is_true;
 use crate::resp::Value;

@@ -2,8 +2,8 @@
 
 use super::Drill;
 use super::check::Period;
-use super::damaged::Injected;
-use super::plan::Name;
+use super::names::{Name, WITNESS};
+use super::step::Damage;
 use crate::damage::copy_dir;
 use crate::scenario::{Machines, world};
 use crate::wan::Path;
@@ -11,9 +11,15 @@ use anyhow::{Context, Result};
 use flotilla_topology::ids::Role;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::process::Child;
 
-/// The site of the witness, which is no member of a cluster.
-pub(super) const WITNESS: &str = "witness";
+/// Damage that is in effect.
+#[derive(Debug)]
+pub(super) struct Injected {
+    pub damage: Damage,
+    /// The `strace` that holds up syncs. It is killed when dropped.
+    pub tracer: Option<Child>,
+}
 
 /// What is broken now.
 #[derive(Debug, Default)]

@@ -25,9 +25,11 @@ mod clients;
 mod commands;
 mod damaged;
 mod faults;
+mod names;
 mod plan;
 mod remedies;
 mod repairs;
+mod step;
 #[cfg(test)]
 mod tests;
 mod tools;
@@ -43,12 +45,13 @@ use check::{ADVICE_WORKS, History, LAST_COPY_SURVIVES, ONE_WRITER, SUCCESS_IS_WH
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::Role;
 use futures::future::join_all;
-use plan::{EAST, HOMELESS, Name, Step};
+use names::{EAST, HOMELESS, Name};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use step::Step;
 use tokio::time::sleep;
 
 /// How long the load runs before the first step.

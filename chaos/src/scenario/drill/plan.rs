@@ -10,9 +10,8 @@
 //! * Seed 4: the old home restarts after a failover.
 //! * From seed 5, any 48 consecutive seeds cover all pairs of procedure and second event.
 
-use super::damaged::Damage;
-use super::repairs::RepairStep;
-use super::tools::Case;
+use super::names::{EAST, JOBS, NAMESPACES, NORTH, Name, REGIONS, WEST};
+use super::step::Step;
 use Step::{AwaitFullSync, Ballast, Cut, During, Interrupted, Kill, KillProcess, MustRun};
 use Step::{Restore, Run, Snapshot, Start, Throttle, Unthrottle, WaitMs, Wipe};
 use flotilla_topology::ids::Role;
@@ -20,89 +19,11 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::fmt;
 
-/// The name of a region or a namespace.
-pub(super) type Name = &'static str;
-
-/// The first home of every namespace.
-pub(super) const EAST: Name = "east";
-pub(super) const WEST: Name = "west";
-pub(super) const NORTH: Name = "north";
-pub(super) const REGIONS: [Name; 3] = [EAST, WEST, NORTH];
-/// The namespace that is dropped and created.
-pub(super) const JOBS: Name = "jobs";
-pub(super) const NAMESPACES: [Name; 2] = ["default", JOBS];
-/// With damage: the namespace whose home is automatic, with `--wait-regions 1`.
-pub(super) const AUTOMATIC: Name = "default";
-/// With damage: the namespace whose home moves only on command.
-pub(super) const MANUAL: Name = "manual";
-/// With damage: the namespace that every region writes.
-pub(super) const HOMELESS: Name = "homeless";
 pub(super) const AWAIT_HEALTHY: &str = "status --wait --timeout 50s";
 /// Long enough for status to notice a change.
 pub(super) const NOTICE: Step = WaitMs(4000);
 /// Long enough for a second writer to outlast `check::GRACE`.
 pub(super) const LINGER: Step = WaitMs(14_000);
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Step {
-    /// Runs `flotilla` with these arguments. It may refuse or time out.
-    Run(String),
-    /// The same, but it must succeed.
-    MustRun(String),
-    /// Takes the steps while the command runs.
-    During(String, Vec<Step>),
-    /// The same, and then kills the command.
-    Interrupted(String, Vec<Step>),
-    WaitMs(u64),
-    Kill(Name),
-    KillProcess(Name, Role),
-    /// Cuts a region off from its peers. Clients and the operator still reach it.
-    Cut(Name),
-    /// The same for only what it sends, or only what it receives.
-    CutOneWay {
-        region: Name,
-        outgoing: bool,
-    },
-    /// Sends SIGSTOP to a region's processes.
-    Freeze(Name),
-    /// Brings a region's processes and network back.
-    Start(Name),
-    /// Copies a region's directories, for `Restore`.
-    Snapshot(Name),
-    Restore(Name),
-    Wipe(Name),
-    /// Limits the bandwidth of all links.
-    Throttle,
-    Unthrottle,
-    /// Writes enough data to make the next throttled full sync slow.
-    Ballast(Name),
-    /// Waits until a full sync to the region is running.
-    AwaitFullSync(Name),
-    /// The next step takes the automatic home away.
-    LoseHome,
-    /// Waits until another region accepts writes.
-    AwaitTakeover,
-    /// Waits until all is healthy, and the former home a standby.
-    AwaitStandby,
-    Inject(Damage),
-    /// Ends the injected damage.
-    Repair,
-    /// Waits until any region accepts writes in `AUTOMATIC`.
-    AwaitWrites,
-    /// Kills or freezes east, and checks what status said about a failover.
-    TestFailover {
-        freeze: bool,
-    },
-    /// Runs the commands that the problems in status name.
-    FollowProblems,
-    /// Follows the remedy of the first crisis, once.
-    FollowCrisis,
-    /// Runs a data tool across these steps, which take the home away, and across east's return.
-    Across(Case, Vec<Step>),
-    /// Waits until east has one of the keys that the tool writes.
-    AwaitToolWrite,
-    Repairs(RepairStep),
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Procedure {

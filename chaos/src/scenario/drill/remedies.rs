@@ -3,8 +3,7 @@
 use super::Drill;
 use super::commands::{REFUSED, TIMED_OUT};
 use super::damaged::failover_views;
-use super::faults::WITNESS;
-use super::plan::EAST;
+use super::names::{EAST, WITNESS};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value as Json;

@@ -18,36 +18,12 @@ mod stops;
 mod undo;
 
 use super::check::{ADVICE_WORKS, LAST_COPY_SURVIVES, Period};
-use super::plan::{AUTOMATIC, Name};
+use super::names::{AUTOMATIC, Name};
+use super::step::RepairStep;
 use super::{Drill, eventually};
 use anyhow::{Context, Result, ensure};
 use std::future::pending;
 use std::time::Duration;
-
-/// The steps that only these drills take. A name is that of a region.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RepairStep {
-    /// Creates streams with consumer groups.
-    CreateGroups,
-    /// Stops the node, and damages a block of a table file that the log cannot replace.
-    DamageTable(Name),
-    /// Runs the node until status reports the damage.
-    DetectDamage(Name),
-    /// Runs `node repair`, and starts the node.
-    RepairNode(Name),
-    /// Kills the node for good, and adds an empty one.
-    LoseNode(Name),
-    /// Runs `member force-recover --recreate-empty`, and removes the lost node.
-    RecreateEmpty(Name),
-    /// No other region has the writes that this one has acknowledged so far.
-    ExcuseWrites(Name),
-    AwaitHome(Name),
-    /// If the region has taken over, it must have all data.
-    CheckTakeover(Name),
-    FollowRemedies,
-    /// Stops each member that `member ok-to-stop` approves.
-    StopApproved,
-}
 
 impl Drill<'_> {
     pub(super) async fn take_repair_step(&self, step: RepairStep) -> Result<()> {

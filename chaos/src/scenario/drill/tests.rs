@@ -1,5 +1,6 @@
 use super::check::{History, Loss, Period, Write};
-use super::plan::{DrillPlan, HOMELESS, Name};
+use super::names::{HOMELESS, Name};
+use super::plan::DrillPlan;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -22,13 +22,13 @@ mod results;
 mod run;
 mod writers;
 
-pub(super) use plan::Case;
 pub(super) use results::Taken;
 
 use super::automatic::FAILBACK;
 use super::check::{LAST_COPY_SURVIVES, SUCCESS_IS_WHOLE};
 use super::clients::KEYS;
-use super::plan::{EAST, Name, Step};
+use super::names::{EAST, Name};
+use super::step::{Case, Step};
 use super::{Drill, eventually};
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;

@@ -22,7 +22,8 @@ mod workloads;
 
 pub(super) use table::table;
 
-use super::super::generator::{self, Bulk, Measured};
+use super::super::generator;
+use super::super::load::{Bulk, Measured};
 use super::super::steps::{Steps, Template};
 use super::super::{Command, Node, usage};
 use super::clusters::all_ok;

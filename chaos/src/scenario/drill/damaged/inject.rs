@@ -2,8 +2,9 @@
 //!
 //! A hung disk needs `strace`, and permission to attach it to a process.
 
-use crate::scenario::drill::faults::WITNESS;
-use crate::scenario::drill::plan::Name;
+use crate::scenario::drill::faults::Injected;
+use crate::scenario::drill::names::{Name, WITNESS};
+use crate::scenario::drill::step::Damage;
 use crate::scenario::drill::{Drill, eventually};
 use crate::wan::Path;
 use anyhow::{Context, Result, ensure};
@@ -14,54 +15,6 @@ use tokio::process::{Child, Command};
 
 /// The system calls that wait for the disk.
 const SYNCS: &str = "fsync,fdatasync,pwrite64";
-
-/// A process is given by its site and role. The witness has the role of a PD.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Damage {
-    /// The region runs without this process.
-    Dead(Name, Role),
-    /// SIGSTOP: its connections stay open.
-    Frozen(Name, Role),
-    /// It answers, but no sync returns.
-    HungDisk(Name, Role),
-    /// The witness cannot create its file.
-    UnwritableWitness,
-    /// Only clients and the operator reach the region.
-    Isolated(Name),
-    /// Nothing passes from the first site to the second.
-    OneWayCut(Name, Name),
-    /// Datagrams are lost, so the PDs of two regions reach each other but their syncers do not.
-    NoDatagrams(Name, Name),
-}
-
-impl Damage {
-    /// Whether the region can commit nothing.
-    pub(crate) fn stops(self, region: Name) -> bool {
-        self == Damage::HungDisk(region, Role::Node)
-    }
-
-    /// Whether it ends with the region's processes.
-    pub(crate) fn ends_with(self, region: Name) -> bool {
-        matches!(self, Damage::Frozen(site, _) | Damage::HungDisk(site, _) if site == region)
-    }
-
-    fn affects(self, site: &str) -> bool {
-        match self {
-            Damage::Dead(at, _) | Damage::Frozen(at, _) | Damage::HungDisk(at, _) => at == site,
-            Damage::UnwritableWitness => site == WITNESS,
-            Damage::OneWayCut(a, b) | Damage::NoDatagrams(a, b) => a == site || b == site,
-            Damage::Isolated(_) => true,
-        }
-    }
-}
-
-/// Damage that is in effect.
-#[derive(Debug)]
-pub(crate) struct Injected {
-    pub damage: Damage,
-    /// The `strace` that holds up syncs. It is killed when dropped.
-    tracer: Option<Child>,
-}
 
 impl Drill<'_> {
     pub(super) async fn inject(&self, damage: Damage) -> Result<()> {

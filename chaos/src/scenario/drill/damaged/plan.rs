@@ -17,10 +17,11 @@
 //! repair all must become healthy by itself. Before the repair, the drill runs the commands that
 //! the problems in `status` name.
 
-use super::Damage;
-use crate::scenario::drill::faults::WITNESS;
-use crate::scenario::drill::plan::{AUTOMATIC, EAST, HOMELESS, MANUAL, NORTH, REGIONS, WEST};
-use crate::scenario::drill::plan::{AWAIT_HEALTHY, DrillPlan, LINGER, NOTICE, Name, Step};
+use crate::scenario::drill::names::{
+    AUTOMATIC, EAST, HOMELESS, MANUAL, NORTH, Name, REGIONS, WEST, WITNESS,
+};
+use crate::scenario::drill::plan::{AWAIT_HEALTHY, DrillPlan, LINGER, NOTICE};
+use crate::scenario::drill::step::{Damage, Step};
 use Step::{AwaitWrites, FollowCrisis, FollowProblems, Inject, Kill, MustRun, Repair};
 use Step::{Restore, Snapshot, Start, TestFailover, WaitMs};
 use flotilla_topology::ids::Role;

@@ -2,7 +2,7 @@
 
 use crate::resp::Value;
 use crate::scenario::drill::clients::PRELOADED;
-use crate::scenario::drill::plan::{AUTOMATIC, EAST, Name};
+use crate::scenario::drill::names::{AUTOMATIC, EAST, Name};
 use crate::scenario::drill::{Drill, eventually};
 use anyhow::{Context, Result, ensure};
 

@@ -2,7 +2,7 @@
 
 use super::groups::key_beside_stream;
 use crate::damage::damage_value;
-use crate::scenario::drill::plan::{AUTOMATIC, Name};
+use crate::scenario::drill::names::{AUTOMATIC, Name};
 use crate::scenario::drill::{Drill, eventually};
 use anyhow::{Context, Result, ensure};
 use flotilla_topology::ids::Role;

@@ -10,12 +10,12 @@
 //! * 3, 6, 9, 12 and 15 instead stop every member that `member ok-to-stop` approves, while the
 //!   witness, nothing, east, west or a third region is down. Cases 9 and 12 are never strict.
 
-use super::RepairStep::{AwaitHome, CheckTakeover, CreateGroups, DamageTable, DetectDamage};
-use super::RepairStep::{ExcuseWrites, FollowRemedies, LoseNode, RecreateEmpty};
-use super::RepairStep::{RepairNode, StopApproved};
-use crate::scenario::drill::faults::WITNESS;
-use crate::scenario::drill::plan::{AWAIT_HEALTHY, EAST, NAMESPACES, NORTH, NOTICE, REGIONS, WEST};
-use crate::scenario::drill::plan::{DrillPlan, Name, Step};
+use crate::scenario::drill::names::{EAST, NAMESPACES, NORTH, Name, REGIONS, WEST, WITNESS};
+use crate::scenario::drill::plan::{AWAIT_HEALTHY, DrillPlan, NOTICE};
+use crate::scenario::drill::step::{RepairStep, Step};
+use RepairStep::{AwaitHome, CheckTakeover, CreateGroups, DamageTable, DetectDamage};
+use RepairStep::{ExcuseWrites, FollowRemedies, LoseNode, RecreateEmpty};
+use RepairStep::{RepairNode, StopApproved};
 use Step::{AwaitWrites, Freeze, Kill, MustRun, Repairs, Start, WaitMs};
 
 /// Long enough for a takeover or a return that must not happen to begin.

@@ -3,7 +3,7 @@
 use crate::scenario::Member;
 use crate::scenario::drill::Drill;
 use crate::scenario::drill::check::ADVICE_WORKS;
-use crate::scenario::drill::faults::WITNESS;
+use crate::scenario::drill::names::WITNESS;
 use anyhow::{Context, Result, ensure};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;

@@ -1,6 +1,7 @@
 //! Follows the manual's steps to undo a rewind that has destroyed data.
 
-use crate::scenario::drill::plan::{AUTOMATIC, AWAIT_HEALTHY, Name};
+use crate::scenario::drill::names::{AUTOMATIC, Name};
+use crate::scenario::drill::plan::AWAIT_HEALTHY;
 use crate::scenario::drill::{Drill, eventually};
 use anyhow::{Context, Result, bail, ensure};
 

@@ -10,7 +10,7 @@
 
 use super::DEFAULT;
 use crate::scenario::drill::check::{History, Write};
-use crate::scenario::drill::plan::{EAST, Name};
+use crate::scenario::drill::names::{EAST, Name};
 use anyhow::{Result, bail};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -78,7 +78,7 @@ impl Aftermath {
 mod tests {
     use super::*;
     use crate::scenario::drill::check::Loss;
-    use crate::scenario::drill::plan::WEST;
+    use crate::scenario::drill::names::WEST;
 
     #[test]
     fn an_output_has_the_surviving_writes_before_its_time_and_no_abandoned_one() {

@@ -22,23 +22,11 @@
 //! at their first writes, and otherwise just before they start. Seeds 10 to 18 and 28 to 36 use
 //! `--wait-regions 1`, except in case 8.
 
-use crate::scenario::drill::plan::{DrillPlan, EAST, NAMESPACES, REGIONS, Step};
+use crate::scenario::drill::names::{EAST, NAMESPACES, REGIONS};
+use crate::scenario::drill::plan::DrillPlan;
+use crate::scenario::drill::step::{Case, Step};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-
-/// The tool that runs across the failover.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Case {
-    Backup,
-    Archive,
-    Export,
-    ExportFollow,
-    Import,
-    ImportFollow,
-    InPlace,
-    CutOff,
-    Rebuild,
-}
 
 /// From seed 1. Their number is odd, so each gets odd and even seeds.
 const CASES: [Case; 9] = [

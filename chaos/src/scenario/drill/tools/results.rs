@@ -4,7 +4,7 @@ use super::{DEFAULT, archive_of};
 use crate::resp::Value;
 use crate::scenario::drill::check::{LAST_COPY_SURVIVES, SUCCESS_IS_WHOLE};
 use crate::scenario::drill::clients::{PRELOADED, numbered};
-use crate::scenario::drill::plan::{EAST, Name};
+use crate::scenario::drill::names::{EAST, Name};
 use crate::scenario::drill::{Drill, SERVES, eventually};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
