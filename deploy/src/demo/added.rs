@@ -36,12 +36,13 @@ pub fn record(dir: &Path, datacenter: &str) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::Wish;
+    use super::super::layout::DemoSpec;
     use super::*;
 
     #[test]
     fn added_nodes_return_with_their_names_and_ports() {
-        let (dir, layout) = (tempfile::tempdir().unwrap(), Layout::new(&Wish::default()).unwrap());
+        let (dir, layout) =
+            (tempfile::tempdir().unwrap(), Layout::new(&DemoSpec::default()).unwrap());
         assert_eq!(restore(dir.path(), &layout).unwrap(), layout);
         record(dir.path(), "west").unwrap();
         record(dir.path(), "west").unwrap();

@@ -9,9 +9,9 @@
 //! DIR/clocks/       per-process clock offsets, if set
 //! ```
 
-use super::layout::{Cluster, Layout, Make, Node, PARTITIONS, Pd, Syncer, Wish};
+use super::layout::{Cluster, ClusterOptions, DemoSpec, Layout, Node, PARTITIONS, Pd, Syncer};
 use super::overrides::Overrides;
-use super::roads::Roads;
+use super::routes::Routes;
 use super::witness::{self, Witness};
 use crate::admin::state::ClientFiles;
 use crate::exit::Exit;
@@ -47,26 +47,31 @@ const CLIENT: &str = "demo";
 /// The namespaces of a demo in this directory: those that it was created with, or else colocated
 /// ones, unless a number of `partitions` is given. Definitions follow the data unless the directory
 /// was last used without that, as by an earlier release.
-pub fn make_for(dir: &Path, partitions: Option<u32>) -> anyhow::Result<Make> {
+pub fn options_for(dir: &Path, partitions: Option<u32>) -> anyhow::Result<ClusterOptions> {
     let Ok(text) = std::fs::read_to_string(dir.join(MARK)) else {
         let colocated = partitions.is_none();
-        return Ok(Make { partitions, colocated, follow_definitions: true, ..Make::default() });
+        return Ok(ClusterOptions {
+            partitions,
+            colocated,
+            follow_definitions: true,
+            ..ClusterOptions::default()
+        });
     };
     let mark: Value = serde_json::from_str(&text).unwrap_or_default();
-    let make = Make {
+    let options = ClusterOptions {
         partitions: mark["partitions"].as_u64().and_then(|number| number.try_into().ok()),
         colocated: mark["colocated"] == true,
         follow_definitions: mark["follow_definitions"] == true,
-        ..Make::default()
+        ..ClusterOptions::default()
     };
-    if partitions.is_some_and(|wanted| make.colocated || wanted != make.partitions()) {
+    if partitions.is_some_and(|wanted| options.colocated || wanted != options.partitions()) {
         return Err(Exit::usage(format!(
             "--dir {} holds a demo with other partitions ({mark}): leave --partitions out, or \
              choose another directory",
             dir.display()
         )));
     }
-    Ok(make)
+    Ok(options)
 }
 
 /// Makes the directory ready, or says why it cannot be used.
@@ -75,12 +80,12 @@ pub fn prepare(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
     let mark = dir.join(MARK);
     let mut mine = json!({ "shape": layout.shape() });
     // A directory of release 0.1.0 has neither field.
-    if layout.make.colocated {
+    if layout.options.colocated {
         mine["colocated"] = json!(true);
-    } else if layout.make.partitions() != PARTITIONS {
-        mine["partitions"] = json!(layout.make.partitions());
+    } else if layout.options.partitions() != PARTITIONS {
+        mine["partitions"] = json!(layout.options.partitions());
     }
-    if layout.make.follow_definitions {
+    if layout.options.follow_definitions {
         mine["follow_definitions"] = json!(true);
     }
     match std::fs::read_to_string(&mark) {
@@ -147,7 +152,7 @@ pub fn clock(dir: &Path, name: &str) -> PathBuf {
 /// Gives each node a disk of its own, if that is wished for; its data directory is a link to it.
 pub fn mount_disks(dir: &Path, layout: &Layout) -> anyhow::Result<BTreeMap<String, SmallDisk>> {
     let mut disks = BTreeMap::new();
-    let Some(bytes) = layout.make.disk else { return Ok(disks) };
+    let Some(bytes) = layout.options.disk else { return Ok(disks) };
     for node in layout.clusters.iter().flat_map(|cluster| &cluster.nodes) {
         let disk = SmallDisk::mount(&dir.join("disks").join(&node.name), bytes)?;
         let inside = disk.path().join("data");
@@ -193,11 +198,11 @@ pub fn begin_life(dir: &Path, cluster: &Cluster) -> anyhow::Result<()> {
 pub fn write(
     dir: &Path,
     layout: &Layout,
-    roads: &Roads,
+    routes: &Routes,
     rtt: Duration,
 ) -> anyhow::Result<(BTreeMap<ClusterId, ClientFiles>, Authority)> {
     let authority = Authority::create("Flotilla demo", CERTIFICATE_DAYS)?;
-    let writer = Writer { dir, layout, roads, rtt, authority: &authority };
+    let writer = Writer { dir, layout, routes, rtt, authority: &authority };
     let mut clients = BTreeMap::new();
     for cluster in &layout.clusters {
         writer.cluster(cluster)?;
@@ -215,9 +220,9 @@ pub fn check_overrides(scratch: &Path, overrides: &Overrides) -> anyhow::Result<
     if overrides.is_empty() {
         return Ok(());
     }
-    let layout = Layout::new(&Wish { overrides: overrides.clone(), ..Wish::default() })?;
+    let layout = Layout::new(&DemoSpec { overrides: overrides.clone(), ..DemoSpec::default() })?;
     prepare(scratch, &layout)?;
-    let written = write(scratch, &layout, &Roads::default(), Duration::ZERO);
+    let written = write(scratch, &layout, &Routes::default(), Duration::ZERO);
     std::fs::remove_dir_all(scratch)?;
     written.map(drop)
 }
@@ -226,7 +231,7 @@ pub fn check_overrides(scratch: &Path, overrides: &Overrides) -> anyhow::Result<
 pub struct Writer<'a> {
     pub dir: &'a Path,
     pub layout: &'a Layout,
-    pub roads: &'a Roads,
+    pub routes: &'a Routes,
     pub rtt: Duration,
     /// One for all clusters, so that they trust each other's links; it is not written down.
     pub authority: &'a Authority,
@@ -285,34 +290,34 @@ impl Writer<'_> {
         };
         let others = others.chain(other_zone);
         let seen: BTreeMap<&String, Value> =
-            others.map(|from| (from, json!(self.roads.node_seen_from(from, &node.at)))).collect();
+            others.map(|from| (from, json!(self.routes.node_seen_from(from, &node.at)))).collect();
         let mut config = json!({
             "name": node.name,
             "cluster": cluster.id,
             "datacenter": datacenter,
             "dir": self.data(&node.name),
-            "pd": [self.roads.seen_from(&node.datacenter, &cluster.pd.rpc)],
-            "memory": self.layout.make.memory.unwrap_or(NODE_MEMORY),
+            "pd": [self.routes.seen_from(&node.datacenter, &cluster.pd.rpc)],
+            "memory": self.layout.options.memory.unwrap_or(NODE_MEMORY),
             "listen": node.at,
             "replica_port": 0,
             "advertise_to": seen,
             "tls": tls_table(&self.tls(cluster.id, Role::Node, &node.name)?),
             "raft": { "rtt_ms": self.spread_ms(cluster) },
         });
-        let make = &self.layout.make;
-        if make.api {
+        let options = &self.layout.options;
+        if options.api {
             super::apis::configure(&mut config, node);
         }
         if let Some(address) = node.sentinel {
             config["sentinel_port"] = json!(address.port());
             config["sentinel_replica_port"] = json!(node.replica_port);
         }
-        if make.cluster_follows_home {
+        if options.cluster_follows_home {
             config["cluster_follows_home"] = json!(true);
         }
         let limits = [
-            ("connections_max", make.connections_max.map(|count| count as u64)),
-            ("disk_reserve", make.disk_reserve),
+            ("connections_max", options.connections_max.map(|count| count as u64)),
+            ("disk_reserve", options.disk_reserve),
         ];
         let limits = limits.into_iter().filter_map(|(name, limit)| Some((name, limit?)));
         config["limits"] = limits.collect::<BTreeMap<_, _>>().into_iter().collect();
@@ -335,25 +340,25 @@ impl Writer<'_> {
             "tls": tls_table(&self.tls(cluster.id, Role::Pd, &pd.name)?),
             "bootstrap": {
                 "nodes": cluster.nodes.len(),
-                "partitions": self.layout.make.partitions(),
-                "replicas": self.layout.make.replicas(cluster.nodes.len()),
+                "partitions": self.layout.options.partitions(),
+                "replicas": self.layout.options.replicas(cluster.nodes.len()),
             },
         });
         // Another program may be of a release that refuses the key.
         if self.layout.program.is_none() {
             config["http_hosts"] = json!(["localhost"]);
         }
-        if self.layout.make.follow_definitions {
+        if self.layout.options.follow_definitions {
             config["follow_definitions"] = json!(true);
         }
-        if self.layout.make.colocated {
+        if self.layout.options.colocated {
             config["bootstrap"]["colocated"] = json!(true);
         }
         if let Some(BacklogBudget { bytes, age_seconds }) = self.layout.backlog {
             config["backlog_budget_bytes"] = json!(bytes);
             config["backlog_budget_seconds"] = json!(age_seconds);
         }
-        if let Some(after) = self.layout.make.replace_after {
+        if let Some(after) = self.layout.options.replace_after {
             config["schedule"] = json!({ "replace_after": format!("{}ms", after.as_millis()) });
         }
         if let Some(seconds) = self.layout.fence_after {
@@ -368,7 +373,7 @@ impl Writer<'_> {
             "cluster": cluster.id,
             "datacenter": syncer.datacenter,
             "dir": self.data(&syncer.name),
-            "pd": [self.roads.seen_from(&syncer.datacenter, &cluster.pd.rpc)],
+            "pd": [self.routes.seen_from(&syncer.datacenter, &cluster.pd.rpc)],
             "memory": if self.layout.backlog.is_some() { SYNCER_MEMORY_SMALL } else { SYNCER_MEMORY },
             "listen": { "rpc": syncer.rpc, "link": syncer.link, "http": syncer.http },
             "tls": tls_table(&self.tls(cluster.id, Role::Syncer, &syncer.name)?),
@@ -399,7 +404,7 @@ impl Writer<'_> {
         let real = self.layout.datacenters.iter().filter(stands).map(|dc| (dc.clone(), dc.clone()));
         let mut places: Vec<_> = real.chain(known.iter().flat_map(|one| zones(one))).collect();
         let witness = self.layout.witness.as_ref().filter(|_| known.len() > 1).map(|it| {
-            let rpc = self.roads.seen_from(here, &it.rpc);
+            let rpc = self.routes.seen_from(here, &it.rpc);
             file::witness::Witness::new(it.id, witness::NAME, witness::NAME, &rpc)
         });
         places.extend(witness.iter().map(|it| (it.datacenter.clone(), it.datacenter.clone())));
@@ -416,18 +421,18 @@ impl Writer<'_> {
             datacenters: (cluster.datacenters.iter().cloned())
                 .chain(zones(cluster).into_iter().map(|(zone, _)| zone))
                 .collect(),
-            pd: vec![self.roads.seen_from(here, &cluster.pd.rpc)],
+            pd: vec![self.routes.seen_from(here, &cluster.pd.rpc)],
             syncers: cluster
                 .syncers
                 .iter()
-                .map(|syncer| self.roads.seen_from(here, &syncer.link))
+                .map(|syncer| self.routes.seen_from(here, &syncer.link))
                 .collect(),
-            replicas: self.layout.make.replicas(cluster.nodes.len()),
+            replicas: self.layout.options.replicas(cluster.nodes.len()),
         };
         let file = TopologyFile {
             mode: match self.layout.mode {
                 // With zones, the mode that the file implies is another one.
-                _ if self.layout.make.zones => None,
+                _ if self.layout.options.zones => None,
                 "async" => Some(Mode::Async),
                 "stretched" => Some(Mode::Stretched),
                 _ => None,
@@ -464,7 +469,7 @@ mod tests {
         let datacenters: Vec<String> = datacenters.iter().map(|name| (*name).to_owned()).collect();
         let syncers =
             if mode == super::super::layout::Mode::Async && datacenters.len() > 2 { 2 } else { 1 };
-        Layout::new(&Wish { mode, datacenters, syncers, ..Wish::default() }).unwrap()
+        Layout::new(&DemoSpec { mode, datacenters, syncers, ..DemoSpec::default() }).unwrap()
     }
 
     #[test]
@@ -478,14 +483,14 @@ mod tests {
             layout(Async, &["east"]),
         ];
         let with_zones = layouts.clone().map(|mut layout| {
-            layout.make.zones = true;
+            layout.options.zones = true;
             layout
         });
         for layout in layouts.into_iter().chain(with_zones) {
             let dir = tempfile::tempdir().unwrap();
             prepare(dir.path(), &layout).unwrap();
             let rtt = Duration::from_millis(60);
-            write(dir.path(), &layout, &Roads::default(), rtt).unwrap();
+            write(dir.path(), &layout, &Routes::default(), rtt).unwrap();
             for cluster in &layout.clusters {
                 let pd = flotilla_pd::Settings::load(&config(dir.path(), &cluster.pd.name))
                     .unwrap()
@@ -523,12 +528,13 @@ mod tests {
         let datacenters = ["a", "b", "c"].map(str::to_owned).into();
         let apart = vec!["c".to_owned()];
         let backlog = Some(BacklogBudget { bytes: 64 << 20, age_seconds: 7 });
-        let wish = Wish { datacenters, apart, backlog, fence_after: Some(5), ..Wish::default() };
-        let layout = Layout::new(&wish).unwrap();
+        let spec =
+            DemoSpec { datacenters, apart, backlog, fence_after: Some(5), ..DemoSpec::default() };
+        let layout = Layout::new(&spec).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         prepare(dir, &layout).unwrap();
-        write(dir, &layout, &Roads::default(), Duration::from_millis(60)).unwrap();
+        write(dir, &layout, &Routes::default(), Duration::from_millis(60)).unwrap();
         let settings = |name: &str| {
             flotilla_pd::Settings::load(&config(dir, name)).unwrap().config.settings().unwrap()
         };
@@ -556,18 +562,18 @@ mod tests {
         for (partitions, groups) in [(None, 1), (Some(1), 1), (Some(4), 4), (Some(6), 6)] {
             let dir = tempfile::tempdir().unwrap();
             let dir = dir.path();
-            let make = make_for(dir, partitions).unwrap();
-            let layout = Layout::new(&Wish { make, ..Wish::default() }).unwrap();
+            let options = options_for(dir, partitions).unwrap();
+            let layout = Layout::new(&DemoSpec { options, ..DemoSpec::default() }).unwrap();
             prepare(dir, &layout).unwrap();
-            write(dir, &layout, &Roads::default(), Duration::ZERO).unwrap();
+            write(dir, &layout, &Routes::default(), Duration::ZERO).unwrap();
             let pd = flotilla_pd::Settings::load(&config(dir, "east-pd")).unwrap().config;
             let bootstrap = pd.bootstrap;
             let databases = if partitions.is_none() { 16 } else { 1 };
             assert_eq!((bootstrap.partitions, bootstrap.databases), (groups, databases));
-            let again = make_for(dir, None).unwrap();
+            let again = options_for(dir, None).unwrap();
             assert_eq!((again.partitions(), again.colocated), (groups, partitions.is_none()));
             assert!(again.follow_definitions);
-            assert!(make_for(dir, partitions).is_ok() && make_for(dir, Some(9)).is_err());
+            assert!(options_for(dir, partitions).is_ok() && options_for(dir, Some(9)).is_err());
         }
     }
 

@@ -2,7 +2,7 @@
 //! `flotilla bench`.
 
 use super::layout::{Cluster, Layout, Process};
-use super::roads::Roads;
+use super::routes::Routes;
 use super::{added, files, sentinels, witness};
 use crate::admin::state::{
     ClientFiles, ClusterState, DemoState, NodeState, PdState, StateFile, SyncerState,
@@ -45,7 +45,7 @@ pub struct Fleet {
     pub dir: PathBuf,
     /// The emulated network.
     pub relay: Relay,
-    roads: Roads,
+    routes: Routes,
     rtt: Duration,
     runner: Runner,
     clients: BTreeMap<ClusterId, ClientFiles>,
@@ -85,8 +85,8 @@ impl Fleet {
                 relay.set_rtt(a, b, rtt);
             }
         }
-        let roads = Roads::open(&relay, &layout).await?;
-        let (clients, authority) = files::write(dir, &layout, &roads, rtt)?;
+        let routes = Routes::open(&relay, &layout).await?;
+        let (clients, authority) = files::write(dir, &layout, &routes, rtt)?;
         let (runner, deaths) = Runner::new();
         drop(held);
         for process in layout.processes() {
@@ -101,7 +101,7 @@ impl Fleet {
             authority,
             dir,
             relay,
-            roads,
+            routes,
             rtt,
             runner,
             clients,
@@ -121,7 +121,7 @@ impl Fleet {
     pub async fn add_node(&self, datacenter: &str) -> anyhow::Result<Process> {
         self.check_datacenter(datacenter)?;
         let authority = self.authority.lock().await;
-        let (mut layout, mut roads) = (self.current(), self.roads.clone());
+        let (mut layout, mut routes) = (self.current(), self.routes.clone());
         let taken = layout.ports();
         let cluster = layout.add_node(datacenter)?.name.clone();
         let ports = layout.ports().into_iter().filter(|port| !taken.contains(port));
@@ -131,10 +131,10 @@ impl Fleet {
         let cluster = layout.cluster(&cluster)?;
         let node = cluster.nodes.last().context("the new node is not in its cluster")?;
         for from in &cluster.datacenters {
-            roads.open_node(&self.relay, from, node).await?;
+            routes.open_node(&self.relay, from, node).await?;
         }
         let (dir, rtt) = (self.dir.as_path(), self.rtt);
-        files::Writer { dir, layout: &layout, roads: &roads, rtt, authority: &authority }
+        files::Writer { dir, layout: &layout, routes: &routes, rtt, authority: &authority }
             .write_node(cluster, node)?;
         let process = layout.processes().into_iter().find(|process| process.name == node.name);
         let process = process.context("the new node is not in the layout")?;
@@ -310,7 +310,7 @@ impl Fleet {
     pub fn as_seen(&self, viewer: &str, cluster: &str) -> anyhow::Result<PeerCluster> {
         let here = &self.layout.cluster(viewer)?.pd.datacenter;
         let seen = self.layout.cluster(cluster)?;
-        let links = seen.syncers.iter().map(|syncer| self.roads.seen_from(here, &syncer.link));
+        let links = seen.syncers.iter().map(|syncer| self.routes.seen_from(here, &syncer.link));
         Ok(PeerCluster {
             id: seen.id,
             name: seen.name.clone(),
@@ -422,7 +422,7 @@ impl Fleet {
 
     /// The address of a node's HTTP API, if it has one.
     pub fn api(&self, node: &super::layout::Node) -> Option<String> {
-        self.apis.of(node).filter(|_| self.layout.make.api)
+        self.apis.of(node).filter(|_| self.layout.options.api)
     }
 
     /// The state file as of now.

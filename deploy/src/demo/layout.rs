@@ -48,7 +48,7 @@ pub enum Mode {
 
 /// The requested topology.
 #[derive(Debug, Clone)]
-pub struct Wish {
+pub struct DemoSpec {
     /// How the datacenters are joined.
     pub mode: Mode,
     /// Datacenter names.
@@ -68,7 +68,7 @@ pub struct Wish {
     /// Seconds after which clusters fence one that is away beyond its budget, if they do.
     pub fence_after: Option<u64>,
     /// What the clusters are made of, besides their processes.
-    pub make: Make,
+    pub options: ClusterOptions,
     /// The flotilla executable of all processes; `None`: the one that runs.
     pub program: Option<PathBuf>,
     /// Settings of nodes and syncers that replace the generated ones.
@@ -77,7 +77,7 @@ pub struct Wish {
 
 /// What clusters are made of, besides their processes; `None` stands for the usual value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Make {
+pub struct ClusterOptions {
     /// Groups of the namespace `default`.
     pub partitions: Option<u32>,
     /// Whether `default` is colocated and the databases 1 to 15 exist. Overrides `partitions`.
@@ -106,7 +106,7 @@ pub struct Make {
     pub cluster_follows_home: bool,
 }
 
-impl Make {
+impl ClusterOptions {
     /// Groups of the namespace `default`.
     pub fn partitions(&self) -> u32 {
         if self.colocated { 1 } else { self.partitions.unwrap_or(PARTITIONS) }
@@ -118,11 +118,11 @@ impl Make {
     }
 }
 
-impl Default for Wish {
+impl Default for DemoSpec {
     /// Two clusters, as `flotilla demo` starts them.
     fn default() -> Self {
         let datacenters = ["east", "west"].map(str::to_owned).into();
-        Wish {
+        DemoSpec {
             mode: Mode::Async,
             datacenters,
             nodes: None,
@@ -132,7 +132,7 @@ impl Default for Wish {
             apart: vec![],
             backlog: None,
             fence_after: None,
-            make: Make::default(),
+            options: ClusterOptions::default(),
             program: None,
             overrides: Overrides::default(),
         }
@@ -150,17 +150,17 @@ pub struct Layout {
     pub clusters: Vec<Cluster>,
     /// The voter without data, if there is one.
     pub witness: Option<Witness>,
-    /// Copied from `Wish`.
+    /// Copied from `DemoSpec`.
     pub apart: Vec<String>,
-    /// Copied from `Wish`.
+    /// Copied from `DemoSpec`.
     pub backlog: Option<BacklogBudget>,
-    /// Copied from `Wish`.
+    /// Copied from `DemoSpec`.
     pub fence_after: Option<u64>,
-    /// Copied from `Wish`.
-    pub make: Make,
-    /// Copied from `Wish`.
+    /// Copied from `DemoSpec`.
+    pub options: ClusterOptions,
+    /// Copied from `DemoSpec`.
     pub program: Option<PathBuf>,
-    /// Copied from `Wish`.
+    /// Copied from `DemoSpec`.
     pub overrides: Overrides,
 }
 
@@ -241,24 +241,24 @@ fn at(port: usize) -> String {
 }
 
 impl Layout {
-    /// What a wish amounts to, or why it cannot be.
-    pub fn new(wish: &Wish) -> anyhow::Result<Layout> {
-        check(wish)?;
-        let count = wish.datacenters.len();
-        let stretched = wish.mode == Mode::Stretched && count > 1;
+    /// The layout for `spec`, or why it is impossible.
+    pub fn new(spec: &DemoSpec) -> anyhow::Result<Layout> {
+        check(spec)?;
+        let count = spec.datacenters.len();
+        let stretched = spec.mode == Mode::Stretched && count > 1;
         // Over three datacenters one node in each carries a replica of everything already.
-        let nodes = wish.nodes.unwrap_or(if stretched && count >= 3 { 1 } else { 3 });
-        let base = |index: usize| usize::from(wish.port) + index * PORTS;
+        let nodes = spec.nodes.unwrap_or(if stretched && count >= 3 { 1 } else { 3 });
+        let base = |index: usize| usize::from(spec.port) + index * PORTS;
         let nodes_of = |index: usize| -> Vec<Node> {
-            (0..nodes).map(|n| node(&wish.datacenters[index], base(index), n)).collect()
+            (0..nodes).map(|n| node(&spec.datacenters[index], base(index), n)).collect()
         };
         let clusters = if stretched {
             vec![Cluster {
                 id: ClusterId(1),
                 name: "demo".to_owned(),
-                datacenters: wish.datacenters.clone(),
+                datacenters: spec.datacenters.clone(),
                 nodes: (0..count).flat_map(nodes_of).collect(),
-                pd: pd(&wish.datacenters[0], base(0)),
+                pd: pd(&spec.datacenters[0], base(0)),
                 syncers: vec![],
             }]
         } else {
@@ -268,21 +268,21 @@ impl Layout {
                 datacenters: vec![name.clone()],
                 nodes: nodes_of(index),
                 pd: pd(name, base(index)),
-                syncers: (0..if count > 1 { wish.syncers } else { 0 })
+                syncers: (0..if count > 1 { spec.syncers } else { 0 })
                     .map(|n| syncer(name, base(index), n))
                     .collect(),
             };
-            wish.datacenters.iter().enumerate().map(cluster).collect()
+            spec.datacenters.iter().enumerate().map(cluster).collect()
         };
         let mode = match (count, stretched) {
             (1, _) => "plain",
             (_, true) => "stretched",
             (_, false) => "async",
         };
-        let (datacenters, apart) = (wish.datacenters.clone(), wish.apart.clone());
-        let Wish { backlog, fence_after, make, .. } = *wish;
-        let program = wish.program.clone();
-        let witness = Witness::of(wish)?;
+        let (datacenters, apart) = (spec.datacenters.clone(), spec.apart.clone());
+        let DemoSpec { backlog, fence_after, options, .. } = *spec;
+        let program = spec.program.clone();
+        let witness = Witness::of(spec)?;
         Ok(Layout {
             mode,
             datacenters,
@@ -291,9 +291,9 @@ impl Layout {
             apart,
             backlog,
             fence_after,
-            make,
+            options,
             program,
-            overrides: wish.overrides.clone(),
+            overrides: spec.overrides.clone(),
         })
     }
 
@@ -334,7 +334,9 @@ impl Layout {
             return None;
         };
         // The name of a real datacenter has no dot.
-        self.make.zones.then(|| [(a, format!("{datacenter}.n1")), (b, format!("{datacenter}.n2"))])
+        self.options
+            .zones
+            .then(|| [(a, format!("{datacenter}.n1")), (b, format!("{datacenter}.n2"))])
     }
 
     /// All processes, cluster by cluster.
@@ -427,8 +429,8 @@ fn syncer(datacenter: &str, base: usize, n: usize) -> Syncer {
     }
 }
 
-fn check(wish: &Wish) -> anyhow::Result<()> {
-    let names = &wish.datacenters;
+fn check(spec: &DemoSpec) -> anyhow::Result<()> {
+    let names = &spec.datacenters;
     if names.is_empty() || names.len() > DATACENTERS_MAX {
         let line = format!("--datacenters: give 1 to {DATACENTERS_MAX} names, e.g. east,west");
         return Err(Exit::usage(line));
@@ -444,24 +446,24 @@ fn check(wish: &Wish) -> anyhow::Result<()> {
     if names.iter().collect::<BTreeSet<_>>().len() < names.len() {
         return Err(Exit::usage("--datacenters: names must be unique"));
     }
-    if let Some(nodes) = wish.nodes
+    if let Some(nodes) = spec.nodes
         && !(1..=NODES_MAX).contains(&nodes)
     {
         return Err(Exit::usage(format!("--nodes ({nodes}) must be 1 to {NODES_MAX}")));
     }
-    if !(1..=SYNCERS_MAX).contains(&wish.syncers) {
-        let syncers = wish.syncers;
+    if !(1..=SYNCERS_MAX).contains(&spec.syncers) {
+        let syncers = spec.syncers;
         return Err(Exit::usage(format!("--syncers ({syncers}) must be 1 to {SYNCERS_MAX}")));
     }
-    if wish.syncers > 1 && (wish.mode == Mode::Stretched || names.len() < 2) {
+    if spec.syncers > 1 && (spec.mode == Mode::Stretched || names.len() < 2) {
         let line = "--syncers applies only to linked clusters; omit it";
         return Err(Exit::usage(line));
     }
-    let last = usize::from(wish.port) + (names.len() + usize::from(wish.witness)) * PORTS;
-    if wish.port < 1024 || last > 65_535 {
+    let last = usize::from(spec.port) + (names.len() + usize::from(spec.witness)) * PORTS;
+    if spec.port < 1024 || last > 65_535 {
         return Err(Exit::usage(format!(
             "--port ({}): each datacenter needs {PORTS} consecutive ports between 1024 and 65535",
-            wish.port
+            spec.port
         )));
     }
     Ok(())
@@ -471,27 +473,27 @@ fn check(wish: &Wish) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    fn wish(mode: Mode, datacenters: &[&str], nodes: Option<usize>) -> Wish {
+    fn spec(mode: Mode, datacenters: &[&str], nodes: Option<usize>) -> DemoSpec {
         let datacenters = datacenters.iter().map(|name| (*name).to_owned()).collect();
-        Wish { mode, datacenters, nodes, ..Wish::default() }
+        DemoSpec { mode, datacenters, nodes, ..DemoSpec::default() }
     }
 
     #[test]
     fn async_is_a_cluster_in_each_datacenter_and_one_datacenter_is_plain() {
-        let layout = Layout::new(&wish(Mode::Async, &["east", "west"], None)).unwrap();
+        let layout = Layout::new(&spec(Mode::Async, &["east", "west"], None)).unwrap();
         assert_eq!(layout.mode, "async");
         assert_eq!(layout.clusters[1].name, "west");
         assert_eq!(layout.clusters[1].nodes[2].at.resp, "127.0.0.1:7102");
         assert_eq!(layout.processes().len(), 10);
-        let plain = Layout::new(&wish(Mode::Stretched, &["east"], None)).unwrap();
+        let plain = Layout::new(&spec(Mode::Stretched, &["east"], None)).unwrap();
         assert_eq!((plain.mode, plain.clusters[0].name.as_str()), ("plain", "east"));
         assert_eq!(plain.clusters[0].syncers, []);
     }
 
     #[test]
     fn further_syncers_have_numbers_and_ports_of_their_own() {
-        let wish = Wish { syncers: 2, ..Wish::default() };
-        let layout = Layout::new(&wish).unwrap();
+        let spec = DemoSpec { syncers: 2, ..DemoSpec::default() };
+        let layout = Layout::new(&spec).unwrap();
         let [first, second] = layout.clusters[1].syncers.as_slice() else { panic!("{layout:?}") };
         assert_eq!((first.name.as_str(), first.link.as_str()), ("west-syncer", "127.0.0.1:7182"));
         assert_eq!(
@@ -503,7 +505,7 @@ mod tests {
 
     #[test]
     fn stretched_is_one_cluster_over_all() {
-        let layout = Layout::new(&wish(Mode::Stretched, &["a", "b", "c"], None)).unwrap();
+        let layout = Layout::new(&spec(Mode::Stretched, &["a", "b", "c"], None)).unwrap();
         assert_eq!((layout.clusters.len(), layout.clusters[0].name.as_str()), (1, "demo"));
         let places: Vec<&str> =
             layout.clusters[0].nodes.iter().map(|node| node.datacenter.as_str()).collect();
@@ -514,9 +516,9 @@ mod tests {
     #[test]
     fn no_port_and_no_name_is_given_twice() {
         for mode in [Mode::Async, Mode::Stretched] {
-            let wish = wish(mode, &["a", "b", "c"], Some(NODES_MAX));
+            let spec = spec(mode, &["a", "b", "c"], Some(NODES_MAX));
             let syncers = if mode == Mode::Async { SYNCERS_MAX } else { 1 };
-            let layout = Layout::new(&Wish { syncers, ..wish }).unwrap();
+            let layout = Layout::new(&DemoSpec { syncers, ..spec }).unwrap();
             let ports = layout.ports();
             assert_eq!(ports.iter().collect::<BTreeSet<_>>().len(), ports.len());
             let names: Vec<String> = layout.processes().into_iter().map(|p| p.name).collect();
@@ -533,13 +535,13 @@ mod tests {
             (&["east"][..], Some(0)),
             (&["east"][..], Some(21)),
         ] {
-            assert!(Layout::new(&wish(Mode::Async, datacenters, nodes)).is_err());
+            assert!(Layout::new(&spec(Mode::Async, datacenters, nodes)).is_err());
         }
         for (mode, syncers) in [(Mode::Async, 0), (Mode::Async, 7), (Mode::Stretched, 2)] {
-            let wish = Wish { syncers, ..wish(mode, &["east", "west"], None) };
-            assert!(Layout::new(&wish).unwrap_err().to_string().contains("--syncers"));
+            let spec = DemoSpec { syncers, ..spec(mode, &["east", "west"], None) };
+            assert!(Layout::new(&spec).unwrap_err().to_string().contains("--syncers"));
         }
-        let far = Wish { port: 65_500, ..wish(Mode::Async, &["east"], None) };
+        let far = DemoSpec { port: 65_500, ..spec(Mode::Async, &["east"], None) };
         assert!(Layout::new(&far).unwrap_err().to_string().contains("--port"));
     }
 }

@@ -10,7 +10,7 @@ pub mod fleet;
 pub mod layout;
 mod load;
 pub mod overrides;
-mod roads;
+mod routes;
 mod run;
 mod screen;
 mod sentinels;
@@ -26,7 +26,7 @@ use control::Orders;
 use fleet::Fleet;
 use flotilla_chaos::process::Death;
 use flotilla_topology::units::parse_duration;
-use layout::{Layout, Make, Mode, Wish};
+use layout::{ClusterOptions, DemoSpec, Layout, Mode};
 use load::Load;
 use run::Demo;
 use screen::Screen;
@@ -145,8 +145,8 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         return Err(Exit::usage("--replace-after must be at least 5s"));
     }
     let place = Place::of(&args)?;
-    let make = files::make_for(&place.dir, args.partitions)?;
-    let layout = Layout::new(&Wish {
+    let options = files::options_for(&place.dir, args.partitions)?;
+    let layout = Layout::new(&DemoSpec {
         mode: args.mode,
         datacenters: args.datacenters.clone(),
         nodes: args.nodes,
@@ -154,15 +154,15 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         witness: args.witness,
         port: args.port,
         overrides: args.overrides.clone(),
-        make: Make {
+        options: ClusterOptions {
             replace_after,
             api: true,
             sentinel: !args.no_sentinel,
             cluster_follows_home: args.cluster_follows_home,
-            follow_definitions: make.follow_definitions && !args.local_definitions,
-            ..make
+            follow_definitions: options.follow_definitions && !args.local_definitions,
+            ..options
         },
-        ..Wish::default()
+        ..DemoSpec::default()
     })?;
     let result = serve::block_on(serve_demo(&args, layout, &place));
     place.clean(result.is_ok());

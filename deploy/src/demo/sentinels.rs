@@ -15,7 +15,7 @@ use tokio::net::TcpSocket;
 /// a free replica port. The ports are reserved until the sockets are dropped.
 pub fn reserve(layout: &mut Layout) -> anyhow::Result<Vec<TcpSocket>> {
     let mut sockets = Vec::new();
-    if !layout.make.sentinel {
+    if !layout.options.sentinel {
         return Ok(sockets);
     }
     let nodes = layout.clusters.iter_mut().flat_map(|cluster| &mut cluster.nodes);
@@ -51,15 +51,16 @@ fn bind(address: SocketAddr) -> std::io::Result<TcpSocket> {
 #[cfg(test)]
 mod tests {
     use super::super::files;
-    use super::super::layout::{Make, Wish};
-    use super::super::roads::Roads;
+    use super::super::layout::{ClusterOptions, DemoSpec};
+    use super::super::routes::Routes;
     use super::*;
     use std::net::{TcpListener, TcpStream};
     use std::time::Duration;
 
     fn layout(port: u16, on: bool) -> Layout {
-        let make = Make { sentinel: on, cluster_follows_home: on, ..Make::default() };
-        Layout::new(&Wish { port, make, ..Wish::default() }).unwrap()
+        let options =
+            ClusterOptions { sentinel: on, cluster_follows_home: on, ..ClusterOptions::default() };
+        Layout::new(&DemoSpec { port, options, ..DemoSpec::default() }).unwrap()
     }
 
     fn first(layout: &Layout) -> &Node {
@@ -89,7 +90,7 @@ mod tests {
             let (dir, mut layout) = (tempfile::tempdir().unwrap(), layout(60_000, on));
             let _reserved = reserve(&mut layout).unwrap();
             files::prepare(dir.path(), &layout).unwrap();
-            files::write(dir.path(), &layout, &Roads::default(), Duration::ZERO).unwrap();
+            files::write(dir.path(), &layout, &Routes::default(), Duration::ZERO).unwrap();
             let path = files::config(dir.path(), "east-n1");
             flotilla_node::Settings::load(&path).unwrap();
             let table: toml::Table = std::fs::read_to_string(path).unwrap().parse().unwrap();

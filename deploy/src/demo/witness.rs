@@ -1,6 +1,6 @@
 //! The witness of a demo: one process in a datacenter of its own, both named `witness`.
 
-use super::layout::{Layout, Mode, PORTS, Process, Wish};
+use super::layout::{DemoSpec, Layout, Mode, PORTS, Process};
 use crate::exit::Exit;
 use flotilla_topology::ids::{ClusterId, Role};
 
@@ -19,18 +19,18 @@ pub struct Witness {
 
 impl Witness {
     /// The witness that a wish asks for, if any.
-    pub fn of(wish: &Wish) -> anyhow::Result<Option<Witness>> {
-        let clusters = wish.datacenters.len();
-        if !wish.witness {
+    pub fn of(spec: &DemoSpec) -> anyhow::Result<Option<Witness>> {
+        let clusters = spec.datacenters.len();
+        if !spec.witness {
             return Ok(None);
         }
-        if wish.mode == Mode::Stretched || clusters < 2 {
+        if spec.mode == Mode::Stretched || clusters < 2 {
             return Err(Exit::usage("--witness applies only to linked clusters; omit it"));
         }
-        if wish.datacenters.iter().any(|name| name == NAME) {
+        if spec.datacenters.iter().any(|name| name == NAME) {
             return Err(Exit::usage(format!("--datacenters: `{NAME}` is the witness' own name")));
         }
-        let at = |port| format!("127.0.0.1:{}", usize::from(wish.port) + clusters * PORTS + port);
+        let at = |port| format!("127.0.0.1:{}", usize::from(spec.port) + clusters * PORTS + port);
         Ok(Some(Witness { id: ClusterId(clusters as u8 + 1), rpc: at(80), http: at(90) }))
     }
 
@@ -66,7 +66,7 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::super::files;
-    use super::super::roads::Roads;
+    use super::super::routes::Routes;
     use super::*;
     use crate::serve::witness::WitnessConfig;
     use flotilla_chaos::wan::Relay;
@@ -74,12 +74,12 @@ mod tests {
 
     #[tokio::test]
     async fn each_cluster_reaches_the_witness_through_its_own_relay_port() {
-        let layout = Layout::new(&Wish { witness: true, ..Wish::default() }).unwrap();
+        let layout = Layout::new(&DemoSpec { witness: true, ..DemoSpec::default() }).unwrap();
         let (dir, relay) = (tempfile::tempdir().unwrap(), Relay::new(0).unwrap());
         let config = |name| files::config(dir.path(), name);
-        let roads = Roads::open(&relay, &layout).await.unwrap();
+        let routes = Routes::open(&relay, &layout).await.unwrap();
         files::prepare(dir.path(), &layout).unwrap();
-        files::write(dir.path(), &layout, &roads, Duration::from_millis(60)).unwrap();
+        files::write(dir.path(), &layout, &routes, Duration::from_millis(60)).unwrap();
         let own = WitnessConfig::load(&config(NAME)).unwrap();
         assert_eq!((own.id, own.listen.rpc.as_str()), (ClusterId(3), "127.0.0.1:7280"));
         let [east, west] = ["east-pd", "west-pd"].map(|pd| {
@@ -92,14 +92,14 @@ mod tests {
 
     #[test]
     fn a_witness_needs_linked_clusters_and_its_name() {
-        let wish = Wish { witness: true, ..Wish::default() };
-        for (wish, cause) in [
-            (Wish { mode: Mode::Stretched, ..wish.clone() }, "--witness"),
-            (Wish { datacenters: vec!["a".into()], ..wish.clone() }, "--witness"),
-            (Wish { datacenters: vec!["a".into(), NAME.into()], ..wish.clone() }, "own name"),
-            (Wish { port: 65_300, ..wish }, "--port"),
+        let spec = DemoSpec { witness: true, ..DemoSpec::default() };
+        for (spec, cause) in [
+            (DemoSpec { mode: Mode::Stretched, ..spec.clone() }, "--witness"),
+            (DemoSpec { datacenters: vec!["a".into()], ..spec.clone() }, "--witness"),
+            (DemoSpec { datacenters: vec!["a".into(), NAME.into()], ..spec.clone() }, "own name"),
+            (DemoSpec { port: 65_300, ..spec }, "--port"),
         ] {
-            let error = Layout::new(&wish).unwrap_err().to_string();
+            let error = Layout::new(&spec).unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
         }
     }

@@ -136,12 +136,13 @@ fn last_lines(log: &Path, count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo::layout::{Make, Mode, Wish};
+    use crate::demo::layout::{ClusterOptions, DemoSpec, Mode};
 
     fn pairs(mode: Mode, datacenters: &[&str], zones: bool) -> Vec<String> {
         let datacenters = datacenters.iter().map(|name| (*name).to_owned()).collect();
-        let make = Make { zones, ..Make::default() };
-        let layout = Layout::new(&Wish { mode, datacenters, make, ..Wish::default() }).unwrap();
+        let options = ClusterOptions { zones, ..ClusterOptions::default() };
+        let layout =
+            Layout::new(&DemoSpec { mode, datacenters, options, ..DemoSpec::default() }).unwrap();
         separable(&layout).iter().map(|pair| format!("{} {}", pair.a, pair.b)).collect()
     }
 

@@ -5,7 +5,7 @@ use crate::admin::find::{self, Known};
 use crate::admin::verify::{self, Scope, Verdict};
 use crate::admin::{link_summary, pds};
 use crate::demo::fleet::Fleet;
-use crate::demo::layout::{Layout, PORTS, Wish};
+use crate::demo::layout::{DemoSpec, Layout, PORTS};
 use crate::exit::{self, Exit};
 use anyhow::{Context, Result};
 use flotilla_chaos::checkers::converge::Verified;
@@ -46,9 +46,9 @@ pub struct DemoWorld {
 }
 
 impl DemoWorld {
-    /// Starts a world on free ports, ignoring the port in `wish`, and waits until it has settled.
-    pub async fn start(wish: Wish, rtt: Duration, dir: &Path) -> Result<DemoWorld> {
-        let layout = free_layout(wish)?;
+    /// Starts a world on free ports, ignoring the port in `spec`, and waits until it has settled.
+    pub async fn start(spec: DemoSpec, rtt: Duration, dir: &Path) -> Result<DemoWorld> {
+        let layout = free_layout(spec)?;
         let (fleet, deaths) = Fleet::start(layout, dir, rtt).await?;
         let world =
             DemoWorld { fleet, verify_patience: VERIFY_PATIENCE, deaths: Mutex::new(deaths) };
@@ -78,12 +78,12 @@ impl DemoWorld {
 }
 
 /// A layout whose ports are all free just now.
-fn free_layout(wish: Wish) -> Result<Layout> {
+fn free_layout(spec: DemoSpec) -> Result<Layout> {
     let mut random = rand::rng();
-    let room = (wish.datacenters.len() * PORTS) as u16;
+    let room = (spec.datacenters.len() * PORTS) as u16;
     for _ in 0..PLACES_MAX {
         let port = random.random_range(PORT_RANGE.start..PORT_RANGE.end.saturating_sub(room));
-        let layout = Layout::new(&Wish { port, ..wish.clone() })?;
+        let layout = Layout::new(&DemoSpec { port, ..spec.clone() })?;
         if layout.ports().into_iter().all(|port| HeldPort::wanted(port).is_ok()) {
             return Ok(layout);
         }
@@ -247,7 +247,7 @@ impl World for DemoWorld {
     fn backlog(&self) -> Option<Backlog> {
         let BacklogBudget { bytes, age_seconds } = self.fleet.layout.backlog?;
         let age = Duration::from_secs(age_seconds);
-        Some(Backlog { bytes, age, groups: u64::from(self.fleet.layout.make.partitions()) })
+        Some(Backlog { bytes, age, groups: u64::from(self.fleet.layout.options.partitions()) })
     }
 
     fn disk_free(&self, node: &str) -> Result<u64> {

@@ -1,7 +1,7 @@
 //! The clusters under benchmark, which are demos without a prompt.
 
 use crate::admin::state::StateFile;
-use crate::demo::layout::{self, Make, Wish};
+use crate::demo::layout::{self, ClusterOptions, DemoSpec};
 use crate::demo::overrides::Overrides;
 use crate::lab::world::DemoWorld;
 use anyhow::Context;
@@ -22,7 +22,7 @@ const SPREAD_PERIOD: Duration = Duration::from_millis(200);
 pub(super) struct Cluster {
     world: DemoWorld,
     nodes: usize,
-    make: Make,
+    options: ClusterOptions,
 }
 
 impl Cluster {
@@ -31,7 +31,7 @@ impl Cluster {
     pub(super) async fn start(
         program: &Path,
         nodes: usize,
-        make: Make,
+        options: ClusterOptions,
         overrides: &Overrides,
         dir: &Path,
     ) -> anyhow::Result<Cluster> {
@@ -39,10 +39,16 @@ impl Cluster {
         let datacenters = vec!["east".to_owned()];
         let program = Some(program.to_owned());
         let overrides = overrides.clone();
-        let wish =
-            Wish { datacenters, nodes: Some(nodes), make, program, overrides, ..Wish::default() };
-        let world = DemoWorld::start(wish, Duration::ZERO, dir).await?;
-        let cluster = Cluster { world, nodes, make };
+        let spec = DemoSpec {
+            datacenters,
+            nodes: Some(nodes),
+            options,
+            program,
+            overrides,
+            ..DemoSpec::default()
+        };
+        let world = DemoWorld::start(spec, Duration::ZERO, dir).await?;
+        let cluster = Cluster { world, nodes, options };
         let deadline = Instant::now() + SPREAD_PATIENCE;
         while cluster.led().await.len() < cluster.leaders_wanted() && Instant::now() < deadline {
             tokio::time::sleep(SPREAD_PERIOD).await;
@@ -64,9 +70,9 @@ impl Cluster {
             "Cluster of {} Flotilla nodes of {} MiB each, internal mutual TLS on; {} groups of {} \
              replicas; leaders per node: {}{spread}.",
             self.nodes,
-            self.make.memory.unwrap_or_default() >> 20,
-            self.make.partitions(),
-            self.make.replicas(self.nodes),
+            self.options.memory.unwrap_or_default() >> 20,
+            self.options.partitions(),
+            self.options.replicas(self.nodes),
             by.join(", ")
         )
     }
@@ -76,7 +82,7 @@ impl Cluster {
     }
 
     fn leaders_wanted(&self) -> usize {
-        self.nodes.min(self.make.partitions() as usize)
+        self.nodes.min(self.options.partitions() as usize)
     }
 
     /// How many groups each node leads, of those that lead any.
@@ -98,9 +104,13 @@ pub(super) struct Clusters {
 impl Clusters {
     /// Waits until every group is led where PD prefers, so that a cluster and its control forward
     /// the same share of commands.
-    pub(super) async fn start(wish: Wish, rtt: Duration, dir: &Path) -> anyhow::Result<Clusters> {
+    pub(super) async fn start(
+        spec: DemoSpec,
+        rtt: Duration,
+        dir: &Path,
+    ) -> anyhow::Result<Clusters> {
         empty_dir(dir.to_owned())?;
-        let world = DemoWorld::start(wish, rtt, dir).await?;
+        let world = DemoWorld::start(spec, rtt, dir).await?;
         let deadline = Instant::now() + SPREAD_PATIENCE;
         for cluster in &world.fleet.layout.clusters {
             while !world.groups(&cluster.name).await?.iter().all(GroupView::is_in_place) {

@@ -6,7 +6,7 @@ mod sections;
 mod single;
 mod types;
 
-use crate::demo::layout::Make;
+use crate::demo::layout::ClusterOptions;
 use crate::demo::overrides::Overrides;
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
@@ -309,7 +309,7 @@ impl Run<'_> {
         let mut all = Samples::default();
         if self.plan.has_standing() {
             let cluster = if self.plan.standing_cluster() {
-                let cluster = self.start(3, self.plan.make, "nodes").await?;
+                let cluster = self.start(3, self.plan.options, "nodes").await?;
                 session.use_fleet(&cluster.fleet(), &self.plan.kinds()).await?;
                 report.cluster = cluster.describe().await;
                 Some(cluster)
@@ -387,9 +387,9 @@ impl Run<'_> {
     ) -> anyhow::Result<Samples> {
         let mut samples = Samples::default();
         for (number, variation) in matrix.variations.iter().enumerate() {
-            let (nodes, make) = matrix.makes[number];
+            let (nodes, options) = matrix.clusters[number];
             let name = format!("nodes-{}-{}", matrix.axis, variation.label);
-            let cluster = self.start(nodes, make, &name).await?;
+            let cluster = self.start(nodes, options, &name).await?;
             session.use_fleet(&cluster.fleet(), &variation.kinds).await?;
             eprintln!("{}", cluster.describe().await);
             samples.add(session.closed(variation).await?);
@@ -398,9 +398,14 @@ impl Run<'_> {
         Ok(samples)
     }
 
-    async fn start(&self, nodes: usize, make: Make, name: &str) -> anyhow::Result<Cluster> {
+    async fn start(
+        &self,
+        nodes: usize,
+        options: ClusterOptions,
+        name: &str,
+    ) -> anyhow::Result<Cluster> {
         let dir = self.dir.join(name);
-        Cluster::start(&self.config.flotilla, nodes, make, self.overrides, &dir).await
+        Cluster::start(&self.config.flotilla, nodes, options, self.overrides, &dir).await
     }
 
     fn variation(&self, cases: Vec<Case>, kinds: &[Kind]) -> Variation {

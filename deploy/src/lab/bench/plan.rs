@@ -1,7 +1,7 @@
 //! Turns the command-line arguments into a benchmark plan. No I/O.
 
 use super::BenchArgs;
-use crate::demo::layout::Make;
+use crate::demo::layout::ClusterOptions;
 use crate::exit::Exit;
 use flotilla_chaos::bench::{Case, Command, Gate, Kind, VALUE_BYTES, Variation};
 
@@ -21,7 +21,7 @@ pub(super) struct Matrix {
     pub(super) axis: String,
     pub(super) variations: Vec<Variation>,
     /// The node count and configuration of each variation's cluster, if it has its own.
-    pub(super) makes: Vec<(usize, Make)>,
+    pub(super) clusters: Vec<(usize, ClusterOptions)>,
     /// Whether costs are shown.
     pub(super) costs: bool,
 }
@@ -36,7 +36,7 @@ pub(super) struct Plan {
     pub(super) idle: Option<usize>,
     pub(super) gates: bool,
     /// The configuration of the cluster for these cases and for `matrices`.
-    pub(super) make: Make,
+    pub(super) options: ClusterOptions,
     pub(super) matrices: Vec<Matrix>,
     /// Matrices that start clusters of their own.
     pub(super) clusters: Vec<Matrix>,
@@ -93,7 +93,7 @@ impl Plan {
             rate: args.rate.map(f64::from),
             idle: args.idle,
             gates: args.gates,
-            make: Make { connections_max: connections, ..make(args) },
+            options: ClusterOptions { connections_max: connections, ..options(args) },
             matrices: matrices(args, &matrix),
             clusters: clusters(args, &matrix),
             main,
@@ -162,8 +162,8 @@ fn once(kinds: &mut Vec<Kind>) {
 fn matrices(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
     let mut all = Vec::new();
     let mut add = |title: &str, axis: &str, costs, variations| {
-        let (title, axis, makes) = (title.to_owned(), axis.to_owned(), vec![]);
-        all.push(Matrix { title, axis, variations, makes, costs });
+        let (title, axis, clusters) = (title.to_owned(), axis.to_owned(), vec![]);
+        all.push(Matrix { title, axis, variations, clusters, costs });
     };
     let only = |may: fn(Kind) -> bool| -> Vec<Kind> {
         kinds.iter().copied().filter(|kind| may(*kind)).collect()
@@ -206,8 +206,8 @@ fn matrices(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
 }
 
 /// What all clusters have in common.
-fn make(args: &BenchArgs) -> Make {
-    Make { memory: Some(args.memory << 20), ..Make::default() }
+fn options(args: &BenchArgs) -> ClusterOptions {
+    ClusterOptions { memory: Some(args.memory << 20), ..ClusterOptions::default() }
 }
 
 fn clusters(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
@@ -219,23 +219,24 @@ fn clusters(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
     if !args.replicas.is_empty() {
         let of_replicas = |replicas: &u8| {
             let nodes = usize::from(*replicas);
-            (nodes, Make { replicas: Some(*replicas), ..make(args) })
+            (nodes, ClusterOptions { replicas: Some(*replicas), ..options(args) })
         };
         all.push(Matrix {
             title: "Replica count, one node per replica".to_owned(),
             axis: "replicas".to_owned(),
             variations: args.replicas.iter().map(|one| of(one.to_string())).collect(),
-            makes: args.replicas.iter().map(of_replicas).collect(),
+            clusters: args.replicas.iter().map(of_replicas).collect(),
             costs: true,
         });
     }
     if !args.groups.is_empty() {
-        let of_groups = |groups: &u32| (3, Make { partitions: Some(*groups), ..make(args) });
+        let of_groups =
+            |groups: &u32| (3, ClusterOptions { partitions: Some(*groups), ..options(args) });
         all.push(Matrix {
             title: "Groups per namespace, on three nodes".to_owned(),
             axis: "groups".to_owned(),
             variations: args.groups.iter().map(|one| of(one.to_string())).collect(),
-            makes: args.groups.iter().map(of_groups).collect(),
+            clusters: args.groups.iter().map(of_groups).collect(),
             costs: true,
         });
     }
@@ -301,8 +302,14 @@ mod tests {
         assert_eq!((small.keys, large.keys, large.value_bytes), (100_000, 1024, 65_536));
         let [replicas, groups] = plan.clusters.as_slice() else { panic!() };
         let memory = Some(1 << 30);
-        assert_eq!(replicas.makes[1], (5, Make { replicas: Some(5), memory, ..Make::default() }));
-        assert_eq!(groups.makes[0], (3, Make { partitions: Some(8), memory, ..Make::default() }));
+        assert_eq!(
+            replicas.clusters[1],
+            (5, ClusterOptions { replicas: Some(5), memory, ..ClusterOptions::default() })
+        );
+        assert_eq!(
+            groups.clusters[0],
+            (3, ClusterOptions { partitions: Some(8), memory, ..ClusterOptions::default() })
+        );
         assert_eq!(
             groups.variations[0].kinds,
             [Kind::Redis, Kind::FlotillaCluster, Kind::FlotillaOne]
@@ -360,7 +367,7 @@ mod tests {
     #[test]
     fn idle_connections_widen_the_nodes_limit_and_a_rate_is_an_open_loop() {
         let plan = plan("--idle 100 --rate 500");
-        assert_eq!(plan.make.connections_max, Some(1100));
+        assert_eq!(plan.options.connections_max, Some(1100));
         assert_eq!((plan.open.len(), plan.rate), (2, Some(500.0)));
     }
 }

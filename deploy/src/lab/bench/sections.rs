@@ -3,7 +3,7 @@
 use super::cluster::Clusters;
 use super::types::{self, OneNode};
 use super::{BenchArgs, single};
-use crate::demo::layout::{Make, Mode, Wish};
+use crate::demo::layout::{ClusterOptions, DemoSpec, Mode};
 use crate::demo::overrides::Setting;
 use crate::exit::Exit;
 use clap::ValueEnum;
@@ -223,29 +223,32 @@ impl<'a> Run<'a> {
     }
 
     async fn start(&self, mode: Mode, datacenters: &[&str]) -> anyhow::Result<Clusters> {
-        self.start_with(Wish { mode, ..self.wish() }, datacenters, RTT).await
+        self.start_with(DemoSpec { mode, ..self.spec() }, datacenters, RTT).await
     }
 
-    fn wish(&self) -> Wish {
-        Wish {
+    fn spec(&self) -> DemoSpec {
+        DemoSpec {
             nodes: (self.setup == Setup::OneNode).then_some(1),
-            make: Make { memory: Some(self.memory << 20), ..Make::default() },
+            options: ClusterOptions {
+                memory: Some(self.memory << 20),
+                ..ClusterOptions::default()
+            },
             program: Some(self.method.config.flotilla.clone()),
             overrides: self.args.overrides.clone(),
-            ..Wish::default()
+            ..DemoSpec::default()
         }
     }
 
     async fn start_with(
         &self,
-        wish: Wish,
+        spec: DemoSpec,
         datacenters: &[&str],
         rtt: Duration,
     ) -> anyhow::Result<Clusters> {
         let dir = self.dir.join(datacenters.join("-"));
         eprintln!("starting clusters in {}", datacenters.join(", "));
         let datacenters = datacenters.iter().map(|name| (*name).to_owned()).collect();
-        Clusters::start(Wish { datacenters, ..wish }, rtt, &dir).await
+        Clusters::start(DemoSpec { datacenters, ..spec }, rtt, &dir).await
     }
 
     /// The control stays up beside the linked clusters, so that rounds can alternate between them.
@@ -312,7 +315,7 @@ impl<'a> Run<'a> {
         let description = format!(
             "{clusters} of {nodes} with {} MiB and {} groups; {keys} keys loaded.",
             self.memory,
-            Make::default().partitions()
+            ClusterOptions::default().partitions()
         );
         let (name, setup) = (word(name), word(self.setup));
         let section = Section::measure(config, [&name, &setup, &description], figures).await?;
@@ -325,14 +328,14 @@ impl<'a> Run<'a> {
         let BenchArgs { backlog_mib, backlog_syncer_mib, .. } = *self.args;
         let method = self.one_round(self.method.config.duration);
         let method = &Method { catch_up_bytes: backlog_mib << 20, ..method };
-        let mut wish = self.wish();
-        wish.overrides.syncer_settings.push(Setting::memory(backlog_syncer_mib << 20));
+        let mut spec = self.spec();
+        spec.overrides.syncer_settings.push(Setting::memory(backlog_syncer_mib << 20));
         let figures = async {
             let mut figures = Vec::new();
             for rtt in [RTT, FAR_RTT] {
                 let (control, clusters) = tokio::try_join!(
                     self.start(Mode::Async, &["alone"]),
-                    self.start_with(wish.clone(), &DATACENTERS[..2], rtt)
+                    self.start_with(spec.clone(), &DATACENTERS[..2], rtt)
                 )?;
                 let (alone, linked) = (control.regions().remove(0), clusters.linked().await?);
                 figures.extend(sections::catch_up_from_log(method, &alone, &linked).await?);
@@ -344,16 +347,21 @@ impl<'a> Run<'a> {
             "2 clusters, each of 3 nodes with {} MiB, {} groups and a syncer with \
              {backlog_syncer_mib} MiB.",
             self.memory,
-            Make::default().partitions()
+            ClusterOptions::default().partitions()
         );
         let (name, setup) = (word(Name::CatchUp), word(self.setup));
         Section::measure(&method.config, [&name, &setup, &description], Box::pin(figures)).await
     }
 
     async fn idle(&self) -> anyhow::Result<Section> {
-        let make = Make { colocated: true, api: true, follow_definitions: true, ..Make::default() };
+        let options = ClusterOptions {
+            colocated: true,
+            api: true,
+            follow_definitions: true,
+            ..ClusterOptions::default()
+        };
         let clusters =
-            self.start_with(Wish { make, ..self.wish() }, &DATACENTERS[..2], RTT).await?;
+            self.start_with(DemoSpec { options, ..self.spec() }, &DATACENTERS[..2], RTT).await?;
         // By default 30 s, the interval at which an idle synced group ticks.
         let (fleet, duration, name) = (clusters.fleet(), self.sample() * 3 / 2, word(Name::Idle));
         let description = format!(
@@ -404,8 +412,8 @@ impl<'a> Run<'a> {
     async fn one_node(&self, is_synced: bool, groups: u32) -> anyhow::Result<OneNode<'_>> {
         let program = &self.method.config.flotilla;
         let datacenters = if is_synced { &DATACENTERS[..2] } else { &["alone"] };
-        let wish = single::wish(program, &self.args.overrides, groups, None);
-        let clusters = Box::pin(self.start_with(wish, datacenters, RTT)).await?;
+        let spec = single::spec(program, &self.args.overrides, groups, None);
+        let clusters = Box::pin(self.start_with(spec, datacenters, RTT)).await?;
         OneNode::new(clusters, program, self.dir).await
     }
 
@@ -437,8 +445,8 @@ impl<'a> Run<'a> {
     }
 
     async fn wait_regions(&self) -> anyhow::Result<Section> {
-        let wish = Wish { mode: Mode::Async, witness: true, ..self.wish() };
-        let clusters = self.start_with(wish, &DATACENTERS[..2], RTT).await?;
+        let spec = DemoSpec { mode: Mode::Async, witness: true, ..self.spec() };
+        let clusters = self.start_with(spec, &DATACENTERS[..2], RTT).await?;
         let (program, state) = (&self.method.config.flotilla, self.dir.join("wait-regions.json"));
         let home = async |options: &[&str]| {
             let words = [&["namespace", "home", "default", DATACENTERS[0]], options].concat();

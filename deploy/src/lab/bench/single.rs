@@ -4,7 +4,7 @@
 //! place, which works with every build.
 
 use super::cluster::Clusters;
-use crate::demo::layout::{Make, Wish};
+use crate::demo::layout::{ClusterOptions, DemoSpec};
 use crate::demo::overrides::Overrides;
 use std::path::Path;
 use std::time::Duration;
@@ -17,24 +17,24 @@ pub(super) async fn cluster_of_one(
     memory: Option<u64>,
     dir: &Path,
 ) -> anyhow::Result<Clusters> {
-    let wish = wish(program, overrides, groups, memory);
-    Clusters::start(wish, Duration::ZERO, &dir.join("single")).await
+    let spec = spec(program, overrides, groups, memory);
+    Clusters::start(spec, Duration::ZERO, &dir.join("single")).await
 }
 
 /// The layout of [`cluster_of_one`].
-pub(super) fn wish(
+pub(super) fn spec(
     program: &Path,
     overrides: &Overrides,
     groups: u32,
     memory: Option<u64>,
-) -> Wish {
+) -> DemoSpec {
     let memory = memory.or(Some(flotilla_node::config::available_memory_bytes() / 4));
-    Wish {
+    DemoSpec {
         datacenters: vec!["single".to_owned()],
         nodes: Some(1),
-        make: Make { partitions: Some(groups), memory, ..Make::default() },
+        options: ClusterOptions { partitions: Some(groups), memory, ..ClusterOptions::default() },
         program: Some(program.to_owned()),
         overrides: overrides.clone(),
-        ..Wish::default()
+        ..DemoSpec::default()
     }
 }

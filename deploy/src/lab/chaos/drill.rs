@@ -3,7 +3,7 @@
 use super::ChaosArgs;
 use super::ending::Verdict;
 use crate::demo::fleet;
-use crate::demo::layout::{Make, Mode, Wish};
+use crate::demo::layout::{ClusterOptions, DemoSpec, Mode};
 use crate::exit::Exit;
 use crate::lab::machines::save_state;
 use crate::lab::world::DemoWorld;
@@ -58,17 +58,17 @@ async fn run_plan(
     stop: &mut Stop,
 ) -> Result<Verdict> {
     println!("{plan}");
-    let wish = Wish {
+    let spec = DemoSpec {
         datacenters: plan.regions.iter().map(|name| (*name).to_owned()).collect(),
         nodes: Some(1),
         witness: plan.has_witness(),
-        make: Make { partitions: Some(PARTITIONS), ..Make::default() },
+        options: ClusterOptions { partitions: Some(PARTITIONS), ..ClusterOptions::default() },
         // Commands run in the drill's directory.
         program: args.program.as_ref().map(std::path::absolute).transpose()?,
         overrides: args.overrides.clone(),
-        ..Wish::default()
+        ..DemoSpec::default()
     };
-    let world = DemoWorld::start(wish, args.rtt, dir).await?;
+    let world = DemoWorld::start(spec, args.rtt, dir).await?;
     save_state(&world.fleet)?;
     let program = fleet::program(&world.fleet.layout)?;
     let drill = Drill::new(&world, plan, &program, dir);

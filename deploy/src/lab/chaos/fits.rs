@@ -9,7 +9,7 @@ use flotilla_chaos::scenario::Scenario;
 
 /// Fails with exit code 2 and the scenario's requirements if they are not met. Starts no process.
 pub(super) fn check(args: &ChaosArgs, wanted: Option<Scenario>) -> anyhow::Result<()> {
-    let layout = Layout::new(&args.wish())?;
+    let layout = Layout::new(&args.spec())?;
     let needs = match (wanted, args.scenario.as_deref()) {
         (Some(one), _) => {
             let fits = one.fits(&world::members_of(&layout), layout.backlog.is_some());

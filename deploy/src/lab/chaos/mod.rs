@@ -6,7 +6,7 @@ mod ending;
 mod fits;
 mod one;
 
-use crate::demo::layout::{Make, Mode, Wish};
+use crate::demo::layout::{ClusterOptions, DemoSpec, Mode};
 use crate::demo::overrides::Overrides;
 use crate::exit::Exit;
 use crate::lab::world::DemoWorld;
@@ -205,9 +205,9 @@ pub struct ChaosArgs {
 }
 
 impl ChaosArgs {
-    fn wish(&self) -> Wish {
+    fn spec(&self) -> DemoSpec {
         if let Some(one) = self.one() {
-            return one.wish(self);
+            return one.spec(self);
         }
         let usual: &[&str] = match self.mode {
             _ if self.is(LARGE) => &["east"],
@@ -218,7 +218,7 @@ impl ChaosArgs {
         let datacenters: Vec<String> = self.datacenters.clone().unwrap_or_else(usual);
         let joins = datacenters.last().filter(|_| self.is(JOIN)).cloned();
         let one = self.is(LARGE) && datacenters.len() == 1;
-        Wish {
+        DemoSpec {
             nodes: one.then_some(1),
             mode: self.mode,
             syncers: self.syncers.unwrap_or(if self.is(SYNCER_TAKEOVER) { 2 } else { 1 }),
@@ -227,9 +227,12 @@ impl ChaosArgs {
             fence_after: self.fence_after,
             program: self.program.clone(),
             overrides: self.overrides.clone(),
-            make: Make { zones: self.may_partition_nodes(), ..Make::default() },
+            options: ClusterOptions {
+                zones: self.may_partition_nodes(),
+                ..ClusterOptions::default()
+            },
             datacenters,
-            ..Wish::default()
+            ..DemoSpec::default()
         }
     }
 
@@ -303,7 +306,7 @@ impl ChaosArgs {
         Join {
             keys,
             value_bytes: self.value_bytes.unwrap_or(64),
-            newcomer: self.wish().apart.pop().unwrap_or_default(),
+            newcomer: self.spec().apart.pop().unwrap_or_default(),
             kills: self.kills.unwrap_or(JOIN_KILLS),
             rate: self.rate,
             before: Duration::from_secs(before),
@@ -387,7 +390,7 @@ async fn hunt(args: &ChaosArgs, wanted: Option<Scenario>, dir: &Path) -> anyhow:
         return drill::run(args, seed, dir, &mut stop).await;
     }
     println!("starting the clusters; seed {seed}, logs in {}", dir.join("logs").display());
-    let mut world = DemoWorld::start(args.wish(), args.rtt, dir).await?;
+    let mut world = DemoWorld::start(args.spec(), args.rtt, dir).await?;
     if args.auto
         && let Err(error) = super::machines::run_tool(&world.fleet, &one::MAKE_HOME).await
     {

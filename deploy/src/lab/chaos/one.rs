@@ -2,7 +2,7 @@
 //! the other clients.
 
 use super::ChaosArgs;
-use crate::demo::layout::{Make, Wish};
+use crate::demo::layout::{ClusterOptions, DemoSpec};
 use crate::lab::world::DemoWorld;
 use flotilla_chaos::scenario::{self, Flood, Leave, Report, Settings, Steady};
 use std::time::Duration;
@@ -67,20 +67,27 @@ impl One {
     }
 
     /// The cluster that the scenario needs. `--datacenters` and `--mode` are ignored.
-    pub(super) fn wish(self, args: &ChaosArgs) -> Wish {
-        let usual = Make { partitions: Some(PARTITIONS), ..Make::default() };
-        let make = match self {
+    pub(super) fn spec(self, args: &ChaosArgs) -> DemoSpec {
+        let usual = ClusterOptions { partitions: Some(PARTITIONS), ..ClusterOptions::default() };
+        let options = match self {
             One::Failover | One::Drain => usual,
-            One::Steady => Make { memory: Some(STEADY_MEMORY), ..usual },
+            One::Steady => ClusterOptions { memory: Some(STEADY_MEMORY), ..usual },
             One::DiskFull | One::PowerCut => {
-                Make { disk: Some(DISK), disk_reserve: Some(DISK_RESERVE), ..usual }
+                ClusterOptions { disk: Some(DISK), disk_reserve: Some(DISK_RESERVE), ..usual }
             }
-            One::Flood => Make { memory: Some(FLOOD_MEMORY), ..usual },
+            One::Flood => ClusterOptions { memory: Some(FLOOD_MEMORY), ..usual },
         };
         let (program, overrides) = (args.program.clone(), args.overrides.clone());
         let names = if args.auto { &REGIONS[..] } else { &["one"] };
         let datacenters = names.iter().map(|name| (*name).to_owned()).collect();
-        Wish { datacenters, witness: args.auto, make, program, overrides, ..Wish::default() }
+        DemoSpec {
+            datacenters,
+            witness: args.auto,
+            options,
+            program,
+            overrides,
+            ..DemoSpec::default()
+        }
     }
 
     pub(super) async fn run(
@@ -121,11 +128,11 @@ mod tests {
             assert_eq!(One::of(one.name()), Some(one));
             let line = format!("--scenario {} --program /other/flotilla", one.name());
             let args: ChaosArgs = parsed(&line).unwrap();
-            let layout = Layout::new(&args.wish()).unwrap();
+            let layout = Layout::new(&args.spec()).unwrap();
             assert_eq!((layout.clusters.len(), layout.clusters[0].nodes.len()), (1, 3));
             assert_eq!(layout.program, args.program);
             let own_disks = [One::DiskFull, One::PowerCut].contains(&one);
-            assert_eq!(layout.make.disk.is_some(), own_disks);
+            assert_eq!(layout.options.disk.is_some(), own_disks);
             assert_eq!(args.settings().pause, PAUSE);
         }
         assert_eq!(One::of("large"), None);

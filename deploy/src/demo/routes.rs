@@ -11,30 +11,30 @@ use std::net::SocketAddr;
 
 /// Addresses as seen from each datacenter.
 #[derive(Debug, Clone, Default)]
-pub struct Roads {
+pub struct Routes {
     /// By viewing datacenter and own address.
     seen: BTreeMap<(String, String), String>,
 }
 
-impl Roads {
+impl Routes {
     /// Opens the relay's ports for everything that is dialed across datacenters.
-    pub async fn open(relay: &Relay, layout: &Layout) -> anyhow::Result<Roads> {
-        let mut roads = Roads::default();
+    pub async fn open(relay: &Relay, layout: &Layout) -> anyhow::Result<Routes> {
+        let mut routes = Routes::default();
         for cluster in &layout.clusters {
             for from in &layout.datacenters {
-                roads.open_cluster(relay, cluster, from).await?;
+                routes.open_cluster(relay, cluster, from).await?;
             }
             if let Some([(a, a_zone), (b, b_zone)]) = layout.zones(cluster) {
-                roads.open_tcp(relay, &a_zone, &b_zone, &b.at.rpc).await?;
-                roads.open_tcp(relay, &b_zone, &a_zone, &a.at.rpc).await?;
+                routes.open_tcp(relay, &a_zone, &b_zone, &b.at.rpc).await?;
+                routes.open_tcp(relay, &b_zone, &a_zone, &a.at.rpc).await?;
             }
         }
         if let Some(witness) = &layout.witness {
             for from in &layout.datacenters {
-                roads.open_tcp(relay, from, witness::NAME, &witness.rpc).await?;
+                routes.open_tcp(relay, from, witness::NAME, &witness.rpc).await?;
             }
         }
-        Ok(roads)
+        Ok(routes)
     }
 
     async fn open_cluster(
@@ -88,8 +88,8 @@ impl Roads {
 
     /// What processes in datacenter `from` dial to reach `target`.
     pub fn seen_from(&self, from: &str, target: &str) -> String {
-        let road = self.seen.get(&(from.to_owned(), target.to_owned()));
-        road.map_or(target, String::as_str).to_owned()
+        let route = self.seen.get(&(from.to_owned(), target.to_owned()));
+        route.map_or(target, String::as_str).to_owned()
     }
 
     /// The same for all addresses of a node. Metrics are not for other datacenters.
