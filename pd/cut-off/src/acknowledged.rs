@@ -13,7 +13,7 @@
 //!   from the old home, it was force-recovered, or it has fenced another cluster.
 
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
-use flotilla_group::sync::history::Gap;
+use flotilla_group::sync::rollback_detection::Gap;
 use flotilla_topology::stamp::Hlc;
 
 /// What clients were told about the writes of a file.

@@ -12,7 +12,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
-use flotilla_group::sync::history::Gap;
+use flotilla_group::sync::rollback_detection::Gap;
 use flotilla_model::Effect;
 use flotilla_topology::api::{GroupInfo, Home, LosslessTakeover};
 use flotilla_topology::ids::LogId;

@@ -23,8 +23,8 @@ use flotilla_base::codec::Encoder;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::messages::sync::{AckedPosition, RemoteEffect, Vector};
 use flotilla_group::sync::cursor::{self, Cursors};
-use flotilla_group::sync::history;
 use flotilla_group::sync::home::HomeRow;
+use flotilla_group::sync::rollback_detection;
 use flotilla_model::chunks::base_row;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::{Effect, Parts, ShippedMessage, effect_of, keys};
@@ -182,7 +182,7 @@ impl ChangeCapture {
             }
             let RowOp::Put { key, value, parts } = op else { continue };
             if let Some(hlc) =
-                history::id_in_row(key, value).map_err(|e| self.unreadable(id, &e))?
+                rollback_detection::id_in_row(key, value).map_err(|e| self.unreadable(id, &e))?
             {
                 // Receivers must learn of a new history no later than of its first timestamp.
                 self.seeded.insert(self.own.cluster, Stamp { hlc, cluster: self.own.cluster });
