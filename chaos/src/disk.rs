@@ -18,7 +18,7 @@ const PIECE_MAX: u64 = 16 << 20;
 const PIECE_MIN: u64 = 4 << 10;
 
 /// How long a file system may stay busy after its process has died.
-const UNMOUNT_PATIENCE: Duration = Duration::from_secs(10);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 const UNMOUNT_PERIOD: Duration = Duration::from_millis(50);
 /// `EXT4_IOC_SHUTDOWN`, and its flag that skips flushing even the journal.
 const SHUTDOWN: libc::c_ulong = 0x8004_587d;
@@ -75,7 +75,7 @@ impl SmallDisk {
 
     /// Remounts the file system, which replays its journal. It must no longer be in use.
     pub fn power_on(&self) -> io::Result<()> {
-        let deadline = Instant::now() + UNMOUNT_PATIENCE;
+        let deadline = Instant::now() + UNMOUNT_TIMEOUT;
         while let Err(why) = run(Command::new("umount").arg(&self.mount)) {
             if Instant::now() > deadline {
                 return Err(io::Error::other(why));
@@ -145,8 +145,8 @@ fn run(command: &mut Command) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("{name}: {}", said.lines().next().unwrap_or("failed with no output").trim()))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(format!("{name}: {}", stderr.lines().next().unwrap_or("failed with no output").trim()))
 }
 
 #[cfg(test)]

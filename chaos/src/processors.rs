@@ -84,9 +84,9 @@ mod tests {
         let before = parse("cpu  100 0 50 1000 20 0 5 7 9 0\ncpu0 1 2 3").unwrap();
         assert_eq!(before, [100, 0, 50, 1000, 20, 0, 5, 7]);
         let after = [130, 0, 60, 1030, 30, 0, 5, 27];
-        let told = shares(before, after).unwrap();
-        assert_eq!(told, Shares { idle: 0.4, stolen: 0.2 });
-        assert_eq!(told.to_string(), "CPU idle 40 %, steal 20 %");
+        let measured = shares(before, after).unwrap();
+        assert_eq!(measured, Shares { idle: 0.4, stolen: 0.2 });
+        assert_eq!(measured.to_string(), "CPU idle 40 %, steal 20 %");
         assert_eq!(shares(after, after), None);
         assert_eq!(parse("cpu  1 2 3"), None);
     }

@@ -91,13 +91,13 @@ impl Client {
 
     /// Reads a numeric setting with `CONFIG GET`.
     pub async fn setting(&mut self, name: &str) -> Result<u64, RespError> {
-        let told = self.call(&["CONFIG", "GET", name]).await?;
-        let number = match &told {
+        let reply = self.call(&["CONFIG", "GET", name]).await?;
+        let number = match &reply {
             Value::Array(words) => words.get(1).and_then(Value::text),
             _ => None,
         };
         let number = number.and_then(|number| number.parse().ok());
-        number.ok_or_else(|| RespError::Unknown(format!("CONFIG GET {name}: {told:?}")))
+        number.ok_or_else(|| RespError::Unknown(format!("CONFIG GET {name}: {reply:?}")))
     }
 
     /// Sends several commands at once and waits for all replies.

@@ -14,7 +14,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// Directories are walked only once in this many samples, since that costs a system call per file.
 const WALK_EVERY: u64 = 5;
 /// The timeout of a metrics request. A paused process does not answer.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 /// Directories below a data directory.
 pub(crate) const DEPTH_MAX: usize = 8;
 
@@ -83,7 +83,7 @@ async fn look(vital: &Vital, peaks: &Mutex<Peaks>) {
     if let Some(bytes) = resident_bytes(vital) {
         peaks.lock().saw(&vital.name, Measure::Memory, bytes);
     }
-    let Ok(answer) = http_client::get(&vital.http, "/metrics", PATIENCE).await else { return };
+    let Ok(answer) = http_client::get(&vital.http, "/metrics", TIMEOUT).await else { return };
     let text = String::from_utf8_lossy(&answer.body);
     for measure in Measure::ALL {
         if let Some(bytes) = measure.metric().and_then(|name| metric(&text, name)) {

@@ -142,26 +142,26 @@ pub(super) fn key(number: u32) -> String {
 
 /// A value that changes with each use, and the RNG for all other choices.
 pub(super) struct Material {
-    pub(super) dice: SmallRng,
+    pub(super) rng: SmallRng,
     value: Vec<u8>,
     /// Whether each value is wholly new. Otherwise a block of consecutive values compresses well.
     pub(super) is_fresh: bool,
 }
 
 impl Material {
-    pub(super) fn new(mut dice: SmallRng, value_bytes: usize) -> Material {
+    pub(super) fn new(mut rng: SmallRng, value_bytes: usize) -> Material {
         // Text without repetition, so that no compression makes it cheaper than it looks.
-        let value = (0..value_bytes).map(|_| dice.random_range(b'!'..=b'~')).collect();
-        Material { dice, value, is_fresh: false }
+        let value = (0..value_bytes).map(|_| rng.random_range(b'!'..=b'~')).collect();
+        Material { rng, value, is_fresh: false }
     }
 
     /// The next value: each differs from the one before.
     pub(super) fn value(&mut self) -> &[u8] {
         if self.is_fresh {
-            self.dice.fill_bytes(&mut self.value);
+            self.rng.fill_bytes(&mut self.value);
             return &self.value;
         }
-        let at = self.dice.random_range(0..self.value.len().max(1));
+        let at = self.rng.random_range(0..self.value.len().max(1));
         if let Some(byte) = self.value.get_mut(at) {
             *byte = if *byte == b'~' { b'!' } else { *byte + 1 };
         }
@@ -178,13 +178,13 @@ pub(super) fn append(
     out: &mut Vec<u8>,
 ) -> usize {
     let command = match command {
-        Command::Mixed => mixed(&mut with.dice),
+        Command::Mixed => mixed(&mut with.rng),
         command => command,
     };
-    let mut first = key_number(&mut with.dice);
+    let mut first = key_number(&mut with.rng);
     let name = |family: char| format!("bench:{family}:{:05}", first % COLLECTIONS_MAX);
     let mut words = Words { out, user_bytes: 0 };
-    let below = |with: &mut Material, end: u32| with.dice.random_range(0..end);
+    let below = |with: &mut Material, end: u32| with.rng.random_range(0..end);
     match command {
         Command::Get => words.head(2, command).word(key(first)),
         Command::Set => words.head(3, command).word(key(first)).word(with.value()),
@@ -199,7 +199,7 @@ pub(super) fn append(
         Command::Lpush => words.head(3, command).word(name('l')).word(with.value()),
         Command::Lpop => words.head(2, command).word(name('l')),
         Command::Sadd => {
-            let member = format!("m{:016x}", with.dice.random::<u64>());
+            let member = format!("m{:016x}", with.rng.random::<u64>());
             words.head(3, command).word(name('s')).word(member)
         }
         Command::Zadd => {
@@ -220,7 +220,7 @@ pub(super) fn append(
                 if values {
                     words.word(with.value());
                 }
-                first = key_number(&mut with.dice);
+                first = key_number(&mut with.rng);
             }
             &mut words
         }
@@ -234,8 +234,8 @@ pub(super) fn append(
     words.user_bytes
 }
 
-fn mixed(dice: &mut SmallRng) -> Command {
-    let chosen = MIX.choose_weighted(dice, |(_, often)| *often);
+fn mixed(rng: &mut SmallRng) -> Command {
+    let chosen = MIX.choose_weighted(rng, |(_, often)| *often);
     chosen.expect("the weights are above zero").0
 }
 

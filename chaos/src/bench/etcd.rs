@@ -11,7 +11,7 @@
 use super::case::{self, Command, Material};
 use super::kind::Kind;
 use super::load::{Door, Measured, Target};
-use super::setup::{Config, PATIENCE, Server, empty_dir};
+use super::setup::{Config, SERVER_TIMEOUT, Server, empty_dir};
 use crate::process::{HeldPort, Plan, Runner};
 use anyhow::{Context, Result, bail};
 use etcd_client::{Client, Txn, TxnOp};
@@ -88,7 +88,7 @@ pub(super) async fn start(runner: &Runner, config: &Config) -> Result<Server> {
             started.context("etcd is required for the comparison: `make setup` installs it")?;
         processes.push((name.clone(), pid));
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + SERVER_TIMEOUT;
     for address in &clients {
         while let Err(error) = connect(address).await {
             if Instant::now() > deadline {
@@ -105,7 +105,7 @@ pub(super) async fn start(runner: &Runner, config: &Config) -> Result<Server> {
 pub(super) async fn connect(address: &str) -> Result<KvClient> {
     let client = Client::connect([address], None).await?;
     let mut keys = client.kv_client();
-    let read = tokio::time::timeout(PATIENCE, keys.get("bench", None)).await;
+    let read = tokio::time::timeout(SERVER_TIMEOUT, keys.get("bench", None)).await;
     read.ok()
         .context("timed out")
         .and_then(|read| Ok(read?))

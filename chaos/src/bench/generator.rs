@@ -158,8 +158,8 @@ impl Seat {
         load.keys = keys.map_or(load.keys, Keys::These);
         let worker = |line, load: Load, number: usize| {
             let seed = bulk.as_ref().map_or(number as u64, |bulk| bulk.seed(number));
-            let dice = SmallRng::seed_from_u64(seed);
-            let with = Material::new(dice, load.value_bytes);
+            let rng = SmallRng::seed_from_u64(seed);
+            let with = Material::new(rng, load.value_bytes);
             Worker::new(address.clone(), line, load, with, in_order.clone())
         };
         if door == Door::Etcd {

@@ -21,11 +21,11 @@ pub(super) enum Keys {
 }
 
 impl Keys {
-    pub(super) fn choose(&self, dice: &mut SmallRng) -> u32 {
+    pub(super) fn choose(&self, rng: &mut SmallRng) -> u32 {
         match self {
-            Keys::Below(end) => dice.random_range(0..*end),
-            Keys::These(keys) => keys[dice.random_range(0..keys.len())],
-            Keys::Zipf(zipf) => zipf.at(dice.random()),
+            Keys::Below(end) => rng.random_range(0..*end),
+            Keys::These(keys) => keys[rng.random_range(0..keys.len())],
+            Keys::Zipf(zipf) => zipf.at(rng.random()),
         }
     }
 }
@@ -75,9 +75,9 @@ mod tests {
         assert_eq!(zipf.at(0.0), 0);
         assert!(zipf.at(1.0) < 1000);
         // The sum of 1 / n^0.99 over 1000 ranks is 7.73.
-        let mut dice = SmallRng::seed_from_u64(3);
+        let mut rng = SmallRng::seed_from_u64(3);
         let keys = Keys::Zipf(Arc::new(zipf));
-        let first = (0..20_000).filter(|_| keys.choose(&mut dice) == 0).count();
+        let first = (0..20_000).filter(|_| keys.choose(&mut rng) == 0).count();
         assert!((2200..3000).contains(&first), "{first}");
     }
 }

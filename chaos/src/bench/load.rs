@@ -84,16 +84,16 @@ impl Bulk {
     /// The keys of one of the connections, last first; `None` if it chooses them as it goes.
     pub(super) fn share(&self, number: usize, connections: usize) -> Option<Vec<u32>> {
         let mine = |all: Range<u32>| all.skip(number).step_by(connections);
-        let mut dice = SmallRng::seed_from_u64(self.seed(number));
+        let mut rng = SmallRng::seed_from_u64(self.seed(number));
         match self {
             Bulk::Each(keys) => {
                 let mut keys: Vec<u32> = mine(keys.clone()).collect();
-                keys.shuffle(&mut dice);
+                keys.shuffle(&mut rng);
                 Some(keys)
             }
             Bulk::Steps(steps) => Some(mine(0..steps.count).rev().collect()),
             Bulk::Random { keys, count, .. } => {
-                Some(mine(0..*count).map(|_| dice.random_range(0..*keys)).collect())
+                Some(mine(0..*count).map(|_| rng.random_range(0..*keys)).collect())
             }
             Bulk::Mix { .. } => None,
         }

@@ -17,7 +17,7 @@ const CONNECTIONS: usize = 50;
 /// The pipeline depth for preloading data.
 const PREPARE_PIPELINE: usize = 16;
 /// The timeout of one such batch.
-const PREPARE_PATIENCE: Duration = Duration::from_secs(30);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A random mix of GET, SET, HGET, HSET and INCR.
 pub struct MixedLoad {
@@ -49,7 +49,7 @@ impl MixedLoad {
     /// Preloads the data that the load reads.
     pub async fn fill(&self) -> Result<()> {
         fine(generator::load(&self.targets, self.keys, VALUE_BYTES).await?)?;
-        let mut client = Client::connect(&self.targets[0].address, PREPARE_PATIENCE).await?;
+        let mut client = Client::connect(&self.targets[0].address, PREPARE_TIMEOUT).await?;
         let commands = case::before(Command::Hget, VALUE_BYTES);
         for some in commands.chunks(PREPARE_PIPELINE) {
             let replies = client.pipeline(some).await?;

@@ -6,7 +6,7 @@
 use super::etcd;
 use super::kind::Kind;
 use super::load::{Door, Target};
-use super::setup::{Config, PATIENCE, STANDALONE_GROUPS, Server, empty_dir};
+use super::setup::{Config, SERVER_TIMEOUT, STANDALONE_GROUPS, Server, empty_dir};
 use crate::process::{HeldPort, Plan, Runner};
 use crate::resp::Client;
 use anyhow::{Context, Result, bail};
@@ -141,7 +141,7 @@ pub(super) async fn launch(
     drop(port);
     let pid =
         runner.start(plan).with_context(|| format!("{name} is required for the comparison"))?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + SERVER_TIMEOUT;
     while let Err(error) = ping(&address).await {
         if Instant::now() > deadline {
             bail!("{name} does not answer ({error:#}); its log is {}", log.display());
@@ -152,7 +152,7 @@ pub(super) async fn launch(
 }
 
 async fn ping(address: &str) -> Result<()> {
-    let reply = Client::connect(address, PATIENCE).await?.call(&["PING"]).await?;
+    let reply = Client::connect(address, SERVER_TIMEOUT).await?.call(&["PING"]).await?;
     if reply.text().as_deref() == Some("PONG") {
         Ok(())
     } else {

@@ -6,7 +6,7 @@
 use super::case;
 use super::kind::Kind;
 use super::load::{Door, Target};
-use super::setup::{Fleet, Node, PATIENCE, Server};
+use super::setup::{Fleet, Node, SERVER_TIMEOUT, Server};
 use crate::resp::{Client, Value};
 use anyhow::{Context, Result, bail};
 use flotilla_topology::slot::Slot;
@@ -39,7 +39,7 @@ pub(super) async fn door(kind: Kind, fleet: &Fleet, keys: u32) -> Result<Server>
 
 /// Which keys each node leads, as CLUSTER SLOTS says.
 async fn leaders(door: &str, fleet: &Fleet, keys: u32) -> Result<Vec<Target>> {
-    let reply = Client::connect(door, PATIENCE).await?.call(&["CLUSTER", "SLOTS"]).await?;
+    let reply = Client::connect(door, SERVER_TIMEOUT).await?.call(&["CLUSTER", "SLOTS"]).await?;
     let ranges = ranges(&reply).with_context(|| format!("CLUSTER SLOTS answered {reply:?}"))?;
     let mut led: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     for number in 0..keys {

@@ -7,7 +7,7 @@ use super::kind::Kind;
 use super::load::{Load, Measured, Pace};
 use super::open::Schedule;
 use super::sample::{Sample, Samples};
-use super::setup::{Config, Fleet, PATIENCE, Server};
+use super::setup::{Config, Fleet, SERVER_TIMEOUT, Server};
 use super::subscriber::Subscriber;
 use super::{canary, idle, peers, servers, usage};
 use crate::process::Runner;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a server may take to end.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Commands that are sent at once to prepare a case.
 const PREPARE_PIPELINE: usize = 16;
 
@@ -86,7 +86,7 @@ impl<'a> Session<'a> {
 
     /// Stops the servers that were started here.
     pub async fn stop(self) {
-        self.runner.stop_all(STOP_PATIENCE).await;
+        self.runner.stop_all(STOP_TIMEOUT).await;
     }
 
     /// Measures in a closed loop.
@@ -257,7 +257,7 @@ async fn prepare(server: &Server, load: &Load) -> Result<()> {
     if commands.is_empty() {
         return Ok(());
     }
-    let mut client = Client::connect(&server.targets[0].address, PATIENCE).await?;
+    let mut client = Client::connect(&server.targets[0].address, SERVER_TIMEOUT).await?;
     for some in commands.chunks(PREPARE_PIPELINE) {
         let replies = client.pipeline(some).await?;
         let error = replies.iter().find(|reply| matches!(reply, crate::resp::Value::Error(_)));

@@ -13,7 +13,7 @@ pub const VALUE_BYTES: usize = 128;
 pub const STANDALONE_GROUPS: u32 = 4;
 
 /// How long a server may take to start or to answer a question.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A Flotilla node to be measured.
 #[derive(Debug, Clone)]

@@ -23,13 +23,13 @@ pub(super) struct Step<'a> {
     /// The command's number in its load.
     pub(super) number: u32,
     pub(super) scale: u32,
-    dice: &'a mut SmallRng,
+    rng: &'a mut SmallRng,
 }
 
 impl Step<'_> {
     /// A random number below `end`.
     pub(super) fn below(&mut self, end: u32) -> u32 {
-        self.dice.random_range(0..end)
+        self.rng.random_range(0..end)
     }
 
     /// A random one of `scale / divisor` numbers.
@@ -44,14 +44,14 @@ impl Step<'_> {
 
     /// A name that nothing has yet.
     pub(super) fn fresh(&mut self) -> String {
-        format!("{:016x}", self.dice.random::<u64>())
+        format!("{:016x}", self.rng.random::<u64>())
     }
 }
 
 impl Steps {
     /// Appends command `number` to `out`, and returns the bytes of its words.
     pub(super) fn append(&self, number: u32, with: &mut Material, out: &mut Vec<u8>) -> usize {
-        let text = (self.template)(&mut Step { number, scale: self.scale, dice: &mut with.dice });
+        let text = (self.template)(&mut Step { number, scale: self.scale, rng: &mut with.rng });
         let mut words = Words::array(out, text.split(' ').count());
         for word in text.split(' ') {
             words.word(if word == "?" { with.value() } else { word.as_bytes() });

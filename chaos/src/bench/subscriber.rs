@@ -1,7 +1,7 @@
 //! The subscriber of a PUBLISH case. It must receive every message, or the sample counts as failed.
 
 use super::case::CHANNEL;
-use super::setup::PATIENCE;
+use super::setup::SERVER_TIMEOUT;
 use crate::resp::encode;
 use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -27,7 +27,7 @@ impl Subscriber {
         stream.write_all(&frame(&[b"SUBSCRIBE", CHANNEL.as_bytes()])).await?;
         let wanted = format!("*3\r\n$9\r\nsubscribe\r\n${}\r\n{CHANNEL}\r\n:1\r\n", CHANNEL.len());
         let mut reply = vec![0; wanted.len()];
-        let confirmed = timeout(PATIENCE, stream.read_exact(&mut reply)).await;
+        let confirmed = timeout(SERVER_TIMEOUT, stream.read_exact(&mut reply)).await;
         confirmed.with_context(|| format!("{address} does not answer SUBSCRIBE"))??;
         let text = String::from_utf8_lossy(&reply);
         ensure!(text == wanted, "{address} answered SUBSCRIBE with {text:?}");
@@ -47,7 +47,7 @@ impl Subscriber {
     pub(super) async fn missed(mut self, published: u64) -> u64 {
         let wanted = published * self.message_bytes;
         // A timeout and a closed connection both leave the count short.
-        let _ = timeout(PATIENCE, self.bytes.wait_for(|bytes| *bytes >= wanted)).await;
+        let _ = timeout(SERVER_TIMEOUT, self.bytes.wait_for(|bytes| *bytes >= wanted)).await;
         published.saturating_sub(*self.bytes.borrow() / self.message_bytes)
     }
 }

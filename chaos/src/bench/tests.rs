@@ -91,7 +91,7 @@ async fn etcd_keeps_what_it_is_given_and_finds_all_of_it() {
     // 14 bytes of key and 128 of value, on three nodes.
     match (usage::written_to_disk_of(dir.path()), rows[1].written_per_user_byte) {
         (Ok(_), Some(written)) => assert!(written[0] > 3.0, "{written:?}"),
-        (told, shown) => assert!(told.is_err() && shown.is_none(), "{told:?}, {shown:?}"),
+        (result, shown) => assert!(result.is_err() && shown.is_none(), "{result:?}, {shown:?}"),
     }
     assert_eq!(rows[2].first_error.as_deref(), Some("etcd has no INCR"));
 }

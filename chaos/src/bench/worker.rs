@@ -14,9 +14,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 /// A batch that takes longer counts as a failed connection.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The same in a bulk load, whose longest wait is a result.
-const BULK_PATIENCE: Duration = Duration::from_micros(LATENCY_MAX_US);
+const BULK_TIMEOUT: Duration = Duration::from_micros(LATENCY_MAX_US);
 /// Waits until the connection's writes are synced on the primary and on one replica.
 const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
 
@@ -69,7 +69,7 @@ impl Worker {
             waits_for_aof: false,
             writes: 0.0,
             steps: None,
-            patience: PATIENCE,
+            patience: TIMEOUT,
             replies: Replies::default(),
             operations: 0,
             unsent: 0,
@@ -80,7 +80,7 @@ impl Worker {
 
     /// Makes it part of a bulk load, with incompressible values.
     pub(super) fn for_bulk(&mut self, bulk: &Bulk) {
-        (self.with.is_fresh, self.patience) = (true, BULK_PATIENCE);
+        (self.with.is_fresh, self.patience) = (true, BULK_TIMEOUT);
         match bulk {
             Bulk::Mix { writes, .. } => self.writes = *writes,
             Bulk::Steps(steps) => self.steps = Some(*steps),
@@ -175,7 +175,7 @@ impl Worker {
             }
             return Ok(count);
         }
-        let key = case::key(self.load.keys.choose(&mut self.with.dice));
+        let key = case::key(self.load.keys.choose(&mut self.with.rng));
         let Line::Etcd(client) = &mut self.line else { return Ok(0) };
         let command = self.load.case.command;
         match etcd::exchange(client, command, key, &mut self.with).await {
@@ -205,8 +205,8 @@ impl Worker {
                 self.user_bytes += steps.append(number, &mut self.with, &mut self.request) as u64;
                 continue;
             }
-            let choose = |dice: &mut _| given.unwrap_or_else(|| keys.choose(dice));
-            let is_write = self.writes > 0.0 && self.with.dice.random_bool(self.writes);
+            let choose = |rng: &mut _| given.unwrap_or_else(|| keys.choose(rng));
+            let is_write = self.writes > 0.0 && self.with.rng.random_bool(self.writes);
             let command = if is_write { Command::Set } else { case.command };
             let bytes = case::append(command, choose, &mut self.with, &mut self.request);
             self.user_bytes += bytes as u64;

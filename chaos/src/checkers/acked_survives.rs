@@ -92,7 +92,7 @@ fn broken_value(writes: &[&Record], deletes: &[&Record], value: &str) -> Option<
         .iter()
         .chain(deletes)
         .find(|record| record.took_effect() == Some(true) && record.invoked > source.returned_at());
-    covered.map(|lost| format!("reads `{value}`, so the acknowledged {} is lost", told(lost)))
+    covered.map(|lost| format!("reads `{value}`, so the acknowledged {} is lost", describe(lost)))
 }
 
 /// Nothing is read in the end: each acknowledged write needs a delete that may have come after it.
@@ -104,7 +104,7 @@ fn missing(writes: &[&Record], deletes: &[&Record]) -> Option<String> {
     let deleted = deletes
         .iter()
         .any(|delete| delete.took_effect() != Some(false) && delete.returned_at() > lost.invoked);
-    (!deleted).then(|| format!("reads nothing, so the acknowledged {} is lost", told(lost)))
+    (!deleted).then(|| format!("reads nothing, so the acknowledged {} is lost", describe(lost)))
 }
 
 /// The final value of a key that was only incremented must lie between the number of acknowledged
@@ -149,7 +149,7 @@ fn written(op: &Op) -> Option<&str> {
     }
 }
 
-fn told(record: &Record) -> String {
+fn describe(record: &Record) -> String {
     format!("{:?} of client {} at {} us", record.op, record.client, record.invoked / 1000)
 }
 

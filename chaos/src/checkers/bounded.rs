@@ -111,12 +111,12 @@ impl Peaks {
     /// A violation for each peak above its limit.
     pub fn check(&self, limits: &Limits) -> Vec<Violation> {
         let over = self.most.iter().filter(|((measure, _), most)| **most > limits.of(*measure));
-        let told = over.map(|((measure, process), most)| {
+        let lines = over.map(|((measure, process), most)| {
             let (what, limit) = measure.words();
             let (most, most_max) = (shown(*most), shown(limits.of(*measure)));
             format!("{process}: {what} {most}, above {limit} = {most_max}")
         });
-        told.map(|what| Violation { invariant: INVARIANT, what }).collect()
+        lines.map(|what| Violation { invariant: INVARIANT, what }).collect()
     }
 
     /// The largest of each kind, in one line.
@@ -147,10 +147,10 @@ mod tests {
             peaks.saw(process, Measure::Memory, mib * MIB);
         }
         peaks.saw("east-syncer", Measure::Backlog, 1025 * MIB);
-        let told: Vec<String> =
+        let lines: Vec<String> =
             peaks.check(&Limits::default()).into_iter().map(|violation| violation.what).collect();
         assert_eq!(
-            told,
+            lines,
             [
                 "east-n1: resident memory 1600.0 MiB, above memory_max = 1536.0 MiB",
                 "east-syncer: link backlog 1025.0 MiB, above backlog_max = 1024.0 MiB"
@@ -167,9 +167,9 @@ mod tests {
         for measure in Measure::ALL {
             let mut peaks = Peaks::default();
             peaks.saw("p", measure, u64::MAX);
-            let told = peaks.check(&Limits::default());
-            assert_eq!(told.len(), 1, "{measure:?}");
-            assert!(told[0].what.contains(measure.words().1), "{told:?}");
+            let violations = peaks.check(&Limits::default());
+            assert_eq!(violations.len(), 1, "{measure:?}");
+            assert!(violations[0].what.contains(measure.words().1), "{violations:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use super::{Finals, Violation, shown};
 
 pub(crate) const INVARIANT: &str = "converge";
 /// The most differences that are listed; the rest are only counted.
-const TOLD_MAX: usize = 10;
+const REPORTED_MAX: usize = 10;
 
 /// What `flotilla verify` says.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,15 +45,15 @@ pub fn check(clusters: &[(String, Finals)]) -> Vec<Violation> {
             (a != b).then_some((cell, a, b))
         });
         let differ: Vec<_> = differ.collect();
-        for ((key, field), a, b) in differ.iter().take(TOLD_MAX) {
+        for ((key, field), a, b) in differ.iter().take(REPORTED_MAX) {
             let field = field.as_ref().map_or(String::new(), |field| format!(" field {field}"));
             let what = format!("{key}{field}: {first} reads {}, {other} {}", shown(a), shown(b));
             violations.push(Violation { invariant: INVARIANT, what });
         }
-        if differ.len() > TOLD_MAX {
+        if differ.len() > REPORTED_MAX {
             let what = format!(
                 "{first} and {other} differ in {} more keys or fields",
-                differ.len() - TOLD_MAX
+                differ.len() - REPORTED_MAX
             );
             violations.push(Violation { invariant: INVARIANT, what });
         }
@@ -76,10 +76,11 @@ mod tests {
         let same = [("east".to_owned(), east.clone()), ("west".to_owned(), east.clone())];
         assert_eq!(check(&same), []);
         let west = finals(&[("a", Some("1")), ("b", Some("2")), ("d", Some("4"))]);
-        let told = check(&[("east".into(), east), ("west".into(), west)]);
-        let told: Vec<_> = told.iter().map(|violation| violation.what.as_str()).collect();
+        let violations = check(&[("east".into(), east), ("west".into(), west)]);
+        let violations: Vec<_> =
+            violations.iter().map(|violation| violation.what.as_str()).collect();
         assert_eq!(
-            told,
+            violations,
             [
                 "b: east reads nothing, west `2`",
                 "c: east reads `3`, west nothing",
@@ -92,9 +93,9 @@ mod tests {
     fn many_differences_are_counted() {
         let cells: Vec<String> = (0..30).map(|n| format!("k{n:02}")).collect();
         let cells: Vec<_> = cells.iter().map(|key| (key.as_str(), Some("v"))).collect();
-        let told = check(&[("east".into(), finals(&cells)), ("west".into(), finals(&[]))]);
-        assert_eq!(told.len(), TOLD_MAX + 1);
-        assert_eq!(told[TOLD_MAX].what, "east and west differ in 20 more keys or fields");
+        let violations = check(&[("east".into(), finals(&cells)), ("west".into(), finals(&[]))]);
+        assert_eq!(violations.len(), REPORTED_MAX + 1);
+        assert_eq!(violations[REPORTED_MAX].what, "east and west differ in 20 more keys or fields");
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub type Subject = (String, Option<String>);
 pub struct Deaths {
     clusters: usize,
     gone_max: usize,
-    dice: SmallRng,
+    rng: SmallRng,
     /// Deleted subjects, each with the clusters in which it was seen absent.
     dying: BTreeMap<Subject, BTreeSet<String>>,
     /// Seen gone everywhere, with the time at which that was known.
@@ -37,7 +37,7 @@ impl Deaths {
         Deaths {
             clusters,
             gone_max,
-            dice: SmallRng::seed_from_u64(seed),
+            rng: SmallRng::seed_from_u64(seed),
             dying: BTreeMap::new(),
             gone: BTreeMap::new(),
             watched: Vec::new(),
@@ -83,7 +83,7 @@ impl Deaths {
 
     fn bury(&mut self, subject: Subject, now: Duration) {
         if self.watched.len() >= self.gone_max {
-            let forgotten = self.watched.swap_remove(self.dice.random_range(0..self.gone_max));
+            let forgotten = self.watched.swap_remove(self.rng.random_range(0..self.gone_max));
             self.gone.remove(&forgotten);
         }
         self.watched.push(subject.clone());
@@ -118,7 +118,7 @@ mod tests {
 
     /// Reads of one deleted key: cluster, when it was asked (it is answered a millisecond later),
     /// and what was found.
-    fn told(reads: &[(&str, u32, Option<&str>)]) -> Option<String> {
+    fn violation(reads: &[(&str, u32, Option<&str>)]) -> Option<String> {
         let mut deaths = Deaths::new(2, 10, 1);
         deaths.deleted(key("k"));
         let mut see = |(cluster, asked, found): &(&str, u32, Option<&str>)| {
@@ -130,27 +130,34 @@ mod tests {
 
     #[test]
     fn what_is_gone_everywhere_must_not_come_back_anywhere() {
-        assert_eq!(told(&[("east", 1, None), ("west", 2, None), ("east", 9, None)]), None);
-        let back = told(&[("east", 1, None), ("west", 2, None), ("west", 10, Some("v"))]);
+        assert_eq!(violation(&[("east", 1, None), ("west", 2, None), ("east", 9, None)]), None);
+        let back = violation(&[("east", 1, None), ("west", 2, None), ("west", 10, Some("v"))]);
         assert_eq!(
             back.unwrap(),
             "k: west reads `v`, 7.0ms after it was seen deleted in all 2 clusters"
         );
-        let first = told(&[("west", 1, None), ("east", 2, None), ("west", 10, Some("v"))]);
+        let first = violation(&[("west", 1, None), ("east", 2, None), ("west", 10, Some("v"))]);
         assert!(first.is_some(), "also where it was gone first");
     }
 
     #[test]
     fn what_is_on_its_way_is_no_resurrection() {
-        assert_eq!(told(&[("east", 1, None), ("west", 2, Some("v")), ("west", 3, None)]), None);
+        assert_eq!(
+            violation(&[("east", 1, None), ("west", 2, Some("v")), ("west", 3, None)]),
+            None
+        );
         // Asked before the last cluster was seen without it, answered after.
-        assert_eq!(told(&[("east", 1, None), ("west", 5, None), ("east", 2, Some("v"))]), None);
+        assert_eq!(
+            violation(&[("east", 1, None), ("west", 5, None), ("east", 2, Some("v"))]),
+            None
+        );
         // Seen again before it was gone everywhere: then it must be seen gone there once more.
         let again = [("east", 1, None), ("east", 2, Some("v")), ("west", 3, None)];
-        assert_eq!(told(&again), None);
-        assert_eq!(told(&[&again[..], &[("east", 9, Some("v"))]].concat()), None);
+        assert_eq!(violation(&again), None);
+        assert_eq!(violation(&[&again[..], &[("east", 9, Some("v"))]].concat()), None);
         assert!(
-            told(&[&again[..], &[("east", 9, None), ("west", 20, Some("v"))]].concat()).is_some()
+            violation(&[&again[..], &[("east", 9, None), ("west", 20, Some("v"))]].concat())
+                .is_some()
         );
     }
 

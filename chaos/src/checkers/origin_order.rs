@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     /// The first complaint about reads of (y, x), while numbers up to 9 are sent.
-    fn told(looks: &[(u64, u64)]) -> Option<String> {
+    fn violation(looks: &[(u64, u64)]) -> Option<String> {
         let mut seen = Seen::default();
         let found = looks.iter().find_map(|look| seen.look("p", "west", *look, 9));
         found.map(|violation| violation.what)
@@ -101,27 +101,30 @@ mod tests {
 
     #[test]
     fn rising_numbers_pass_however_far_behind() {
-        assert_eq!(told(&[(0, 0), (0, 1), (1, 1), (1, 1), (3, 7), (9, 9)]), None);
+        assert_eq!(violation(&[(0, 0), (0, 1), (1, 1), (1, 1), (3, 7), (9, 9)]), None);
     }
 
     #[test]
     fn a_value_that_goes_back_is_told() {
-        assert_eq!(told(&[(1, 2), (0, 2)]).unwrap(), "p in west: y goes back from 1 to 0");
-        assert_eq!(told(&[(1, 2), (1, 1)]).unwrap(), "p in west: x goes back from 2 to 1");
+        assert_eq!(violation(&[(1, 2), (0, 2)]).unwrap(), "p in west: y goes back from 1 to 0");
+        assert_eq!(violation(&[(1, 2), (1, 1)]).unwrap(), "p in west: x goes back from 2 to 1");
         // Also when it comes again in between.
-        assert_eq!(told(&[(3, 3), (3, 4), (2, 4)]).unwrap(), "p in west: y goes back from 3 to 2");
+        assert_eq!(
+            violation(&[(3, 3), (3, 4), (2, 4)]).unwrap(),
+            "p in west: y goes back from 3 to 2"
+        );
     }
 
     #[test]
     fn the_second_before_the_first_is_told() {
-        let what = told(&[(1, 1), (3, 2)]).unwrap();
+        let what = violation(&[(1, 1), (3, 2)]).unwrap();
         assert_eq!(what, "p in west: x is 2 after y was 3, although x was written first");
-        assert!(told(&[(1, 0)]).is_some(), "an x that is not there yet is behind too");
+        assert!(violation(&[(1, 0)]).is_some(), "an x that is not there yet is behind too");
     }
 
     #[test]
     fn what_nobody_wrote_is_told() {
-        assert!(told(&[(9, 10)]).unwrap().contains("the highest value written is 9"));
+        assert!(violation(&[(9, 10)]).unwrap().contains("the highest value written is 9"));
         assert_eq!(check_text("p", "west", None), Ok(0));
         assert_eq!(check_text("p", "west", Some("12")), Ok(12));
         assert!(check_text("p", "west", Some("-1")).is_err());
@@ -129,18 +132,22 @@ mod tests {
 
     #[test]
     fn in_the_end_everything_acknowledged_is_there() {
-        let told = |look, written: &Progress| {
+        let violation = |look, written: &Progress| {
             check_final("p", "west", look, written).map(|violation| violation.what)
         };
         let written = Progress { x: 5, y: 4, sent: 5, open: false };
-        assert_eq!(told((4, 5), &written), None);
-        assert!(told((4, 4), &written).unwrap().contains("x ends at 4, but 5 was acknowledged"));
-        assert!(told((3, 5), &written).unwrap().contains("y ends at 3, but 4 was acknowledged"));
-        assert!(told((5, 5), &written).unwrap().contains("y ends at 5"), "it was never sent");
+        assert_eq!(violation((4, 5), &written), None);
+        assert!(
+            violation((4, 4), &written).unwrap().contains("x ends at 4, but 5 was acknowledged")
+        );
+        assert!(
+            violation((3, 5), &written).unwrap().contains("y ends at 3, but 4 was acknowledged")
+        );
+        assert!(violation((5, 5), &written).unwrap().contains("y ends at 5"), "it was never sent");
         let open = Progress { open: true, ..written };
-        assert_eq!(told((4, 5), &open), None);
-        assert_eq!(told((5, 5), &open), None, "the open write of y may have taken effect");
+        assert_eq!(violation((4, 5), &open), None);
+        assert_eq!(violation((5, 5), &open), None, "the open write of y may have taken effect");
         let open = Progress { x: 4, y: 4, sent: 5, open: true };
-        assert!(told((5, 4), &open).is_some(), "y without its x");
+        assert!(violation((5, 4), &open).is_some(), "y without its x");
     }
 }

@@ -99,8 +99,8 @@ mod tests {
     #[test]
     fn only_the_same_index_is_compared() {
         assert_eq!(check(&[at("a", 5, "x"), at("b", 5, "x"), at("c", 6, "y")]), []);
-        let told = check(&[at("a", 5, "x"), at("b", 5, "y")]);
-        assert_eq!(told[0].what, "group east/7 at index 5: a has x, b has y");
+        let violations = check(&[at("a", 5, "x"), at("b", 5, "y")]);
+        assert_eq!(violations[0].what, "group east/7 at index 5: a has x, b has y");
     }
 
     #[tokio::test]
@@ -119,7 +119,7 @@ mod tests {
         };
         assert_eq!(check_until_level(meet, Duration::from_secs(20)).await, []);
         let never = |_| std::future::ready(Ok(vec![at("a", 5, "x"), at("b", 4, "x")]));
-        let told = check_until_level(never, Duration::from_millis(1)).await;
-        assert!(told[0].what.contains("group east/7 at 4 to 5"), "{told:?}");
+        let violations = check_until_level(never, Duration::from_millis(1)).await;
+        assert!(violations[0].what.contains("group east/7 at 4 to 5"), "{violations:?}");
     }
 }

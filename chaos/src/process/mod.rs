@@ -41,9 +41,9 @@ const DEATHS_MAX: usize = 1024;
 /// How often a starting process is asked whether it is ready.
 const HEALTH_PERIOD: Duration = Duration::from_millis(20);
 /// How long a process may take to answer that.
-const HEALTH_PATIENCE: Duration = Duration::from_secs(1);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 /// A killed process is gone after this, or the machine is in trouble.
-const KILL_PATIENCE: Duration = Duration::from_secs(20);
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How to start a process.
 #[derive(Debug, Clone)]
@@ -166,14 +166,14 @@ struct Shared {
 struct Process {
     plan: Plan,
     pid: u32,
-    life: Mutex<Life>,
+    exit: Mutex<ExitState>,
     state: watch::Sender<State>,
 }
 
-struct Life {
+struct ExitState {
     ended: bool,
     /// Its exit was requested, and so is not reported.
-    told: bool,
+    expected: bool,
 }
 
 impl Runner {
@@ -213,7 +213,7 @@ impl Runner {
         let Some(address) = process.plan.health.clone() else { return Ok(()) };
         let deadline = Instant::now() + patience;
         loop {
-            let last = match http_client::get(&address, "/health", HEALTH_PATIENCE).await {
+            let last = match http_client::get(&address, "/health", HEALTH_TIMEOUT).await {
                 Ok(answer) if answer.is_ok() => return Ok(()),
                 Ok(answer) => format!(
                     "{} {}",
@@ -239,7 +239,7 @@ impl Runner {
     pub async fn kill(&self, name: &str) -> Result<(), ProcessError> {
         let process = self.process(name)?;
         self.tell(&process, Signal::Kill, true)?;
-        ended(&process, KILL_PATIENCE).await
+        ended(&process, KILL_TIMEOUT).await
     }
 
     /// Asks a process to end (SIGTERM) and waits for it; kills it when it does not end in time.
@@ -253,7 +253,7 @@ impl Runner {
         }
         tracing::warn!(process = name, ?patience, "the process did not exit in time; killing it");
         self.tell(&process, Signal::Kill, true)?;
-        ended(&process, KILL_PATIENCE).await
+        ended(&process, KILL_TIMEOUT).await
     }
 
     /// Stops a process in its tracks (SIGSTOP).
@@ -312,14 +312,14 @@ impl Runner {
     }
 
     fn tell(&self, process: &Process, signal: Signal, ends: bool) -> Result<(), ProcessError> {
-        let mut life = process.life.lock();
+        let mut exit = process.exit.lock();
         let name = process.plan.name.clone();
-        if life.ended {
+        if exit.ended {
             let state = *process.state.borrow();
             let State::Ended { status, .. } = state else { unreachable!("ended, but {state:?}") };
             return Err(ProcessError::Ended { name, status, log: process.plan.log.clone() });
         }
-        life.told |= ends;
+        exit.expected |= ends;
         os::signal(process.pid, signal).map_err(|cause| ProcessError::System {
             what: "cannot signal",
             name,
@@ -338,9 +338,9 @@ impl Drop for Shared {
 
 impl Process {
     fn kill(&self) {
-        let mut life = self.life.lock();
-        life.told = true;
-        if !life.ended {
+        let mut exit = self.exit.lock();
+        exit.expected = true;
+        if !exit.ended {
             // It is our child and not reaped yet, so the signal can only succeed.
             let _ = os::signal(self.pid, Signal::Kill);
         }
@@ -372,34 +372,35 @@ fn spawn(plan: Plan, deaths: mpsc::Sender<Death>) -> io::Result<Arc<Process>> {
         .stderr(log)
         .process_group(0);
     os::die_with_parent(&mut command);
-    let (tell, told) = std::sync::mpsc::sync_channel(1);
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     let keeper = move || {
         let mut child = match command.spawn() {
             Ok(child) => child,
-            Err(error) => return drop(tell.send(Err(error))),
+            Err(error) => return drop(sender.send(Err(error))),
         };
         let pid = child.id();
         let process = Arc::new(Process {
             plan,
             pid,
-            life: Mutex::new(Life { ended: false, told: false }),
+            exit: Mutex::new(ExitState { ended: false, expected: false }),
             state: watch::Sender::new(State::Running { pid }),
         });
         // The starter waits for this message, so it cannot have gone.
-        let _ = tell.send(Ok(process.clone()));
+        let _ = sender.send(Ok(process.clone()));
         let waited = os::wait_exited(pid);
-        let mut life = process.life.lock();
+        let mut exit = process.exit.lock();
         let status = waited.and_then(|()| child.wait());
         let status = status.expect("a child that was never collected can be waited for");
-        life.ended = true;
+        exit.ended = true;
         process.state.send_replace(State::Ended { pid, status });
-        if !life.told {
+        if !exit.expected {
             let Plan { name, log, .. } = process.plan.clone();
             // The receiver may have been dropped.
             let _ = deaths.try_send(Death { name, pid, status, log });
         }
     };
     std::thread::Builder::new().name("keeper".into()).stack_size(256 << 10).spawn(keeper)?;
-    told.recv()
+    receiver
+        .recv()
         .unwrap_or_else(|_| Err(io::Error::other("the process's keeper thread exited early")))
 }

@@ -3,7 +3,7 @@
 use super::*;
 use std::os::unix::process::ExitStatusExt;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn shell(dir: &tempfile::TempDir, name: &str, script: &str) -> Plan {
     Plan {
@@ -22,7 +22,7 @@ fn stat_of(pid: u32) -> String {
 }
 
 async fn becomes(mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "the condition did not come true");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -34,7 +34,7 @@ async fn a_death_is_reported_once_with_its_log_and_a_kill_is_not() {
     let dir = tempfile::tempdir().unwrap();
     let (runner, mut deaths) = Runner::new();
     runner.start(shell(&dir, "a", "echo $WORD; exit 3")).unwrap();
-    let death = tokio::time::timeout(PATIENCE, deaths.recv()).await.unwrap().unwrap();
+    let death = tokio::time::timeout(TIMEOUT, deaths.recv()).await.unwrap().unwrap();
     assert_eq!((death.name.as_str(), death.status.code()), ("a", Some(3)));
     assert!(death.to_string().contains("a.log"), "{death}");
     assert_eq!(std::fs::read_to_string(&death.log).unwrap(), "hello\n");
@@ -52,7 +52,7 @@ async fn a_death_is_reported_once_with_its_log_and_a_kill_is_not() {
     let pid = runner.restart("b").unwrap();
     assert!(matches!(runner.restart("b"), Err(ProcessError::Running { .. })));
     os::signal(pid, Signal::Kill).unwrap();
-    let death = tokio::time::timeout(PATIENCE, deaths.recv()).await.unwrap().unwrap();
+    let death = tokio::time::timeout(TIMEOUT, deaths.recv()).await.unwrap().unwrap();
     assert_eq!((death.name.as_str(), death.pid), ("b", pid));
     assert_ne!(runner.restart("b").unwrap(), pid);
 }
@@ -65,11 +65,11 @@ async fn a_request_to_end_is_waited_for_and_then_enforced() {
     runner.start(shell(&dir, "polite", polite)).unwrap();
     let deaf = "trap '' TERM; echo up; while :; do sleep 0.01; done";
     runner.start(shell(&dir, "deaf", deaf)).unwrap();
-    let said = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap_or_default();
-    becomes(|| said("polite.log") == "up\n" && said("deaf.log") == "up\n").await;
+    let output = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap_or_default();
+    becomes(|| output("polite.log") == "up\n" && output("deaf.log") == "up\n").await;
     runner.pause("polite").unwrap();
-    runner.terminate("polite", PATIENCE).await.unwrap();
-    assert_eq!(said("polite.log"), "up\nbye\n");
+    runner.terminate("polite", TIMEOUT).await.unwrap();
+    assert_eq!(output("polite.log"), "up\nbye\n");
     runner.terminate("deaf", Duration::from_millis(50)).await.unwrap();
     let State::Ended { status, .. } = runner.state("deaf").unwrap() else { panic!("still runs") };
     assert_eq!(status.signal(), Some(9));
@@ -151,12 +151,12 @@ async fn readiness_is_asked_for_and_failures_are_explained() {
     });
     let plan = shell(&dir, "a", "exec sleep 1000");
     runner.start(Plan { health: health.clone(), ..plan }).unwrap();
-    runner.ready("a", PATIENCE).await.unwrap();
+    runner.ready("a", TIMEOUT).await.unwrap();
     let error = runner.ready("a", Duration::from_millis(50)).await.unwrap_err().to_string();
     assert!(error.contains("a is not ready after 50ms") && error.contains("a.log"), "{error}");
 
     runner.start(Plan { health, ..shell(&dir, "b", "exit 1") }).unwrap();
-    let error = runner.ready("b", PATIENCE).await.unwrap_err().to_string();
+    let error = runner.ready("b", TIMEOUT).await.unwrap_err().to_string();
     assert!(error.contains("b is not running (exit status: 1)"), "{error}");
     let nothing = Plan { program: "/nonexistent".into(), ..shell(&dir, "c", "") };
     let error = runner.start(nothing).unwrap_err().to_string();

@@ -11,7 +11,7 @@ pub(super) const KEYS: u32 = 16;
 /// The polling interval.
 const PERIOD: Duration = Duration::from_millis(10);
 /// How long one exchange may take.
-const EXCHANGE_PATIENCE: Duration = Duration::from_secs(2);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes in `cluster` and waits until all others have it; meanwhile the other way round. Returns
 /// when each was seen by all.
@@ -87,7 +87,7 @@ async fn until(addresses: &[String], commands: &[Vec<&str>], wanted: impl Fn(&Va
     let mut client = None;
     for address in addresses.iter().cycle() {
         if client.is_none() {
-            client = Client::connect(address, EXCHANGE_PATIENCE).await.ok();
+            client = Client::connect(address, EXCHANGE_TIMEOUT).await.ok();
         }
         if let Some(mut connected) = client.take()
             && let Ok(replies) = connected.pipeline(&left).await

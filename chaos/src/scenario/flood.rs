@@ -45,7 +45,7 @@ const HELD_BACK: Duration = Duration::from_secs(1);
 /// How often memory is sampled.
 const PERIOD: Duration = Duration::from_millis(50);
 /// How long a line is waited for, and a command of ours.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Writes of each group before and after the flood.
 const WRITES: usize = 50;
 
@@ -146,11 +146,11 @@ impl Trial<'_> {
                 *one = bytes.max(*one);
             }
         }
-        let told = tell_of(&flooders.all);
+        let reports = tell_of(&flooders.all);
         let upto = pulses.now();
         let free = FREE_BYTES * flooders.all.len() as u64;
         drop(flooders);
-        for (line, wrong) in told {
+        for (line, wrong) in reports {
             self.tell(line);
             if let Some(what) = wrong {
                 self.violation(Violation { invariant: INVARIANT, what });
@@ -200,12 +200,12 @@ impl Trial<'_> {
 
 /// A node's memory limit for all clients together, beyond each client's own allowance.
 async fn clients_max(address: &str) -> Result<u64, RespError> {
-    Client::connect(address, PATIENCE).await?.setting("maxmemory-clients").await
+    Client::connect(address, TIMEOUT).await?.setting("maxmemory-clients").await
 }
 
 /// Writes the value that is asked for.
 async fn fill(address: &str, key: &str) -> Result<(), String> {
-    let client = Client::connect(address, PATIENCE).await;
+    let client = Client::connect(address, TIMEOUT).await;
     let mut client = client.map_err(|error| error.to_string())?;
     match client.call(&["SET", key, &text(1, LARGE_BYTES)]).await {
         Ok(Value::Simple(_)) => Ok(()),
@@ -292,9 +292,9 @@ async fn send_half(address: &str, key: &str, progress: &Progress) -> String {
             }
             std::future::pending::<std::io::Result<()>>().await
         };
-        let mut said = Vec::new();
+        let mut reply = Vec::new();
         let listening = async {
-            while !said.ends_with(b"\r\n") && read.read_buf(&mut said).await? > 0 {}
+            while !reply.ends_with(b"\r\n") && read.read_buf(&mut reply).await? > 0 {}
             Ok::<_, std::io::Error>(())
         };
         // A reply that arrives during the send counts, even if the send fails.
@@ -302,16 +302,16 @@ async fn send_half(address: &str, key: &str, progress: &Progress) -> String {
         tokio::select! {
             heard = &mut listening => heard?,
             sent = sending => {
-                let last = tokio::time::timeout(PATIENCE, listening).await;
+                let last = tokio::time::timeout(TIMEOUT, listening).await;
                 if !matches!(last, Ok(Ok(()))) {
                     sent?;
                 }
             }
         }
-        Ok(String::from_utf8_lossy(&said).trim_end().to_owned())
+        Ok(String::from_utf8_lossy(&reply).trim_end().to_owned())
     };
-    let said: std::io::Result<String> = talk.await;
-    match said {
+    let reply: std::io::Result<String> = talk.await;
+    match reply {
         Ok(line) if line.is_empty() => "closed without an error reply".to_owned(),
         Ok(line) => line,
         Err(error) => format!("closed: {error}"),
@@ -343,10 +343,10 @@ fn tell_of(all: &[Arc<Progress>]) -> Vec<(String, Option<String>)> {
             sent >> 20,
             ended.join("; ")
         );
-        let told = ends.keys().any(|end| end.starts_with("-ERR "));
+        let got_error = ends.keys().any(|end| end.starts_with("-ERR "));
         let wrong = match kind {
             Kind::Greedy if going > 0 => Some("clients that never read are still being served"),
-            Kind::Huge if !told => {
+            Kind::Huge if !got_error => {
                 Some("no client got an error for exceeding the client memory limit")
             }
             _ => None,

@@ -329,14 +329,14 @@ impl Joining<'_> {
 fn judge_silence(report: &mut Report, old: &[String], most: Duration) {
     let silent = report.counts.iter().filter(|(cluster, _, _)| old.contains(cluster));
     let silent = silent.filter(|(_, _, silence)| *silence > most);
-    let told: Vec<String> = silent
+    let lines: Vec<String> = silent
         .map(|(cluster, _, silence)| {
             format!(
                 "{cluster} acknowledged no write for {silence:.1?} while another cluster joined"
             )
         })
         .collect();
-    report.violations.extend(told.into_iter().map(|what| Violation { invariant: SERVES, what }));
+    report.violations.extend(lines.into_iter().map(|what| Violation { invariant: SERVES, what }));
 }
 
 /// All clusters hold as many keys and elements, by a scan, and no fewer than were written.
@@ -423,7 +423,7 @@ mod tests {
         let equal = [rows("n1", 10, 13), rows("n2", 10, 13)];
         assert_eq!(apart(&equal, 10), None);
         assert!(apart(&equal, 11).unwrap().contains("some are missing"));
-        let told = apart(&[rows("n1", 10, 13), rows("n2", 10, 12)], 10).unwrap();
-        assert!(told.contains("different numbers"), "{told}");
+        let report = apart(&[rows("n1", 10, 13), rows("n2", 10, 12)], 10).unwrap();
+        assert!(report.contains("different numbers"), "{report}");
     }
 }

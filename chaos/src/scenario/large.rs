@@ -27,7 +27,7 @@ const RANGE: u64 = 1000;
 /// How often the memory of all nodes is sampled.
 const PERIOD: Duration = Duration::from_millis(500);
 /// The timeout of a metrics request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two scans of everything.
 const SCAN_PERIOD: Duration = Duration::from_secs(2);
 /// The time limit of one query. Loading five million elements would take several times as long.
@@ -183,7 +183,7 @@ pub async fn large(world: &dyn World, seed: u64, size: &Large, settings: &Settin
         let what = "no node reported its block cache size".to_owned();
         trial.violation(Violation { invariant: INVARIANT, what });
     }
-    trial.tell(format!("memory growth, excluding caches: {}", told(&grown)));
+    trial.tell(format!("memory growth, excluding caches: {}", describe_growth(&grown)));
     for (node, bytes) in grown.into_iter().filter(|(_, bytes)| *bytes > size.growth_max) {
         let what = format!(
             "{node} grew by {} MiB, more than the allowed {} MiB",
@@ -195,7 +195,7 @@ pub async fn large(world: &dyn World, seed: u64, size: &Large, settings: &Settin
     trial.finish().await
 }
 
-fn told(grown: &BTreeMap<String, u64>) -> String {
+fn describe_growth(grown: &BTreeMap<String, u64>) -> String {
     let each = grown.iter().map(|(node, bytes)| format!("{node} {} MiB", bytes >> 20));
     each.collect::<Vec<_>>().join(", ")
 }
@@ -229,16 +229,16 @@ impl Trial<'_> {
     async fn question(&mut self, cluster: &str, question: Vec<String>, answer: &Value) {
         let began = Instant::now();
         let line = question.join(" ");
-        let told = match self.client(cluster).await {
+        let reply = match self.client(cluster).await {
             Ok(mut client) => client.call(&question).await.map_err(|error| error.to_string()),
             Err(why) => Err(why),
         };
         let took = began.elapsed();
         self.tell(format!("{line}: {:.1} ms", took.as_secs_f64() * 1000.0));
-        let wrong = match told {
-            Ok(told) if told == *answer && took <= QUESTION_MAX => return,
-            Ok(told) if told == *answer => format!("{line} took {took:.1?}"),
-            Ok(told) => format!("{line}: got {}, expected {}", short(&told), short(answer)),
+        let wrong = match reply {
+            Ok(reply) if reply == *answer && took <= QUESTION_MAX => return,
+            Ok(reply) if reply == *answer => format!("{line} took {took:.1?}"),
+            Ok(reply) => format!("{line}: got {}, expected {}", short(&reply), short(answer)),
             Err(why) => format!("{line}: {why}"),
         };
         self.violation(Violation { invariant: INVARIANT, what: wrong });
@@ -292,13 +292,13 @@ impl Trial<'_> {
     async fn most_rows(&mut self) -> (u64, String) {
         let rows = self.scan().await;
         let each = rows.iter().map(|rows| format!("{}: {}", rows.node, rows.told));
-        let told = each.collect::<Vec<_>>().join("; ");
-        (rows.iter().map(|rows| rows.elements + rows.garbage).max().unwrap_or_default(), told)
+        let report = each.collect::<Vec<_>>().join("; ");
+        (rows.iter().map(|rows| rows.elements + rows.garbage).max().unwrap_or_default(), report)
     }
 
     async fn await_rows(&mut self, before: u64, began: Instant, size: &Large) {
         loop {
-            let (rows, told) = self.most_rows().await;
+            let (rows, report) = self.most_rows().await;
             let took = began.elapsed();
             if rows <= before {
                 return self.tell(format!(
@@ -306,7 +306,7 @@ impl Trial<'_> {
                 ));
             }
             if took > size.patience || !self.is_sound() {
-                let what = format!("rows remain after {took:.0?}: {told}");
+                let what = format!("rows remain after {took:.0?}: {report}");
                 return self.violation(Violation { invariant: INVARIANT, what });
             }
             tokio::time::sleep(SCAN_PERIOD).await;
@@ -360,7 +360,7 @@ async fn look_on(census: Census, nodes: Vec<String>, seen: &Mutex<BTreeMap<Strin
 }
 
 async fn besides_caches(vital: &Vital) -> Option<u64> {
-    let answer = http_client::get(&vital.http, "/metrics", PATIENCE).await.ok()?;
+    let answer = http_client::get(&vital.http, "/metrics", TIMEOUT).await.ok()?;
     let text = String::from_utf8_lossy(&answer.body);
     let blocks = metric(&text, "flotilla_storage_block_cache_bytes")?;
     let rows = metric(&text, "flotilla_storage_row_cache_bytes")?;

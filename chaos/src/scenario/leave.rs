@@ -101,14 +101,14 @@ pub async fn leave(
     rounds: usize,
     settings: &Settings,
 ) -> Report {
-    let mut dice = SmallRng::seed_from_u64(seed);
+    let mut rng = SmallRng::seed_from_u64(seed);
     let mut trial = Trial::begin(world, how.name(), seed, settings).await;
     let Some(cluster) = &trial.cluster_of_three() else { return trial.finish().await };
     let mut pulses = Pulses::new(format!("pulse:{}", trial.mark));
     let mut all = Vec::new();
     for round in 1..=rounds {
         trial.tell(format!("round {round}"));
-        all.extend(trial.leave_once(how, cluster, &mut pulses, &mut dice).await);
+        all.extend(trial.leave_once(how, cluster, &mut pulses, &mut rng).await);
         if !trial.is_sound() {
             break;
         }
@@ -142,10 +142,10 @@ impl Trial<'_> {
         how: Leave,
         cluster: &str,
         pulses: &mut Pulses,
-        dice: &mut SmallRng,
+        rng: &mut SmallRng,
     ) -> Option<Round> {
         let views = self.await_spread(cluster).await?;
-        let victim = leaders(&views).choose(dice)?.clone();
+        let victim = leaders(&views).choose(rng)?.clone();
         let groups: Vec<(String, SlotRange)> =
             views.iter().map(|group| (group.name.clone(), group.slots)).collect();
         pulses.start(&groups, &self.others(cluster, &victim)).await;

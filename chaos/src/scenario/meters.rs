@@ -26,7 +26,7 @@ pub(super) const LOG_DISK: &str = "flotilla_log_disk_bytes";
 pub(super) const UNCOMPACTED: &str = "flotilla_storage_pending_compaction_bytes";
 const GAUGES: [&str; 2] = [LOG_DISK, UNCOMPACTED];
 /// The timeout of a metrics request. A busy or paused process is scraped again later.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Kept {
@@ -67,7 +67,7 @@ impl Meters {
     /// Scrapes all running processes.
     pub async fn look(&mut self) {
         let vitals = (self.census)();
-        let asked = vitals.iter().map(|vital| http_client::get(&vital.http, "/metrics", PATIENCE));
+        let asked = vitals.iter().map(|vital| http_client::get(&vital.http, "/metrics", TIMEOUT));
         let answers = futures::future::join_all(asked).await;
         for (vital, answer) in vitals.iter().zip(answers) {
             if let Ok(answer) = answer {
@@ -152,14 +152,14 @@ mod tests {
             http: String::new(),
             data: "/nowhere".into(),
         };
-        let told = |rows, log| {
+        let metrics = |rows, log| {
             format!("flotilla_merge_received_rows_total {rows}\nflotilla_log_disk_bytes {log}\n")
         };
-        meters.take(&vital("a", 1), &told(10, 500));
-        meters.take(&vital("a", 1), &told(30, 700));
+        meters.take(&vital("a", 1), &metrics(10, 500));
+        meters.take(&vital("a", 1), &metrics(30, 700));
         meters.take(&vital("a", 2), "# nothing yet\n");
-        meters.take(&vital("a", 3), &told(5, 100));
-        meters.take(&vital("b", 9), &told(100, 300));
+        meters.take(&vital("a", 3), &metrics(5, 100));
+        meters.take(&vital("b", 9), &metrics(100, 300));
         assert_eq!(meters.total(MERGED_ROWS, &[name("a")]), 35);
         assert_eq!(meters.total(MERGED_ROWS, &[name("a"), name("b")]), 135);
         assert_eq!(meters.total(MERGED_BYTES, &[name("a")]), 0);
@@ -172,14 +172,14 @@ mod tests {
         let mut meters = Meters::new(Box::new(Vec::new)).await;
         let vital =
             |pid| Vital { name: "a".to_owned(), pid, http: String::new(), data: "/nowhere".into() };
-        let told = |b, c| {
+        let metrics = |b, c| {
             format!(
                 "flotilla_merge_sent_bytes_total{{peer=\"b\"}} {b}\n\
                  flotilla_merge_sent_bytes_total{{peer=\"c\"}} {c}\n"
             )
         };
-        meters.take(&vital(1), &told(10, 500));
-        meters.take(&vital(2), &told(3, 0));
+        meters.take(&vital(1), &metrics(10, 500));
+        meters.take(&vital(2), &metrics(3, 0));
         let sent = |to: &str| meters.merged_between(&["a".to_owned()], &[to.to_owned()]);
         assert_eq!((sent("b"), sent("c"), sent("a")), (13, 500, 0));
     }

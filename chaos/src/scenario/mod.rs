@@ -217,7 +217,7 @@ impl FromStr for Scenario {
 
 /// Runs one scenario.
 pub async fn run(world: &dyn World, scenario: Scenario, seed: u64, settings: &Settings) -> Report {
-    let mut dice = SmallRng::seed_from_u64(seed);
+    let mut rng = SmallRng::seed_from_u64(seed);
     let mut trial = Trial::begin(world, scenario.name(), seed, settings).await;
     if !scenario.applies(world) {
         trial.violated(format!(
@@ -225,7 +225,7 @@ pub async fn run(world: &dyn World, scenario: Scenario, seed: u64, settings: &Se
             scenario.needs()
         ));
     }
-    trial.strike(scenario, &mut dice).await;
+    trial.strike(scenario, &mut rng).await;
     trial.finish().await
 }
 
@@ -241,20 +241,20 @@ pub async fn storm(
     writes: u64,
     settings: &Settings,
 ) -> Report {
-    let mut dice = SmallRng::seed_from_u64(seed);
+    let mut rng = SmallRng::seed_from_u64(seed);
     let mut trial = Trial::begin(world, "storm", seed, settings).await;
     let mut killed = 0;
     while trial.is_sound() && (killed < kills || trial.writes() < writes) {
         if killed < kills {
             let squalls = Scenario::SQUALLS.into_iter().filter(|one| one.applies(world));
             let squalls: Vec<Scenario> = squalls.collect();
-            if dice.random_ratio(1, KILLS_PER_SQUALL)
-                && let Some(squall) = squalls.choose(&mut dice)
+            if rng.random_ratio(1, KILLS_PER_SQUALL)
+                && let Some(squall) = squalls.choose(&mut rng)
             {
-                trial.strike(*squall, &mut dice).await;
+                trial.strike(*squall, &mut rng).await;
             }
             let names: Vec<String> = world.members().into_iter().map(|one| one.name).collect();
-            let Some(victim) = names.choose(&mut dice) else { break };
+            let Some(victim) = names.choose(&mut rng) else { break };
             trial.kill_and_restart(std::slice::from_ref(victim)).await;
             killed += 1;
         }

@@ -23,11 +23,11 @@ const FALLEN: Range<u64> = 0..200;
 
 impl Trial<'_> {
     /// Pauses a link, resumes it, rewinds it, and has all rows compared, each by its own operation.
-    pub(super) async fn operate_link(&mut self, dice: &mut SmallRng) {
+    pub(super) async fn operate_link(&mut self, rng: &mut SmallRng) {
         let clusters = self.clusters();
-        let Some(from) = clusters.choose(dice).cloned() else { return };
+        let Some(from) = clusters.choose(rng).cloned() else { return };
         let others: Vec<&String> = clusters.iter().filter(|one| **one != from).collect();
-        let Some(to) = others.choose(dice).map(|one| (*one).clone()) else { return };
+        let Some(to) = others.choose(rng).map(|one| (*one).clone()) else { return };
         let syncers = world::of_role(&self.world.members(), Role::Syncer, &clusters);
         self.operate(&from, &to, LinkOp::Pause).await;
         self.await_link(&from, &to, "paused", |link| link.is_all(LinkState::Paused)).await;

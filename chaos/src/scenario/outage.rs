@@ -30,10 +30,10 @@ pub(super) const MIB: f64 = (1 << 20) as f64;
 /// halfway. With two clusters, it must catch up without a full sync. With more, the others must not
 /// wait for it, either during the cut or on its return.
 pub async fn outage(world: &dyn World, seed: u64, cut: Duration, settings: &Settings) -> Report {
-    let mut dice = SmallRng::seed_from_u64(seed);
+    let mut rng = SmallRng::seed_from_u64(seed);
     let mut trial = Trial::begin(world, "outage", seed, settings).await;
     let clusters = trial.clusters();
-    let Some(victim) = clusters.choose(&mut dice).cloned() else { return trial.finish().await };
+    let Some(victim) = clusters.choose(&mut rng).cloned() else { return trial.finish().await };
     let living: Vec<String> = clusters.iter().filter(|one| **one != victim).cloned().collect();
     let syncers = world::of_role(&world.members(), Role::Syncer, &clusters);
     let alive = world::of_role(&world.members(), Role::Syncer, &living);
@@ -47,7 +47,7 @@ pub async fn outage(world: &dyn World, seed: u64, cut: Duration, settings: &Sett
     for (from, to) in world::around(&world.members(), &victim) {
         trial.done(world.cut(&from, &to));
     }
-    let (backlog, early) = trial.hold_outage((&victim, &living), cut, &mut meters, &mut dice).await;
+    let (backlog, early) = trial.hold_outage((&victim, &living), cut, &mut meters, &mut rng).await;
     trial.tell(format!(
         "heal after {} writes during the cut; largest reported link backlog {:.1} MiB",
         trial.writes() - writes,
@@ -109,11 +109,11 @@ impl Trial<'_> {
         (victim, living): (&str, &[String]),
         cut: Duration,
         meters: &mut Meters,
-        dice: &mut SmallRng,
+        rng: &mut SmallRng,
     ) -> (u64, Option<LinkView>) {
         let (began, mut backlog, mut looked) = (Instant::now(), 0, None::<Instant>);
         let mut merging = None;
-        let mut restarts = self.to_restart(victim, living, dice).into_iter();
+        let mut restarts = self.to_restart(victim, living, rng).into_iter();
         while began.elapsed() < cut && self.is_sound() {
             self.more_writes(&self.clusters(), 1).await;
             let links = self.world.links().await;
@@ -138,12 +138,12 @@ impl Trial<'_> {
     }
 
     /// A syncer and a node of a connected cluster, and a node of the isolated one.
-    fn to_restart(&self, victim: &str, living: &[String], dice: &mut SmallRng) -> Vec<String> {
+    fn to_restart(&self, victim: &str, living: &[String], rng: &mut SmallRng) -> Vec<String> {
         let members = self.world.members();
-        let alive = living.choose(dice).cloned().unwrap_or_default();
+        let alive = living.choose(rng).cloned().unwrap_or_default();
         let wanted = [(Role::Syncer, &*alive), (Role::Node, &*alive), (Role::Node, victim)];
         let one = |(role, cluster): (Role, &str)| {
-            world::of_role(&members, role, &[cluster.to_owned()]).choose(dice).cloned()
+            world::of_role(&members, role, &[cluster.to_owned()]).choose(rng).cloned()
         };
         wanted.into_iter().filter_map(one).collect()
     }

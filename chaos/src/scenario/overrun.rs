@@ -75,9 +75,9 @@ struct Sample {
 /// Cuts one cluster off until its budget is exceeded, under load: the others' disks must stop
 /// growing, it must get a full sync on its return, and nothing deleted may reappear.
 pub async fn overrun(world: &dyn World, seed: u64, size: &Overrun, settings: &Settings) -> Report {
-    let mut dice = SmallRng::seed_from_u64(seed);
+    let mut rng = SmallRng::seed_from_u64(seed);
     let mut trial = Trial::begin(world, "overrun", seed, settings).await;
-    trial.strike_overrun(size, &mut dice).await;
+    trial.strike_overrun(size, &mut rng).await;
     trial.finish().await
 }
 
@@ -100,14 +100,14 @@ impl Away {
 
 impl Trial<'_> {
     /// See [`overrun`].
-    pub(super) async fn strike_overrun(&mut self, size: &Overrun, dice: &mut SmallRng) {
+    pub(super) async fn strike_overrun(&mut self, size: &Overrun, rng: &mut SmallRng) {
         let clusters = self.clusters();
         let Some(budget) = self.world.backlog() else {
             return self.violated(
                 "this scenario needs a small backlog budget: give --backlog-budget".to_owned(),
             );
         };
-        let Some(victim) = clusters.choose(dice).cloned() else { return };
+        let Some(victim) = clusters.choose(rng).cloned() else { return };
         let living: Vec<String> = clusters.into_iter().filter(|one| *one != victim).collect();
         let members = self.world.members();
         let away = Away {
@@ -367,8 +367,11 @@ mod tests {
             (0..16).map(sample).collect::<Vec<_>>()
         };
         assert_eq!(judged(&grows(1 << 20)).await, Vec::<String>::new(), "within a step");
-        let told = judged(&grows(64 << 20)).await;
-        assert!(told.len() == 1 && told[0].starts_with("log keeps growing, from"), "{told:?}");
+        let violations = judged(&grows(64 << 20)).await;
+        assert!(
+            violations.len() == 1 && violations[0].starts_with("log keeps growing, from"),
+            "{violations:?}"
+        );
         // Growth up to the budget is expected.
         assert_eq!(judged(&grows(64 << 20)[..4]).await, Vec::<String>::new());
     }

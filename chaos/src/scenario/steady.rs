@@ -51,7 +51,7 @@ const LARGE_KEYS: u64 = 500;
 const LARGE_BYTES: usize = 64 << 10;
 const LARGE_PER_SECOND: u32 = 32;
 /// How long one of them may take; the load beside is what is judged.
-const LARGE_PATIENCE: Duration = Duration::from_secs(10);
+const LARGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often processes are sampled.
 const PERIOD: Duration = Duration::from_millis(500);
 /// The node's downtime as a divisor of the run's duration, and the caps on its downtime and uptime.
@@ -152,24 +152,24 @@ impl Trial<'_> {
         meters: &mut Meters,
         mut yardstick: Yardstick,
     ) -> anyhow::Result<Held> {
-        let (began, mut told) = (Instant::now(), 0);
+        let (began, mut reported) = (Instant::now(), 0);
         let mut state = Guest::Here(began);
         while !holding.is_finished() {
             tokio::time::sleep(PERIOD).await;
             meters.look().await;
             // What is due in a part is answered a little later.
-            while began.elapsed() > size.part() * (told + 1) + PERIOD {
+            while began.elapsed() > size.part() * (reported + 1) + PERIOD {
                 let machine = (&mut *meters, &mut yardstick);
-                self.tell_part(told as usize, timeline, size.part(), (guest, state), machine);
-                told += 1;
+                self.tell_part(reported as usize, timeline, size.part(), (guest, state), machine);
+                reported += 1;
             }
             let ends = began + size.duration;
             state = self.move_guest(size, (cluster, guest), state, ends, meters).await;
         }
-        while size.part() * (told + 1) <= size.duration {
+        while size.part() * (reported + 1) <= size.duration {
             let machine = (&mut *meters, &mut yardstick);
-            self.tell_part(told as usize, timeline, size.part(), (guest, state), machine);
-            told += 1;
+            self.tell_part(reported as usize, timeline, size.part(), (guest, state), machine);
+            reported += 1;
         }
         if matches!(state, Guest::Away(_)) {
             self.restart(guest).await;
@@ -314,7 +314,7 @@ async fn write_large(addresses: Vec<String>, prefix: String, written: &AtomicU64
         let address = &addresses[number as usize % addresses.len()];
         let mut line = match client.take() {
             Some(line) => line,
-            None => match Client::connect(address, LARGE_PATIENCE).await {
+            None => match Client::connect(address, LARGE_TIMEOUT).await {
                 Ok(line) => line,
                 Err(_) => continue,
             },

@@ -47,71 +47,71 @@ fn bad(usual: Path) -> Path {
 impl Trial<'_> {
     /// Breaks something, waits for writes where a quorum is left, repairs it, and waits for writes
     /// everywhere.
-    pub async fn strike(&mut self, scenario: Scenario, dice: &mut SmallRng) {
+    pub async fn strike(&mut self, scenario: Scenario, rng: &mut SmallRng) {
         let members = self.world.members();
-        let pick = |names: Vec<String>, dice: &mut SmallRng| names.choose(dice).cloned();
+        let pick = |names: Vec<String>, rng: &mut SmallRng| names.choose(rng).cloned();
         let of_role = |role: Role| -> Vec<String> {
             let found = members.iter().filter(|member| member.role == role);
             found.map(|member| member.name.clone()).collect()
         };
         match scenario {
             Scenario::KillLeader | Scenario::KillFollower | Scenario::PauseLeader => {
-                let cluster = pick(world::clusters_with_quorum(&members), dice);
-                self.strike_node(scenario, cluster, dice).await;
+                let cluster = pick(world::clusters_with_quorum(&members), rng);
+                self.strike_node(scenario, cluster, rng).await;
             }
             Scenario::KillSyncer => {
-                if let Some(name) = pick(of_role(Role::Syncer), dice) {
+                if let Some(name) = pick(of_role(Role::Syncer), rng) {
                     self.strike_syncer(&name).await;
                 }
             }
             Scenario::PauseSyncer => {
-                if let Some(name) = pick(of_role(Role::Syncer), dice) {
+                if let Some(name) = pick(of_role(Role::Syncer), rng) {
                     self.pause_syncer(&name).await;
                 }
             }
             Scenario::KillPd => {
-                if let Some(name) = pick(of_role(Role::Pd), dice) {
+                if let Some(name) = pick(of_role(Role::Pd), rng) {
                     self.kill_and_restart(&[name]).await;
                 }
             }
             Scenario::KillCluster | Scenario::KillDatacenter => {
-                let victims = self.whole_victims(scenario, dice);
+                let victims = self.whole_victims(scenario, rng);
                 self.kill_and_restart(&victims).await;
             }
-            _ => self.strike_links(scenario, dice).await,
+            _ => self.strike_links(scenario, rng).await,
         }
     }
 
     /// All processes of a cluster, or of a cluster in one of its datacenters.
-    fn whole_victims(&self, scenario: Scenario, dice: &mut SmallRng) -> Vec<String> {
+    fn whole_victims(&self, scenario: Scenario, rng: &mut SmallRng) -> Vec<String> {
         let members = self.world.members();
         let clusters = match scenario {
             Scenario::KillDatacenter => world::spanning_clusters(&members),
             _ => self.clusters(),
         };
-        let cluster = clusters.choose(dice);
+        let cluster = clusters.choose(rng);
         let inside = members.iter().filter(|one| Some(&one.cluster) == cluster);
         let mut victims: Vec<_> = inside.cloned().collect();
         if scenario == Scenario::KillDatacenter {
-            let datacenter = world::datacenters(&victims).choose(dice).cloned();
+            let datacenter = world::datacenters(&victims).choose(rng).cloned();
             victims.retain(|one| Some(&one.datacenter) == datacenter.as_ref());
         }
         victims.into_iter().map(|one| one.name).collect()
     }
 
     /// Injects a fault into the links or clocks.
-    async fn strike_links(&mut self, scenario: Scenario, dice: &mut SmallRng) {
+    async fn strike_links(&mut self, scenario: Scenario, rng: &mut SmallRng) {
         let members = self.world.members();
         match scenario {
             Scenario::CutOneWay => {
-                if let Some((from, to)) = world::directions(&members).choose(dice) {
+                if let Some((from, to)) = world::directions(&members).choose(rng) {
                     let duration = self.settings.fault.max(self.settings.one_way);
                     self.cut_and_heal(&[(from.clone(), to.clone())], duration).await;
                     self.cut_and_heal(&[(to.clone(), from.clone())], duration).await;
                 }
             }
             Scenario::LongCut => {
-                if let Some(one) = world::datacenters(&members).choose(dice) {
+                if let Some(one) = world::datacenters(&members).choose(rng) {
                     let around = world::directions(&members).into_iter();
                     let around: Vec<_> =
                         around.filter(|(from, to)| from == one || to == one).collect();
@@ -120,19 +120,19 @@ impl Trial<'_> {
                 }
             }
             Scenario::BadWan => self.bad_wan().await,
-            Scenario::LinkOps => self.operate_link(dice).await,
+            Scenario::LinkOps => self.operate_link(rng).await,
             Scenario::Overrun => {
                 let overrun = self.settings.overrun;
-                self.strike_overrun(&overrun, dice).await;
+                self.strike_overrun(&overrun, rng).await;
             }
             Scenario::FenceReturn => {
-                if let Some(cluster) = self.clusters().choose(dice).cloned() {
+                if let Some(cluster) = self.clusters().choose(rng).cloned() {
                     self.fence_and_return(&cluster).await;
                 }
             }
             Scenario::ClockJump => {
-                let cluster = self.clusters().choose(dice).cloned();
-                self.jump_clocks(cluster, dice).await;
+                let cluster = self.clusters().choose(rng).cloned();
+                self.jump_clocks(cluster, rng).await;
             }
             // Process faults are handled by the caller.
             _ => {}
@@ -143,7 +143,7 @@ impl Trial<'_> {
         &mut self,
         scenario: Scenario,
         cluster: Option<String>,
-        dice: &mut SmallRng,
+        rng: &mut SmallRng,
     ) {
         let Some(cluster) = cluster else {
             return self.tell("no cluster can lose a node and keep its quorum");
@@ -161,7 +161,7 @@ impl Trial<'_> {
                     one.cluster == cluster && one.role == Role::Node && one.name != leader
                 });
                 let others: Vec<String> = others.map(|one| one.name.clone()).collect();
-                let victim = others.choose(dice).cloned();
+                let victim = others.choose(rng).cloned();
                 self.kill_and_restart(victim.as_slice()).await;
             }
         }
@@ -198,8 +198,8 @@ impl Trial<'_> {
         directions: &[(String, String)],
         duration: Duration,
     ) {
-        let told = directions.iter().map(|(from, to)| format!("{from} {to}"));
-        self.tell(format!("cut {}", told.collect::<Vec<_>>().join(", ")));
+        let pairs = directions.iter().map(|(from, to)| format!("{from} {to}"));
+        self.tell(format!("cut {}", pairs.collect::<Vec<_>>().join(", ")));
         for (from, to) in directions {
             self.done(self.world.cut(from, to));
         }
@@ -237,15 +237,15 @@ impl Trial<'_> {
 
     /// The clock of one node, or those of all nodes of a cluster, jump and later jump back. Links
     /// may be parked meanwhile; they must be live again in the end.
-    async fn jump_clocks(&mut self, cluster: Option<String>, dice: &mut SmallRng) {
+    async fn jump_clocks(&mut self, cluster: Option<String>, rng: &mut SmallRng) {
         let members = self.world.members();
         let nodes = members
             .iter()
             .filter(|one| one.role == Role::Node && Some(&one.cluster) == cluster.as_ref());
         let nodes: Vec<String> = nodes.map(|one| one.name.clone()).collect();
-        let one = nodes.choose(dice).cloned();
-        let victims = if dice.random_bool(0.5) { nodes } else { one.into_iter().collect() };
-        let ms = if dice.random_bool(0.5) { JUMP_MS } else { -JUMP_MS };
+        let one = nodes.choose(rng).cloned();
+        let victims = if rng.random_bool(0.5) { nodes } else { one.into_iter().collect() };
+        let ms = if rng.random_bool(0.5) { JUMP_MS } else { -JUMP_MS };
         for ms in [ms, 0] {
             self.set_clock_offset(&victims, ms);
             self.hold(&self.clusters()).await;

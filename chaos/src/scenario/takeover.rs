@@ -22,18 +22,18 @@ pub async fn syncer_takeover(
     rounds: usize,
     settings: &Settings,
 ) -> Report {
-    let mut dice = SmallRng::seed_from_u64(seed);
+    let mut rng = SmallRng::seed_from_u64(seed);
     let mut trial = Trial::begin(world, "syncer-takeover", seed, settings).await;
     let clusters = world::syncers(&world.members()).into_iter();
     let clusters: Vec<(String, Vec<String>)> =
         clusters.filter(|(_, syncers)| syncers.len() > 1).collect();
     let mut times = Vec::new();
     for round in 1..=rounds {
-        let Some((cluster, syncers)) = clusters.choose(&mut dice) else {
+        let Some((cluster, syncers)) = clusters.choose(&mut rng) else {
             trial.violated("no cluster has two syncers: give --syncers 2".to_owned());
             break;
         };
-        let Some(victim) = syncers.choose(&mut dice) else { break };
+        let Some(victim) = syncers.choose(&mut rng) else { break };
         trial.tell(format!("round {round}"));
         await_part(&mut trial, victim).await;
         if let Some(took) = trial.take_over(cluster, victim).await {

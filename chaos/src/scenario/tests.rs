@@ -374,10 +374,10 @@ async fn what_comes_back_is_found_in_any_trial() {
 async fn a_loss_is_reported_with_the_seed_and_ends_the_hunt() {
     let world = FakeWorld::new(true).await;
     world.redis["east"].forget_every.store(50, Relaxed);
-    let mut told = 0;
-    let report = hunt(&world, Duration::from_secs(60), 5, &quick(), |_| told += 1).await;
+    let mut reports = 0;
+    let report = hunt(&world, Duration::from_secs(60), 5, &quick(), |_| reports += 1).await;
     let report = report.expect("the loss is found");
-    assert_eq!(told, 1);
+    assert_eq!(reports, 1);
     let text = report.to_string();
     // A lost write that is overwritten later shows only in the reads before that.
     let of_loss = ["acked_survives", "linearizable", "origin_order"];
@@ -392,8 +392,8 @@ async fn clusters_that_stay_apart_are_reported() {
     let report = run(&world, Scenario::KillPd, 3, &settings).await;
     let known = ["converge", "origin_order", "acked_survives"];
     assert!(report.violations.iter().all(|one| known.contains(&one.invariant)), "{report}");
-    let told = |invariant| report.violations.iter().any(|one| one.invariant == invariant);
-    assert!(told("origin_order"), "{report}");
+    let is_violated = |invariant| report.violations.iter().any(|one| one.invariant == invariant);
+    assert!(is_violated("origin_order"), "{report}");
     assert!(!report.passed());
 }
 

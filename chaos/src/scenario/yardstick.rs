@@ -23,15 +23,15 @@ impl Yardstick {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let (from, (to, _)) = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?);
         from.set_nodelay(true)?;
-        let (tell, told) = mpsc::sync_channel(SECONDS_MAX);
+        let (sender, receiver) = mpsc::sync_channel(SECONDS_MAX);
         std::thread::Builder::new().name("yardstick".to_owned()).spawn(move || {
             while let Ok(cost) = one_second(&from, &to) {
-                if let Err(TrySendError::Disconnected(_)) = tell.try_send(cost) {
+                if let Err(TrySendError::Disconnected(_)) = sender.try_send(cost) {
                     return;
                 }
             }
         })?;
-        Ok(Yardstick(told))
+        Ok(Yardstick(receiver))
     }
 
     /// The median and the slowest second since this was last asked, for the end of a line.
@@ -67,10 +67,10 @@ mod tests {
 
     #[test]
     fn each_second_is_told_once() {
-        let (tell, told) = mpsc::channel();
-        let mut yardstick = Yardstick(told);
+        let (sender, receiver) = mpsc::channel();
+        let mut yardstick = Yardstick(receiver);
         for micros in [90, 30, 40] {
-            tell.send(Duration::from_micros(micros)).unwrap();
+            sender.send(Duration::from_micros(micros)).unwrap();
         }
         assert_eq!(yardstick.look(), "; CPU calibration: median 40 us, max 90 us");
         assert_eq!(yardstick.look(), "");

@@ -99,16 +99,16 @@ pub(super) struct Shaper {
     free_at: Instant,
     /// When the last datagram that was not held back arrives: later ones stay behind it.
     newest: Instant,
-    dice: SmallRng,
+    rng: SmallRng,
     /// A separate RNG for TCP, so that connections do not affect the fate of datagrams.
     stream_dice: SmallRng,
 }
 
 impl Shaper {
     pub(super) fn new(now: Instant, seed: u64) -> Shaper {
-        let dice = SmallRng::seed_from_u64(seed);
+        let rng = SmallRng::seed_from_u64(seed);
         let stream_dice = SmallRng::seed_from_u64(!seed);
-        Shaper { free_at: now, newest: now, dice, stream_dice }
+        Shaper { free_at: now, newest: now, rng, stream_dice }
     }
 
     pub(super) fn free_at(&self) -> Instant {
@@ -129,9 +129,9 @@ impl Shaper {
         }
         let (due, held) = self.due(path, left);
         let copied = self.strikes(path.duplicate);
-        let again = copied.then(|| due + self.dice.random_range(Duration::ZERO..=HOLD_MAX));
+        let again = copied.then(|| due + self.rng.random_range(Duration::ZERO..=HOLD_MAX));
         let damaged = bytes > 0 && self.strikes(path.corrupt);
-        let flip = damaged.then(|| self.dice.random_range(0..bytes * 8));
+        let flip = damaged.then(|| self.rng.random_range(0..bytes * 8));
         Fate::Arrives(Arrival { due, held, again, flip })
     }
 
@@ -140,17 +140,17 @@ impl Shaper {
         let due = if path.jitter.is_zero() {
             straight.max(self.newest)
         } else {
-            straight + self.dice.random_range(Duration::ZERO..=path.jitter)
+            straight + self.rng.random_range(Duration::ZERO..=path.jitter)
         };
         if self.strikes(path.reorder) {
-            return (due + self.dice.random_range(HOLD_MIN..=HOLD_MAX), true);
+            return (due + self.rng.random_range(HOLD_MIN..=HOLD_MAX), true);
         }
         self.newest = self.newest.max(due);
         (due, false)
     }
 
     fn strikes(&mut self, share: f64) -> bool {
-        share > 0.0 && self.dice.random_bool(share.min(1.0))
+        share > 0.0 && self.rng.random_bool(share.min(1.0))
     }
 
     /// When bytes of a connection that are sent now arrive. They may not overtake what the same
@@ -316,7 +316,7 @@ mod tests {
         assert_eq!(path.to_string(), "delay 30ms, loss 1%, no limit");
         let bad =
             Path { jitter: 10 * MS, corrupt: 0.001, cut: true, rate: Some(1e8 as u64), ..path };
-        let told = "delay 30ms, jitter 10ms, loss 1%, corrupt 0.1%, 100 mbit, CUT";
-        assert_eq!(bad.to_string(), told);
+        let expected = "delay 30ms, jitter 10ms, loss 1%, corrupt 0.1%, 100 mbit, CUT";
+        assert_eq!(bad.to_string(), expected);
     }
 }

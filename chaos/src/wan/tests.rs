@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 const MS: Duration = Duration::from_millis(1);
 /// Nothing that should come takes longer.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a test watches that nothing comes.
 const SILENCE: Duration = Duration::from_millis(150);
 
@@ -51,7 +51,7 @@ async fn connect(address: SocketAddr) -> TcpStream {
 
 async fn read_exact(stream: &mut TcpStream, size: usize) -> Vec<u8> {
     let mut bytes = vec![0; size];
-    timeout(PATIENCE, stream.read_exact(&mut bytes)).await.unwrap().unwrap();
+    timeout(TIMEOUT, stream.read_exact(&mut bytes)).await.unwrap().unwrap();
     bytes
 }
 
@@ -123,7 +123,7 @@ async fn tcp_one_way_cut_lets_the_other_way_pass() {
     let target = listener.local_addr().unwrap();
     let address = relay.forward_tcp("east", "west", target).await.unwrap();
     let mut near = connect(address).await;
-    let (mut far, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
+    let (mut far, _) = timeout(TIMEOUT, listener.accept()).await.unwrap().unwrap();
     // Carried once, so that the connection is up before the cut.
     far.write_all(b"0").await.unwrap();
     read_exact(&mut near, 1).await;
@@ -151,13 +151,13 @@ async fn tcp_ends_arrive_behind_the_bytes_and_refusals_are_resets() {
             write.shutdown().await.unwrap();
         })
     };
-    timeout(PATIENCE, both).await.unwrap().0.unwrap();
+    timeout(TIMEOUT, both).await.unwrap().0.unwrap();
     assert!(received == sent, "{} of {} bytes came back", received.len(), sent.len());
 
     let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let address = relay.forward_tcp("east", "west", nobody).await.unwrap();
     let mut stream = connect(address).await;
-    let end = timeout(PATIENCE, stream.read_u8()).await.unwrap();
+    let end = timeout(TIMEOUT, stream.read_u8()).await.unwrap();
     assert!(end.is_err(), "a refused connection must not hang");
 }
 
@@ -169,7 +169,7 @@ async fn tcp_keeps_to_the_rate_and_pushes_back() {
     let target = listener.local_addr().unwrap();
     let address = relay.forward_tcp("east", "west", target).await.unwrap();
     let mut near = connect(address).await;
-    let (mut far, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
+    let (mut far, _) = timeout(TIMEOUT, listener.accept()).await.unwrap().unwrap();
     let started = Instant::now();
     tokio::spawn(async move { near.write_all(&vec![1; 2_500_000]).await });
     read_exact(&mut far, 2_500_000).await;
@@ -188,7 +188,7 @@ async fn tcp_carries_a_fat_long_pipe() {
     let target = listener.local_addr().unwrap();
     let address = relay.forward_tcp("east", "west", target).await.unwrap();
     let mut near = connect(address).await;
-    let (mut far, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
+    let (mut far, _) = timeout(TIMEOUT, listener.accept()).await.unwrap().unwrap();
     let started = Instant::now();
     tokio::spawn(async move {
         let block = vec![1; 1 << 20];
@@ -198,7 +198,7 @@ async fn tcp_carries_a_fat_long_pipe() {
     });
     let (mut total, mut buffer) = (0, vec![0; 1 << 20]);
     while total < BYTES {
-        total += timeout(PATIENCE, far.read(&mut buffer)).await.unwrap().unwrap();
+        total += timeout(TIMEOUT, far.read(&mut buffer)).await.unwrap().unwrap();
     }
     let rate = BYTES as f64 / 1e6 / started.elapsed().as_secs_f64();
     println!("tcp at rtt 60ms: {rate:.0} MB/s");
@@ -220,12 +220,12 @@ async fn udp_takes_the_round_trip_time_and_knows_its_clients() {
         let sent = Instant::now();
         a.send_to(b"from a", address).await.unwrap();
         b.send_to(b"from b", address).await.unwrap();
-        let (size, _) = timeout(PATIENCE, a.recv_from(&mut buffer)).await.unwrap().unwrap();
+        let (size, _) = timeout(TIMEOUT, a.recv_from(&mut buffer)).await.unwrap().unwrap();
         assert_eq!(&buffer[..size], b"from a");
         let took = sent.elapsed();
         assert!(took >= 20 * MS, "took only {took:?}");
         times.push(took);
-        let (size, _) = timeout(PATIENCE, b.recv_from(&mut buffer)).await.unwrap().unwrap();
+        let (size, _) = timeout(TIMEOUT, b.recv_from(&mut buffer)).await.unwrap().unwrap();
         assert_eq!(&buffer[..size], b"from b");
     }
     let median = median(times);
@@ -314,7 +314,7 @@ async fn udp_carries_bursts_at_full_speed() {
     let _ = state.set_recv_buffer_size((&sink).into(), 4 << 20);
     // quinn-udp makes sockets non-blocking; this test has a thread to spare.
     sink.set_nonblocking(false).unwrap();
-    sink.set_read_timeout(Some(PATIENCE)).unwrap();
+    sink.set_read_timeout(Some(TIMEOUT)).unwrap();
     let received = Arc::new(AtomicU64::new(0));
     let seen = received.clone();
     let receiver = std::thread::spawn(move || {

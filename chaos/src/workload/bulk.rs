@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Complaints that are kept.
 const COMPLAINTS_MAX: usize = 20;
 /// How long one exchange may take.
-const EXCHANGE_PATIENCE: Duration = Duration::from_secs(20);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause before what was refused is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -112,7 +112,7 @@ async fn exchange<'a>(
         Some(client) => client,
         None => {
             let address = addresses.next().ok_or("no node to connect to")?;
-            let client = Client::connect(address, EXCHANGE_PATIENCE).await;
+            let client = Client::connect(address, EXCHANGE_TIMEOUT).await;
             client.map_err(|error| error.to_string())?
         }
     };

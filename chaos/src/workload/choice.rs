@@ -45,20 +45,20 @@ impl Family {
 
 /// Chooses for one client.
 pub(super) struct Chooser {
-    pub(super) dice: SmallRng,
+    pub(super) rng: SmallRng,
     client: u32,
     /// Texts written so far; makes the next one unique.
     texts: u64,
 }
 
 impl Chooser {
-    pub(super) fn new(dice: SmallRng, client: u32) -> Chooser {
-        Chooser { dice, client, texts: 0 }
+    pub(super) fn new(rng: SmallRng, client: u32) -> Chooser {
+        Chooser { rng, client, texts: 0 }
     }
 
     /// The next operation and its key. `begun` counts the operations of all clients.
     pub(super) fn next(&mut self, families: &[Family], prefix: &str, begun: u64) -> (String, Op) {
-        let family = families[self.dice.random_range(0..families.len())];
+        let family = families[self.rng.random_range(0..families.len())];
         let letter = family.letter();
         if family == Family::Once {
             let text = self.text();
@@ -66,7 +66,7 @@ impl Chooser {
         }
         let per_generation = OPERATIONS_PER_KEY * KEYS_IN_USE * families.len() as u64;
         let generation = begun / per_generation;
-        let key = generation * KEYS_IN_USE + self.dice.random_range(0..KEYS_IN_USE);
+        let key = generation * KEYS_IN_USE + self.rng.random_range(0..KEYS_IN_USE);
         let op = match family {
             Family::Register => self.register(),
             Family::Counter => self.counter(),
@@ -77,7 +77,7 @@ impl Chooser {
     }
 
     fn register(&mut self) -> Op {
-        match self.dice.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..30 => Op::Get,
             30..55 => Op::Set(self.text()),
             55..67 => Op::SetNx(self.text()),
@@ -89,7 +89,7 @@ impl Chooser {
     }
 
     fn counter(&mut self) -> Op {
-        match self.dice.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..75 => Op::Incr,
             75..98 => Op::Get,
             _ => Op::Del,
@@ -97,12 +97,12 @@ impl Chooser {
     }
 
     fn tally(&mut self) -> Op {
-        if self.dice.random_ratio(3, 4) { Op::Incr } else { Op::Get }
+        if self.rng.random_ratio(3, 4) { Op::Incr } else { Op::Get }
     }
 
     fn hash(&mut self) -> Op {
-        let field = format!("f{}", self.dice.random_range(0..FIELDS));
-        match self.dice.random_range(0..100) {
+        let field = format!("f{}", self.rng.random_range(0..FIELDS));
+        match self.rng.random_range(0..100) {
             0..50 => Op::HSet(field, self.text()),
             50..94 => Op::HGet(field),
             _ => Op::Del,

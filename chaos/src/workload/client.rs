@@ -31,13 +31,13 @@ pub(super) async fn run(shared: Arc<Shared>, number: u32, stop: CancellationToke
     let mut connection = None;
     while !stop.is_cancelled() {
         let _inside = config.gate.pass().await;
-        if chooser.dice.random_ratio(1, OPERATIONS_PER_NODE) {
+        if chooser.rng.random_ratio(1, OPERATIONS_PER_NODE) {
             connection = None;
         }
         let mut client = match connection.take() {
             Some(client) => client,
             None => {
-                let node = chooser.dice.random_range(0..config.addresses.len());
+                let node = chooser.rng.random_range(0..config.addresses.len());
                 let asked = shared.recorder.now();
                 match Client::connect(&config.addresses[node], config.patience).await {
                     Ok(client) => client,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The reply timeout. It is short, so that a probe tries another node instead of waiting.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Exchanges with one node on average.
 const EXCHANGES_PER_NODE: u32 = 50;
 
@@ -29,16 +29,16 @@ pub struct Doorway {
 pub(super) struct Oddities(Arc<Mutex<Vec<String>>>);
 
 impl Oddities {
-    pub(super) fn told(&self) -> Vec<String> {
+    pub(super) fn lines(&self) -> Vec<String> {
         self.0.lock().clone()
     }
 
     fn note(&self, command: &[String], reply: &Value) {
         let Value::Error(error) = reply else { return };
         let Outcome::Unexpected(what) = error_means(error) else { return };
-        let mut told = self.0.lock();
-        if told.len() < UNEXPECTED_MAX {
-            told.push(format!("{}: {what}", command.join(" ")));
+        let mut lines = self.0.lock();
+        if lines.len() < UNEXPECTED_MAX {
+            lines.push(format!("{}: {what}", command.join(" ")));
         }
     }
 }
@@ -49,7 +49,7 @@ pub(super) struct Door {
     client: Option<Client>,
     oddities: Oddities,
     pub(super) gate: Gate,
-    pub(super) dice: SmallRng,
+    pub(super) rng: SmallRng,
 }
 
 /// Why there are no replies.
@@ -64,8 +64,8 @@ impl Door {
     pub(super) fn new(way: &Doorway, seed: u64, oddities: &Oddities) -> Door {
         let Doorway { addresses, gate } = way.clone();
         assert!(!addresses.is_empty(), "a cluster has nodes");
-        let dice = SmallRng::seed_from_u64(seed);
-        Door { addresses, client: None, oddities: oddities.clone(), gate, dice }
+        let rng = SmallRng::seed_from_u64(seed);
+        Door { addresses, client: None, oddities: oddities.clone(), gate, rng }
     }
 
     /// Sends several commands at once and waits for all replies.
@@ -73,14 +73,14 @@ impl Door {
         &mut self,
         commands: &[Vec<String>],
     ) -> Result<Vec<Value>, Closed> {
-        if self.dice.random_ratio(1, EXCHANGES_PER_NODE) {
+        if self.rng.random_ratio(1, EXCHANGES_PER_NODE) {
             self.client = None;
         }
         let mut client = match self.client.take() {
             Some(client) => client,
             None => {
-                let node = self.dice.random_range(0..self.addresses.len());
-                let client = Client::connect(&self.addresses[node], PATIENCE).await;
+                let node = self.rng.random_range(0..self.addresses.len());
+                let client = Client::connect(&self.addresses[node], TIMEOUT).await;
                 client.map_err(|_| Closed::NotSent)?
             }
         };
@@ -102,7 +102,7 @@ impl Door {
     /// Sleeps for a random time around `about`. Writers and readers in lockstep would always
     /// observe the same phase of a write.
     pub(super) async fn pause(&mut self, about: Duration) {
-        tokio::time::sleep(self.dice.random_range(about / 4..about * 7 / 4)).await;
+        tokio::time::sleep(self.rng.random_range(about / 4..about * 7 / 4)).await;
     }
 
     /// Sends one command that is acknowledged by any reply that is no error.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Reads sent at once.
 const READS_PER_BATCH: usize = 200;
 /// How long one batch may take.
-const BATCH_PATIENCE: Duration = Duration::from_secs(10);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a batch is tried again at the next node.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The client number of these reads.
@@ -73,7 +73,7 @@ async fn read_batch(
     let commands: Vec<Vec<&str>> =
         batch.iter().zip(&ops).map(|((key, _), op)| command(key, op)).collect();
     let mut client =
-        Client::connect(address, BATCH_PATIENCE).await.map_err(|error| error.to_string())?;
+        Client::connect(address, BATCH_TIMEOUT).await.map_err(|error| error.to_string())?;
     let invoked = recorder.map_or(0, Recorder::now);
     let replies = client.pipeline(&commands).await.map_err(|error| error.to_string())?;
     let returned = recorder.map_or(0, Recorder::now);

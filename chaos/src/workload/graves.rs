@@ -66,7 +66,7 @@ enum Kind {
 
 const KINDS: [Kind; 4] = [Kind::Text, Kind::Field, Kind::Counter, Kind::Lapsing];
 
-struct Life {
+struct Lifecycle {
     kind: Kind,
     stage: Stage,
 }
@@ -101,7 +101,7 @@ struct Shared {
 }
 
 struct Yard {
-    alive: BTreeMap<Subject, Life>,
+    alive: BTreeMap<Subject, Lifecycle>,
     deaths: Deaths,
     violations: Vec<Violation>,
     /// Each cluster's read position in the list of absent subjects.
@@ -168,7 +168,7 @@ impl Graves {
         GravesRan {
             violations: yard.violations.clone(),
             buried: self.buried(),
-            unexpected: self.shared.oddities.told(),
+            unexpected: self.shared.oddities.lines(),
             gone: yard.deaths.gone().to_vec(),
         }
     }
@@ -236,25 +236,25 @@ impl Shared {
             return;
         }
         let number = self.born.fetch_add(1, Relaxed);
-        let kind = KINDS[door.dice.random_range(0..KINDS.len())];
+        let kind = KINDS[door.rng.random_range(0..KINDS.len())];
         let field = matches!(kind, Kind::Field).then(|| "f".to_owned());
         let subject = (format!("{}:{number}", self.prefix), field);
-        yard.alive.insert(subject, Life { kind, stage: Stage::Unborn(cluster.to_owned()) });
+        yard.alive.insert(subject, Lifecycle { kind, stage: Stage::Unborn(cluster.to_owned()) });
     }
 
     /// What a cluster has to do next.
     fn tasks(&self, cluster: &str) -> Vec<Task> {
         let mut yard = self.yard.lock();
         let Yard { alive, deaths, rounds, .. } = &mut *yard;
-        let act = |(subject, life): (&Subject, &Life)| {
-            let act = match &life.stage {
+        let act = |(subject, lifecycle): (&Subject, &Lifecycle)| {
+            let act = match &lifecycle.stage {
                 Stage::Unborn(writer) if writer == cluster => Act::Write,
                 Stage::Spreading(seen) if !seen.contains(cluster) => Act::Look,
                 Stage::Condemned(by) if by == cluster => Act::Delete,
                 Stage::Dying if deaths.is_missing(cluster, subject) => Act::Look,
                 _ => return None,
             };
-            Some((subject.clone(), life.kind, act))
+            Some((subject.clone(), lifecycle.kind, act))
         };
         let mut tasks: Vec<Task> = alive.iter().filter_map(act).collect();
         let gone = deaths.gone();
@@ -282,15 +282,15 @@ impl Shared {
                 return;
             }
             let found = reply.text();
-            if let Some(life) = alive.get_mut(&subject)
-                && let Stage::Spreading(seen) = &mut life.stage
+            if let Some(lifecycle) = alive.get_mut(&subject)
+                && let Stage::Spreading(seen) = &mut lifecycle.stage
             {
                 if found.is_some() {
                     seen.insert(cluster.to_owned());
                 }
                 if seen.len() == self.clusters.len() {
-                    let by = door.dice.random_range(0..self.clusters.len());
-                    life.stage = Stage::Condemned(self.clusters[by].clone());
+                    let by = door.rng.random_range(0..self.clusters.len());
+                    lifecycle.stage = Stage::Condemned(self.clusters[by].clone());
                 }
                 return;
             }
@@ -298,17 +298,19 @@ impl Shared {
             let seen = deaths.saw(cluster, &subject, times, found.as_deref());
             violations.extend(seen.filter(|_| violations.len() < VIOLATIONS_MAX));
             if !deaths.is_dying(&subject)
-                && let Some(life) = alive.remove(&subject)
+                && let Some(lifecycle) = alive.remove(&subject)
             {
-                self.buried[life.kind as usize].fetch_add(1, Relaxed);
+                self.buried[lifecycle.kind as usize].fetch_add(1, Relaxed);
             }
             return;
         }
-        let Some(life) = alive.get_mut(&subject) else { return };
+        let Some(lifecycle) = alive.get_mut(&subject) else { return };
         match (act, meaning(reply)) {
-            (Act::Write, Outcome::Answered(_)) => life.stage = Stage::Spreading(BTreeSet::new()),
+            (Act::Write, Outcome::Answered(_)) => {
+                lifecycle.stage = Stage::Spreading(BTreeSet::new())
+            }
             (Act::Delete, Outcome::Answered(_)) => {
-                life.stage = Stage::Dying;
+                lifecycle.stage = Stage::Dying;
                 deaths.deleted(subject);
             }
             (_, Outcome::Refused) | (Act::Delete, Outcome::Unknown) => {}

@@ -130,7 +130,7 @@ impl Pairs {
             violations: shared.violations.lock().clone(),
             writes: shared.writes.load(Relaxed),
             looks: shared.looks.load(Relaxed),
-            unexpected: shared.oddities.told(),
+            unexpected: shared.oddities.lines(),
             pairs,
         }
     }
@@ -150,13 +150,13 @@ impl PairsRan {
         let check = |pair: &Arc<Pair>| {
             let value = |side| {
                 let found = found.get(&(pair.key(side), None)).and_then(Option::as_deref);
-                origin_order::check_text(&pair.told(), cluster, found)
+                origin_order::check_text(&pair.label(), cluster, found)
             };
             let look = match (value('y'), value('x')) {
                 (Ok(y), Ok(x)) => (y, x),
                 (Err(violation), _) | (_, Err(violation)) => return Some(violation),
             };
-            origin_order::check_final(&pair.told(), cluster, look, &pair.progress.lock())
+            origin_order::check_final(&pair.label(), cluster, look, &pair.progress.lock())
         };
         Ok(self.pairs.iter().filter_map(check).take(VIOLATIONS_MAX).collect())
     }
@@ -167,7 +167,7 @@ impl Pair {
         format!("{}{side}", self.name)
     }
 
-    fn told(&self) -> String {
+    fn label(&self) -> String {
         format!("{} of {}", self.name, self.origin)
     }
 }
@@ -297,7 +297,7 @@ async fn look(
             continue;
         }
         let number = |reply: &Value| {
-            origin_order::check_text(&pair.told(), cluster, reply.text().as_deref())
+            origin_order::check_text(&pair.label(), cluster, reply.text().as_deref())
         };
         match (number(y), number(x)) {
             (Ok(y), Ok(x)) => {
@@ -305,7 +305,7 @@ async fn look(
                 shared.looks.fetch_add(u64::from(x > 0), Relaxed);
                 let sent = pair.progress.lock().sent;
                 let seen = seen.entry(pair.name.clone()).or_default();
-                violations.extend(seen.look(&pair.told(), cluster, (y, x), sent));
+                violations.extend(seen.look(&pair.label(), cluster, (y, x), sent));
             }
             (Err(violation), _) | (_, Err(violation)) => violations.push(violation),
         }

@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// Pause after a failure.
 const FAILED_PAUSE: Duration = Duration::from_millis(5);
 /// How long a reply is waited for; longer than a node tries by itself.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Writes to one key before the next one is used: its history stays easy to check.
 const WRITES_PER_KEY: u64 = 100;
 /// How often it is asked whether all groups take writes.
@@ -204,7 +204,7 @@ impl Writer {
         while !stop.is_cancelled() {
             let connected = match connection.take() {
                 Some(client) => Ok(client),
-                None => Client::connect(&self.address, PATIENCE).await,
+                None => Client::connect(&self.address, TIMEOUT).await,
             };
             let pause = match connected {
                 Ok(mut client) => {

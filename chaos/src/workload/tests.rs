@@ -10,14 +10,14 @@ use crate::resp::Value;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn load(redis: &FakeRedis, writes: u64) -> (Ran, Vec<String>) {
     let addresses = vec![redis.listen().await, redis.listen().await];
     let load = Load::start(Config::new(7, addresses.clone(), "east"));
-    assert!(load.more_writes(writes, PATIENCE).await, "{:?}", load.counts());
+    assert!(load.more_writes(writes, TIMEOUT).await, "{:?}", load.counts());
     assert!(load.take_latency().operations >= writes);
-    assert!(load.silence() < PATIENCE);
+    assert!(load.silence() < TIMEOUT);
     (load.stop().await, addresses)
 }
 
@@ -28,7 +28,7 @@ async fn an_honest_server_passes_and_unknown_outcomes_stay_open() {
     redis.refuse_every.store(37, Relaxed);
     let (ran, addresses) = load(&redis, 5000).await;
     redis.drop_every.store(0, Relaxed);
-    let finals = ran.read_finals(&addresses, PATIENCE).await.unwrap();
+    let finals = ran.read_finals(&addresses, TIMEOUT).await.unwrap();
     let history = ran.history();
     let report = linearizable::check(&history);
     println!("{:?}, {} keys, {} open", ran.counts, report.keys, report.open);
@@ -37,7 +37,7 @@ async fn an_honest_server_passes_and_unknown_outcomes_stay_open() {
     assert_eq!(ran.unexpected, Vec::<String>::new());
     assert!(ran.counts.unknown > 20 && report.open as u64 == ran.counts.unknown);
     assert!(ran.counts.refused > 50 && ran.counts.reads > 500);
-    assert_eq!(ran.read_elsewhere(&addresses, PATIENCE).await.unwrap(), finals);
+    assert_eq!(ran.read_elsewhere(&addresses, TIMEOUT).await.unwrap(), finals);
 }
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn a_server_that_forgets_is_caught() {
     let redis = FakeRedis::default();
     redis.forget_every.store(211, Relaxed);
     let (ran, addresses) = load(&redis, 3000).await;
-    let finals = ran.read_finals(&addresses, PATIENCE).await.unwrap();
+    let finals = ran.read_finals(&addresses, TIMEOUT).await.unwrap();
     let history = ran.history();
     assert!(!linearizable::check(&history).violations.is_empty());
     assert!(!acked_survives::check(&history, &finals).is_empty());
@@ -82,7 +82,7 @@ async fn reaches(mut so_far: impl FnMut() -> u64, least: u64) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("the probes get on");
+    tokio::time::timeout(TIMEOUT, wait).await.expect("the probes get on");
 }
 
 #[tokio::test]
@@ -94,9 +94,9 @@ async fn clusters_meet_on_shared_keys_also_after_one_was_alone_for_long() {
     east.addresses = vec![redis.listen().await];
     let west = Config { begun: east.begun.clone(), addresses: east.addresses.clone(), ..config(2) };
     let east = Load::start(east);
-    assert!(east.more_writes(3000, PATIENCE).await);
+    assert!(east.more_writes(3000, TIMEOUT).await);
     let west = Load::start(west);
-    assert!(west.more_writes(300, PATIENCE).await && east.more_writes(300, PATIENCE).await);
+    assert!(west.more_writes(300, TIMEOUT).await && east.more_writes(300, TIMEOUT).await);
     let (east, west) = (east.stop().await.history(), west.stop().await.history());
     let both: Vec<&str> = west.keys().intersection(&east.keys()).copied().collect();
     assert!(both.len() > 5, "{both:?}");
@@ -118,9 +118,12 @@ async fn probes_tell_errors_that_no_server_should_give() {
     let clusters = two_clusters(&redis).await;
     let (pairs, graves) = (Pairs::start(&clusters, "p", 3), Graves::start(&clusters, "g", 3));
     reaches(|| pairs.looks().min(graves.buried()), 10).await;
-    for told in [pairs.stop().await.unexpected, graves.stop().await.unexpected] {
-        assert!(!told.is_empty() && told.len() <= UNEXPECTED_MAX, "{told:?}");
-        assert!(told.iter().all(|line| line.ends_with(": ERR out of cheese")), "{told:?}");
+    for unexpected in [pairs.stop().await.unexpected, graves.stop().await.unexpected] {
+        assert!(!unexpected.is_empty() && unexpected.len() <= UNEXPECTED_MAX, "{unexpected:?}");
+        assert!(
+            unexpected.iter().all(|line| line.ends_with(": ERR out of cheese")),
+            "{unexpected:?}"
+        );
     }
 }
 
@@ -138,7 +141,7 @@ async fn pairs_stay_in_order_on_an_honest_server_however_often_connections_end()
     assert_eq!(ran.violations, vec![]);
     assert!(ran.writes > 50 && ran.looks >= 500, "{} writes, {} looks", ran.writes, ran.looks);
     for (cluster, door) in &clusters {
-        assert_eq!(ran.check_finals(cluster, &door.addresses, PATIENCE).await, Ok(vec![]));
+        assert_eq!(ran.check_finals(cluster, &door.addresses, TIMEOUT).await, Ok(vec![]));
     }
 }
 
@@ -151,8 +154,8 @@ async fn pairs_show_what_a_server_forgets() {
     reaches(|| u64::from(pairs.is_broken()), 1).await;
     let ran = pairs.stop().await;
     // A y that is there without its x is in the wrong order, as far as a reader can tell.
-    let told = &ran.violations[0].what;
-    assert!(told.ends_with("although x was written first"), "{told}");
+    let report = &ran.violations[0].what;
+    assert!(report.ends_with("although x was written first"), "{report}");
     assert!(ran.violations.iter().all(|one| one.invariant == "origin_order"));
 }
 
@@ -168,7 +171,7 @@ async fn graves_stay_closed_on_an_honest_server_and_what_comes_back_is_caught() 
     redis.drop_every.store(0, Relaxed);
     redis.refuse_every.store(0, Relaxed);
     assert_eq!(ran.violations, vec![]);
-    assert_eq!(ran.check_finals("east", &clusters["east"].addresses, PATIENCE).await, Ok(vec![]));
+    assert_eq!(ran.check_finals("east", &clusters["east"].addresses, TIMEOUT).await, Ok(vec![]));
 
     let graves = Graves::start(&clusters, "other", 4);
     reaches(|| graves.buried(), 10).await;
@@ -178,7 +181,7 @@ async fn graves_stay_closed_on_an_honest_server_and_what_comes_back_is_caught() 
     let again = graves.stop().await;
     assert!(!again.violations.is_empty(), "it is seen while they run");
     for ran in [ran, again] {
-        let found = ran.check_finals("west", &clusters["west"].addresses, PATIENCE).await.unwrap();
+        let found = ran.check_finals("west", &clusters["west"].addresses, TIMEOUT).await.unwrap();
         assert!(!found.is_empty() && found[0].what.starts_with("in the end, "), "{found:?}");
         assert!(found.iter().all(|one| one.invariant == "no_resurrection"));
     }

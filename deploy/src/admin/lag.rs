@@ -71,12 +71,12 @@ async fn watch(known: Vec<find::Known>, json: bool, namespaces: bool) -> anyhow:
     }
 }
 
-fn summaries(told: &[Told]) -> Vec<LinkSummary> {
-    told.iter().flat_map(|one| link_summary::outgoing(&one.status)).collect()
+fn summaries(reports: &[Told]) -> Vec<LinkSummary> {
+    reports.iter().flat_map(|one| link_summary::outgoing(&one.status)).collect()
 }
 
-fn safe_times(told: &[Told], by_namespace: bool) -> String {
-    safe_time::table(told.iter().map(|one| &one.status.cluster), by_namespace)
+fn safe_times(reports: &[Told], by_namespace: bool) -> String {
+    safe_time::table(reports.iter().map(|one| &one.status.cluster), by_namespace)
 }
 
 fn table(all: &[LinkSummary]) -> String {

@@ -23,7 +23,7 @@ const QUEUE_MAX: usize = 64;
 /// Linux takes paths of sockets up to 107 bytes.
 const SOCKET_PATH_MAX: usize = 100;
 /// A client that connects says at once what it wants.
-const READ_PATIENCE: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Commands for a running demo.
 #[derive(Debug, Clone, PartialEq, Subcommand)]
@@ -265,7 +265,7 @@ async fn serve(stream: UnixStream, orders: Orders) -> Option<()> {
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
     let mut read = BufReader::new(read.take(LINE_BYTES_MAX));
-    tokio::time::timeout(READ_PATIENCE, read.read_line(&mut line)).await.ok()?.ok()?;
+    tokio::time::timeout(READ_TIMEOUT, read.read_line(&mut line)).await.ok()?.ok()?;
     let answer = match serde_json::from_str::<Vec<String>>(&line) {
         Ok(words) => give(&orders, words).await,
         Err(error) => {

@@ -149,7 +149,7 @@ pub fn clock(dir: &Path, name: &str) -> PathBuf {
     dir.join("clocks").join(name)
 }
 
-/// Gives each node a disk of its own, if that is wished for; its data directory is a link to it.
+/// Gives each node a disk of its own, if that is requested; its data directory is a link to it.
 pub fn mount_disks(dir: &Path, layout: &Layout) -> anyhow::Result<BTreeMap<String, SmallDisk>> {
     let mut disks = BTreeMap::new();
     let Some(bytes) = layout.options.disk else { return Ok(disks) };

@@ -29,9 +29,9 @@ const SETTLE_PERIOD: Duration = Duration::from_millis(100);
 /// The longest one. The pause grows with the time that a check takes, to spare a slow machine.
 const SETTLE_PERIOD_MAX: Duration = Duration::from_secs(3);
 /// How long a start waits for the heartbeats that show all replicas as caught up.
-const REPORTS_PATIENCE: Duration = Duration::from_secs(3);
+const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a process may take to stop before it is killed, as in the systemd units and the chart.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Running processes.
 pub struct Fleet {
@@ -187,7 +187,7 @@ impl Fleet {
         let is_waiting = |status: &ClusterStatus| {
             status.health.as_ref().is_some_and(|health| !health.unready_replicas.is_empty())
         };
-        let deadline = Instant::now() + REPORTS_PATIENCE;
+        let deadline = Instant::now() + REPORTS_TIMEOUT;
         while Instant::now() < deadline && self.statuses().await.iter().any(is_waiting) {
             tokio::time::sleep(SETTLE_PERIOD).await;
         }
@@ -202,13 +202,14 @@ impl Fleet {
             .iter()
             .map(|cluster| async { find::status_of(std::slice::from_ref(&cluster.pd.http)).await });
         let answers = futures::future::join_all(asked).await;
-        let told: Vec<&ClusterStatus> = answers.iter().flatten().map(|it| &it.cluster).collect();
+        let statuses: Vec<&ClusterStatus> =
+            answers.iter().flatten().map(|it| &it.cluster).collect();
         let mut missing = Vec::new();
         for (cluster, answer) in layout.clusters.iter().zip(&answers) {
             match answer {
                 Ok(status) => {
                     let sizes = (cluster.nodes.len(), cluster.syncers.len());
-                    missing.extend(missing_in(status, sizes, &told));
+                    missing.extend(missing_in(status, sizes, &statuses));
                 }
                 Err(error) => missing.push(error.to_string()),
             }
@@ -277,7 +278,7 @@ impl Fleet {
 
     /// SIGTERM to one process; returns when it is gone. It is killed when it does not go in time.
     pub async fn terminate(&self, name: &str) -> Result<(), ProcessError> {
-        self.runner.terminate(name, STOP_PATIENCE).await
+        self.runner.terminate(name, STOP_TIMEOUT).await
     }
 
     /// Starts a dead process again.
@@ -399,7 +400,7 @@ impl Fleet {
     pub async fn stop(&self) {
         // What is cut off could not say goodbye.
         self.relay.heal();
-        self.runner.stop_all(STOP_PATIENCE).await;
+        self.runner.stop_all(STOP_TIMEOUT).await;
     }
 
     /// The certificate with which the command line may ask a cluster's nodes.
@@ -510,15 +511,15 @@ fn plan(process: &Process, dir: &Path, program: &Path) -> Plan {
 }
 
 /// Whether a cluster says that it has no peer of that name: then no link to it can live.
-fn is_stranger(told: &[&ClusterStatus], name: &str, to: &str) -> bool {
-    let other = told.iter().find(|status| status.map.name == to);
+fn is_stranger(statuses: &[&ClusterStatus], name: &str, to: &str) -> bool {
+    let other = statuses.iter().find(|status| status.map.name == to);
     other.is_some_and(|status| status.map.peers.iter().all(|peer| peer.name != name))
 }
 
 fn missing_in(
     status: &ClusterStatus,
     (nodes, syncers): (usize, usize),
-    told: &[&ClusterStatus],
+    statuses: &[&ClusterStatus],
 ) -> Vec<String> {
     let map = &status.map;
     let name = &map.name;
@@ -537,8 +538,8 @@ fn missing_in(
     }
     for group in &map.groups {
         let leads = |replica: &flotilla_topology::api::ReplicaInfo| {
-            let says = |said: &flotilla_topology::api::ReplicaStatus| {
-                said.group == group.id && said.replica == replica.id && said.leads
+            let says = |report: &flotilla_topology::api::ReplicaStatus| {
+                report.group == group.id && report.replica == replica.id && report.leads
             };
             alive.contains(&replica.node.as_str()) && status.replicas.iter().any(says)
         };
@@ -547,7 +548,7 @@ fn missing_in(
         }
     }
     for link in link_summary::outgoing(status) {
-        if !link.is_live() && !is_stranger(told, name, &link.to) {
+        if !link.is_live() && !is_stranger(statuses, name, &link.to) {
             missing.push(format!(
                 "link {} -> {} is {} in {} of {} groups ({})",
                 link.from,

@@ -38,7 +38,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify, mpsc};
 
 /// A demo that is not ready by then will not be.
-const START_PATIENCE: Duration = Duration::from_secs(90);
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// The longest round trip that groups over several datacenters can be timed for.
 const RTT_MAX: Duration = Duration::from_secs(2);
 
@@ -273,15 +273,15 @@ async fn wait_ready(
     screen: &Screen,
 ) -> anyhow::Result<()> {
     let ready = async {
-        fleet.settled(START_PATIENCE).await?;
+        fleet.settled(START_TIMEOUT).await?;
         fleet.wait_for_replica_reports().await;
         Ok(())
     };
     tokio::select! {
         ready = ready => ready,
         Some(death) = deaths.recv() => {
-            let said = last_lines(&death.log);
-            screen.say(&said);
+            let output = last_lines(&death.log);
+            screen.say(&output);
             Err(Exit::error(exit::FAILED, death.to_string()))
         }
     }

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify, mpsc};
 
 /// A restarted process says that it is ready within this, or the command says that it is not.
-const RESTART_PATIENCE: Duration = Duration::from_secs(15);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 /// After a restart the state file waits this long for everything to be at rest.
-const REST_PATIENCE: Duration = Duration::from_secs(10);
+const REST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Syncers report twice a second.
 const LIVE_PERIOD: Duration = Duration::from_secs(1);
 
@@ -72,12 +72,12 @@ impl Demo {
         while let Some(Order { words, answer }) = orders.recv().await {
             let demo = self.clone();
             tokio::spawn(async move {
-                let said = match control::parse(&words) {
+                let reply = match control::parse(&words) {
                     Ok(verb) => demo.carry_out(verb).await,
                     Err(explained) => explained,
                 };
                 // Who asked may be gone.
-                let _ = answer.send(said);
+                let _ = answer.send(reply);
             });
         }
     }
@@ -154,12 +154,12 @@ impl Demo {
         for one in &dead {
             self.fleet.restart(&one.name)?;
         }
-        let starts = dead.iter().map(|one| self.fleet.ready(&one.name, RESTART_PATIENCE));
+        let starts = dead.iter().map(|one| self.fleet.ready(&one.name, RESTART_TIMEOUT));
         let ready: Result<Vec<()>, _> =
             futures::future::join_all(starts).await.into_iter().collect();
         // Whoever waits for the file may use what it names at once, if that can be had.
         if ready.is_ok() && self.fleet.is_whole() {
-            let _ = self.fleet.settled(REST_PATIENCE).await;
+            let _ = self.fleet.settled(REST_TIMEOUT).await;
         }
         self.save().await?;
         ready?;
@@ -168,7 +168,7 @@ impl Demo {
 
     async fn add_node(&self, datacenter: &str) -> anyhow::Result<String> {
         let node = self.fleet.add_node(datacenter).await?;
-        let ready = self.fleet.ready(&node.name, RESTART_PATIENCE).await;
+        let ready = self.fleet.ready(&node.name, RESTART_TIMEOUT).await;
         self.save().await?;
         ready?;
         Ok(format!(

@@ -24,14 +24,14 @@ struct Inner {
     /// The cursor stands behind the prompt, under the live line.
     waiting: bool,
     live: String,
-    told: Option<Instant>,
+    printed_at: Option<Instant>,
 }
 
 impl Screen {
     /// A screen with a prompt, or without.
     pub fn new(prompt: bool) -> Screen {
         let terminal = std::io::stdout().is_terminal();
-        let inner = Inner { prompt, waiting: false, live: String::new(), told: None };
+        let inner = Inner { prompt, waiting: false, live: String::new(), printed_at: None };
         Screen { terminal, inner: Mutex::new(inner) }
     }
 
@@ -47,7 +47,7 @@ impl Screen {
         out += "\n";
         self.draw_bottom(&inner, inner.waiting, &mut out);
         put(&out);
-        inner.told = None;
+        inner.printed_at = None;
     }
 
     /// Shows that a command can be typed.
@@ -89,8 +89,8 @@ impl Screen {
             return;
         }
         if !self.terminal {
-            if inner.told.is_none_or(|told| told.elapsed() > REPEAT) {
-                inner.told = Some(Instant::now());
+            if inner.printed_at.is_none_or(|printed_at| printed_at.elapsed() > REPEAT) {
+                inner.printed_at = Some(Instant::now());
                 put(&format!("{}\n", inner.live));
             }
         } else if inner.waiting {

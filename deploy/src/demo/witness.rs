@@ -18,7 +18,7 @@ pub struct Witness {
 }
 
 impl Witness {
-    /// The witness that a wish asks for, if any.
+    /// The witness that `spec` asks for, if any.
     pub fn of(spec: &DemoSpec) -> anyhow::Result<Option<Witness>> {
         let clusters = spec.datacenters.len();
         if !spec.witness {

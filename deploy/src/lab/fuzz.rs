@@ -76,7 +76,7 @@ fn text_target() -> Target {
 pub fn run(args: FuzzArgs) -> anyhow::Result<ExitCode> {
     let fuzzer = match fuzzer() {
         Ok(fuzzer) => fuzzer,
-        Err(finding) => return Ok(told(&finding)),
+        Err(finding) => return Ok(report_finding(&finding)),
     };
     if let Some(given) = &args.replay {
         return replayed(&fuzzer, given);
@@ -84,10 +84,10 @@ pub fn run(args: FuzzArgs) -> anyhow::Result<ExitCode> {
     let began = Instant::now();
     let (report, finding) = search(&fuzzer, &args);
     print(&report, began.elapsed());
-    Ok(finding.map_or(ExitCode::SUCCESS, |finding| told(&finding)))
+    Ok(finding.map_or(ExitCode::SUCCESS, |finding| report_finding(&finding)))
 }
 
-fn told(finding: &Finding) -> ExitCode {
+fn report_finding(finding: &Finding) -> ExitCode {
     println!("{finding}");
     if let Some((seed, iteration)) = finding.at {
         println!(
@@ -110,7 +110,7 @@ fn replayed(fuzzer: &Fuzzer, given: &str) -> anyhow::Result<ExitCode> {
             println!("{target} handles this input correctly");
             Ok(ExitCode::SUCCESS)
         }
-        Some(Err(finding)) => Ok(told(&finding)),
+        Some(Err(finding)) => Ok(report_finding(&finding)),
     }
 }
 

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 /// one that differs.
 pub async fn replicas(known: Vec<Known>, but: &BTreeSet<String>) -> Result<Vec<ReplicaDigest>> {
     let mut all = Vec::new();
-    for told in find::ask_all(known).await.all()? {
-        let map = &told.status.map;
-        let files = told.known.client.as_ref();
+    for report in find::ask_all(known).await.all()? {
+        let map = &report.status.map;
+        let files = report.known.client.as_ref();
         let files = files.with_context(|| format!("no certificate for {} is known", map.name))?;
         let asker = &Asker::new(load(files)?);
         for group in &map.groups {

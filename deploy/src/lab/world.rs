@@ -28,9 +28,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// How long a world may take to settle, unless the caller has a shorter timeout.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The default timeout of one comparison of the clusters: long enough to see a difference twice.
-const VERIFY_PATIENCE: Duration = Duration::from_secs(2);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Where worlds look for free ports: below those that Linux gives to outgoing connections.
 const PORT_RANGE: Range<u16> = 10_000..31_000;
 /// The most port ranges to try.
@@ -51,7 +51,7 @@ impl DemoWorld {
         let layout = free_layout(spec)?;
         let (fleet, deaths) = Fleet::start(layout, dir, rtt).await?;
         let world =
-            DemoWorld { fleet, verify_patience: VERIFY_PATIENCE, deaths: Mutex::new(deaths) };
+            DemoWorld { fleet, verify_patience: VERIFY_TIMEOUT, deaths: Mutex::new(deaths) };
         if let Err(error) = world.settled().await {
             let deaths = world.unexpected_deaths();
             world.fleet.stop().await;
@@ -146,7 +146,7 @@ impl World for DemoWorld {
     }
 
     fn settled(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.fleet.settled(SETTLE_PATIENCE))
+        Box::pin(self.fleet.settled(SETTLE_TIMEOUT))
     }
 
     fn kill(&self, name: &str) -> BoxFuture<'_, Result<()>> {

@@ -129,11 +129,11 @@ impl State {
         let changed = |record: &PeerRecord| {
             let id = record.peer.id;
             // The syncers of a peer see its new level at different times.
-            let (life, heard) = self.views(id).map(|view| (view.life, view.level)).max()?;
+            let (incarnation, heard) = self.views(id).map(|view| (view.life, view.level)).max()?;
             let first_heard = record.life.0 == 0;
             let level = match record.level {
-                _ if life < record.life => return None,
-                Some(known) if life == record.life || first_heard => known.max(heard),
+                _ if incarnation < record.life => return None,
+                Some(known) if incarnation == record.life || first_heard => known.max(heard),
                 _ => heard,
             };
             (record.level != Some(level)).then_some((id, level))

@@ -240,21 +240,21 @@ impl State {
         if links.len() > LINKS_MAX {
             refuse!("{} links in a heartbeat: the limit is {LINKS_MAX}", links.len());
         }
-        let said: usize = views.iter().map(|view| view.of.len() + 1).sum();
-        if said > VIEWS_MAX {
-            refuse!("{said} views in a heartbeat: the limit is {VIEWS_MAX}");
+        let count: usize = views.iter().map(|view| view.of.len() + 1).sum();
+        if count > VIEWS_MAX {
+            refuse!("{count} views in a heartbeat: the limit is {VIEWS_MAX}");
         }
         let ends = self.log_ends();
         let syncer = self.live.hear_syncer(name);
         let before: BTreeMap<_, &Growth> =
             syncer.links.iter().map(|(link, growth)| ((link.group, link.peer), growth)).collect();
-        let told = links.into_iter().map(|link| {
+        let reports = links.into_iter().map(|link| {
             let known = before.get(&(link.group, link.peer));
             let mut growth = known.map_or_else(Growth::default, |growth| (*growth).clone());
             growth.tell(now_ms, backlog_bytes(&link, ends.get(&link.group).copied()));
             (link, growth)
         });
-        syncer.links = Arc::new(told.collect());
+        syncer.links = Arc::new(reports.collect());
         syncer.views = Arc::new(views);
         Ok(Done::Plain)
     }

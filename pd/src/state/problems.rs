@@ -253,8 +253,8 @@ impl State {
             all.extend(violations(&allowed.cloned().collect::<Vec<_>>(), &groups));
         }
         // A dead node is reported once, and a group that it stops is reported as leaderless.
-        let told = |violation: &&Violation| !matches!(violation, Violation::DeadVoters { .. });
-        lines.extend(all.iter().filter(told).map(Violation::to_string));
+        let is_listed = |violation: &&Violation| !matches!(violation, Violation::DeadVoters { .. });
+        lines.extend(all.iter().filter(is_listed).map(Violation::to_string));
     }
 
     fn syncer_problems(&self, lines: &mut Vec<String>) {

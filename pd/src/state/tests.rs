@@ -241,6 +241,10 @@ impl World {
         self.state.assigned().get(syncer).map(|a| a.groups.clone()).unwrap_or_default()
     }
 
+    fn has_problem(&self, part: &str) -> bool {
+        self.state.status().problems.iter().any(|line| line.contains(part))
+    }
+
     fn group(&self, id: GroupId) -> GroupInfo {
         self.state.map().group(id).unwrap().clone()
     }
@@ -511,19 +515,19 @@ fn members_leave_only_when_nothing_is_left_of_them() {
     let remove = |name: &str| PdRequest::RemoveNode { name: name.into() };
     assert!(world.refused(remove("n1")).contains("is alive"));
     world.pass(SILENCE_MS + 500, &["n2", "n3"], &[]);
-    let told = |world: &World, words: &str| {
+    let assert_problem = |world: &World, words: &str| {
         let problems = world.state.problems().lines;
         assert!(problems.iter().any(|line| line.contains(words)), "{words}: {problems:?}");
     };
     let reason = world.refused(remove("n1"));
     assert!(reason.contains("hosts 8 replicas"), "{reason}");
     assert!(reason.contains("`flotilla member replace n1`"), "{reason}");
-    told(&world, "`flotilla member replace n1`");
+    assert_problem(&world, "`flotilla member replace n1`");
     world.ask(PdRequest::DropNamespace { name: "default".into() });
-    told(&world, "`flotilla member remove n1`");
+    assert_problem(&world, "`flotilla member remove n1`");
     world.register_syncer("s1");
     world.pass(SILENCE_MS, &["n2", "n3"], &[]);
-    told(&world, "`flotilla member remove s1`");
+    assert_problem(&world, "`flotilla member remove s1`");
     assert_eq!(world.ask(remove("n1")), PdResponse::Done);
     assert_eq!(world.ask(remove("n1")), PdResponse::Done);
     assert_eq!(world.state.map().nodes.len(), 2);

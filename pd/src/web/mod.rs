@@ -135,13 +135,13 @@ impl Web {
 
     /// The status from whichever PD leads, so that an open page survives a change of leader.
     async fn status_of_leader(&self) -> Result<Status, String> {
-        let told = self.status().await;
+        let status = self.status().await;
         match self.driver.not_leader() {
-            PdResponse::NotLeader { leader: Some(leader) } if told.is_err() => {
+            PdResponse::NotLeader { leader: Some(leader) } if status.is_err() => {
                 let answer = peers::status_at(&leader, self.cluster, &self.tls).await;
                 answer.map_err(|_| format!("the leader at {leader} is not responding"))
             }
-            _ => told,
+            _ => status,
         }
     }
 
@@ -236,8 +236,8 @@ mod tests {
 
     #[test]
     fn a_standby_names_its_cluster_when_it_refuses() {
-        let said = refusal(ClusterId(2), "west", "there is no leader at the moment");
-        assert_eq!((&said["cluster"], &said["name"]), (&json!(2), &json!("west")));
-        assert!(said["error"].as_str().is_some_and(|line| line.contains("no leader")), "{said}");
+        let body = refusal(ClusterId(2), "west", "there is no leader at the moment");
+        assert_eq!((&body["cluster"], &body["name"]), (&json!(2), &json!("west")));
+        assert!(body["error"].as_str().is_some_and(|line| line.contains("no leader")), "{body}");
     }
 }

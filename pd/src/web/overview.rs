@@ -324,8 +324,8 @@ fn verdict(clusters: &[ClusterView], links: &[LinkView], crisis: Option<&Crisis>
         );
     }
     // Whatever else PD complains of: the page never looks better than `flotilla status`.
-    let told = clusters.iter().find_map(|cluster| Some((cluster, first_problem(cluster)?)));
-    if let Some((cluster, problem)) = told {
+    let first = clusters.iter().find_map(|cluster| Some((cluster, first_problem(cluster)?)));
+    if let Some((cluster, problem)) = first {
         return say(Level::Warn, format!("{}: {problem}.", cluster.name));
     }
     links_verdict(clusters, status.map.groups.len(), links)

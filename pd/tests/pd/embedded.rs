@@ -219,20 +219,20 @@ async fn silence_is_told_and_a_process_starts_without_pd() {
 async fn who_hears_of_another_life_has_it_in_its_file() {
     let world = World::new();
     let file = world.file("map.json");
-    for life in [1, 2, 3].map(Incarnation) {
-        let pd = start(Config { incarnation: life, ..world.config("pd") }).await;
+    for incarnation in [1, 2, 3].map(Incarnation) {
+        let pd = start(Config { incarnation, ..world.config("pd") }).await;
         let client = world.client(&[&pd], Role::Node, "n1").with_map_file(file.clone());
         let mut map = client.watch_map();
-        until("it hears of the life", &mut map, |map| map.incarnation == life).await;
+        until("it hears of the incarnation", &mut map, |map| map.incarnation == incarnation).await;
         // The first map of all is written behind that; at the next ones a process ends, here.
         within("the file", async {
-            while life == Incarnation(1) && !file.exists() {
+            while incarnation == Incarnation(1) && !file.exists() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         })
         .await;
         let kept: ClusterMap = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-        assert_eq!(kept.incarnation, life, "the next process would end, too");
+        assert_eq!(kept.incarnation, incarnation, "the next process would end, too");
         pd.shutdown().await;
     }
 }

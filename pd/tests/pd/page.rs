@@ -157,7 +157,7 @@ async fn both_directions_of_a_link_are_shown() {
     within("east has copied the history of west", copied).await;
 
     // Nobody listens where west's PD was told that east's does: it says so.
-    let told = async {
+    let reported = async {
         loop {
             let seen = json(&west, "/api/v1/overview").await;
             let error = seen["clusters"][1]["error"].as_str().unwrap_or_default();
@@ -166,7 +166,7 @@ async fn both_directions_of_a_link_are_shown() {
             }
         }
     };
-    within("west says whom it cannot reach", told).await;
+    within("west says whom it cannot reach", reported).await;
     east.shutdown().await;
     west.shutdown().await;
 }

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 pub const EAST: ClusterId = ClusterId(1);
 
 /// Everything must happen within this; a machine under load takes its time.
-pub const PATIENCE: Duration = Duration::from_secs(40);
+pub const TIMEOUT: Duration = Duration::from_secs(40);
 
 pub struct World {
     pub dir: TempDir,
@@ -118,9 +118,9 @@ pub async fn start_fails(config: Config) -> String {
 }
 
 pub async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, work).await {
+    match tokio::time::timeout(TIMEOUT, work).await {
         Ok(value) => value,
-        Err(_) => panic!("not in {PATIENCE:?}: {what}"),
+        Err(_) => panic!("not in {TIMEOUT:?}: {what}"),
     }
 }
 

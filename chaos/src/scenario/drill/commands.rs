@@ -99,8 +99,8 @@ impl Drill<'_> {
             && !line.contains("--namespace")
         {
             // A rejoin creates no namespace, and names those that the target lacks.
-            let said = String::from_utf8_lossy(stdout);
-            let exists = |it: &&&str| !said.contains(&format!("no namespace `{it}`"));
+            let output = String::from_utf8_lossy(stdout);
+            let exists = |it: &&&str| !output.contains(&format!("no namespace `{it}`"));
             for namespace in self.plan.namespaces.iter().filter(exists) {
                 self.has_preloaded(target, namespace).await?;
             }

@@ -146,7 +146,7 @@ async fn tcp_with_jitter_is_late_and_in_order() {
     };
     let answers = async {
         for number in 0..200u32 {
-            assert_eq!(timeout(PATIENCE, read.read_u32()).await.unwrap().unwrap(), number);
+            assert_eq!(timeout(TIMEOUT, read.read_u32()).await.unwrap().unwrap(), number);
         }
     };
     tokio::join!(numbers, answers);

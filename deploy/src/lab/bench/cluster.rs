@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long a cluster may take to spread the leaders of its groups over its nodes.
-const SPREAD_PATIENCE: Duration = Duration::from_secs(20);
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(20);
 const SPREAD_PERIOD: Duration = Duration::from_millis(200);
 
 /// A cluster that runs.
@@ -49,7 +49,7 @@ impl Cluster {
         };
         let world = DemoWorld::start(spec, Duration::ZERO, dir).await?;
         let cluster = Cluster { world, nodes, options };
-        let deadline = Instant::now() + SPREAD_PATIENCE;
+        let deadline = Instant::now() + SPREAD_TIMEOUT;
         while cluster.led().await.len() < cluster.leaders_wanted() && Instant::now() < deadline {
             tokio::time::sleep(SPREAD_PERIOD).await;
         }
@@ -111,7 +111,7 @@ impl Clusters {
     ) -> anyhow::Result<Clusters> {
         empty_dir(dir.to_owned())?;
         let world = DemoWorld::start(spec, rtt, dir).await?;
-        let deadline = Instant::now() + SPREAD_PATIENCE;
+        let deadline = Instant::now() + SPREAD_TIMEOUT;
         for cluster in &world.fleet.layout.clusters {
             while !world.groups(&cluster.name).await?.iter().all(GroupView::is_in_place) {
                 if Instant::now() > deadline {

@@ -28,9 +28,9 @@ impl Verdict {
     /// The verdict after a signal. Earlier violations still count, and are printed here because
     /// there will be no report.
     pub(super) fn interrupted(broken: &Broken) -> Verdict {
-        let told = broken.told();
-        told.iter().for_each(|line| println!("  {line}"));
-        if told.is_empty() { Verdict::Interrupted } else { Verdict::Failed }
+        let lines = broken.told();
+        lines.iter().for_each(|line| println!("  {line}"));
+        if lines.is_empty() { Verdict::Interrupted } else { Verdict::Failed }
     }
 
     pub(super) fn code(self) -> ExitCode {

@@ -41,7 +41,7 @@ mod tests {
     use crate::{exit, parsed};
     use flotilla_chaos::scenario::Accident;
 
-    fn said(line: &str) -> Result<(), String> {
+    fn check_line(line: &str) -> Result<(), String> {
         let args: ChaosArgs = parsed(&format!("--scenario {line}")).unwrap();
         let wanted = args.scenario.as_deref().and_then(|name| name.parse().ok());
         check(&args, wanted).map_err(|error| {
@@ -65,14 +65,17 @@ mod tests {
             "thin-link --datacenters east",
             "partial-partition --mode stretched --datacenters a,b",
         ] {
-            let told = said(line).unwrap_err();
-            assert!(told.contains("does not apply to this topology: it needs "), "{line}: {told}");
+            let error = check_line(line).unwrap_err();
+            assert!(
+                error.contains("does not apply to this topology: it needs "),
+                "{line}: {error}"
+            );
         }
         for one in Scenario::ALL.into_iter().filter(|one| *one != Scenario::KillDatacenter) {
-            assert_eq!(said(one.name()), Ok(()));
+            assert_eq!(check_line(one.name()), Ok(()));
         }
         for accident in Accident::ALL {
-            assert_eq!(said(accident.name()), Ok(()));
+            assert_eq!(check_line(accident.name()), Ok(()));
         }
         for line in [
             "kill-datacenter --mode stretched",
@@ -84,7 +87,7 @@ mod tests {
             "large",
             "flood",
         ] {
-            assert_eq!(said(line), Ok(()), "{line}");
+            assert_eq!(check_line(line), Ok(()), "{line}");
         }
     }
 }

@@ -88,8 +88,8 @@ impl State {
         let syncers = &self.live.syncers;
         let alive = syncers.iter().filter(|(name, _)| self.live.shown.syncers.contains(*name));
         for (link, _) in alive.flat_map(|(_, syncer)| syncer.links.iter()) {
-            let told = if link.state.moves() { &mut some } else { &mut none };
-            told.insert(link.peer);
+            let peers = if link.state.moves() { &mut some } else { &mut none };
+            peers.insert(link.peer);
         }
         let clear = some.symmetric_difference(&none);
         clear.map(|peer| (*peer, some.contains(peer))).collect()
@@ -107,7 +107,7 @@ impl State {
     }
 
     /// A peer's latest incarnation according to the live syncers; 0 if unknown.
-    pub(in crate::state) fn life_of(&self, peer: ClusterId) -> Incarnation {
+    pub(in crate::state) fn incarnation_of(&self, peer: ClusterId) -> Incarnation {
         self.views(peer).map(|view| view.life).max().unwrap_or_default()
     }
 
@@ -124,8 +124,8 @@ impl State {
 
     /// A peer's view of another cluster, as last reported to a live syncer.
     pub(in crate::state) fn view(&self, by: ClusterId, of: ClusterId) -> Option<View> {
-        let said = self.views(by).flat_map(|view| &view.of).filter(|(cluster, _)| *cluster == of);
+        let views = self.views(by).flat_map(|view| &view.of).filter(|(cluster, _)| *cluster == of);
         // The reports are from different times, so use the least severe.
-        said.map(|(_, view)| *view).min()
+        views.map(|(_, view)| *view).min()
     }
 }

@@ -79,14 +79,14 @@ impl State {
     /// the previous incarnation is unknown, so any after the first counts as new.
     pub(in crate::state) fn notice_lives(&mut self) {
         let later = |record: &PeerRecord| {
-            let life = self.life_of(record.peer.id);
-            (life > record.life).then_some((record.peer.id, life))
+            let incarnation = self.incarnation_of(record.peer.id);
+            (incarnation > record.life).then_some((record.peer.id, incarnation))
         };
         let news: Vec<_> = self.durable.peers.values().filter_map(later).collect();
-        for (id, life) in news {
+        for (id, incarnation) in news {
             let record = self.record_mut(id);
-            record.peer.merge_epoch += u64::from(life.0 > 1);
-            record.life = life;
+            record.peer.merge_epoch += u64::from(incarnation.0 > 1);
+            record.life = incarnation;
         }
     }
 

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const STUCK_MS: u64 = 20_000;
 
 /// The wait after which the status reports a problem.
-const TOLD_MS: u64 = STUCK_MS / 2;
+const REPORT_AFTER_MS: u64 = STUCK_MS / 2;
 
 /// How long a stuck syncer takes over no groups from other syncers.
 pub const BARRED_MS: u64 = 600_000;
@@ -35,7 +35,7 @@ pub(in crate::state) struct Waits {
 #[derive(Debug, Clone, Copy)]
 struct Wait {
     /// The syncer's registration number.
-    life: u64,
+    registration: u64,
     since_ms: u64,
 }
 
@@ -50,9 +50,9 @@ impl State {
         let waiting = self.unfollowed();
         let waits = &mut self.live.waits;
         waits.looked_ms = now_ms;
-        let since = |(group, life): (GroupId, u64)| {
-            let known = waits.since.get(&group).filter(|wait| wait.life == life);
-            (group, known.copied().unwrap_or(Wait { life, since_ms: now_ms }))
+        let since = |(group, registration): (GroupId, u64)| {
+            let known = waits.since.get(&group).filter(|wait| wait.registration == registration);
+            (group, known.copied().unwrap_or(Wait { registration, since_ms: now_ms }))
         };
         waits.since = waiting.into_iter().map(since).collect();
         let (groups, holders) = self.waiting_for(STUCK_MS);
@@ -96,7 +96,7 @@ impl State {
         let mut holders: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
         for (id, wait) in self.live.waits.since.iter().filter(|(_, wait)| long(wait)) {
             let tenure = self.durable.groups.get(id).and_then(|group| self.tenure(group));
-            if let Some(tenure) = tenure.filter(|tenure| tenure.life == wait.life) {
+            if let Some(tenure) = tenure.filter(|tenure| tenure.life == wait.registration) {
                 holders.entry(tenure.syncer.clone()).or_default().push(*id);
             }
         }
@@ -106,7 +106,7 @@ impl State {
     /// A line for each syncer that has not started to follow its groups. A group that was followed
     /// before reports the problem in its link status.
     pub(in crate::state) fn stuck_problems(&self, lines: &mut Vec<String>) {
-        let (_, holders) = self.waiting_for(TOLD_MS);
+        let (_, holders) = self.waiting_for(REPORT_AFTER_MS);
         for (name, mut groups) in holders {
             let ready = |id: &GroupId| {
                 let group = self.durable.groups.get(id);

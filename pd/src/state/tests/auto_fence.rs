@@ -24,7 +24,7 @@ struct Three {
     /// A peer without a view still reports, but does not know the other peer.
     strangers: bool,
     /// The incarnation of west and north.
-    life: Incarnation,
+    incarnation: Incarnation,
     /// The version of their meshes.
     mesh: u64,
     /// Requested full syncs stay unfinished.
@@ -53,7 +53,7 @@ impl Three {
             outrun: vec![],
             views: [Some(View::Counts); 2],
             strangers: false,
-            life: Incarnation(1),
+            incarnation: Incarnation(1),
             mesh: 1,
             merges_wait: false,
         }
@@ -94,7 +94,7 @@ impl Three {
                 Some(PeerView {
                     by,
                     of,
-                    life: self.life,
+                    life: self.incarnation,
                     mesh: self.mesh,
                     level: FormatLevel::CURRENT,
                 })
@@ -292,27 +292,27 @@ fn who_is_fenced_is_remembered_until_the_others_have_merged_what_was_had_of_it()
     let mut three = Three::new(None);
     three.north_is_away();
     three.world.ask(link(LinkOp::Fence));
-    let told = |three: &Three, words: &str| {
+    let has_problem = |three: &Three, words: &str| {
         let problems = three.world.state.problems().lines;
         problems
             .iter()
             .any(|line| line.contains(words) && line.contains("tombstone collection is paused"))
     };
-    assert!(told(&three, "`west` has not fenced `north`"));
+    assert!(has_problem(&three, "`west` has not fenced `north`"));
     (three.views[0], three.merges_wait) = (Some(View::Fenced), true);
     for state in [LinkState::Live, LinkState::Paused, LinkState::Disconnected, LinkState::Refused] {
         three.links[0] = state;
         three.pass(20);
         let reason = three.world.refused(link(LinkOp::Remove));
         assert!(reason.contains("`west` is receiving our copy"), "{state:?}: {reason}");
-        assert!(told(&three, "`west` is receiving our copy"));
+        assert!(has_problem(&three, "`west` is receiving our copy"));
     }
     three.merges_wait = false;
     three.pass(1);
-    assert!(!told(&three, "`west`"));
+    assert!(!has_problem(&three, "`west`"));
     (three.views[0], three.strangers, three.mesh) = (None, true, 2);
     three.pass(1);
-    assert!(!told(&three, "`west`"), "it removed north, and waits for nothing");
+    assert!(!has_problem(&three, "`west`"), "it removed north, and waits for nothing");
     three.strangers = false;
     three.pass(1);
     three.world.ask(link(LinkOp::Remove));
@@ -325,7 +325,7 @@ fn who_is_fenced_is_remembered_until_the_others_have_merged_what_was_had_of_it()
     three.world.ask(link(LinkOp::Fence));
     let reason = three.world.refused(link(LinkOp::Remove));
     assert!(reason.contains("`west` is unreachable"), "{reason}");
-    assert!(told(&three, "`west` is unreachable"));
+    assert!(has_problem(&three, "`west` is unreachable"));
 }
 
 #[test]
@@ -421,7 +421,7 @@ fn who_begins_another_life_is_sent_everything() {
     }
     three.pass(5);
     assert_eq!((three.north().0, merges(&three)), (Standing::Live, 1));
-    three.life = Incarnation(2);
+    three.incarnation = Incarnation(2);
     three.pass(1);
     assert_eq!(merges(&three), 2);
     three.world.restart();
@@ -440,7 +440,7 @@ fn who_is_first_heard_in_a_later_life_is_sent_everything() {
     records.insert("peers".into(), forgotten.into());
     three.world.records = records;
     three.world.restart();
-    three.life = Incarnation(2);
+    three.incarnation = Incarnation(2);
     three.pass(1);
     let merges = |three: &Three| three.world.state.map().peers[1].merge_epoch;
     assert_eq!(merges(&three), 1);

@@ -38,9 +38,9 @@ impl World {
     }
 
     /// The syncer reports the incarnation and the level of the peer.
-    fn hear_peer(&mut self, life: u32, level: FormatLevel) {
-        let (by, life) = (ClusterId(2), Incarnation(life));
-        let views = vec![PeerView { by, of: Vec::new(), life, mesh: 1, level }];
+    fn hear_peer(&mut self, incarnation: u32, level: FormatLevel) {
+        let (by, incarnation) = (ClusterId(2), Incarnation(incarnation));
+        let views = vec![PeerView { by, of: Vec::new(), life: incarnation, mesh: 1, level }];
         self.ask(PdRequest::SyncerHeartbeat { name: "s1".into(), links: Some(vec![]), views });
     }
 
@@ -154,8 +154,10 @@ fn peers_of_an_upgraded_store_start_at_level_1() {
 fn the_level_of_a_peer_falls_only_with_a_new_incarnation() {
     let mut world = east();
     world.register_syncer("s1");
-    for (life, heard, expected) in [(1, OLD, OLD), (1, NEW, NEW), (1, OLD, NEW), (2, OLD, OLD)] {
-        world.hear_peer(life, heard);
+    for (incarnation, heard, expected) in
+        [(1, OLD, OLD), (1, NEW, NEW), (1, OLD, NEW), (2, OLD, OLD)]
+    {
+        world.hear_peer(incarnation, heard);
         assert_eq!(world.shipped_level(), expected);
         world.restart();
         assert_eq!(world.shipped_level(), expected);

@@ -44,9 +44,9 @@ fn sync_is_switched_on_once_and_for_good() {
 
     let epoch = world.state.map().epoch;
     let PdResponse::LinkPlan { lines, done: false } = world.ask(ask(true)) else { panic!() };
-    let told = lines.join("\n");
+    let output = lines.join("\n");
     for word in ["in 4 groups", "`west`", "full sync", "tombstones", "cannot be undone"] {
-        assert!(told.contains(word), "{told}");
+        assert!(output.contains(word), "{output}");
     }
     assert_eq!(world.state.map().epoch, epoch, "a dry run changes nothing");
     assert!(!info(&world).spec.synced);

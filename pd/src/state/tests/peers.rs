@@ -47,8 +47,8 @@ fn pauses_and_epochs_survive_restarts_and_bear_repeating() {
     let mut world = east();
     assert_eq!((world.mesh(), world.peer("west").unwrap().paused), (1, false));
     let epoch = world.state.map().epoch;
-    let said = world.does("west", LinkOp::Pause);
-    assert!(said.contains("8 groups") && said.contains("1.0 GiB"), "{said}");
+    let output = world.does("west", LinkOp::Pause);
+    assert!(output.contains("8 groups") && output.contains("1.0 GiB"), "{output}");
     assert!(world.state.map().epoch > epoch, "nodes and syncers are told");
     let before = world.state.map().clone();
     assert!(world.does("2", LinkOp::Pause).contains("already paused"), "by id, and again");
@@ -119,8 +119,8 @@ fn a_fenced_peer_returns_before_it_is_live() {
     let mut world = east();
     let live = || PdRequest::PeerLive { peer: ClusterId(2) };
     assert_eq!(world.ask(live()), PdResponse::Done, "it is");
-    let said = world.does("west", LinkOp::Fence);
-    assert!(said.contains("flotilla link rejoin west"), "{said}");
+    let output = world.does("west", LinkOp::Fence);
+    assert!(output.contains("flotilla link rejoin west"), "{output}");
     assert_eq!((world.standing("west"), world.mesh()), (Standing::Fenced, 2));
     for op in [LinkOp::Merge, LinkOp::Rewind] {
         assert!(world.refuses("west", op).contains("flotilla link rejoin west"));
@@ -141,16 +141,19 @@ fn who_adds_a_peer_is_told_what_it_will_not_get() {
     let mut world = east();
     let spec = NamespaceSpec { synced: false, ..spec("jobs", 1, 1) };
     world.ask(PdRequest::CreateNamespace { spec });
-    let said = world.does("north", LinkOp::Add { peer: peer(3, "north") });
+    let output = world.does("north", LinkOp::Add { peer: peer(3, "north") });
     let expected = "`jobs` will not be replicated until you run `flotilla namespace sync jobs`";
-    assert!(said.contains(expected), "{said}");
+    assert!(output.contains(expected), "{output}");
 }
 
 #[test]
 fn peers_are_added_while_pd_runs_and_the_file_wins_on_addresses() {
     let mut world = east();
-    let said = world.does("north", LinkOp::Add { peer: peer(3, "north") });
-    assert!(said.contains("add it at `west` too") && !said.contains("not be replicated"), "{said}");
+    let output = world.does("north", LinkOp::Add { peer: peer(3, "north") });
+    assert!(
+        output.contains("add it at `west` too") && !output.contains("not be replicated"),
+        "{output}"
+    );
     assert_eq!((world.standing("north"), world.mesh()), (Standing::Live, 2));
     let again = world.does("3", LinkOp::Add { peer: peer(3, "north") });
     assert!(again.contains("nothing changes"), "{again}");
@@ -186,7 +189,7 @@ fn a_peer_stays_when_the_file_of_the_pd_that_leads_now_lacks_it() {
     world.restart();
     world.does("north", LinkOp::Pause);
     let before = (world.peer("north"), world.mesh());
-    let told = |world: &World| {
+    let has_problem = |world: &World| {
         let problems = world.state.problems().lines;
         problems.iter().any(|line| line.contains("`north` is not in the topology file of this PD"))
     };
@@ -194,14 +197,14 @@ fn a_peer_stays_when_the_file_of_the_pd_that_leads_now_lacks_it() {
         world.settings.peers = file;
         world.restart();
         assert_eq!((world.peer("north"), world.mesh()), before);
-        assert_eq!(told(&world), lacks_it);
+        assert_eq!(has_problem(&world), lacks_it);
     }
 
     // An explicit removal drops the peer for all PDs.
     world.settings.peers.pop();
     world.restart();
     world.does("north", LinkOp::Remove);
-    assert!(world.peer("north").is_none() && !told(&world));
+    assert!(world.peer("north").is_none() && !has_problem(&world));
 }
 
 #[test]
@@ -230,8 +233,8 @@ fn a_removed_peer_comes_back_by_the_command_that_its_problem_names() {
         let reason = world.refuses(name, LinkOp::Resume);
         assert!(reason.contains(&format!("with `flotilla link add {name}`")), "{reason}");
         // Pass only the name, as that command does.
-        let said = world.does(name, LinkOp::Add { peer: named(name) });
-        assert!(said.contains(&format!("flotilla link rejoin {name}")), "{said}");
+        let output = world.does(name, LinkOp::Add { peer: named(name) });
+        assert!(output.contains(&format!("flotilla link rejoin {name}")), "{output}");
         let back = world.peer(name).unwrap();
         assert_eq!(
             (back.id, &back.syncers, back.rtt_ms),
@@ -277,8 +280,8 @@ fn a_peer_is_removed_only_when_nobody_counts_on_it() {
     let reason = world.refuses("west", LinkOp::Remove);
     assert!(reason.contains("flotilla link pause west"), "{reason}");
     world.does("west", LinkOp::Pause);
-    let said = world.does("west", LinkOp::Remove);
-    assert!(said.contains("out of the topology file too"), "{said}");
+    let output = world.does("west", LinkOp::Remove);
+    assert!(output.contains("out of the topology file too"), "{output}");
     assert!(world.does("west", LinkOp::Remove).contains("nothing changes"), "again");
     assert_eq!((world.peer("west"), world.mesh()), (None, 2));
     world.restart();
@@ -288,8 +291,8 @@ fn a_peer_is_removed_only_when_nobody_counts_on_it() {
     let reason = world.refuses("west", LinkOp::Add { peer: peer(2, "west") });
     assert!(reason.contains("is in the topology file"), "other addresses: {reason}");
     let listed = world.settings.peers[0].clone();
-    let said = world.does("west", LinkOp::Add { peer: listed.clone() });
-    assert!(said.contains("fenced"), "{said}");
+    let output = world.does("west", LinkOp::Add { peer: listed.clone() });
+    assert!(output.contains("fenced"), "{output}");
     let again = world.does("west", LinkOp::Add { peer: listed });
     assert!(again.contains("nothing changes"), "{again}");
     let west = world.peer("west").unwrap();

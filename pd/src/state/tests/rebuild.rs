@@ -24,10 +24,6 @@ impl World {
         self.report(node, StorageReport { damage, lost: lost.clone(), ..StorageReport::default() });
         lost
     }
-
-    fn has_problem(&self, part: &str) -> bool {
-        self.state.status().problems.iter().any(|line| line.contains(part))
-    }
 }
 
 fn at(generation: u64, log_offset: u64) -> StorageReport {

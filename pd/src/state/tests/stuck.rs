@@ -28,10 +28,6 @@ impl World {
     fn counts(&self) -> [usize; 2] {
         BOTH.map(|name| self.held(name).len())
     }
-
-    fn told(&self, words: &str) -> bool {
-        self.state.status().problems.iter().any(|line| line.contains(words))
-    }
 }
 
 /// Two syncers share the groups, and `s1` does not reach the nodes.
@@ -48,17 +44,21 @@ fn cut_off() -> World {
 fn groups_that_a_live_syncer_does_not_follow_are_given_to_another_one() {
     let mut world = cut_off();
     world.pass_following(STUCK_MS / 2 + 1_000, &BOTH, &["s2"]);
-    assert!(world.told("not followed by syncer `s1`"), "{:?}", world.state.status().problems);
+    assert!(
+        world.has_problem("not followed by syncer `s1`"),
+        "{:?}",
+        world.state.status().problems
+    );
     world.pass_following(STUCK_MS / 2, &BOTH, &["s2"]);
     assert_eq!(world.counts(), [0, 8]);
-    assert!(!world.told("not followed"));
+    assert!(!world.has_problem("not followed"));
 
     // The groups return only after the bar expires, and are balanced if `s1` has recovered.
     world.pass_following(BARRED_MS / 2, &BOTH, &["s2"]);
     assert_eq!(world.counts(), [0, 8]);
     world.pass_following(BARRED_MS / 2, &BOTH, &BOTH);
     assert_eq!(world.counts(), [4, 4]);
-    assert!(!world.told("not followed"));
+    assert!(!world.has_problem("not followed"));
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn who_cannot_follow_takes_over_when_nobody_else_is_there() {
     assert_eq!(world.counts(), [8, 0]);
     world.pass_following(2 * STUCK_MS, &["s1"], &[]);
     assert_eq!(world.counts(), [8, 0], "better than none");
-    assert!(world.told("8 groups"), "{:?}", world.state.status().problems);
+    assert!(world.has_problem("8 groups"), "{:?}", world.state.status().problems);
 
     // A restart lifts the bar.
     world.register_syncer("s1");
@@ -89,7 +89,7 @@ fn groups_that_nobody_can_follow_do_not_go_round() {
         last = world.counts();
     }
     assert!(moves <= 1, "{moves}");
-    assert!(world.told("not followed"));
+    assert!(world.has_problem("not followed"));
 }
 
 #[test]
@@ -131,5 +131,5 @@ fn groups_without_a_leader_or_a_peer_stay_where_they_are() {
     BOTH.iter().for_each(|name| drop(alone.register_syncer(name)));
     alone.pass_following(2 * STUCK_MS, &BOTH, &[]);
     assert_eq!(alone.counts(), [4, 4], "there is nobody to follow them for");
-    assert!(!alone.told("not followed"));
+    assert!(!alone.has_problem("not followed"));
 }

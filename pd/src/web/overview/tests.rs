@@ -224,8 +224,8 @@ fn it_never_looks_better_than_what_pd_complains_of() {
     let back = status(to, from, [1, 2].map(|n| link(n, EAST, LinkState::Live, 20.0, 0)).into());
     let west = || source(WEST, "west", Some(back.clone()));
     let seen = overview("pd-1", vec![source(EAST, "east", Some(east.clone())), west()]);
-    let told = "east: link to cluster `west`: group 2 is refused by the receiver.";
-    says(&seen, Level::Warn, told);
+    let expected = "east: link to cluster `west`: group 2 is refused by the receiver.";
+    says(&seen, Level::Warn, expected);
 
     east.problems.clear();
     east.links.pop();

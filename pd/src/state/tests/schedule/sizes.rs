@@ -73,14 +73,14 @@ fn drains_and_repairs_wait_for_disk_space_and_say_so() {
         cluster.start("a4");
         cluster.settle();
         assert!(cluster.notices().contains("rebalancing waits for disk space"));
-        let told = if is_drain {
+        let output = if is_drain {
             cluster.request(drain("a1")).lines.join("\n")
         } else {
             cluster.kill("a1");
             cluster.run(25_000);
             cluster.notices()
         };
-        assert!(told.contains("`a4`, whose disk has 5.0 GiB to spare"), "{told}");
+        assert!(output.contains("`a4`, whose disk has 5.0 GiB to spare"), "{output}");
 
         // A new PD counts the moves in flight too.
         cluster.stalled = true;
