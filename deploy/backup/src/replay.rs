@@ -9,7 +9,7 @@ use crate::inspect::READS_AT_ONCE;
 use crate::point::{Log, Point};
 use crate::progress::{Phase, Report};
 use bytes::Bytes;
-use flotilla_eval::large;
+use flotilla_eval::large_writes;
 use flotilla_group::messages::backup::SAVED_KINDS;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::{RowIter, Rows};
@@ -181,7 +181,7 @@ impl Replay {
     pub fn finish_large_writes(&self, group: GroupId) -> Result<()> {
         let rows = self.rows(group);
         while let Some(batch) =
-            large::install_in_copy(&rows).map_err(|error| self.failed(&error))?
+            large_writes::install_in_copy(&rows).map_err(|error| self.failed(&error))?
         {
             let ranges = batch.range_deletes.into_iter();
             let ranges = ranges.map(|it| RowOp::DeleteRange { from: it.start, to: it.end });

@@ -297,7 +297,7 @@ mod tests {
                 let replay = Replay::new(dir.path()).unwrap();
                 let ops = source.log.iter().flat_map(|entry| entry.ops.clone());
                 replay.apply(GROUP, ops.filter(crate::log::is_saved)).unwrap();
-                locked += flotilla_eval::large::installs(&replay.rows(GROUP)).count();
+                locked += flotilla_eval::large_writes::installs(&replay.rows(GROUP)).count();
                 replay.finish_large_writes(GROUP).unwrap();
                 assert_eq!(sizes(&replay), if reply.is_some() { new } else { "a 7" });
             }

@@ -9,7 +9,7 @@ use crate::messages::transaction::{Ask, Transaction, Watch, watched};
 use crate::proposer::{EntryOutcome, Proposer};
 use bytes::Bytes;
 use bytes::BytesMut;
-use flotilla_eval::large::StepLimits;
+use flotilla_eval::large_writes::StepLimits;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::full_state::encode_effect;
 use flotilla_model::{Effect, Parts, effect_of};

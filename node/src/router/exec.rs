@@ -16,7 +16,7 @@ use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Ta
 use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
-use flotilla_eval::large::KeyLocked;
+use flotilla_eval::large_writes::KeyLocked;
 use flotilla_group::messages::exec::{Barrier, Outcome};
 use flotilla_group::messages::script::without_bodies;
 use flotilla_group::messages::transaction::{Ask, Transaction};

@@ -17,7 +17,7 @@ use crate::record::{Op, Record, element_name};
 use bytes::Bytes;
 use elements::Collection;
 use flotilla_backup::visible::{Key, Visible, warn_of_partial};
-use flotilla_eval::large;
+use flotilla_eval::large_writes;
 use flotilla_eval::load::Item;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::{Overlay, Rows, View};
@@ -53,7 +53,7 @@ pub(crate) fn snapshot(rows: &dyn Rows, at_ms: u64, emit: Emit<'_>) -> io::Resul
 /// The records that replace the keys which have large writes to install.
 pub(crate) fn locked_keys(rows: &dyn Rows, at_ms: u64, emit: Emit<'_>) -> io::Result<()> {
     let (visible, mut previous) = (Visible::at(rows, at_ms)?, None);
-    for install in large::installs(rows) {
+    for install in large_writes::installs(rows) {
         let install = install?;
         if previous.replace(install.key.clone()).as_ref() != Some(&install.key)
             && let Some(key) = visible.key(install.staged.id.slot, &install.key)?

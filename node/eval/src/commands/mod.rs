@@ -15,7 +15,7 @@ pub(crate) mod strings;
 mod unchanged;
 pub(crate) mod zsets;
 
-use crate::large::KeyLocked;
+use crate::large_writes::KeyLocked;
 use crate::limits::{COMMAND_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::metered::HoldsTooMuch;
 use crate::txn::Txn;

@@ -20,12 +20,12 @@
 //! counter total that grew after the firm tombstone that hides it, and elements that another cluster
 //! saw expire although their expiry had been renewed here.
 
+pub(crate) mod chunked_strings;
 pub(crate) mod digest;
-pub(crate) mod large;
+pub mod large_writes;
 mod layers;
 pub(crate) mod rejoin;
 pub(crate) mod rewind;
-pub mod staged;
 
 use crate::txn::stream::is_group_activity;
 use crate::txn::strings::Chunk;
@@ -170,7 +170,7 @@ pub fn remote_state<'e>(
 
 /// Joins all effects, or none if a patch lacks its base or a large write its pieces.
 fn join_all(txn: &mut Txn<'_>, effects: &[&Effect], seen: &VersionVector) -> io::Result<Losers> {
-    let chunks = large::chunks_by_head(effects);
+    let chunks = chunked_strings::chunks_by_head(effects);
     if chunks.is_empty() && effects.iter().all(|effect| effect.staged().is_none()) {
         return join_each(txn, effects, chunks, seen);
     }
@@ -193,8 +193,8 @@ fn join_each(
     let mut detector = ConflictDetector { seen, losers: Losers::default(), last_layers: None };
     for (at, effect) in effects.iter().enumerate() {
         if let Some((row, value)) = effect.staged() {
-            if !staged::receive(txn, row, value, &mut detector.losers)? {
-                return Err(io::Error::other(large::MissingBase));
+            if !large_writes::receive(txn, row, value, &mut detector.losers)? {
+                return Err(io::Error::other(chunked_strings::MissingBase));
             }
             continue;
         }
@@ -232,7 +232,7 @@ fn join_head(
     chunks: Vec<Chunk>,
     detector: &mut ConflictDetector<'_>,
 ) -> io::Result<()> {
-    let arrival = large::Arrival::of(txn, &mut key, theirs, chunks);
+    let arrival = chunked_strings::Arrival::of(txn, &mut key, theirs, chunks);
     let theirs = arrival.as_ref().map_or(theirs, |arrival| &arrival.head);
     let (before, floor_before) = (key.head.clone(), key.floor);
     txn.join_head(&mut key, theirs.clone())?;
@@ -253,7 +253,7 @@ fn join_head(
     if key.head == before && !converted {
         return Ok(());
     }
-    large::convert(txn, &mut key);
+    chunked_strings::convert(txn, &mut key);
     txn.renew_base_row(&mut key, flotilla_model::Parts::NONE);
     if detector.is_full_sync() && key.head.is_bare() {
         // A full sync may bring metadata without elements, so the garbage collector must check the

@@ -3,7 +3,7 @@
 //! A join cannot do that, because those writes and their tombstones would win. Each row is replaced
 //! in one step, so an interrupted rewind leaves every row as it was or as the other cluster has it.
 
-use super::large;
+use super::chunked_strings;
 use super::rejoin::{RejoinCursor, SurvivorRange, change, row_of, rows};
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
@@ -57,7 +57,7 @@ fn replace_head(txn: &mut Txn<'_>, mut key: Key, theirs: &Head) -> io::Result<()
         return Ok(());
     }
     txn.replace_head(&mut key, theirs.clone())?;
-    large::convert(txn, &mut key);
+    chunked_strings::convert(txn, &mut key);
     txn.queue_bare(&key)?;
     txn.save(key);
     Ok(())

@@ -3,7 +3,7 @@
 use super::redis::Rng;
 use super::world::{World, show};
 use crate::Losers;
-use crate::large::{StepLimits, install_step};
+use crate::large_writes::{StepLimits, install_step};
 use bytes::Bytes;
 use flotilla_model::staged::Change;
 use flotilla_model::{Effect, Element, Parts, Type, keys};

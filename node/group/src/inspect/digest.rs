@@ -295,7 +295,7 @@ impl Group {
         };
         let (rows, meta) = FrozenRows::of_group(engine, self.context.group)?;
         // The version vector covers a large write before all its changes are in the rows.
-        if flotilla_eval::large::is_installing(&rows)? {
+        if flotilla_eval::large_writes::is_installing(&rows)? {
             return Err(io::Error::other("the group is finishing a large command"));
         }
         let mut overlay = Overlay::new();

@@ -1,4 +1,4 @@
-//! Schedules the steps of commands that are too large for one entry (see `flotilla_eval::large`).
+//! Schedules the steps of commands that are too large for one entry (see `flotilla_eval::large_writes`).
 //!
 //! No job waits for these steps. A large command is answered as not applied, and its router keeps
 //! asking while the leader stages its changes. The first attempt after that commits them, and is
@@ -38,7 +38,7 @@ use crate::proposer::jobs::EntryJob;
 use crate::sync::batch::record_losers;
 use crate::sync::incarnation;
 use bytes::Bytes;
-use flotilla_eval::large::{self, Plan, StepLimits};
+use flotilla_eval::large_writes::{self, Plan, StepLimits};
 use flotilla_eval::{Losers, MeteredRows, Txn};
 use flotilla_model::staged::WriteId;
 use flotilla_model::view::{Rows, View};
@@ -273,7 +273,7 @@ impl Leader {
             Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
         let mut losers = Losers::default();
         let stepped =
-            large::install_step_except(&mut txn, &mut self.large.turn, &mut losers, &guards);
+            large_writes::install_step_except(&mut txn, &mut self.large.turn, &mut losers, &guards);
         if txn.needs_tick() {
             self.run.observe(at.stamp);
         }
@@ -362,7 +362,7 @@ impl Leader {
 
     fn is_installing(&mut self, rows: &dyn Rows) -> io::Result<bool> {
         Ok(!self.large.is_installed
-            && large::is_installing(&View::new(rows, &mut self.run.overlay))?)
+            && large_writes::is_installing(&View::new(rows, &mut self.run.overlay))?)
     }
 
     /// Whether sync may be enabled now. The changes of an unsynced write have no timestamp.
@@ -391,7 +391,7 @@ impl Leader {
         let mut view = View::new(rows, &mut self.run.overlay);
         let mut used: Vec<WriteId> = self.large.staging.iter().map(|it| it.plan.id()).collect();
         used.extend(staged::read(&view)?.map(|key| key.staged.id));
-        for install in large::installs(&view) {
+        for install in large_writes::installs(&view) {
             used.push(install?.staged.id);
         }
         let suspects = std::mem::take(&mut self.large.suspects);

@@ -22,7 +22,7 @@ use crate::proposer::jobs::ExecJob;
 use crate::proposer::{JobId, Proposer};
 use bytes::Bytes;
 use flotilla_base::threads::{LongWork, cpu_time};
-use flotilla_eval::large::KeyLocked;
+use flotilla_eval::large_writes::KeyLocked;
 use flotilla_eval::{EvalContext, MeteredRows, Txn, WRITE_BYTES_MAX};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_protocol::command::{Command, Family, Id};

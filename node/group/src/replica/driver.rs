@@ -23,7 +23,7 @@ use crate::replica::transfer::{LeaderTransfer, RECHECK_INTERVAL};
 use flotilla_base::clock;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::{FrozenRows, TabletRows, UnsettledRows};
-use flotilla_eval::large::StepLimits;
+use flotilla_eval::large_writes::StepLimits;
 use flotilla_raft::{ChangeError, Completion, Completions, RaftGroup, RaftRole, RaftStatus};
 use flotilla_script::Control;
 use flotilla_topology::api::NamespaceHome;

@@ -114,7 +114,7 @@ impl SyncSnapshots {
             return Ok(SourceAnswer::Cut { cut: 0, state });
         }
         // The watermarks cover a committed large write, so the rows must have all of it.
-        if flotilla_eval::large::is_installing(&rows).map_err(|error| unreadable(&error))? {
+        if flotilla_eval::large_writes::is_installing(&rows).map_err(|error| unreadable(&error))? {
             *group.snapshot_refused.lock() = Some(Instant::now());
             return Err(flotilla_topology::refusal::installing());
         }

@@ -12,7 +12,7 @@ use crate::replica::{AppliedState, Group};
 use bytes::Bytes;
 use flotilla_base::threads::may_block;
 use flotilla_engine::rows::{FrozenRows, OptimisticRows, TabletRows};
-use flotilla_eval::large::KeyLocked;
+use flotilla_eval::large_writes::KeyLocked;
 use flotilla_eval::{MeteredRows, Txn};
 use flotilla_model::view::{Overlay, RowIter, Rows, View};
 use flotilla_model::{Synced, keys};

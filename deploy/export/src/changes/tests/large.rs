@@ -5,7 +5,7 @@ use crate::changes::{PieceIndex, apply};
 use crate::record::{Op, Record};
 use crate::testing::seeded;
 use flotilla_eval::FlushStep;
-use flotilla_eval::large::{install_in_copy, is_installing};
+use flotilla_eval::large_writes::{install_in_copy, is_installing};
 use flotilla_group::testing::Solo;
 use flotilla_model::entry::RowOp;
 use flotilla_model::staged::{Install, encode_piece};

@@ -6,7 +6,7 @@ use super::expiring_hash;
 use crate::commands::lists;
 use crate::commands::shared::args::Stop;
 use crate::commands::streams::image::StreamImage;
-use crate::large;
+use crate::large_writes;
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::field_expiry::TimedField;
 use crate::txn::{Key, Txn};
@@ -126,7 +126,7 @@ pub(super) fn commit_over(
     if let Some(end) = end {
         txn.set_expiry(&mut target, end);
     }
-    large::commit(txn, &mut target, staged)?;
+    large_writes::commit(txn, &mut target, staged)?;
     txn.save(target);
     Ok(())
 }

@@ -3,7 +3,7 @@
 use super::load::{self, Item, Piece, Tally};
 use crate::commands::lists;
 use crate::commands::streams::load as stream;
-use crate::large;
+use crate::large_writes;
 use crate::notify::Class;
 use crate::txn::Txn;
 use flotilla_model::Type;
@@ -83,7 +83,7 @@ impl StagedKey {
         if end != 0 {
             txn.set_expiry(&mut key, end);
         }
-        large::commit(txn, &mut key, staged)?;
+        large_writes::commit(txn, &mut key, staged)?;
         txn.save(key);
         txn.notify(Class::GENERIC, "restore", &rest.key);
         txn.update_indexes()

@@ -244,7 +244,7 @@ fn search(txn: &Txn<'_>, index: &Index, command: &Command, rights: &Bytes) -> Co
     let may_read = rights.map(|rights| move |key: &Bytes| rights.check_read(command, key).is_ok());
     let may_read = may_read.as_ref().map(|may_read| may_read as &dyn Fn(&Bytes) -> bool);
     // The index rows of a partly installed hash cannot tell whether it matches.
-    for install in crate::large::installs(&txn.view) {
+    for install in crate::large_writes::installs(&txn.view) {
         let install = install?;
         if install.staged.ty == Type::Hash
             && index.definition.covers(&install.key)

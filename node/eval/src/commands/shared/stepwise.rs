@@ -6,7 +6,7 @@
 use super::args::{CommandResult, Stop};
 use super::collection;
 use super::set_algebra::{Algebra, Streams};
-use crate::large;
+use crate::large_writes;
 use crate::txn::order::Entry;
 use crate::txn::plan::{Order, PieceBuilder, Producer, READS_PER_WRITE, Recipe, Selection};
 use crate::txn::{Key, Txn};
@@ -28,7 +28,7 @@ pub(crate) fn remove(
 ) -> io::Result<u64> {
     let recipe = Recipe { removes: true, ..recipe.into() };
     let staged = txn.staged((&*key, ty), std::slice::from_ref(&*key), recipe)?;
-    large::commit(txn, key, staged)?;
+    large_writes::commit(txn, key, staged)?;
     Ok(staged.count)
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn store(
     }
     txn.overwrite(&mut target);
     txn.claim(&mut target, ty);
-    large::commit(txn, &mut target, staged)?;
+    large_writes::commit(txn, &mut target, staged)?;
     txn.save(target);
     Ok(Reply::Int(staged.count as i64))
 }

@@ -197,7 +197,7 @@ fn look(
         Some("the group does not know of other clusters yet")
     } else if !incarnation::has_rejoined(&view)? {
         Some("the group has not dropped already-deleted rows since its cluster rejoined")
-    } else if flotilla_eval::large::is_installing(rows)? {
+    } else if flotilla_eval::large_writes::is_installing(rows)? {
         Some("the group is finishing a large command")
     } else if reconcile::counting(&view, context.slots, &set)? != set.live {
         Some("the group has not yet received its peers' copies of a fenced cluster's writes")

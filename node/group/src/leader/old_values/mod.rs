@@ -35,7 +35,7 @@ pub(crate) use shared::{OldValue, Published, Snapshot};
 use super::{Leader, LeaderClock};
 use bytes::Bytes;
 use flotilla_eval::Txn;
-use flotilla_eval::large::{self, Plan};
+use flotilla_eval::large_writes::{self, Plan};
 use flotilla_model::staged::{Install, WriteId};
 use flotilla_model::view::{Batch, Rows, View};
 use flotilla_model::{Parts, keys};
@@ -167,7 +167,7 @@ impl Leader {
         let view = View::new(rows, &mut self.run.overlay);
         let is_ours =
             |it: &io::Result<Install>| !it.as_ref().is_ok_and(|it| it.staged.id != before.id);
-        let Some(install) = large::installs(&view).find(is_ours).transpose()? else {
+        let Some(install) = large_writes::installs(&view).find(is_ours).transpose()? else {
             return Ok(());
         };
         let mut changed = vec![install.key.clone()];
@@ -204,7 +204,7 @@ impl Leader {
             let at = self.next_context(rows, clock, true)?;
             let mut txn =
                 Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
-            guards.push(large::guard(&mut txn, source, &install)?);
+            guards.push(large_writes::guard(&mut txn, source, &install)?);
         }
         let since = self.watch_pinned(&value.keys, clock.now);
         let (old, value) = (&mut self.large.old, Arc::new(value));
@@ -247,7 +247,7 @@ impl Leader {
             let is_foreign = value.id.began.cluster != self.context.origin.cluster;
             let txn = Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(policy);
             let must_end = is_full || !is_unchanged || (is_foreign && is_home);
-            if must_end || !large::is_locking(&txn, install)? {
+            if must_end || !large_writes::is_locking(&txn, install)? {
                 self.release(rows, clock, index)?;
             }
         }
@@ -281,7 +281,7 @@ impl Leader {
         let mut txn =
             Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
         for guard in guards {
-            large::release_guard(&mut txn, guard)?;
+            large_writes::release_guard(&mut txn, guard)?;
         }
         if is_announced && self.large.old.unsent.len() < UNSENT_MAX {
             self.large.old.unsent.push(value.id);
@@ -311,7 +311,7 @@ impl Leader {
         let (old, mut view) = (&mut self.large.old, View::new(rows, &mut self.run.overlay));
         old.sent.drain(..).for_each(|id| view.delete(marker::row(id)));
         if !std::mem::replace(&mut old.has_ended_inherited, true) {
-            for install in large::installs(&view) {
+            for install in large_writes::installs(&view) {
                 let id = install?.staged.id;
                 if old.pins.iter().all(|pin| pin.value.id != id)
                     && view.get(&marker::row(id))?.is_some()
