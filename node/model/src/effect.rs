@@ -148,7 +148,7 @@ fn element_delta(element: Element, origin: Origin, parts: Parts) -> Element {
     let Element { register, mut resets, mut sums } = element;
     let register = register.filter(|_| parts.contains(Parts::REGISTER));
     let has = |part| parts.contains(part);
-    let has_tombstone = (has(Parts::FLOOR) || has(Parts::CREATED))
+    let has_tombstone = (has(Parts::FLOOR) || has(Parts::NO_EXPIRY))
         && resets.iter().any(|reset| reset.slot == TOMBSTONE);
     resets.retain(|reset| match (reset.slot, KeptFieldExpiry::of(reset)) {
         (TOMBSTONE, _) => has_tombstone,

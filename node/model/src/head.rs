@@ -282,8 +282,9 @@ impl Head {
             floor if string && floor == Floor::below(claim) => None,
             floor => Some(floor.stamp),
         };
-        let floor = floor
-            .map(|stamp| self.yielding().and_then(|it| it.created).unwrap_or(stamp).max(stamp));
+        let floor = floor.map(|stamp| {
+            self.yielding().and_then(|it| it.write_without_expiry).unwrap_or(stamp).max(stamp)
+        });
         let void = self.expiry.filter(|expiry| expiry.at == 0);
         let void = void.map(|expiry| expiry.stamp.max(expiry_stamp(expiry.low)));
         let lost = self.versions.iter().filter_map(Version::lost_to).max();

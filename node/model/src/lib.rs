@@ -150,7 +150,7 @@ impl Parts {
     /// The kept expiry of the key or the field. Format level 5.
     pub const KEPT: Parts = Parts(64);
     /// The note in a yielding key tombstone that a later write saw no expiry. Format level 5.
-    pub const CREATED: Parts = Parts(128);
+    pub const NO_EXPIRY: Parts = Parts(128);
     /// All parts that this release knows.
     pub const ALL: Parts = Parts(255);
 
@@ -182,7 +182,7 @@ impl BitOrAssign for Parts {
 impl fmt::Debug for Parts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const NAMES: [&str; 8] =
-            ["claim", "floor", "expiry", "register", "sum", "whole", "kept", "created"];
+            ["claim", "floor", "expiry", "register", "sum", "whole", "kept", "no_expiry"];
         let set = (0..NAMES.len()).filter(|bit| self.0 >> bit & 1 == 1).map(|bit| NAMES[bit]);
         f.debug_list().entries(set).finish()
     }

@@ -221,8 +221,8 @@ fn deletes_and_expiries_are_reported_as_overwrites() {
         clusters.run(0, 2_000, ours);
         clusters.run(1, 2_500, theirs);
         let arriving = clusters.shipped[1][0].clone();
-        let told = clusters.worlds[0].take(&arriving).told;
-        let kinds: Vec<LoserKind> = told.iter().map(|loser| loser.kind).collect();
+        let losers = clusters.worlds[0].take(&arriving).told;
+        let kinds: Vec<LoserKind> = losers.iter().map(|loser| loser.kind).collect();
         assert_eq!(kinds, [LoserKind::Replaced], "{ours}, then {theirs}");
     }
 }
@@ -266,8 +266,8 @@ fn a_write_repeated_by_a_full_sync_is_no_conflict() {
 fn conflict_reports_are_bounded() {
     let key = "k".repeat(3_000);
     let value = "v".repeat(100);
-    let told = replaced(&[&format!("SET {key} {value}")], 1, &format!("SET {key} b")).told;
-    assert_eq!((told[0].key.len(), told[0].value.len()), (1_024, 32));
+    let losers = replaced(&[&format!("SET {key} {value}")], 1, &format!("SET {key} b")).told;
+    assert_eq!((losers[0].key.len(), losers[0].value.len()), (1_024, 32));
     let fields: String = (0..500).map(|n| format!(" f{n} a")).collect();
     let losers =
         replaced(&[&format!("HSET h{fields}")], 1, &format!("HSET h{}", fields.replace('a', "b")));

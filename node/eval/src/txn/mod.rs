@@ -519,7 +519,7 @@ impl<'a> Txn<'a> {
             Some(number) => {
                 self.write_key_tombstone(key, true);
                 if number != Amount::Decimal(0) {
-                    key.head.note_creation(self.stamp());
+                    key.head.note_write_without_expiry(self.stamp());
                 }
             }
             None => self.overwrite(key),
@@ -568,7 +568,9 @@ impl<'a> Txn<'a> {
     /// Records whether a value write expects the key to expire, in case a delete is in flight.
     fn note_expiry_seen(&self, key: &mut Key, creates: bool) {
         match key.head.deadline(self.context.now_ms).filter(|_| !creates) {
-            None if key.head.note_creation(self.stamp()) => key.parts |= Parts::CREATED,
+            None if key.head.note_write_without_expiry(self.stamp()) => {
+                key.parts |= Parts::NO_EXPIRY
+            }
             // An addition to a HyperLogLog does not survive the delete.
             Some(at) if !key.head.string.has_layers() && !key.is_partial() => {
                 key.head.keep_expiry(self.stamp(), at);

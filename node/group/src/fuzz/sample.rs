@@ -174,7 +174,7 @@ pub fn heads() -> Vec<Head> {
         heads.push(head.clone());
         head.keep_expiry(stamp(8, 2), 1_700_000_000_000);
         heads.push(head.clone());
-        head.note_creation(stamp(9, 1));
+        head.note_write_without_expiry(stamp(9, 1));
         heads.push(head);
     }
     heads

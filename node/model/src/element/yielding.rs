@@ -9,8 +9,8 @@ use crate::floor::Floor;
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::stamp::{Hlc, Stamp};
 
-/// Its reset has the tombstone's timestamp, and `created` or that timestamp again. The amount has the
-/// firm tombstone: `hlc << 10 | cluster << 2 | inclusive << 1 | is_created`.
+/// Its reset has the tombstone's timestamp, and `write_without_expiry` or that timestamp again. The
+/// amount has the firm tombstone: `hlc << 10 | cluster << 2 | inclusive << 1 | has_that_write`.
 pub(crate) const TOMBSTONE: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(2) };
 /// Its reset has the write's timestamp twice, and the expiry time.
 pub(crate) const KEY_EXPIRY: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(3) };
@@ -24,7 +24,7 @@ pub struct YieldingTombstone {
     pub stamp: Stamp,
     /// The first write that knew of the tombstone and left a value that it did not expect to expire.
     /// For an overwrite with anything but zero, that is the overwrite itself.
-    pub created: Option<Stamp>,
+    pub write_without_expiry: Option<Stamp>,
     /// The highest earlier tombstone that does not yield.
     pub firm: Floor,
 }
@@ -44,16 +44,16 @@ impl YieldingTombstone {
         let Reset { slot: TOMBSTONE, stamp, sum, by } = *reset else { return None };
         let firm = Stamp { hlc: Hlc((sum >> 10) as u64), cluster: ClusterId((sum >> 2) as u8) };
         let firm = Floor { stamp: firm, inclusive: sum & 2 != 0 };
-        Some(YieldingTombstone { stamp, created: (sum & 1 != 0).then_some(by), firm })
+        Some(YieldingTombstone { stamp, write_without_expiry: (sum & 1 != 0).then_some(by), firm })
     }
 
     pub(crate) fn stored(self) -> Reset {
-        let YieldingTombstone { stamp, created, firm } = self;
+        let YieldingTombstone { stamp, write_without_expiry, firm } = self;
         let sum = (i128::from(firm.stamp.hlc.0) << 10)
             | (i128::from(firm.stamp.cluster.0) << 2)
             | (i128::from(firm.inclusive) << 1)
-            | i128::from(created.is_some());
-        Reset { slot: TOMBSTONE, stamp, sum, by: created.unwrap_or(stamp) }
+            | i128::from(write_without_expiry.is_some());
+        Reset { slot: TOMBSTONE, stamp, sum, by: write_without_expiry.unwrap_or(stamp) }
     }
 
     pub(crate) fn floor(self) -> Floor {

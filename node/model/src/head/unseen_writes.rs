@@ -37,14 +37,15 @@ pub(super) struct Registers {
 
 impl Registers {
     pub(super) fn join(self, other: Registers) -> Registers {
-        let rank = |it: &YieldingTombstone| (it.stamp, it.created.map(Reverse));
+        let rank = |it: &YieldingTombstone| (it.stamp, it.write_without_expiry.map(Reverse));
         let yielding = self.yielding.into_iter().chain(other.yielding).max_by_key(rank);
         Registers { yielding, kept: self.kept.max(other.kept) }
     }
 }
 
 impl Head {
-    /// The key tombstone, if it yields. The effect of a creation has it without a `floor`.
+    /// The key tombstone, if it yields. The effect of a write that saw no expiry has it without a
+    /// `floor`.
     pub fn yielding(&self) -> Option<YieldingTombstone> {
         let stored = self.string.resets.iter().find_map(YieldingTombstone::of);
         stored.filter(|it| it.floor() >= self.floor)
@@ -97,7 +98,8 @@ impl Head {
         self.string.put_reset(kept.stored());
         if let Some(ty) = self.ty()
             && self.expiry.is_none_or(|set| self.floor.hides(set.stamp))
-            && yielding.is_some_and(|it| it.created.is_none_or(|by| by.hlc.ms() >= kept.at))
+            && yielding
+                .is_some_and(|it| it.write_without_expiry.is_none_or(|by| by.hlc.ms() >= kept.at))
         {
             self.expiry = Some(Expiry { stamp: kept.stamp, ty, at: kept.at, low: 0 });
         }
@@ -118,16 +120,17 @@ impl Head {
     /// Writes a yielding key tombstone, which records the string's totals.
     pub fn delete_yielding(&mut self, stamp: Stamp) {
         self.string.record_totals(stamp);
-        let yielding = YieldingTombstone { stamp, created: None, firm: Floor::NONE };
+        let yielding = YieldingTombstone { stamp, write_without_expiry: None, firm: Floor::NONE };
         self.change(|_, registers| registers.yielding = Some(yielding));
     }
 
     /// Records that a value write sees no expiry. Returns whether that has changed the tombstone.
-    pub fn note_creation(&mut self, stamp: Stamp) -> bool {
-        let first = self.yielding().filter(|it| it.created.is_none() && it.stamp <= stamp);
+    pub fn note_write_without_expiry(&mut self, stamp: Stamp) -> bool {
+        let first =
+            self.yielding().filter(|it| it.write_without_expiry.is_none() && it.stamp <= stamp);
         if let Some(it) = first {
-            let created = YieldingTombstone { created: Some(stamp), ..it };
-            self.change(|_, registers| registers.yielding = Some(created));
+            let noted = YieldingTombstone { write_without_expiry: Some(stamp), ..it };
+            self.change(|_, registers| registers.yielding = Some(noted));
         }
         first.is_some()
     }
@@ -189,8 +192,11 @@ impl Head {
 
     /// Garbage-collects the key tombstone, after the rows that it hides and [`Head::collect`].
     pub fn collect_floor(&mut self, stable: impl Fn(Stamp) -> bool) {
-        let created = self.yielding().and_then(|it| it.created);
-        if stable(self.floor.stamp) && created.is_none_or(stable) && !self.needs_floor() {
+        let write_without_expiry = self.yielding().and_then(|it| it.write_without_expiry);
+        if stable(self.floor.stamp)
+            && write_without_expiry.is_none_or(stable)
+            && !self.needs_floor()
+        {
             self.string.drop_reset(TOMBSTONE);
             self.floor = Floor::NONE;
         }

@@ -88,7 +88,7 @@ fn head(from: &flotilla_model::Head) -> Key {
         floor: KeyTombstone { stamp: plain_stamp(firm.stamp), inclusive: firm.inclusive },
         yielding: from.yielding().map(|it| Yielding {
             stamp: plain_stamp(it.stamp),
-            created: it.created.map(plain_stamp),
+            created: it.write_without_expiry.map(plain_stamp),
         }),
         kept: from.kept_expiry().map(|it| KeptExpiry { stamp: plain_stamp(it.stamp), end: it.at }),
         expiry: from.expiry_register().map(|e| Expiry {

@@ -16,7 +16,7 @@ fn effects() -> impl Strategy<Value = Head> {
             1 => head.delete_yielding(at),
             2 => {
                 head.delete_yielding(other);
-                head.note_creation(at);
+                head.note_write_without_expiry(at);
             }
             3 => head.expiry = Some(Expiry { stamp: at, ty, at: ms, low: 0 }),
             4 => {
