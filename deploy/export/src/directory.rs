@@ -153,8 +153,7 @@ impl Export {
     ) -> Result<&'m NamespaceInfo> {
         self.check_cluster(map, dir)?;
         let name = &self.namespace_name;
-        let found =
-            map.namespaces.iter().find(|it| (it.id, &it.spec.name) == (self.namespace, name));
+        let found = map.namespace(self.namespace).filter(|it| it.spec.name == *name);
         found.ok_or_else(|| holds(dir, &format!("an export of the dropped namespace {name:?}")))
     }
 }

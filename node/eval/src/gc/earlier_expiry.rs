@@ -99,7 +99,7 @@ pub struct EarlierExpirySearch {
 impl EarlierExpirySearch {
     /// Examines up to `budget` keys. The transaction needs its group's policy.
     pub fn step(&mut self, txn: &mut Txn<'_>, budget: usize) -> io::Result<()> {
-        if !txn.notes_earlier_expiries() {
+        if !txn.merges_at_level_5() {
             return Ok(());
         }
         let all = keys::of_kind(keys::HEAD);

@@ -4,6 +4,9 @@
 //! `gc::earlier_expiry` fills in the register whose stability it waits for. From then on, merges
 //! keep this invariant: every register that has arrived here and is not older than the noted one
 //! hides at least the noted time.
+//!
+//! All peers must be at that level too. If only some clusters collected what earlier expiries hide,
+//! a fenced cluster that returns with a renewal would revive rows in the others alone.
 
 use super::gc_progress::ElementScan;
 use super::{Key, Txn};
@@ -33,15 +36,9 @@ pub(super) struct BeforeJoin {
 }
 
 impl Txn<'_> {
-    /// Whether this cluster and all its peers collect what earlier expiries hide. If only some did,
-    /// a fenced cluster that returns with a renewal would revive rows in the others alone.
-    pub(crate) fn notes_earlier_expiries(&self) -> bool {
-        self.merges_at_level_5()
-    }
-
     /// Adds the note if an earlier expiry can hide rows. A note that exists keeps its progress.
     pub(crate) fn note_earlier_expiry(&mut self, key: &Key) {
-        if !self.notes_earlier_expiries() {
+        if !self.merges_at_level_5() {
             return;
         }
         let Some(expiry) = with_earlier_expiry(&key.head) else { return };

@@ -93,14 +93,18 @@ impl Element {
     /// hides it only until it goes on: the part that the tombstone had seen is recorded as a reset.
     #[inline]
     pub fn hides_total(&self, sum: &Sum, floor: Floor) -> bool {
-        let floor = self.floor_at(floor, 0);
+        self.tombstone_hides_total(sum, self.floor_at(floor, 0))
+    }
+
+    #[inline]
+    fn tombstone_hides_total(&self, sum: &Sum, floor: Floor) -> bool {
         floor.hides(sum.stamp) || self.firm_part(floor).hides(sum.tombstone_stamp())
     }
 
     /// Whether `floor` hides additions of a total that no reset has seen.
     pub fn has_lost_total(&self, sum: &Sum, floor: Floor) -> bool {
         let is_seen = self.yielding_at(floor).is_some() && self.is_overwritten(sum);
-        !is_seen && (floor.hides(sum.stamp) || self.firm_part(floor).hides(sum.start))
+        !is_seen && self.tombstone_hides_total(sum, floor)
     }
 
     /// Whether a reset records a cluster's total.
@@ -114,7 +118,7 @@ impl Element {
     }
 
     /// A copy without the parts of the key.
-    pub fn without_key_parts(&self) -> Element {
+    pub(super) fn without_key_parts(&self) -> Element {
         let mut element = self.clone();
         element.resets.retain(|reset| !is_of_key(reset));
         element
