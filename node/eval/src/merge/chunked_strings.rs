@@ -1,5 +1,14 @@
 //! Merges large strings. The join itself works on summaries; this module turns an incoming value
 //! into one, and afterwards stores the version if it has won or may still be patched.
+//!
+//! For example, both regions hold a large string A that east wrote:
+//! 1. West overwrites it with B. It keeps A as a losing version, because east has not seen B.
+//! 2. Later, but before B arrives, east runs `SETRANGE`. Its log ships a patch: the new summary
+//!    and the one changed chunk.
+//! 3. In west the patch wins, as the later write. West writes the chunk over A, having checked that
+//!    this gives east's checksum. Without A it would fail with [`MissingBase`].
+//! 4. In east B loses. East stores it all the same until west has seen the winner, because west
+//!    might have patched B in the same way.
 
 use crate::txn::strings::{Chunk, chunk_hash, chunkable, is_large_inline, list, split};
 use crate::txn::{Key, Txn};

@@ -1,9 +1,23 @@
 //! Remembers that another cluster may see more of a hash as expired than this one does.
 //!
-//! An expiry of a key that loses a merge here lives on where the winner has not arrived: each
-//! expiry written there inherits what it hid, and may win in turn. That voids the older expiries of
-//! fields, so what those hide cannot be collected yet. The note is a row of the garbage index, and
-//! goes once every live cluster has the key's present expiry.
+//! A *rival* is an expiry of the key that loses a merge here. It lives on where the winner has not
+//! arrived: each expiry written there inherits what it hid, and may win in turn. That voids the
+//! older expiries of fields, so what those hide cannot be collected yet. The note is a row of the
+//! garbage index, and goes once every live cluster has the key's present expiry.
+//!
+//! For example, at format level 4, a hash expires at time 150 and its field `f` at 200:
+//!
+//! | time | east | west |
+//! |---|---|---|
+//! | 140 | renews the key | |
+//! | 160 | adds 5 to `f` | has seen the key expire |
+//! | 210 | | writes the key again, with an expiry that hides all writes before 150 |
+//! | 220 | renews the key again | |
+//! | 230 | merges the expiry of 210, which loses, and notes 150 | merges the writes up to 160 |
+//! | 240 | | renews the key, which still hides all writes before 150 |
+//!
+//! The expiry of 240 wins in both regions. It hides the field's expiry but not the increment, so
+//! `f` is 5. Without the note, east could have collected `f` as expired at 230, and would differ.
 
 use super::{Key, Txn, corrupt};
 use bytes::Bytes;
