@@ -42,7 +42,8 @@ pub mod engine {
     }
 
     pub mod order {
-        pub use flotilla_model::keys::order::{OrderOf, Span, ordered_score};
+        pub use flotilla_model::keys::order::{OrderOf, Span};
+        pub use flotilla_model::types::sorted_set::ordered_score;
     }
 
     pub mod rocks {

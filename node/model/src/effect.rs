@@ -11,7 +11,7 @@ use crate::head::Head;
 use crate::keys::{self, RowKey};
 use crate::row::{decode_element, decode_head, decode_shipped_head, encode_element, encode_head};
 use crate::staged::{Install, WriteId, decode_piece};
-use crate::stream::is_of_shared_group;
+use crate::types::stream::is_of_shared_group;
 use crate::{Parts, Type};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};

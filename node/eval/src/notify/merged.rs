@@ -8,9 +8,9 @@
 
 use super::{Class, KeyState, expired};
 use crate::limits::WRITE_BYTES_MAX;
-use crate::txn::stream::is_entry;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
+use flotilla_model::types::stream::is_entry;
 use flotilla_model::{Effect, Type};
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;

@@ -6,6 +6,7 @@ use crate::Losers;
 use crate::large_writes::{StepLimits, install_step};
 use bytes::Bytes;
 use flotilla_model::staged::Change;
+use flotilla_model::types::sorted_set::value_of;
 use flotilla_model::{Effect, Element, Parts, Type, keys};
 use flotilla_protocol::command::Command;
 use flotilla_topology::stamp::Stamp;
@@ -162,7 +163,7 @@ fn members_that_move_or_repeat_in_a_piece_leave_the_rows_of_single_changes() {
             let name = Bytes::from(format!("m{}", rng.roll(40)));
             match rng.roll(5) {
                 0 => Change::removal(name, Vec::new()),
-                score => Change::write(name, crate::txn::order::value_of(score as f64), 0),
+                score => Change::write(name, value_of(score as f64), 0),
             }
         };
         let changes: Vec<Change> = (0..120).map(change).collect();

@@ -9,12 +9,13 @@
 //! tombstone for each piece would slow every other key.
 
 use super::blocks::{Restamp, depth};
-use super::order::{IndexEntry, place_of, score_of, value_of};
+use super::order::IndexEntry;
 use super::{Key, Txn};
 use crate::limits::STEP_BYTES_MAX;
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
 use flotilla_model::staged::Change;
+use flotilla_model::types::sorted_set::{place_of, score_of, value_of};
 use flotilla_model::{Element, Type, keys};
 use flotilla_topology::stamp::Stamp;
 use std::io;

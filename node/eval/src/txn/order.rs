@@ -10,26 +10,15 @@
 
 use super::blocks::depth;
 use super::bulk::Deferred;
-use super::stream::is_entry;
 use super::{Key, Txn, corrupt, split_scores};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_model::keys::order::{OrderOf, Span, ordered_score};
+use flotilla_model::keys::order::{OrderOf, Span};
+use flotilla_model::types::sorted_set::{place_of, score_of};
+use flotilla_model::types::stream::is_entry;
 use flotilla_model::{Element, Floor, Parts, Type};
 use flotilla_topology::stamp::Stamp;
 use std::io;
-
-/// Encodes a score as an element's value. -0.0 becomes 0.0, as in Redis' small sorted sets.
-pub(crate) fn value_of(score: f64) -> Bytes {
-    let score = if score == 0.0 { 0.0 } else { score };
-    Bytes::copy_from_slice(&score.to_bits().to_be_bytes())
-}
-
-/// Decodes a score from an element's value; `None` for an invalid one, which no release writes.
-pub(crate) fn score_of(value: &[u8]) -> Option<f64> {
-    let score = f64::from_bits(u64::from_be_bytes(value.try_into().ok()?));
-    (!score.is_nan()).then_some(score)
-}
 
 /// An entry of the order index.
 #[derive(Debug, Clone, PartialEq)]
@@ -45,11 +34,6 @@ impl Entry {
     pub(crate) fn member(&self) -> Bytes {
         self.place.slice(size_of::<f64>()..)
     }
-}
-
-/// The sort key of a sorted set member.
-pub(crate) fn place_of(score: f64, member: &[u8]) -> Bytes {
-    [&ordered_score(score)[..], member].concat().into()
 }
 
 /// The index of a key that holds this type.

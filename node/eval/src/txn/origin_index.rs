@@ -12,13 +12,12 @@
 //! are older than the index are scanned, and each reading cluster records how far it got.
 
 use super::order::{is_hidden, order_of};
-use super::stream::{ENTRY, is_entry};
 use super::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::keys::behind;
 use flotilla_model::keys::order::Span;
-use flotilla_model::stream::{ID_BYTES, PROGRESS, is_carried_progress};
+use flotilla_model::types::stream::{ENTRY, ID_BYTES, PROGRESS, is_carried_progress, is_entry};
 use flotilla_model::{Element, Parts, Type};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::Stamp;

@@ -30,12 +30,12 @@ mod snapshot;
 
 pub(crate) use revisions::{Heeds, Order, Selection, covers};
 
-use super::stream::is_entry;
 use super::{Key, Txn};
 use crate::metered::HoldsTooMuch;
 use bytes::Bytes;
 use flotilla_model::keys::escaped_len;
 use flotilla_model::staged::{Change, Staged, WriteId, encode_piece};
+use flotilla_model::types::stream::is_entry;
 use flotilla_model::{Effect, Floor, Parts, Type};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{DiskRoom, FormatLevel};

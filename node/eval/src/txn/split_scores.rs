@@ -9,11 +9,12 @@
 //!
 //! Every ordered read finds the partly hidden members in these rows and sorts them in memory.
 
-use super::order::{Entry, is_hidden, order_of, place_of, score_of};
+use super::order::{Entry, is_hidden, order_of};
 use super::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_base::codec::{Decoder, Encoder};
 use flotilla_model::keys::order::{SCORE_PARTS, Span};
+use flotilla_model::types::sorted_set::{place_of, score_of};
 use flotilla_model::{Element, Floor, Parts, Type};
 use flotilla_topology::stamp::Stamp;
 use std::io;

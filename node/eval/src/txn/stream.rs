@@ -4,21 +4,13 @@
 use super::order::order_of;
 use super::{Key, Txn};
 use flotilla_model::keys::order::Span;
-use flotilla_model::stream::{CONSUMER, is_of_shared_group};
+use flotilla_model::types::stream::{CONSUMER, is_entry, is_of_shared_group};
 use flotilla_model::{Count, Element, Parts, Type};
 use std::io;
-
-/// The first byte of an entry's name, and of its value.
-pub(crate) const ENTRY: u8 = 6;
 
 /// The most index rows that a merge reads to repair a stream's count. Beyond it the count stays
 /// unknown until a command trims the stream.
 const RECOUNT_ROWS_MAX: usize = 1024;
-
-/// Whether the name or the value of a stream's element is that of an entry.
-pub(crate) fn is_entry(name_or_value: &[u8]) -> bool {
-    name_or_value.first() == Some(&ENTRY)
-}
 
 /// Whether a change of an element of this key must leave the key's count alone.
 pub(crate) fn is_uncounted(key: &Key, before: &Element, after: &Element) -> bool {

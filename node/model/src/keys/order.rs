@@ -40,13 +40,6 @@ impl Span {
     }
 }
 
-/// Encodes a score so that byte order equals numeric order. 0.0 and -0.0 encode alike.
-pub fn ordered_score(score: f64) -> [u8; 8] {
-    let bits = if score == 0.0 { 0 } else { score.to_bits() };
-    let ordered = if bits >> 63 == 1 { !bits } else { bits | 1 << 63 };
-    ordered.to_be_bytes()
-}
-
 /// The order index of one key.
 #[derive(Debug, Clone, Copy)]
 pub struct OrderOf<'k> {
@@ -109,12 +102,6 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        #[test]
-        fn encoded_scores_sort_numerically(a in any::<f64>(), b in any::<f64>()) {
-            prop_assume!(!a.is_nan() && !b.is_nan());
-            prop_assert_eq!(a.partial_cmp(&b).unwrap(), ordered_score(a).cmp(&ordered_score(b)));
-        }
-
         #[test]
         fn spans_hold_their_rows_and_no_others(
             key in proptest::collection::vec(any::<u8>(), 0..4),

@@ -17,7 +17,8 @@ use crate::txn::plan::READS_PER_WRITE;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
-use flotilla_model::keys::order::{Span, ordered_score};
+use flotilla_model::keys::order::Span;
+use flotilla_model::types::sorted_set::ordered_score;
 use flotilla_protocol::resp::Reply;
 
 /// The minimum surplus over COUNT that accumulates before the matches are sorted and truncated

@@ -3,7 +3,6 @@
 //! one command's write, unless they are staged.
 
 use super::expiring_hash;
-use crate::commands::lists;
 use crate::commands::shared::args::Stop;
 use crate::commands::streams::image::StreamImage;
 use crate::large_writes;
@@ -14,6 +13,7 @@ use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
 use flotilla_model::staged::Staged;
+use flotilla_model::types::list::position;
 
 /// The whole value of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,7 +96,7 @@ pub(crate) fn write_over(
                 // List positions are never reused, even in another key: the target may hold
                 // tombstones for the elements of an earlier copy.
                 let name = match ty {
-                    Type::List => lists::position_of_index(index, txn.own_stamp()),
+                    Type::List => position::nth(index, txn.own_stamp()),
                     _ => name,
                 };
                 txn.set_field(&mut target, &name, value)?;

@@ -4,11 +4,11 @@
 use super::scan::cursor_of;
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection;
-use crate::txn::order::score_of;
 use crate::txn::scan_cursors::cursor_at;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
+use flotilla_model::types::sorted_set::score_of;
 use flotilla_model::{Type, keys};
 use flotilla_protocol::command::glob_matches;
 use flotilla_protocol::resp::{Reply, format_double};

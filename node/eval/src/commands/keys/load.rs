@@ -6,7 +6,6 @@
 //! client has made since, and any later restore, in any cluster, may replace it. From level 4 it is
 //! staged instead: see `load_staged`.
 
-use crate::commands::lists;
 use crate::commands::streams::load as stream;
 use crate::merge::CONFLICT_WINDOW_MS;
 use crate::notify::{Class, KeyState};
@@ -15,6 +14,7 @@ use crate::txn::field_expiry::FieldExpiry;
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::{self, RowKey};
+use flotilla_model::types::list::position;
 use flotilla_model::view::Rows;
 use flotilla_model::{Head, Type, decode_head};
 use flotilla_topology::slot::Slot;
@@ -132,7 +132,7 @@ pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
                 };
                 let name = match ty {
                     Type::List => {
-                        let next = lists::position_after(last.as_deref(), txn.own_stamp());
+                        let next = position::after(last.as_deref(), txn.own_stamp());
                         last.insert(next).clone()
                     }
                     _ if continues && txn.field(&key, &item.name)?.is_some() => continue,

@@ -1,13 +1,13 @@
 //! Restores a key of several pieces into a live group as one large write. Format level 4.
 
 use super::load::{self, Item, Piece, Tally};
-use crate::commands::lists;
 use crate::commands::streams::load as stream;
 use crate::large_writes;
 use crate::notify::Class;
 use crate::txn::Txn;
 use flotilla_model::Type;
 use flotilla_model::staged::{Change, Staged};
+use flotilla_model::types::list::position;
 use std::io;
 
 /// A key of which a restore has staged the first pieces.
@@ -28,7 +28,7 @@ pub(super) fn stage_items<'i>(
     let live = items.filter(|item| !(1..=txn.context.now_ms).contains(&item.expires_ms));
     let changes = Vec::from_iter((staged.count as i64..).zip(live).map(|(index, item)| {
         let name = match staged.ty {
-            Type::List => lists::position_of_index(index, staged.id.began),
+            Type::List => position::nth(index, staged.id.began),
             _ => item.name.clone(),
         };
         Change::write(name, item.value.clone(), item.expires_ms)

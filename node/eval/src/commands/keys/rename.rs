@@ -9,7 +9,6 @@
 //! rename. Counters are copied as their current local value.
 
 use super::contents;
-use crate::commands::lists;
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::Budget;
 use crate::commands::shared::stepwise;
@@ -22,6 +21,7 @@ use flotilla_model::Type;
 use flotilla_model::keys::behind;
 use flotilla_model::keys::order::Span;
 use flotilla_model::staged::Change;
+use flotilla_model::types::list::position;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::stamp::Stamp;
 use std::io;
@@ -61,7 +61,7 @@ fn copy_in_steps(
             copying(ty, Some(txn.own_stamp())).into()
         }
         // A new first step keeps the order, and makes positions that the target has never had.
-        Type::List => revisable_copying(ty).under(lists::position_of_index(0, txn.own_stamp())),
+        Type::List => revisable_copying(ty).under(position::nth(0, txn.own_stamp())),
         _ => revisable_copying(ty),
     };
     let staged = txn.staged((&target, ty), std::slice::from_ref(source), recipe)?;
@@ -85,7 +85,7 @@ fn copying(ty: Type, renumber: Option<Stamp>) -> Producer {
                 continue;
             };
             if let Some(stamp) = renumber {
-                name = lists::position_of_index(copied, stamp);
+                name = position::nth(copied, stamp);
                 copied += 1;
             }
             piece.push(copy_of(txn, source, name, value)?);

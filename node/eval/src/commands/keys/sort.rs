@@ -6,13 +6,13 @@
 
 mod steps;
 
-use crate::commands::lists;
 use crate::commands::shared::args::{CommandResult, ReadBudget, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::commands::shared::doubles;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
+use flotilla_model::types::list::position;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -289,7 +289,7 @@ pub(crate) fn sort(txn: &mut Txn<'_>, args: &[Bytes], may_store: bool) -> Comman
         }
         values => values?,
     };
-    let place = |index| lists::position_of_index(index, txn.own_stamp());
+    let place = |index| position::nth(index, txn.own_stamp());
     let elements = (0..).zip(values).map(|(at, value)| (place(at), value.unwrap_or_default()));
     let elements = elements.collect();
     collection::store(txn, target, Type::List, elements)

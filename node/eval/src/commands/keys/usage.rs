@@ -3,9 +3,9 @@
 
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::txn::Txn;
-use crate::txn::stream::ENTRY;
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
+use flotilla_model::types::stream::ENTRY;
 use flotilla_model::{Type, keys};
 use flotilla_protocol::command::{Id, subcommand};
 use flotilla_protocol::resp::Reply;

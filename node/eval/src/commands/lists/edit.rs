@@ -1,6 +1,6 @@
 //! List commands that write at arbitrary positions.
 
-use super::{elements, from_index, load_to_write, position, position_at, steps};
+use super::{elements, from_index, load_to_write, position_at, steps};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::commands::shared::stepwise;
@@ -8,6 +8,7 @@ use crate::commands::zsets::places;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
+use flotilla_model::types::list::position;
 use flotilla_model::{Type, keys};
 use flotilla_protocol::resp::Reply;
 use std::io;
@@ -42,11 +43,16 @@ pub(crate) fn linsert(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         false => Span { start: keys::behind(&pivot), end: None },
     };
     let neighbour = txn.in_order(&key, &beside, before).next().transpose()?;
+    let crowded = || {
+        Stop::error("ERR too many inserts between the same two elements: copy the list".to_owned())
+    };
     let position = match (neighbour.map(|entry| entry.place), before, txn.own_stamp()) {
         (None, true, stamp) => position::before(Some(&pivot), stamp),
         (None, false, stamp) => position::after(Some(&pivot), stamp),
-        (Some(left), true, stamp) => position::between(&left, &pivot, stamp)?,
-        (Some(right), false, stamp) => position::between(&pivot, &right, stamp)?,
+        (Some(left), true, stamp) => position::between(&left, &pivot, stamp).ok_or_else(crowded)?,
+        (Some(right), false, stamp) => {
+            position::between(&pivot, &right, stamp).ok_or_else(crowded)?
+        }
     };
     txn.claim(&mut key, Type::List);
     txn.set_field(&mut key, &position, args[4].clone())?;

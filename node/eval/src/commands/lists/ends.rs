@@ -1,6 +1,6 @@
 //! List pushes, pops and moves.
 
-use super::{Side, edge, load, load_to_write, position};
+use super::{Side, edge, load, load_to_write};
 use crate::commands::shared::args::{CommandResult, Stop};
 use crate::commands::shared::blocking::{keys_before_timeout, timeout};
 use crate::commands::shared::collection::{Budget, first_existing, mpop, positive};
@@ -8,6 +8,7 @@ use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::order::Span;
+use flotilla_model::types::list::position;
 use flotilla_protocol::resp::Reply;
 
 /// Pushes the values one at a time onto one end of a list.

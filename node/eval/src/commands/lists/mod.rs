@@ -1,16 +1,14 @@
-//! List commands. An element's name is its position (see `position`). The order index finds the
+//! List commands. An element's name is its position (`types::list`). The order index finds the
 //! elements at either end or at a given index without reading element rows.
 
 mod edit;
 mod ends;
 mod find;
-mod position;
 mod steps;
 
 pub(crate) use edit::{linsert, lrem, lset, ltrim};
 pub(crate) use ends::{blpop, lmove, lmpop, pop, push, rpoplpush};
 pub(crate) use find::{lindex, lpos, lrange};
-pub(crate) use position::{after as position_after, nth as position_of_index};
 
 use super::shared::args::{CommandResult, Stop, is};
 use super::shared::collection;

@@ -4,9 +4,9 @@ use super::args::{CommandResult, Stop, integer, is};
 use super::collection::{self, Budget};
 use super::sample::Sample;
 use crate::txn::Txn;
-use crate::txn::order::score_of;
 use bytes::Bytes;
 use flotilla_model::Type;
+use flotilla_model::types::sorted_set::score_of;
 use flotilla_protocol::resp::Reply;
 
 /// Returns random elements of a key of type `ty`.

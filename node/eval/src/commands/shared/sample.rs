@@ -12,11 +12,11 @@
 use super::args::Stop;
 use super::collection::Budget;
 use super::random::Draws;
-use crate::txn::order::value_of;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::order::Span;
+use flotilla_model::types::sorted_set::value_of;
 use std::collections::BTreeMap;
 use std::io;
 

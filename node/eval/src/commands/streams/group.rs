@@ -21,7 +21,7 @@ use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::escaped_len;
 use flotilla_model::keys::order::Span;
-use flotilla_model::stream::is_of_shared_group;
+use flotilla_model::types::stream::is_of_shared_group;
 use flotilla_topology::ids::ClusterId;
 use std::collections::BTreeMap;
 use std::io;

@@ -6,7 +6,7 @@ use super::rows::{self, Consumer, CounterShare, Fields, Group, Owned, Pending, P
 use super::stream::{Entry, Stream};
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
-use flotilla_model::stream::is_carried_progress;
+use flotilla_model::types::stream::is_carried_progress;
 use flotilla_topology::policy::FormatLevel;
 use std::io;
 

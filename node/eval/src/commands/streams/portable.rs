@@ -7,7 +7,7 @@ use super::stream::Stream;
 use crate::txn::{EvalContext, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
-use flotilla_model::stream::is_of_shared_group;
+use flotilla_model::types::stream::is_of_shared_group;
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_model::{Head, Synced, Type, synced};
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};

@@ -16,10 +16,9 @@
 
 use super::id::StreamId;
 use super::runs::{Run, Runs};
-use crate::txn::stream::ENTRY;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_model::stream::{CONSUMER, ID_BYTES, PENDING, PROGRESS};
+use flotilla_model::types::stream::{CONSUMER, ENTRY, ID_BYTES, PENDING, PROGRESS};
 use flotilla_topology::ids::{ClusterId, Origin};
 use flotilla_topology::stamp::Stamp;
 

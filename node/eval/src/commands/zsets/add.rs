@@ -3,10 +3,10 @@
 use super::bounds::score;
 use super::load_to_write;
 use crate::commands::shared::args::{CommandResult, Stop, is};
-use crate::txn::order::value_of;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
+use flotilla_model::types::sorted_set::value_of;
 use flotilla_protocol::resp::Reply;
 
 /// Options of ZADD.

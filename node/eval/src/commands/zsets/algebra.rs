@@ -7,10 +7,11 @@ use crate::commands::shared::collection::Budget;
 use crate::commands::shared::doubles;
 use crate::commands::shared::set_algebra::{Algebra, Streams};
 use crate::commands::shared::stepwise;
-use crate::txn::order::{Entry, place_of, score_of, value_of};
+use crate::txn::order::Entry;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
+use flotilla_model::types::sorted_set::{place_of, score_of, value_of};
 use flotilla_protocol::resp::Reply;
 
 /// How a member's scores from several keys are combined.

@@ -7,7 +7,8 @@ use crate::txn::ranks::skip_ok;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys;
-use flotilla_model::keys::order::{Span, ordered_score};
+use flotilla_model::keys::order::Span;
+use flotilla_model::types::sorted_set::ordered_score;
 use std::io;
 use std::ops::Range;
 

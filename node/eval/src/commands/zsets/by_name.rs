@@ -5,13 +5,13 @@
 //! each piece takes one scan.
 
 use super::bounds::Section;
-use crate::txn::order::{place_of, score_of};
 use crate::txn::plan::{PieceBuilder, Producer, covers};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::behind;
 use flotilla_model::keys::order::Span;
 use flotilla_model::staged::Change;
+use flotilla_model::types::sorted_set::{place_of, score_of};
 use std::io;
 
 /// The scans pass over at most this many members for each one that is removed.

@@ -22,11 +22,12 @@ use super::shared::set_algebra::Algebra;
 use crate::commands::keys::element_scan;
 use crate::commands::shared::args::no_handler;
 use crate::commands::shared::randfield;
-use crate::txn::order::{Entry, place_of};
+use crate::txn::order::Entry;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::order::Span;
+use flotilla_model::types::sorted_set::place_of;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 

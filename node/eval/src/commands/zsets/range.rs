@@ -5,13 +5,14 @@ use super::{answer, by_name, load, load_to_write};
 use crate::commands::shared::args::{CommandResult, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::commands::shared::stepwise::{self, Walk};
-use crate::txn::order::{Entry, place_of, value_of};
+use crate::txn::order::Entry;
 use crate::txn::plan::{Order, Recipe};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::order::Span;
 use flotilla_model::staged::Change;
+use flotilla_model::types::sorted_set::{place_of, value_of};
 use flotilla_protocol::resp::Reply;
 use std::io;
 

@@ -21,12 +21,12 @@
 //! lose its value. A store that sorts cannot be revised; its last plan uses `snapshot` instead.
 
 use super::{PieceBuilder, Producer, READS_PER_WRITE, Recipe};
-use crate::txn::order::place_of;
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::Parts;
 use flotilla_model::keys::order::Span;
 use flotilla_model::staged::{Change, Staged, decode_piece, encode_piece};
+use flotilla_model::types::sorted_set::place_of;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 

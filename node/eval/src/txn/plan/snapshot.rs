@@ -4,11 +4,12 @@
 //! meanwhile count as concurrent, and none is lost, because the store does not change its source.
 
 use super::revisions::{NAME_OVERHEAD_BYTES, NOTED_BYTES_MAX};
-use crate::txn::order::{Entry, place_of, score_of};
+use crate::txn::order::Entry;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::order::Span;
+use flotilla_model::types::sorted_set::{place_of, score_of};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::io;

@@ -4,12 +4,13 @@ use super::{Found, Query};
 use crate::commands::shared::args::Stop;
 use crate::commands::shared::sorter::Sorter;
 use crate::commands::shared::stepwise::{self, Walk};
-use crate::txn::order::{Entry, place_of, value_of};
+use crate::txn::order::Entry;
 use crate::txn::plan::{Order, PieceBuilder, Producer, Recipe, covers};
 use crate::txn::{Key, Txn};
 use bytes::Buf;
-use flotilla_model::keys::order::{Span, ordered_score};
+use flotilla_model::keys::order::Span;
 use flotilla_model::staged::Change;
+use flotilla_model::types::sorted_set::{ordered_score, place_of, value_of};
 
 /// Writes the matches. Their order matters only with COUNT.
 pub(super) fn recipe(query: Query) -> Recipe {

@@ -8,10 +8,10 @@ use crate::commands::keys::contents::Contents;
 use crate::commands::shared::args::Stop;
 use crate::commands::shared::collection::Budget;
 use crate::limits::{VALUE_BYTES_MAX, WRITE_BYTES_MAX};
-use crate::txn::order::value_of;
 use bytes::Bytes;
 use flotilla_base::integer::format_integer;
 use flotilla_model::Type;
+use flotilla_model::types::sorted_set::value_of;
 use std::collections::HashSet;
 
 /// The total decompressed size of one payload's strings. Elements are smaller there than as rows,

@@ -3,9 +3,9 @@
 use super::decode::form;
 use super::stream;
 use crate::commands::keys::contents::Contents;
-use crate::txn::order::score_of;
 use bytes::Bytes;
 use flotilla_model::Type;
+use flotilla_model::types::sorted_set::score_of;
 
 /// A length takes one byte, two bytes, or a marker byte and four more.
 const SHORT: usize = 1 << 6;

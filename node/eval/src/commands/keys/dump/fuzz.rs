@@ -4,11 +4,11 @@
 use super::{encode, expiring};
 use crate::commands::keys::contents::Contents;
 use crate::commands::shared::collection::Budget;
-use crate::txn::order::value_of;
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;
 use flotilla_base::fuzz::{Target, written_max};
 use flotilla_model::Type;
+use flotilla_model::types::sorted_set::value_of;
 
 /// The assumed length of the restored key's name.
 const KEY_BYTES: usize = 8;

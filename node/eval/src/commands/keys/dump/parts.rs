@@ -10,10 +10,10 @@ use crate::commands::streams::image::StreamImage;
 use crate::commands::streams::rows::{CounterShare, Fields};
 use crate::limits::ROW_OVERHEAD_BYTES;
 use crate::txn::field_expiry::TimedField;
-use crate::txn::order::value_of;
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
+use flotilla_model::types::sorted_set::value_of;
 
 /// The size of one payload's elements as rows, unless a single one is larger.
 pub(super) const PART_BYTES_MAX: usize = 256 << 10;

@@ -1,7 +1,6 @@
 //! SORT with STORE as a large command.
 
 use super::{Pattern, Query, joined, score_of};
-use crate::commands::lists;
 use crate::commands::shared::args::{CommandResult, Stop};
 use crate::commands::shared::sorter::Sorter;
 use crate::commands::shared::stepwise;
@@ -10,8 +9,9 @@ use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::behind;
-use flotilla_model::keys::order::ordered_score;
 use flotilla_model::staged::Change;
+use flotilla_model::types::list::position;
+use flotilla_model::types::sorted_set::ordered_score;
 use flotilla_topology::stamp::Stamp;
 use std::io;
 
@@ -194,7 +194,7 @@ impl Output {
 
     fn write(&mut self, txn: &Txn<'_>, piece: &mut PieceBuilder) -> Result<(), Stop> {
         let value = find(txn, &self.gets[self.next_get()], &self.element, piece)?;
-        let position = lists::position_of_index(self.written, self.stamp);
+        let position = position::nth(self.written, self.stamp);
         piece.push(Change::write(position, value.unwrap_or_default(), 0));
         self.written += 1;
         Ok(())

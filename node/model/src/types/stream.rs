@@ -8,8 +8,16 @@ pub const PROGRESS: u8 = 0;
 pub const CONSUMER: u8 = 3;
 /// The first byte of a pending entry.
 pub const PENDING: u8 = 4;
+/// The first byte of an entry's name, and of its value.
+pub const ENTRY: u8 = 6;
 /// The length of an ID in a name.
 pub const ID_BYTES: usize = 16;
+
+/// Whether the name or the value of a stream's element is that of an entry.
+#[inline]
+pub fn is_entry(name_or_value: &[u8]) -> bool {
+    name_or_value.first() == Some(&ENTRY)
+}
 
 /// Whether this is the progress that a group has carried into a copy. It has no generation, and an
 /// unsynced stream can have it too.

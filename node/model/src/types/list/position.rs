@@ -12,7 +12,6 @@
 //! as 0x7F - n and the complement of -1 - digit in n bytes. The timestamp's clock (8) and cluster
 //! (1) follow. Byte order therefore equals path order, and a path sorts after its prefixes.
 
-use crate::commands::shared::args::Stop;
 use bytes::Bytes;
 use flotilla_topology::stamp::Stamp;
 
@@ -76,12 +75,12 @@ fn at(digit: i64, stamp: Stamp) -> Bytes {
 
 /// The position of element `index` in a newly built list. Digits start at the clock, so that the
 /// list's earlier elements and their RocksDB tombstones do not lie between the new ones.
-pub(crate) fn nth(index: i64, stamp: Stamp) -> Bytes {
+pub fn nth(index: i64, stamp: Stamp) -> Bytes {
     at((stamp.hlc.ms() as i64).saturating_add(index), stamp)
 }
 
 /// A position before the first element, or the initial one of an empty list.
-pub(super) fn before(first: Option<&[u8]>, stamp: Stamp) -> Bytes {
+pub fn before(first: Option<&[u8]>, stamp: Stamp) -> Bytes {
     match first.and_then(step) {
         Some((digit, _)) => at(digit.saturating_sub(1), stamp),
         None => nth(0, stamp),
@@ -89,15 +88,15 @@ pub(super) fn before(first: Option<&[u8]>, stamp: Stamp) -> Bytes {
 }
 
 /// A position after the last element, or the initial one of an empty list.
-pub(crate) fn after(last: Option<&[u8]>, stamp: Stamp) -> Bytes {
+pub fn after(last: Option<&[u8]>, stamp: Stamp) -> Bytes {
     match last.and_then(step) {
         Some((digit, _)) => at(digit.saturating_add(1), stamp),
         None => nth(0, stamp),
     }
 }
 
-/// A position strictly between `left` and the greater `right`.
-pub(super) fn between(left: &[u8], right: &[u8], stamp: Stamp) -> Result<Bytes, Stop> {
+/// A position strictly between `left` and the greater `right`; `None` if it would be too long.
+pub fn between(left: &[u8], right: &[u8], stamp: Stamp) -> Option<Bytes> {
     let at = last_step(left);
     // First choice: raise the last digit of `left`, halfway to `right` or by a whole gap.
     let beside = step(&left[at..]).into_iter().flat_map(|(digit, _)| {
@@ -115,12 +114,7 @@ pub(super) fn between(left: &[u8], right: &[u8], stamp: Stamp) -> Result<Bytes, 
         position
     });
     let fits = |made: &Vec<u8>| left < &made[..] && &made[..] < right;
-    match made.into_iter().find(fits) {
-        Some(made) if made.len() <= POSITION_BYTES_MAX => Ok(made.into()),
-        _ => Err(Stop::error(
-            "ERR too many inserts between the same two elements: copy the list".to_owned(),
-        )),
-    }
+    made.into_iter().find(fits).filter(|made| made.len() <= POSITION_BYTES_MAX).map(Bytes::from)
 }
 
 #[cfg(test)]
@@ -184,7 +178,7 @@ mod tests {
         let (mut left, mut right) = (at(1, stamp(1)), at(2, stamp(1)));
         let mut made = 0;
         loop {
-            let Ok(one) = between(&left, &right, stamp(made + 2)) else { break };
+            let Some(one) = between(&left, &right, stamp(made + 2)) else { break };
             *(if made % 2 == 0 { &mut left } else { &mut right }) = one;
             made += 1;
         }

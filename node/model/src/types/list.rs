@@ -1,0 +1,3 @@
+//! A list's elements are named by their positions, which sort as the list does.
+
+pub mod position;
