@@ -41,7 +41,7 @@ pub mod inspect;
 
 pub mod replay;
 
-pub mod visible;
+pub mod contents;
 
 pub mod restore;
 

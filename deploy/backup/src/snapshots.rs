@@ -223,7 +223,7 @@ impl Reader<'_> {
         match session.cluster.call(node, &call).await? {
             Answer::Rows { rows, next } => {
                 self.from = next;
-                crate::visible::warn_of_partial_rows(&rows);
+                crate::contents::warn_of_partial_rows(&rows);
                 session.rows.set(session.rows.get() + rows.len() as u64);
                 (session.report)(Phase::Copying, session.rows.get(), None);
                 Ok(Some(rows))

@@ -2,8 +2,8 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use flotilla_backup::visible::Key;
 use flotilla_eval::load::Item;
+use flotilla_eval::visible::Key;
 use flotilla_eval::{stream_entry_fields, stream_entry_id};
 use flotilla_model::Type;
 use flotilla_topology::ids::GroupId;

@@ -32,6 +32,7 @@ pub mod notify;
 mod tests;
 mod txn;
 pub mod versions;
+pub mod visible;
 
 pub use commands::keys::bulk_clean::CleanStep;
 #[cfg(feature = "lab")]
@@ -61,7 +62,6 @@ pub use commands::keys::scan::{ScanCursor, ScanOptions, ScanPage, scan};
 pub use commands::keys::too_many_keys;
 pub use commands::search;
 pub use commands::shared::blocking::Awaited;
-pub use commands::streams::portable::{STREAM_ENTRIES, portable_stream_elements};
 pub use commands::streams::wait::{ClaimCheck, StreamTail, StreamWait};
 #[cfg(feature = "lab")]
 pub use commands::streams::{delete::delete_fuzz_target, rows::progress_fuzz_target};

@@ -4,12 +4,13 @@
 //! restore therefore computes them again, and skips those that a group has.
 
 use crate::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
+use crate::contents::{self, WEIGHT_MAX};
 use crate::error::{Result, blocking};
 use crate::manifest::Namespace;
 use crate::replay::Replay;
-use crate::visible::{self, Key, Visible, WEIGHT_MAX};
 use bytes::Bytes;
 use flotilla_eval::load::Piece;
+use flotilla_eval::visible::{Key, Visible};
 use flotilla_group::messages::backup::{Answer, InPlaceStep, Step};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::routing::Routing;
@@ -136,7 +137,7 @@ impl Batches {
             let index =
                 groups.partition_point(|(_, slots)| slots.last < slot).min(groups.len() - 1);
             let weight: usize =
-                piece.items.iter().map(|item| visible::weight(&piece.key, item)).sum();
+                piece.items.iter().map(|item| contents::weight(&piece.key, item)).sum();
             let closes = match open.get(&index) {
                 Some((_, held)) => (held + weight > WEIGHT_MAX).then_some(index),
                 None if open.len() < open_max => None,
@@ -152,12 +153,12 @@ impl Batches {
         };
         let selects = |key: &Key| {
             if key.is_partial() && self.selects(key) {
-                visible::warn_of_partial(&key.name);
+                contents::warn_of_partial(&key.name);
             }
             self.selects(key)
         };
         for snapshot in &source.groups {
-            visible::keys_where(&replay.rows(snapshot.group), *at_ms, &selects, &mut add)?;
+            contents::keys_where(&replay.rows(snapshot.group), *at_ms, &selects, &mut add)?;
         }
         open.into_iter().try_for_each(|(index, (pieces, _))| send((index, pieces)))
     }

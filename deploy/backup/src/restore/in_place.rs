@@ -13,13 +13,13 @@ mod rebuild;
 use super::batches::{Batch, Batches, Census};
 use super::{each_group, in_target, settings};
 use crate::cluster::{self, Cluster, LEADER_TIMEOUT, unexpected};
+use crate::contents;
 use crate::error::{Error, Result};
 use crate::manifest::Namespace;
 use crate::point::{Point, Source};
 use crate::progress::{Phase, Report};
 use crate::replay::Replay;
 use crate::store::Store;
-use crate::visible;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
 use flotilla_base::text::printable;
@@ -318,7 +318,7 @@ impl<'a> Target<'a> {
 
     /// Adds the backup's functions, indexes and `notify-keyspace-events`, each if there are none.
     pub async fn define(&self, replay: &Replay) -> Result<()> {
-        let definitions = visible::definitions(&replay.rows(self.source.groups[0].group));
+        let definitions = contents::definitions(&replay.rows(self.source.groups[0].group));
         let mut definitions = definitions.map_err(|error| replay.failed(&error))?;
         definitions.database = database_number(&self.name).map_or(0, u32::from);
         let define = Step::InPlace(InPlaceStep::Define(definitions));

@@ -21,13 +21,13 @@ pub mod settings;
 pub use plan::Action;
 
 use crate::cluster::{self, Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
+use crate::contents;
 use crate::error::{Error, Result};
 use crate::manifest::{MANIFEST, Manifest, Namespace};
 use crate::point::{Point, Source};
 use crate::progress::{Phase, Report};
 use crate::replay::Replay;
 use crate::store::Store;
-use crate::visible;
 use batches::{Batch, Batches, Census};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::time::format_time;
@@ -370,7 +370,7 @@ fn has_data(replay: &Replay, source: &Namespace) -> std::io::Result<bool> {
     for snapshot in &source.groups {
         let rows = replay.rows(snapshot.group);
         let first = rows.scan(keys::of_kind(keys::HEAD), false).next().transpose()?;
-        let defined = visible::definitions(&rows)?;
+        let defined = contents::definitions(&rows)?;
         if first.is_some() || !defined.libraries.is_empty() || !defined.indexes.indexes.is_empty() {
             return Ok(true);
         }
@@ -415,7 +415,7 @@ async fn load_all(
         let loaded = load(cluster, target, replay, &report).await;
         let (keys, batches) = loaded.map_err(|it| in_target(&target.name, it, UNFINISHED))?;
         // Every group of a namespace has all its definitions.
-        let definitions = visible::definitions(&replay.rows(target.source.groups[0].group));
+        let definitions = contents::definitions(&replay.rows(target.source.groups[0].group));
         let mut definitions =
             definitions.map_err(|it| replay.failed(&it).within("", UNFINISHED))?;
         definitions.database = database_number(&target.name).map_or(0, u32::from);

@@ -8,7 +8,7 @@ use super::Emit;
 use super::pieces::{self, PieceIndex};
 use crate::record::{Op, Record, element_name};
 use bytes::Bytes;
-use flotilla_backup::visible::{Key, Visible};
+use flotilla_eval::visible::{Key, Visible};
 use flotilla_model::Element;
 use flotilla_model::staged::{Change, Install, WriteId};
 use flotilla_model::view::Rows;

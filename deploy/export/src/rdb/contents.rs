@@ -2,9 +2,10 @@
 
 use crate::output::Activity;
 use bytes::Bytes;
+use flotilla_backup::contents::definitions;
 use flotilla_backup::replay::Replay;
-use flotilla_backup::visible::{self, Key, Portable, Visible};
 use flotilla_eval::load::Item;
+use flotilla_eval::visible::{Key, Portable, Visible};
 use flotilla_eval::{RdbElements, RdbWriter, StreamEncoding};
 use flotilla_group::leader::library_code;
 use flotilla_model::Type;
@@ -55,7 +56,7 @@ impl Contents {
         let mut libraries = Vec::new();
         for Database { number, groups } in &self.databases {
             let Some((first, _)) = groups.first() else { continue };
-            let definitions = visible::definitions(&self.rows.rows(*first))?;
+            let definitions = definitions(&self.rows.rows(*first))?;
             written.indexes_left_out += definitions.indexes.indexes.len();
             let codes: Result<_, _> = definitions.libraries.iter().map(library_code).collect();
             libraries.push((*number, codes.map_err(io::Error::other)?));

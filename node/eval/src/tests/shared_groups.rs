@@ -3,8 +3,10 @@
 use super::merge_cases::known;
 use super::redis::Rng;
 use super::world::World;
+use crate::commands::streams::portable::portable_stream_elements;
+use crate::commands::streams::rows::ENTRIES;
 use crate::load::{self, Item, Piece};
-use crate::{GcCursor, GcRules, StreamTail, portable_stream_elements};
+use crate::{GcCursor, GcRules, StreamTail};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_model::full_state::encode_effect;
@@ -371,9 +373,7 @@ fn restore(source: &World, target: &mut World) {
     let (slot, key) = (Slot::of(b"s"), Bytes::from_static(b"s"));
     let head = decode_head(&rows[&keys::head(slot, &key)]).unwrap();
     let mut elements = portable_stream_elements(&rows, (slot, &key, &head), 99).unwrap().unwrap();
-    for (row, value) in
-        rows.range(keys::elements_under(slot, &key, Type::Stream, crate::STREAM_ENTRIES))
-    {
+    for (row, value) in rows.range(keys::elements_under(slot, &key, Type::Stream, ENTRIES)) {
         let value = flotilla_model::decode_element(value).unwrap().value(head.floor);
         elements.extend(value.map(|value| (row.slice(row.len() - 17..), value)));
     }

@@ -17,12 +17,9 @@ use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::io;
 
-/// The prefix of the names of a stream's entries, which sort after its other elements.
-pub const STREAM_ENTRIES: &[u8] = rows::ENTRIES;
-
 /// The names and values that replace all elements of a stream but its entries in a copy. `None` if
 /// the stored ones can be copied as they are.
-pub fn portable_stream_elements(
+pub(crate) fn portable_stream_elements(
     stored: &dyn Rows,
     (slot, name, head): (Slot, &Bytes, &Head),
     at_ms: u64,
