@@ -5,11 +5,8 @@ mod older_peer;
 mod three_regions;
 mod tools;
 
-use crate::backup::archive::moment;
-use crate::backup::json;
-use crate::cut_off::run;
-use crate::harness::{Demo, Redis, eventually, light, metric, show};
-use crate::import::parts::{FAR, Server};
+use crate::harness::{Demo, FAR, Redis, eventually, json, light, metric, moment, run, show};
+use crate::import::parts::Server;
 use flotilla_chaos::resp::Value;
 use std::ops::Range;
 

@@ -1,8 +1,9 @@
 //! Redis' tools against real nodes: the Prometheus exporter, cluster clients, `redis-cli --cluster`
 //! and WAIT.
 
-use crate::clients::libraries;
-use crate::harness::{Demo, Process, Redis, eventually, free_ports, light, said, signal};
+use crate::harness::{
+    Demo, Process, Redis, eventually, free_ports, libraries, light, said, signal,
+};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 

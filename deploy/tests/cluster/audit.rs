@@ -1,6 +1,6 @@
 //! Syncers compare clusters all the time: they say nothing wrong under load, and find what was lost.
 
-use crate::harness::{Demo, Redis, busy, eventually, metric, said};
+use crate::harness::{Demo, Redis, busy, eventually, metric, path, said};
 use flotilla_group::messages::sync::{
     Answer, BatchResult, CursorsAnswer, CursorsRequest, RemoteAnswer, RemoteBatch,
 };

@@ -10,8 +10,11 @@ mod s3;
 mod s3_faults;
 mod sources;
 
-use crate::harness::{Demo, Process, Redis, busy, eventually, flotilla, free_ports, said};
-use data::{Writers, contents, fill, send};
+use crate::harness::{
+    Demo, Process, Redis, busy, eventually, flotilla, free_ports, json, path, refused, said,
+    select, send,
+};
+use data::{Writers, contents, fill};
 use serde_json::Value as Json;
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -51,29 +54,6 @@ impl Node {
     pub fn tool(&self, words: &[&str]) -> Output {
         flotilla(&[words, &["--node", &self.address, "--json"]].concat())
     }
-}
-
-pub fn select(mut redis: Redis, namespace: &str) -> Redis {
-    redis.becomes(&["SELECT", namespace], "OK");
-    eventually("the namespace serves", || redis.try_call(&["DBSIZE"]));
-    redis
-}
-
-pub fn path(dir: &TempDir, name: &str) -> String {
-    dir.path().join(name).display().to_string()
-}
-
-/// What a command that must succeed prints.
-#[track_caller]
-pub fn json(output: Output) -> Json {
-    assert!(output.status.success(), "{}", said(&output));
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)))
-}
-
-#[track_caller]
-fn refused(output: Output, why: &str) {
-    let text = said(&output);
-    assert!(matches!(output.status.code(), Some(1 | 2)) && text.contains(why), "{why}: {text}");
 }
 
 /// The files under a directory, in order.

@@ -2,8 +2,10 @@
 //!
 //! `FLOTILLA_CLEAN_KEYS` sets the keys of the timing test (a million).
 
-use crate::expiry::{keys_from, pipeline};
-use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, light, said};
+use crate::expiry::keys_from;
+use crate::harness::{
+    Demo, Process, Redis, alone, eventually, flotilla, free_ports, light, pipeline, said,
+};
 use crate::pubsub::Listener;
 use serde_json::Value as Json;
 use std::time::Instant;

@@ -3,21 +3,10 @@
 //!
 //! `FLOTILLA_CLIENTS` names the directory of the client libraries.
 
-use crate::harness::{Demo, alone, light};
+use crate::harness::{Demo, alone, libraries, light};
 use crate::standalone::Standalone;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-/// Where `.ci/setup-clients` puts the libraries.
-pub fn libraries() -> PathBuf {
-    let from_env = |name: &str| std::env::var_os(name).map(PathBuf::from);
-    from_env("FLOTILLA_CLIENTS").unwrap_or_else(|| {
-        let cache = from_env("XDG_CACHE_HOME")
-            .or_else(|| Some(from_env("HOME")?.join(".cache")))
-            .expect("HOME is set");
-        cache.join("flotilla/clients")
-    })
-}
 
 fn port(address: &serde_json::Value) -> String {
     let address = address.as_str().expect("an address");

@@ -1,6 +1,6 @@
 //! The status, the data tools and discovery agree on whether a copy can be trusted.
 
-use crate::harness::{Demo, busy, eventually, light, metric, said, show};
+use crate::harness::{Demo, busy, copy, eventually, light, metric, said, show};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::time::format_time;
 use serde_json::Value as Json;

@@ -1,7 +1,7 @@
 //! Configuration as people type it, `flotilla config check`, and reloading without a restart.
 
 use crate::harness::{
-    Demo, Process, binary, eventually, flotilla, free_ports, light, metric, said, signal,
+    Demo, Process, binary, eventually, flotilla, free_ports, light, metric, run, said, signal,
 };
 use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_net::tls::{Tls, TlsFiles};

@@ -1,7 +1,7 @@
 //! What clients learn of each other's writes when two clusters could not, and what a node does whose
 //! clock is wrong; and what nodes tell of what they hold.
 
-use crate::harness::{Demo, Redis, eventually, light, metric, said};
+use crate::harness::{Demo, Redis, eventually, light, metric, path, said};
 use flotilla_base::clock;
 use flotilla_group::inspect::digest::{DigestCall, KeyPage, KeysRequest, ReplicaState};
 use flotilla_group::messages::sync::{Answer, WireValue};

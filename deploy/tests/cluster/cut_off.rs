@@ -1,14 +1,8 @@
 //! `flotilla cut-off apply`, and the file that a failback saves for it.
 
-use crate::harness::{Demo, Process, Redis, eventually, light, metric, said, show};
+use crate::harness::{Demo, Process, Redis, eventually, light, metric, run, said, show};
 use serde_json::{Value as Json, json};
 use std::path::Path;
-
-/// Runs commands that are separated by semicolons, and returns their replies in the same form.
-pub fn run(redis: &mut Redis, lines: &str) -> String {
-    let replies = lines.split("; ").map(|line| redis.call(&line.split(' ').collect::<Vec<_>>()));
-    replies.collect::<Vec<_>>().join("; ")
-}
 
 pub fn apply(demo: &Demo, file: &Path, flags: &[&str], code: i32) -> Json {
     let output =

@@ -5,7 +5,7 @@ mod incomplete;
 mod rebuilt;
 mod standalone;
 
-use crate::harness::{Demo, Process, Redis, eventually, said};
+use crate::harness::{Demo, Process, Redis, eventually, run, said};
 use flotilla_chaos::resp::Value;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -95,12 +95,6 @@ fn flip(file: &Path, offset: u64, bit: u8) {
         (std::fs::File::options().read(true).write(true).open(file).unwrap(), [0]);
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ (1 << bit)], offset).unwrap();
-}
-
-/// Copies the contents of a directory. Files that exist in `to` are overwritten in place.
-fn copy(from: &Path, to: &Path) {
-    let output = Command::new("cp").arg("-aT").args([from, to]).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
 }
 
 /// A cluster of three nodes, which the test starts and stops itself: the demo would wait for the

@@ -4,8 +4,7 @@
 //! `FLOTILLA_CHROMIUM` names the browser, if it is not `chromium` on the `PATH`. The charted lag
 //! must stay within 2 s of the truth throughout a cut of `FLOTILLA_DASHBOARD_CUT_SECONDS` (30).
 
-use crate::clients::libraries;
-use crate::harness::{Demo, binary, busy, said};
+use crate::harness::{Demo, binary, busy, libraries, said};
 use std::process::{Command, Stdio};
 
 fn browse(script: &str, demo_args: &[&str]) {

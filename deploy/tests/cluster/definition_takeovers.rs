@@ -1,8 +1,7 @@
 //! Function libraries, indexes and users through partitions, takeovers and fences.
 
-use crate::automatic::failover_status;
 use crate::damaged_members::{automatic, status_says};
-use crate::harness::{Demo, busy, eventually, light};
+use crate::harness::{Demo, busy, eventually, failover_status, light};
 use std::time::{Duration, Instant};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 7 end)";

@@ -5,7 +5,7 @@ mod comparison;
 mod standby;
 mod user;
 
-use crate::harness::{Demo, Redis, light};
+use crate::harness::{Demo, Redis, light, send};
 use crate::standalone::Standalone;
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -4,7 +4,7 @@
 //! its nodes (1).
 
 use crate::conflicts::digests;
-use crate::harness::{Demo, Redis, alone, eventually, light, metric};
+use crate::harness::{Demo, Redis, alone, eventually, fill, light, metric, pipeline};
 use crate::pubsub::Listener;
 use flotilla_base::clock::wall_ms;
 use flotilla_chaos::resp::{Client, Value};
@@ -20,25 +20,6 @@ const NAMESPACE: &str = "series";
 /// The size of a large test, from an environment variable.
 pub fn keys_from(variable: &str) -> u64 {
     std::env::var(variable).map_or(1_000_000, |text| text.parse().expect("a number of keys"))
-}
-
-/// Sends one command for each number, in pipelines. All must succeed.
-pub fn pipeline(
-    address: &str,
-    namespace: &str,
-    numbers: Range<u64>,
-    command: impl Fn(u64) -> Vec<Vec<u8>>,
-) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let mut client = Client::connect(address, Duration::from_secs(60)).await.unwrap();
-        assert_eq!(client.call(&["SELECT", namespace]).await.unwrap().text().unwrap(), "OK");
-        for first in numbers.clone().step_by(1000) {
-            let commands: Vec<_> = (first..numbers.end.min(first + 1000)).map(&command).collect();
-            let replies = client.pipeline::<_, Vec<u8>>(&commands).await.unwrap();
-            assert_eq!(replies.iter().find(|reply| matches!(reply, Value::Error(_))), None);
-        }
-    });
 }
 
 /// A cluster with the namespace `series`, which has a replica on each node.

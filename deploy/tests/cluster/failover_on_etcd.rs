@@ -1,8 +1,9 @@
 //! Automatic failover with several PDs on etcd in each region, and during a switchover.
 
-use crate::automatic::{TAKEOVER, Writers, await_protection, home_epoch};
+use crate::automatic::Writers;
 use crate::harness::{
-    Demo, Process, Redis, alone, binary, eventually, flotilla, free_ports, metric, said, show,
+    Demo, Process, Redis, TAKEOVER, alone, await_protection, binary, eventually, flotilla,
+    free_ports, home_epoch, metric, path, said, show,
 };
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;

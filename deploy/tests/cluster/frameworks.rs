@@ -2,8 +2,7 @@
 //! them, and the programs are in `tests/frameworks`.
 
 use crate::blocking::leader_of;
-use crate::clients::libraries;
-use crate::harness::{Demo, busy, eventually};
+use crate::harness::{Demo, busy, eventually, libraries};
 use crate::standalone::Standalone;
 use std::fs::File;
 use std::io::Write;

@@ -1,7 +1,7 @@
 //! Guards that must fail closed: lost rights, lost files, open ports and foreign hosts.
 
 use crate::harness::{
-    Demo, PATIENCE, Process, Redis, eventually, flotilla, free_ports, light, said, show,
+    Demo, PATIENCE, Process, Redis, eventually, flotilla, free_ports, light, said, send, show,
 };
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

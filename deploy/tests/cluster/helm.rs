@@ -1,6 +1,8 @@
 //! The Helm chart. No test has Kubernetes, so the chart's configuration files run on loopback.
 
-use crate::harness::{Process, Redis, eventually, flotilla, free_ports, light, said};
+use crate::harness::{
+    Process, Redis, eventually, flotilla, free_ports, light, path, said, succeeds,
+};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -15,21 +15,6 @@ const COUNTERS: [&str; 4] = ["a", "b", "c", "d"];
 /// The default round trip between the demo's datacenters.
 const RTT: Duration = Duration::from_millis(60);
 
-impl Demo {
-    /// Runs a command once, as soon as its preconditions hold, and returns its JSON report.
-    pub fn moves_home(&self, words: &[&str]) -> Json {
-        let report = self.does_when_possible(&[words, &["--json", "--timeout", "60s"]].concat());
-        serde_json::from_str(&report).expect("JSON")
-    }
-
-    fn status_says(&self, words: &str) {
-        eventually(&format!("the status says {words}"), || {
-            let text = said(&self.tool(&["status"]));
-            if text.contains(words) { Ok(()) } else { Err(text) }
-        });
-    }
-}
-
 fn assert_read_only(reply: Result<impl std::fmt::Debug, String>, home: &str) {
     let error = reply.expect_err("a write outside the home is refused");
     assert!(error.starts_with("READONLY") && error.contains(&format!("`{home}`")), "{error}");

@@ -1,6 +1,8 @@
 //! The HTTP API of real nodes, with curl and with Python's urllib (`tests/clients/http_api.py`).
 
-use crate::harness::{Demo, Process, Redis, eventually, flotilla, free_ports, light, said, signal};
+use crate::harness::{
+    Demo, Process, Redis, eventually, flotilla, free_ports, light, path, said, signal, succeeds,
+};
 use serde_json::Value as Json;
 use std::path::Path;
 use std::process::Command;

@@ -10,11 +10,12 @@ mod resume;
 mod sources;
 
 use crate::harness::{
-    Demo, Process, alone, busy, eventually, flotilla, free_ports, light, said, signal,
+    Demo, FAR, Process, alone, busy, cached, eventually, flotilla, free_ports, light, path, said,
+    signal,
 };
 use parts::{
-    FAR, Server, Writer, assert_same, cached, caught_up, client, cut_over, encode, every_type,
-    follower, import_with, mixed_key, pipe, refused, report, size,
+    Server, Writer, assert_same, caught_up, client, cut_over, encode, every_type, follower,
+    import_with, mixed_key, pipe, refused, report, size,
 };
 use serde_json::{Value as Json, json};
 use std::path::Path;

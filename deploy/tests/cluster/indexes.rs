@@ -1,8 +1,7 @@
 //! Secondary indexes with real processes: client libraries, access rights, two regions, restarts,
 //! restores, and the cost of a query.
 
-use crate::clients::libraries;
-use crate::harness::{Demo, Redis, alone, eventually, flotilla, light, said};
+use crate::harness::{Demo, Redis, alone, eventually, flotilla, libraries, light, said};
 use crate::standalone::Standalone;
 use flotilla_chaos::resp::{Client, Value};
 use std::collections::BTreeMap;

@@ -8,9 +8,9 @@ mod resends;
 
 use crate::blocking::leader_of;
 use crate::harness::{
-    Demo, PATIENCE, Redis, alone, busy, eventually, light, metric, node_memory, said, show,
+    Demo, PATIENCE, Redis, alone, busy, eventually, light, metric, node_memory, peak_mib, said,
+    show,
 };
-use crate::limits::peak_mib;
 use flotilla_chaos::resp::{Client, Value};
 use std::time::{Duration, Instant};
 

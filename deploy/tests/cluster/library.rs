@@ -3,7 +3,7 @@
 //! It is built in `~/.cache/flotilla/library-example` with a new lock file, so it needs the crate
 //! registry.
 
-use crate::harness::{Process, alone, eventually, free_ports, said};
+use crate::harness::{Process, alone, eventually, free_ports, path, said};
 use flotilla_net::http_client;
 use serde_json::{Value as Json, json};
 use std::fs;

@@ -1,8 +1,8 @@
 //! Limits on memory, open files and time hold against real processes.
 
 use crate::harness::{
-    Demo, PATIENCE, Process, Redis, alone, busy, eventually, free_ports, light, metric, show,
-    signal,
+    Demo, PATIENCE, Process, Redis, alone, busy, eventually, free_ports, light, metric, peak_mib,
+    proc_number, show, signal,
 };
 use flotilla_chaos::resp::{Client, Value, encode};
 use std::io::{BufRead, BufReader, Write};
@@ -29,17 +29,6 @@ impl Standalone {
         Redis::new(&address).becomes(&["DBSIZE"], "0");
         Standalone { process, address, dir }
     }
-}
-
-/// The first number in the line of a file under `/proc/PID` that starts with `name`.
-fn proc_number(pid: u64, file: &str, name: &str) -> usize {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).expect("the process runs");
-    let rest = text.lines().find_map(|line| line.strip_prefix(name)).expect(name);
-    rest.split_whitespace().next().and_then(|number| number.parse().ok()).expect("a number")
-}
-
-pub fn peak_mib(pid: u64) -> usize {
-    proc_number(pid, "status", "VmHWM:") >> 10
 }
 
 fn soft_file_limit(pid: u64) -> usize {

@@ -1,6 +1,6 @@
 //! Keyspace notifications: the same as those of a real Redis, and through other nodes and clusters.
 
-use crate::harness::{Demo, Process, Redis, free_ports, light};
+use crate::harness::{Demo, Process, Redis, free_ports, light, run};
 use crate::oracle::servers::{self, Release};
 use crate::pubsub::Listener;
 

@@ -2,19 +2,18 @@
 //! reply. The commands are in the files in `oracle/`, whose format `steps` describes.
 
 // Redis converts numbers that are out of range as its processor does.
+mod equality;
 #[cfg(target_arch = "x86_64")]
 mod lua_libraries;
 mod redis8;
 pub mod servers;
 mod steps;
-pub mod talk;
 
-use crate::harness::{eventually, light};
+use crate::harness::{Connection, Reply, eventually, light};
 use flotilla_protocol::command::{BEYOND_REDIS, SUBCOMMANDS, TABLE};
 use servers::{Flotilla, Redis, Release};
 use std::collections::{BTreeMap, BTreeSet};
 use steps::{File, How, Section, Step};
-use talk::{Connection, Reply};
 
 /// Commands of Redis that must be supported at least, subcommands included.
 const SUPPORTED_MIN: usize = 310;

@@ -2,7 +2,7 @@
 //!
 //! `FLOTILLA_PREFIX_KEYS` sets the keys of the timing test (a million).
 
-use crate::harness::{Demo, Redis, alone, eventually, light, said, show};
+use crate::harness::{Demo, Redis, alone, eventually, light, run, said, show, words};
 use flotilla_chaos::resp::Value;
 use std::time::{Duration, Instant};
 
@@ -14,10 +14,6 @@ fn select(demo: &Demo, cluster: &str, node: usize, namespace: &str) -> Redis {
     redis.becomes(&["SELECT", namespace], "OK");
     eventually("the namespace serves", || redis.try_call(&["DBSIZE"]));
     redis
-}
-
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
 }
 
 fn send(redis: &mut Redis, line: &str) -> String {

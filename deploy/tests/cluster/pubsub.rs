@@ -1,7 +1,7 @@
 //! Pub/sub, client-side caching and MONITOR: through every node, while leaders die, and between
 //! clusters.
 
-use crate::harness::{Demo, PATIENCE, Process, Redis, eventually, free_ports, light, show};
+use crate::harness::{Demo, PATIENCE, Process, Redis, eventually, free_ports, light, send, show};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 

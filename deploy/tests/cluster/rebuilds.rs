@@ -3,7 +3,7 @@
 //!
 //! The large forms load 1 GB, or `FLOTILLA_REBUILD_SIZE`.
 
-use crate::harness::{Demo, PATIENCE, Redis, busy, eventually, light, metric, said, signal};
+use crate::harness::{Demo, PATIENCE, Redis, busy, copy, eventually, light, metric, said, signal};
 use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::resp::{Client, Value};
 use flotilla_topology::api::Transfer;
@@ -238,15 +238,6 @@ impl Demo {
         for from in ["a", "b"] {
             self.ctl(&["wan", from, "c", "--rate", rate]);
         }
-    }
-
-    /// Kills a process, changes its configuration, and starts it again.
-    fn restart_with(&self, name: &str, change: impl FnOnce(&mut toml::Table)) {
-        self.ctl(&["kill", name]);
-        let mut config = std::fs::read_to_string(self.config(name)).unwrap().parse().unwrap();
-        change(&mut config);
-        std::fs::write(self.config(name), config.to_string()).unwrap();
-        self.ctl(&["restart", name]);
     }
 
     fn times_logged(&self, process: &str, text: &str) -> usize {
@@ -484,7 +475,7 @@ fn a_sender_whose_disk_runs_low_gives_up_its_hold_and_refuses_no_write() {
     let demo = scale.start(&STRETCHED);
     demo.restart_with("a-n1", |config| {
         let old = demo.config("a-n1").with_file_name("../data/a-n1");
-        crate::rejoin::copy(&old, &disk.path().join("node"));
+        copy(&old, &disk.path().join("node"));
         config["dir"] = disk.path().join("node").to_str().unwrap().into();
     });
     demo.does(&["status", "--wait", "--timeout", "90s"]);

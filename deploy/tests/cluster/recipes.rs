@@ -2,8 +2,7 @@
 //! what the page guarantees.
 
 use crate::additions::connect;
-use crate::backup::archive::moment;
-use crate::harness::{Demo, Redis, eventually, light};
+use crate::harness::{Demo, Redis, eventually, light, moment};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often a region uses each recipe in one phase, and the number of players.

@@ -1,8 +1,10 @@
 //! What clients can ask for across regions: the safe time, WAITDC, tokens and the availability
 //! check.
 
-use crate::clients::libraries;
-use crate::harness::{Demo, Process, Redis, alone, eventually, light, metric, said, show};
+use crate::harness::{
+    Demo, Process, Redis, alone, ensure, eventually, http_get, libraries, light, metric, refuses,
+    said, show,
+};
 use flotilla_base::clock::wall_ms;
 use serde_json::Value as Json;
 use std::io::Write;
@@ -15,16 +17,6 @@ use std::time::{Duration, Instant};
 const LONG: &str = "60000";
 /// A timeout that is meant to run out.
 const SHORT: &str = "300";
-
-fn ensure(holds: bool, seen: impl std::fmt::Debug) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(format!("{seen:?}")) }
-}
-
-#[track_caller]
-fn refuses(redis: &mut Redis, command: &[&str], words: &str) {
-    let reply = redis.try_call(command);
-    assert!(reply.as_ref().is_err_and(|error| error.contains(words)), "{command:?}: {reply:?}");
-}
 
 /// The first reply that is not an error. An election may delay it, but never makes it stale.
 fn answer(redis: &mut Redis, command: &[&str]) -> String {
@@ -40,29 +32,12 @@ fn await_token(redis: &mut Redis, token: &str) {
     assert_eq!(answer(redis, &["FLOTILLA", "AFTER", token, LONG]), "OK");
 }
 
-/// The status code and body of a process's HTTP route.
-fn http_get(process: &Json, path: &str) -> Result<(u16, String), String> {
-    let address = process["http"].as_str().expect("an address");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let asked = flotilla_net::http_client::get(address, path, Duration::from_secs(10));
-    let answer = runtime.expect("a runtime").block_on(asked).map_err(|e| e.to_string())?;
-    Ok((answer.status, String::from_utf8_lossy(&answer.body).into_owned()))
-}
-
 fn median(mut all: Vec<Duration>) -> Duration {
     all.sort_unstable();
     all[all.len() / 2]
 }
 
 impl Demo {
-    /// Waits until the first node of a cluster answers a route with this status and these words.
-    pub fn route_answers(&self, cluster: &str, path: &str, status: u16, words: &str) {
-        eventually(&format!("{path} of {cluster} is {status}"), || {
-            let answer = http_get(&self.cluster(cluster)["nodes"][0], path)?;
-            ensure(answer.0 == status && answer.1.contains(words), answer)
-        });
-    }
-
     /// Starts redis-py's multi-database client, which prefers west and prints who serves it.
     pub fn start_multidb_client(&self, log: &Path) -> Process {
         let port = |cluster, kind: &str| {

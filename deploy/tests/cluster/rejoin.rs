@@ -1,89 +1,10 @@
 //! A linked cluster is wiped, restored from an older copy, or creates a namespace again.
 
-use crate::harness::{Demo, Redis, eventually, light, said, signal};
+use crate::harness::{Demo, Redis, copy, eventually, http_json, light, said, signal};
 use serde_json::Value as Json;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-
-pub fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
-}
-
-/// The status code and body of a process's HTTP route.
-fn get(process: &Json, path: &str) -> Result<(u16, Json), String> {
-    let address = process["http"].as_str().expect("an address");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let asked = flotilla_net::http_client::get(address, path, Duration::from_secs(5));
-    let answer = runtime.expect("a runtime").block_on(asked).map_err(|e| e.to_string())?;
-    Ok((answer.status, serde_json::from_slice(&answer.body).map_err(|e| e.to_string())?))
-}
-
-impl Demo {
-    /// Kills west; returns the data directories of its processes.
-    pub fn kill_west(&self) -> Vec<PathBuf> {
-        self.ctl(&["kill", "west"]);
-        let data = Path::new(&self.state).with_file_name("demo/data");
-        let all = std::fs::read_dir(data).expect("data").flatten();
-        let west = all.filter(|dir| dir.file_name().to_string_lossy().starts_with("west-"));
-        west.map(|dir| dir.path()).collect()
-    }
-
-    pub fn restart_west(&self) -> Redis {
-        self.ctl(&["restart", "west"]);
-        let mut west = self.redis("west", 0);
-        for number in 0..40 {
-            west.becomes(&["EXISTS", &format!("absent:{number}")], "0");
-        }
-        west
-    }
-
-    pub fn wipe_west(&self) -> Redis {
-        self.kill_west().iter().for_each(|dir| std::fs::remove_dir_all(dir).expect("removed"));
-        self.restart_west()
-    }
-
-    /// Waits until every link that leaves a cluster is so; returns them.
-    fn links_become(&self, from: &str, what: &str, is_so: impl Fn(&Json) -> bool) -> Vec<Json> {
-        eventually(&format!("the links from {from} {what}"), || {
-            let (_, status) = get(&self.cluster(from)["pd"][0], "/api/v1/status")?;
-            let (links, map) = (status["links"].as_array().ok_or("no links")?, &status["map"]);
-            let count = |field: &str| map[field].as_array().map_or(0, Vec::len);
-            let all = !links.is_empty() && links.len() == count("groups") * count("peers");
-            if all && links.iter().all(&is_so) {
-                Ok(links.clone())
-            } else {
-                Err(status["links"].to_string())
-            }
-        })
-    }
-
-    /// Both directions name west, and nothing calls them healthy or equal.
-    pub fn west_has_diverged(&self) {
-        for (from, reason) in [("west", "sender-rolled-back"), ("east", "receiver-rolled-back")] {
-            let stopped = |link: &Json| link["state"] == "refused" && link["reason"] == reason;
-            for link in self.links_become(from, "stop", stopped) {
-                assert!(link["audit"]["age_seconds"].is_null(), "{link}");
-            }
-            let (code, body) = get(&self.cluster(from)["syncers"][0], "/ready").expect("/ready");
-            assert!(code == 503 && body.to_string().contains("link rejoin west"), "{body}");
-        }
-        let status = self.tool(&["status"]);
-        let text = said(&status);
-        assert!(!status.status.success() && text.contains("flotilla link rejoin west"), "{text}");
-    }
-
-    pub fn rejoin_west(&self) -> String {
-        self.does(&["link", "rejoin", "west", "--timeout", "90s"])
-    }
-
-    pub fn tombstones_are_collected(&self) {
-        eventually("tombstones are collected", || {
-            let census = self.tool(&["census"]);
-            if census.status.success() { Ok(()) } else { Err(said(&census)) }
-        });
-    }
-}
 
 fn set_all(redis: &mut Redis, prefix: &str, count: u32) {
     (0..count).for_each(|number| drop(redis.call(&["SET", &format!("{prefix}:{number}"), "v"])));
@@ -119,7 +40,7 @@ fn a_wiped_cluster_stops_its_links_and_rejoins_with_the_writes_of_both() {
     }
     demo.verify_equal();
     for cluster in ["east", "west"] {
-        let ready = || get(&demo.cluster(cluster)["syncers"][0], "/ready");
+        let ready = || http_json(&demo.cluster(cluster)["syncers"][0], "/ready");
         eventually("ready", || ready()?.0.eq(&200).then_some(()).ok_or(format!("{:?}", ready())));
     }
 

@@ -7,8 +7,8 @@ mod second;
 mod third;
 mod witnessed;
 
-use crate::backup::{Node, json, path, select};
-use crate::harness::{Demo, Redis, flotilla, light};
+use crate::backup::Node;
+use crate::harness::{Demo, Redis, flotilla, json, light, path, select};
 use fixture::{Namespace, Step, await_indexes, call, holds, replays, unpack};
 use serde::Deserialize;
 use serde_json::Value as Json;

@@ -1,11 +1,8 @@
 //! A delete or reset in one region, against the later writes of others that have not seen it.
 
 use crate::additions::{SMALL, connect, write_concurrently};
-use crate::backup::archive::moment;
-use crate::backup::{Node, json, path};
-use crate::cut_off::run;
-use crate::harness::{Demo, Redis, light};
-use crate::import::parts::FAR;
+use crate::backup::Node;
+use crate::harness::{Demo, FAR, Redis, json, light, moment, path, run};
 
 /// The increments of each writer in one phase.
 const INCREMENTS: u64 = 20;

@@ -16,16 +16,6 @@ const KEYS: usize = 200;
 const TIMEOUT: [&str; 2] = ["--timeout", "120s"];
 
 impl Demo {
-    pub fn status_of(&self, cluster: &str) -> ClusterStatus {
-        let address = self.cluster(cluster)["pd"][0]["http"].as_str().unwrap().to_owned();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        eventually("PD reports its status", || {
-            let asked = flotilla_net::http_client::get(&address, "/api/v1/status", PATIENCE);
-            let answer = runtime.block_on(asked).map_err(|error| error.to_string())?;
-            serde_json::from_slice(&answer.body).map_err(|error| error.to_string())
-        })
-    }
-
     /// The replicas on each node of a cluster that has any.
     fn replica_counts(&self, cluster: &str) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();

@@ -1,6 +1,6 @@
 //! Failovers, failbacks and rejoins during which a second thing goes wrong.
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, light, metric, said};
+use crate::harness::{Demo, Process, Redis, alone, eventually, fill, light, metric, said};
 use serde_json::{Value as Json, json};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -13,20 +13,6 @@ fn regions(names: &str) -> Demo {
     demo
 }
 
-/// Sets the keys `k:N` to incompressible values.
-fn fill(redis: &mut Redis, numbers: Range<usize>, bytes: usize) {
-    for numbers in Vec::from_iter(numbers).chunks(500) {
-        let pair = |number: &usize| {
-            let mut value = vec![0u8; bytes];
-            rand::fill(&mut value[..]);
-            [format!("k:{number}").into_bytes(), value]
-        };
-        let words: Vec<_> =
-            [b"MSET".to_vec()].into_iter().chain(numbers.iter().flat_map(pair)).collect();
-        assert_eq!(redis.send(&words).expect("a reply").text().as_deref(), Some("OK"));
-    }
-}
-
 /// Waits until a write is refused, and reconnects, because the node then closes its writers.
 fn refusal_starts(redis: &mut Redis, command: &[&str], prefix: &str) {
     eventually(&format!("{command:?} gets {prefix}"), || match redis.try_call(command) {
@@ -37,33 +23,6 @@ fn refusal_starts(redis: &mut Redis, command: &[&str], prefix: &str) {
 }
 
 impl Demo {
-    fn copy_of(&self, dir: &Path) -> PathBuf {
-        self.file(dir.file_name().unwrap().to_str().unwrap())
-    }
-
-    /// Kills west, and copies its directories.
-    pub fn copy_west(&self) {
-        for dir in self.kill_west() {
-            crate::rejoin::copy(&dir, &self.copy_of(&dir));
-        }
-    }
-
-    /// Kills west, and puts those copies back.
-    pub fn restore_west(&self) {
-        for dir in self.kill_west() {
-            std::fs::remove_dir_all(&dir).unwrap();
-            std::fs::rename(self.copy_of(&dir), dir).unwrap();
-        }
-    }
-
-    fn file(&self, name: &str) -> PathBuf {
-        Path::new(&self.state).with_file_name(name)
-    }
-
-    fn status_json(&self) -> Json {
-        serde_json::from_slice(&self.tool(&["status", "--json"]).stdout).expect("JSON")
-    }
-
     /// Waits until the first crisis is of this kind and names this command.
     fn advises(&self, kind: &str, command: &[&str]) {
         eventually(&format!("the status advises {command:?}"), || {
@@ -71,15 +30,6 @@ impl Demo {
             let is_so = first["kind"] == kind && first["remedy"]["command"] == json!(command);
             if is_so { Ok(()) } else { Err(first.to_string()) }
         });
-    }
-
-    fn refuses(&self, command: &[&str], words: &str) {
-        let output = self.tool(command);
-        assert!(
-            output.status.code() == Some(1) && said(&output).contains(words),
-            "{}",
-            said(&output)
-        );
     }
 
     /// Runs a rejoin or a failback, and returns the file of cut-off writes.

@@ -1,7 +1,8 @@
 //! TLS, passwords and ACL users, with real processes and real clients.
 
 use crate::harness::{
-    Demo, PATIENCE, Process, Redis, eventually, flotilla, free_ports, light, said,
+    Demo, PATIENCE, Process, Redis, eventually, flotilla, free_ports, libraries, light, path, said,
+    succeeds,
 };
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -10,12 +11,6 @@ use std::process::Command;
 
 /// The SHA-256 hash of the password `abc`.
 const HASH: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-
-fn succeeds(args: &[&str]) -> String {
-    let output = flotilla(args);
-    assert!(output.status.success(), "{args:?}: {}", said(&output));
-    said(&output)
-}
 
 fn redis_cli(port: u16, options: &[&str], command: &str) -> String {
     let mut cli = Command::new("redis-cli");
@@ -87,7 +82,7 @@ fn a_standalone_node_serves_tls_and_keeps_its_users() {
 fn redis_py_works(port: u16, certs: &str) {
     let output = Command::new("python3")
         .args(["tests/clients/redis_py_tls.py", &port.to_string(), certs])
-        .env("PYTHONPATH", crate::clients::libraries().join("python"))
+        .env("PYTHONPATH", libraries().join("python"))
         .output()
         .expect("python3 runs");
     assert!(output.status.success() && said(&output).contains("all ok"), "{}", said(&output));

@@ -1,8 +1,9 @@
 //! The size limit of a namespace: what it refuses, what goes on, and the ways back under it.
 
-use crate::automatic::{TAKEOVER, failover_status, home_epoch};
-use crate::backup::{json, path, select};
-use crate::harness::{Demo, Redis, eventually, flotilla, light, metric, said, show};
+use crate::harness::{
+    Demo, Redis, TAKEOVER, eventually, failover_status, flotilla, home_epoch, json, light, metric,
+    path, said, select, show,
+};
 use serde_json::Value as Json;
 use std::process::Output;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Deleted data gives its disk space back, and no longer slows scans, without a restart.
 
-use crate::harness::{Demo, Process, Redis, alone, busy, eventually, free_ports, show};
+use crate::harness::{Demo, Process, Redis, alone, busy, bytes_in, eventually, free_ports, show};
 use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::resp::Value;
 use std::path::Path;
@@ -27,17 +27,6 @@ fn standalone(temp: &Path, dir: &Path) -> (Process, Redis) {
     let mut redis = Redis::new(&format!("127.0.0.1:{port}"));
     redis.becomes(&["DBSIZE"], "0");
     (process, redis)
-}
-
-/// Bytes of all files below a directory.
-pub fn bytes_in(dir: &Path) -> u64 {
-    // Files may be deleted meanwhile.
-    let size = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(found) if found.is_dir() => bytes_in(&entry.path()),
-        _ if entry.file_name() == flotilla_base::ballast::FILE => 0,
-        found => found.map_or(0, |found| found.len()),
-    };
-    std::fs::read_dir(dir).into_iter().flatten().flatten().map(size).sum()
 }
 
 fn within_deadline(what: &str, check: impl FnMut() -> Result<(), String>) {

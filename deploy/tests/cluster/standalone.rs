@@ -1,6 +1,6 @@
 //! `flotilla node --standalone`: one process that needs nothing else.
 
-use crate::harness::{Process, Redis, flotilla, free_ports, light, said};
+use crate::harness::{Process, Redis, flotilla, free_ports, light, run, said};
 use std::path::Path;
 use std::process::Command;
 

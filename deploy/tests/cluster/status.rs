@@ -44,24 +44,6 @@ fn write_keys(redis: &mut Redis, value: &str) {
 }
 
 impl Demo {
-    /// Waits until all clusters are healthy.
-    pub fn wait_healthy(&self) {
-        self.does(&["status", "--wait", "--timeout", "300s"]);
-    }
-
-    /// Waits until the first cluster's PD has no leader left to move.
-    pub fn wait_for_preferred_leaders(&self) {
-        eventually("each group has its preferred leader", || {
-            let output = self.tool(&["status", "--json"]).stdout;
-            let status: Json = serde_json::from_slice(&output).map_err(|it| it.to_string())?;
-            let groups = status["clusters"][0]["map"]["groups"].as_array().ok_or("no groups")?;
-            match groups.iter().find(|it| it["leader"]["node"] != it["preferred_leader"]) {
-                Some(group) => Err(group.to_string()),
-                None => Ok(()),
-            }
-        });
-    }
-
     /// The output of `flotilla status`, if it reports a problem with these words.
     fn status_shows(&self, words: &str) -> Result<String, String> {
         let output = self.tool(&["status"]);

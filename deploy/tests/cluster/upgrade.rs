@@ -6,7 +6,8 @@
 mod homes;
 
 use crate::harness::{
-    Demo, Process, Redis, binary, busy, eventually, free_ports, light, runs, said, show, signal,
+    Demo, Process, Redis, binary, busy, eventually, free_ports, light, run, runs, said, select,
+    show, signal, succeeds,
 };
 use flotilla_chaos::resp::Value;
 use flotilla_topology::policy::FormatLevel;

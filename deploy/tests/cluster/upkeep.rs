@@ -4,22 +4,15 @@
 //! clusters that take expiring keys for `FLOTILLA_EXPIRY_SECONDS` (600).
 
 use crate::audit::{compare_often, passes_since};
-use crate::expiry::pipeline;
-use crate::harness::{Demo, PATIENCE, alone, eventually, light, metric, said};
-use crate::space::bytes_in;
+use crate::harness::{
+    Demo, PATIENCE, alone, bytes_in, eventually, light, metric, noise, pipeline, said,
+};
 use crate::standalone::Standalone;
 use flotilla_chaos::resp::{Client, Value};
 use serde_json::{Value as Json, json};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-
-/// A value that does not compress.
-fn noise(bytes: usize) -> Vec<u8> {
-    let mut value = vec![0; bytes];
-    rand::fill(&mut value[..]);
-    value
-}
 
 /// The highest value of a metric, or 0 if the process has not set it yet.
 fn highest(process: &Json, name: &str) -> f64 {

@@ -1,8 +1,7 @@
 //! Consumer groups on a stream that two regions write.
 
 use super::{REGIONS, SMALL, by_full_sync, connect};
-use crate::cut_off::run;
-use crate::harness::{Demo, Redis, eventually, light};
+use crate::harness::{Demo, Redis, eventually, light, run};
 use std::collections::BTreeSet;
 
 /// Adds entries to `jobs`, and returns their IDs.

@@ -1,9 +1,7 @@
 //! A peer that runs release 0.3.0, at format level 3, and is then upgraded.
 
 use super::{REGIONS, SMALL, by_full_sync, connect, write_concurrently};
-use crate::cut_off::run;
-use crate::harness::{Demo, light};
-use crate::import::parts::FAR;
+use crate::harness::{Demo, FAR, light, run};
 use crate::upgrade::{Installation, released_binary};
 
 /// Adds 1 to each value, and renews a field. Rounds count from 1.

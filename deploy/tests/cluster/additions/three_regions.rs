@@ -1,9 +1,7 @@
 //! Three regions add to the same keys, and end as one Redis that got all their commands.
 
 use super::{Reference, SMALL, by_full_sync, connect, pfadd};
-use crate::backup::archive::moment;
-use crate::cut_off::run;
-use crate::harness::{Demo, Redis, light};
+use crate::harness::{Demo, Redis, light, moment, run};
 
 const REGIONS: [&str; 3] = ["east", "west", "north"];
 const STEPS_PER_PHASE: usize = 60;

@@ -2,12 +2,12 @@
 
 use super::groups::consume;
 use super::{REGIONS, Reference, SMALL, connect, pfadd, write_concurrently};
+use crate::backup::Node;
 use crate::backup::archive::{caught_up, follow};
 use crate::backup::export::Export;
-use crate::backup::{Node, json, path};
-use crate::cut_off::{apply, run};
-use crate::harness::{Demo, Redis, eventually, light};
-use crate::import::parts::{FAR, Server, cached};
+use crate::cut_off::apply;
+use crate::harness::{Demo, FAR, Redis, cached, eventually, json, light, path, run};
+use crate::import::parts::Server;
 use std::path::Path;
 
 const READS: &str = "ZRANGE board 0 -1 WITHSCORES; GET float; HGET h:item price; \

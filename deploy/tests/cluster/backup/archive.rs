@@ -1,22 +1,16 @@
 //! Continuous archives, and restores to a time.
 
-use super::data::{Writers, assert_same, contents, fill, send};
-use super::{Node, files, json, path, refused, select};
-use crate::harness::{Demo, Process, eventually, flotilla, light, metric, said};
+use super::data::{Writers, assert_same, contents, fill};
+use super::{Node, files};
+use crate::harness::{
+    Demo, Process, eventually, flotilla, json, light, metric, moment, path, refused, said, select,
+    send,
+};
 use flotilla_backup::parse_time;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::SystemTime;
-
-/// A time after every write that was acknowledged so far, and before any later one.
-pub fn moment() -> u64 {
-    let now_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
-    let moment = now_ms();
-    eventually("the millisecond has passed", || {
-        (now_ms() > moment).then_some(moment).ok_or("".into())
-    })
-}
 
 /// Waits until the newest base of an archive can restore a time, and returns the archive's summary.
 pub fn wait_until_restorable(list: impl Fn() -> std::process::Output, at_ms: u64) -> Json {

@@ -1,8 +1,10 @@
 //! Damaged backups, interrupted restores, and users without the rights.
 
-use super::data::{assert_same, contents, fill, send};
-use super::{Node, files, json, path, refused};
-use crate::harness::{Process, Redis, eventually, flotilla, light, said};
+use super::data::{assert_same, contents, fill};
+use super::{Node, files};
+use crate::harness::{
+    Process, Redis, eventually, flotilla, json, light, path, refused, said, send,
+};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;

@@ -2,7 +2,7 @@
 //!
 //! `FLOTILLA_BACKUP_ELEMENTS` sets the elements of each large collection.
 
-use crate::harness::{Redis, eventually, show};
+use crate::harness::{Redis, eventually, send, show, words};
 use flotilla_chaos::resp::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,11 +15,6 @@ const LIBRARY: &str = "#!lua name=lib\nredis.register_function('answer', functio
 /// The elements of each large collection. 2,000 fill a batch of a restore.
 pub fn elements() -> usize {
     std::env::var("FLOTILLA_BACKUP_ELEMENTS").map_or(5_000, |text| text.parse().unwrap())
-}
-
-#[track_caller]
-pub fn send(redis: &mut Redis, line: &str) -> String {
-    redis.call(&line.split(' ').collect::<Vec<_>>())
 }
 
 /// Writes keys of every type. `groups` adds consumer groups.

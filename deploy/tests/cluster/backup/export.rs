@@ -5,11 +5,13 @@
 mod load;
 mod rdb;
 
-use super::archive::{self, caught_up, moment};
-use super::data::{fill, send};
-use super::{Node, files, json, path, refused};
-use crate::clients::libraries;
-use crate::harness::{Demo, Process, Redis, busy, eventually, flotilla, light, said, signal};
+use super::archive::{self, caught_up};
+use super::data::fill;
+use super::{Node, files};
+use crate::harness::{
+    Demo, Process, Redis, busy, eventually, flotilla, libraries, light, moment, path, refused, run,
+    said, send, signal,
+};
 use crate::release::fixture::unpack;
 use load::Load;
 use serde_json::{Value as Json, json};

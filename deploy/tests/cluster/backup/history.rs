@@ -1,9 +1,10 @@
 //! Archives and rebuilds of namespaces that fail over automatically.
 
-use super::archive::{caught_up, follow, moment};
+use super::archive::{caught_up, follow};
 use super::in_place::Shell;
-use super::{json, path, refused, select};
-use crate::harness::{Demo, Process, Redis, busy, eventually, flotilla, said};
+use crate::harness::{
+    Demo, Process, Redis, busy, eventually, flotilla, json, moment, path, refused, said, select,
+};
 use flotilla_backup::parse_time;
 use serde_json::Value as Json;
 use std::ops::Range;

@@ -1,10 +1,11 @@
 //! Restores into live namespaces, and the rebuild of all regions, by the commands of the manual.
 
-use super::archive::{caught_up, follow, moment, wait_until_restorable};
-use super::data::{Writers, assert_same, contents, contents_matching, fill, send};
-use super::{Node, json, path, refused, select};
+use super::Node;
+use super::archive::{caught_up, follow, wait_until_restorable};
+use super::data::{Writers, assert_same, contents, contents_matching, fill};
 use crate::harness::{
-    Demo, PATIENCE, Process, Redis, binary, busy, eventually, flotilla, light, metric, said,
+    Demo, PATIENCE, Process, Redis, binary, busy, eventually, flotilla, json, light, metric,
+    moment, path, refused, run, said, select, send,
 };
 use serde_json::Value as Json;
 use std::io::{Read, Write};

@@ -1,10 +1,12 @@
 //! Backups and archives in S3, against SeaweedFS on loopback. `.ci/setup-seaweedfs` installs it.
 
-use super::archive::{moment, wait_until_restorable};
-use super::data::{assert_same, contents, fill, send};
+use super::Node;
+use super::archive::wait_until_restorable;
+use super::data::{assert_same, contents, fill};
 use super::in_place::{Shell, rebuild_all_regions};
-use super::{Node, json, path, refused};
-use crate::harness::{Process, binary, eventually, free_ports, light, said};
+use crate::harness::{
+    Process, binary, eventually, free_ports, json, light, moment, path, refused, run, said, send,
+};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;

@@ -1,9 +1,9 @@
 //! S3's error replies, from a mock on loopback.
 
-use super::archive::{moment, wait_until_restorable};
+use super::Node;
+use super::archive::wait_until_restorable;
 use super::sources::exits_with;
-use super::{Node, json, path, refused};
-use crate::harness::{Process, binary, eventually, light};
+use crate::harness::{Process, binary, eventually, json, light, moment, path, refused};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufRead, BufReader, Read, Write};

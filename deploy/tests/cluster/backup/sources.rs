@@ -1,10 +1,13 @@
 //! Backups, archives and exports of a source that is incomplete, stale or replaced.
 
-use super::archive::{caught_up, moment};
+use super::Node;
+use super::archive::caught_up;
 use super::bad_input::interrupt_restore;
-use super::data::{fill, send};
-use super::{Node, json, path, refused, select};
-use crate::harness::{Demo, Process, Redis, eventually, flotilla, light, said};
+use super::data::fill;
+use crate::harness::{
+    Demo, Process, Redis, eventually, flotilla, json, light, moment, path, refused, run, said,
+    select, send,
+};
 use flotilla_backup::archive::Catalog;
 use flotilla_base::clock::wall_ms;
 use serde_json::Value as Json;

@@ -1,7 +1,7 @@
 //! A standalone node refuses damaged data, and `flotilla node repair` salvages it.
 
-use super::{copy, files, flip, largest_table, missing, newest_log, used, write};
-use crate::harness::{Process, Redis, eventually, flotilla, free_ports, light, said};
+use super::{files, flip, largest_table, missing, newest_log, used, write};
+use crate::harness::{Process, Redis, copy, eventually, flotilla, free_ports, light, said};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 

@@ -4,8 +4,7 @@
 //! Both have their master in east, and the Sentinel that is asked is in west.
 
 use super::{FIND, addresses};
-use crate::harness::{Demo, Process, Redis, eventually, free_ports, light};
-use crate::oracle::talk::{Connection, Reply};
+use crate::harness::{Connection, Demo, Process, Redis, Reply, eventually, free_ports, light};
 use std::collections::BTreeSet;
 use std::path::Path;
 

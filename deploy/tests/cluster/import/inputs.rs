@@ -1,8 +1,8 @@
 //! The kinds of files and servers that are imported, and those that are refused by name.
 
-use super::parts::{FAR, Server, assert_same, folder, pipe, refused, report};
+use super::parts::{Server, assert_same, folder, pipe, refused, report};
 use super::{assert_equal, filled};
-use crate::harness::{binary, light, said};
+use crate::harness::{FAR, Redis, binary, fill, light, said};
 use std::process::Command;
 
 #[test]

@@ -1,7 +1,7 @@
 //! Sources, targets and data for the import tests, and a comparison that shares no code with the
 //! importer's.
 
-use crate::harness::{Process, Redis, binary, eventually, free_ports, said, show};
+use crate::harness::{FAR, Process, Redis, binary, eventually, free_ports, run, said, show};
 use flotilla_chaos::resp::Value;
 use serde_json::Value as Json;
 use std::io::{BufRead, BufReader, Write};
@@ -13,21 +13,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// A time in the year 2096, in milliseconds.
-pub const FAR: u64 = 4_000_000_000_000;
-
 /// A number from the environment, for running a large test small.
 pub fn size(variable: &str, default: usize) -> usize {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
-}
-
-/// A program that a script in `.ci` has installed into the user's cache.
-pub fn cached(path: &str) -> PathBuf {
-    let variable = |name| std::env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
-    let program = cache.expect("HOME is set").join("flotilla").join(path);
-    assert!(program.exists(), "{} is missing: `make test-extra` installs it", program.display());
-    program
 }
 
 /// A Redis or a standalone node, which ends with the test.

@@ -5,7 +5,7 @@ use super::parts::{
     stops, wait_for_snapshot,
 };
 use super::{KEYS, LARGE, LIBRARY};
-use crate::harness::{Process, eventually, free_ports, light, signal};
+use crate::harness::{Process, Redis, TAKEOVER, eventually, free_ports, light, signal};
 use std::path::Path;
 
 /// A hash tag of each master.

@@ -2,10 +2,10 @@
 
 use super::LARGE;
 use super::parts::{
-    FAR, Server, assert_same, caught_up, cut_over, folder, follower, mixed_key, pipe, refused,
-    report, stops,
+    Server, assert_same, caught_up, cut_over, folder, follower, mixed_key, pipe, refused, report,
+    stops,
 };
-use crate::harness::{Demo, eventually, light, signal};
+use crate::harness::{Demo, FAR, eventually, light, signal};
 
 #[test]
 fn no_mistake_destroys_the_last_copy_or_repeats_an_old_result() {

@@ -4,11 +4,11 @@
 //! scenario has proved nothing and is repeated with a larger key.
 
 use super::{call, fill, send};
-use crate::backup::archive::{caught_up, follow, moment};
+use crate::backup::Node;
+use crate::backup::archive::{caught_up, follow};
 use crate::backup::export::Export;
-use crate::backup::{Node, json, path};
 use crate::cut_off::apply;
-use crate::harness::{Demo, PATIENCE, Process, busy, eventually, metric, show};
+use crate::harness::{Demo, PATIENCE, Process, busy, eventually, json, metric, moment, path, show};
 use crate::import::parts::Server;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

@@ -8,7 +8,7 @@
 
 use super::{address, fill};
 use crate::blocking::leader_of;
-use crate::harness::{Demo, PATIENCE, busy, eventually, show};
+use crate::harness::{Demo, PATIENCE, busy, eventually, send, show};
 use flotilla_chaos::checkers::linearizable::check;
 use flotilla_chaos::history::{Answer, Op, Record, Recorder};
 use flotilla_chaos::resp::{Client, Value};

@@ -2,8 +2,7 @@
 
 use super::SHOWN_MAX;
 use super::servers::{Flotilla, Redis, Release};
-use super::talk::{Connection, Reply};
-use crate::harness::light;
+use crate::harness::{Connection, Reply, light};
 
 const SCRIPT: &str = include_str!("lua_libraries.lua");
 const SEEDS: [&str; 5] = ["0", "42", "-1", "2147483648", "1798509098893"];

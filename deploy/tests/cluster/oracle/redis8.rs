@@ -4,9 +4,8 @@
 //! `make test` only checks that every such command has steps.
 
 use super::servers::{Flotilla, Redis, Release};
-use super::talk::{Connection, Reply};
 use super::{check_coverage, compare, steps, supported};
-use crate::harness::light;
+use crate::harness::{Connection, Reply, light};
 use flotilla_protocol::command::BEYOND_REDIS;
 
 /// Commands that Redis 8 lacks too, with their subcommands.

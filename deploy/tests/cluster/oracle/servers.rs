@@ -1,7 +1,6 @@
 //! The oracle's processes, which end with the test.
 
-use super::talk::{Connection, Reply};
-use crate::harness::{Process, eventually, free_ports};
+use crate::harness::{Connection, Process, Reply, eventually, free_ports, path};
 use flotilla_protocol::command::REDIS_COUNTED;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

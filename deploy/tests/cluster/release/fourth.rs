@@ -6,8 +6,8 @@ use super::witnessed::{
     witness_keeps_its_votes,
 };
 use super::{connect, is_restored, standalone_opens_whole, verified_backups};
-use crate::backup::{Node, json, path};
-use crate::harness::{Demo, busy, eventually, light};
+use crate::backup::Node;
+use crate::harness::{Demo, busy, eventually, json, light, path};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 

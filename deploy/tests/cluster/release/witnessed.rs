@@ -2,9 +2,8 @@
 
 use super::fixture::{Namespace, Step, holds, replays, unpack};
 use super::{connect, has_settings};
-use crate::backup::{json, path};
 use crate::harness::{
-    Demo, PATIENCE, Process, eventually, flotilla, free_ports, light, metric, said,
+    Demo, PATIENCE, Process, eventually, flotilla, free_ports, light, metric, path, said,
 };
 use serde::Deserialize;
 use serde_json::{Value as Json, json};

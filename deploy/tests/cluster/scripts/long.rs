@@ -1,9 +1,7 @@
 //! Long scripts: they finish or can be killed, and nothing takes them for a failure.
 
-use crate::automatic::home_epoch;
-use crate::harness::{Demo, Redis, alone, busy, eventually};
+use crate::harness::{Connection, Demo, Redis, Reply, alone, busy, eventually, home_epoch};
 use crate::oracle::servers::Flotilla;
-use crate::oracle::talk::{Connection, Reply};
 use serde_json::Value as Json;
 use std::time::{Duration, Instant};
 

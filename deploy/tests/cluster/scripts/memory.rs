@@ -1,8 +1,7 @@
 //! The scripts of a node share one memory budget.
 
-use crate::harness::busy;
+use crate::harness::{Connection, Reply, busy};
 use crate::oracle::servers::Flotilla;
-use crate::oracle::talk::{Connection, Reply};
 
 fn peak_mib(redis: &mut Connection) -> u64 {
     let Reply::Text(_, info) = redis.ask(&["INFO", "memory"]) else { panic!("INFO is a string") };

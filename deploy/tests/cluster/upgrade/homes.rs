@@ -5,7 +5,7 @@
 
 use super::{CLUSTERS, Installation, THIS_CLUSTER, Writer, install, released_binary, under_load};
 use crate::automatic::{ISOLATED, KILLED, Writers, lose};
-use crate::harness::{Demo, Redis, alone, binary, eventually, said, show};
+use crate::harness::{Demo, Redis, alone, binary, eventually, run, said, show};
 use flotilla_topology::policy::FormatLevel;
 use serde_json::Value as Json;
 use std::path::Path;

@@ -1,9 +1,11 @@
 //! `flotilla export --format rdb`, loaded by real servers.
 
-use crate::backup::data::{fill, send};
-use crate::backup::{Node, files, json, path, refused, select};
-use crate::harness::{Demo, Redis, eventually, light, said};
-use crate::import::parts::{FAR, Server, assert_same, cached, every_type, mixed_key, pipe};
+use crate::backup::data::fill;
+use crate::backup::{Node, files};
+use crate::harness::{
+    Demo, FAR, Redis, cached, eventually, light, path, refused, run, said, select, send,
+};
+use crate::import::parts::{Server, assert_same, every_type, mixed_key, pipe};
 use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -1,0 +1,49 @@
+//! Runs `flotilla` commands, and checks their output.
+
+use super::crashes;
+use serde_json::Value as Json;
+use std::process::{Command, Output, Stdio};
+use std::sync::LazyLock;
+
+/// The binary under test: `FLOTILLA_BIN`, or the one that Cargo has built with these tests.
+pub fn binary() -> &'static str {
+    static CHOSEN: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("FLOTILLA_BIN").ok());
+    CHOSEN.as_deref().unwrap_or(env!("CARGO_BIN_EXE_flotilla"))
+}
+
+/// Runs `flotilla` to completion.
+pub fn flotilla(args: &[&str]) -> Output {
+    let mut command = Command::new(binary());
+    // A test must not reach the deployment of the user who runs it.
+    command.args(args).env_remove("FLOTILLA_STATE").stdin(Stdio::null());
+    let output = command.output().expect("flotilla starts");
+    assert_eq!(crashes::panic_in(&output.stderr), None, "flotilla {args:?}");
+    output
+}
+
+/// Standard output and error of a command, for messages.
+pub fn said(output: &Output) -> String {
+    let (out, err) = (&output.stdout, &output.stderr);
+    format!("{}\n{}{}", output.status, String::from_utf8_lossy(out), String::from_utf8_lossy(err))
+}
+
+/// Runs a command that must succeed, and returns its output.
+pub fn succeeds(args: &[&str]) -> String {
+    let output = flotilla(args);
+    assert!(output.status.success(), "{args:?}: {}", said(&output));
+    said(&output)
+}
+
+/// What a command that must succeed prints.
+#[track_caller]
+pub fn json(output: Output) -> Json {
+    assert!(output.status.success(), "{}", said(&output));
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)))
+}
+
+/// Checks that a command has failed for this reason.
+#[track_caller]
+pub fn refused(output: Output, why: &str) {
+    let text = said(&output);
+    assert!(matches!(output.status.code(), Some(1 | 2)) && text.contains(why), "{why}: {text}");
+}

@@ -1,0 +1,35 @@
+//! Waits for conditions.
+
+use std::time::{Duration, Instant, SystemTime};
+
+/// The timeout of every wait, long enough for a busy machine.
+pub const PATIENCE: Duration = Duration::from_secs(90);
+
+/// How often a condition is checked.
+const PERIOD: Duration = Duration::from_millis(25);
+
+/// Waits until `check` succeeds. Panics with `what` and the last error after [`PATIENCE`].
+pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match check() {
+            Ok(value) => return value,
+            Err(why) if Instant::now() > deadline => panic!("{what}: {why}"),
+            Err(_) => std::thread::sleep(PERIOD),
+        }
+    }
+}
+
+/// The result of a check for [`eventually`], which shows `seen` if it times out.
+pub fn ensure(holds: bool, seen: impl std::fmt::Debug) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(format!("{seen:?}")) }
+}
+
+/// A time after every write that was acknowledged so far, and before any later one.
+pub fn moment() -> u64 {
+    let now_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let moment = now_ms();
+    eventually("the millisecond has passed", || {
+        (now_ms() > moment).then_some(moment).ok_or("".into())
+    })
+}
