@@ -1,7 +1,7 @@
 //! `flotilla census`: scans every replica of every cluster and counts live rows and rows awaiting
 //! garbage collection. Exit code 0 when there is no garbage, 6 when there is.
 
-use crate::admin::find::{self, Known, Where};
+use crate::admin::find::{self, ClusterArgs, Known};
 use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::serve;
@@ -25,7 +25,7 @@ const DEADLINE: Duration = Duration::from_secs(120);
 #[derive(Debug, Args)]
 pub struct CensusArgs {
     #[command(flatten)]
-    place: Where,
+    place: ClusterArgs,
     /// CA certificate. Not needed with a state file.
     #[arg(long, requires = "cert")]
     ca: Option<PathBuf>,
@@ -100,15 +100,15 @@ pub async fn count_all(
     given: Option<&ClientFiles>,
 ) -> anyhow::Result<Vec<Counted>> {
     let mut all = Vec::new();
-    for told in find::ask_all(known).await.all()? {
-        let files = given.or(told.known.client.as_ref()).ok_or_else(|| {
+    for report in find::ask_all(known).await.all()? {
+        let files = given.or(report.known.client.as_ref()).ok_or_else(|| {
             Exit::usage(
                 "nodes require a client certificate: pass --state, or --ca, --cert and --key",
             )
         })?;
         let ClientFiles { ca, cert, key } = files.clone();
         let tls = Tls::load(&TlsFiles { ca, cert, key })?;
-        let map = &told.status.map;
+        let map = &report.status.map;
         for (node, census) in count(&tls, map).await? {
             all.push(Counted { cluster: map.name.clone(), node, census });
         }

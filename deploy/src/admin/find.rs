@@ -14,14 +14,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// A PD answers in milliseconds; a machine under load may take longer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a status waits for its details from an internal port, which may be firewalled.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of commands that ask clusters.
 #[derive(Debug, Clone, Args)]
 #[group(multiple = false)]
-pub struct Where {
+pub struct ClusterArgs {
     /// State file that lists the clusters: a demo's, or one like deploy/examples/clusters.json.
     /// Defaults to FLOTILLA_STATE unless --pd is given.
     #[arg(long, value_name = "FILE")]
@@ -47,7 +47,7 @@ pub struct Known {
     pub hints: Hints,
 }
 
-impl Where {
+impl ClusterArgs {
     /// The clusters, as far as they are known without asking anybody.
     pub fn clusters(&self) -> anyhow::Result<Vec<Known>> {
         if !self.pd.is_empty() {
@@ -86,14 +86,14 @@ impl Where {
 }
 
 /// What a cluster says of itself, and who it is.
-pub struct Told {
+pub struct ClusterReport {
     /// How it was found.
     pub known: Known,
     /// The status that its PD reported.
     pub status: Status,
 }
 
-impl Told {
+impl ClusterReport {
     /// Reads a status with problems again with the certificate, as the HTTP port names no keys.
     pub async fn add_key_names(&mut self) {
         let Known { pds, rpc, client: Some(files), hints, .. } = &self.known else { return };
@@ -115,17 +115,17 @@ impl Told {
 /// The results of querying all clusters.
 pub struct Answers {
     /// From those that answer.
-    pub told: Vec<Told>,
+    pub reports: Vec<ClusterReport>,
     /// One line for each that does not.
     pub silent: Vec<String>,
 }
 
 impl Answers {
     /// All of them, or the first that is missing: exit code 3.
-    pub fn all(self) -> anyhow::Result<Vec<Told>> {
+    pub fn all(self) -> anyhow::Result<Vec<ClusterReport>> {
         match self.silent.into_iter().next() {
             Some(line) => Err(Exit::error(exit::CANNOT_CONNECT, line)),
-            None => Ok(self.told),
+            None => Ok(self.reports),
         }
     }
 
@@ -157,25 +157,27 @@ pub async fn ask_all(known: Vec<Known>) -> Answers {
 /// A PD that does not lead is left out when the one that leads its cluster has answered. Else that
 /// cluster is silent, whatever others say: its store may have lost its quorum.
 fn gather(answers: Vec<(Known, Result<Status, NoStatus>)>) -> Answers {
-    let (mut told, mut silent, mut follow): (Vec<Told>, Vec<String>, Vec<_>) = Default::default();
-    let knows = |told: &[Told], id| told.iter().any(|one| one.status.map.cluster == id);
+    let (mut reports, mut silent, mut follow): (Vec<ClusterReport>, Vec<String>, Vec<_>) =
+        Default::default();
+    let knows =
+        |reports: &[ClusterReport], id| reports.iter().any(|one| one.status.map.cluster == id);
     for (known, status) in answers {
         match status {
-            Ok(status) if knows(&told, status.map.cluster) => {}
+            Ok(status) if knows(&reports, status.map.cluster) => {}
             Ok(mut status) => {
                 status.problems = known.hints.complete_all(&status.problems);
-                told.push(Told { known, status });
+                reports.push(ClusterReport { known, status });
             }
             Err(NoStatus::Follows { cluster, why }) => follow.push((cluster, known.name, why)),
             Err(NoStatus::Unreachable(why)) => silent.push(format!("{}: {why}", known.name)),
         }
     }
-    follow.retain(|(cluster, ..)| !cluster.is_some_and(|id| knows(&told, id)));
+    follow.retain(|(cluster, ..)| !cluster.is_some_and(|id| knows(&reports, id)));
     silent.extend(follow.into_iter().map(|(_, name, why)| format!("{name}: {why}")));
-    if told.is_empty() && silent.is_empty() {
+    if reports.is_empty() && silent.is_empty() {
         silent.push("no clusters found: check that the state file is complete".to_owned());
     }
-    Answers { told, silent }
+    Answers { reports, silent }
 }
 
 /// Why there is no status.
@@ -221,7 +223,7 @@ async fn by_certificate(pds: &[String], files: &ClientFiles) -> Result<Status, N
 
 async fn ask(pd: &str) -> Result<Status, NoStatus> {
     let unreachable = |why: String| NoStatus::Unreachable(format!("PD at http://{pd}: {why}"));
-    let answer = http_client::get(pd, "/api/v1/status", PATIENCE).await.map_err(|error| {
+    let answer = http_client::get(pd, "/api/v1/status", HTTP_TIMEOUT).await.map_err(|error| {
         unreachable(format!("{error}; is it running, and is this its `listen.http` port?"))
     })?;
     if answer.status == 503 {
@@ -274,8 +276,8 @@ mod tests {
             hints: Hints::default(),
         };
         let answers = answers.into_iter().enumerate().map(|(n, answer)| (known(n), answer));
-        let Answers { told, silent } = gather(answers.collect());
-        (told.len(), silent)
+        let Answers { reports, silent } = gather(answers.collect());
+        (reports.len(), silent)
     }
 
     #[test]
@@ -283,8 +285,8 @@ mod tests {
         let body = |id| format!(r#"{{"error": "none does", "cluster": {id}, "name": "c"}}"#);
         let follower = |id: u8| Err(follows("h:1", body(id).as_bytes()));
         assert_eq!(asked(vec![follower(1), leads(1), leads(2), follower(2)]), (2, vec![]));
-        let (told, silent) = asked(vec![leads(1), follower(2), leads(3)]);
-        assert_eq!((told, silent), (2, vec!["pd1: PD at http://h:1: none does".to_owned()]));
+        let (reports, silent) = asked(vec![leads(1), follower(2), leads(3)]);
+        assert_eq!((reports, silent), (2, vec!["pd1: PD at http://h:1: none does".to_owned()]));
         // Who does not say whose PD it is may be of a cluster that nobody else speaks for.
         let nameless = Err(follows("h:1", b"<html>"));
         assert_eq!(asked(vec![leads(1), nameless]).1.len(), 1);

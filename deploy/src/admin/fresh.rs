@@ -23,8 +23,8 @@ pub async fn ask_all(known: &[Known]) -> Answers {
         sleep(POLL_INTERVAL).await;
         let mut answers = find::ask_all(known.to_vec()).await;
         let mut confirmed = true;
-        for one in &mut answers.told {
-            let mut earlier = first.told.iter().map(|one| &one.status.cluster);
+        for one in &mut answers.reports {
+            let mut earlier = first.reports.iter().map(|one| &one.status.cluster);
             let earlier = earlier.find(|it| it.map.cluster == one.status.map.cluster);
             confirmed &= discount_unconfirmed(&mut one.status, earlier);
         }

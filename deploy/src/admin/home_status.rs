@@ -1,6 +1,6 @@
 //! The lines of `flotilla status` on homes and on automatic failover.
 
-use crate::admin::find::Told;
+use crate::admin::find::ClusterReport;
 use crate::admin::nodes::load_tls;
 use flotilla_failover::client::VoterClient;
 use flotilla_failover::messages::{Reply, Request};
@@ -22,11 +22,11 @@ pub fn homes(status: &ClusterStatus) -> Vec<String> {
 
 /// The state of automatic failover in a cluster, if it has homes and a certificate is at hand. Its
 /// problems are in the cluster's status either way.
-pub async fn status_of(told: &Told) -> Option<FailoverStatus> {
-    let map = &told.status.map;
+pub async fn status_of(report: &ClusterReport) -> Option<FailoverStatus> {
+    let map = &report.status.map;
     let may_have_any = !map.homes.is_empty() && map.level >= FormatLevel::THREE;
-    let files = told.known.client.clone().filter(|_| may_have_any)?;
-    let client = VoterClient::new(map.cluster, &told.known.rpc, &load_tls(&files).ok()?);
+    let files = report.known.client.clone().filter(|_| may_have_any)?;
+    let client = VoterClient::new(map.cluster, &report.known.rpc, &load_tls(&files).ok()?);
     match client.call(&Request::Status, ANSWER_MAX).await {
         Ok(Reply::Status(status)) => Some(status),
         _ => None,

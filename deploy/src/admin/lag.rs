@@ -1,7 +1,7 @@
 //! `flotilla lag`: prints the replication lag and the safe time of every link. Exit code 1 when a
 //! link is not live.
 
-use crate::admin::find::{self, Told, Where};
+use crate::admin::find::{self, ClusterArgs, ClusterReport};
 use crate::admin::link_summary::{self, LinkSummary};
 use crate::admin::safe_time;
 use crate::admin::table::columns;
@@ -18,7 +18,7 @@ const WATCH_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 pub struct LagArgs {
     #[command(flatten)]
-    place: Where,
+    place: ClusterArgs,
     /// Refresh every second until Ctrl-C.
     #[arg(long)]
     watch: bool,
@@ -37,11 +37,11 @@ pub fn run(args: LagArgs) -> anyhow::Result<ExitCode> {
         return serve::block_on(watch(known, args.json, args.namespaces));
     }
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
-    let all = summaries(&answers.told);
+    let all = summaries(&answers.reports);
     if args.json {
         println!("{}", serde_json::to_string_pretty(&all)?);
-    } else if !answers.told.is_empty() {
-        print!("{}{}", table(&all), safe_times(&answers.told, args.namespaces));
+    } else if !answers.reports.is_empty() {
+        print!("{}{}", table(&all), safe_times(&answers.reports, args.namespaces));
     }
     let live = all.iter().all(LinkSummary::is_live);
     Ok(answers.code(live))
@@ -57,10 +57,10 @@ async fn watch(known: Vec<find::Known>, json: bool, namespaces: bool) -> anyhow:
             _ = tick.tick() => {}
         }
         let answers = find::ask_all(known.clone()).await;
-        let all = summaries(&answers.told);
+        let all = summaries(&answers.reports);
         let mut text = match json {
             true => format!("{}\n", serde_json::to_string(&all)?),
-            false => table(&all) + &safe_times(&answers.told, namespaces),
+            false => table(&all) + &safe_times(&answers.reports, namespaces),
         };
         for line in &answers.silent {
             // Whoever watches wants to see it come back.
@@ -71,11 +71,11 @@ async fn watch(known: Vec<find::Known>, json: bool, namespaces: bool) -> anyhow:
     }
 }
 
-fn summaries(reports: &[Told]) -> Vec<LinkSummary> {
+fn summaries(reports: &[ClusterReport]) -> Vec<LinkSummary> {
     reports.iter().flat_map(|one| link_summary::outgoing(&one.status)).collect()
 }
 
-fn safe_times(reports: &[Told], by_namespace: bool) -> String {
+fn safe_times(reports: &[ClusterReport], by_namespace: bool) -> String {
     safe_time::table(reports.iter().map(|one| &one.status.cluster), by_namespace)
 }
 

@@ -4,7 +4,7 @@
 //! call the RPC port of the *sending* cluster's PD with a client certificate, and with `--dry-run`
 //! only print what would happen. Exit code 1 when PD refuses, 3 when no PD responds.
 
-use crate::admin::find::{self, Where};
+use crate::admin::find::{self, ClusterArgs};
 use crate::admin::home;
 use crate::admin::link_summary::{self, LinkSummary};
 use crate::admin::outlook::Outlook;
@@ -71,7 +71,7 @@ enum Command {
 #[derive(Debug, Args)]
 struct ListArgs {
     #[command(flatten)]
-    place: Where,
+    place: ClusterArgs,
     /// Print as JSON.
     #[arg(long)]
     json: bool,
@@ -145,10 +145,10 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
     let all: Vec<LinkSummary> =
-        answers.told.iter().flat_map(|one| link_summary::outgoing(&one.status)).collect();
+        answers.reports.iter().flat_map(|one| link_summary::outgoing(&one.status)).collect();
     if args.json {
         println!("{}", serde_json::to_string_pretty(&all)?);
-    } else if !answers.told.is_empty() {
+    } else if !answers.reports.is_empty() {
         print!("{}", table(&all));
     }
     Ok(answers.code(true))

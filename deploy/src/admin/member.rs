@@ -7,7 +7,7 @@
 mod force_recover;
 mod ok_to_stop;
 
-use crate::admin::find::{self, Where};
+use crate::admin::find::{self, ClusterArgs};
 use crate::admin::operations::{Submission, submit};
 use crate::admin::pds::{self, Operator};
 use crate::admin::table::columns;
@@ -51,7 +51,7 @@ enum Command {
 #[derive(Debug, Args)]
 struct ListArgs {
     #[command(flatten)]
-    place: Where,
+    place: ClusterArgs,
     /// Print as JSON.
     #[arg(long)]
     json: bool,
@@ -228,7 +228,7 @@ fn pds(status: &ClusterStatus) -> impl Iterator<Item = &MemberHealth> {
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
-    let all: Vec<&ClusterStatus> = answers.told.iter().map(|one| &one.status.cluster).collect();
+    let all: Vec<&ClusterStatus> = answers.reports.iter().map(|one| &one.status.cluster).collect();
     if args.json {
         let of = |status: &&ClusterStatus| {
             let (map, pds) = (&status.map, pds(status).collect::<Vec<_>>());

@@ -3,7 +3,7 @@
 //! `list` uses the read-only HTTP ports. The other subcommands change state: they call a PD's RPC
 //! port with a client certificate. Exit code 1 when PD refuses, 3 when no PD responds.
 
-use crate::admin::find::{self, Where};
+use crate::admin::find::{self, ClusterArgs};
 use crate::admin::home;
 use crate::admin::namespace_everywhere;
 use crate::admin::namespace_logs;
@@ -88,7 +88,7 @@ enum Command {
 #[derive(Debug, Args)]
 struct ListArgs {
     #[command(flatten)]
-    place: Where,
+    place: ClusterArgs,
     /// Print as JSON.
     #[arg(long)]
     json: bool,
@@ -414,7 +414,7 @@ fn what_goes(map: &ClusterMap, name: &str) -> Option<Vec<String>> {
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
-    let all: Vec<&Status> = answers.told.iter().map(|one| &one.status).collect();
+    let all: Vec<&Status> = answers.reports.iter().map(|one| &one.status).collect();
     if args.json {
         let of = |status: &&Status| {
             let (map, homes) = (&status.map, status.homes());
@@ -590,12 +590,12 @@ mod tests {
     fn a_namespace_says_how_it_came_to_be_synced() {
         let spec =
             |synced| NamespaceSpec { name: "jobs".into(), partitions: 4, replicas: 3, synced };
-        let said = |synced, switched| {
+        let description = |synced, switched| {
             let id = flotilla_topology::ids::NamespaceId(1);
             line(&NamespaceInfo { id, spec: spec(synced), switched, options: Default::default() })
         };
-        assert_eq!(said(false, false), "jobs, 4 groups, 3 replicas, not synced");
-        assert_eq!(said(true, false), "jobs, 4 groups, 3 replicas, synced");
-        assert!(said(true, true).ends_with("synced, enabled after creation"));
+        assert_eq!(description(false, false), "jobs, 4 groups, 3 replicas, not synced");
+        assert_eq!(description(true, false), "jobs, 4 groups, 3 replicas, synced");
+        assert!(description(true, true).ends_with("synced, enabled after creation"));
     }
 }

@@ -7,7 +7,7 @@ mod submit;
 
 pub use submit::{Submission, submit};
 
-use crate::admin::find::{self, Answers, Known, Where};
+use crate::admin::find::{self, Answers, ClusterArgs, Known};
 use crate::admin::table::columns;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
@@ -31,7 +31,7 @@ pub struct OperationsArgs {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    place: Where,
+    place: ClusterArgs,
     /// Only this cluster.
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
@@ -157,7 +157,7 @@ async fn poll(args: &OperationsArgs, known: &[Known]) -> Answers {
 }
 
 fn listed(args: &OperationsArgs, answers: &Answers) -> Vec<Listed> {
-    let statuses = answers.told.iter().map(|one| &one.status.cluster);
+    let statuses = answers.reports.iter().map(|one| &one.status.cluster);
     let chosen =
         statuses.filter(|it| args.cluster.as_ref().is_none_or(|name| it.map.name == *name));
     let of = |status: &ClusterStatus| Listed {

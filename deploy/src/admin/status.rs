@@ -2,7 +2,7 @@
 //! or 5 when `--wait` has timed out.
 
 use crate::admin::disk_status;
-use crate::admin::find::{self, Answers, Told, Where};
+use crate::admin::find::{self, Answers, ClusterArgs, ClusterReport};
 use crate::admin::home_status;
 use crate::admin::option_differences::{self, Difference};
 use crate::admin::{fresh, group_status, link_summary, namespace, safe_time, transfers};
@@ -24,7 +24,7 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 pub struct StatusArgs {
     #[command(flatten)]
-    place: Where,
+    place: ClusterArgs,
     /// Print the full status reported by each PD, as JSON.
     #[arg(long)]
     json: bool,
@@ -47,16 +47,17 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
             true => fresh::wait_until(&known, args.timeout, is_healthy).await,
             false => find::ask_all(known).await,
         };
-        join_all(answers.told.iter_mut().map(Told::add_key_names)).await;
-        let failover = join_all(answers.told.iter().map(home_status::status_of)).await;
-        let transfers = join_all(answers.told.iter().map(|one| transfers::of(&one.status))).await;
+        join_all(answers.reports.iter_mut().map(ClusterReport::add_key_names)).await;
+        let failover = join_all(answers.reports.iter().map(home_status::status_of)).await;
+        let transfers =
+            join_all(answers.reports.iter().map(|one| transfers::of(&one.status))).await;
         Ok((answers, failover, transfers))
     })?;
-    let (told, healthy) = (&answers.told, is_healthy(&answers));
+    let (reports, healthy) = (&answers.reports, is_healthy(&answers));
     if args.json {
-        let clusters: Vec<&Status> = told.iter().map(|one| &one.status).collect();
-        let (crises, silent) = (crises(told), &answers.silent);
-        let names = told.iter().map(|one| &one.status.map.name);
+        let clusters: Vec<&Status> = reports.iter().map(|one| &one.status).collect();
+        let (crises, silent) = (crises(reports), &answers.silent);
+        let names = reports.iter().map(|one| &one.status.map.name);
         let by_name = || names.clone().zip(&transfers);
         let outrun: BTreeMap<_, _> = by_name().map(|(name, it)| (name, &it.outrun)).collect();
         let transfers: BTreeMap<_, _> = by_name().map(|(name, it)| (name, &it.running)).collect();
@@ -64,11 +65,11 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
         let value = json!({
             "healthy": healthy, "crises": crises, "clusters": clusters, "silent": silent,
             "failover": failover, "transfers": transfers, "outrun": outrun,
-            "option_differences": differences(told),
+            "option_differences": differences(reports),
         });
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {
-        print!("{}", text(told, &failover, &transfers, args.groups)?);
+        print!("{}", text(reports, &failover, &transfers, args.groups)?);
     }
     if args.wait && !healthy && answers.silent.is_empty() {
         eprintln!("flotilla: not healthy after {:?}", args.timeout);
@@ -79,26 +80,26 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
 
 fn is_healthy(answers: &Answers) -> bool {
     answers.silent.is_empty()
-        && answers.told.iter().all(|one| one.status.problems.is_empty())
-        && crises(&answers.told).is_empty()
+        && answers.reports.iter().all(|one| one.status.problems.is_empty())
+        && crises(&answers.reports).is_empty()
 }
 
-fn crises(told: &[Told]) -> Vec<Crisis> {
-    Regions::of(told.iter().map(|one| &one.status)).crises()
+fn crises(reports: &[ClusterReport]) -> Vec<Crisis> {
+    Regions::of(reports.iter().map(|one| &one.status)).crises()
 }
 
-fn differences(told: &[Told]) -> Vec<Difference<'_>> {
-    option_differences::among(&Vec::from_iter(told.iter().map(|one| &one.status.cluster)))
+fn differences(reports: &[ClusterReport]) -> Vec<Difference<'_>> {
+    option_differences::among(&Vec::from_iter(reports.iter().map(|one| &one.status.cluster)))
 }
 
 fn text(
-    told: &[Told],
+    reports: &[ClusterReport],
     failover: &[Option<FailoverStatus>],
     transfers: &[transfers::Transfers],
     all_groups: bool,
 ) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
-    for ((one, failover), transfers) in told.iter().zip(failover).zip(transfers) {
+    for ((one, failover), transfers) in reports.iter().zip(failover).zip(transfers) {
         let groups = group_status::lines(&one.status, all_groups);
         let groups = [super::namespace_size::status_lines(&one.status), groups].concat();
         let groups = [disk_status::lines(&one.status), groups].concat();
@@ -110,10 +111,10 @@ fn text(
             writeln!(out, "  warning: {outrun}")?;
         }
     }
-    for difference in differences(told) {
+    for difference in differences(reports) {
         writeln!(out, "warning: {difference}")?;
     }
-    for crisis in crises(told) {
+    for crisis in crises(reports) {
         writeln!(out, "crisis: {}", crisis.text)?;
     }
     Ok(out)

@@ -2,7 +2,7 @@
 
 use super::Cli;
 use super::help::GROUPS;
-use crate::admin::{find::Where, pds::Operator};
+use crate::admin::{find::ClusterArgs, pds::Operator};
 use crate::demo::control::Verb;
 use crate::logging::LogArgs;
 use clap::builder::StyledStr;
@@ -13,7 +13,7 @@ use flotilla_base::manual::{assert_current, table};
 fn shared_options() -> [Command; 3] {
     [
         LogArgs::augment_args(Command::new("logging")),
-        Where::augment_args(Command::new("read-only options")),
+        ClusterArgs::augment_args(Command::new("read-only options")),
         Operator::augment_args(Command::new("cluster options")),
     ]
     .map(built)

@@ -1,7 +1,7 @@
 //! Collects a digest from every replica of every group, for the `replicas_equal` checker.
 
 use crate::admin::find::{self, Known};
-use crate::admin::verify::ask::Asker;
+use crate::admin::verify::ask::DigestClient;
 use crate::admin::verify::load;
 use anyhow::{Context, Result};
 use flotilla_chaos::checkers::replicas_equal::ReplicaDigest;
@@ -17,14 +17,14 @@ pub async fn replicas(known: Vec<Known>, but: &BTreeSet<String>) -> Result<Vec<R
         let map = &report.status.map;
         let files = report.known.client.as_ref();
         let files = files.with_context(|| format!("no certificate for {} is known", map.name))?;
-        let asker = &Asker::new(load(files)?);
+        let client = &DigestClient::new(load(files)?);
         for group in &map.groups {
             let name = &format!("{}/{}", map.name, group.id);
             if but.contains(name) {
                 continue;
             }
             let asked = group.replicas.iter().map(|replica| async move {
-                let state = asker.replica(map, group, &replica.node).await;
+                let state = client.replica(map, group, &replica.node).await;
                 let state = state.with_context(|| {
                     format!("cannot get the digest of {name} on {}", replica.node)
                 })?;

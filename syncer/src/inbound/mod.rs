@@ -284,9 +284,9 @@ impl Inbound {
     fn check(&self, batch: &Batch) -> Result<(), LinkError> {
         let (origin, group, slots) = self.source;
         if batch.origin != origin {
-            let said = batch.origin;
+            let claimed = batch.origin;
             let what =
-                format!("a batch that originated in {said} arrived on the link from {origin}");
+                format!("a batch that originated in {claimed} arrived on the link from {origin}");
             return Err(LinkError::Identity(what));
         }
         if batch.group != group || batch.slots != slots {

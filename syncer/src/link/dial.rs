@@ -255,9 +255,9 @@ pub(super) fn first_turn(own: &Identity) -> usize {
 /// Checks the peer's handshake against ours and against the cluster in its certificate.
 pub fn check_hello(ours: &Hello, theirs: &Hello, cluster: ClusterId) -> Result<(), LinkError> {
     if theirs.cluster != cluster {
-        let said = theirs.cluster;
+        let claimed = theirs.cluster;
         let what =
-            format!("the peer claims to be cluster {said}, but its certificate says {cluster}");
+            format!("the peer claims to be cluster {claimed}, but its certificate says {cluster}");
         return Err(LinkError::Identity(what));
     }
     if !ours.understands(theirs) {

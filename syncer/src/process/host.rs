@@ -89,8 +89,8 @@ impl Shared {
     /// Each peer's view of the other clusters.
     pub(super) fn views(&self) -> Vec<PeerView> {
         let views = |seen: MeshPeer| {
-            let (by, life, mesh, level) = (seen.id, seen.incarnation, seen.mesh, seen.level);
-            seen.knows.map(|of| PeerView { by, of, life, mesh, level })
+            let (by, incarnation, mesh, level) = (seen.id, seen.incarnation, seen.mesh, seen.level);
+            seen.knows.map(|of| PeerView { by, of, life: incarnation, mesh, level })
         };
         self.peers.seen().into_iter().filter_map(views).collect()
     }

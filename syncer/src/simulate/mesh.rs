@@ -297,8 +297,8 @@ impl World {
         self.mesh.version += 1;
         for group in 0..self.clusters[cluster].len() {
             let state = &mut self.clusters[cluster][group];
-            let life = state.context.origin.incarnation.0 + 1;
-            let next = Origin { incarnation: Incarnation(life), ..state.context.origin };
+            let incarnation = state.context.origin.incarnation.0 + 1;
+            let next = Origin { incarnation: Incarnation(incarnation), ..state.context.origin };
             state.restart_at_incarnation(&mut self.rng, next);
             self.witness((cluster, group));
             for syncer in 0..self.profile.syncers {
@@ -421,9 +421,10 @@ impl World {
         let mut overlay = Overlay::new();
         let view = View::new(&group.state.rows, &mut overlay);
         let set = LiveSet::read(&view).expect("rows in memory can be read");
-        let life = IncarnationState::read(&view).expect("rows in memory can be read");
+        let incarnation = IncarnationState::read(&view).expect("rows in memory can be read");
         set.is_some_and(|set| set.version >= self.mesh.version)
-            && life.is_some_and(|life| life.life == group.context.origin.incarnation)
+            && incarnation
+                .is_some_and(|incarnation| incarnation.life == group.context.origin.incarnation)
     }
 
     /// Advances one of the pending full syncs. Returns whether none is left.

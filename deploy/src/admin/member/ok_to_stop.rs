@@ -6,7 +6,7 @@
 mod disks;
 mod survey;
 
-use crate::admin::find::{Answers, Known, Where};
+use crate::admin::find::{Answers, ClusterArgs, Known};
 use crate::admin::questions;
 use crate::exit::{self, Exit};
 use crate::serve;
@@ -35,7 +35,7 @@ pub struct OkToStopArgs {
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
     #[command(flatten)]
-    place: Where,
+    place: ClusterArgs,
     /// Say yes for a cluster's only syncer although a strict home refuses writes without it, if no
     /// other region could confirm them anyway.
     #[arg(long)]
@@ -150,7 +150,7 @@ async fn answer(args: &OkToStopArgs, mut survey: Survey) -> anyhow::Result<Decis
 
 /// `None` unless the arguments mean a witness.
 fn decide_for_witness(args: &OkToStopArgs, survey: &Survey) -> Option<Decision> {
-    let statuses = || survey.answers.told.iter().map(|one| &one.status);
+    let statuses = || survey.answers.reports.iter().map(|one| &one.status);
     let mut members = statuses().flat_map(|it| &it.health).flat_map(|it| &it.members);
     let is_explicit = args.role == Some(Kind::Witness);
     if !is_explicit && (args.role.is_some() || members.any(|it| it.name == args.name)) {
@@ -221,7 +221,7 @@ fn decide_across_regions(
 }
 
 fn find<'a>(args: &OkToStopArgs, answers: &'a Answers) -> anyhow::Result<Found<'a>> {
-    let statuses = answers.told.iter().map(|one| &one.status);
+    let statuses = answers.reports.iter().map(|one| &one.status);
     let statuses: Vec<&Status> = statuses
         .filter(|it| args.cluster.as_ref().is_none_or(|name| it.map.name == *name))
         .collect();

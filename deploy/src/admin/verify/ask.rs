@@ -59,14 +59,14 @@ impl Content {
 }
 
 /// Asks the nodes of one cluster, and keeps its connections.
-pub struct Asker {
+pub struct DigestClient {
     nodes: NodeClients,
 }
 
-impl Asker {
+impl DigestClient {
     /// `tls` must hold a client certificate of that cluster.
-    pub fn new(tls: Tls) -> Asker {
-        Asker { nodes: NodeClients::new(tls) }
+    pub fn new(tls: Tls) -> DigestClient {
+        DigestClient { nodes: NodeClients::new(tls) }
     }
 
     /// Everything that is synced and in scope, at one group time.

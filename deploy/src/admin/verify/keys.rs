@@ -1,7 +1,7 @@
 //! Finds the first differing keys in each differing slot, by paging through both clusters' key
 //! digests.
 
-use super::ask::{Asker, Content};
+use super::ask::{Content, DigestClient};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use flotilla_base::clock;
@@ -30,7 +30,7 @@ pub struct DifferentKey {
 }
 
 /// A cluster and who asks it.
-pub type Side<'s> = (&'s Content, &'s Asker);
+pub type Side<'s> = (&'s Content, &'s DigestClient);
 
 /// Where a page begins, and as of when.
 struct Place {
@@ -78,7 +78,7 @@ async fn of_slot(
 
 /// A page of one side, from the group that carries the slot there.
 async fn page(
-    (content, asker): Side<'_>,
+    (content, client): Side<'_>,
     namespace: &str,
     from: &Place,
 ) -> anyhow::Result<KeyPage> {
@@ -87,7 +87,7 @@ async fn page(
     let group = group.with_context(|| format!("no group of {} owns slot {slot}", content.name))?;
     let after = after.clone();
     let request = KeysRequest { group: group.id, at_ms, slot, after, max: PAGE_KEYS_MAX };
-    asker.keys(content, group, &request).await
+    client.keys(content, group, &request).await
 }
 
 /// What differs on two pages that begin at one key, as far as both of them go; and the key behind

@@ -16,11 +16,11 @@ mod scope;
 pub use keys::DifferentKey;
 pub use scope::Scope;
 
-use crate::admin::find::{self, Known, Told, Where};
+use crate::admin::find::{self, ClusterArgs, ClusterReport, Known};
 use crate::admin::state::ClientFiles;
 use crate::{exit, serve};
 use anyhow::Context;
-use ask::{Asker, Content};
+use ask::{Content, DigestClient};
 use clap::Args;
 use compare::Comparison;
 use flotilla_base::clock;
@@ -44,7 +44,7 @@ const SLOTS_NAMED_MAX: usize = 10;
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
     #[command(flatten)]
-    place: Where,
+    place: ClusterArgs,
     /// CA certificate. Not needed with a state file.
     #[arg(long, requires = "cert")]
     ca: Option<PathBuf>,
@@ -131,10 +131,11 @@ pub fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     let scope = Scope { namespace: args.namespace.clone(), slots };
     let report = serve::block_on(async {
         // Refused at once; whoever cannot be asked now is waited for below.
-        if let Ok(told) = find::ask_all(known.clone()).await.all() {
-            scope.check(told.iter().map(|one| &one.status.map))?;
-            told.iter()
-                .filter(|_| told.len() > 1)
+        if let Ok(reports) = find::ask_all(known.clone()).await.all() {
+            scope.check(reports.iter().map(|one| &one.status.map))?;
+            reports
+                .iter()
+                .filter(|_| reports.len() > 1)
                 .try_for_each(|one| files_for(one, &given).map(drop))?;
         }
         Ok(verify(&known, &given, &scope, args.timeout).await)
@@ -179,10 +180,10 @@ pub async fn verify(
     timeout: Duration,
 ) -> Report {
     let began = Instant::now();
-    let mut askers = BTreeMap::new();
+    let mut clients = BTreeMap::new();
     let mut before: Option<Vec<Content>> = None;
     loop {
-        let (pairs, contents) = match round(known, given, scope, &mut askers).await {
+        let (pairs, contents) = match round(known, given, scope, &mut clients).await {
             Ok(contents) => (compare_all(&contents, before.as_deref()), Some(contents)),
             Err(error) => (Err(format!("{error:#}")), None),
         };
@@ -191,7 +192,7 @@ pub async fn verify(
             Ok(pairs) => {
                 let moving = pairs.iter().any(|pair| pair.verdict == Verdict::Moving);
                 if !moving || over {
-                    let pairs = name_keys(pairs, contents.as_deref(), &askers).await;
+                    let pairs = name_keys(pairs, contents.as_deref(), &clients).await;
                     return report(pairs, contents.as_deref().unwrap_or_default(), began);
                 }
             }
@@ -211,11 +212,11 @@ pub async fn verify(
 async fn name_keys(
     mut pairs: Vec<Pair>,
     contents: Option<&[Content]>,
-    askers: &BTreeMap<ClusterId, Asker>,
+    clients: &BTreeMap<ClusterId, DigestClient>,
 ) -> Vec<Pair> {
     let side = |name: &str| {
         let content = contents?.iter().find(|content| content.name == name)?;
-        Some((content, askers.get(&content.cluster)?))
+        Some((content, clients.get(&content.cluster)?))
     };
     for pair in pairs.iter_mut().filter(|pair| !pair.slots.is_empty()) {
         let (Verdict::Different, Some(a), Some(b)) = (pair.verdict, side(&pair.a), side(&pair.b))
@@ -252,7 +253,7 @@ fn report(pairs: Vec<Pair>, contents: &[Content], began: Instant) -> Report {
 
 /// With what a cluster's nodes are asked.
 fn files_for<'f>(
-    one: &'f Told,
+    one: &'f ClusterReport,
     given: &'f BTreeMap<ClusterId, ClientFiles>,
 ) -> anyhow::Result<&'f ClientFiles> {
     let (id, name) = (one.status.map.cluster, &one.status.map.name);
@@ -270,25 +271,25 @@ async fn round(
     known: &[Known],
     given: &BTreeMap<ClusterId, ClientFiles>,
     scope: &Scope,
-    askers: &mut BTreeMap<ClusterId, Asker>,
+    clients: &mut BTreeMap<ClusterId, DigestClient>,
 ) -> anyhow::Result<Vec<Content>> {
-    let told = find::ask_all(known.to_vec()).await.all()?;
-    for one in &told {
+    let reports = find::ask_all(known.to_vec()).await.all()?;
+    for one in &reports {
         let id = one.status.map.cluster;
-        if told.len() > 1 && !askers.contains_key(&id) {
+        if reports.len() > 1 && !clients.contains_key(&id) {
             let tls = load(files_for(one, given)?).with_context(|| {
                 format!("cannot load the certificate for {}", one.status.map.name)
             })?;
-            askers.insert(id, Asker::new(tls));
+            clients.insert(id, DigestClient::new(tls));
         }
     }
     let at_ms = clock::wall_ms();
-    let asked = told.iter().map(|one| {
-        let asker = askers.get(&one.status.map.cluster);
+    let asked = reports.iter().map(|one| {
+        let client = clients.get(&one.status.map.cluster);
         async move {
             let map = &one.status.map;
-            match asker {
-                Some(asker) => asker.content(map, scope, at_ms).await,
+            match client {
+                Some(client) => client.content(map, scope, at_ms).await,
                 None => Ok(Content::empty(map)),
             }
         }

@@ -1,6 +1,6 @@
 //! Collects what `ok-to-stop` decides by: the status of the clusters, and the state of their voters.
 
-use crate::admin::find::{self, Answers, Known, Told};
+use crate::admin::find::{self, Answers, ClusterReport, Known};
 use crate::admin::{fresh, home_status};
 use flotilla_failover::status::{FailoverStatus, VoterStatus};
 use flotilla_failover::timing::LEASE_MS;
@@ -23,10 +23,10 @@ impl Survey {
     /// Asks the `chosen` clusters. The `others` matter only if there are homes, and may be down.
     pub async fn take(chosen: &[Known], others: &[Known]) -> Survey {
         let (began, mut known) = (Instant::now(), chosen.to_vec());
-        if !others.is_empty() && find::ask_all(known.clone()).await.told.iter().any(has_homes) {
+        if !others.is_empty() && find::ask_all(known.clone()).await.reports.iter().any(has_homes) {
             let asked =
                 others.iter().map(|it| timeout(ANSWER_MAX, find::ask_all(vec![it.clone()])));
-            let answered = join_all(asked).await.into_iter().flatten().flat_map(|it| it.told);
+            let answered = join_all(asked).await.into_iter().flatten().flat_map(|it| it.reports);
             known.extend(answered.map(|it| it.known));
         }
         Survey { answers: fresh::ask_all(&known).await, voters: Vec::new(), began }
@@ -35,15 +35,16 @@ impl Survey {
     /// A PD counts a silent voter for one more lease, so only a view after that time is used.
     pub async fn ask_voters(&mut self) {
         let due = self.began + Duration::from_millis(LEASE_MS);
-        let asked = self.answers.told.iter().filter(|it| has_homes(it)).map(|told| async move {
-            sleep_until(due).await;
-            Some((told.status.map.cluster, voters_at(told).await?))
-        });
+        let asked =
+            self.answers.reports.iter().filter(|it| has_homes(it)).map(|report| async move {
+                sleep_until(due).await;
+                Some((report.status.map.cluster, voters_at(report).await?))
+            });
         self.voters = join_all(asked).await.into_iter().flatten().collect();
     }
 
     pub fn regions(&self) -> Regions<'_> {
-        Regions::of(self.answers.told.iter().map(|one| &one.status))
+        Regions::of(self.answers.reports.iter().map(|one| &one.status))
     }
 
     pub fn votes(&self) -> Vec<Vote> {
@@ -67,20 +68,20 @@ impl Survey {
     }
 }
 
-fn has_homes(told: &Told) -> bool {
-    !told.status.map.homes.is_empty()
+fn has_homes(report: &ClusterReport) -> bool {
+    !report.status.map.homes.is_empty()
 }
 
 /// Without a certificate, the voters come from the dashboard's data.
-async fn voters_at(told: &Told) -> Option<FailoverStatus> {
+async fn voters_at(report: &ClusterReport) -> Option<FailoverStatus> {
     #[derive(Deserialize)]
     struct Overview {
         failover: FailoverStatus,
     }
-    if let Some(status) = home_status::status_of(told).await {
+    if let Some(status) = home_status::status_of(report).await {
         return Some(status);
     }
-    for pd in &told.known.pds {
+    for pd in &report.known.pds {
         if let Ok(answer) = http_client::get(pd, "/api/v1/overview", ANSWER_MAX).await
             && let Ok(Overview { failover }) = serde_json::from_slice(&answer.body)
         {
