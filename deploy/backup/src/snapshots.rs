@@ -46,7 +46,7 @@ pub fn warnings(cluster: &Cluster, namespace: &NamespaceInfo) -> Vec<String> {
 
 fn describe(cluster: &Cluster, Reason { defect, peer, through_ms, .. }: Reason) -> String {
     let map = cluster.map();
-    let Some(name) = map.peers.iter().find(|it| Some(it.id) == peer).map(|peer| &peer.name) else {
+    let Some(name) = peer.and_then(|id| map.peer(id)).map(|peer| &peer.name) else {
         return format!("this cluster {defect}");
     };
     let lacks = match through_ms.map(format_time) {

@@ -119,10 +119,9 @@ pub async fn count_all(
 /// The counts of every node of a cluster, over its groups of synced namespaces.
 async fn count(tls: &Tls, map: &ClusterMap) -> anyhow::Result<BTreeMap<String, Census>> {
     let mut counts: BTreeMap<String, Census> = BTreeMap::new();
-    let synced = |id| map.namespaces.iter().any(|ns| ns.id == id && ns.spec.synced);
-    for group in map.groups.iter().filter(|group| synced(group.namespace)) {
+    for group in map.synced_groups() {
         for replica in &group.replicas {
-            let info = map.nodes.iter().find(|info| info.name == replica.node);
+            let info = map.node(&replica.node);
             let info = info.with_context(|| format!("node {} is not in the map", replica.node))?;
             let (cluster, role) = (map.cluster, Role::Node);
             let expect = Expect { cluster, role, name: Some(replica.node.clone()) };

@@ -247,8 +247,8 @@ impl CleanArgs {
 /// A clean sees only this cluster's keys, so it cannot finish the job for a peer that is cut off.
 fn warn_of_stopped_links(status: &ClusterStatus, namespace: &str) {
     let map = &status.map;
-    let id = map.namespaces.iter().find(|info| info.spec.name == namespace).map(|info| info.id);
-    let is_own = |group| map.groups.iter().any(|it| it.id == group && Some(it.namespace) == id);
+    let id = map.namespace_named(namespace).map(|info| info.id);
+    let is_own = |group| map.group(group).is_some_and(|it| Some(it.namespace) == id);
     for peer in map.peers.iter().filter(|peer| peer.counts()) {
         let mut links = status.links.iter().filter(|it| it.peer == peer.id && is_own(it.group));
         let stopped = links.find(|it| !matches!(it.state, LinkState::Live | LinkState::CatchingUp));

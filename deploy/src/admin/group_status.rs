@@ -20,7 +20,7 @@ pub fn lines(status: &Status, all: bool) -> Vec<String> {
     let loads: BTreeMap<_, _> = status.facts.groups.iter().map(|it| (it.group, it)).collect();
     let mut lines = Vec::new();
     for group in map.groups.iter().filter(|group| all || top.contains(&group.id)) {
-        let namespace = map.namespaces.iter().find(|it| it.id == group.namespace);
+        let namespace = map.namespace(group.namespace);
         let namespace = namespace.map_or("?", |it| it.spec.name.as_str());
         let figures = match loads.get(&group.id) {
             Some(it) => format!("{}, {} commands/s", format_size(it.bytes), it.commands_per_second),

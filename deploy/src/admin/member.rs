@@ -186,7 +186,7 @@ fn check_removable(status: &ClusterStatus, request: &PdRequest) -> anyhow::Resul
                 count == 0,
                 "node `{name}` hosts {count} replicas: empty it with `flotilla member drain {name}`"
             );
-            (name, map.nodes.iter().any(|node| node.name == *name && node.alive))
+            (name, map.node(name).is_some_and(|node| node.alive))
         }
         PdRequest::RemoveSyncer { name } => {
             (name, map.syncers.iter().any(|syncer| syncer.name == *name && syncer.alive))
@@ -205,7 +205,7 @@ fn removal(
     role: Option<Member>,
 ) -> anyhow::Result<Option<PdRequest>> {
     let (map, may_be) = (&status.map, |member| role.is_none_or(|role| role == member));
-    let node = may_be(Member::Node) && map.nodes.iter().any(|node| node.name == name);
+    let node = may_be(Member::Node) && map.node(name).is_some();
     let syncer = may_be(Member::Syncer) && map.syncers.iter().any(|syncer| syncer.name == name);
     let pd = may_be(Member::Pd) && pds(status).any(|pd| pd.name == name);
     let name = name.to_owned();

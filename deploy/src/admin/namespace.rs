@@ -389,7 +389,7 @@ fn drop_it(args: DropArgs) -> anyhow::Result<ExitCode> {
 
 /// What dropping a namespace means, in lines; `None` when there is none of that name.
 fn what_goes(map: &ClusterMap, name: &str) -> Option<Vec<String>> {
-    let namespace = map.namespaces.iter().find(|known| known.spec.name == name)?;
+    let namespace = map.namespace_named(name)?;
     let mut lines = vec![format!(
         "deleting from cluster `{}`, with all its data: {}; this cannot be undone",
         map.name,

@@ -82,8 +82,7 @@ pub fn run(args: &LogArgs, action: LogAction) -> anyhow::Result<ExitCode> {
 }
 
 fn select<'a>(args: &LogArgs, map: &'a ClusterMap) -> anyhow::Result<Vec<&'a GroupInfo>> {
-    let namespace =
-        map.namespaces.iter().find(|known| Some(&known.spec.name) == args.name.as_ref());
+    let namespace = args.name.as_ref().and_then(|name| map.namespace_named(name));
     let chosen = |group: &&GroupInfo| {
         args.group.map(GroupId) == Some(group.id)
             || namespace.is_some_and(|it| it.id == group.namespace)

@@ -68,7 +68,7 @@ pub fn among<'a>(all: &[&'a ClusterStatus]) -> Vec<Difference<'a>> {
             for (map, info) in copies() {
                 let other = copies().find(|(other, theirs)| {
                     option.is_missing(info.options, theirs.options)
-                        && map.peers.iter().any(|it| it.id == other.cluster)
+                        && map.peer(other.cluster).is_some()
                 });
                 let Some((other, theirs)) = other else { continue };
                 let (set_in, missing_in) = (other.name.as_str(), map.name.as_str());

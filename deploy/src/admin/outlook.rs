@@ -87,7 +87,7 @@ pub fn before_repair(config: &Config, state: Option<&PathBuf>) -> anyhow::Result
     // The repair itself reports an unreadable map.
     let Ok(map) = read_map(&config.dir.join("map.json")) else { return Ok(Vec::new()) };
     let hosted = map.namespaces.iter().filter(|info| {
-        let groups = map.groups.iter().filter(|group| group.namespace == info.id);
+        let groups = map.groups_of(info.id);
         groups.flat_map(|it| it.replicas.iter().chain(&it.former)).any(|it| it.node == config.name)
     });
     let names = Vec::from_iter(hosted.map(|info| info.spec.name.clone()));

@@ -90,7 +90,7 @@ impl RestoreArgs {
     fn targets(&self, cluster: &Cluster) -> Vec<String> {
         let names = if self.into.is_some() { self.into.as_slice() } else { &self.namespace };
         let map = cluster.map();
-        let exists = |name: &str| map.namespaces.iter().any(|it| it.spec.name == name);
+        let exists = |name: &str| map.namespace_named(name).is_some();
         names.iter().flat_map(|word| expand_name(word, exists)).collect()
     }
 

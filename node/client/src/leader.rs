@@ -36,7 +36,7 @@ impl NodeClients {
 
     /// The client for a node at its current address, or `None` if the map lacks the node.
     pub fn get(&self, map: &ClusterMap, node: &str) -> Option<Client> {
-        let info = map.nodes.iter().find(|info| info.name == node)?;
+        let info = map.node(node)?;
         let address = match &self.datacenter {
             Some(datacenter) => &info.addresses_from(datacenter).rpc,
             None => &info.addresses.rpc,

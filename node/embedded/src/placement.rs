@@ -50,7 +50,7 @@ pub(crate) fn local_address(pd: &Pd) -> String {
 /// Raises the replica count of `default` to `replicas` once enough nodes are up. Never lowers it.
 async fn grow(pd: PdClient, replicas: u8) {
     let has_enough = |map: &ClusterMap| {
-        let default = map.namespaces.iter().find(|it| it.spec.name == DEFAULT_NAMESPACE)?;
+        let default = map.namespace_named(DEFAULT_NAMESPACE)?;
         let nodes = map.nodes.iter();
         let hosts = nodes.filter(|node| node.alive && !map.placement.drained.contains(&node.name));
         let has_enough = default.spec.replicas >= replicas;

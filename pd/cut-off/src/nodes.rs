@@ -9,7 +9,7 @@ use flotilla_group::messages::sync::Answer;
 use flotilla_group::sync::full::compare::Wanted;
 use flotilla_group::sync::full::export_request::{PARTS_MAX, SourceAnswer, SourceRequest};
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
-use flotilla_group::sync::history::{Gap, History, HistoryRequest};
+use flotilla_group::sync::rollback_detection::{Gap, History, HistoryRequest};
 use flotilla_model::full_state::{RangeRows, Resume, RowRange};
 use flotilla_model::{Effect, keys};
 use flotilla_net::tls::Tls;
@@ -77,7 +77,7 @@ impl<'a> Nodes<'a> {
     }
 
     pub(super) fn namespace(&self, name: &str) -> Option<&'a NamespaceInfo> {
-        self.map.namespaces.iter().find(|info| info.spec.name == name)
+        self.map.namespace_named(name)
     }
 
     pub(super) fn groups(&self, namespace: &str) -> Vec<&'a GroupInfo> {

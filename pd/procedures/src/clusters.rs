@@ -77,7 +77,7 @@ impl Clusters {
     /// A cluster's name in the state file, or in the PD's map.
     pub fn name(&self, id: ClusterId) -> String {
         if let Some(map) = self.pd.as_ref().and_then(|pd| pd.map()) {
-            let peer = map.peers.iter().find(|peer| peer.id == id);
+            let peer = map.peer(id);
             return peer.map_or(&map.name, |peer| &peer.name).clone();
         }
         let listed = self.listed.iter().find(|one| one.id == id);
@@ -204,14 +204,14 @@ pub fn timed_out(reason: &str) -> anyhow::Error {
 
 /// What a cluster calls itself or a peer.
 pub fn name_at(status: &Status, id: ClusterId) -> String {
-    let peer = status.map.peers.iter().find(|peer| peer.id == id).map(|peer| &peer.name);
+    let peer = status.map.peer(id).map(|peer| &peer.name);
     let own = (status.map.cluster == id).then_some(&status.map.name);
     own.or(peer).cloned().unwrap_or_else(|| id.to_string())
 }
 
 /// Whether a cluster is another's peer, and not fenced there.
 pub fn counts(status: &Status, id: ClusterId) -> bool {
-    status.map.peers.iter().any(|peer| peer.id == id && peer.counts())
+    status.map.peer(id).is_some_and(|peer| peer.counts())
 }
 
 /// Why a cluster's log of a namespace does not reach a peer, if it does not.

@@ -24,7 +24,7 @@ fn growth<'s>(own: &'s Status, peers: &[&Status]) -> BTreeMap<&'s str, i128> {
         let Some((theirs, ours)) = theirs.zip(size_of(own, &info.spec.name)) else { continue };
         let of_group =
             (i128::from(theirs) - i128::from(ours)) / i128::from(info.spec.partitions.max(1));
-        let groups = own.map.groups.iter().filter(|group| group.namespace == info.id);
+        let groups = own.map.groups_of(info.id);
         for replica in groups.flat_map(|group| &group.replicas) {
             *growth.entry(replica.node.as_str()).or_default() += of_group;
         }
@@ -50,7 +50,7 @@ pub(crate) fn lack_of_room(snapshot: &Snapshot, cluster: ClusterId) -> Option<St
         let bytes = growth.get(node)? + i128::from(kept) - i128::from(disk.free_bytes);
         u64::try_from(bytes).ok().filter(|bytes| *bytes > 0)
     };
-    let is_alive = |node: &str| own.map.nodes.iter().any(|it| it.name == node && it.alive);
+    let is_alive = |node: &str| own.map.node(node).is_some_and(|it| it.alive);
     let lacks_majority = |group: &&GroupInfo| {
         let able =
             group.replicas.iter().filter(|it| is_alive(&it.node) && lacking(&it.node).is_none());

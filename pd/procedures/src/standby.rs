@@ -108,7 +108,7 @@ pub fn missing_namespaces(snapshot: &Snapshot, cluster: ClusterId) -> BTreeMap<S
             let (Some(info), Some(home)) = (peer.synced(name), snapshot.home(name)) else {
                 continue;
             };
-            let exists = own.namespaces.iter().any(|it| it.spec.name == *name);
+            let exists = own.namespace_named(name).is_some();
             // An empty copy must not become the home.
             if exists || !policy.automatic || home.home.cluster == cluster {
                 continue;
@@ -133,8 +133,7 @@ fn disagreement(own: &Status, peer: &Status) -> Option<String> {
         return Some(format!("`{name}` has fenced it, and not for an automatic failover"));
     }
     let mut others = peer.map.peers.iter().filter(|third| third.id != cluster);
-    let third = others.find(|third| {
-        own.map.peers.iter().any(|ours| ours.id == third.id && ours.counts() != third.counts())
-    })?;
+    let third = others
+        .find(|third| own.map.peer(third.id).is_some_and(|ours| ours.counts() != third.counts()))?;
     Some(format!("only one of `{}` and `{name}` has fenced `{}`", own.map.name, third.name))
 }

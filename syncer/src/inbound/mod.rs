@@ -88,16 +88,13 @@ fn targets(
     namespace: &str,
     slots: SlotRange,
 ) -> Result<Vec<(GroupId, SlotRange)>, String> {
-    let info = map.namespaces.iter().find(|info| info.spec.name == namespace);
+    let info = map.namespace_named(namespace);
     let info = info.ok_or_else(|| flotilla_topology::refusal::no_namespace(namespace))?;
     if !info.spec.synced {
         return Err(flotilla_topology::refusal::namespace_not_synced(namespace));
     }
-    let mine = |group: &&flotilla_topology::api::GroupInfo| {
-        group.namespace == info.id && group.slots.intersects(&slots)
-    };
-    let mut found: Vec<_> =
-        map.groups.iter().filter(mine).map(|group| (group.id, group.slots)).collect();
+    let groups = map.groups_of(info.id).filter(|group| group.slots.intersects(&slots));
+    let mut found: Vec<_> = groups.map(|group| (group.id, group.slots)).collect();
     found.sort_by_key(|(_, slots)| slots.first);
     let mut next = u32::from(slots.first.0);
     for (_, owned) in &found {
@@ -115,7 +112,7 @@ fn targets(
 /// Refuses a source whose keys have other slots here, or whose entries this cluster could not merge
 /// atomically.
 fn check_shape(map: &ClusterMap, namespace: &str, shape: Shape) -> Result<(), String> {
-    let info = map.namespaces.iter().find(|info| info.spec.name == namespace);
+    let info = map.namespace_named(namespace);
     if let Some(own) = info.map(|info| info.options.routing).filter(|own| *own != shape.routing) {
         return Err(format!(
             "namespace `{namespace}` is routed by {} at the sender, but by {own} at the receiver: \

@@ -130,7 +130,7 @@ impl Leaders {
     /// The nodes with replicas of a group, followers first.
     pub fn replicas(&self, group: GroupId) -> Vec<String> {
         let Some(map) = self.map() else { return Vec::new() };
-        let Some(info) = map.groups.iter().find(|info| info.id == group) else {
+        let Some(info) = map.group(group) else {
             return Vec::new();
         };
         let leader = self.target(group);
@@ -179,7 +179,7 @@ impl Leaders {
         group: GroupId,
         step: impl FnOnce(&mut LeaderSearch, &[String]) -> T,
     ) -> Option<T> {
-        let nodes = leader::candidates(self.map()?.groups.iter().find(|info| info.id == group)?);
+        let nodes = leader::candidates(self.map()?.group(group)?);
         Some(step(self.shared.searches.lock().entry(group).or_default(), &nodes))
     }
 

@@ -95,8 +95,8 @@ impl Outbound {
         let link = self.up.as_ref().filter(|link| link.version >= HOMES_VERSION)?;
         let map =
             self.leaders.as_ref()?.map().filter(|_| *link.level.lock() >= FormatLevel::THREE)?;
-        let group = map.groups.iter().find(|group| group.id == mark.group)?;
-        let info = map.namespaces.iter().find(|info| info.id == group.namespace)?;
+        let group = map.group(mark.group)?;
+        let info = map.namespace(group.namespace)?;
         Some(Message::After { namespace: info.spec.name.clone(), mark })
     }
 

@@ -37,11 +37,9 @@ pub(super) async fn follow(leaders: Leaders, mut maps: MapWatch, applied: Arc<At
 }
 
 async fn all_have_applied(leaders: &Leaders, map: &ClusterMap) -> bool {
-    for namespace in map.namespaces.iter().filter(|namespace| namespace.spec.synced) {
-        for group in map.groups.iter().filter(|group| group.namespace == namespace.id) {
-            if !has_applied(leaders, group.id, map.mesh_version).await {
-                return false;
-            }
+    for group in map.synced_groups() {
+        if !has_applied(leaders, group.id, map.mesh_version).await {
+            return false;
         }
     }
     true

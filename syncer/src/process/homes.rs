@@ -25,7 +25,7 @@ const NOTICES_MAX: usize = 64;
 
 /// What this cluster tells a peer.
 pub(super) fn known(map: &ClusterMap, peer: ClusterId) -> Option<PeerHomes> {
-    let fenced = !map.peers.iter().find(|it| it.id == peer)?.counts();
+    let fenced = !map.peer(peer)?.counts();
     let homes = map.namespaces.iter().filter_map(|info| {
         let known = map.home_of(info.id)?;
         Some((info.spec.name.clone(), Statement { home: known.home, name: known.name.clone() }))
@@ -53,7 +53,7 @@ pub(super) fn listener(leaders: Leaders, peer: ClusterId) -> HomesListener {
 }
 
 fn notices(map: &ClusterMap, peer: ClusterId, theirs: &PeerHomes) -> Vec<(GroupId, Notice)> {
-    let is_live = map.peers.iter().any(|it| it.id == peer && it.counts());
+    let is_live = map.peer(peer).is_some_and(|it| it.counts());
     // A fenced cluster has no say, unless each has fenced the other and both may be open.
     if (!is_live && !theirs.fenced) || flaws::has(Flaw::PeerHomesIgnored) {
         return Vec::new();
@@ -69,7 +69,7 @@ fn notices(map: &ClusterMap, peer: ClusterId, theirs: &PeerHomes) -> Vec<(GroupI
             Some(ours) if is_replaced && ours.home.cluster == map.cluster => Notice::CutOff,
             _ => continue,
         };
-        let groups = map.groups.iter().filter(|group| group.namespace == info.id);
+        let groups = map.groups_of(info.id);
         all.extend(groups.map(|group| (group.id, notice.clone())));
     }
     all

@@ -31,7 +31,7 @@ impl Host for Shared {
 
     fn admits(&self, cluster: ClusterId) -> Result<(), String> {
         let map = self.map.borrow();
-        let found = map.as_ref().and_then(|map| map.peers.iter().find(|peer| peer.id == cluster));
+        let found = map.as_ref().and_then(|map| map.peer(cluster));
         match found.map(|peer| peer.standing) {
             Some(Standing::Live | Standing::Returning) => Ok(()),
             Some(Standing::Fenced) => Err(flotilla_topology::refusal::fenced()),

@@ -546,8 +546,8 @@ fn task_for(
     peers: &[Peer],
     memory: usize,
 ) -> Option<Task> {
-    let group = map.groups.iter().find(|group| group.id == assignment.group)?;
-    let namespace = map.namespaces.iter().find(|info| info.id == group.namespace)?;
+    let group = map.group(assignment.group)?;
+    let namespace = map.namespace(group.namespace)?;
     Some(Task {
         assignment: assignment.clone(),
         namespace: namespace.spec.name.clone(),

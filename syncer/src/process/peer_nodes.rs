@@ -21,7 +21,7 @@ pub(super) fn live(map: &ClusterMap) -> Vec<ClientNode> {
     let alive = map.nodes.iter().filter(|node| node.alive && !map.homes.is_empty());
     let mut nodes: Vec<ClientNode> = alive.filter_map(ClientNode::of).collect();
     for info in map.namespaces.iter().filter(|info| map.home_of(info.id).is_some()) {
-        let first = map.groups.iter().find(|group| group.namespace == info.id);
+        let first = map.groups_of(info.id).next();
         let Some(leader) = first.and_then(|group| group.leader.as_ref()) else { continue };
         if let Some(node) = nodes.iter_mut().find(|node| node.name == leader.node) {
             node.leads.push(info.spec.name.clone());

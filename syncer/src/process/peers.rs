@@ -66,7 +66,7 @@ impl Peers {
             kept.incarnation = map.incarnation;
             kept.peers.clear();
         }
-        kept.peers.retain(|id, _| map.peers.iter().any(|peer| peer.id == *id));
+        kept.peers.retain(|id, _| map.peer(*id).is_some());
         for peer in &map.peers {
             if let Some(known) = kept.peers.get(&peer.id) {
                 known.record.send_if_modified(|record| {

@@ -35,7 +35,7 @@ impl Shared {
             if link.state.moves() || matches!(link.state, LinkState::Paused | LinkState::Fenced) {
                 continue;
             }
-            let peer = map.peers.iter().find(|peer| peer.id == link.peer);
+            let peer = map.peer(link.peer);
             let peer = peer.map_or_else(|| link.peer.to_string(), |peer| peer.name.clone());
             let (group, state, detail) = (link.group, link.state.word(), link.detail);
             reasons.push(format!("the link of group {group} to `{peer}` is {state}: {detail}"));

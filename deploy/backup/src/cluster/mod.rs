@@ -302,7 +302,7 @@ impl Cluster {
     /// The nodes with replicas of a group, its leader first.
     pub(crate) fn replicas(&self, group: GroupId) -> Vec<String> {
         let map = self.map();
-        let Some(info) = map.groups.iter().find(|info| info.id == group) else { return Vec::new() };
+        let Some(info) = map.group(group) else { return Vec::new() };
         let mut nodes = candidates(info);
         for former in &info.former {
             if !nodes.contains(&former.node) {
@@ -373,14 +373,14 @@ impl Cluster {
 
 /// The groups of a namespace, in the order of their slots.
 pub fn groups_of<'m>(map: &'m ClusterMap, namespace: &NamespaceInfo) -> Vec<&'m GroupInfo> {
-    let mut groups: Vec<_> = map.groups.iter().filter(|it| it.namespace == namespace.id).collect();
+    let mut groups: Vec<_> = map.groups_of(namespace.id).collect();
     groups.sort_by_key(|group| group.slots.first);
     groups
 }
 
 /// The namespaces with these names, or all if there is no name.
 pub fn select<'m>(map: &'m ClusterMap, names: &[String]) -> Result<Vec<&'m NamespaceInfo>> {
-    let exists = |name: &&String| map.namespaces.iter().any(|it| it.spec.name == **name);
+    let exists = |name: &&String| map.namespace_named(name).is_some();
     if let Some(name) = names.iter().find(|name| !exists(name)) {
         return Err(Error::Usage(format!("`{}` has no namespace `{name}`", map.name)));
     }

@@ -92,7 +92,7 @@ pub async fn apply(cluster: &Cluster, source: &Namespace) -> Result<()> {
 
 /// The namespace with this name.
 pub fn find<'m>(map: &'m ClusterMap, name: &str) -> Option<&'m NamespaceInfo> {
-    map.namespaces.iter().find(|info| info.spec.name == name)
+    map.namespace_named(name)
 }
 
 /// How a namespace behaves differently from its source, one line each.

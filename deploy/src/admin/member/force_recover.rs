@@ -133,7 +133,7 @@ async fn other_copies(
 ) -> Vec<String> {
     let mut names = Vec::from_iter(plan.groups.iter().map(|it| it.namespace.clone()));
     for group in status.map.groups.iter().filter(|it| plan.without_survivor.contains(&it.id)) {
-        let info = status.map.namespaces.iter().find(|it| it.id == group.namespace);
+        let info = status.map.namespace(group.namespace);
         names.extend(info.map(|it| it.spec.name.clone()));
     }
     let listed = args.operator.listed().filter(|_| !names.is_empty());

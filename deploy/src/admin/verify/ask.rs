@@ -52,8 +52,8 @@ impl Content {
 
     /// The group that carries a slot of a namespace.
     pub fn group_of(&self, namespace: &str, slot: Slot) -> Option<&GroupInfo> {
-        let named = self.map.namespaces.iter().find(|known| known.spec.name == namespace)?;
-        let mut groups = self.map.groups.iter().filter(|group| group.namespace == named.id);
+        let named = self.map.namespace_named(namespace)?;
+        let mut groups = self.map.groups_of(named.id);
         groups.find(|group| group.slots.contains(slot))
     }
 }
@@ -78,7 +78,7 @@ impl DigestClient {
     ) -> anyhow::Result<Content> {
         let (mut content, slots) = (Content::empty(map), scope.slots);
         for namespace in map.namespaces.iter().filter(|namespace| scope.has(&namespace.spec)) {
-            let groups = map.groups.iter().filter(|group| group.namespace == namespace.id);
+            let groups = map.groups_of(namespace.id);
             let groups = groups.filter(|group| group.slots.intersects(&slots));
             let parts = groups.map(|group| async move {
                 let payload = DigestRequest { group: group.id, at_ms, slots };

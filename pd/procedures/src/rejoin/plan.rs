@@ -63,7 +63,7 @@ fn must_rejoin(cluster: &Status, peer: &Status) -> bool {
 }
 
 fn standing_at(at: &Status, of: &Status) -> Option<Standing> {
-    at.map.peers.iter().find(|peer| peer.id == of.map.cluster).map(|peer| peer.standing)
+    at.map.peer(of.map.cluster).map(|peer| peer.standing)
 }
 
 impl Mesh {
@@ -72,7 +72,7 @@ impl Mesh {
         let mut fenced_by = Vec::new();
         for peer in &self.peers {
             let other = &peer.map.name;
-            let Some(record) = peer.map.peers.iter().find(|record| record.id == id) else {
+            let Some(record) = peer.map.peer(id) else {
                 return Step::Refuse(format!(
                     "`{name}` is no peer of `{other}`: run \
                      `flotilla link add {name} --cluster {other}` first"
@@ -144,9 +144,7 @@ impl Mesh {
     /// The links among the peers.
     fn pairs(&self) -> impl Iterator<Item = (&Status, &Status)> {
         let all = self.peers.iter().flat_map(|from| self.peers.iter().map(move |to| (from, to)));
-        all.filter(|(from, to)| {
-            from.map.peers.iter().any(|peer| peer.id == to.map.cluster && peer.counts())
-        })
+        all.filter(|(from, to)| from.map.peer(to.map.cluster).is_some_and(|peer| peer.counts()))
     }
 
     /// Why a rejoin would be unsafe or would never finish.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// Why `node` is needed for lack of space elsewhere: one line for each node that cannot stand in
 /// for it. `stopping` are the groups that would stop serving.
 pub(super) fn reasons(status: &Status, node: &str, stopping: &[GroupId]) -> Vec<String> {
-    let is_up = |name: &str| status.map.nodes.iter().any(|it| it.name == name && it.alive);
+    let is_up = |name: &str| status.map.node(name).is_some_and(|it| it.alive);
     let lacks_room = |group: &GroupInfo, replica: &ReplicaInfo| {
         let lacks = |it: &NodeDisk| it.is_below_reserve() || it.stopped.contains(&group.id);
         status.facts.disks.get(&replica.node).is_some_and(lacks)
