@@ -4,6 +4,7 @@ use crate::admin::outlook::DELETIONS_REPLICATE;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use clap::Args;
+use flotilla_base::config::{TrimEndings, login_password};
 use flotilla_import::{Access, Endpoint, Error, Event, Existing, Options, Report, Source};
 use flotilla_topology::units::parse_duration;
 use parking_lot::Mutex;
@@ -108,11 +109,7 @@ fn password(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<Vec<u8
     let Some(file) = file else {
         return Ok(std::env::var_os(variable).map(OsStringExt::into_vec).filter(|p| !p.is_empty()));
     };
-    let mut password = std::fs::read(file)
-        .map_err(|error| Exit::usage(format!("cannot read {}: {error}", file.display())))?;
-    password.pop_if(|last| *last == b'\n');
-    password.pop_if(|last| *last == b'\r');
-    Ok(Some(password))
+    login_password(file, TrimEndings::Last).map(Some).map_err(Exit::usage)
 }
 
 /// The databases to import, from `--db` and from the paths of both URLs.

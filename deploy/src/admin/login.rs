@@ -2,6 +2,7 @@
 
 use crate::exit::Exit;
 use clap::Args;
+use flotilla_base::config::{TrimEndings, login_password};
 use flotilla_client::blocking::Login;
 use flotilla_client::resp::Pipeline;
 use flotilla_client::tls;
@@ -39,12 +40,9 @@ impl LoginArgs {
 
     /// Reads the password file.
     pub fn access(&self) -> anyhow::Result<Access> {
-        let read = |file: &PathBuf| match std::fs::read_to_string(file) {
-            Ok(text) => Ok(Vec::from(text.trim_end_matches(['\r', '\n']))),
-            Err(error) => Err(Exit::usage(format!("cannot read {}: {error}", file.display()))),
-        };
+        let read = |file| login_password(file, TrimEndings::All).map_err(Exit::usage);
         Ok(Access {
-            password: self.password_file.as_ref().map(read).transpose()?,
+            password: self.password_file.as_deref().map(read).transpose()?,
             ca: self.tls_ca.clone(),
             identity: self.tls_cert.clone().zip(self.tls_key.clone()),
         })

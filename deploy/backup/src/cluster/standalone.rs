@@ -29,7 +29,7 @@ pub struct Login {
     /// Its plain Redis port, as `host:port`.
     pub address: String,
     /// The user and its password, if the node requires a login.
-    pub user: Option<(String, String)>,
+    pub user: Option<(String, Vec<u8>)>,
     /// The files for TLS, if the node requires that.
     pub tls: Option<NodeTls>,
     /// Whether the connection is for a restore. A user may have the right to only one of the two.
@@ -101,7 +101,7 @@ impl Standalone {
             None => {
                 let mut connection = self.connect().await?;
                 if let Some((user, password)) = &self.login.user {
-                    let login = Pipeline::login(Some(user.as_bytes()), password.as_bytes());
+                    let login = Pipeline::login(Some(user.as_bytes()), password);
                     if let Err(line) = command(&mut connection, &login).await? {
                         return Ok(Err(line));
                     }

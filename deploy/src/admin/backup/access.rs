@@ -14,6 +14,7 @@ use clap::Args;
 use flotilla_backup::cluster::{Cluster, Login, NodeTls};
 use flotilla_backup::store::{Access, Store};
 use flotilla_backup::{Error, Phase};
+use flotilla_base::config::{TrimEndings, login_password};
 use flotilla_net::tls::{Tls, TlsFiles};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
 use serde_json::json;
@@ -69,10 +70,9 @@ impl Common {
         };
         let mut user = None;
         if let Some(file) = &self.password_file {
-            let text = std::fs::read_to_string(file)
-                .map_err(|error| Exit::usage(format!("cannot read {}: {error}", file.display())))?;
+            let password = login_password(file, TrimEndings::All).map_err(Exit::usage)?;
             let name = self.user.clone().unwrap_or_else(|| "default".to_owned());
-            user = Some((name, text.trim_end_matches(['\r', '\n']).to_owned()));
+            user = Some((name, password));
         }
         let client = self.tls_cert.clone().zip(self.tls_key.clone());
         let tls = self.tls_ca.clone().map(|ca| NodeTls { ca, client });

@@ -11,7 +11,8 @@ mod text;
 
 pub use fields::field_names;
 pub use password::{
-    hide_credentials, password_from_environment, password_from_file, placeholder_warning,
+    TrimEndings, hide_credentials, login_password, password_from_environment, password_from_file,
+    placeholder_warning,
 };
 pub use paths::{absolute, expand_home, path};
 pub use source::Source;

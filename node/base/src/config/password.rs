@@ -7,16 +7,56 @@ use std::path::Path;
 /// A client that has not authenticated cannot send a longer argument.
 const PASSWORD_BYTES_MAX: usize = 16 * 1024;
 
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// The line endings at the end of a file that are not part of its password.
+#[derive(Debug, Clone, Copy)]
+pub enum TrimEndings {
+    /// Only the last, for a foreign server's password, which may be any bytes.
+    Last,
+    /// All of them.
+    All,
+}
+
 /// The contents of a file, without one final line ending. The error never quotes them.
 pub fn password_from_file(path: &Path) -> Result<String, String> {
     let source = format!("the password file {}", path.display());
-    let mut text = String::new();
-    std::fs::File::open(path)
-        .and_then(|file| file.take(PASSWORD_BYTES_MAX as u64 + 6).read_to_string(&mut text))
-        .map_err(|error| format!("cannot read {source}: {error}"))?;
-    let text = text.trim_start_matches('\u{feff}');
+    let bytes = read_file(path, PASSWORD_BYTES_MAX as u64 + 6)?;
+    let text = str::from_utf8(&bytes)
+        .map_err(|_| format!("cannot read {source}: it is not valid UTF-8"))?;
     let line = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text);
     checked(line, &source)
+}
+
+/// The password in a file, for a tool that logs in with it. The server judges it, so it may be
+/// empty, binary or of several lines, which [`password_from_file`] refuses.
+pub fn login_password(path: &Path, trim: TrimEndings) -> Result<Vec<u8>, String> {
+    let mut password = read_file(path, u64::MAX)?;
+    match trim {
+        TrimEndings::Last => {
+            password.pop_if(|last| *last == b'\n');
+            password.pop_if(|last| *last == b'\r');
+        }
+        TrimEndings::All => {
+            while let Some(b'\r' | b'\n') = password.last() {
+                password.pop();
+            }
+        }
+    }
+    Ok(password)
+}
+
+/// Reads a password file, and drops the byte order mark that some editors write.
+fn read_file(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|file| file.take(bytes_max).read_to_end(&mut bytes))
+        .map_err(|error| format!("cannot read the password file {}: {error}", path.display()))?;
+    let mut contents = &bytes[..];
+    while let Some(rest) = contents.strip_prefix(BYTE_ORDER_MARK) {
+        contents = rest;
+    }
+    Ok(contents.to_vec())
 }
 
 /// The value of an environment variable. The error never quotes it.
@@ -97,6 +137,25 @@ mod tests {
         }
         assert!(password_from_environment("FLOTILLA_UNSET").unwrap_err().contains("not set"));
         assert!(!password_from_environment("s3cret").unwrap_err().contains("s3cret"));
+    }
+
+    #[test]
+    fn tools_drop_a_byte_order_mark_and_accept_any_password() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8], trim| {
+            std::fs::write(file.path(), bytes).unwrap();
+            login_password(file.path(), trim).unwrap()
+        };
+        for trim in [TrimEndings::Last, TrimEndings::All] {
+            for text in [" s3cret", " s3cret\n", " s3cret\r", "\u{feff} s3cret\r\n"] {
+                assert_eq!(read(text.as_bytes(), trim), b" s3cret");
+            }
+            for password in [&b""[..], b"two\nlines", b"\xff\0", &[b'x'; 2 * PASSWORD_BYTES_MAX]] {
+                assert_eq!(read(password, trim), password);
+            }
+        }
+        assert_eq!(read(b"s3cret\n\r\n", TrimEndings::Last), b"s3cret\n");
+        assert_eq!(read(b"s3cret\n\r\n", TrimEndings::All), b"s3cret");
     }
 
     #[test]
