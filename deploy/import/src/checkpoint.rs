@@ -13,10 +13,10 @@
 
 use crate::client::Client;
 use crate::destination::{Import, home};
-use crate::error::{Error, Result, shown};
 use crate::history::Histories;
 use crate::server::Info;
 use crate::state::{Checkpoint, State};
+use flotilla_client::blocking::{Error, Result, shown};
 use flotilla_client::resp;
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;

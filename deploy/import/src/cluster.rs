@@ -1,6 +1,6 @@
 //! The nodes and slots of a Redis Cluster, as CLUSTER NODES lists them. No I/O.
 
-use crate::error::{Error, Result};
+use flotilla_client::blocking::{Error, Result};
 use flotilla_topology::slot::SLOT_COUNT;
 
 /// Ranges of slots in ascending order, each with its first and last slot.

@@ -1,9 +1,8 @@
 //! Compares the target with a snapshot, a file or the running source.
 
-use crate::client::{Connection, Dumped, Worker, filter_by_ttl, parallel};
+use crate::client::{Dumped, Worker, filter_by_ttl, parallel};
 use crate::destination::{Import, libraries};
 use crate::digest::{Digest, hash_of};
-use crate::error::{Error, Result, shown};
 use crate::load::next_round;
 use crate::options::{Event, Existing};
 use crate::oversized;
@@ -12,6 +11,7 @@ use crate::state::{Comparison, DIFFERENCES_NAMED_MAX, Difference};
 use crate::value::Record;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
+use flotilla_client::blocking::{Connection, Error, Result, shown};
 use flotilla_client::resp::Pipeline;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -46,7 +46,7 @@ fn dump<'k>(
     server.send(&pipeline)?;
     let read = |_| {
         let expires_ms = server.expiry()?.map(|ms| since_ms + ms);
-        Ok((server.dumped(dir)?, expires_ms))
+        Ok((Dumped::read(server, dir)?, expires_ms))
     };
     (0..pipeline.commands() / 2).map(read).collect()
 }

@@ -1,25 +1,25 @@
 //! `--cutover`: asks the importer in another process to finish, through the import directory.
 
-use crate::client::{Client, Connection, RETRY_PAUSE};
-use crate::endpoint::{Access, Endpoint};
-use crate::error::{Error, Result};
+use crate::client::{Client, RETRY_PAUSE, SOURCE, TARGET};
+use crate::endpoint::{Access, parse_url};
 use crate::options::{Event, Observer};
 use crate::server::Info;
 use crate::spot_check;
 use crate::state::{Dir, Phase, Report, State};
+use flotilla_client::blocking::{Connection, Error, Result};
 use std::path::Path;
 use std::time::Duration;
 
 /// Says how the target has lost what was copied, if it has.
 fn emptied(state: &State, access: &Access) -> Result<Option<String>> {
-    let nodes = state.target_urls.iter().map(|url| Endpoint::parse(url, access));
+    let nodes = state.target_urls.iter().map(|url| parse_url(url, access));
     let nodes = nodes.collect::<Result<Vec<_>>>()?;
     if nodes.is_empty() {
         return Ok(None);
     }
     spot_check::lost_since_end(
         state,
-        &mut Client::new("target", nodes, Duration::ZERO, &state.client_name),
+        &mut Client::new(TARGET, nodes, Duration::ZERO, &state.client_name),
     )
 }
 
@@ -34,8 +34,8 @@ fn earlier_result(
         return Err(state.outdated("its source cannot be checked for later writes"));
     }
     for url in &state.urls {
-        let info = Endpoint::parse(url, source)
-            .and_then(|endpoint| Info::of_source(&mut Connection::open("source", &endpoint)?))
+        let info = parse_url(url, source)
+            .and_then(|endpoint| Info::of_source(&mut Connection::open(SOURCE, &endpoint)?))
             .map_err(|why| state.outdated(&format!("later writes cannot be ruled out ({why})")))?;
         if !info.write_marks().iter().any(|mark| state.write_marks.contains(mark)) {
             return Err(state.outdated("the source may have changed since"));

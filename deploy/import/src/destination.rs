@@ -2,14 +2,13 @@
 
 pub(crate) mod home;
 
-use crate::client::{Client, Connection, RETRY_PAUSE, Worker};
-use crate::endpoint::Endpoint;
-use crate::error::{Error, Result, shown};
+use crate::client::{Client, RETRY_PAUSE, TARGET, Worker};
 use crate::layout::Layout;
 use crate::options::{Event, Existing, Observer, Options, Source};
 use crate::server::Info;
 use crate::state::{Dir, State};
 use bytes::Bytes;
+use flotilla_client::blocking::{Connection, Endpoint, Error, Result, shown};
 use flotilla_client::resp;
 use flotilla_eval::dump_libraries;
 use flotilla_protocol::resp::Reply;
@@ -57,7 +56,7 @@ fn check_targets(options: &Options, layout: &Layout) -> Result<Option<String>> {
     let mut outcome = Err(Error::Usage("there is no target".to_owned()));
     let mut answered: Vec<(&Endpoint, Info)> = Vec::new();
     for endpoint in &options.targets {
-        match Connection::open("target", endpoint).and_then(|mut node| Info::of_target(&mut node)) {
+        match Connection::open(TARGET, endpoint).and_then(|mut node| Info::of_target(&mut node)) {
             Ok(info) if overlaps && is_source(&info) => {
                 let why = "is the source: check the host and the port in --to";
                 return Err(Error::Usage(format!("the target {endpoint} {why}")));
@@ -116,7 +115,7 @@ impl<'a> Import<'a> {
         let state = new_state(options, &layout, checksum);
         let nodes = options.targets.clone();
         let worker = |_| {
-            let target = Client::new("target", nodes.clone(), options.timeout, &state.client_name);
+            let target = Client::new(TARGET, nodes.clone(), options.timeout, &state.client_name);
             Worker { target, sources: Vec::new(), uses_ttl: false, dir: options.dir.clone() }
         };
         let workers = (0..options.connections.max(1)).map(worker).collect();
@@ -159,7 +158,7 @@ impl<'a> Import<'a> {
     pub(crate) fn wait_for_previous_run(&self, client_name: &str) {
         let (started, listed) = (Instant::now(), format!(" name={client_name} "));
         for endpoint in &self.nodes {
-            let Ok(mut node) = Connection::open("target", endpoint) else { continue };
+            let Ok(mut node) = Connection::open(TARGET, endpoint) else { continue };
             while started.elapsed() < PREVIOUS_RUN_WAIT
                 && node.call(&[b"CLIENT", b"LIST"]).is_ok_and(|clients| {
                     String::from_utf8_lossy(&resp::text(&clients)).contains(&listed)

@@ -1,9 +1,8 @@
 //! Digests of values, which do not depend on encodings or on the order of members.
 
-use crate::client::{Connection, is_transient};
-use crate::error::{Result, shown};
 use crate::value::Value;
 use bytes::Bytes;
+use flotilla_client::blocking::{Connection, Result, is_transient, shown};
 use flotilla_client::resp::{items, text};
 use flotilla_eval::{RdbGroup, RdbItem, RdbStreamEnd};
 use flotilla_protocol::resp::Reply;

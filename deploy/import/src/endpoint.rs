@@ -1,6 +1,6 @@
-//! A server's URL, with its credentials and TLS settings.
+//! Converts between a server's URL and its [`Endpoint`].
 
-use crate::error::{Error, Result};
+use flotilla_client::blocking::{Endpoint, Error, Result};
 use flotilla_client::tls;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use rustls::{ClientConfig, RootCertStore};
@@ -22,88 +22,56 @@ pub struct Access {
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// Asks other servers about one that does not answer. An error ends the wait for it.
-pub(crate) type SilenceCheck = Arc<dyn Fn() -> Result<()> + Send + Sync>;
-
-/// A server. It is displayed without its credentials.
-#[derive(Clone)]
-pub struct Endpoint {
-    pub(crate) host: String,
-    pub(crate) port: u16,
-    pub(crate) user: Option<Vec<u8>>,
-    pub(crate) password: Option<Vec<u8>>,
-    pub(crate) tls: Option<Arc<ClientConfig>>,
-    pub(crate) silence_check: Option<SilenceCheck>,
-    /// The URL's path: a database or a namespace.
-    pub database: Option<String>,
+/// Parses `redis[s]://[[user]:password@]host[:port][/database]`. Errors do not quote the text.
+pub fn parse_url(text: &str, access: &Access) -> Result<Endpoint> {
+    let invalid = |why: &dyn fmt::Display| {
+        Error::Usage(format!(
+            "{why}: expected redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] or rediss://..., \
+             with special characters percent-encoded"
+        ))
+    };
+    let url = Url::parse(text).map_err(|error| invalid(&error))?;
+    let is_tls = match url.scheme() {
+        "redis" | "valkey" => false,
+        "rediss" | "valkeys" => true,
+        _ => return Err(invalid(&"unknown scheme")),
+    };
+    // These are the remains of a password with an unescaped delimiter.
+    if url.query().is_some() || url.fragment().is_some() || url.path().contains('@') {
+        return Err(invalid(&"unexpected text after the host"));
+    }
+    let host = match url.host().ok_or_else(|| invalid(&"no host"))? {
+        Host::Ipv6(address) => address.to_string(),
+        host => host.to_string(),
+    };
+    if !is_tls && (access.ca.is_some() || access.identity.is_some()) {
+        return Err(Error::Usage("certificates need a rediss:// URL".to_owned()));
+    }
+    let decoded = |text: &str| percent_decode_str(text).collect::<Vec<u8>>();
+    let user = Some(decoded(url.username())).filter(|user| !user.is_empty());
+    let (user, password) = match access.password.clone().or(url.password().map(decoded)) {
+        // As in redis-cli, a single word before the host is a password.
+        None => (None, user),
+        password => (user, password),
+    };
+    let path = decoded(url.path().trim_start_matches('/'));
+    Ok(Endpoint {
+        host,
+        port: url.port().unwrap_or(DEFAULT_PORT),
+        user,
+        password,
+        tls: is_tls.then(|| tls_config(access)).transpose()?,
+        silence_check: None,
+        database: (!path.is_empty()).then(|| String::from_utf8_lossy(&path).into_owned()),
+    })
 }
 
-impl Endpoint {
-    /// Parses `redis[s]://[[user]:password@]host[:port][/database]`. Errors do not quote the text.
-    pub fn parse(text: &str, access: &Access) -> Result<Endpoint> {
-        let invalid = |why: &dyn fmt::Display| {
-            Error::Usage(format!(
-                "{why}: expected redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] or rediss://..., \
-                 with special characters percent-encoded"
-            ))
-        };
-        let url = Url::parse(text).map_err(|error| invalid(&error))?;
-        let is_tls = match url.scheme() {
-            "redis" | "valkey" => false,
-            "rediss" | "valkeys" => true,
-            _ => return Err(invalid(&"unknown scheme")),
-        };
-        // These are the remains of a password with an unescaped delimiter.
-        if url.query().is_some() || url.fragment().is_some() || url.path().contains('@') {
-            return Err(invalid(&"unexpected text after the host"));
-        }
-        let host = match url.host().ok_or_else(|| invalid(&"no host"))? {
-            Host::Ipv6(address) => address.to_string(),
-            host => host.to_string(),
-        };
-        if !is_tls && (access.ca.is_some() || access.identity.is_some()) {
-            return Err(Error::Usage("certificates need a rediss:// URL".to_owned()));
-        }
-        let decoded = |text: &str| percent_decode_str(text).collect::<Vec<u8>>();
-        let user = Some(decoded(url.username())).filter(|user| !user.is_empty());
-        let (user, password) = match access.password.clone().or(url.password().map(decoded)) {
-            // As in redis-cli, a single word before the host is a password.
-            None => (None, user),
-            password => (user, password),
-        };
-        let path = decoded(url.path().trim_start_matches('/'));
-        Ok(Endpoint {
-            host,
-            port: url.port().unwrap_or(DEFAULT_PORT),
-            user,
-            password,
-            tls: is_tls.then(|| tls_config(access)).transpose()?,
-            silence_check: None,
-            database: (!path.is_empty()).then(|| String::from_utf8_lossy(&path).into_owned()),
-        })
-    }
-
-    /// The URL's path, if it is a name and not the number of a database.
-    pub fn namespace(&self) -> Option<&str> {
-        self.database.as_deref().filter(|path| path.parse::<u32>().is_err())
-    }
-
-    /// The URL without its password and path.
-    pub(crate) fn url(&self) -> String {
-        let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
-        match &self.user {
-            Some(user) => format!("{scheme}://{}@{self}", percent_encode(user, NON_ALPHANUMERIC)),
-            None => format!("{scheme}://{self}"),
-        }
-    }
-}
-
-impl fmt::Display for Endpoint {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(out, "[{}]:{}", self.host, self.port),
-            false => write!(out, "{}:{}", self.host, self.port),
-        }
+/// The URL without its password and path.
+pub(crate) fn url_of(endpoint: &Endpoint) -> String {
+    let scheme = if endpoint.tls.is_some() { "rediss" } else { "redis" };
+    match &endpoint.user {
+        Some(user) => format!("{scheme}://{}@{endpoint}", percent_encode(user, NON_ALPHANUMERIC)),
+        None => format!("{scheme}://{endpoint}"),
     }
 }
 
@@ -124,7 +92,7 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Endpoint {
-        Endpoint::parse(text, &Access::default()).unwrap()
+        parse_url(text, &Access::default()).unwrap()
     }
 
     #[test]
@@ -140,7 +108,7 @@ mod tests {
             assert_eq!(short.password.unwrap(), b"secret");
         }
         let access = Access { password: Some(b"file".into()), ..Access::default() };
-        let named = Endpoint::parse("redis://app@host", &access).unwrap();
+        let named = parse_url("redis://app@host", &access).unwrap();
         assert_eq!((named.user.unwrap(), named.password.unwrap()), (b"app".into(), b"file".into()));
     }
 
@@ -155,7 +123,7 @@ mod tests {
             "redis://host?password=secret",
             "redis://:secret@host:port",
         ] {
-            let error = Endpoint::parse(text, &Access::default()).err().expect(text);
+            let error = parse_url(text, &Access::default()).err().expect(text);
             assert!(!error.to_string().contains("secret"), "{error}");
         }
     }

@@ -17,10 +17,9 @@
 //! it from a small list for the first time, or from a list that is being copied.
 
 use crate::checkpoint;
-use crate::client::{Connection, parallel};
+use crate::client::parallel;
 use crate::compare::{self, DUMP_KEYS, Side};
 use crate::destination::Import;
-use crate::error::{Error, Result, shown};
 use crate::layout::Layout;
 use crate::options::{Existing, Options};
 use crate::refresh::{Exact, Tracking, is_replayable, outlives_lag, refresh};
@@ -30,6 +29,7 @@ use crate::touched::{Change, change_of, may_be_expiry};
 use crate::value::Record;
 use crate::write::{PIPELINE_BYTES, PIPELINE_COMMANDS};
 use bytes::{Bytes, BytesMut};
+use flotilla_client::blocking::{Connection, Error, Result, shown};
 use flotilla_client::resp::{self, Pipeline};
 use flotilla_protocol::resp::{Limits, Reply, RequestReader};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};

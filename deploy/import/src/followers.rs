@@ -10,12 +10,12 @@
 
 use crate::client::Patience;
 use crate::destination::{Import, home};
-use crate::error::{Error, Result};
 use crate::follow::Follower;
 use crate::options::Event;
 use crate::refresh::offset_in;
 use crate::state::Phase;
 use crate::{checkpoint, compare, spot_check};
+use flotilla_client::blocking::{Error, Result};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 

@@ -5,7 +5,7 @@
 //! A segment holds raw bytes of the stream, and is named by the offset before its first byte.
 //! Segments are not synced: after a power cut the source sends the missing bytes again.
 
-use crate::error::{Error, Result};
+use flotilla_client::blocking::{Error, Result};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fs::File;

@@ -1,11 +1,10 @@
 //! The servers that hold the source's data: one server, or the masters of a Redis Cluster.
 
-use crate::client::Connection;
+use crate::client::SOURCE;
 use crate::cluster::{self, Node, Slots};
-use crate::endpoint::{Endpoint, SilenceCheck};
-use crate::error::{Error, Result};
 use crate::options::{Existing, Options};
 use crate::server::Info;
+use flotilla_client::blocking::{Connection, Endpoint, Error, Result, SilenceCheck};
 use flotilla_client::resp;
 use flotilla_topology::slot::Slot;
 use std::collections::BTreeSet;
@@ -80,7 +79,7 @@ fn silence_check(master: &Node, nodes: &[Node], seed: &Endpoint) -> SilenceCheck
         .collect();
     let (id, name) = (master.id.clone(), endpoint_of(master, seed).to_string());
     Arc::new(move || {
-        let ask = |other| read_nodes(&mut Connection::open("source", other).ok()?).ok();
+        let ask = |other| read_nodes(&mut Connection::open(SOURCE, other).ok()?).ok();
         let Some(nodes) = others.iter().find_map(ask) else { return Ok(()) };
         match nodes.iter().find(|node| node.id == id && !node.slots.is_empty()) {
             None => Err(failed_over(&name)),
@@ -101,7 +100,7 @@ fn shard_of(node: &Node, nodes: &[Node], seed: &Endpoint) -> Shard {
 impl Layout {
     /// Asks `seed` for the shards, and checks each of them.
     pub(crate) fn discover(seed: &Endpoint, options: &Options) -> Result<Layout> {
-        let mut source = Connection::open("source", seed)?;
+        let mut source = Connection::open(SOURCE, seed)?;
         let info = Info::of_source(&mut source)?;
         let mut layout = Layout { is_flotilla: info.is_flotilla(), ..Layout::default() };
         if seed.namespace().is_some() && !layout.is_flotilla {
@@ -143,7 +142,7 @@ impl Layout {
             layout.nodes = nodes.iter().map(|node| node.id.clone()).collect();
         }
         for shard in 0..layout.shards.len() {
-            let mut source = Connection::open("source", &layout.shards[shard].endpoint)?;
+            let mut source = Connection::open(SOURCE, &layout.shards[shard].endpoint)?;
             layout.shards[shard].run_id = layout.check(&mut source)?.field("run_id");
         }
         Ok(layout)

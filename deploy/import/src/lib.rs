@@ -21,7 +21,6 @@ mod cutover;
 mod destination;
 mod digest;
 mod endpoint;
-mod error;
 mod follow;
 mod followers;
 #[cfg(feature = "lab")]
@@ -44,7 +43,6 @@ mod run;
 mod samples;
 mod scan;
 mod server;
-mod session;
 mod shards;
 mod skip;
 mod snapshot;
@@ -56,9 +54,7 @@ mod value;
 mod write;
 
 pub use cutover::cut_over;
-pub use endpoint::{Access, Endpoint};
-pub use error::Error;
+pub use endpoint::{Access, parse_url};
 pub use options::{Event, Existing, Observer, Options, Source};
 pub use run::run;
-pub use session::Session;
 pub use state::{Comparison, Difference, Report};

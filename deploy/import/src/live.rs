@@ -6,7 +6,6 @@
 
 use crate::client::RETRY_PAUSE;
 use crate::destination::Import;
-use crate::error::{Error, Result};
 use crate::follow::Follower;
 use crate::followers::Followers;
 use crate::layout::{Layout, resharded};
@@ -15,6 +14,7 @@ use crate::replica::Receiving;
 use crate::resume::mismatch;
 use crate::state::Phase;
 use crate::{load, snapshot};
+use flotilla_client::blocking::{Error, Result};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 

@@ -2,7 +2,6 @@
 
 use crate::client::parallel;
 use crate::destination::{Import, home};
-use crate::error::{Error, Result};
 use crate::input::is_whole_aof;
 use crate::layout::Layout;
 use crate::options::{Event, Source};
@@ -11,6 +10,7 @@ use crate::state::Phase;
 use crate::value::Record;
 use crate::write::write;
 use crate::{checkpoint, spot_check};
+use flotilla_client::blocking::{Error, Result};
 use std::time::Instant;
 
 /// Batches per connection between two checkpoints.

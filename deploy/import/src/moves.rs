@@ -8,9 +8,8 @@
 use crate::checkpoint;
 use crate::destination::Import;
 use crate::destination::home::search;
-use crate::endpoint::Endpoint;
-use crate::error::{Error, Result};
 use crate::history::{cluster_of, epochs};
+use flotilla_client::blocking::{Endpoint, Error, Result};
 use std::time::{Duration, Instant};
 
 /// How often one run starts again because the target has refused it or changed.

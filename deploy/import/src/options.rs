@@ -5,7 +5,7 @@
 //! to the values that `--db` or `--exclude` leave out. A pattern can be added when resuming, once
 //! its keys have been deleted in the target.
 
-use crate::endpoint::Endpoint;
+use flotilla_client::blocking::Endpoint;
 use flotilla_protocol::command::glob_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,9 +1,8 @@
 //! Reads a collection that is too large for Flotilla's DUMP, page by page into a temporary file.
 
-use crate::client::Connection;
 use crate::digest::read_in_pages;
-use crate::error::{Error, Result, shown};
 use crate::value::{DiskFile, Value};
+use flotilla_client::blocking::{Connection, Error, Result, shown};
 use flotilla_client::resp;
 use flotilla_eval::RdbItem;
 use std::io::{self, BufWriter, Seek, Write};

@@ -4,12 +4,12 @@
 //! Bytes after the checksum are accepted with a warning, unless they are another RDB file: Redis
 //! would load only the first of several joined files.
 
-use crate::error::{Error, Result, shown};
 use crate::samples::Samples;
 use crate::skip::{self, Skipper};
 use crate::value::{DiskFile, EXCLUDE_REMEDY, Record, Shape, Value, module_name};
 use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
+use flotilla_client::blocking::{Error, Result, shown};
 use flotilla_eval::{LIBRARIES_MAX, RdbReader, RdbSource};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

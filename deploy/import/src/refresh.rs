@@ -1,12 +1,12 @@
 //! Copies changed keys from the source again, and learns which stream offset a copy belongs to.
 
-use crate::client::{Connection, Dumped, Worker};
+use crate::client::{Dumped, Worker};
 use crate::compare::fetch;
-use crate::error::Result;
 use crate::value::Record;
 use crate::write::write;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
+use flotilla_client::blocking::{Connection, Result};
 use flotilla_client::resp::{self, Pipeline};
 use flotilla_protocol::resp::Reply;
 use std::path::Path;
@@ -76,7 +76,7 @@ fn fetch_exact(
     reads.push(&[b"INFO", b"replication"]);
     send_together(source, &reads)?;
     let (before, expires_ms) = (source.reply()?, source.expiry()?);
-    let record = match source.dumped(dir)? {
+    let record = match Dumped::read(source, dir)? {
         Dumped::Value(value) => Some(Record::new(key.clone(), expires_ms, value)?),
         Dumped::Missing => None,
         Dumped::Refused(line) => return Err(source.refusal("DUMP", &line)),

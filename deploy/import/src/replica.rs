@@ -3,10 +3,9 @@
 //! A shutdown of the source waits for the importer: about a second, or for `shutdown-timeout` while
 //! the snapshot is being copied.
 
-use crate::client::{Connection, REPLY_TIMEOUT, RETRY_PAUSE, history_lost};
-use crate::endpoint::Endpoint;
-use crate::error::{Error, Result};
+use crate::client::{RETRY_PAUSE, SOURCE, history_lost};
 use crate::journal::Journal;
+use flotilla_client::blocking::{Connection, Endpoint, Error, REPLY_TIMEOUT, Result};
 use flotilla_client::resp::{self, Pipeline};
 use parking_lot::Mutex;
 use std::io::{self, BufRead, Write};
@@ -44,7 +43,7 @@ pub(crate) fn handshake(
     resume: Option<(&str, u64)>,
     snapshot_only: bool,
 ) -> Result<(Connection, Start)> {
-    let mut connection = Connection::open("source", source)?;
+    let mut connection = Connection::open(SOURCE, source)?;
     // A server that does not know one of these refuses it, which does no harm. Valkey sends field
     // expiries only to replicas that announce version 9.
     connection.ask(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;

@@ -11,11 +11,11 @@
 
 use crate::compare::{Side, scan_all};
 use crate::destination::Import;
-use crate::error::{Error, Result, shown};
 use crate::layout::resharded;
 use crate::options::{Existing, Source, matches};
 use crate::state::{Phase, Report, State};
 use crate::{moves, spot_check};
+use flotilla_client::blocking::{Error, Result, shown};
 use std::time::Duration;
 
 /// How long a new `--to` may take to show that the import's home has moved there.

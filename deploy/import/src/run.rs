@@ -1,13 +1,13 @@
 //! The phases of an import, from wherever the stored state says that it stands.
 
 use crate::destination::Import;
-use crate::error::Result;
 use crate::options::{Observer, Options, Source};
 use crate::rdb::{Position, Rdb, Summary};
 use crate::resume::{mismatch, resume};
 use crate::state::{Dir, Phase, Report};
 use crate::{checkpoint, compare, input, live, load, moves, scan, snapshot, spot_check};
 use flotilla_base::clock::wall_ms;
+use flotilla_client::blocking::Result;
 
 /// Runs or resumes an import. Differences are in the report, and are no error.
 pub fn run(options: &Options, observer: Observer<'_>) -> Result<Report> {

@@ -11,7 +11,6 @@
 use crate::client::{Worker, parallel};
 use crate::compare::{self, DUMP_KEYS, Side, fetch};
 use crate::destination::Import;
-use crate::error::Result;
 use crate::load;
 use crate::options::Event;
 use crate::rdb::Summary;
@@ -19,6 +18,7 @@ use crate::samples::Samples;
 use crate::value::Record;
 use crate::write::write;
 use bytes::Bytes;
+use flotilla_client::blocking::Result;
 use parking_lot::Mutex;
 use std::time::Instant;
 

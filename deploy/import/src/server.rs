@@ -5,8 +5,7 @@
 //! are refused. The source is checked at the start, after the snapshots or a scan, every second
 //! while following, and at the cut-over.
 
-use crate::client::Connection;
-use crate::error::{Error, Result};
+use flotilla_client::blocking::{Connection, Error, Result};
 use flotilla_client::resp;
 use flotilla_protocol::resp::Reply;
 

@@ -1,11 +1,12 @@
 //! What a run asks of the shards of its source.
 
-use crate::client::{Client, Connection, history_lost};
+use crate::client::{Client, SOURCE, history_lost};
 use crate::destination::{Import, is_unknown_command, libraries};
-use crate::error::{Error, Result};
+use crate::endpoint::url_of;
 use crate::options::Source;
 use crate::server::Info;
 use bytes::Bytes;
+use flotilla_client::blocking::{Connection, Error, Result};
 use flotilla_client::resp;
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeSet;
@@ -22,7 +23,7 @@ impl Import<'_> {
         for worker in &mut self.workers {
             worker.sources.clear();
             for endpoint in endpoints.clone() {
-                let mut client = Client::new("source", vec![endpoint.clone()], timeout, name);
+                let mut client = Client::new(SOURCE, vec![endpoint.clone()], timeout, name);
                 client.namespace = endpoint.namespace().map(str::to_owned);
                 worker.sources.push(client);
             }
@@ -87,7 +88,7 @@ impl Import<'_> {
     /// Records what a later run needs to tell whether the source was written to after now.
     pub(crate) fn mark_source(&mut self) -> Result<()> {
         self.state.write_marks = self.write_marks()?;
-        self.state.urls = self.layout.shards.iter().map(|shard| shard.endpoint.url()).collect();
+        self.state.urls = self.layout.shards.iter().map(|shard| url_of(&shard.endpoint)).collect();
         Ok(())
     }
 

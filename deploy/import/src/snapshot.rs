@@ -1,8 +1,7 @@
 //! Gets a snapshot of each shard of the source.
 
-use crate::client::{Connection, history_lost};
+use crate::client::history_lost;
 use crate::destination::Import;
-use crate::error::{Error, Result};
 use crate::journal::Journal;
 use crate::options::Event;
 use crate::rdb::{Position, Rdb};
@@ -10,6 +9,7 @@ use crate::replica::{self, Receiver, Receiving, Start};
 use crate::state::{Phase, StreamPosition};
 use crate::value::DiskFile;
 use flotilla_base::clock::wall_ms;
+use flotilla_client::blocking::{Connection, Error, Result};
 use std::fs::File;
 
 /// Writes a new snapshot to `out`. Returns the connection, on which the stream follows.

@@ -4,9 +4,9 @@
 use crate::checkpoint;
 use crate::client::{Client, filter_by_ttl};
 use crate::destination::{Import, home};
-use crate::error::{Error, Result, shown};
 use crate::samples::{LIFETIME_MIN_MS, NEVER, Samples};
 use crate::state::State;
+use flotilla_client::blocking::{Error, Result, shown};
 
 /// Says which namespace has none of its samples, if one has none. Clients may have deleted some.
 fn emptied(state: &State, target: &mut Client) -> Result<Option<String>> {

@@ -6,32 +6,14 @@
 //! written in parts, which readers and backups can see. Its size counts each element with its key's
 //! name and 64 bytes more.
 
-use crate::client::{Client, Connection};
-use crate::error::{Error, Result, shown};
+use crate::client::Client;
 use crate::value::Record;
-use bytes::Bytes;
-use flotilla_client::resp::Pipeline;
+use flotilla_client::blocking::{Connection, Error, Result, shown};
 use flotilla_eval::{RdbParts, RdbUpload, UploadCommit, UploadFailure, UploadTarget};
 use flotilla_protocol::resp::Reply;
-use std::time::{Duration, Instant};
 
 /// Whether the target has taken a key.
 type Taken = std::result::Result<(), UploadFailure>;
-
-impl UploadTarget for Connection {
-    type Error = Error;
-
-    fn request(&mut self, command: &[Bytes]) -> Result<Reply> {
-        let mut pipeline = Pipeline::default();
-        pipeline.push_with(&[], command);
-        self.send(&pipeline).and_then(|()| self.reply())
-    }
-
-    fn pause(&mut self, length: Duration) -> Instant {
-        std::thread::sleep(length);
-        Instant::now()
-    }
-}
 
 /// Replaces a key. Returns false, and has changed nothing, if the target cannot take it this way.
 pub(crate) fn write_staged(target: &mut Client, namespace: &str, record: &Record) -> Result<bool> {
@@ -90,14 +72,17 @@ fn commit(connection: &mut Connection, unsettled: &mut Option<UploadCommit>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::REPLY_LIMITS;
-    use crate::endpoint::{Access, Endpoint};
+    use crate::client::TARGET;
+    use crate::endpoint::{Access, parse_url};
     use crate::value::Value;
+    use bytes::Bytes;
+    use flotilla_client::blocking::REPLY_LIMITS;
     use flotilla_client::resp::{items, read_reply, text};
     use flotilla_eval::RdbItem;
     use std::io::{BufReader, Write};
     use std::net::TcpListener;
     use std::sync::Arc;
+    use std::time::Duration;
 
     /// Closes the connection instead of answering.
     const CLOSE: &str = "";
@@ -135,8 +120,8 @@ mod tests {
             }
             steps.join(" ")
         });
-        let endpoints = vec![Endpoint::parse(&url, &Access::default()).unwrap()];
-        let mut target = Client::new("target", endpoints, Duration::ZERO, "test");
+        let endpoints = vec![parse_url(&url, &Access::default()).unwrap()];
+        let mut target = Client::new(TARGET, endpoints, Duration::ZERO, "test");
         assert_eq!(write_staged(&mut target, "0", &record), Ok(true));
         drop(target);
         server.join().unwrap()

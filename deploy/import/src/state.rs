@@ -1,12 +1,12 @@
 //! The import directory: its lock, the stored progress, and the request to cut over.
 
 use crate::cluster::Slots;
-use crate::error::{Error, Result};
 use crate::history::Histories;
 use crate::rdb::{Position, is_default};
 use crate::samples::Samples;
 use flotilla_base::files;
 use flotilla_base::time::format_time;
+use flotilla_client::blocking::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};

@@ -1,7 +1,7 @@
 //! A key's value in RDB encoding, in memory or in a file.
 
-use crate::error::{Error, Result, shown};
 use bytes::Bytes;
+use flotilla_client::blocking::{Error, Result, shown};
 use flotilla_eval::load::PARTIAL_KEY_EXPIRY_MS;
 use flotilla_eval::{RdbItem, RdbReader, RdbSource, seal_payload};
 use std::fs::File;

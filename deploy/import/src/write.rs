@@ -1,12 +1,12 @@
 //! Writes copies of keys to the target. Each copy replaces its key, so it may be repeated after any
 //! failure, also one whose outcome is unknown.
 
-use crate::client::{Client, Connection, RESENDS_MAX, RETRY_PAUSE};
-use crate::error::{Error, Result, shown};
+use crate::client::{Client, RESENDS_MAX, RETRY_PAUSE};
 use crate::staged::write_staged;
 use crate::value::{Record, STRING_FORM};
 use bytes::Bytes;
 use flotilla_base::integer::format_integer;
+use flotilla_client::blocking::{Connection, Error, Result, shown};
 use flotilla_client::resp::Pipeline;
 use flotilla_eval::RdbItem;
 use flotilla_protocol::resp::Reply;
@@ -226,9 +226,10 @@ impl<'k> Parts<'k> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::REPLY_LIMITS;
-    use crate::endpoint::{Access, Endpoint};
+    use crate::client::TARGET;
+    use crate::endpoint::{Access, parse_url};
     use crate::value::Value;
+    use flotilla_client::blocking::REPLY_LIMITS;
     use flotilla_client::resp::{items, read_reply, text};
     use std::io::{BufReader, Write};
     use std::net::TcpListener;
@@ -279,8 +280,8 @@ mod tests {
             }
             (list, starts)
         });
-        let endpoints = vec![Endpoint::parse(&url, &Access::default()).unwrap()];
-        let mut target = Client::new("target", endpoints, Duration::from_secs(60), "test");
+        let endpoints = vec![parse_url(&url, &Access::default()).unwrap()];
+        let mut target = Client::new(TARGET, endpoints, Duration::from_secs(60), "test");
         write_collection(&mut target, "0", &record).unwrap();
         drop(target);
         let (list, starts) = server.join().unwrap();

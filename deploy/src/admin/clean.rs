@@ -14,9 +14,10 @@ use crate::serve;
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use flotilla_base::time::{NANOS_PER_MS, Nanos, format_time};
+use flotilla_client::blocking::{Connection, Endpoint, Error, Profile};
 use flotilla_client::resp::info_field;
 use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
-use flotilla_import::{Endpoint, Error, Session};
+use flotilla_import::parse_url;
 use flotilla_topology::api::{ClusterStatus, LinkState};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
 use flotilla_topology::regions::Change;
@@ -110,9 +111,9 @@ struct Target {
 
 impl Target {
     /// An address that is right for the cluster's clients may lead to another server from here.
-    fn check(&self, session: &mut Session) -> Result<(), Error> {
+    fn check(&self, connection: &mut Connection) -> Result<(), Error> {
         let Some(expected) = &self.expected else { return Ok(()) };
-        let info = match session.call(&["INFO", "flotilla"], &[]) {
+        let info = match connection.call(&[b"INFO", b"flotilla"]) {
             Err(Error::Failed(why)) if why.contains("NOPERM") => {
                 eprintln!("warning: without INFO, this user cannot check that it reached {self}");
                 return Ok(());
@@ -221,7 +222,16 @@ impl CleanArgs {
         Ok(targets.collect())
     }
 
-    fn connect(&self) -> anyhow::Result<(Session, Target)> {
+    /// Logs in, selects the namespace, and checks that the right node has answered.
+    fn open(&self, mut endpoint: Endpoint, target: &Target) -> Result<Connection, Error> {
+        endpoint.user = self.login.user.as_deref().map(Vec::from);
+        let mut connection = Connection::open(Profile::NODE, &endpoint)?;
+        connection.select(self.namespace_name())?;
+        target.check(&mut connection)?;
+        Ok(connection)
+    }
+
+    fn connect(&self) -> anyhow::Result<(Connection, Target)> {
         let access = self.login.access()?;
         let scheme = if access.ca.is_some() { "rediss" } else { "redis" };
         let mut failure = Error::Unavailable("the cluster has no live node".to_owned());
@@ -231,11 +241,9 @@ impl CleanArgs {
             if address.contains(['/', '@']) {
                 return Err(Exit::usage("--node takes host:port; use --namespace and --user"));
             }
-            let endpoint = Endpoint::parse(&format!("{scheme}://{address}"), &access);
-            let user = self.login.user.as_deref();
-            let session = endpoint.and_then(|it| Session::open(it, user, self.namespace_name()));
-            match session.and_then(|mut it| target.check(&mut it).map(|()| it)) {
-                Ok(session) => return Ok((session, target)),
+            let endpoint = parse_url(&format!("{scheme}://{address}"), &access);
+            match endpoint.and_then(|endpoint| self.open(endpoint, &target)) {
+                Ok(connection) => return Ok((connection, target)),
                 Err(error @ Error::Unavailable(_)) => failure = error,
                 Err(error) => return Err(exit_of(&error, "")),
             }
@@ -264,23 +272,18 @@ fn warn_of_stopped_links(status: &ClusterStatus, namespace: &str) {
 }
 
 fn exit_of(error: &Error, advice: &str) -> anyhow::Error {
-    let code = match error {
-        Error::Usage(_) => exit::USAGE,
-        Error::Unavailable(_) => exit::CANNOT_CONNECT,
-        Error::StillWritten(_) | Error::SelectRefused(_) | Error::Moved(_) | Error::Failed(_) => {
-            exit::FAILED
-        }
-    };
-    Exit::error(code, format!("{error}{advice}"))
+    Exit::error(error.exit_code(), format!("{error}{advice}"))
 }
 
 /// Executes all steps, and returns their sum.
-fn walk(session: &mut Session, clean: &BulkClean) -> anyhow::Result<CleanStep> {
+fn walk(connection: &mut Connection, clean: &BulkClean) -> anyhow::Result<CleanStep> {
     let progress = Progress::start(if clean.dry_run { "counting" } else { "deleting" }, "keys");
     let mut total = CleanStep { next: Some(CleanCursor::default()), ..CleanStep::default() };
     while let Some(cursor) = total.next.take() {
-        let reply = session.call(&["FLOTILLA", "CLEAN"], &clean.arguments_at(&cursor));
-        let reply = reply.map_err(|error| match total.matched {
+        let arguments = clean.arguments_at(&cursor);
+        let mut command: Vec<&[u8]> = vec![b"FLOTILLA", b"CLEAN"];
+        command.extend(arguments.iter().map(|argument| &argument[..]));
+        let reply = connection.call(&command).map_err(|error| match total.matched {
             deleted @ 1.. if !clean.dry_run => {
                 exit_of(&error, &format!("; {deleted} keys were deleted: run the command again"))
             }
@@ -321,9 +324,9 @@ pub fn run(args: &CleanArgs) -> anyhow::Result<ExitCode> {
     if clean.reaches_the_present(now_ms) {
         eprintln!("warning: the cut-off is not in the past, so it spares no recent key");
     }
-    let (mut session, target) = args.connect()?;
+    let (mut connection, target) = args.connect()?;
     args.confirm(&clean, &target, now_ms)?;
-    let CleanStep { matched, untimed, .. } = walk(&mut session, &clean)?;
+    let CleanStep { matched, untimed, .. } = walk(&mut connection, &clean)?;
     if args.json {
         let report = serde_json::json!({
             "namespace": args.namespace,

@@ -5,7 +5,7 @@ use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use clap::Args;
 use flotilla_base::config::{TrimEndings, login_password};
-use flotilla_import::{Access, Endpoint, Error, Event, Existing, Options, Report, Source};
+use flotilla_import::{Access, Event, Existing, Options, Report, Source, parse_url};
 use flotilla_topology::units::parse_duration;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -176,14 +176,14 @@ impl ImportArgs {
         } else if !is_url {
             return Ok(Source::File(from.into()));
         }
-        let endpoint = Endpoint::parse(from, &self.source_access()?);
+        let endpoint = parse_url(from, &self.source_access()?);
         endpoint.map(Source::Server).map_err(|error| Exit::usage(format!("--from: {error}")))
     }
 
     fn options(&self) -> anyhow::Result<Options> {
         let (source, access) = (self.source()?, self.target_access()?);
         let targets: Result<Vec<_>, _> =
-            self.to.iter().map(|url| Endpoint::parse(url, &access)).collect();
+            self.to.iter().map(|url| parse_url(url, &access)).collect();
         let targets = targets.map_err(|error| Exit::usage(format!("--to: {error}")))?;
         let to = targets.first().and_then(|target| target.database.as_deref());
         if targets.iter().any(|target| target.database.as_deref() != to) {
@@ -310,15 +310,7 @@ pub fn run(args: &ImportArgs) -> anyhow::Result<ExitCode> {
     };
     // This ends the progress bar.
     drop(show);
-    let report = outcome.map_err(|error| {
-        let code = match error {
-            Error::Usage(_) => exit::USAGE,
-            Error::Unavailable(_) => exit::CANNOT_CONNECT,
-            Error::StillWritten(_) => exit::MOVING,
-            Error::SelectRefused(_) | Error::Moved(_) | Error::Failed(_) => exit::FAILED,
-        };
-        Exit::error(code, error.to_string())
-    })?;
+    let report = outcome.map_err(|error| Exit::error(error.exit_code(), error.to_string()))?;
     for db in &report.unconfirmed {
         eprintln!(
             "warning: no other region had confirmed database {db} when the import ended, so its \

@@ -3,9 +3,9 @@
 use crate::exit::Exit;
 use clap::Args;
 use flotilla_base::config::{TrimEndings, login_password};
-use flotilla_client::blocking::Login;
 use flotilla_client::resp::Pipeline;
 use flotilla_client::tls;
+use flotilla_cut_off::Login;
 use flotilla_import::Access;
 use std::path::PathBuf;
 

@@ -2,7 +2,7 @@
 //!
 //! * [`resp`] and [`tls`] talk to a Redis port, for imports, MIGRATE and standalone backups.
 //! * [`leader`] finds and reaches the leaders of Raft groups over the internal RPC transport.
-//! * [`blocking`] has pipelined connections to the Redis ports of a whole cluster.
+//! * [`blocking`] is the Redis connection of `import`, `clean` and `cut-off apply`.
 //! * [`exit`] gives an error the exit code that scripts expect.
 //!
 //! Nothing here retries a request: only the caller knows whether a request with an unknown outcome

@@ -1,8 +1,9 @@
 //! TLS settings for a connection to a Redis port. Errors are lines for the operator.
 
+pub use rustls::ClientConfig;
+use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

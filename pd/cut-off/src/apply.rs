@@ -6,6 +6,7 @@
 //! nothing ends its watch first, since a busy key would abort it every time. A new value that is too
 //! large for a transaction is `staged` instead.
 
+use super::connections::{Login, broken, read_result};
 use super::edits::{Command, word};
 use super::journal::{Entry, Journal, Kind, State, Write};
 use super::links::Links;
@@ -13,11 +14,10 @@ use super::merge::Merge;
 use super::nodes::Nodes;
 use super::plan::{Decision, Reason, SavedKey};
 use super::report::Report;
-use super::staged::HomeConnection;
 use anyhow::{Context, bail};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::text::printable;
-use flotilla_client::blocking::{Connection, Login};
+use flotilla_client::blocking::Connection;
 use flotilla_client::resp::{self, Pipeline};
 use flotilla_eval::{RdbParts, UploadCommit, UploadFailure};
 use flotilla_protocol::resp::Reply;
@@ -304,11 +304,11 @@ impl Applier<'_> {
             let mut pipeline = Pipeline::of(&[b"MULTI"]);
             pipeline.push(&[b"DISCARD"]);
             pipeline.push(&[b"WATCH", &task.saved.key]);
-            connection.send(&pipeline)?;
+            connection.send(&pipeline).map_err(broken)?;
         }
         let mut watched = Vec::new();
         for (connection, task) in tasks.into_iter().enumerate() {
-            match self.connections[connection].result(3)? {
+            match read_result(&mut self.connections[connection], 3)? {
                 Reply::Error(line) => self.refused(&task, &line)?,
                 _ => watched.push(Task { connection, ..task }),
             }
@@ -328,8 +328,8 @@ impl Applier<'_> {
             let commands = transaction(&write);
             return Ok(Some((task, write, commands)));
         };
-        let home = &mut HomeConnection(&mut self.connections[task.connection]);
-        match replacement.stage(&task.saved.key, home)? {
+        let home = &mut self.connections[task.connection];
+        match replacement.stage(&task.saved.key, home).map_err(broken)? {
             Ok(commit) => {
                 let commands = vec![task.commit.insert(commit).command.clone()];
                 return Ok(Some((task, write, commands)));
@@ -367,21 +367,21 @@ impl Applier<'_> {
         self.journal.sync()?;
         let each = self.connections.iter_mut().zip(&pipelines);
         let mut health: Vec<_> =
-            each.map(|(connection, pipeline)| connection.send(pipeline)).collect();
+            each.map(|(connection, pipeline)| connection.send(pipeline).map_err(broken)).collect();
         // After a failure the other replies are still read, so that few keys stay uncertain.
         let (mut unfinished, mut result) = (Vec::new(), Ok(()));
         let mut replies = Vec::new();
         for (task, _, commands) in &writes {
             let health = &mut health[task.connection];
-            let reply =
-                health.is_ok().then(|| self.connections[task.connection].result(commands.len()));
+            let connection = &mut self.connections[task.connection];
+            let reply = health.is_ok().then(|| read_result(connection, commands.len()));
             replies.push(reply.and_then(|reply| reply.map_err(|error| *health = Err(error)).ok()));
         }
         for (((mut task, write, _), before), reply) in writes.into_iter().zip(states).zip(replies) {
             let Some(first) = reply else { continue };
-            let home = &mut HomeConnection(&mut self.connections[task.connection]);
+            let home = &mut self.connections[task.connection];
             let settled = match task.commit.take() {
-                Some(commit) => commit.settle(first, home),
+                Some(commit) => commit.settle(first, home).map_err(broken),
                 None => Ok(Some(first)),
             };
             let next = match settled {

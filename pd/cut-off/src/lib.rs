@@ -13,6 +13,7 @@
 mod acknowledged;
 mod apply;
 mod compare;
+mod connections;
 mod continuity;
 mod edits;
 mod file;
@@ -32,6 +33,7 @@ mod tests;
 
 pub use acknowledged::Acknowledged;
 pub use apply::Options;
+pub use connections::Login;
 pub use nodes::{Nodes, Relay};
 #[cfg(feature = "lab")]
 pub use record::fuzz_target;

@@ -5,13 +5,9 @@
 
 use super::key::{Contents, Item};
 use bytes::Bytes;
-use flotilla_client::blocking::Connection;
-use flotilla_client::resp::Pipeline;
 use flotilla_eval::{RdbItem, RdbUpload, UploadCommit, UploadFailure, UploadTarget};
 use flotilla_model::Type;
-use flotilla_protocol::resp::Reply;
 use flotilla_topology::stamp::Hlc;
-use std::time::{Duration, Instant};
 
 /// The new value of a key.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,24 +33,6 @@ impl Replacement {
             }
         }
         Ok(upload.finish(Some(self.seen)))
-    }
-}
-
-/// A connection to the home, for the steps of a large write.
-pub(super) struct HomeConnection<'a>(pub(super) &'a mut Connection);
-
-impl UploadTarget for HomeConnection<'_> {
-    type Error = anyhow::Error;
-
-    fn request(&mut self, command: &[Bytes]) -> anyhow::Result<Reply> {
-        let mut pipeline = Pipeline::default();
-        pipeline.push_with(&[], command);
-        self.0.send(&pipeline).and_then(|()| self.0.reply())
-    }
-
-    fn pause(&mut self, length: Duration) -> Instant {
-        std::thread::sleep(length);
-        Instant::now()
     }
 }
 

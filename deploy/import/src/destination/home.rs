@@ -3,11 +3,10 @@
 //! All connections go to one cluster. When its history changes, the work ends with [`Error::Moved`].
 
 use super::Import;
-use crate::client::{Client, Connection};
-use crate::endpoint::{Endpoint, SilenceCheck};
-use crate::error::{Error, Result, shown};
+use crate::client::{Client, TARGET};
 use crate::history::{Histories, History, cluster_of, epochs};
 use crate::server::Info;
+use flotilla_client::blocking::{Connection, Endpoint, Error, Result, SilenceCheck, shown};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -23,7 +22,7 @@ struct Probe {
 fn probe(endpoint: &Endpoint, namespaces: &[(u32, String)]) -> Result<Probe> {
     let no_wait: SilenceCheck = Arc::new(|| Err(Error::Unavailable("no answer".to_owned())));
     let impatient = Endpoint { silence_check: Some(no_wait), ..endpoint.clone() };
-    let mut node = Connection::open("target", &impatient)?;
+    let mut node = Connection::open(TARGET, &impatient)?;
     let mut found = Probe { histories: Histories::new(), is_writable: true, home: None };
     for (db, namespace) in namespaces {
         node.select(namespace)?;
@@ -82,7 +81,7 @@ impl Import<'_> {
         let nodes: Vec<_> = self.nodes.iter().map(watched).collect();
         let (check, timeout) = (self.departure_check(None), self.options.timeout);
         for (number, worker) in self.workers.iter_mut().enumerate() {
-            let client = Client::new("target", nodes.clone(), timeout, &self.state.client_name);
+            let client = Client::new(TARGET, nodes.clone(), timeout, &self.state.client_name);
             let cluster = cluster.clone();
             worker.target = client.starting_at(number);
             worker.target.outage_check.clone_from(&check);
