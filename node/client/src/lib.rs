@@ -3,6 +3,7 @@
 //! * [`resp`] and [`tls`] talk to a Redis port, for imports, MIGRATE and standalone backups.
 //! * [`leader`] finds and reaches the leaders of Raft groups over the internal RPC transport.
 //! * [`blocking`] is the Redis connection of `import`, `clean` and `cut-off apply`.
+//! * [`poll`] waits for a condition.
 //! * [`exit`] gives an error the exit code that scripts expect.
 //!
 //! Nothing here retries a request: only the caller knows whether a request with an unknown outcome
@@ -15,6 +16,7 @@ pub mod exit;
 #[cfg(feature = "lab")]
 pub mod fuzz;
 pub mod leader;
+pub mod poll;
 pub mod resp;
 pub mod survival;
 pub mod tls;

@@ -9,6 +9,7 @@ use crate::report::Report;
 use crate::switchover::{self, Checks};
 use anyhow::bail;
 use flotilla_client::exit::{self, Exit};
+use flotilla_client::poll::{Polled, poll_until};
 use flotilla_topology::api::{HomeState, LinkOp, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::{Action, Defect};
@@ -186,19 +187,21 @@ async fn switch_back(
         let names: Vec<String> = namespaces.iter().filter(returns).cloned().collect();
         switchover::plan(&snapshot, cluster, &names, checks)
     };
-    loop {
-        match rejoin.read().await.map_err(|error| exit::in_a_line(&error)).and_then(plan) {
-            Ok(moves) => {
-                return switchover::execute(clusters, cluster, moves, deadline, report).await;
+    let moves = poll_until(deadline, POLL_INTERVAL, async || {
+        Ok(match rejoin.read().await.map_err(|error| exit::in_a_line(&error)).and_then(plan) {
+            Ok(moves) => Polled::Ready(Some(moves)),
+            Err(_) if report.dry_run => Polled::Ready(None),
+            Err(reason) => {
+                progress(0, None, &reason);
+                Polled::Pending(timed_out(&reason))
             }
-            Err(_) if report.dry_run => {
-                report.changed = true;
-                report.say("a switchover then returns the namespaces that had failed over");
-                return Ok(());
-            }
-            Err(reason) if Instant::now() >= deadline => return Err(timed_out(&reason)),
-            Err(reason) => progress(0, None, &reason),
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        })
+    })
+    .await?;
+    let Some(moves) = moves else {
+        report.changed = true;
+        report.say("a switchover then returns the namespaces that had failed over");
+        return Ok(());
+    };
+    switchover::execute(clusters, cluster, moves, deadline, report).await
 }

@@ -5,6 +5,7 @@ use crate::report::Report;
 use crate::voter::{Voter, wait_until};
 use anyhow::bail;
 use flotilla_client::exit;
+use flotilla_client::poll::{Polled, poll_until};
 use flotilla_failover::status::NamespaceStatus;
 use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
@@ -37,24 +38,23 @@ impl Clusters {
         report: &Report,
     ) -> anyhow::Result<()> {
         let progress = report.progress("opening", "namespaces");
-        loop {
+        let status = poll_until(deadline, POLL_INTERVAL, async || {
             let (open, reason) = match self.status(target).await {
                 Ok(status) => {
                     let (open, reason) = count_open(&status, homes)?;
                     if open == homes.len() {
-                        self.announce(&status, homes).await;
-                        return wait_for_leases(self, &status, homes, deadline, report).await;
+                        return Ok(Polled::Ready(status));
                     }
                     (open, reason)
                 }
                 Err(error) => (0, exit::in_a_line(&error)),
             };
-            if Instant::now() >= deadline {
-                return Err(timed_out(&reason));
-            }
             progress(open as u64, Some(homes.len() as u64), &reason);
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+            Ok(Polled::Pending(timed_out(&reason)))
+        })
+        .await?;
+        self.announce(&status, homes).await;
+        wait_for_leases(self, &status, homes, deadline, report).await
     }
 }
 

@@ -4,6 +4,7 @@ use crate::clusters::{Clusters, POLL_INTERVAL};
 use crate::report::Report;
 use crate::voter::{Voter, wait_until};
 use anyhow::bail;
+use flotilla_client::poll::{Polled, poll_until};
 use flotilla_failover::messages::Change;
 use flotilla_failover::policy::MAX_LOSS_DEFAULT_MS;
 use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
@@ -180,12 +181,11 @@ pub async fn reinstate(
         dry_run,
     };
     for policy in policies {
-        while let Err(error) = voter.change(change(policy, true, true)).await {
-            if began.elapsed() >= LEVELS_TIMEOUT {
-                return Err(error);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        poll_until(began + LEVELS_TIMEOUT, POLL_INTERVAL, async || {
+            let checked = voter.change(change(policy, true, true)).await;
+            Ok(checked.map_or_else(Polled::Pending, Polled::Ready))
+        })
+        .await?;
     }
     let names = Vec::from_iter(policies.iter().map(|(name, _)| name.clone()));
     let before = voter.status().await?;

@@ -10,6 +10,7 @@
 use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, link_fault, name_at};
 use crate::questions;
 use crate::report::{Moved, Report};
+use flotilla_client::poll::{Polled, poll_until};
 use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Action;
@@ -52,16 +53,15 @@ pub async fn prepare(
     select: impl Fn(&Snapshot) -> anyhow::Result<Vec<String>>,
     report: &Report,
 ) -> anyhow::Result<Vec<Move>> {
-    let began = Instant::now();
-    let patience = if report.dry_run { Duration::ZERO } else { OBSTACLE_WAIT };
-    loop {
+    let timeout = if report.dry_run { Duration::ZERO } else { OBSTACLE_WAIT };
+    poll_until(Instant::now() + timeout, POLL_INTERVAL, async || {
         let snapshot = clusters.around(target).await?;
-        match plan(&snapshot, target, &select(&snapshot)?, checks) {
-            Ok(moves) => return Ok(moves),
-            Err(reason) if began.elapsed() >= patience => anyhow::bail!("refused: {reason}"),
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-        }
-    }
+        Ok(match plan(&snapshot, target, &select(&snapshot)?, checks) {
+            Ok(moves) => Polled::Ready(moves),
+            Err(reason) => Polled::Pending(anyhow::anyhow!("refused: {reason}")),
+        })
+    })
+    .await
 }
 
 /// Sends the assignments to the target, and waits until it accepts writes.

@@ -3,6 +3,7 @@
 use crate::clusters::{ANSWER_MAX, Clusters, POLL_INTERVAL, UNEXPECTED, timed_out};
 use crate::report::Report;
 use flotilla_client::exit::{self, Exit};
+use flotilla_client::poll::{Polled, poll_until};
 use flotilla_failover::client::{CallError, VoterClient};
 use flotilla_failover::messages::{Change, Reply, Request};
 use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
@@ -22,21 +23,18 @@ impl Voter {
     }
 
     async fn ask(&self, request: Request) -> anyhow::Result<FailoverStatus> {
-        let began = Instant::now();
-        loop {
+        poll_until(Instant::now() + RETRY_MAX, POLL_INTERVAL, async || {
             match self.0.call(&request, ANSWER_MAX).await {
-                Ok(Reply::Status(status)) => return Ok(status),
+                Ok(Reply::Status(status)) => Ok(Polled::Ready(status)),
                 Ok(_) => anyhow::bail!(UNEXPECTED),
                 Err(CallError::Refused(reason)) => anyhow::bail!("refused: {reason}"),
-                Err(error) if began.elapsed() >= RETRY_MAX => {
-                    return Err(Exit::error(
-                        exit::CANNOT_CONNECT,
-                        format!("no PD answers: {error}"),
-                    ));
+                Err(error) => {
+                    let reason = format!("no PD answers: {error}");
+                    Ok(Polled::Pending(Exit::error(exit::CANNOT_CONNECT, reason)))
                 }
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
-        }
+        })
+        .await
     }
 
     pub(super) async fn status(&self) -> anyhow::Result<FailoverStatus> {
@@ -65,15 +63,13 @@ pub(super) async fn wait_until(
     pending: fn(&NamespaceStatus) -> Option<String>,
 ) -> anyhow::Result<()> {
     let progress = report.progress("waiting for the voters", "namespaces");
-    loop {
+    poll_until(deadline, POLL_INTERVAL, async || {
         let status = voter.status().await?;
         let line = |name: &String| Some(format!("`{name}`: {}", pending(status.namespace(name)?)?));
         let lines: Vec<String> = namespaces.iter().filter_map(line).collect();
-        let Some(first) = lines.first() else { return Ok(()) };
-        if Instant::now() >= deadline {
-            return Err(timed_out(first));
-        }
+        let Some(first) = lines.first() else { return Ok(Polled::Ready(())) };
         progress((namespaces.len() - lines.len()) as u64, Some(namespaces.len() as u64), first);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        Ok(Polled::Pending(timed_out(first)))
+    })
+    .await
 }

@@ -15,6 +15,7 @@ use crate::serve;
 use clap::Args;
 use flotilla_backup::point::Source;
 use flotilla_backup::store::{Access, Store};
+use flotilla_client::poll::{Polled, poll_until};
 use flotilla_net::transport::kinds;
 use flotilla_topology::api::{
     ArchiveStatus, ClusterMap, GroupRecovery, NodeInfo, PdRequest, PdResponse, RecoveryPlan,
@@ -189,23 +190,21 @@ async fn check_not_listening(map: &ClusterMap, node: &NodeInfo) -> anyhow::Resul
 
 /// Waits until no order of any earlier run is left either.
 async fn wait(pd: &Pds, limit: Duration) -> anyhow::Result<()> {
-    let (began, progress, mut total) = (Instant::now(), Progress::start("recovering", "groups"), 0);
-    loop {
+    let (progress, mut total) = (Progress::start("recovering", "groups"), 0);
+    poll_until(Instant::now().checked_add(limit), POLL_INTERVAL, async || {
         let left = pds::status(pd.0.clone(), pd.1.clone()).await?.map.recoveries.len() as u64;
         if left == 0 {
-            return Ok(());
+            return Ok(Polled::Ready(()));
         }
         total = left.max(total);
         progress.update(total - left, Some(total), "");
-        if began.elapsed() >= limit {
-            let line = format!(
-                "{left} groups have no leader yet: check the logs of their nodes, and run the \
-                 command again to keep waiting"
-            );
-            return Err(Exit::error(exit::TIMED_OUT, line));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        let line = format!(
+            "{left} groups have no leader yet: check the logs of their nodes, and run the \
+             command again to keep waiting"
+        );
+        Ok(Polled::Pending(Exit::error(exit::TIMED_OUT, line)))
+    })
+    .await
 }
 
 fn group_line(recovery: &GroupRecovery) -> String {

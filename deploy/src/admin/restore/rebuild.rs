@@ -23,6 +23,7 @@ use flotilla_backup::restore::in_place::{Counts, Options, Target};
 use flotilla_backup::restore::{self, Request, settings};
 use flotilla_backup::store::Store;
 use flotilla_backup::{Report, format_time};
+use flotilla_client::poll::{Polled, poll_until};
 use flotilla_procedures::clusters::{Clusters, POLL_INTERVAL, link_fault, timed_out};
 use flotilla_procedures::report::Report as Steps;
 use flotilla_topology::api::{Home, PdRequest};
@@ -336,14 +337,11 @@ impl Rebuild<'_> {
         for (from, to) in
             peers.filter(|id| *id != writer).flat_map(|id| [(id, writer), (writer, id)])
         {
-            while let Some(fault) =
-                link_fault(&self.listed.status(from).await?, to, &namespace.name)
-            {
-                if Instant::now() >= deadline {
-                    return Err(timed_out(&fault));
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+            poll_until(deadline, POLL_INTERVAL, async || {
+                let fault = link_fault(&self.listed.status(from).await?, to, &namespace.name);
+                Ok(fault.map_or(Polled::Ready(()), |fault| Polled::Pending(timed_out(&fault))))
+            })
+            .await?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use flotilla_backup::manifest::Namespace;
 use flotilla_backup::replay::Replay;
 use flotilla_backup::restore::in_place::Counts;
 use flotilla_backup::restore::settings;
+use flotilla_client::poll::{Polled, poll_until};
 use flotilla_procedures::clusters::{POLL_INTERVAL, timed_out};
 use flotilla_procedures::report::Report as Steps;
 use flotilla_topology::policy::FormatLevel;
@@ -47,15 +48,14 @@ impl Rebuild<'_> {
             if map.cluster == from || map.level < FormatLevel::FOUR {
                 continue;
             }
-            while let Err(error) = cluster.catch_up(name, from).await {
-                if Instant::now() >= deadline {
-                    return Err(timed_out(&format!(
-                        "`{}` lacks keys of `{name}`: {error}",
-                        map.name
-                    )));
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+            poll_until(deadline, POLL_INTERVAL, async || {
+                let Err(error) = cluster.catch_up(name, from).await else {
+                    return Ok(Polled::Ready(()));
+                };
+                let reason = format!("`{}` lacks keys of `{name}`: {error}", map.name);
+                Ok(Polled::Pending(timed_out(&reason)))
+            })
+            .await?;
         }
         Ok(())
     }
