@@ -19,7 +19,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("node/definitions", "base protocol"),
     ("node/eval", "base model protocol definitions"),
     ("node/group", "base net failover raft model engine protocol script definitions eval"),
-    ("node/client", "base net protocol eval"),
+    ("node/client", "base net protocol eval group"),
     ("deploy/backup", "base net raft model engine protocol eval group client"),
     ("deploy/import", "base net model protocol eval client"),
     ("deploy/export", "base model eval group backup"),

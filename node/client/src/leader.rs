@@ -1,14 +1,22 @@
 //! Leader discovery for processes that are not members of a group.
 //!
-//! A caller asks a [`LeaderSearch`] for a node, calls it through [`NodeClients`], and reports the
-//! result back to the search.
+//! A tool calls [`ask_leader`]. A caller that remembers leaders between requests keeps a
+//! [`LeaderSearch`] for each group: it asks that for a node, calls it through [`NodeClients`], and
+//! reports the result back to the search.
 
+mod call;
+
+pub use call::{CallError, ask_leader, read_answer};
+
+use anyhow::Context;
+use bytes::Bytes;
 use flotilla_net::tls::Tls;
-use flotilla_net::transport::{Client, Expect};
+use flotilla_net::transport::{Class, Client, Expect};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::Role;
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// One RPC client for each node of a cluster, created on first use.
@@ -50,6 +58,20 @@ impl NodeClients {
         let client = Client::on(&runtime, address.clone(), &self.tls, expect);
         clients.insert(node.to_owned(), client.clone());
         Some(client)
+    }
+
+    /// Sends a request to a node, once.
+    pub fn call(
+        &self,
+        map: &ClusterMap,
+        node: &str,
+        class: Class,
+        kind: u16,
+        payload: Bytes,
+        deadline: Duration,
+    ) -> impl Future<Output = anyhow::Result<Bytes>> + Send + use<> {
+        let call = self.get(map, node).map(|client| client.call(class, kind, payload, deadline));
+        async move { Ok(call.context("the node is not in the map")?.await?) }
     }
 }
 

@@ -6,8 +6,8 @@
 //! * [`poll`] waits for a condition.
 //! * [`exit`] gives an error the exit code that scripts expect.
 //!
-//! Nothing here retries a request: only the caller knows whether a request with an unknown outcome
-//! is safe to repeat.
+//! Only [`leader::ask_leader`] resends a request. Any other retry is up to the caller, which alone
+//! knows whether a request with an unknown outcome is safe to repeat.
 //!
 //! This crate is internal to Flotilla: its API may change in any release.
 

@@ -5,7 +5,7 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_client::exit::{self, Exit};
-use flotilla_group::messages::sync::Answer;
+use flotilla_client::leader::{ask_leader, read_answer};
 use flotilla_group::sync::full::compare::Wanted;
 use flotilla_group::sync::full::export_request::{PARTS_MAX, SourceAnswer, SourceRequest};
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
@@ -101,15 +101,20 @@ impl<'a> Nodes<'a> {
             return Ok(Vec::new());
         }
         let request = HistoryRequest { group: group.id, peer: None }.encode();
-        for (_, client) in self.replicas(group) {
-            let answer = client.call(Class::Control, kinds::LINK_HISTORY, request.clone());
-            if let Ok(answer) = answer.await
-                && let Answer::Done(History { gaps, .. }) = Answer::decode(&answer)?
-            {
-                return Ok(gaps);
+        let send = |node: String| {
+            let call = self
+                .clients
+                .get(&node)
+                .map(|client| client.call(Class::Control, kinds::LINK_HISTORY, request.clone()));
+            async move { call.context("it is down")?.await }
+        };
+        let replicas = Vec::from_iter(self.replicas(group).map(|(node, _)| node.clone()));
+        match ask_leader(&replicas, send).await {
+            Ok(History { gaps, .. }) => Ok(gaps),
+            Err(reason) => {
+                bail!("cannot query group {} of `{}`: {reason}", group.id, self.map.name)
             }
         }
-        bail!("group {} of `{}` has no leader", group.id, self.map.name)
     }
 
     /// Takes a snapshot with every write that the group has acknowledged. It asks all live replicas
@@ -177,11 +182,7 @@ async fn ask_for_snapshot(
 }
 
 async fn ask(client: &NodeClient<'_>, request: Bytes) -> anyhow::Result<SourceAnswer> {
-    match Answer::decode(&client.call(Class::Bulk, kinds::FULL_STATE, request).await?)? {
-        Answer::Done(answer) => Ok(answer),
-        Answer::Refused { reason } => bail!(reason),
-        Answer::NotLeader(_) => bail!("it is not the leader"),
-    }
+    Ok(read_answer(client.call(Class::Bulk, kinds::FULL_STATE, request).await)?)
 }
 
 /// A sync snapshot that a node keeps.

@@ -8,8 +8,8 @@
 use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
-use flotilla_client::leader::{self, LeaderSearch, NodeClients};
-use flotilla_group::messages::sync::{Answer, WireValue};
+use flotilla_client::leader::{self, CallError, LeaderSearch, NodeClients, read_answer};
+use flotilla_group::messages::sync::WireValue;
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, RpcError, RpcRefused, kinds};
@@ -76,30 +76,27 @@ impl Leaders {
                 leaders.search(group, |search, nodes| search.failed(&node, nodes));
                 return Err(Failure::Again);
             };
-            let answer = match call.await {
-                Ok(answer) => Answer::<T>::decode(&answer),
-                Err(RpcError::Refused(RpcRefused { code: RpcRefused::UNKNOWN_KIND, .. })) => {
-                    return Err(Failure::Refused(refusal::node_too_old()));
-                }
-                Err(error) => {
-                    tracing::debug!(%group, %node, kind, %error, "leader did not answer");
-                    leaders.search(group, |search, nodes| search.failed(&node, nodes));
-                    return Err(Failure::Again);
-                }
-            };
-            match answer {
-                Ok(Answer::Done(outcome)) => {
+            match read_answer(call.await) {
+                Ok(outcome) => {
                     leaders.shared.searches.lock().entry(group).or_default().answered(node);
                     Ok(outcome)
                 }
-                Ok(Answer::NotLeader(leader)) => {
+                Err(CallError::NotLeader(leader)) => {
                     leaders.search(group, |search, nodes| {
                         search.redirected(&node, leader.node, leader.term, nodes);
                     });
                     Err(Failure::Again)
                 }
-                Ok(Answer::Refused { reason }) => Err(Failure::Refused(reason)),
-                Err(error) => Err(Failure::Refused(format!("unreadable answer: {error}"))),
+                Err(CallError::Refused(reason)) => Err(Failure::Refused(reason)),
+                Err(CallError::Rpc(RpcError::Refused(RpcRefused {
+                    code: RpcRefused::UNKNOWN_KIND,
+                    ..
+                }))) => Err(Failure::Refused(refusal::node_too_old())),
+                Err(CallError::Rpc(error)) => {
+                    tracing::debug!(%group, %node, kind, %error, "leader did not answer");
+                    leaders.search(group, |search, nodes| search.failed(&node, nodes));
+                    Err(Failure::Again)
+                }
             }
         }
     }
@@ -114,17 +111,16 @@ impl Leaders {
         deadline: Duration,
     ) -> Result<T, Failure> {
         let Some(client) = self.client(node) else { return Err(Failure::Again) };
-        let answer = client.call(class, kind, payload, deadline).await;
-        let answer = answer.map_err(|error| {
-            tracing::debug!(%node, kind, %error, "node did not answer");
-            Failure::Again
-        })?;
-        match Answer::<T>::decode(&answer) {
-            Ok(Answer::Done(outcome)) => Ok(outcome),
-            Ok(Answer::NotLeader(_)) => Err(Failure::Again),
-            Ok(Answer::Refused { reason }) => Err(Failure::Refused(reason)),
-            Err(error) => Err(Failure::Refused(format!("unreadable answer: {error}"))),
-        }
+        read_answer(client.call(class, kind, payload, deadline).await).map_err(
+            |error| match error {
+                CallError::Rpc(error) => {
+                    tracing::debug!(%node, kind, %error, "node did not answer");
+                    Failure::Again
+                }
+                CallError::NotLeader(_) => Failure::Again,
+                CallError::Refused(reason) => Failure::Refused(reason),
+            },
+        )
     }
 
     /// The nodes with replicas of a group, followers first.

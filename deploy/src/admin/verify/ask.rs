@@ -1,13 +1,13 @@
 //! Fetches digests from the groups and replicas of a cluster, over the RPC port with mutual TLS.
 
 use super::scope::Scope;
-use anyhow::{Context, bail};
+use anyhow::Context;
 use bytes::Bytes;
-use flotilla_client::leader::{LeaderSearch, NodeClients, candidates};
+use flotilla_client::leader::{NodeClients, ask_leader, candidates, read_answer};
 use flotilla_group::inspect::digest::{
     DigestAnswer, DigestCall, DigestRequest, KeyPage, KeysRequest, ReplicaState,
 };
-use flotilla_group::messages::sync::{Answer, WireValue};
+use flotilla_group::messages::sync::WireValue;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
@@ -18,8 +18,6 @@ use std::time::Duration;
 
 /// A group reads all of its data to compute a digest.
 const DEADLINE: Duration = Duration::from_secs(120);
-/// Calls for one group before its query fails for this round.
-const TRIES_MAX: usize = 6;
 
 /// What a cluster holds.
 #[derive(Debug, Clone)]
@@ -113,13 +111,9 @@ impl DigestClient {
         group: &GroupInfo,
         node: &str,
     ) -> anyhow::Result<ReplicaState> {
-        let client = self.nodes.get(map, node).context("the node is not in the map")?;
         let payload = DigestCall::Replica(group.id).encode();
-        let bytes = client.call(Class::Bulk, kinds::DIGEST, payload, DEADLINE).await?;
-        match Answer::decode(&bytes)? {
-            Answer::Done(state) => Ok(state),
-            other => bail!("unexpected response {other:?}"),
-        }
+        let call = self.nodes.call(map, node, Class::Bulk, kinds::DIGEST, payload, DEADLINE);
+        Ok(read_answer(call.await)?)
     }
 
     /// Queries the group's leader. Makes one pass over the replicas, and follows their redirects.
@@ -129,36 +123,9 @@ impl DigestClient {
         group: &GroupInfo,
         payload: Bytes,
     ) -> anyhow::Result<T> {
-        let (mut search, nodes) = (LeaderSearch::default(), candidates(group));
-        let mut last = "the group has no replicas".to_owned();
-        for _ in 0..TRIES_MAX {
-            let Some(node) = search.target(&nodes).filter(|_| !search.is_exhausted(&nodes)) else {
-                break;
-            };
-            let Some(client) = self.nodes.get(map, &node) else {
-                last = format!("node {node} is not in the map");
-                search.failed(&node, &nodes);
-                continue;
-            };
-            let bytes =
-                match client.call(Class::Bulk, kinds::DIGEST, payload.clone(), DEADLINE).await {
-                    Ok(bytes) => bytes,
-                    Err(error) => {
-                        last = format!("{node}: {error}");
-                        search.failed(&node, &nodes);
-                        continue;
-                    }
-                };
-            match Answer::<T>::decode(&bytes) {
-                Ok(Answer::Done(answer)) => return Ok(answer),
-                Ok(Answer::NotLeader(leader)) => {
-                    last = format!("{node} is not the leader");
-                    search.redirected(&node, leader.node, leader.term, &nodes);
-                }
-                Ok(Answer::Refused { reason }) => bail!("{node}: {reason}"),
-                Err(error) => bail!("cannot decode the response of {node}: {error}"),
-            }
-        }
-        bail!("{last}")
+        let send = |node: String| {
+            self.nodes.call(map, &node, Class::Bulk, kinds::DIGEST, payload.clone(), DEADLINE)
+        };
+        ask_leader(&candidates(group), send).await
     }
 }

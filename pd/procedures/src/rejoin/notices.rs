@@ -1,8 +1,8 @@
 //! What a rejoin tells the groups of the rejoining cluster directly.
 
 use crate::clusters::{Clusters, POLL_INTERVAL, Snapshot, timed_out};
-use flotilla_client::leader::{self, NodeClients};
-use flotilla_group::messages::sync::Answer;
+use flotilla_client::leader::{NodeClients, ask_leader, candidates};
+use flotilla_client::poll::{Polled, poll_until};
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo, HomeState, HomeStatus, Status};
@@ -63,15 +63,18 @@ async fn notify(
     notice: Notice,
 ) -> anyhow::Result<()> {
     let payload = NoticeRequest { group: group.id, incarnation: map.incarnation, notice }.encode();
-    let began = Instant::now();
-    while began.elapsed() < LEADER_WAIT {
-        for client in leader::candidates(group).iter().filter_map(|node| nodes.get(map, node)) {
-            let answer = client.call(Class::Control, kinds::NOTICE, payload.clone(), CALL_DEADLINE);
-            if answer.await.is_ok_and(|it| matches!(Answer::decode(&it), Ok(Answer::Done(())))) {
-                return Ok(());
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Err(timed_out(&format!("group {} of `{}` has no leader", group.id, map.name)))
+    let send = |node: String| {
+        nodes.call(map, &node, Class::Control, kinds::NOTICE, payload.clone(), CALL_DEADLINE)
+    };
+    // A notice is safe to repeat, and a node may refuse it only because its map is behind.
+    poll_until(Instant::now() + LEADER_WAIT, POLL_INTERVAL, async || {
+        Ok(match ask_leader(&candidates(group), send).await {
+            Ok(()) => Polled::Ready(()),
+            Err(reason) => Polled::Pending(timed_out(&format!(
+                "cannot notify group {} of `{}`: {reason}",
+                group.id, map.name
+            ))),
+        })
+    })
+    .await
 }
