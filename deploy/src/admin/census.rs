@@ -2,7 +2,6 @@
 //! garbage collection. Exit code 0 when there is no garbage, 6 when there is.
 
 use crate::admin::find::{self, ClusterArgs, Known};
-use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::serve;
 use anyhow::{Context, bail};
@@ -44,7 +43,7 @@ pub struct CensusArgs {
 pub fn run(args: CensusArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     let given = match (args.ca, args.cert, args.key) {
-        (Some(ca), Some(cert), Some(key)) => Some(ClientFiles { ca, cert, key }),
+        (Some(ca), Some(cert), Some(key)) => Some(TlsFiles { ca, cert, key }),
         _ => None,
     };
     let counts = serve::block_on(count_all(known, given.as_ref()))?;
@@ -97,17 +96,16 @@ pub struct Counted {
 /// Scans all replicas of these clusters. `given` goes before the certificates that are known of them.
 pub async fn count_all(
     known: Vec<Known>,
-    given: Option<&ClientFiles>,
+    given: Option<&TlsFiles>,
 ) -> anyhow::Result<Vec<Counted>> {
     let mut all = Vec::new();
     for report in find::ask_all(known).await.all()? {
-        let files = given.or(report.known.client.as_ref()).ok_or_else(|| {
+        let files = given.or(report.known.certificate()).ok_or_else(|| {
             Exit::usage(
                 "nodes require a client certificate: pass --state, or --ca, --cert and --key",
             )
         })?;
-        let ClientFiles { ca, cert, key } = files.clone();
-        let tls = Tls::load(&TlsFiles { ca, cert, key })?;
+        let tls = Tls::load(files)?;
         let map = &report.status.map;
         for (node, census) in count(&tls, map).await? {
             all.push(Counted { cluster: map.name.clone(), node, census });

@@ -5,7 +5,7 @@
 
 use crate::admin::login::LoginArgs;
 use crate::admin::outlook::{DELETIONS_REPLICATE, Outlook};
-use crate::admin::pds::{self, Operator};
+use crate::admin::pds::Operator;
 use crate::admin::period::parse_period;
 use crate::admin::questions;
 use crate::exit::{self, Exit};
@@ -207,8 +207,8 @@ impl CleanArgs {
         if let Some(node) = &self.node {
             return Ok(vec![Target { address: node.clone(), expected: None }]);
         }
-        let (pds, files, _) = self.operator.find(None)?;
-        let status = serve::block_on(pds::status(pds, files))?;
+        let (pds, _) = self.operator.find(None)?;
+        let status = serve::block_on(pds.status())?;
         warn_of_stopped_links(&status, self.namespace_name());
         let names = [self.namespace_name().to_owned()];
         for line in Outlook::local(&status).after(Change::Overwrite(&names), questions::CLEAN) {

@@ -1,11 +1,12 @@
 //! Cluster discovery for CLI commands: from a state file, or from the HTTP addresses of PDs.
 
 use crate::admin::hints::Hints;
-use crate::admin::pds;
-use crate::admin::state::{ClientFiles, StateFile};
+use crate::admin::state::StateFile;
 use crate::exit::{self, Exit};
 use clap::Args;
 use flotilla_net::http_client;
+use flotilla_net::tls::TlsFiles;
+use flotilla_procedures::clusters::Pds;
 use flotilla_topology::api::Status;
 use flotilla_topology::ids::ClusterId;
 use serde::Deserialize;
@@ -34,17 +35,22 @@ pub struct ClusterArgs {
 /// A cluster to ask.
 #[derive(Debug, Clone)]
 pub struct Known {
-    /// What it is called until it has told its name.
+    /// What it is called until it has reported its name.
     pub name: String,
     /// `host:port` of the http ports of its PDs; with `--pd` one address each, since it is not
     /// known yet which of them belong together. Empty where they cannot be reached from here.
-    pub pds: Vec<String>,
-    /// `host:port` of the internal ports of its PDs, as far as the state file names them.
-    pub rpc: Vec<String>,
-    /// A certificate for its internal ports, when the state file names one.
-    pub client: Option<ClientFiles>,
+    pub http: Vec<String>,
+    /// The internal ports of its PDs, when the state file names a certificate for them.
+    pub rpc: Option<Pds>,
     /// Completes the commands that its problems suggest.
     pub hints: Hints,
+}
+
+impl Known {
+    /// The certificate for its internal ports.
+    pub fn certificate(&self) -> Option<&TlsFiles> {
+        self.rpc.as_ref().map(|pds| &pds.certificate)
+    }
 }
 
 impl ClusterArgs {
@@ -53,13 +59,7 @@ impl ClusterArgs {
         if !self.pd.is_empty() {
             let known = |addr: &String| {
                 let addr = addr.trim_start_matches("http://").trim_end_matches('/').to_owned();
-                Known {
-                    name: addr.clone(),
-                    pds: vec![addr],
-                    rpc: vec![],
-                    client: None,
-                    hints: Hints::default(),
-                }
+                Known { name: addr.clone(), http: vec![addr], rpc: None, hints: Hints::default() }
             };
             return Ok(self.pd.iter().map(known).collect());
         }
@@ -69,16 +69,15 @@ impl ClusterArgs {
             ));
         };
         let file = StateFile::load(&file)?;
-        let known = file.clusters.iter().cloned().map(|cluster| {
-            let (http, rpc): (Vec<_>, Vec<_>) =
-                cluster.pd.into_iter().map(|pd| (pd.http, pd.rpc)).unzip();
-            let there = |ports: Vec<String>| ports.into_iter().filter(|port| !port.is_empty());
+        let known = file.clusters.iter().map(|cluster| {
+            let mut listed = cluster.listed();
+            listed.pds.retain(|address| !address.is_empty());
+            let http = cluster.pd.iter().map(|pd| pd.http.clone());
             Known {
+                name: cluster.name.clone(),
+                http: http.filter(|address| !address.is_empty()).collect(),
+                rpc: listed.to_pds().ok(),
                 hints: Hints::new(self.state.as_ref(), &file, &cluster.name),
-                name: cluster.name,
-                pds: there(http).collect(),
-                rpc: there(rpc).collect(),
-                client: cluster.client,
             }
         });
         Ok(known.collect())
@@ -96,11 +95,11 @@ pub struct ClusterReport {
 impl ClusterReport {
     /// Reads a status with problems again with the certificate, as the HTTP port names no keys.
     pub async fn add_key_names(&mut self) {
-        let Known { pds, rpc, client: Some(files), hints, .. } = &self.known else { return };
-        if pds.is_empty() || rpc.is_empty() || self.status.problems.is_empty() {
+        let Known { http, rpc: Some(pds), hints, .. } = &self.known else { return };
+        if http.is_empty() || pds.addresses.is_empty() || self.status.problems.is_empty() {
             return;
         }
-        let asked = tokio::time::timeout(DETAILS_TIMEOUT, by_certificate(rpc, files)).await;
+        let asked = tokio::time::timeout(DETAILS_TIMEOUT, pds.status()).await;
         // Health is left to the first answer, which `status --wait` has confirmed.
         if let Ok(Ok(mut status)) = asked
             && status.map.cluster == self.status.map.cluster
@@ -145,9 +144,9 @@ impl Answers {
 /// Asks all clusters. Several PDs of one cluster count as one: whichever leads answers.
 pub async fn ask_all(known: Vec<Known>) -> Answers {
     let answers = futures::future::join_all(known.into_iter().map(|known| async move {
-        let status = match &known.client {
-            Some(files) if known.pds.is_empty() => by_certificate(&known.rpc, files).await,
-            _ => status_of(&known.pds).await,
+        let status = match &known.rpc {
+            Some(pds) if known.http.is_empty() => by_certificate(pds).await,
+            _ => status_of(&known.http).await,
         };
         (known, status)
     }));
@@ -216,9 +215,8 @@ pub async fn status_of(pds: &[String]) -> Result<Status, NoStatus> {
 }
 
 /// Asks the PDs of one cluster by their internal ports, which pass a question on to the one that leads.
-async fn by_certificate(pds: &[String], files: &ClientFiles) -> Result<Status, NoStatus> {
-    let asked = pds::status(pds.to_vec(), files.clone()).await;
-    asked.map_err(|error| NoStatus::Unreachable(exit::in_a_line(&error)))
+async fn by_certificate(pds: &Pds) -> Result<Status, NoStatus> {
+    pds.status().await.map_err(|error| NoStatus::Unreachable(exit::in_a_line(&error)))
 }
 
 async fn ask(pd: &str) -> Result<Status, NoStatus> {
@@ -268,13 +266,8 @@ mod tests {
     }
 
     fn asked(answers: Vec<Result<Status, NoStatus>>) -> (usize, Vec<String>) {
-        let known = |n| Known {
-            name: format!("pd{n}"),
-            pds: vec![],
-            rpc: vec![],
-            client: None,
-            hints: Hints::default(),
-        };
+        let known =
+            |n| Known { name: format!("pd{n}"), http: vec![], rpc: None, hints: Hints::default() };
         let answers = answers.into_iter().enumerate().map(|(n, answer)| (known(n), answer));
         let Answers { reports, silent } = gather(answers.collect());
         (reports.len(), silent)

@@ -1,7 +1,6 @@
 //! The lines of `flotilla status` on homes and on automatic failover.
 
 use crate::admin::find::ClusterReport;
-use crate::admin::nodes::load_tls;
 use flotilla_failover::client::VoterClient;
 use flotilla_failover::messages::{Reply, Request};
 use flotilla_failover::status::FailoverStatus;
@@ -25,8 +24,8 @@ pub fn homes(status: &ClusterStatus) -> Vec<String> {
 pub async fn status_of(report: &ClusterReport) -> Option<FailoverStatus> {
     let map = &report.status.map;
     let may_have_any = !map.homes.is_empty() && map.level >= FormatLevel::THREE;
-    let files = report.known.client.clone().filter(|_| may_have_any)?;
-    let client = VoterClient::new(map.cluster, &report.known.rpc, &load_tls(&files).ok()?);
+    let pds = report.known.rpc.as_ref().filter(|_| may_have_any)?;
+    let client = VoterClient::new(map.cluster, &pds.addresses, &pds.tls().ok()?);
     match client.call(&Request::Status, ANSWER_MAX).await {
         Ok(Reply::Status(status)) => Some(status),
         _ => None,

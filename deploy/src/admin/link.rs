@@ -8,7 +8,7 @@ use crate::admin::find::{self, ClusterArgs};
 use crate::admin::home;
 use crate::admin::link_summary::{self, LinkSummary};
 use crate::admin::outlook::Outlook;
-use crate::admin::pds::{self, Operator, ask, print_plan};
+use crate::admin::pds::{Operator, print_plan};
 use crate::admin::questions;
 use crate::admin::table::columns;
 use crate::serve;
@@ -196,8 +196,8 @@ fn warn_of_stop(
     link: &PeerArgs,
     change: fn(ClusterId) -> Change<'static>,
 ) -> anyhow::Result<Status> {
-    let (addresses, files, _) = link.operator.find(Some(&link.peer))?;
-    let status = serve::block_on(pds::status(addresses, files))?;
+    let (pds, _) = link.operator.find(Some(&link.peer))?;
+    let status = serve::block_on(pds.status())?;
     let peers = || status.map.peers.iter();
     let named = peers().find(|it| it.name == link.peer);
     if let Some(peer) = named.or_else(|| peers().find(|it| it.id.to_string() == link.peer)) {
@@ -231,9 +231,9 @@ fn fence(FenceArgs { link, force }: FenceArgs, op: LinkOp) -> anyhow::Result<Exi
 
 fn operate(args: PeerArgs, op: LinkOp) -> anyhow::Result<ExitCode> {
     let PeerArgs { peer, operator } = args;
-    let (addresses, files, hints) = operator.find(Some(&peer))?;
+    let (pds, hints) = operator.find(Some(&peer))?;
     let request = PdRequest::Link { peer, op, dry_run: operator.dry_run };
-    let asked = serve::block_on(ask(addresses, files, request));
+    let asked = serve::block_on(pds.operate(request));
     let (lines, done) = asked.map_err(|error| hints.complete_error(error))?;
     print_plan(&hints.complete_all(&lines), done);
     Ok(ExitCode::SUCCESS)

@@ -118,14 +118,14 @@ pub fn run(args: MemberArgs) -> anyhow::Result<ExitCode> {
 
 fn replace(args: &ReplaceArgs) -> anyhow::Result<ExitCode> {
     let dry_run = args.operator.dry_run;
-    let (addresses, files, hints) = args.operator.find(None)?;
+    let (pds, hints) = args.operator.find(None)?;
     let (changed, lines) = serve::block_on(async {
-        let status = pds::status(addresses.clone(), files.clone()).await?;
+        let status = pds.status().await?;
         let mut all = Vec::new();
         loop {
             let request = PdRequest::ReplaceNode { name: args.name.clone(), dry_run };
             // PD does as much at a time as it can store at once.
-            let (lines, done) = pds::ask(addresses.clone(), files.clone(), request).await?;
+            let (lines, done) = pds.operate(request).await?;
             let lines = hints.complete_all(&lines);
             if !args.json {
                 pds::print_plan(&lines, !dry_run);
@@ -146,9 +146,9 @@ fn replace(args: &ReplaceArgs) -> anyhow::Result<ExitCode> {
 
 fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
     let RemoveArgs { name, role, json, operator } = args;
-    let (addresses, files, hints) = operator.find(None)?;
+    let (pds, hints) = operator.find(None)?;
     let (changed, line) = serve::block_on(async {
-        let status = pds::status(addresses.clone(), files.clone()).await?;
+        let status = pds.status().await?;
         let cluster = &status.map.name;
         let Some(request) = removal(&status, &name, role)? else {
             let line = format!("`{name}` is not a member of cluster `{cluster}`: nothing changes");
@@ -158,7 +158,7 @@ fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
             check_removable(&status, &request)?;
             return Ok((true, format!("`{name}` can be removed from cluster `{cluster}`")));
         }
-        pds::call(addresses, files, request).await?;
+        pds.call(request).await?;
         anyhow::Ok((true, format!("removed `{name}` from cluster `{cluster}`")))
     })
     .map_err(|error| hints.complete_error(error))?;

@@ -272,8 +272,8 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
 
 /// Sends a request that PD answers with a plan, and prints the plan.
 fn change(operator: &Operator, request: PdRequest) -> anyhow::Result<ExitCode> {
-    let (addresses, files, hints) = operator.find(None)?;
-    let asked = serve::block_on(pds::ask(addresses, files, request));
+    let (pds, hints) = operator.find(None)?;
+    let asked = serve::block_on(pds.operate(request));
     let (lines, done) = asked.map_err(|error| hints.complete_error(error))?;
     pds::print_plan(&hints.complete_all(&lines), done);
     Ok(ExitCode::SUCCESS)
@@ -341,8 +341,8 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
         let describe = |answer| created(answer, options);
         return serve::block_on(namespace_everywhere::create(&clusters, &request, describe));
     }
-    let (addresses, files, hints) = operator.find(None)?;
-    let answer = serve::block_on(pds::call(addresses, files, request));
+    let (pds, hints) = operator.find(None)?;
+    let answer = serve::block_on(pds.call(request));
     println!("{}", created(answer.map_err(|error| hints.complete_error(error))?, options)?);
     if let Some(home) = home {
         println!("`{home}` accepts writes once every linked cluster has the namespace");
@@ -369,8 +369,8 @@ fn created(answer: PdResponse, options: NamespaceOptions) -> anyhow::Result<Stri
 
 fn drop_it(args: DropArgs) -> anyhow::Result<ExitCode> {
     let DropArgs { name, yes, operator } = args;
-    let (addresses, files, _) = operator.find(None)?;
-    let status = serve::block_on(pds::status(addresses.clone(), files.clone()))?;
+    let (pds, _) = operator.find(None)?;
+    let status = serve::block_on(pds.status())?;
     let Some(mut lines) = what_goes(&status.map, &name) else {
         println!("there is no namespace `{name}`: nothing changes");
         return Ok(ExitCode::SUCCESS);
@@ -380,7 +380,7 @@ fn drop_it(args: DropArgs) -> anyhow::Result<ExitCode> {
     lines.extend(outlook.after(Change::Drop(std::slice::from_ref(&name)), questions::DROP));
     pds::print_plan(&lines, yes);
     if yes {
-        serve::block_on(pds::call(addresses, files, PdRequest::DropNamespace { name }))?;
+        serve::block_on(pds.call(PdRequest::DropNamespace { name }))?;
     } else {
         println!("pass --yes to delete it");
     }

@@ -49,10 +49,10 @@ struct Replica {
 
 /// Runs one of the two. Exit code 6 if a replica could not be reached.
 pub fn run(args: &LogArgs, action: LogAction) -> anyhow::Result<ExitCode> {
-    let (addresses, files, _) = args.operator.find(None)?;
-    let (tls, dry_run) = (nodes::load_tls(&files)?, args.operator.dry_run);
+    let (pds, _) = args.operator.find(None)?;
+    let (tls, dry_run) = (pds.tls()?, args.operator.dry_run);
     let outcomes = serve::block_on(async {
-        let map = pds::status(addresses, files).await?.cluster.map;
+        let map = pds.status().await?.cluster.map;
         if map.level < FormatLevel::TWO {
             anyhow::bail!("this needs format level 2: finish the upgrade of the cluster first");
         }

@@ -11,10 +11,10 @@ use std::process::ExitCode;
 
 /// Sets or removes the limit of a namespace. It prints what any other `namespace alter` does.
 pub fn alter(how: &Submission, name: &str, max_size: MaxSize) -> anyhow::Result<ExitCode> {
-    let (addresses, files, hints) = how.operator.find(None)?;
+    let (pds, hints) = how.operator.find(None)?;
     let dry_run = how.operator.dry_run;
     let plan = serve::block_on(async {
-        let cluster = access::connect(addresses, files).await?;
+        let cluster = access::connect(&pds).await?;
         cluster.set_size_limit(name, max_size, dry_run).await.map_err(access::exit)
     });
     let plan = plan.map_err(|error| hints.complete_error(error))?;

@@ -1,8 +1,7 @@
 //! Calls with JSON payloads to the RPC ports of nodes.
 
-use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
-use flotilla_net::tls::{Tls, TlsFiles};
+use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect};
 use flotilla_topology::api::{ClusterMap, NodeInfo};
 use flotilla_topology::ids::Role;
@@ -12,12 +11,6 @@ use std::time::Duration;
 
 /// A node may have to flush its store first.
 const DEADLINE: Duration = Duration::from_secs(120);
-
-/// Loads an operator's certificate.
-pub fn load_tls(files: &ClientFiles) -> anyhow::Result<Tls> {
-    let ClientFiles { ca, cert, key } = files.clone();
-    Tls::load(&TlsFiles { ca, cert, key }).map_err(Exit::usage)
-}
 
 /// Makes one call. An error has the exit code for a node that cannot be reached.
 pub async fn call<T: DeserializeOwned>(

@@ -1,12 +1,10 @@
 //! Collects the status of a cluster's peers, to tell the operator what a command leaves behind.
 
-use crate::admin::state::ClientFiles;
 use crate::admin::{pds, questions};
 use crate::serve;
 use flotilla_net::pd_client::read_map;
-use flotilla_net::tls::TlsFiles;
 use flotilla_node::config::Config;
-use flotilla_procedures::clusters::{ANSWER_MAX, Clusters};
+use flotilla_procedures::clusters::{ANSWER_MAX, Clusters, Pds};
 use flotilla_topology::api::{ClusterStatus, Status};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::regions::{Change, Question, Regions};
@@ -107,7 +105,7 @@ pub fn before_repair(config: &Config, state: Option<&PathBuf>) -> anyhow::Result
 
 /// Asks a node's PD with the node's certificate.
 async fn status_for(config: &Config) -> Option<Status> {
-    let TlsFiles { ca, cert, key } = config.tls.clone()?;
-    let asked = pds::status(config.pd.clone(), ClientFiles { ca, cert, key });
+    let pds = Pds { addresses: config.pd.clone(), certificate: config.tls.clone()? };
+    let asked = pds.status();
     tokio::time::timeout(ANSWER_MAX, asked).await.ok()?.ok().filter(|it| !it.facts.store_lost)
 }

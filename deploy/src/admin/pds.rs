@@ -1,13 +1,11 @@
-//! How operator commands find and call the PDs.
+//! How operator commands find the PDs from their flags.
 
 use crate::admin::hints::Hints;
-use crate::admin::nodes::load_tls;
-use crate::admin::state::{ClientFiles, StateFile};
+use crate::admin::state::{ClusterState, StateFile};
 use crate::exit::Exit;
 use clap::Args;
 use flotilla_net::tls::TlsFiles;
-use flotilla_procedures::clusters::{self, Clusters, Listed, plan_in, status_in};
-use flotilla_topology::api::{PdRequest, PdResponse, Status};
+use flotilla_procedures::clusters::{Clusters, Pds};
 use std::path::PathBuf;
 
 /// How to reach and authenticate to the PD of the cluster to change (for a link, the sender).
@@ -42,13 +40,11 @@ pub struct Operator {
 pub fn clusters(state: Option<&PathBuf>) -> anyhow::Result<Clusters> {
     let none = || Exit::usage("no PD specified: pass --state FILE or set FLOTILLA_STATE");
     let file = StateFile::load(&StateFile::chosen(state).ok_or_else(none)?)?;
-    let listed = file.clusters.into_iter().map(|cluster| Listed {
-        id: cluster.id,
-        name: cluster.name,
-        pds: cluster.pd.into_iter().map(|pd| pd.rpc).collect(),
-        client: cluster.client.map(|ClientFiles { ca, cert, key }| TlsFiles { ca, cert, key }),
-    });
-    Ok(Clusters { listed: listed.collect(), pd: None })
+    Ok(clusters_in(&file))
+}
+
+fn clusters_in(file: &StateFile) -> Clusters {
+    Clusters { listed: file.clusters.iter().map(ClusterState::listed).collect(), pd: None }
 }
 
 /// Prints what an operation does, or would do.
@@ -57,30 +53,6 @@ pub fn print_plan(lines: &[String], done: bool) {
     if !done {
         println!("dry run: nothing was done");
     }
-}
-
-/// Asks the PDs of a cluster for an operation on a link or a namespace. Returns its lines, and
-/// whether it was done.
-pub async fn ask(
-    addresses: Vec<String>,
-    files: ClientFiles,
-    request: PdRequest,
-) -> anyhow::Result<(Vec<String>, bool)> {
-    plan_in(clusters::call(addresses, load_tls(&files)?, request).await?)
-}
-
-/// Asks the PDs of a cluster for its status.
-pub async fn status(addresses: Vec<String>, files: ClientFiles) -> anyhow::Result<Status> {
-    status_in(clusters::call(addresses, load_tls(&files)?, PdRequest::Status).await?)
-}
-
-/// Asks the PDs of a cluster; what they refuse is an error.
-pub async fn call(
-    addresses: Vec<String>,
-    files: ClientFiles,
-    request: PdRequest,
-) -> anyhow::Result<PdResponse> {
-    Ok(clusters::call(addresses, load_tls(&files)?, request).await?.answer)
 }
 
 impl Operator {
@@ -104,12 +76,12 @@ impl Operator {
         self.cluster = chosen.map(|cluster| cluster.name.clone());
     }
 
-    /// The addresses of the PDs to ask, the certificate to ask with, and the hints for their
-    /// answers. The cluster is the one that `--cluster` names, or the only one besides `peer`.
-    pub fn find(&self, peer: Option<&str>) -> anyhow::Result<(Vec<String>, ClientFiles, Hints)> {
+    /// The PDs to ask, and the hints for their answers. The cluster is the one that `--cluster`
+    /// names, or the only one besides `peer`.
+    pub fn find(&self, peer: Option<&str>) -> anyhow::Result<(Pds, Hints)> {
         if let (Some(ca), Some(cert), Some(key)) = (&self.ca, &self.cert, &self.key) {
-            let (ca, cert, key) = (ca.clone(), cert.clone(), key.clone());
-            return Ok((self.pd_rpc.clone(), ClientFiles { ca, cert, key }, Hints::default()));
+            let certificate = TlsFiles { ca: ca.clone(), cert: cert.clone(), key: key.clone() };
+            return Ok((Pds { addresses: self.pd_rpc.clone(), certificate }, Hints::default()));
         }
         let Some(file) = StateFile::chosen(self.state.as_ref()) else {
             return Err(Exit::usage(
@@ -118,27 +90,8 @@ impl Operator {
             ));
         };
         let file = StateFile::load(&file)?;
-        let mut clusters = file.clusters.clone();
-        let names: Vec<String> = clusters.iter().map(|cluster| cluster.name.clone()).collect();
-        match &self.cluster {
-            Some(name) => clusters.retain(|cluster| cluster.name == *name),
-            None => clusters.retain(|one| {
-                peer.is_none_or(|peer| one.name != peer && one.id.to_string() != peer)
-            }),
-        }
-        let [cluster] = clusters.as_slice() else {
-            let names = names.join(", ");
-            return Err(Exit::usage(format!(
-                "name the cluster to change with --cluster: one of {names}"
-            )));
-        };
-        let Some(files) = cluster.client.clone() else {
-            let name = &cluster.name;
-            return Err(Exit::usage(format!(
-                "the state file lists no client certificate for {name}"
-            )));
-        };
-        let hints = Hints::new(self.state.as_ref(), &file, &cluster.name);
-        Ok((cluster.pd.iter().map(|pd| pd.rpc.clone()).collect(), files, hints))
+        let clusters = clusters_in(&file);
+        let cluster = clusters.choose(self.cluster.as_deref(), peer)?;
+        Ok((cluster.to_pds()?, Hints::new(self.state.as_ref(), &file, &cluster.name)))
     }
 }

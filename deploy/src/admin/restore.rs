@@ -124,8 +124,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
 /// Connects to a cluster of the state file, after checking that its PD is that cluster's.
 async fn connect_to(listed: &Clusters, id: ClusterId) -> anyhow::Result<Cluster> {
     listed.status(id).await?;
-    let (pds, tls) = listed.access(id)?;
-    Cluster::connect(pds, tls).await.map_err(access::exit)
+    access::connect(&listed.pds(id)?).await
 }
 
 async fn load(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {

@@ -5,6 +5,8 @@
 
 use crate::exit::Exit;
 use flotilla_base::files;
+use flotilla_net::tls::TlsFiles;
+use flotilla_procedures::clusters::Listed;
 use flotilla_topology::ids::ClusterId;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -43,6 +45,18 @@ pub struct ClusterState {
     pub client: Option<ClientFiles>,
 }
 
+impl ClusterState {
+    /// What commands need in order to call it.
+    pub fn listed(&self) -> Listed {
+        Listed {
+            id: self.id,
+            name: self.name.clone(),
+            pds: self.pd.iter().map(|pd| pd.rpc.clone()).collect(),
+            client: self.client.clone().map(TlsFiles::from),
+        }
+    }
+}
+
 /// A certificate for the command line, PEM files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientFiles {
@@ -53,6 +67,12 @@ pub struct ClientFiles {
     pub cert: PathBuf,
     /// Private key of that certificate. Required in `client`.
     pub key: PathBuf,
+}
+
+impl From<ClientFiles> for TlsFiles {
+    fn from(ClientFiles { ca, cert, key }: ClientFiles) -> TlsFiles {
+        TlsFiles { ca, cert, key }
+    }
 }
 
 /// A storage server.

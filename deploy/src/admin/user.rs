@@ -2,14 +2,12 @@
 //! a lock-out. It calls PD with a client certificate, or edits the directory of a stopped
 //! standalone node. Exit code 1 when refused, 2 for a bad rule, 3 when no PD responds.
 
-use crate::admin::pds::{self, Operator};
-use crate::admin::state::ClientFiles;
+use crate::admin::pds::Operator;
 use crate::exit::{self, Exit};
 use crate::serve;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use flotilla_net::pd_client::PdClient;
-use flotilla_net::tls::{Tls, TlsFiles};
 use flotilla_node::config::{password_from_environment, password_from_file};
 use flotilla_node::users::{self, Edit, EditError};
 use flotilla_topology::api::{PdRequest, UserTable};
@@ -133,8 +131,8 @@ impl Store {
 
     /// Must be called inside a runtime.
     fn pd(&self) -> anyhow::Result<PdClient> {
-        let (addresses, ClientFiles { ca, cert, key }, _) = self.operator.find(None)?;
-        Ok(PdClient::new(addresses, Tls::load(&TlsFiles { ca, cert, key }).map_err(Exit::usage)?))
+        let (pds, _) = self.operator.find(None)?;
+        pds.client()
     }
 
     fn read(&self) -> anyhow::Result<UserTable> {
@@ -159,8 +157,8 @@ impl Store {
         if let Some(dir) = self.directory()? {
             return users::reset_directory(dir).map_err(explain);
         }
-        let (addresses, files, _) = self.operator.find(None)?;
-        serve::block_on(pds::call(addresses, files, PdRequest::ResetUsers)).map(drop)
+        let (pds, _) = self.operator.find(None)?;
+        serve::block_on(pds.call(PdRequest::ResetUsers)).map(drop)
     }
 }
 

@@ -2,9 +2,9 @@
 
 use crate::admin::find::{self, Known};
 use crate::admin::verify::ask::DigestClient;
-use crate::admin::verify::load;
 use anyhow::{Context, Result};
 use flotilla_chaos::checkers::replicas_equal::ReplicaDigest;
+use flotilla_net::tls::Tls;
 use std::collections::BTreeSet;
 
 /// Collects the digests of all groups in all clusters, except those in `but`. It queries one group
@@ -15,9 +15,9 @@ pub async fn replicas(known: Vec<Known>, but: &BTreeSet<String>) -> Result<Vec<R
     let mut all = Vec::new();
     for report in find::ask_all(known).await.all()? {
         let map = &report.status.map;
-        let files = report.known.client.as_ref();
+        let files = report.known.certificate();
         let files = files.with_context(|| format!("no certificate for {} is known", map.name))?;
-        let client = &DigestClient::new(load(files)?);
+        let client = &DigestClient::new(Tls::load(files)?);
         for group in &map.groups {
             let name = &format!("{}/{}", map.name, group.id);
             if but.contains(name) {

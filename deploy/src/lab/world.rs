@@ -2,8 +2,8 @@
 
 use crate::admin::census::{self, Counted};
 use crate::admin::find::{self, Known};
+use crate::admin::link_summary;
 use crate::admin::verify::{self, Scope, Verdict};
-use crate::admin::{link_summary, pds};
 use crate::demo::fleet::Fleet;
 use crate::demo::layout::{DemoSpec, Layout, PORTS};
 use crate::exit::{self, Exit};
@@ -15,6 +15,7 @@ use flotilla_chaos::scenario::{Backlog, GroupView, LinkView, Machines, Member, R
 use flotilla_chaos::vitals::Census;
 use flotilla_chaos::wan;
 use flotilla_chaos::workload::StatusSource;
+use flotilla_procedures::clusters::Pds;
 use flotilla_topology::api::{
     BacklogBudget, ClusterStatus, LinkOp, LinkState, PdRequest, PeerCluster,
 };
@@ -69,9 +70,11 @@ impl DemoWorld {
         let known = clusters.map(|cluster| Known {
             hints: Default::default(),
             name: cluster.name.clone(),
-            pds: vec![cluster.pd.http.clone()],
-            rpc: vec![cluster.pd.rpc.clone()],
-            client: self.fleet.client(cluster.id),
+            http: vec![cluster.pd.http.clone()],
+            rpc: self.fleet.client(cluster.id).map(|files| Pds {
+                addresses: vec![cluster.pd.rpc.clone()],
+                certificate: files.into(),
+            }),
         });
         known.collect()
     }
@@ -228,7 +231,8 @@ impl World for DemoWorld {
             let files =
                 self.fleet.client(cluster.id).context("the cluster has no client certificate")?;
             let request = PdRequest::Link { peer, op, dry_run: false };
-            Ok(pds::ask(vec![cluster.pd.rpc.clone()], files, request).await?.0)
+            let pds = Pds { addresses: vec![cluster.pd.rpc.clone()], certificate: files.into() };
+            Ok(pds.operate(request).await?.0)
         })
     }
 

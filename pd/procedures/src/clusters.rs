@@ -45,6 +45,59 @@ pub struct Listed {
     pub client: Option<TlsFiles>,
 }
 
+impl Listed {
+    /// Its PDs. Fails if it has no certificate.
+    pub fn to_pds(&self) -> anyhow::Result<Pds> {
+        let name = &self.name;
+        let none = || Exit::usage(format!("the state file lists no client certificate for {name}"));
+        Ok(Pds { addresses: self.pds.clone(), certificate: self.client.clone().ok_or_else(none)? })
+    }
+}
+
+/// The PDs of one cluster, as an operator calls them. A refusal is an error.
+#[derive(Debug, Clone)]
+pub struct Pds {
+    /// Their RPC addresses.
+    pub addresses: Vec<String>,
+    /// The certificate for the cluster's internal ports.
+    pub certificate: TlsFiles,
+}
+
+impl Pds {
+    /// Loads the certificate.
+    pub fn tls(&self) -> anyhow::Result<Tls> {
+        Tls::load(&self.certificate).map_err(Exit::usage)
+    }
+
+    /// A client for them. Must be called inside a runtime.
+    pub fn client(&self) -> anyhow::Result<PdClient> {
+        Ok(PdClient::new(self.addresses.clone(), self.tls()?))
+    }
+
+    async fn request(&self, request: PdRequest) -> anyhow::Result<Response> {
+        let client = self.client()?;
+        client.ask(request).await.map_err(|error| match error {
+            PdError::Refused(reason) => Exit::error(exit::FAILED, reason),
+            error @ PdError::Unavailable(_) => Exit::error(exit::CANNOT_CONNECT, error.to_string()),
+        })
+    }
+
+    /// Asks the leading PD.
+    pub async fn call(&self, request: PdRequest) -> anyhow::Result<PdResponse> {
+        Ok(self.request(request).await?.answer)
+    }
+
+    /// Asks for an operation on a link or a namespace. Returns its lines, and whether it was done.
+    pub async fn operate(&self, request: PdRequest) -> anyhow::Result<(Vec<String>, bool)> {
+        plan_in(self.request(request).await?)
+    }
+
+    /// The cluster's status.
+    pub async fn status(&self) -> anyhow::Result<Status> {
+        status_in(self.request(PdRequest::Status).await?)
+    }
+}
+
 /// The clusters of the state file, or a PD's own cluster and its peers.
 pub struct Clusters {
     /// Empty for a PD, which has no state file.
@@ -68,10 +121,28 @@ impl Clusters {
         let named = self.listed.iter().find(|one| one.name == name);
         let found = named.or_else(|| self.listed.iter().find(|one| one.id.to_string() == name));
         found.map(|one| one.id).ok_or_else(|| {
-            let names: Vec<&str> = self.listed.iter().map(|one| one.name.as_str()).collect();
-            let names = names.join(", ");
+            let names = self.listed_names();
             Exit::usage(format!("no cluster `{name}` in the state file: one of {names}"))
         })
+    }
+
+    /// The cluster that a command changes: the one with this name, or the only one besides `peer`.
+    pub fn choose(&self, name: Option<&str>, peer: Option<&str>) -> anyhow::Result<&Listed> {
+        let mut chosen = self.listed.iter().filter(|one| match name {
+            Some(name) => one.name == name,
+            None => peer.is_none_or(|peer| one.name != peer && one.id.to_string() != peer),
+        });
+        match (chosen.next(), chosen.next()) {
+            (Some(cluster), None) => Ok(cluster),
+            _ => Err(Exit::usage(format!(
+                "name the cluster to change with --cluster: one of {}",
+                self.listed_names()
+            ))),
+        }
+    }
+
+    fn listed_names(&self) -> String {
+        Vec::from_iter(self.listed.iter().map(|one| one.name.as_str())).join(", ")
     }
 
     /// A cluster's name in the state file, or in the PD's map.
@@ -84,27 +155,24 @@ impl Clusters {
         listed.map_or_else(|| id.to_string(), |one| one.name.clone())
     }
 
-    /// The addresses of a cluster's PDs, and the certificate for its internal ports.
-    pub fn access(&self, id: ClusterId) -> anyhow::Result<(Vec<String>, Tls)> {
+    /// The PDs of a cluster in the state file.
+    pub fn pds(&self, id: ClusterId) -> anyhow::Result<Pds> {
         let Some(cluster) = self.listed.iter().find(|one| one.id == id) else {
             return Err(Exit::usage(format!("add cluster {id} to the state file")));
         };
-        let name = &cluster.name;
-        let none = || Exit::usage(format!("the state file lists no client certificate for {name}"));
-        let tls = Tls::load(cluster.client.as_ref().ok_or_else(none)?).map_err(Exit::usage)?;
-        Ok((cluster.pds.clone(), tls))
+        cluster.to_pds()
     }
 
     /// Fails if there is a state file, and it lacks what is needed to reach this cluster.
     pub fn check_listed(&self, id: ClusterId) -> anyhow::Result<()> {
-        if self.pd.is_some() { Ok(()) } else { self.access(id).map(drop) }
+        if self.pd.is_some() { Ok(()) } else { self.tls(id).map(drop) }
     }
 
     /// The certificate for a cluster's nodes.
     pub fn tls(&self, id: ClusterId) -> anyhow::Result<Tls> {
         match &self.pd {
             Some(pd) => Ok(pd.tls().clone()),
-            None => Ok(self.access(id)?.1),
+            None => self.pds(id)?.tls(),
         }
     }
 
@@ -121,8 +189,7 @@ impl Clusters {
         if let Some(pd) = &self.pd {
             return pd.request(id, request).await.map_err(anyhow::Error::msg);
         }
-        let (addresses, tls) = self.access(id)?;
-        call(addresses, tls, request).await
+        self.pds(id)?.request(request).await
     }
 
     /// As [`Clusters::request`], without the answer.
@@ -134,7 +201,7 @@ impl Clusters {
     pub async fn status(&self, id: ClusterId) -> anyhow::Result<Status> {
         let asked = tokio::time::timeout(ANSWER_MAX, self.request(id, PdRequest::Status)).await;
         let status = status_in(asked.unwrap_or_else(|_| {
-            let at = self.access(id).map_or_else(|_| self.name(id), |(pds, _)| pds.join(", "));
+            let at = self.pds(id).map_or_else(|_| self.name(id), |pds| pds.addresses.join(", "));
             Err(Exit::error(exit::CANNOT_CONNECT, format!("no PD answers at {at}")))
         })?)?;
         if status.map.cluster != id {
@@ -172,18 +239,6 @@ impl Clusters {
         snapshot.statuses.insert(id, own);
         Ok(snapshot)
     }
-}
-
-/// Asks the PDs at these addresses. A refusal is an error.
-pub async fn call(
-    addresses: Vec<String>,
-    tls: Tls,
-    request: PdRequest,
-) -> anyhow::Result<Response> {
-    PdClient::new(addresses, tls).ask(request).await.map_err(|error| match error {
-        PdError::Refused(reason) => Exit::error(exit::FAILED, reason),
-        error @ PdError::Unavailable(_) => Exit::error(exit::CANNOT_CONNECT, error.to_string()),
-    })
 }
 
 /// The lines of an operation, and whether it was done.

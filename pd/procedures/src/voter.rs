@@ -18,8 +18,8 @@ pub(super) struct Voter(VoterClient);
 
 impl Voter {
     pub(super) fn of(clusters: &Clusters, id: ClusterId) -> anyhow::Result<Voter> {
-        let (addresses, tls) = clusters.access(id)?;
-        Ok(Voter(VoterClient::new(id, &addresses, &tls)))
+        let pds = clusters.pds(id)?;
+        Ok(Voter(VoterClient::new(id, &pds.addresses, &pds.tls()?)))
     }
 
     async fn ask(&self, request: Request) -> anyhow::Result<FailoverStatus> {

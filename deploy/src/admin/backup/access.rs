@@ -6,7 +6,6 @@
 
 use crate::admin::pds::{Operator, print_plan};
 use crate::admin::period::parse_period;
-use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve::Stop;
@@ -15,7 +14,7 @@ use flotilla_backup::cluster::{Cluster, Login, NodeTls};
 use flotilla_backup::store::{Access, Store};
 use flotilla_backup::{Error, Phase};
 use flotilla_base::config::{TrimEndings, login_password};
-use flotilla_net::tls::{Tls, TlsFiles};
+use flotilla_procedures::clusters::Pds;
 use flotilla_topology::database::DEFAULT_NAMESPACE;
 use serde_json::json;
 use std::cell::RefCell;
@@ -65,8 +64,8 @@ impl Common {
     /// Connects, for a restore or for reading.
     pub async fn open(&self, restores: bool) -> anyhow::Result<Cluster> {
         let Some(address) = self.node.clone() else {
-            let (pds, files, _) = self.operator.find(None)?;
-            return connect(pds, files).await;
+            let (pds, _) = self.operator.find(None)?;
+            return connect(&pds).await;
         };
         let mut user = None;
         if let Some(file) = &self.password_file {
@@ -124,10 +123,8 @@ pub fn follower_id(text: &str) -> Result<u64, &'static str> {
 }
 
 /// Connects to a cluster through the RPC ports of its PDs.
-pub async fn connect(pds: Vec<String>, files: ClientFiles) -> anyhow::Result<Cluster> {
-    let ClientFiles { ca, cert, key } = files;
-    let tls = Tls::load(&TlsFiles { ca, cert, key }).map_err(Exit::usage)?;
-    Cluster::connect(pds, tls).await.map_err(exit)
+pub async fn connect(pds: &Pds) -> anyhow::Result<Cluster> {
+    Cluster::connect(pds.addresses.clone(), pds.tls()?).await.map_err(exit)
 }
 
 /// How to reach S3, besides the `AWS_*` variables.

@@ -8,7 +8,6 @@ use crate::admin::nodes;
 use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator};
 use crate::admin::questions;
-use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;
@@ -17,6 +16,7 @@ use flotilla_backup::point::Source;
 use flotilla_backup::store::{Access, Store};
 use flotilla_client::poll::{Polled, poll_until};
 use flotilla_net::transport::kinds;
+use flotilla_procedures::clusters::Pds;
 use flotilla_topology::api::{
     ArchiveStatus, ClusterMap, GroupRecovery, NodeInfo, PdRequest, PdResponse, RecoveryPlan,
     RecoveryRequest, ReplicaLog, Status,
@@ -58,10 +58,9 @@ pub(super) struct ForceRecoverArgs {
 }
 
 pub(super) fn run(args: &ForceRecoverArgs) -> anyhow::Result<ExitCode> {
-    let (addresses, files, hints) = args.operator.find(None)?;
-    let pd = (addresses, files);
+    let (pds, hints) = args.operator.find(None)?;
     let (map, plan, advice) =
-        serve::block_on(recover(args, &pd, &hints)).map_err(|e| hints.complete_error(e))?;
+        serve::block_on(recover(args, &pds, &hints)).map_err(|e| hints.complete_error(e))?;
     let lines = hints.complete_all(&describe(args, &map, &plan, advice));
     if args.json {
         let json = serde_json::json!({
@@ -73,16 +72,13 @@ pub(super) fn run(args: &ForceRecoverArgs) -> anyhow::Result<ExitCode> {
         pds::print_plan(&lines, args.yes);
     }
     if args.yes {
-        serve::block_on(wait(&pd, args.timeout))?;
+        serve::block_on(wait(&pds, args.timeout))?;
     }
     Ok(if plan.without_survivor.is_empty() { ExitCode::SUCCESS } else { exit::FAILED.into() })
 }
 
-/// The addresses of a cluster's PDs, and the certificate to ask them with.
-type Pds = (Vec<String>, ClientFiles);
-
-async fn ask(pd: &Pds, recovery: RecoveryRequest) -> anyhow::Result<RecoveryPlan> {
-    match pds::call(pd.0.clone(), pd.1.clone(), PdRequest::ForceRecover { recovery }).await? {
+async fn ask(pds: &Pds, recovery: RecoveryRequest) -> anyhow::Result<RecoveryPlan> {
+    match pds.call(PdRequest::ForceRecover { recovery }).await? {
         PdResponse::Recovery { plan } => Ok(plan),
         _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
     }
@@ -91,18 +87,18 @@ async fn ask(pd: &Pds, recovery: RecoveryRequest) -> anyhow::Result<RecoveryPlan
 /// Returns the plan, and the advice about other copies and archives.
 async fn recover(
     args: &ForceRecoverArgs,
-    pd: &Pds,
+    pds: &Pds,
     hints: &Hints,
 ) -> anyhow::Result<(ClusterMap, RecoveryPlan, Vec<String>)> {
-    let status = pds::status(pd.0.clone(), pd.1.clone()).await?;
+    let status = pds.status().await?;
     let map = status.map.clone();
-    let tls = nodes::load_tls(&pd.1)?;
+    let tls = pds.tls()?;
     let alive = map.nodes.iter().filter(|node| node.alive);
     let asked = alive.map(|node| nodes::call(&tls, (&map, node), kinds::REPLICA_LOGS, &()));
     let logs: Vec<Vec<ReplicaLog>> = try_join_all(asked).await?;
     let (lost, recreate_empty) = (args.lost.clone(), args.recreate_empty);
     let request = RecoveryRequest { lost, logs: logs.concat(), recreate_empty, dry_run: true };
-    let mut plan = ask(pd, request.clone()).await?;
+    let mut plan = ask(pds, request.clone()).await?;
     let mut advice = other_copies(args, &status, &plan).await;
     if plan.groups.is_empty() {
         return Ok((map, plan, advice));
@@ -120,7 +116,7 @@ async fn recover(
         plan = RecoveryPlan { more: true, ..RecoveryPlan::default() };
     }
     while plan.more {
-        let step = ask(pd, RecoveryRequest { dry_run: false, ..request.clone() }).await?;
+        let step = ask(pds, RecoveryRequest { dry_run: false, ..request.clone() }).await?;
         plan = RecoveryPlan { groups: [plan.groups, step.groups].concat(), ..step };
     }
     Ok((map, plan, advice))
@@ -189,10 +185,10 @@ async fn check_not_listening(map: &ClusterMap, node: &NodeInfo) -> anyhow::Resul
 }
 
 /// Waits until no order of any earlier run is left either.
-async fn wait(pd: &Pds, limit: Duration) -> anyhow::Result<()> {
+async fn wait(pds: &Pds, limit: Duration) -> anyhow::Result<()> {
     let (progress, mut total) = (Progress::start("recovering", "groups"), 0);
     poll_until(Instant::now().checked_add(limit), POLL_INTERVAL, async || {
-        let left = pds::status(pd.0.clone(), pd.1.clone()).await?.map.recoveries.len() as u64;
+        let left = pds.status().await?.map.recoveries.len() as u64;
         if left == 0 {
             return Ok(Polled::Ready(()));
         }

@@ -5,11 +5,11 @@
 
 use super::{POLL_INTERVAL, SILENCE_MAX};
 use crate::admin::pds::{self, Operator};
-use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;
 use clap::Args;
+use flotilla_procedures::clusters::Pds;
 use flotilla_topology::api::{Operation, OperationState, PdRequest, PdResponse, ScheduleRequest};
 use flotilla_topology::units::parse_duration;
 use std::process::ExitCode;
@@ -33,12 +33,12 @@ pub struct Submission {
 
 /// Sends a request, prints PD's plan, and waits for the operation.
 pub fn submit(how: &Submission, request: ScheduleRequest) -> anyhow::Result<ExitCode> {
-    let (addresses, files, hints) = how.operator.find(None)?;
+    let (pds, hints) = how.operator.find(None)?;
     let dry_run = how.operator.dry_run;
     let cancels =
         matches!(request, ScheduleRequest::Cancel { .. } | ScheduleRequest::Undrain { .. });
     let request = PdRequest::Schedule { request, dry_run };
-    let answer = serve::block_on(pds::call(addresses.clone(), files.clone(), request));
+    let answer = serve::block_on(pds.call(request));
     let PdResponse::Scheduled { plan } = answer.map_err(|error| hints.complete_error(error))?
     else {
         anyhow::bail!("unexpected response from PD: check that it runs the same version");
@@ -47,7 +47,7 @@ pub fn submit(how: &Submission, request: ScheduleRequest) -> anyhow::Result<Exit
     if !how.json {
         pds::print_plan(&lines, !dry_run);
     }
-    let follow = |id| serve::block_on(follow(how, (&addresses, &files), id));
+    let follow = |id| serve::block_on(follow(how, &pds, id));
     let operation = plan.operation.map(follow).transpose()?;
     if how.json {
         let report = serde_json::json!({
@@ -72,14 +72,10 @@ pub fn submit(how: &Submission, request: ScheduleRequest) -> anyhow::Result<Exit
 }
 
 /// The operation once it has ended or the time is up.
-async fn follow(
-    how: &Submission,
-    (addresses, files): (&[String], &ClientFiles),
-    id: u64,
-) -> anyhow::Result<Operation> {
+async fn follow(how: &Submission, pds: &Pds, id: u64) -> anyhow::Result<Operation> {
     let (began, mut heard, mut progress) = (Instant::now(), Instant::now(), None);
     loop {
-        let status = pds::status(addresses.to_vec(), files.clone()).await;
+        let status = pds.status().await;
         let is_late = how.no_wait || how.timeout.is_some_and(|limit| began.elapsed() >= limit);
         match status {
             Ok(status) => {

@@ -29,8 +29,8 @@ async fn of_peer(listed: &Clusters, peer: ClusterId, name: &str) -> anyhow::Resu
 
 /// Refuses if both sides have keys, and one of them has them from a restore.
 pub async fn check(operator: &Operator, name: &str) -> anyhow::Result<()> {
-    let (pds, files, _) = operator.find(None)?;
-    let cluster = access::connect(pds, files).await?;
+    let (pds, _) = operator.find(None)?;
+    let cluster = access::connect(&pds).await?;
     let map = cluster.map();
     if map.peers.is_empty() {
         return Ok(());

@@ -17,7 +17,6 @@ pub use keys::DifferentKey;
 pub use scope::Scope;
 
 use crate::admin::find::{self, ClusterArgs, ClusterReport, Known};
-use crate::admin::state::ClientFiles;
 use crate::{exit, serve};
 use anyhow::Context;
 use ask::{Content, DigestClient};
@@ -152,7 +151,7 @@ pub fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Certificates from the command line, by cluster.
-fn certificates(args: &VerifyArgs) -> anyhow::Result<BTreeMap<ClusterId, ClientFiles>> {
+fn certificates(args: &VerifyArgs) -> anyhow::Result<BTreeMap<ClusterId, TlsFiles>> {
     if args.cert.len() != args.key.len() {
         let line = "pass one --key for each --cert, in the same order";
         return Err(exit::Exit::usage(line));
@@ -160,22 +159,17 @@ fn certificates(args: &VerifyArgs) -> anyhow::Result<BTreeMap<ClusterId, ClientF
     let mut found = BTreeMap::new();
     let Some(ca) = &args.ca else { return Ok(found) };
     for (cert, key) in args.cert.iter().zip(&args.key) {
-        let files = ClientFiles { ca: ca.clone(), cert: cert.clone(), key: key.clone() };
-        let tls = load(&files).map_err(exit::Exit::usage_chain)?;
+        let files = TlsFiles { ca: ca.clone(), cert: cert.clone(), key: key.clone() };
+        let tls = Tls::load(&files).map_err(|error| exit::Exit::usage_chain(error.into()))?;
         found.insert(tls.identity().cluster, files);
     }
     Ok(found)
 }
 
-pub fn load(files: &ClientFiles) -> anyhow::Result<Tls> {
-    let ClientFiles { ca, cert, key } = files.clone();
-    Ok(Tls::load(&TlsFiles { ca, cert, key })?)
-}
-
 /// Compares clusters until they are equal, or different for good, or the time is over.
 pub async fn verify(
     known: &[Known],
-    given: &BTreeMap<ClusterId, ClientFiles>,
+    given: &BTreeMap<ClusterId, TlsFiles>,
     scope: &Scope,
     timeout: Duration,
 ) -> Report {
@@ -254,8 +248,8 @@ fn report(pairs: Vec<Pair>, contents: &[Content], began: Instant) -> Report {
 /// With what a cluster's nodes are asked.
 fn files_for<'f>(
     one: &'f ClusterReport,
-    given: &'f BTreeMap<ClusterId, ClientFiles>,
-) -> anyhow::Result<&'f ClientFiles> {
+    given: &'f BTreeMap<ClusterId, TlsFiles>,
+) -> anyhow::Result<&'f TlsFiles> {
     let (id, name) = (one.status.map.cluster, &one.status.map.name);
     let missing = || {
         exit::Exit::usage(format!(
@@ -263,13 +257,13 @@ fn files_for<'f>(
              and --key, or --state"
         ))
     };
-    one.known.client.as_ref().or_else(|| given.get(&id)).ok_or_else(missing)
+    one.known.certificate().or_else(|| given.get(&id)).ok_or_else(missing)
 }
 
 /// Asks all clusters, at one time.
 async fn round(
     known: &[Known],
-    given: &BTreeMap<ClusterId, ClientFiles>,
+    given: &BTreeMap<ClusterId, TlsFiles>,
     scope: &Scope,
     clients: &mut BTreeMap<ClusterId, DigestClient>,
 ) -> anyhow::Result<Vec<Content>> {
@@ -277,7 +271,7 @@ async fn round(
     for one in &reports {
         let id = one.status.map.cluster;
         if reports.len() > 1 && !clients.contains_key(&id) {
-            let tls = load(files_for(one, given)?).with_context(|| {
+            let tls = Tls::load(files_for(one, given)?).with_context(|| {
                 format!("cannot load the certificate for {}", one.status.map.name)
             })?;
             clients.insert(id, DigestClient::new(tls));

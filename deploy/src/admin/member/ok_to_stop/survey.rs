@@ -81,7 +81,7 @@ async fn voters_at(report: &ClusterReport) -> Option<FailoverStatus> {
     if let Some(status) = home_status::status_of(report).await {
         return Some(status);
     }
-    for pd in &report.known.pds {
+    for pd in &report.known.http {
         if let Ok(answer) = http_client::get(pd, "/api/v1/overview", ANSWER_MAX).await
             && let Ok(Overview { failover }) = serde_json::from_slice(&answer.body)
         {
