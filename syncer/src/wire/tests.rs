@@ -72,6 +72,32 @@ fn bytes_of_version_1_stay_as_they_are() {
     assert_eq!(hex.join("\n"), include_str!("link.v1.hex").trim());
 }
 
+#[cfg(feature = "lab")]
+#[test]
+fn samples_have_their_golden_bytes() {
+    let fuzzer = crate::fuzz::fuzzer().unwrap();
+    flotilla_base::fuzz::golden::assert_pinned(&fuzzer, include_str!("samples.hex"));
+}
+
+#[cfg(feature = "lab")]
+#[test]
+fn bytes_without_later_fields_stay_as_they_are() {
+    let cut = Box::new(flotilla_group::fuzz::sample::cut());
+    let open = FullSyncMessage::Open { namespace: "a".into(), id: 9, cut, shape: Shape::default() };
+    let open_hex = "010b01016100000000000000090202ac0215552aa903f0a20403900300000000\
+                    00080003020201000000000004000301030000000000090003034d0103010900\
+                    003fff000000000009000303010402";
+    let knows = vec![(ClusterId(3), View::Overdue)];
+    let pong = Message::Pong { sent_ms: 1, wall_ms: 2, knows, mesh: 4, level: FormatLevel::ONE };
+    for (message, expected) in [(Message::FullSync(open), open_hex), (pong, "0203010201030104")] {
+        let bytes = payload(&message);
+        let unsealed = bytes[..bytes.len() - 4].iter();
+        let hex: String = unsealed.map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(hex, expected);
+        assert_eq!(Message::decode(&bytes), Ok(message));
+    }
+}
+
 #[test]
 fn what_was_written_is_read_back() {
     for message in messages() {

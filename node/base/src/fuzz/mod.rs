@@ -13,6 +13,7 @@
 //! running that one iteration or by passing its bytes to [`Fuzzer::replay`]. Checksummed formats
 //! usually get a valid checksum, since a mismatch would keep the input from reaching the decoder.
 
+pub mod golden;
 mod mutate;
 mod quiet;
 pub mod sample;

@@ -41,7 +41,8 @@ pub(super) fn targets() -> Vec<Target> {
     let delivery = |wait_beyond| DeliveryRequest { group, written: Hlc(9), wait_beyond };
     let deliveries = vec![delivery(None), delivery(Some([peer].into()))];
     let probes = vec![ProbeRequest { peer, namespace: "default".into() }];
-    let probed = vec![Probe::Marks(origin, vec![mark]), Probe::Unreachable("no".into())];
+    let probed =
+        vec![Probe::Marks(origin, vec![mark]), Probe::Unreachable("no".into()), Probe::Fenced];
     let home = Statement { home: Home { epoch: 3, cluster: peer }, name: "west".into() };
     let mut node = ClientNode::new("w1", "10.2.0.1:6379");
     (node.advertised, node.leads) = (vec![("east".into(), "w1:1".into())], vec!["jobs".into()]);
@@ -65,8 +66,9 @@ pub(super) fn targets() -> Vec<Target> {
         ),
         Target::new("probe request", probes, |b| ProbeRequest::decode(b), ProbeRequest::encode),
         answers("mark answer", vec![mark]),
-        answers("arrival answer", vec![Arrival::Arrived]),
+        answers("arrival answer", vec![Arrival::Pending, Arrival::Arrived, Arrival::Lost]),
         answers("delivery answer", vec![Peers::from([peer])]),
+        answers("delivered answer", vec![None, Some(Hlc(9))]),
         answers("probe answer", probed),
         answers("peer nodes answer", vec![reports]),
     ]

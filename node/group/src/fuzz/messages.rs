@@ -7,6 +7,8 @@ use crate::inspect::digest::{
     DigestAnswer, DigestCall, DigestRequest, KeyPage, KeysRequest, ReplicaState, SampleRequest,
 };
 use crate::leader::blocking::{WAIT_MAX, Wait, WaitRequest, WaitResult};
+use crate::messages::backup::DeletionNote;
+use crate::messages::claim::{Claim, ClaimRequest, Client};
 use crate::messages::exec::{self, Barrier, ExecRequest};
 use crate::messages::sync::{
     AckedPosition, Answer, BatchResult, CursorsRequest, LeaderIs, RemoteBatch, RemoteEffect, Seed,
@@ -29,7 +31,8 @@ use flotilla_model::entry::{Entry, Evaluation, Header, RowOp};
 use flotilla_model::full_state::{RangeRows, encode_effect};
 use flotilla_model::{Type, synced};
 use flotilla_protocol::command::Place;
-use flotilla_topology::ids::{ClusterId, GroupId, Incarnation};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +45,7 @@ pub(crate) fn targets() -> Vec<Target> {
     all.extend(digests());
     all.extend(commands());
     all.extend(waits());
+    all.push(claims());
     all
 }
 
@@ -138,7 +142,7 @@ fn remote() -> Vec<Target> {
         source_group: GROUP,
         source_slots: SlotRange::partition(1, 3),
         from: AT,
-        to: AT,
+        to: LogId { term: 4, ..AT },
         closed: sample::stamp(8, 2),
         fence: FENCE,
         vector: sample::vector(),
@@ -276,7 +280,15 @@ fn digests() -> Vec<Target> {
     };
     let key = KeyDigest { key: Bytes::from_static(b"k"), sum: u128::MAX - 1 };
     let replica = ReplicaState { at: AT, sum: 1 << 100, rows: 300 };
-    let census = Census { keys: 300, queued: u64::MAX, ..Census::default() };
+    let census = Census {
+        keys: 300,
+        elements: 1,
+        dead_heads: 2,
+        floors: 3,
+        tombstones: 4,
+        lapsed: 5,
+        queued: u64::MAX,
+    };
     vec![
         Target::new("digest request", calls, DigestCall::decode, DigestCall::encode),
         answers("digest answer", vec![digest]),
@@ -310,8 +322,13 @@ fn commands() -> Vec<Target> {
         then,
     };
     let step = flotilla_topology::policy::TransferStep::MoveFrom;
+    let note =
+        DeletionNote { id: 9, before_ms: 300, command: "FLUSHDB".into(), client: "c".into() };
     let asks = [
         Ask::Watch(vec![key(); 2]),
+        Ask::WriteAndWatch(transaction.then[0].clone()),
+        Ask::Deletion(Box::new(note)),
+        Ask::Events(None),
         Ask::Events(Some(Default::default())),
         Ask::Transfer(step, Box::new(Ask::Transact(transaction.clone()))),
         Ask::Transact(transaction),
@@ -378,4 +395,25 @@ fn waits() -> Vec<Target> {
         Target::new("wait request", requests, WaitRequest::decode, WaitRequest::encode),
         Target::new("wait answer", result, WaitResult::decode, WaitResult::encode),
     ]
+}
+
+/// Compares bytes rather than values, because NaN is not equal to itself.
+fn claims() -> Target {
+    let (age, after) = (Duration::from_millis(900), Duration::from_millis(5));
+    let clients = [
+        Client::Waiting,
+        Client::Gone(after),
+        Client::Answered,
+        Client::Resent,
+        Client::Missed(after),
+        Client::Receiving,
+    ];
+    let request = |client| {
+        let (user, reply) = ("u".into(), (client == Client::Answered).then_some(Reply::Ok));
+        let claim = Claim { id: 300, connection: 7, user, age, client, has_begun: true, reply };
+        ClaimRequest { group: GROUP, command: sample_commands().remove(1), claim }.encode()
+    };
+    Target::of_bytes("claim request", clients.map(request).into(), |bytes| {
+        ClaimRequest::decode(bytes).map(|request| request.encode())
+    })
 }

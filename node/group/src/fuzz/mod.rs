@@ -308,4 +308,10 @@ mod tests {
             assert!(tally.read > 0 && tally.read < tally.inputs, "{tally:?}");
         }
     }
+
+    #[test]
+    fn samples_have_their_golden_bytes() {
+        let fuzzer = Fuzzer::new(targets()).unwrap();
+        flotilla_base::fuzz::golden::assert_pinned(&fuzzer, include_str!("samples.hex"));
+    }
 }

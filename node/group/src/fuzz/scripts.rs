@@ -16,6 +16,7 @@ pub(super) fn targets() -> Vec<Target> {
         CacheRequest::Fetch(digest),
         CacheRequest::Exists(vec![digest; 2]),
         CacheRequest::Flush,
+        CacheRequest::Kill(CallKind::Script, None),
         CacheRequest::Kill(CallKind::Function, Some(NamespaceId(7))),
         CacheRequest::TimeLimit(5000),
     ];

@@ -81,6 +81,13 @@ fn golden_bytes_of_version_1() {
     assert_eq!(hex(&chunk[..chunk.len() - 4]), "01050201000000000000000102026162");
 }
 
+#[cfg(feature = "lab")]
+#[test]
+fn samples_have_their_golden_bytes() {
+    let fuzzer = flotilla_base::fuzz::Fuzzer::new(crate::fuzz::targets()).unwrap();
+    flotilla_base::fuzz::golden::assert_pinned(&fuzzer, include_str!("samples.hex"));
+}
+
 /// Whether the bytes decode as an address and a message of this kind.
 fn accepts(kind: u16, bytes: &Bytes) -> bool {
     let mut input = Decoder::shared(bytes);
