@@ -74,7 +74,8 @@ async fn ask<T: DeserializeOwned>(
     query: &PdQuery,
     deadline: Duration,
 ) -> anyhow::Result<T> {
-    let (addresses, ref tls) = clusters.access(cluster)?;
+    let pds = clusters.pds(cluster)?;
+    let tls = &pds.tls()?;
     let call = |address: String| async move {
         let pd = Client::new(address, tls, Expect { cluster, role: Role::Pd, name: None });
         pd.call(Class::Bulk, kinds::PD_DEFINITIONS, encode(query), deadline).await

@@ -18,7 +18,7 @@ pub async fn create(
     let peers = snapshot.statuses.values().flat_map(|status| &status.map.peers);
     let linked = peers.filter(|peer| peer.counts()).map(|peer| peer.id);
     for id in linked.chain(clusters.listed.iter().map(|cluster| cluster.id)) {
-        clusters.access(id)?;
+        clusters.check_listed(id)?;
     }
     let (mut missing, mut is_refused) = (Vec::new(), false);
     for cluster in &clusters.listed {

@@ -248,7 +248,7 @@ pub fn plan_in(response: Response) -> anyhow::Result<(Vec<String>, bool)> {
 }
 
 /// The answer to [`PdRequest::Status`].
-pub fn status_in(response: Response) -> anyhow::Result<Status> {
+fn status_in(response: Response) -> anyhow::Result<Status> {
     response.into_status().context(UNEXPECTED)
 }
 

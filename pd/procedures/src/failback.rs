@@ -150,7 +150,7 @@ async fn lift_fences(
             );
         }
         if peer.counts() {
-            rejoin.clusters.access(peer.id)?;
+            rejoin.clusters.check_listed(peer.id)?;
         } else if all.statuses.get(&peer.id).is_some_and(is_whole) {
             rejoin.operate(rejoin.cluster, peer.id, LinkOp::Return, report).await?;
             report.say(format!(
