@@ -138,7 +138,8 @@ impl<'a> Target<'a> {
         if map.level < FormatLevel::THREE {
             return Err(refused("that needs format level 3: upgrade every member first"));
         }
-        let info = settings::find(&map, name)
+        let info = map
+            .namespace_named(name)
             .ok_or_else(|| refused("it does not exist: create it, or restore with --rebuild"))?;
         let groups =
             Vec::from_iter(cluster::groups_of(&map, info).iter().map(|it| (it.id, it.slots)));

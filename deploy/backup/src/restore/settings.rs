@@ -71,7 +71,7 @@ async fn alter(cluster: &Cluster, source: &Namespace, name: &str) -> Result<()> 
 /// one. It does not assign the home.
 pub async fn apply(cluster: &Cluster, source: &Namespace) -> Result<()> {
     let (map, name) = (cluster.map(), || source.name.clone());
-    let Some(NamespaceInfo { spec, options, .. }) = find(&map, &source.name) else {
+    let Some(NamespaceInfo { spec, options, .. }) = map.namespace_named(&source.name) else {
         return create(cluster, source, (&source.name, None, source.synced)).await;
     };
     let (colocated, dry_run) = (source.colocated && spec.partitions == 1, false);
@@ -90,11 +90,6 @@ pub async fn apply(cluster: &Cluster, source: &Namespace) -> Result<()> {
     alter(cluster, source, &source.name).await
 }
 
-/// The namespace with this name.
-pub fn find<'m>(map: &'m ClusterMap, name: &str) -> Option<&'m NamespaceInfo> {
-    map.namespace_named(name)
-}
-
 /// How a namespace behaves differently from its source, one line each.
 pub fn differences(cluster: &Cluster, source: &Namespace, name: &str) -> Vec<String> {
     let map = cluster.map();
@@ -102,7 +97,7 @@ pub fn differences(cluster: &Cluster, source: &Namespace, name: &str) -> Vec<Str
     if !cluster.is_standalone() {
         lines.extend(replication_differences(&map, source, name));
     }
-    let Some(NamespaceInfo { spec, options, .. }) = find(&map, name) else { return lines };
+    let Some(NamespaceInfo { spec, options, .. }) = map.namespace_named(name) else { return lines };
     if source.colocated && spec.partitions > 1 {
         lines.push(format!(
             "`{name}` has several partitions, so keys that are used together need a hash tag"
@@ -119,7 +114,7 @@ pub fn differences(cluster: &Cluster, source: &Namespace, name: &str) -> Vec<Str
 /// A warning if the namespace `name` may be over its size limit once it has the keys of `source`.
 /// A restore itself is not subject to the limit, so that it never stops half way.
 pub(super) fn size_warning(map: &ClusterMap, source: &Namespace, name: &str) -> Option<String> {
-    let limit = find(map, name)?.options.size_limit?;
+    let limit = map.namespace_named(name)?.options.size_limit?;
     // The files are compressed differently from a node's, so their size is only an estimate.
     let files = source.groups.iter().flat_map(|group| &group.files);
     let bytes = files.fold(0u64, |sum, file| sum.saturating_add(file.bytes));
@@ -134,7 +129,7 @@ pub(super) fn size_warning(map: &ClusterMap, source: &Namespace, name: &str) -> 
 
 /// The differences in settings that a standalone node does not have.
 fn replication_differences(map: &ClusterMap, source: &Namespace, name: &str) -> Vec<String> {
-    let info = find(map, name);
+    let info = map.namespace_named(name);
     let mut lines = Vec::new();
     if source.synced && info.is_none_or(|it| !it.spec.synced) {
         lines

@@ -223,7 +223,7 @@ impl Rebuild<'_> {
     async fn stage(&self, namespace: &Namespace) -> anyhow::Result<Stage> {
         let (mut stage, mut is_unfinished) = (Stage::New, false);
         for cluster in self.holders(namespace) {
-            if settings::find(&cluster.map(), &namespace.name).is_none() {
+            if cluster.map().namespace_named(&namespace.name).is_none() {
                 continue;
             }
             let target = self.target(cluster, namespace).await?;
@@ -244,7 +244,7 @@ impl Rebuild<'_> {
         let (name, mut used) = (&namespace.name, None);
         for cluster in self.holders(namespace) {
             let map = cluster.map();
-            let Some(info) = settings::find(&map, name) else { continue };
+            let Some(info) = map.namespace_named(name) else { continue };
             if restore::contents(cluster, info).await.map_err(exit)?.has_keys {
                 used = Some(map.name.clone());
             }

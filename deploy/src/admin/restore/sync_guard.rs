@@ -6,7 +6,7 @@ use crate::admin::backup::access::{self, exit};
 use crate::admin::pds::{self, Operator};
 use anyhow::bail;
 use flotilla_backup::cluster::Cluster;
-use flotilla_backup::restore::{self, Contents, settings};
+use flotilla_backup::restore::{self, Contents};
 use flotilla_procedures::clusters::Clusters;
 use flotilla_topology::ids::ClusterId;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The contents of a namespace, if it exists and its sync is as given.
 async fn contents(cluster: &Cluster, name: &str, synced: bool) -> anyhow::Result<Contents> {
     let map = cluster.map();
-    let Some(info) = settings::find(&map, name).filter(|info| info.spec.synced == synced) else {
+    let Some(info) = map.namespace_named(name).filter(|info| info.spec.synced == synced) else {
         return Ok(Contents::default());
     };
     tokio::time::timeout(INSPECT_TIMEOUT, restore::contents(cluster, info)).await?.map_err(exit)

@@ -7,7 +7,6 @@ use flotilla_backup::Report;
 use flotilla_backup::manifest::Namespace;
 use flotilla_backup::replay::Replay;
 use flotilla_backup::restore::in_place::Counts;
-use flotilla_backup::restore::settings;
 use flotilla_client::poll::{Polled, poll_until};
 use flotilla_procedures::clusters::{POLL_INTERVAL, timed_out};
 use flotilla_procedures::report::Report as Steps;
@@ -63,7 +62,7 @@ impl Rebuild<'_> {
     /// Ends the unfinished state in each cluster that has it.
     pub(super) async fn finish(&self, of: &Namespace, steps: &mut Steps) -> anyhow::Result<()> {
         for cluster in self.holders(of) {
-            if settings::find(&cluster.map(), &of.name).is_none() {
+            if cluster.map().namespace_named(&of.name).is_none() {
                 continue;
             }
             let target = self.target(cluster, of).await?;
