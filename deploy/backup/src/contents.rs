@@ -7,9 +7,9 @@ use flotilla_eval::load::{self, Item, Piece};
 use flotilla_eval::notify;
 use flotilla_eval::visible::{Key, Portable, Visible};
 use flotilla_group::messages::backup::{DEFINITIONS, Definitions};
+use flotilla_model::decode_head_since;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Overlay, Row, Rows, View};
-use flotilla_model::{Type, decode_head_since};
 use flotilla_topology::stamp::Stamp;
 use std::io;
 
@@ -72,7 +72,7 @@ pub fn keys_where(
         let elements = Portable::of(&visible, &key)?;
         for item in elements.under(&[]) {
             let mut item = item?;
-            if *ty == Type::List {
+            if ty.has_positions() {
                 item.name = Bytes::new();
             }
             if piece_weight > 0 && piece_weight + weight(name, &item) > WEIGHT_MAX {

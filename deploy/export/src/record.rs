@@ -4,8 +4,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use flotilla_eval::load::Item;
 use flotilla_eval::visible::Key;
-use flotilla_eval::{stream_entry_fields, stream_entry_id};
 use flotilla_model::Type;
+use flotilla_model::types::ClientValue;
 use flotilla_topology::ids::GroupId;
 use serde_json::{Value as Json, json};
 use std::io;
@@ -103,31 +103,19 @@ fn as_text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok().filter(|_| is_plain)
 }
 
-fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("a row does not hold {what}"))
-}
-
-/// An element's name as records have it; `None` for the parts of a stream that are not entries.
-pub(crate) fn element_name(ty: Type, name: &Bytes) -> Option<Bytes> {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let hex = |byte: &u8| [byte >> 4, byte & 15].map(|digit| DIGITS[usize::from(digit)]);
-    match ty {
-        // Positions sort as the list does, and so does their hexadecimal form.
-        Type::List => Some(name.iter().flat_map(hex).collect()),
-        Type::Stream => stream_entry_id(name).map(Bytes::from),
-        _ => Some(name.clone()),
-    }
+fn malformed(ty: Type) -> io::Error {
+    let message = format!("a row does not hold an element of a {}", ty.name());
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 /// The pairs of a stream entry as JSON. An entry may repeat a field, so this is no object.
-fn stream_entry(value: &Bytes) -> io::Result<Bytes> {
-    let words = stream_entry_fields(value).ok_or_else(|| invalid("a stream entry"))?;
+fn stream_entry(words: &[Bytes]) -> Bytes {
     let word = |word: &Bytes| match as_text(word) {
         Some(text) => Json::from(text),
         None => json!({ "base64": BASE64_STANDARD.encode(word) }),
     };
     let pairs: Json = words.chunks(2).map(|pair| pair.iter().map(word).collect::<Json>()).collect();
-    Ok(pairs.to_string().into())
+    pairs.to_string().into()
 }
 
 impl Record {
@@ -142,16 +130,13 @@ impl Record {
 
     /// The record that adds an element; `None` if the element is not exported.
     pub(crate) fn put(key: &Key, item: Item) -> io::Result<Option<Record>> {
-        let Some(element) = element_name(key.ty, &item.name) else { return Ok(None) };
-        let value = match key.ty {
-            Type::Set => None,
-            Type::SortedSet => {
-                let score = item.value[..].try_into().map_err(|_| invalid("a score"))?;
-                // The shortest text that parses to the same number.
-                Some(format!("{:?}", f64::from_be_bytes(score)).into())
-            }
-            Type::Stream => Some(stream_entry(&item.value)?),
-            Type::String | Type::Hash | Type::List => Some(item.value),
+        let Some(element) = key.ty.client_name(&item.name) else { return Ok(None) };
+        let value = match key.ty.client_value(&item.value).ok_or_else(|| malformed(key.ty))? {
+            ClientValue::Empty => None,
+            ClientValue::Bytes(bytes) => Some(bytes),
+            // The shortest text that parses to the same number.
+            ClientValue::Score(score) => Some(format!("{score:?}").into()),
+            ClientValue::Fields(words) => Some(stream_entry(&words)),
         };
         let (element, expires_ms) = (Some(element), Some(item.expires_ms).filter(|ms| *ms != 0));
         Ok(Some(Record { element, value, expires_ms, ..Record::of(Op::Put, key) }))

@@ -65,7 +65,6 @@ pub use commands::shared::blocking::Awaited;
 pub use commands::streams::wait::{ClaimCheck, StreamTail, StreamWait};
 #[cfg(feature = "lab")]
 pub use commands::streams::{delete::delete_fuzz_target, rows::progress_fuzz_target};
-pub use commands::streams::{stream_entry_fields, stream_entry_id};
 pub use commands::strings::compare::{Comparison, Condition, end_of_key, is_met, type_of_key};
 pub use commands::strings::plain::plain_get;
 pub use commands::{command, too_large};

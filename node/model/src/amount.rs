@@ -82,7 +82,9 @@ impl Amount {
             Type::SortedSet => {
                 WideFloat::of(f64::from_be_bytes(value.try_into().ok()?)).map(Amount::Score)
             }
-            _ => decimal::parse(value).map(Amount::Decimal),
+            Type::String | Type::Hash | Type::List | Type::Set | Type::Stream => {
+                decimal::parse(value).map(Amount::Decimal)
+            }
         }
     }
 

@@ -50,7 +50,7 @@ impl Change {
         let mut element = self.template.clone();
         match &mut element.register {
             Some(register) => register.stamp = stamp,
-            None if ty == Type::List => element.remove_for_good(stamp),
+            None if ty.has_positions() => element.remove_for_good(stamp),
             None => element.write(stamp, None),
         }
         element.sums.clear();

@@ -183,16 +183,8 @@ impl Comparison<'_> {
 /// The fields that name an element; `None` for the counters and consumer groups of a stream.
 fn named(ty: Type, name: &Bytes) -> Option<Value> {
     let mut record = json!({ "type": ty.name() });
-    match ty {
-        Type::String => {}
-        Type::Stream => record["id"] = flotilla_eval::stream_entry_id(name)?.into(),
-        Type::Hash => record["field"] = text(name),
-        Type::Set | Type::SortedSet => record["member"] = text(name),
-        // Hexadecimal sorts as the list does.
-        Type::List => {
-            record["position"] =
-                name.iter().map(|it| format!("{it:02x}")).collect::<String>().into();
-        }
+    if let Some(label) = ty.element_label() {
+        record[label] = text(&ty.client_name(name)?);
     }
     Some(record)
 }

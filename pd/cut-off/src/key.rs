@@ -1,7 +1,7 @@
 //! One key: its stored rows, and the contents that a client sees.
 
 use bytes::Bytes;
-use flotilla_eval::{stream_entry_fields, stream_entry_id};
+use flotilla_model::types::{ClientValue, stream};
 use flotilla_model::{Effect, Element, Head, Type};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use ring::digest::{Context, SHA256};
@@ -32,7 +32,9 @@ pub(super) fn hash(value: impl Hash) -> u64 {
 pub(super) fn payload(ty: Option<Type>, name: &Bytes, item: &Item) -> u64 {
     match ty {
         Some(Type::Set | Type::SortedSet) => hash(std::slice::from_ref(name)),
-        _ => hash(item.value.as_slice()),
+        None | Some(Type::String | Type::Hash | Type::List | Type::Stream) => {
+            hash(item.value.as_slice())
+        }
     }
 }
 
@@ -77,9 +79,9 @@ impl KeyRows {
     }
 
     pub(super) fn element(&self, ty: Type, name: &Bytes) -> Option<&Element> {
-        match ty {
-            Type::String => Some(&self.head.string),
-            _ => self.elements.get(&(ty, name.clone())),
+        match ty.has_elements() {
+            true => self.elements.get(&(ty, name.clone())),
+            false => Some(&self.head.string),
         }
     }
 
@@ -128,8 +130,10 @@ impl KeyRows {
             let mut element = element.clone();
             element.expire(now_ms);
             let name = match ty {
-                Type::Stream => entry_name(&stream_entry_id(name)?)?,
-                _ => name.clone(),
+                Type::Stream => entry_name(&stream::entry_id(name)?)?,
+                Type::String | Type::Hash | Type::List | Type::Set | Type::SortedSet => {
+                    name.clone()
+                }
             };
             let value = arguments(ty, element.value(floor)?);
             Some((name, Item { value, expires_ms: element.deadline(floor, now_ms) }))
@@ -155,11 +159,11 @@ pub(super) fn entry_id(name: &[u8]) -> Bytes {
 
 /// A stored value as the arguments of the command that writes it.
 pub(super) fn arguments(ty: Type, value: Bytes) -> Vec<Bytes> {
-    match (ty, <[u8; 8]>::try_from(&value[..])) {
-        (Type::Set, _) => Vec::new(),
-        (Type::SortedSet, Ok(score)) => vec![f64::from_be_bytes(score).to_string().into()],
-        (Type::Stream, _) => stream_entry_fields(&value).unwrap_or_else(|| vec![value]),
-        _ => vec![value],
+    match ty.client_value(&value).unwrap_or(ClientValue::Bytes(value)) {
+        ClientValue::Empty => Vec::new(),
+        ClientValue::Bytes(bytes) => vec![bytes],
+        ClientValue::Score(score) => vec![score.to_string().into()],
+        ClientValue::Fields(words) => words,
     }
 }
 
@@ -187,7 +191,7 @@ impl Contents {
         let start =
             digest([&[self.ty.map_or(0, Type::number)][..], &self.expires_ms.to_be_bytes()]);
         let all = self.items.iter().fold(start, |before, (name, item)| {
-            let name = if self.ty == Some(Type::List) { &NO_NAME } else { name };
+            let name = if self.ty.is_some_and(Type::has_positions) { &NO_NAME } else { name };
             let (before, expires) = (before.to_be_bytes(), item.expires_ms.to_be_bytes());
             digest(
                 [&before[..], name, &expires]

@@ -95,7 +95,9 @@ impl Merge<'_> {
             Some(Type::List) => {
                 row.is_none() && record.pushed_at().is_none_or(|it| it == record.stamp)
             }
-            _ => row.is_none_or(|row| element_stamps(row).all(is_known)),
+            None | Some(Type::String | Type::Hash | Type::Set | Type::SortedSet) => {
+                row.is_none_or(|row| element_stamps(row).all(is_known))
+            }
         }
     }
 
@@ -125,7 +127,7 @@ impl Merge<'_> {
                     let start = [word("ZADD"), key.clone(), word("NX")].into_iter();
                     edits.commands.push(start.chain(value).chain([name.clone()]).collect());
                 }
-                _ => edits.put(ty, name, item),
+                Type::String | Type::List | Type::Set => edits.put(ty, name, item),
             }
         }
         if let Some(at) = self.saved.expires_ms().filter(|at| *at != 0 && current.ty.is_none()) {

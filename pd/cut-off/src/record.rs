@@ -6,6 +6,7 @@ use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
 use flotilla_base::time::parse_time;
 use flotilla_eval::VALUE_BYTES_MAX;
+use flotilla_model::types::list::position::created_at;
 use flotilla_model::{Amount, Type};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -102,13 +103,15 @@ impl Record {
         let ty = match op {
             Op::Delete | Op::Expire | Op::Persist => None,
             Op::Increment => Some(fields.required("type", "string, hash or zset", |it| {
-                type_of(it).filter(|ty| matches!(ty, Type::String | Type::Hash | Type::SortedSet))
+                type_of(it).filter(|ty| ty.has_counters())
             })?),
             Op::Put | Op::Remove => Some(fields.required("type", "a Redis type", type_of)?),
         };
         let expires_ms = match (op, ty) {
             (Op::Expire, _) => fields.required("expires", TIME, time)?,
-            (_, Some(Type::Hash)) => fields.optional("expires", TIME, time)?.unwrap_or(0),
+            (_, Some(ty)) if ty.has_element_expiry() => {
+                fields.optional("expires", TIME, time)?.unwrap_or(0)
+            }
             _ => 0,
         };
         let value = fields.value(op, ty)?;
@@ -145,7 +148,9 @@ impl Record {
             Type::SortedSet => {
                 Amount::of_value(Type::SortedSet, &text.parse::<f64>().ok()?.to_be_bytes())
             }
-            ty => Amount::of_value(ty, text.as_bytes()),
+            ty @ (Type::String | Type::Hash | Type::List | Type::Set | Type::Stream) => {
+                Amount::of_value(ty, text.as_bytes())
+            }
         }
     }
 
@@ -154,12 +159,10 @@ impl Record {
         self.op == Op::Put && matches!(self.ty, Some(Type::List | Type::Stream))
     }
 
-    /// When the list element that it puts was created: a position ends with that timestamp.
+    /// When the list element that it puts was created.
     pub(super) fn pushed_at(&self) -> Option<Stamp> {
-        let (cluster, rest) = self.name.split_last()?;
-        let hlc = Hlc(u64::from_be_bytes(*rest.last_chunk()?));
-        let is_push = self.op == Op::Put && self.ty == Some(Type::List);
-        is_push.then_some(Stamp { hlc, cluster: ClusterId(*cluster) })
+        let is_push = self.op == Op::Put && self.ty.is_some_and(Type::has_positions);
+        created_at(&self.name).filter(|_| is_push)
     }
 
     /// Equal for the records that one failback saved of one key.
@@ -192,12 +195,12 @@ impl Fields {
     }
 
     fn name(&self, ty: Option<Type>) -> Result<Bytes, String> {
+        let label = ty.and_then(Type::element_label).unwrap_or_default();
         match ty {
             None | Some(Type::String) => Ok(Bytes::new()),
-            Some(Type::Hash) => self.required("field", TEXT, bytes),
-            Some(Type::Set | Type::SortedSet) => self.required("member", TEXT, bytes),
-            Some(Type::List) => self.required("position", "hexadecimal", position),
-            Some(Type::Stream) => self.required("id", "a stream ID above 0-0", |id| {
+            Some(Type::Hash | Type::Set | Type::SortedSet) => self.required(label, TEXT, bytes),
+            Some(Type::List) => self.required(label, "hexadecimal", position),
+            Some(Type::Stream) => self.required(label, "a stream ID above 0-0", |id| {
                 entry_name(id.as_str()?).filter(|name| name.iter().any(|digit| *digit > b'0'))
             }),
         }
@@ -217,8 +220,10 @@ impl Fields {
             (Op::Put | Op::Increment, Some(Type::SortedSet)) => {
                 vec![self.required("value", "a score", score)?]
             }
-            (Op::Put | Op::Increment, _) => vec![self.required("value", TEXT, bytes)?],
-            _ => Vec::new(),
+            (Op::Put, Some(Type::String | Type::Hash | Type::List)) | (Op::Increment, _) => {
+                vec![self.required("value", TEXT, bytes)?]
+            }
+            (Op::Put, None) | (Op::Delete | Op::Remove | Op::Expire | Op::Persist, _) => Vec::new(),
         })
     }
 }
@@ -236,7 +241,7 @@ fn op(value: &Value) -> Option<Op> {
 }
 
 fn type_of(value: &Value) -> Option<Type> {
-    (1..=u8::MAX).map_while(Type::from_number).find(|ty| value == ty.name())
+    Type::all().find(|ty| value == ty.name())
 }
 
 fn namespace(value: &Value) -> Option<String> {

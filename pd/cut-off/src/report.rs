@@ -90,8 +90,7 @@ impl Report {
             line += &amount
                 .map_or("; lost amount unknown".to_owned(), |it| format!("; lost amount {it}"));
             let amount = amount.map(amount_json);
-            if totals[0].ty != Some(Type::String) {
-                let noun = if totals[0].ty == Some(Type::Hash) { "field" } else { "member" };
+            if let Some(noun) = totals[0].ty.and_then(Type::element_label) {
                 line += &format!(" in {noun} \"{}\"", printable(&totals[0].name));
                 fields.push(json!({ noun: text(&totals[0].name), "amount": amount }));
             } else {

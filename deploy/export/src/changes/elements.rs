@@ -6,7 +6,7 @@
 
 use super::Emit;
 use super::pieces::{self, PieceIndex};
-use crate::record::{Op, Record, element_name};
+use crate::record::{Op, Record};
 use bytes::Bytes;
 use flotilla_eval::visible::{Key, Visible};
 use flotilla_model::Element;
@@ -185,7 +185,7 @@ fn element(
     changes: &[Located],
     emit: Emit<'_>,
 ) -> io::Result<()> {
-    let Some(element) = element_name(new.key.ty, name) else { return Ok(()) };
+    let Some(element) = new.key.ty.client_name(name) else { return Ok(()) };
     let (after, mut was) = (new.element(name, changes)?, None);
     if let Some(old) = old {
         let before = old.element(name, changes)?;

@@ -13,7 +13,7 @@ mod touched;
 
 pub(crate) use pieces::PieceIndex;
 
-use crate::record::{Op, Record, element_name};
+use crate::record::{Op, Record};
 use bytes::Bytes;
 use elements::Collection;
 use flotilla_backup::contents::warn_of_partial;
@@ -108,7 +108,9 @@ fn exists(visible: &Visible<'_>, key: &Key) -> io::Result<bool> {
         _ if key.is_hidden() => return Ok(false),
         (Type::String, _) => true,
         (Type::Stream, None | Some(0)) => visible.elements(key).next().transpose()?.is_some(),
-        (_, count) => count != Some(0),
+        (Type::Hash | Type::List | Type::Set | Type::SortedSet | Type::Stream, count) => {
+            count != Some(0)
+        }
     };
     Ok(is_stored || Collection::of(visible, key)?.will_grow()?)
 }
@@ -163,7 +165,7 @@ impl Step<'_> {
             }
         } else {
             let names = rows.elements.iter().filter(|(ty, _)| *ty == new.ty).map(|it| it.1.clone());
-            let mut touched = names.filter(|name| element_name(new.ty, name).is_some()).collect();
+            let mut touched = names.filter(|name| new.ty.client_name(name).is_some()).collect();
             let before = shown.map(|old| Collection::of(&self.before, old)).transpose()?;
             let is_replaced = match old {
                 None => false,
@@ -216,8 +218,7 @@ impl Step<'_> {
         }
         // A stream's entries sort after its consumer groups.
         let last = self.before.rows.scan(all.clone(), true).next().transpose()?;
-        Ok(last
-            .is_some_and(|(row, _)| element_name(key.ty, &row.slice(all.start.len()..)).is_some()))
+        Ok(last.is_some_and(|(row, _)| key.ty.client_name(&row.slice(all.start.len()..)).is_some()))
     }
 
     /// Emits the removals of the elements that range deletes trim off a key, except `touched` ones.
@@ -234,7 +235,7 @@ impl Step<'_> {
             done = range.end.clone();
             for row in self.before.rows.scan(range, false) {
                 let name = row?.0.slice(prefix..);
-                let element = element_name(key.ty, &name).filter(|_| !touched.contains(&name));
+                let element = key.ty.client_name(&name).filter(|_| !touched.contains(&name));
                 if element.is_some() {
                     emit(Record { element, ..Record::of(Op::Remove, key) })?;
                 }
@@ -262,7 +263,7 @@ impl Step<'_> {
     fn differs(&self, old: &Key, new: &Key, touched: &BTreeSet<Bytes>) -> io::Result<bool> {
         let counts = |item: &io::Result<Item>| {
             let Ok(Item { name, .. }) = item else { return true };
-            !touched.contains(name) && element_name(new.ty, name).is_some()
+            !touched.contains(name) && new.ty.client_name(name).is_some()
         };
         let mut after = self.after.elements(new).filter(counts);
         for item in self.before.elements(old).filter(counts) {

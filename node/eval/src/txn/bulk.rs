@@ -64,7 +64,7 @@ impl<'a> Txn<'a> {
         mut apply: impl FnMut(&mut Txn<'a>, &mut Key, &Change, Element) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut known = self.read_ahead(key, ty, changes)?.into_iter();
-        self.deferred = matches!(ty, Type::List | Type::SortedSet).then(Vec::new);
+        self.deferred = ty.has_ranks().then(Vec::new);
         let applied = changes.iter().try_for_each(|change| {
             let before = known.next().map_or_else(|| self.element(key, ty, &change.name), Ok)?;
             apply(self, key, change, before)

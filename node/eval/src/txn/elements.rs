@@ -410,9 +410,9 @@ impl Txn<'_> {
         if !parts.is_none() && self.spares_unseen_writes() {
             element.mark_expiry_of_removal();
         }
-        match ty {
-            Type::List => element.remove_for_good(self.stamp()),
-            _ => element.write(self.stamp(), None),
+        match ty.has_positions() {
+            true => element.remove_for_good(self.stamp()),
+            false => element.write(self.stamp(), None),
         }
         Self::recount(key, &before, &element);
         if self.is_synced() {

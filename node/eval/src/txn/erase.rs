@@ -68,8 +68,8 @@ impl Txn<'_> {
                 if element.expires_ms() != 0 {
                     rows.push(FieldIndex::of(key.slot, &key.name).row(element.expires_ms(), name));
                 }
-                if let Some((place, ..)) = indexed(ty, name, &element).filter(|_| ty.has_order()) {
-                    let top = if ty == Type::Stream { 0 } else { depth(&place) };
+                if let Some((place, ..)) = indexed(ty, name, &element) {
+                    let top = if ty.has_ranks() { depth(&place) } else { 0 };
                     rows.extend((0..=top).map(|level| order.at(level, &place)));
                 }
             }

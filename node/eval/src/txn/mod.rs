@@ -366,10 +366,12 @@ impl<'a> Txn<'a> {
             Some(Type::String) => Ok(key.head.string.exists(key.floor)),
             Some(Type::Hash) if self.has_due_fields(key) => self.has_unexpired_field(key),
             Some(Type::Stream) => self.stream_exists(key),
-            Some(ty) => match key.head.known_count(self.context.now_ms) {
-                Some(count) => Ok(count > 0),
-                None => Ok(self.elements_of(key, ty).next().transpose()?.is_some()),
-            },
+            Some(ty @ (Type::Hash | Type::List | Type::Set | Type::SortedSet)) => {
+                match key.head.known_count(self.context.now_ms) {
+                    Some(count) => Ok(count > 0),
+                    None => Ok(self.elements_of(key, ty).next().transpose()?.is_some()),
+                }
+            }
         }
     }
 
@@ -380,8 +382,12 @@ impl<'a> Txn<'a> {
         match (key.head.ty(), key.head.known_count(ms)) {
             (None, _) => Ok(false),
             (Some(Type::String), _) => Ok(key.head.string.exists(then.floor)),
-            (Some(ty), Some(count)) if ty != Type::Stream => Ok(count > 0),
-            (Some(ty), _) => Ok(self.elements_of(&then, ty).next().transpose()?.is_some()),
+            (Some(Type::Hash | Type::List | Type::Set | Type::SortedSet), Some(count)) => {
+                Ok(count > 0)
+            }
+            (Some(ty @ Type::Stream), _) | (Some(ty), None) => {
+                Ok(self.elements_of(&then, ty).next().transpose()?.is_some())
+            }
         }
     }
 
@@ -591,7 +597,7 @@ impl<'a> Txn<'a> {
         let scanned_by_writes = match ty {
             Type::List => [Some(entries), Some(blocks)],
             Type::Stream => [Some(entries), Some(keys::elements_of_type(key.slot, &key.name, ty))],
-            _ => [None, Some(blocks)],
+            Type::String | Type::Hash | Type::Set | Type::SortedSet => [None, Some(blocks)],
         };
         scanned_by_writes.into_iter().flatten().for_each(|range| self.view.assume_empty(range));
     }

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::keys::order::{OrderOf, Span};
 use flotilla_model::types::sorted_set::{place_of, score_of};
-use flotilla_model::types::stream::is_entry;
 use flotilla_model::{Element, Floor, Parts, Type};
 use flotilla_topology::stamp::Stamp;
 use std::io;
@@ -51,14 +50,7 @@ pub(super) fn indexed(ty: Type, name: &[u8], element: &Element) -> Option<IndexE
         return Some((place_of(score, name), element.earliest_visible(Floor::NONE)?, score));
     }
     let (stamp, value) = element.last_value()?;
-    if ty == Type::Stream && !is_entry(name) {
-        return None;
-    }
-    if ty != Type::SortedSet {
-        return Some((Bytes::copy_from_slice(name), stamp, 0.0));
-    }
-    let score = score_of(value)?;
-    Some((place_of(score, name), stamp, score))
+    ty.sort_key(name, value).map(|(place, score)| (place, stamp, score))
 }
 
 fn encode(ty: Type, stamp: Stamp, score: f64) -> Bytes {
@@ -118,7 +110,7 @@ impl<'a> Txn<'a> {
         old: Option<IndexEntry>,
         new: Option<IndexEntry>,
     ) -> io::Result<()> {
-        let (index, is_ranked) = (self.index_to_write(key, ty), ty != Type::Stream);
+        let (index, is_ranked) = (self.index_to_write(key, ty), ty.has_ranks());
         let [from, to] =
             [&old, &new].map(|it| it.as_ref().map(|(place, stamp, _)| (place, *stamp)));
         let stays = from.zip(to).is_some_and(|(from, to)| from.0 == to.0);

@@ -244,7 +244,7 @@ impl Plan {
         match ty {
             Type::String => return Ok(false), // the commit of another large write
             Type::Stream if !is_entry(name) => return Ok(true),
-            _ => {}
+            Type::Hash | Type::List | Type::Set | Type::SortedSet | Type::Stream => {}
         }
         let source = txn.load(key)?;
         if let Some(snapshot) = &mut self.snapshot {

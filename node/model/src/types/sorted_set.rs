@@ -1,6 +1,20 @@
 //! A sorted set has an element for each member, whose value is the score.
 
+use super::{ClientValue, Rules};
 use bytes::Bytes;
+
+pub(super) const RULES: Rules = Rules {
+    name: "zset",
+    element_label: Some("member"),
+    has_positions: false,
+    has_ranks: true,
+    has_counters: true,
+    has_element_expiry: false,
+    sort_key: Some(|member, value| score_of(value).map(|score| (place_of(score, member), score))),
+    is_valid: |_, value| score_of(value).is_some(),
+    client_name: |name| Some(name.clone()),
+    client_value: |value| float_in(value).map(ClientValue::Score),
+};
 
 /// Encodes a score as an element's value. -0.0 becomes 0.0, as in Redis' small sorted sets.
 #[inline]
@@ -12,8 +26,12 @@ pub fn value_of(score: f64) -> Bytes {
 /// Decodes a score from an element's value; `None` for an invalid one, which no release writes.
 #[inline]
 pub fn score_of(value: &[u8]) -> Option<f64> {
-    let score = f64::from_bits(u64::from_be_bytes(value.try_into().ok()?));
-    (!score.is_nan()).then_some(score)
+    float_in(value).filter(|score| !score.is_nan())
+}
+
+#[inline]
+fn float_in(value: &[u8]) -> Option<f64> {
+    value.try_into().ok().map(f64::from_be_bytes)
 }
 
 /// The sort key of a sorted set member.

@@ -95,9 +95,9 @@ pub(crate) fn write_over(
             for (index, (name, value)) in (0..).zip(all) {
                 // List positions are never reused, even in another key: the target may hold
                 // tombstones for the elements of an earlier copy.
-                let name = match ty {
-                    Type::List => position::nth(index, txn.own_stamp()),
-                    _ => name,
+                let name = match ty.has_positions() {
+                    true => position::nth(index, txn.own_stamp()),
+                    false => name,
                 };
                 txn.set_field(&mut target, &name, value)?;
             }

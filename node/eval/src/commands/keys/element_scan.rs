@@ -73,7 +73,9 @@ pub(crate) fn element_scan(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Comma
             }
             _ if no_values => found.map(|(name, _)| name).collect(),
             Type::SortedSet => found.flat_map(|(name, value)| [name, score(&value)]).collect(),
-            _ => found.flat_map(|(name, value)| [name, value]).collect(),
+            Type::String | Type::Hash | Type::List | Type::Stream => {
+                found.flat_map(|(name, value)| [name, value]).collect()
+            }
         },
     ))
 }

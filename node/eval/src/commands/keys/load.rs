@@ -15,6 +15,7 @@ use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::types::list::position;
+use flotilla_model::types::stream::is_entry;
 use flotilla_model::view::Rows;
 use flotilla_model::{Head, Type, decode_head};
 use flotilla_topology::slot::Slot;
@@ -77,15 +78,10 @@ pub fn refusal(txn: &Txn<'_>, piece: &Piece) -> Option<&'static str> {
         return Some("its name is longer than limits.key_bytes_max");
     }
     let is_valid = |item: &Item| match piece.ty {
-        Type::Hash => true,
-        _ if item.expires_ms != 0 => false,
-        Type::String => piece.items.len() == 1 && piece.end.is_some(),
-        Type::List => true,
-        Type::Set => item.value.is_empty(),
-        Type::SortedSet => {
-            <[u8; 8]>::try_from(&item.value[..]).is_ok_and(|it| !f64::from_be_bytes(it).is_nan())
-        }
-        Type::Stream => stream::is_valid(&item.name, &item.value),
+        ty if item.expires_ms != 0 && !ty.has_element_expiry() => false,
+        Type::String if piece.items.len() != 1 || piece.end.is_none() => false,
+        Type::Stream if !is_entry(&item.name) => stream::is_valid_state(&item.name, &item.value),
+        ty => ty.is_valid(&item.name, &item.value),
     };
     let is_time = |ms: u64| i64::try_from(ms).is_ok();
     let all_valid = piece.items.iter().all(|item| is_valid(item) && is_time(item.expires_ms));
@@ -117,12 +113,12 @@ pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
             let elements = piece.items.iter().map(|item| (&item.name, &item.value));
             key = stream::write(txn, key, elements)?;
         }
-        ty => {
+        ty @ (Type::Hash | Type::List | Type::Set | Type::SortedSet) => {
             // Another cluster may have written to the key before the first piece arrived there.
             let continues = piece.offset > 0;
-            let mut last = match ty {
-                Type::List if continues => txn.edge_under(&key, b"", true)?.map(|(name, _)| name),
-                _ => None,
+            let mut last = match ty.has_positions() && continues {
+                true => txn.edge_under(&key, b"", true)?.map(|(name, _)| name),
+                false => None,
             };
             for item in &piece.items {
                 let expiry = match item.expires_ms {
@@ -130,13 +126,13 @@ pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
                     ms if has_expired(ms) => continue,
                     ms => FieldExpiry::At(ms),
                 };
-                let name = match ty {
-                    Type::List => {
+                let name = match ty.has_positions() {
+                    true => {
                         let next = position::after(last.as_deref(), txn.own_stamp());
                         last.insert(next).clone()
                     }
-                    _ if continues && txn.field(&key, &item.name)?.is_some() => continue,
-                    _ => item.name.clone(),
+                    false if continues && txn.field(&key, &item.name)?.is_some() => continue,
+                    false => item.name.clone(),
                 };
                 txn.set_field_with(&mut key, &name, item.value.clone(), expiry)?;
             }
@@ -210,7 +206,7 @@ pub(super) fn make_way(
         }
         // Without a key tombstone, restores in two clusters at once would each add a list's items.
         // Other types merge harmlessly, and so keep what a client has just written elsewhere.
-        if txn.is_synced() && (!only_missing || ty == Type::List) {
+        if txn.is_synced() && (!only_missing || ty.has_positions()) {
             txn.overwrite(&mut key);
             txn.save(key);
         }

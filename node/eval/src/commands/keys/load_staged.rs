@@ -27,9 +27,9 @@ pub(super) fn stage_items<'i>(
 ) {
     let live = items.filter(|item| !(1..=txn.context.now_ms).contains(&item.expires_ms));
     let changes = Vec::from_iter((staged.count as i64..).zip(live).map(|(index, item)| {
-        let name = match staged.ty {
-            Type::List => position::nth(index, staged.id.began),
-            _ => item.name.clone(),
+        let name = match staged.ty.has_positions() {
+            true => position::nth(index, staged.id.began),
+            false => item.name.clone(),
         };
         Change::write(name, item.value.clone(), item.expires_ms)
     }));

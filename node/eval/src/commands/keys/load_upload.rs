@@ -57,7 +57,7 @@ pub(super) fn is_unchanged(
         None => 0,
         Some(Type::String) => 1,
         Some(Type::Stream) => stream::length(txn, &key.name)?,
-        Some(_) => txn.count(key)?,
+        Some(Type::Hash | Type::List | Type::Set | Type::SortedSet) => txn.count(key)?,
     };
     Ok(found == count)
 }

@@ -205,7 +205,9 @@ fn encoding(txn: &Txn<'_>, key: &Key, ty: Type) -> Result<&'static str, Stop> {
         let (name, value) = field?;
         let fits = match ty {
             Type::Set => parse_integer(&name).is_some(),
-            _ => name.len().max(value.len()) <= LISTED_BYTES_MAX,
+            Type::String | Type::Hash | Type::List | Type::SortedSet | Type::Stream => {
+                name.len().max(value.len()) <= LISTED_BYTES_MAX
+            }
         };
         if place > most || !fits {
             return Ok(large);

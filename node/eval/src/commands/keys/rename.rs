@@ -53,7 +53,7 @@ fn copy_in_steps(
         Type::Stream => {
             Some(StreamImage::without_entries(txn, source, |bytes| budget.take(bytes))?)
         }
-        _ => None,
+        Type::String | Type::Hash | Type::List | Type::Set | Type::SortedSet => None,
     };
     let recipe = match ty {
         // Numbered positions are short, but cannot be revised: each depends on those before it.
@@ -62,7 +62,9 @@ fn copy_in_steps(
         }
         // A new first step keeps the order, and makes positions that the target has never had.
         Type::List => revisable_copying(ty).under(position::nth(0, txn.own_stamp())),
-        _ => revisable_copying(ty),
+        Type::String | Type::Hash | Type::Set | Type::SortedSet | Type::Stream => {
+            revisable_copying(ty)
+        }
     };
     let staged = txn.staged((&target, ty), std::slice::from_ref(source), recipe)?;
     contents::commit_over(txn, target, (staged, stream), end)

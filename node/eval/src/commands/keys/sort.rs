@@ -272,7 +272,7 @@ pub(crate) fn sort(txn: &mut Txn<'_>, args: &[Bytes], may_store: bool) -> Comman
     match key.ty {
         None => {}
         Some(ty @ (Type::List | Type::Set | Type::SortedSet)) => query.settle(ty),
-        Some(_) => return Err(Stop::wrong_type()),
+        Some(Type::String | Type::Hash | Type::Stream) => return Err(Stop::wrong_type()),
     }
     let Some(target) = &query.target else {
         let values = query.values(txn, query.elements(txn, &key)?, Budget::reply())?;

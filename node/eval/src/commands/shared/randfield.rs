@@ -31,7 +31,7 @@ pub(crate) fn rand_elements(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Comm
     };
     let value = |value: Bytes| match ty {
         Type::SortedSet => score_of(&value).map_or(Reply::Null, Reply::Double),
-        _ => Reply::Bulk(value),
+        Type::String | Type::Hash | Type::List | Type::Set | Type::Stream => Reply::Bulk(value),
     };
     let fields = picked.into_iter();
     Ok(match with_values {

@@ -2,20 +2,17 @@
 
 use super::carried::{self, GAPS_MAX};
 use super::positions::shares_groups;
-use super::rows::{self, Consumer, CounterShare, Fields, Group, Owned, Pending, Progress, Value};
+use super::rows::{self, Consumer, CounterShare, Group, Owned, Pending, Progress, Value};
 use super::stream::{Entry, Stream};
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
-use flotilla_model::types::stream::is_carried_progress;
+use flotilla_model::types::stream::{ID_BYTES, is_carried_progress};
 use flotilla_topology::policy::FormatLevel;
 use std::io;
 
-/// The length of an entry's name: its kind and its ID.
-const ENTRY_NAME_BYTES: usize = 17;
-
-/// Whether commands can read an element with this name and value.
-pub(crate) fn is_valid(name: &[u8], value: &Bytes) -> bool {
-    let has_id = name.len() >= ENTRY_NAME_BYTES;
+/// Whether commands can read this element as a counter share or a part of a consumer group.
+pub(crate) fn is_valid_state(name: &[u8], value: &Bytes) -> bool {
+    let has_id = name.len() > ID_BYTES;
     match name.first().copied() {
         Some(Progress::KIND) => {
             is_carried_progress(name)
@@ -26,7 +23,6 @@ pub(crate) fn is_valid(name: &[u8], value: &Bytes) -> bool {
         Some(Consumer::KIND) => Consumer::decode(value).is_ok(),
         Some(Pending::KIND) => has_id && Pending::decode(value).is_ok(),
         Some(Owned::KIND) => has_id && Owned::decode(value).is_ok(),
-        Some(Fields::KIND) => name.len() == ENTRY_NAME_BYTES && Fields::decode(value).is_ok(),
         _ => false,
     }
 }

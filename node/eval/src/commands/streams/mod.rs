@@ -66,16 +66,6 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
     }
 }
 
-/// The ID of a stream's element of this name, if that element is an entry.
-pub fn stream_entry_id(name: &[u8]) -> Option<String> {
-    rows::id_in(name).ok().filter(|_| name.starts_with(rows::ENTRIES)).map(|id| id.to_string())
-}
-
-/// The alternating fields and values in the stored value of a stream entry.
-pub fn stream_entry_fields(value: &Bytes) -> Option<Vec<Bytes>> {
-    <Fields as rows::Value>::decode(value).ok().map(|fields| fields.0)
-}
-
 fn error(line: &'static str) -> Stop {
     Stop::Reply(Reply::error(line))
 }

@@ -18,7 +18,9 @@ use super::id::StreamId;
 use super::runs::{Run, Runs};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_model::types::stream::{CONSUMER, ENTRY, ID_BYTES, PENDING, PROGRESS};
+use flotilla_model::types::stream::{
+    CONSUMER, ENTRY, ID_BYTES, PENDING, PROGRESS, put_fields, take_fields,
+};
 use flotilla_topology::ids::{ClusterId, Origin};
 use flotilla_topology::stamp::Stamp;
 
@@ -366,15 +368,11 @@ impl Value for Fields {
     const KIND: u8 = ENTRY;
 
     fn put(&self, out: &mut Encoder) {
-        self.0.iter().for_each(|word| out.put_bytes(word));
+        put_fields(out, &self.0);
     }
 
     fn take(input: &mut Decoder<'_>) -> Result<Fields, DecodeError> {
-        let mut words = Vec::new();
-        while !input.is_empty() {
-            words.extend([input.bytes(usize::MAX)?, input.bytes(usize::MAX)?]);
-        }
-        Ok(Fields(words))
+        take_fields(input).map(Fields)
     }
 }
 

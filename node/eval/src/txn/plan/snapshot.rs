@@ -41,7 +41,9 @@ impl Snapshot {
         let value = value.map(|value| Bytes::copy_from_slice(&value));
         self.scores.extend(value.as_ref().and_then(|value| match source.ty {
             Some(Type::SortedSet) => score_of(value).map(|score| (place_of(score, &name), score)),
-            _ => Some((name.clone(), 0.0)),
+            None | Some(Type::String | Type::Hash | Type::List | Type::Set | Type::Stream) => {
+                Some((name.clone(), 0.0))
+            }
         }));
         self.values.insert(name, value);
         Ok(true)

@@ -13,7 +13,8 @@
 //! (1) follow. Byte order therefore equals path order, and a path sorts after its prefixes.
 
 use bytes::Bytes;
-use flotilla_topology::stamp::Stamp;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::stamp::{Hlc, Stamp};
 
 /// The longest position, which is repeated in each row of its element. Only repeated inserts
 /// between neighbours make positions long: about a thousand that halve the same gap reach this
@@ -73,6 +74,13 @@ fn at(digit: i64, stamp: Stamp) -> Bytes {
     position.into()
 }
 
+/// The timestamp of the command that created a position, which is that of its last step.
+pub fn created_at(position: &[u8]) -> Option<Stamp> {
+    let (cluster, rest) = position.split_last()?;
+    let hlc = Hlc(u64::from_be_bytes(*rest.last_chunk()?));
+    Some(Stamp { hlc, cluster: ClusterId(*cluster) })
+}
+
 /// The position of element `index` in a newly built list. Digits start at the clock, so that the
 /// list's earlier elements and their RocksDB tombstones do not lie between the new ones.
 pub fn nth(index: i64, stamp: Stamp) -> Bytes {
@@ -120,8 +128,6 @@ pub fn between(left: &[u8], right: &[u8], stamp: Stamp) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_topology::ids::ClusterId;
-    use flotilla_topology::stamp::Hlc;
     use proptest::prelude::*;
 
     fn stamp(clock: u64) -> Stamp {
@@ -150,6 +156,7 @@ mod tests {
                     (at, len) if at == len => after(list.last().map(|last| &last[..]), stamp),
                     (at, _) => between(&list[at - 1], &list[at], stamp).unwrap(),
                 };
+                prop_assert_eq!(created_at(&made), Some(stamp));
                 list.insert(at, made);
                 prop_assert!(list.is_sorted_by(|a, b| a < b));
             }

@@ -269,11 +269,12 @@ impl Elements<'_> {
             (Type::List, _) => self.push(Bytes::new(), item),
             (Type::Set, _) => self.push(item, Bytes::new()),
             (Type::SortedSet, Some(name)) => self.scored(name, parse_score(&item)?),
-            (_, Some(name)) => self.push(name, item),
-            (_, None) => {
+            (Type::Hash, Some(name)) => self.push(name, item),
+            (Type::Hash | Type::SortedSet, None) => {
                 self.name = Some(item);
                 Ok(())
             }
+            (Type::String | Type::Stream, _) => Err(bad()),
         }
     }
 
@@ -292,6 +293,6 @@ impl Elements<'_> {
 /// Rejects an empty collection, and duplicates in any type but a list.
 fn check_distinct(ty: Type, all: &[(Bytes, Bytes)]) -> Result<(), Stop> {
     let mut seen = HashSet::with_capacity(all.len());
-    let twice = ty != Type::List && !all.iter().all(|(name, _)| seen.insert(name));
+    let twice = !ty.has_positions() && !all.iter().all(|(name, _)| seen.insert(name));
     if all.is_empty() || twice { Err(bad()) } else { Ok(()) }
 }

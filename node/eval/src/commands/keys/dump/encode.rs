@@ -76,7 +76,7 @@ pub(super) fn form_of(ty: Type) -> u8 {
 
 /// Writes an element of a list, a set, a sorted set or a hash.
 pub(super) fn put_element(out: &mut Vec<u8>, ty: Type, name: &[u8], value: &Bytes) {
-    if ty != Type::List {
+    if !ty.has_positions() {
         put_text(out, name);
     }
     match ty {

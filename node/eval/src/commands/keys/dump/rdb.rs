@@ -157,7 +157,8 @@ fn read_value(
             Type::List => RdbItem::ListElement(value),
             Type::Set => RdbItem::Member(name),
             Type::SortedSet => RdbItem::Scored(name, score_of(&value).ok_or_else(bad)?),
-            _ => RdbItem::Field(name, value, None),
+            Type::Hash => RdbItem::Field(name, value, None),
+            Type::String | Type::Stream => return Err(bad()),
         })
     })
 }

@@ -12,9 +12,6 @@ const COUNT_DEFAULT: usize = 100;
 /// The largest COUNT.
 pub const RANGE_COUNT_MAX: usize = 10_000;
 
-const TYPES: [Type; 6] =
-    [Type::String, Type::Hash, Type::List, Type::Set, Type::SortedSet, Type::Stream];
-
 /// A request for one page of the keys that start with a prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -122,6 +119,6 @@ fn count_of(arg: &[u8]) -> Result<usize, Reply> {
 }
 
 fn type_of(arg: &Bytes) -> Result<Type, Reply> {
-    let known = TYPES.into_iter().find(|ty| is(arg, ty.name()));
+    let known = Type::all().find(|ty| is(arg, ty.name()));
     known.ok_or_else(|| Reply::error("ERR TYPE must be string, hash, list, set, zset or stream"))
 }
