@@ -15,6 +15,34 @@ use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::io;
 
+/// Decides which elements of one key are visible at one time. It shows those of a
+/// [partial](Key::is_partial) key too, which a tool must see in order to complete it.
+#[derive(Debug, Clone, Copy)]
+pub struct Visibility {
+    ty: Option<Type>,
+    floor: Floor,
+    at_ms: u64,
+}
+
+impl Visibility {
+    /// For the key with this metadata row.
+    pub fn of(head: &Head, at_ms: u64) -> Visibility {
+        Visibility { ty: head.ty(), floor: head.floor_at(at_ms), at_ms }
+    }
+
+    /// Whether clients see an element that was written under the type `ty`.
+    pub fn shows(self, ty: Type, element: &Element) -> bool {
+        self.ty == Some(ty) && element.exists_at(self.floor, self.at_ms)
+    }
+
+    /// What clients see of an element of the key's type.
+    pub fn item(self, name: Bytes, mut element: Element) -> Option<Item> {
+        element.expire(self.at_ms);
+        let expires_ms = element.deadline(self.floor, self.at_ms);
+        element.value(self.floor).map(|value| Item { name, value, expires_ms })
+    }
+}
+
 /// The rows of a group, read at one time.
 pub struct Visible<'r> {
     /// The rows.
@@ -56,10 +84,8 @@ impl Key {
     }
 
     /// What clients see of one of its elements, whose own expiry is judged at `at_ms`.
-    pub fn item(&self, name: Bytes, mut element: Element, at_ms: u64) -> Option<Item> {
-        element.expire(at_ms);
-        let expires_ms = element.deadline(self.floor, at_ms);
-        element.value(self.floor).map(|value| Item { name, value, expires_ms })
+    pub fn item(&self, name: Bytes, element: Element, at_ms: u64) -> Option<Item> {
+        Visibility { ty: Some(self.ty), floor: self.floor, at_ms }.item(name, element)
     }
 }
 

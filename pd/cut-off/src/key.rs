@@ -1,6 +1,7 @@
 //! One key: its stored rows, and the contents that a client sees.
 
 use bytes::Bytes;
+use flotilla_eval::visible::Visibility;
 use flotilla_model::types::{ClientValue, stream};
 use flotilla_model::{Effect, Element, Head, Type};
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -86,9 +87,8 @@ impl KeyRows {
     }
 
     pub(super) fn visible(&self, now_ms: u64) -> impl Iterator<Item = (Type, &Bytes, &Element)> {
-        let floor = self.head.floor_at(now_ms);
-        self.elements()
-            .filter(move |(ty, _, it)| self.head.ty() == Some(*ty) && it.exists_at(floor, now_ms))
+        let visibility = Visibility::of(&self.head, now_ms);
+        self.elements().filter(move |(ty, _, it)| visibility.shows(*ty, it))
     }
 
     pub(super) fn exists(&self, now_ms: u64) -> bool {
@@ -125,18 +125,17 @@ impl KeyRows {
         if !self.exists(now_ms) {
             return Contents::default();
         }
-        let floor = self.head.floor_at(now_ms);
+        let visibility = Visibility::of(&self.head, now_ms);
         let items = self.visible(now_ms).filter_map(|(ty, name, element)| {
-            let mut element = element.clone();
-            element.expire(now_ms);
             let name = match ty {
                 Type::Stream => entry_name(&stream::entry_id(name)?)?,
                 Type::String | Type::Hash | Type::List | Type::Set | Type::SortedSet => {
                     name.clone()
                 }
             };
-            let value = arguments(ty, element.value(floor)?);
-            Some((name, Item { value, expires_ms: element.deadline(floor, now_ms) }))
+            let shown = visibility.item(name, element.clone())?;
+            let value = arguments(ty, shown.value);
+            Some((shown.name, Item { value, expires_ms: shown.expires_ms }))
         });
         let expires_ms = self.head.deadline(now_ms).unwrap_or(0);
         Contents { ty: self.head.ty(), items: items.collect(), expires_ms }
