@@ -6,7 +6,7 @@
 
 #[doc(hidden)]
 pub use crate::hash::fingerprint;
-use crate::history::History;
+use crate::user_versions::History;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,6 @@
 //! This crate is internal to Flotilla: its API may change in any release.
 
 mod hash;
-pub mod history;
 pub mod ledger;
 pub mod merge;
 pub mod messages;
@@ -20,6 +19,7 @@ pub mod receipt;
 pub mod report;
 #[cfg(test)]
 mod tests;
+pub mod user_versions;
 pub mod users;
 
 pub use hash::fingerprint;

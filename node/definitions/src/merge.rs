@@ -8,10 +8,10 @@
 //! The newer version must have been made since then, and the older one made or found equal since
 //! then. Anything else is a conflict.
 
-use crate::history::History;
 #[doc(hidden)]
 pub use crate::ledger::version;
 use crate::ledger::{Change, Ledger, Version};
+use crate::user_versions::History;
 use crate::users;
 use std::collections::BTreeSet;
 

@@ -580,13 +580,13 @@ mod tests {
     #[test]
     fn write_batching_defaults_to_on_only_with_few_threads_and_a_low_rtt() {
         let mut config = Config::standalone("/tmp/x".into(), 7000);
-        for (threads, rtt_ms, told, wait) in
+        for (threads, rtt_ms, configured, wait) in
             [(2, 0.2, None, 10), (8, 0.2, None, 0), (2, 2.0, None, 0), (8, 2.0, Some(101), 101)]
         {
             (config.threads, config.raft.rtt_ms, config.wave_wait_ms) =
-                (Some(threads), rtt_ms, told);
+                (Some(threads), rtt_ms, configured);
             assert_eq!(config.wave_wait_ms(), wait);
-            assert_eq!(config.validate(true).is_ok(), told.is_none());
+            assert_eq!(config.validate(true).is_ok(), configured.is_none());
         }
     }
 

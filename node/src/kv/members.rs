@@ -31,9 +31,9 @@ impl Kv {
         let (mut call, parts) = self.open()?;
         call.authorize(vec![word("CLUSTER"), word("NODES")]).map_err(Error::of)?;
         let no_map = "this node has not received its cluster's map yet";
-        let map = parts.places.map().ok_or(Error::not_applied(Reason::Unavailable, no_map))?;
+        let map = parts.routes.map().ok_or(Error::not_applied(Reason::Unavailable, no_map))?;
         // A local replica knows its leader earlier than the map does, and also without PD.
-        let leader = |info: &GroupInfo| match parts.places.group(info.id) {
+        let leader = |info: &GroupInfo| match parts.routes.group(info.id) {
             Some(local) => local.leader(),
             None => info.leader.as_ref().map(|leader| leader.node.clone()),
         };
@@ -239,7 +239,7 @@ impl Change {
                 == (change.state, change.replicas)
         };
         let until = Instant::now() + OWN_MAP_WAIT_MAX;
-        while change.done && !self.parts.places.map().is_some_and(agrees) && Instant::now() < until
+        while change.done && !self.parts.routes.map().is_some_and(agrees) && Instant::now() < until
         {
             tokio::time::sleep(OWN_MAP_INTERVAL).await;
         }

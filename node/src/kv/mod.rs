@@ -28,7 +28,7 @@ pub use types::{
     Compare, Condition, Member, MemberChange, MemberState, Page, Scan, Txn, TxnResult, Write,
 };
 
-use crate::router::{Places, Router};
+use crate::router::{Router, RoutingTable};
 use crate::server::direct::{Call, Caller, Credentials, Direct};
 use bytes::Bytes;
 use flotilla_net::http::Health;
@@ -48,7 +48,7 @@ const OWN_ADDRESS: &str = "embedded";
 pub(crate) struct Parts {
     direct: Direct,
     router: Arc<Router>,
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     /// `None` on a standalone node.
     pd: Option<PdClient>,
     /// The answer of `/ready`.
@@ -61,13 +61,13 @@ impl Parts {
     pub(crate) fn new(
         direct: Direct,
         router: Arc<Router>,
-        places: Arc<Places>,
+        routes: Arc<RoutingTable>,
         pd: Option<PdClient>,
         readiness: Box<dyn Fn() -> Health + Send + Sync>,
     ) -> Parts {
         let scans = Semaphore::new(scan::SCANS_MAX);
         let member_changes = Semaphore::new(members::CHANGES_MAX);
-        Parts { direct, router, places, pd, readiness, scans, member_changes }
+        Parts { direct, router, routes, pd, readiness, scans, member_changes }
     }
 }
 

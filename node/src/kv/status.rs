@@ -77,9 +77,9 @@ impl GroupStatus {
 impl Parts {
     /// The first `count` groups of a namespace.
     fn groups(&self, namespace: NamespaceId, count: usize) -> Vec<GroupStatus> {
-        let map = self.places.map();
+        let map = self.routes.map();
         let all = map.iter().flat_map(|map| &map.groups);
-        let status = |info: &GroupInfo| match self.places.group(info.id) {
+        let status = |info: &GroupInfo| match self.routes.group(info.id) {
             Some(local) => GroupStatus::of_replica(info.id, &local.raft.status()),
             None => GroupStatus::of_map(info),
         };
@@ -90,13 +90,13 @@ impl Parts {
 impl Kv {
     /// The node's name.
     pub(crate) fn node(&self) -> Result<String, Error> {
-        Ok(self.parts()?.places.node.clone())
+        Ok(self.parts()?.routes.node.clone())
     }
 
     /// The node's readiness, and the first group of `default`. It needs no rights.
     pub(crate) fn health(&self) -> Result<(Health, Option<GroupStatus>), Error> {
         let parts = self.parts()?;
-        let map = parts.places.map();
+        let map = parts.routes.map();
         let mut namespaces = map.iter().flat_map(|map| &map.namespaces);
         let default = namespaces.find(|info| info.spec.name == DEFAULT_NAMESPACE);
         Ok(((parts.readiness)(), default.and_then(|info| parts.groups(info.id, 1).pop())))

@@ -52,9 +52,9 @@ impl Access {
         (server, router, keeper): (&Server, &Arc<Router>, &Arc<GroupKeeper>),
         pd: Option<PdClient>,
     ) -> Access {
-        let (places, keeper) = (keeper.places.clone(), keeper.clone());
+        let (routes, keeper) = (keeper.routes.clone(), keeper.clone());
         let readiness = Box::new(move || keeper.readiness());
-        let parts = Parts::new(server.direct(), router.clone(), places, pd, readiness);
+        let parts = Parts::new(server.direct(), router.clone(), routes, pd, readiness);
         let service = Service::new(parts);
         let api = port.socket.map(|(socket, address)| {
             tracing::info!(%address, tls = port.tls.is_some(), "serving the HTTP API");

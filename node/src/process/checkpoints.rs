@@ -3,7 +3,7 @@
 use crate::config::Settings;
 use crate::process::StartError;
 use crate::process::disk::Disk;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_base::clock::wall_ms;
 use flotilla_base::ticks::next_tick;
 use flotilla_group::replica::checkpoints::{Host, RewindCheckpoints};
@@ -16,13 +16,13 @@ use tokio_util::sync::CancellationToken;
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 
 struct NodeHost {
-    places: Weak<Places>,
+    routes: Weak<RoutingTable>,
     disk: Disk,
 }
 
 impl Host for NodeHost {
     fn map(&self) -> Option<Arc<ClusterMap>> {
-        self.places.upgrade()?.map()
+        self.routes.upgrade()?.map()
     }
 
     fn is_short_of_space(&self) -> bool {
@@ -31,21 +31,21 @@ impl Host for NodeHost {
 }
 
 /// Call it before any replica starts.
-pub(super) fn open(settings: &Settings, places: &Arc<Places>) -> Result<(), StartError> {
+pub(super) fn open(settings: &Settings, routes: &Arc<RoutingTable>) -> Result<(), StartError> {
     let config = &settings.config;
-    let host = Box::new(NodeHost { places: Arc::downgrade(places), disk: Disk::of(config) });
+    let host = Box::new(NodeHost { routes: Arc::downgrade(routes), disk: Disk::of(config) });
     let failed = |source| StartError::Directory { dir: config.dir.display().to_string(), source };
     let opened = RewindCheckpoints::open(&config.dir, settings.keep_before_rewind(), host);
     let checkpoints = opened.map_err(failed)?;
     checkpoints.trim(wall_ms());
-    places.backups.checkpoints.get_or_init(|| Arc::new(checkpoints));
+    routes.backups.checkpoints.get_or_init(|| Arc::new(checkpoints));
     Ok(())
 }
 
 /// Starts a task that runs until `stop`. The main maintenance loop may wait for a flush, and would
 /// then free the space too late.
-pub(super) fn keep_trimming(places: &Places, stop: &CancellationToken) {
-    let Some(checkpoints) = places.backups.checkpoints.get().cloned() else { return };
+pub(super) fn keep_trimming(routes: &RoutingTable, stop: &CancellationToken) {
+    let Some(checkpoints) = routes.backups.checkpoints.get().cloned() else { return };
     tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
         loop {
             next_tick(TRIM_INTERVAL).await;

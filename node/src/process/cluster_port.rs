@@ -5,7 +5,7 @@
 //! records its decision, and a node that has not seen level 1 asks the others.
 
 use crate::config::ClusterPortKeys;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::files;
@@ -31,14 +31,14 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_se
 pub(super) fn start(
     dir: &Path,
     cached: Option<&ClusterMap>,
-    places: &Arc<Places>,
+    routes: &Arc<RoutingTable>,
     stop: &CancellationToken,
 ) -> io::Result<()> {
     let file = dir.join(FILE);
     if let Some(keys) = recorded(&file, cached.map(|map| map.level))? {
-        places.cluster_port.default.get_or_init(|| keys);
+        routes.cluster_port.default.get_or_init(|| keys);
     } else {
-        tokio::spawn(stop.clone().run_until_cancelled_owned(inherit(file, places.clone())));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(inherit(file, routes.clone())));
     }
     Ok(())
 }
@@ -57,15 +57,15 @@ fn recorded(file: &Path, level: Option<FormatLevel>) -> io::Result<Option<Cluste
     Ok(Some(ClusterPortKeys::All))
 }
 
-async fn inherit(file: PathBuf, places: Arc<Places>) {
+async fn inherit(file: PathBuf, routes: Arc<RoutingTable>) {
     let mut backoff = RETRY;
     let keys = loop {
-        match default_of_cluster(&places).await {
+        match default_of_cluster(&routes).await {
             Some(keys) => break keys,
             None => tokio::time::sleep(backoff.next_pause()).await,
         }
     };
-    places.cluster_port.default.get_or_init(|| keys);
+    routes.cluster_port.default.get_or_init(|| keys);
     let written =
         tokio::task::spawn_blocking(move || files::replace(&file, keys.word().as_bytes()));
     if let Ok(Err(error)) = written.await {
@@ -74,13 +74,13 @@ async fn inherit(file: PathBuf, places: Arc<Places>) {
 }
 
 /// `None` without a map, and while only an unreachable node may know the default.
-async fn default_of_cluster(places: &Places) -> Option<ClusterPortKeys> {
-    let map = places.map()?;
+async fn default_of_cluster(routes: &RoutingTable) -> Option<ClusterPortKeys> {
+    let map = routes.map()?;
     if map.level == FormatLevel::ONE {
         return Some(ClusterPortKeys::All);
     }
-    let others = map.nodes.iter().filter(|node| node.name != places.node);
-    let mut replies = FuturesUnordered::from_iter(others.map(|node| ask(places, &node.name)));
+    let others = map.nodes.iter().filter(|node| node.name != routes.node);
+    let mut replies = FuturesUnordered::from_iter(others.map(|node| ask(routes, &node.name)));
     let mut all_replied = true;
     while let Some(reply) = replies.next().await {
         all_replied &= reply.is_some();
@@ -91,8 +91,8 @@ async fn default_of_cluster(places: &Places) -> Option<ClusterPortKeys> {
     all_replied.then_some(ClusterPortKeys::Shard)
 }
 
-async fn ask(places: &Places, node: &str) -> Option<Bytes> {
-    let client = places.client(Role::Node, node)?;
+async fn ask(routes: &RoutingTable, node: &str) -> Option<Bytes> {
+    let client = routes.client(Role::Node, node)?;
     match client.call(Class::Forward, kinds::CLUSTER_PORT_KEYS, Bytes::new(), CALL_DEADLINE).await {
         // Release 0.2.0 does not know the request, and has recorded nothing.
         Err(RpcError::Refused(RpcRefused { code: RpcRefused::UNKNOWN_KIND, .. })) => {

@@ -3,7 +3,7 @@
 //! PD's read the local replica without a barrier, so that they wake no idle group. An old state
 //! does no harm: its versions lose, and a change that is based on it is refused.
 
-use crate::router::{Places, Router};
+use crate::router::{Router, RoutingTable};
 use crate::rpc::{REFUSED_NOW, REFUSED_ROLE};
 use bytes::Bytes;
 use flotilla_definitions::messages::{Bodies, Body, GroupLedgers, NodeQuery, decode, encode};
@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 /// Serves these calls, and passes all others on.
 pub(super) struct DefinitionService {
     others: Arc<dyn Service>,
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     router: Arc<Router>,
     runtime: Handle,
 }
@@ -24,11 +24,11 @@ pub(super) struct DefinitionService {
 impl DefinitionService {
     pub(super) fn around(
         others: Arc<dyn Service>,
-        places: &Arc<Places>,
+        routes: &Arc<RoutingTable>,
         router: &Arc<Router>,
     ) -> Arc<DefinitionService> {
-        let (places, router) = (places.clone(), router.clone());
-        Arc::new(DefinitionService { others, places, router, runtime: Handle::current() })
+        let (routes, router) = (routes.clone(), router.clone());
+        Arc::new(DefinitionService { others, routes, router, runtime: Handle::current() })
     }
 }
 
@@ -40,30 +40,30 @@ impl Service for DefinitionService {
             let line = format!("{peer} may not send requests of kind {kind}");
             return reply.send(Err(RpcRefused::new(REFUSED_ROLE, line)));
         }
-        let (places, router, role) = (self.places.clone(), self.router.clone(), peer.role);
+        let (routes, router, role) = (self.routes.clone(), self.router.clone(), peer.role);
         self.runtime.spawn(async move {
-            let answer = answer(places, router, role, payload).await;
+            let answer = answer(routes, router, role, payload).await;
             reply.send(answer.map_err(|reason| RpcRefused::new(REFUSED_NOW, reason)));
         });
     }
 }
 
 async fn answer(
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     router: Arc<Router>,
     role: Role,
     payload: Bytes,
 ) -> Result<Bytes, String> {
     let read = match decode(&payload)? {
         NodeQuery::Confirm(group, subject) => {
-            return Ok(encode(&places.leader_receipt(group, &subject).await));
+            return Ok(encode(&routes.leader_receipt(group, &subject).await));
         }
         _ if role != Role::Pd => return Err("only PD may read and change definitions".to_owned()),
         NodeQuery::List(groups) => tokio::task::spawn_blocking(move || {
-            Ok(encode(&Vec::from_iter(groups.into_iter().filter_map(|id| ledgers(&places, id)))))
+            Ok(encode(&Vec::from_iter(groups.into_iter().filter_map(|id| ledgers(&routes, id)))))
         }),
         NodeQuery::Fetch(id, kind, wanted) => tokio::task::spawn_blocking(move || {
-            let group = places.group(id).ok_or_else(|| format!("group {id} has moved"))?;
+            let group = routes.group(id).ok_or_else(|| format!("group {id} has moved"))?;
             let all = versions::bodies(&group.rows(), kind).map_err(|error| error.to_string())?;
             let bodies = wanted.iter().map(|key| all.get(key).map(|body| Body::new(body)));
             Ok::<_, String>(encode(&bodies.collect::<Bodies>()))
@@ -79,7 +79,7 @@ async fn answer(
 }
 
 /// `None` if the node cannot read them now, which PD reports.
-fn ledgers(places: &Places, group: GroupId) -> Option<GroupLedgers> {
-    let rows = places.group(group)?.rows();
+fn ledgers(routes: &RoutingTable, group: GroupId) -> Option<GroupLedgers> {
+    let rows = routes.group(group)?.rows();
     versions::ledgers(&rows, group).ok()
 }

@@ -101,7 +101,7 @@ impl Disk {
     /// The disk for a heartbeat. Also exports the number of stopped replicas.
     pub fn report(&self, keeper: &GroupKeeper) -> Option<NodeDisk> {
         let (usage, groups, mut disk) =
-            (self.usage()?, keeper.places.groups(), NodeDisk::default());
+            (self.usage()?, keeper.routes.groups(), NodeDisk::default());
         let stopped = groups.iter().filter(|group| group.raft.lacks_room());
         disk.stopped = stopped.map(|group| group.context.group).collect();
         metrics::gauge!("flotilla_replicas_stopped").set(disk.stopped.len() as f64);
@@ -168,8 +168,8 @@ impl Disk {
         let space = self.ballast.space().ok()?;
         let is_scarce = self.is_scarce_with(space.free_bytes());
         router.set_disk_free(space.free_bytes(), self.reserve);
-        if keeper.places.disks().own.is_scarce != is_scarce {
-            keeper.places.update_disks(|disks| disks.own.is_scarce = is_scarce);
+        if keeper.routes.disks().own.is_scarce != is_scarce {
+            keeper.routes.update_disks(|disks| disks.own.is_scarce = is_scarce);
         }
         Some(space)
     }

@@ -4,7 +4,7 @@
 //! after the leadership transfers: a transfer may fail on a busy node, and a former leader learns
 //! the outcome of its last entries only from its successor.
 
-use crate::router::{FORWARD_DEADLINE, Places};
+use crate::router::{FORWARD_DEADLINE, RoutingTable};
 use flotilla_net::transport::Server;
 use flotilla_topology::ids::LogId;
 use std::time::Duration;
@@ -21,12 +21,12 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Closes the RPC port once the requests that it has accepted are answered. Later ones are refused,
 /// so their senders retry them elsewhere.
-pub async fn close_rpc(places: &Places, rpc: Server) {
+pub async fn close_rpc(routes: &RoutingTable, rpc: Server) {
     // First, because a former leader hears from its successor through this port. A group that still
     // leads needs only its outgoing connections.
     let deadline = Instant::now() + APPLY_MAX;
     let successors_by = Instant::now() + SUCCESSOR_MAX;
-    let (led, followed): (Vec<_>, Vec<_>) = places
+    let (led, followed): (Vec<_>, Vec<_>) = routes
         .groups()
         .into_iter()
         .partition(|group| group.leads() && !group.raft.has_handed_over(group.term()));
@@ -39,7 +39,7 @@ pub async fn close_rpc(places: &Places, rpc: Server) {
             .await;
         let last = LogId { term: group.term(), index: group.raft.last_index() };
         // The last node of a stopping cluster has entries that nobody will commit.
-        while Instant::now() < deadline && places.reaches_majority(&group) {
+        while Instant::now() < deadline && routes.reaches_majority(&group) {
             if group.is_stopped() || group.raft.wait_applied(last, RECHECK_INTERVAL).await {
                 break;
             }

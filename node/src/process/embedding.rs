@@ -6,7 +6,7 @@ use super::groups::GroupKeeper;
 use super::integrity::Integrity;
 use super::{Node, StartError};
 use crate::config::{Config, Settings};
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_base::threads::NodeThreads;
 use flotilla_engine::rocks::Engine;
 use flotilla_raft::RaftGroups;
@@ -56,7 +56,7 @@ pub struct Embedding {
 /// Handles to the node's components. None keeps a store open once the groups are removed.
 struct Parts {
     raft: RaftGroups,
-    places: Weak<Places>,
+    routes: Weak<RoutingTable>,
     keeper: Weak<GroupKeeper>,
     integrity: Weak<Integrity>,
     engine: Weak<Engine>,
@@ -106,9 +106,9 @@ impl Embedding {
     pub fn release(&self, limit: Duration) -> bool {
         let Some(parts) = self.parts.get() else { return true };
         // Groups refer back to the routing state, which refers to them.
-        if let Some(places) = parts.places.upgrade() {
-            for group in places.groups() {
-                places.remove_group(group.context.group);
+        if let Some(routes) = parts.routes.upgrade() {
+            for group in routes.groups() {
+                routes.remove_group(group.context.group);
             }
         }
         for group in parts.raft.all() {
@@ -139,7 +139,7 @@ impl Embedding {
         keeper.logs.on_failure(move |reason| report(&failure, reason.to_owned()));
         self.parts.get_or_init(|| Parts {
             raft: keeper.raft.clone(),
-            places: Arc::downgrade(&keeper.places),
+            routes: Arc::downgrade(&keeper.routes),
             keeper: Arc::downgrade(keeper),
             integrity: Arc::downgrade(integrity),
             engine: Arc::downgrade(&keeper.engine),

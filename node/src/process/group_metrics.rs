@@ -43,7 +43,7 @@ impl GroupMetrics {
     }
 
     fn sample_sizes(&mut self, keeper: &GroupKeeper, groups: &[Arc<Group>]) {
-        let Some(map) = keeper.places.map() else { return };
+        let Some(map) = keeper.routes.map() else { return };
         let names: BTreeMap<_, _> =
             map.namespaces.iter().map(|it| (it.id, &it.spec.name)).collect();
         let of_group: BTreeMap<_, _> = map.groups.iter().map(|it| (it.id, it.namespace)).collect();

@@ -17,7 +17,7 @@ mod tests;
 use crate::config::Config;
 use crate::process::embedding::Exit;
 use crate::process::integrity::Integrity;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::ticks::next_tick;
 use flotilla_engine::rocks::Engine;
@@ -65,7 +65,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 /// Hosts this node's Raft groups and reconciles them with the map.
 pub struct GroupKeeper {
     /// The routing state, including the map.
-    pub places: Arc<Places>,
+    pub routes: Arc<RoutingTable>,
     /// The data store.
     pub engine: Arc<Engine>,
     /// The Raft log store.
@@ -119,7 +119,7 @@ impl GroupKeeper {
     /// A keeper that hosts no groups yet.
     pub fn new(
         config: &Config,
-        places: Arc<Places>,
+        routes: Arc<RoutingTable>,
         raft: RaftGroups,
         engine: Arc<Engine>,
         logs: Arc<LogStore>,
@@ -131,7 +131,7 @@ impl GroupKeeper {
             ..Settings::for_rtt(config.raft.rtt_ms)
         };
         Arc::new(GroupKeeper {
-            places,
+            routes,
             engine,
             logs,
             integrity: OnceLock::new(),
@@ -168,14 +168,14 @@ impl GroupKeeper {
             if self.stop_if_damaged().await {
                 return;
             }
-            let Some(map) = self.places.map() else { continue };
+            let Some(map) = self.routes.map() else { continue };
             if round == 0 || last.as_ptr() != Arc::as_ptr(&map) {
                 last = Arc::downgrade(&map);
                 let is_local = |at: &usize| self.own_replica(&map.groups[*at]).is_some();
                 local = (0..map.groups.len()).filter(is_local).collect();
                 self.reconcile(&map).await;
             } else {
-                let is_parked = |id| self.places.group(id).is_some_and(|it| it.raft.is_parked());
+                let is_parked = |id| self.routes.group(id).is_some_and(|it| it.raft.is_parked());
                 let local = local.iter().map(|at| &map.groups[*at]);
                 let awake = local.filter(|info| !is_parked(info.id)).collect();
                 self.reconcile_groups(&map, awake).await;
@@ -195,7 +195,7 @@ impl GroupKeeper {
     /// replaced the others, which must never run again.
     fn own_replica<'a>(&self, info: &'a GroupInfo) -> Option<&'a ReplicaInfo> {
         let all = info.replicas.iter().chain(&info.former);
-        all.filter(|replica| replica.node == self.places.node).max_by_key(|replica| replica.id)
+        all.filter(|replica| replica.node == self.routes.node).max_by_key(|replica| replica.id)
     }
 
     /// Starts and stops the replicas of `groups` according to the map, and has leaders adjust
@@ -204,7 +204,7 @@ impl GroupKeeper {
         self.stop_for_recovery(map).await;
         let (mut led, mut not_started) = (Vec::new(), BTreeSet::new());
         for info in groups {
-            let (running, mine) = (self.places.group(info.id), self.own_replica(info));
+            let (running, mine) = (self.routes.group(info.id), self.own_replica(info));
             if let Some(group) = &running
                 && mine.is_none_or(|mine| mine.id > group.replica)
             {
@@ -275,14 +275,14 @@ impl GroupKeeper {
             return Ok(());
         }
         let (machine, applied) = Machine::open(&self.engine, info.id, replica.id, origin)?;
-        let machine = machine.with_checkpoints(self.places.backups.checkpoints.get().cloned());
+        let machine = machine.with_checkpoints(self.routes.backups.checkpoints.get().cloned());
         self.force_if_ordered(map, info.id, replica.id, &machine).await?;
         let feed = machine.feed();
         let start = Start {
             group: info.id,
             me: replica.id,
             settings: self.settings.clone(),
-            network: self.places.clone(),
+            network: self.routes.clone(),
             runtime: self.raft_runtime.clone(),
         };
         let log = self.logs.group(info.id)?;
@@ -295,14 +295,14 @@ impl GroupKeeper {
             origin,
             max_skew_ms: MAX_SKEW_MS,
         });
-        let (engine, clocks) = (self.engine.clone(), self.places.clone());
-        let (raft, workers) = ((raft, completions), &self.places.workers);
-        let context = (context, self.places.policy(map, info.namespace));
+        let (engine, clocks) = (self.engine.clone(), self.routes.clone());
+        let (raft, workers) = ((raft, completions), &self.routes.workers);
+        let context = (context, self.routes.policy(map, info.namespace));
         let group = Group::start_under(context, engine, replica.id, raft, applied, clocks, workers);
         group.set_home(map.home_of(info.namespace));
         if let Some(namespace) = map.namespaces.iter().find(|known| known.id == info.namespace) {
             group.namespace.get_or_init(|| namespace.spec.name.clone());
-            let space = self.places.hub.space(crate::server::space_of(namespace));
+            let space = self.routes.hub.space(crate::server::space_of(namespace));
             group.attach_feed(feed, space.clone(), space.readers.clone());
         }
         let may_initialize = integrity.is_none_or(|it| it.may_initialize(info, replica.id));
@@ -312,7 +312,7 @@ impl GroupKeeper {
         {
             group.raft.initialize(&birth(info)).await?;
         }
-        self.places.add_group(group);
+        self.routes.add_group(group);
         tracing::info!(group = %info.id, replica = %replica.id, slots = %info.slots, "group started");
         Ok(())
     }
@@ -320,7 +320,7 @@ impl GroupKeeper {
     /// Stops the groups of an earlier incarnation, so that they are started again. A group tags
     /// every write with the incarnation that it started with.
     async fn follow_incarnation(&self, map: &ClusterMap) {
-        let mut former = self.places.groups();
+        let mut former = self.routes.groups();
         former.retain(|group| group.context.origin.incarnation < map.incarnation);
         if !former.is_empty() && !self.stopping.load(Ordering::SeqCst) {
             let incarnation = map.incarnation;
@@ -350,9 +350,9 @@ impl GroupKeeper {
             tracing::debug!(group = %info.id, %error, "membership not changed yet");
         }
         let is_leaving = info.replicas.iter().all(|replica| replica.id != group.replica);
-        let own_disk = self.places.disk_level(&self.places.node);
+        let own_disk = self.routes.disk_level(&self.routes.node);
         let lacks_room = own_disk >= DiskLevel::BelowHalf;
-        if info.preferred_leader == self.places.node && !is_leaving && !lacks_room {
+        if info.preferred_leader == self.routes.node && !is_leaving && !lacks_room {
             return;
         }
         let status = group.raft.status();
@@ -360,7 +360,7 @@ impl GroupKeeper {
         let is_urgent = is_leaving || with_room.is_some();
         // A leader cannot stop appending, so leadership does not move to a fuller disk.
         let fits = |it: &&ReplicaInfo| {
-            is_leaving || self.places.disk_level(&it.node) <= own_disk.max(DiskLevel::BelowReserve)
+            is_leaving || self.routes.disk_level(&it.node) <= own_disk.max(DiskLevel::BelowReserve)
         };
         let next = || members::next_leader(map, info, &status, group.replica).filter(fits);
         let Some(preferred) = with_room.or_else(next) else { return };
@@ -389,7 +389,7 @@ impl GroupKeeper {
         info: &'a GroupInfo,
         status: &RaftStatus,
     ) -> Option<&'a ReplicaInfo> {
-        let disks = self.places.disks();
+        let disks = self.routes.disks();
         let able = info.replicas.iter().filter_map(|replica| {
             let disk = disks.others.get(&replica.node).filter(|it| it.counts_in(info.id))?;
             (disk.level < DiskLevel::BelowHalf && status.membership.is_voter(replica.id))
@@ -430,7 +430,7 @@ impl GroupKeeper {
     async fn applied_by(&self, group: GroupId, node: &str) -> Result<u64, ChangeError> {
         let silent =
             || ChangeError::Refused(format!("node {node} did not report its applied index"));
-        let client = self.places.client(Role::Node, node).ok_or_else(silent)?;
+        let client = self.routes.client(Role::Node, node).ok_or_else(silent)?;
         let payload = encode_barriers_request(&[group]);
         let asked = client.call(Class::Forward, kinds::APPLIED, payload, APPLIED_DEADLINE);
         let answer = asked.await.map_err(|_| silent())?;
@@ -440,7 +440,7 @@ impl GroupKeeper {
 
     /// The status of each local replica, for the heartbeat to PD.
     pub fn statuses(&self) -> Vec<ReplicaStatus> {
-        let groups = self.places.groups();
+        let groups = self.routes.groups();
         let status = |group: &Arc<Group>| {
             let leads = group.leads();
             let outrun = if leads { self.outrun(group) } else { Vec::new() };
@@ -459,7 +459,7 @@ impl GroupKeeper {
 
     /// The live peers whose acknowledged position is behind the retained log.
     fn outrun(&self, group: &Group) -> Vec<ClusterId> {
-        let Some(map) = self.places.map().filter(|_| group.synced().is_on()) else {
+        let Some(map) = self.routes.map().filter(|_| group.synced().is_on()) else {
             return Vec::new();
         };
         let positions = group
@@ -477,15 +477,15 @@ impl GroupKeeper {
 
     /// The node is healthy if it has a map, and no group has failed to start or stopped itself.
     pub fn health(&self) -> Health {
-        let groups = self.places.groups();
+        let groups = self.routes.groups();
         let stopped: Vec<GroupId> =
             groups.iter().filter(|group| group.is_stopped()).map(|g| g.context.group).collect();
-        let leaderless = self.monitor.leaderless(&self.places).len();
-        let map = self.places.map();
+        let leaderless = self.monitor.leaderless(&self.routes).len();
+        let map = self.routes.map();
         let not_started = self.not_started.lock().clone();
         let ok = map.is_some() && stopped.is_empty() && not_started.is_empty();
         let details = serde_json::json!({
-            "node": self.places.node,
+            "node": self.routes.node,
             "epoch": map.map(|map| map.epoch),
             "groups": groups.len(),
             "groups_led": groups.iter().filter(|group| group.leads()).count(),
@@ -502,8 +502,8 @@ impl GroupKeeper {
     pub async fn hand_over(&self) {
         let deadline = Instant::now() + HAND_OVER_MAX;
         while Instant::now() < deadline {
-            let mut led = self.places.groups();
-            led.retain(|group| group.leads() && self.places.reaches_majority(group));
+            let mut led = self.routes.groups();
+            led.retain(|group| group.leads() && self.routes.reaches_majority(group));
             let hand_over = |group: &Arc<Group>| {
                 let (group, status) = (group.clone(), group.raft.status());
                 let votes = |id| id != group.replica && status.membership.is_voter(id);
@@ -537,7 +537,7 @@ impl GroupKeeper {
     /// Stops all groups and makes what they applied durable.
     pub async fn stop(&self) {
         self.stopping.store(true, Ordering::SeqCst);
-        for group in self.places.groups() {
+        for group in self.routes.groups() {
             // Unregister first, or each message still sent to the group would cause an error in the
             // log.
             self.raft.remove(group.context.group);

@@ -18,7 +18,7 @@
 mod outrun;
 
 use crate::process::backlog::{Backlog, Kept};
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_group::replica::Group;
 use flotilla_topology::api::{Outrun, OutrunCause, Transfer, TransferKind};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId, Role};
@@ -92,7 +92,7 @@ pub struct Sample {
 }
 
 /// Observes a group. Syncers are left out: they need no entry that their peers do not.
-pub fn sample(places: &Places, group: &Group, marks: Marks) -> Sample {
+pub fn sample(routes: &RoutingTable, group: &Group, marks: Marks) -> Sample {
     let (applied, purged) = (group.applied(), group.raft.purged().index);
     let mut receivers = Vec::new();
     let status = group.raft.status();
@@ -114,7 +114,7 @@ pub fn sample(places: &Places, group: &Group, marks: Marks) -> Sample {
             receivers.push((Receiver::Replica(*id), Position { index, activity, behind }));
         }
     }
-    if let Some(map) = places.map().filter(|_| group.synced().is_on()) {
+    if let Some(map) = routes.map().filter(|_| group.synced().is_on()) {
         let own = group.context.origin.cluster;
         // If the read fails, the purge reports that and removes nothing.
         for acked in group.link_floors().unwrap_or_default() {
@@ -233,21 +233,21 @@ impl Holds {
     }
 
     /// The receivers that writes outrun, in the groups that this node leads.
-    pub fn outrun(&self, places: &Places) -> Vec<Outrun> {
+    pub fn outrun(&self, routes: &RoutingTable) -> Vec<Outrun> {
         let describe = |id: GroupId, (receiver, cause)| {
-            let group = places.group(id).filter(|group| group.leads())?;
+            let group = routes.group(id).filter(|group| group.leads())?;
             let (kind, to) = match receiver {
                 Receiver::Replica(replica) => {
                     let members = group.raft.status().membership;
                     (TransferKind::Snapshot, members.members.get(&replica)?.name.clone())
                 }
                 Receiver::Peer(peer) => {
-                    let map = places.map()?;
+                    let map = routes.map()?;
                     let peer = map.peers.iter().find(|it| it.id == peer && it.counts())?;
                     (TransferKind::FullSync, peer.name.clone())
                 }
             };
-            Some(Outrun::new(Transfer::new(kind, id, to), places.node.clone(), cause))
+            Some(Outrun::new(Transfer::new(kind, id, to), routes.node.clone(), cause))
         };
         let all = self.groups.iter().flat_map(|(id, it)| it.outruns.all().map(|one| (*id, one)));
         all.filter_map(|(id, one)| describe(id, one)).collect()

@@ -2,7 +2,7 @@
 //! purges, and which replicas the map places on another node. Their payloads are JSON.
 
 use super::{archives, maintenance};
-use crate::router::Places;
+use crate::router::RoutingTable;
 use crate::rpc::{NodeService, REFUSED_NOW, REFUSED_PAYLOAD, REFUSED_ROLE};
 use bytes::Bytes;
 use flotilla_engine::rocks::Engine;
@@ -33,7 +33,7 @@ pub(super) struct LogService {
 
 #[derive(Clone)]
 struct Stores {
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     engine: Arc<Engine>,
     logs: Arc<LogStore>,
 }
@@ -41,10 +41,10 @@ struct Stores {
 impl LogService {
     pub(super) fn around(
         others: Arc<NodeService>,
-        places: &Arc<Places>,
+        routes: &Arc<RoutingTable>,
         (engine, logs): (&Arc<Engine>, &Arc<LogStore>),
     ) -> Arc<LogService> {
-        let stores = Stores { places: places.clone(), engine: engine.clone(), logs: logs.clone() };
+        let stores = Stores { routes: routes.clone(), engine: engine.clone(), logs: logs.clone() };
         let actions = Arc::new(Semaphore::new(ACTIONS_MAX));
         Arc::new(LogService { others, stores, actions, runtime: Handle::current() })
     }
@@ -107,7 +107,7 @@ impl Stores {
     /// `directory` for the peer may be left from an earlier cluster, whose epochs mean nothing here.
     fn hosted(&self, peer: &Identity, (epoch, directory): (Epoch, u64)) -> Option<HostedReplicas> {
         let is_foreign = |known: &u64| *known != directory;
-        let map = self.places.map().filter(|map| {
+        let map = self.routes.map().filter(|map| {
             map.epoch > epoch && !map.directories.get(&peer.name).is_some_and(is_foreign)
         })?;
         let all = map.groups.iter().flat_map(|group| group.replicas.iter().chain(&group.former));
@@ -127,7 +127,7 @@ impl Stores {
                 clock_ms: group.applied().clock.ms(),
             })
         };
-        self.places.groups().iter().map(describe).collect()
+        self.routes.groups().iter().map(describe).collect()
     }
 
     /// The index up to which a group's rows survive a crash without its log.
@@ -137,7 +137,7 @@ impl Stores {
 
     async fn act(&self, request: LogRequest) -> anyhow::Result<Vec<LogOutcome>> {
         let groups: Vec<_> =
-            request.groups.iter().filter_map(|id| self.places.group(*id)).collect();
+            request.groups.iter().filter_map(|id| self.routes.group(*id)).collect();
         let plan = |group: &Arc<Group>| self.plan(group, request.action);
         let plans = groups.iter().map(plan).collect::<anyhow::Result<Vec<_>>>()?;
         if request.dry_run || plans.iter().all(|plan| plan.after == plan.before) {
@@ -173,7 +173,7 @@ impl Stores {
     ) -> anyhow::Result<(u64, Option<&'static str>)> {
         let lags = group.raft.lags();
         let floors = [
-            (maintenance::acked_by_peers(&self.places, group)?, "a linked cluster"),
+            (maintenance::acked_by_peers(&self.routes, group)?, "a linked cluster"),
             (archives::floor(group)?, "an archive or an export"),
             (lags.log, "a lagging replica or syncer"),
             (lags.snapshot, "a replica that is receiving a snapshot"),

@@ -19,7 +19,7 @@ use crate::process::group_metrics::GroupMetrics;
 use crate::process::groups::GroupKeeper;
 use crate::process::holds::{self, Holds};
 use crate::process::mesh;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_base::ticks::next_tick;
 use flotilla_engine::rocks::Engine;
 use flotilla_group::replica::Group;
@@ -71,21 +71,21 @@ pub fn start(config: &Config, keeper: Arc<GroupKeeper>, stop: CancellationToken)
                 _ = tick.tick() => {}
             }
             let synced =
-                keeper.places.map().map(|map| mesh::wanted_synced(&map)).unwrap_or_default();
-            let groups = keeper.places.groups();
+                keeper.routes.map().map(|map| mesh::wanted_synced(&map)).unwrap_or_default();
+            let groups = keeper.routes.groups();
             let over_limit = groups.iter().filter(|group| group.policy.get().over_size_limit);
             keeper.engine.set_over_size_limit(over_limit.map(|group| group.applied().tablet));
             disk.look(&keeper.engine);
             let now = Instant::now();
             group_metrics.sample(&keeper, &groups, now);
             groups.iter().for_each(|group| group.trim_feed(now));
-            keeper.places.hub.trim(now);
-            keeper.places.backups.trim(now);
+            keeper.routes.hub.trim(now);
+            keeper.routes.backups.trim(now);
             archives::set_gauges(&groups);
             super::local_expiry::follow(&keeper.engine, &groups);
             let retains = |it: &&Arc<Group>| it.synced().is_on() || it.applied().backup.archived;
             let sharers = groups.iter().filter(retains).count() as u64;
-            let budget = keeper.places.map().map(|map| map.backlog).unwrap_or_default();
+            let budget = keeper.routes.map().map(|map| map.backlog).unwrap_or_default();
             metrics::gauge!("flotilla_backlog_budget_bytes").set(budget.bytes as f64);
             let logs_bytes = keeper.logs.disk_bytes() as u64;
             let scarce = disk.is_scarce();
@@ -96,7 +96,7 @@ pub fn start(config: &Config, keeper: Arc<GroupKeeper>, stop: CancellationToken)
                 if !holds.is_idle(id, applied.log_id.index) {
                     let marks =
                         behind_marks(applied.log_id.index, backlog, budget, (now, applied.bytes));
-                    holds.observe(id, holds::sample(&keeper.places, group, marks), now);
+                    holds.observe(id, holds::sample(&keeper.routes, group, marks), now);
                 }
             }
             let held = holds.limit(disk.spare_bytes(), &backlogs);
@@ -127,12 +127,12 @@ pub fn start(config: &Config, keeper: Arc<GroupKeeper>, stop: CancellationToken)
                 }
                 purges.extend(upto.map(|upto| (group, upto)));
             }
-            let outrun = holds.outrun(&keeper.places);
+            let outrun = holds.outrun(&keeper.routes);
             metrics::gauge!("flotilla_log_receivers_outrun").set(outrun.len() as f64);
             *keeper.outrun_receivers.lock() = outrun;
             keeper.logs.set_kept(kept.bytes, kept.former);
             purge(&keeper, purges).await;
-            backlogs.retain(|group, _| keeper.places.group(*group).is_some());
+            backlogs.retain(|group, _| keeper.routes.group(*group).is_some());
             metrics::gauge!("flotilla_log_disk_bytes").set(keeper.logs.disk_bytes() as f64);
             let estimate = keeper.engine.property("rocksdb.estimate-num-keys");
             metrics::gauge!("flotilla_storage_rows_estimate").set(estimate as f64);
@@ -275,7 +275,7 @@ fn purge_upto(
             lacked = lacked.max(lag_max);
         }
     }
-    match acked_by_peers(&keeper.places, group) {
+    match acked_by_peers(&keeper.routes, group) {
         Ok(Some(floor)) => {
             let behind = backlog.bytes_behind(floor, applied.bytes) as f64;
             let label = group.context.group.to_string();
@@ -330,8 +330,8 @@ async fn purge(keeper: &GroupKeeper, purges: Vec<(Arc<Group>, u64)>) {
 
 /// The lowest position that a live peer has acknowledged; `None` if no peer follows this group.
 /// Fenced peers pin no entries.
-pub(super) fn acked_by_peers(places: &Places, group: &Group) -> std::io::Result<Option<u64>> {
-    let Some(map) = places.map().filter(|_| group.synced().is_on()) else { return Ok(None) };
+pub(super) fn acked_by_peers(routes: &RoutingTable, group: &Group) -> std::io::Result<Option<u64>> {
+    let Some(map) = routes.map().filter(|_| group.synced().is_on()) else { return Ok(None) };
     let positions = group.acknowledged(map.peers.iter().filter(|peer| peer.counts()))?;
     Ok(positions.into_iter().map(|(_, index)| index).min())
 }

@@ -39,7 +39,7 @@ impl Member<'_> {
         // cluster id and name.
         map.directories.insert(config.name.clone(), identity.directory);
         integrity.admit_added(standalone::database_replicas()).map_err(|e| unusable(config, e))?;
-        standalone::serve(map, &keeper.places, keeper, stop.clone());
+        standalone::serve(map, &keeper.routes, keeper, stop.clone());
         Ok(())
     }
 
@@ -58,10 +58,10 @@ impl Member<'_> {
         let cache = config.dir.join("map.json");
         let pd = PdClient::new(config.pd.clone(), tls.clone()).with_map_file(cache);
         let pd = pd.with_own_process_id();
-        cluster_port::start(&config.dir, pd.map().as_deref(), &keeper.places, stop)
+        cluster_port::start(&config.dir, pd.map().as_deref(), &keeper.routes, stop)
             .map_err(|e| unusable(config, e))?;
         security::follow_users(users, pd.clone(), keeper.clone(), stop.clone());
-        keeper.places.follow_awaited(pd.clone(), &config.dir, stop);
+        keeper.routes.follow_awaited(pd.clone(), &config.dir, stop);
         groups::join(keeper.clone(), pd.clone(), info, identity.directory, stop.clone()).await?;
         home_lease::start(config, keeper.clone(), tls.clone(), stop);
         let fences = super::mesh::watch_fences(keeper.clone(), pd.clone());

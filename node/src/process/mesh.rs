@@ -59,7 +59,7 @@ pub(super) fn follow(
     group: &Arc<Group>,
     synced: &HashMap<GroupId, NamespaceId>,
 ) {
-    let Some(map) = keeper.places.map().filter(|_| group.leads()) else { return };
+    let Some(map) = keeper.routes.map().filter(|_| group.leads()) else { return };
     let Some(namespace) = synced.get(&group.context.group) else { return };
     let group = Arc::clone(group);
     if !group.synced().is_on() {

@@ -36,7 +36,7 @@ use crate::process::disk::Disk;
 use crate::process::groups::GroupKeeper;
 use crate::process::integrity::Integrity;
 use crate::process::member::Member;
-use crate::router::{FORWARD_DEADLINE, Places, Router};
+use crate::router::{FORWARD_DEADLINE, Router, RoutingTable};
 use crate::rpc::{self, NodeService};
 use crate::server::discovery::{Following, Persona};
 use crate::server::{ClientPort, Server, ServerConfig, ServerConfigError};
@@ -202,13 +202,13 @@ impl Node {
         let threads = start_threads(&settings, embedding)?;
         let raft_handle = threads.raft();
         logs.call_back_on(&raft_handle);
-        let places = new_places(&settings, tls.clone(), &threads);
-        places.backups.attach(&engine, &logs, standalone);
+        let routes = new_routing_table(&settings, tls.clone(), &threads);
+        routes.backups.attach(&engine, &logs, standalone);
         if !standalone {
-            checkpoints::open(&settings, &places)?;
+            checkpoints::open(&settings, &routes)?;
         }
         let raft = RaftGroups::default();
-        let router = Router::new(places.clone(), config);
+        let router = Router::new(routes.clone(), config);
         let server = Server::with_users(router.clone(), server_config(config), users.clone())?;
         let api_port = ApiPort::bind(config, client_tls.clone()).await?;
         let server = server.with_tls(client_tls).on(threads.workers());
@@ -216,10 +216,10 @@ impl Node {
             server.report_version(version);
         }
         let extra_ports = start_discovery(&server, &settings).await?;
-        let (resp, cluster_resp) = listen_for_clients(&server, config, &places).await?;
+        let (resp, cluster_resp) = listen_for_clients(&server, config, &routes).await?;
         let rpc = match &tls {
             Some(tls) => {
-                let service = rpc_service(&places, &raft, &router, &integrity);
+                let service = rpc_service(&routes, &raft, &router, &integrity);
                 let server = bind_rpc(config, tls, service, &raft_handle).await?;
                 server.limit_connections(open_files.incoming);
                 Some(server)
@@ -228,19 +228,19 @@ impl Node {
         };
         let stop = CancellationToken::new();
         raft.park_idle(&raft_handle, stop.clone());
-        let keeper = GroupKeeper::new(config, places.clone(), raft, engine, logs, raft_handle);
+        let keeper = GroupKeeper::new(config, routes.clone(), raft, engine, logs, raft_handle);
         keeper.integrity.get_or_init(|| integrity.clone());
         if standalone || embedding.is_some() {
-            places.update_disks(|disks| disks.fixed_reserve = Some(config.limits.disk_reserve));
+            routes.update_disks(|disks| disks.fixed_reserve = Some(config.limits.disk_reserve));
         }
         disk.watch(&keeper, &router, stop.clone());
         if let Some(embedding) = embedding {
             embedding.attach(&keeper, &integrity);
         }
         keeper.keep_format(config.dir.clone(), identity.level()).await;
-        integrity.clone().scrub(places.clone(), stop.clone());
-        let routes = http_routes(&keeper, &settings.options, &api_port, &stop);
-        let http = bind_http(&config.listen.http, keeper.clone(), routes).await?;
+        integrity.clone().scrub(routes.clone(), stop.clone());
+        let handlers = http_routes(&keeper, &settings.options, &api_port, &stop);
+        let http = bind_http(&config.listen.http, keeper.clone(), handlers).await?;
         let addresses = NodeAddresses {
             resp,
             cluster_resp,
@@ -266,7 +266,7 @@ impl Node {
         }
         let access = Access::start(config, api_port, (&server, &router, &keeper), own_pd);
         report::start(config, &keeper, &router, server.activity(), &stop);
-        checkpoints::keep_trimming(&places, &stop);
+        checkpoints::keep_trimming(&routes, &stop);
         maintenance::start(config, keeper.clone(), stop.clone());
         tracing::info!(
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,
@@ -293,7 +293,7 @@ impl Node {
     /// Returns once the node has found its stores damaged and has stopped all its replicas. It
     /// still forwards commands. A cluster member rebuilds the replicas after its next start.
     pub async fn damaged(&self) -> StartError {
-        self.integrity.halted(&self.keeper.places).await
+        self.integrity.halted(&self.keeper.routes).await
     }
 
     /// Shuts down gracefully: transfers leaderships, stops accepting commands, and flushes the
@@ -317,7 +317,7 @@ impl Node {
         self.keeper.hand_over().await;
         self.stop.cancel();
         if let Some(rpc) = self.rpc.take() {
-            drain::close_rpc(&self.keeper.places, rpc).await;
+            drain::close_rpc(&self.keeper.routes, rpc).await;
         }
         self.keeper.stop().await;
         if let Some(http) = self.http.take() {
@@ -383,9 +383,13 @@ fn start_threads(
         .map_err(StartError::Threads)
 }
 
-fn new_places(settings: &Settings, tls: Option<Tls>, threads: &NodeThreads) -> Arc<Places> {
+fn new_routing_table(
+    settings: &Settings,
+    tls: Option<Tls>,
+    threads: &NodeThreads,
+) -> Arc<RoutingTable> {
     let config = &settings.config;
-    let places = Places::new(
+    let routes = RoutingTable::new(
         config.name.clone(),
         config.datacenter.clone(),
         config.cluster,
@@ -394,11 +398,11 @@ fn new_places(settings: &Settings, tls: Option<Tls>, threads: &NodeThreads) -> A
         threads.workers(),
         Pace::new(config.raft.catch_up_bytes_per_second),
     );
-    places.set_script_time_limit(settings.lua_time_limit());
+    routes.set_script_time_limit(settings.lua_time_limit());
     if let Some(keys) = settings.options.cluster_port_keys {
-        places.cluster_port.configured.get_or_init(|| keys);
+        routes.cluster_port.configured.get_or_init(|| keys);
     }
-    places
+    routes
 }
 
 fn server_config(config: &Config) -> ServerConfig {
@@ -451,12 +455,12 @@ async fn start_discovery(
 async fn listen_for_clients(
     server: &Server,
     config: &Config,
-    places: &Places,
+    routes: &RoutingTable,
 ) -> Result<(String, String), StartError> {
     let listen = &config.listen;
     let resp = listen_on(server, ClientPort::Plain, &listen.resp).await?;
     let cluster_resp = listen_on(server, ClientPort::Cluster, &listen.cluster_resp).await?;
-    listen_as_replica(server, config, places).await?;
+    listen_as_replica(server, config, routes).await?;
     Ok((resp, cluster_resp))
 }
 
@@ -507,7 +511,7 @@ async fn bind_http(
 async fn listen_as_replica(
     server: &Server,
     config: &Config,
-    places: &Places,
+    routes: &RoutingTable,
 ) -> Result<(), StartError> {
     let Some(port) = config.replica_port else { return Ok(()) };
     let host = config.listen.cluster_resp.rsplit_once(':').map_or("", |(host, _)| host);
@@ -515,19 +519,19 @@ async fn listen_as_replica(
     let local = server.listen_as(ClientPort::Cluster, Persona::Node, &address).await;
     let local =
         local.map_err(|source| StartError::Listen { address, what: "replica_port", source })?;
-    places.replica_ports.set(&config.name, Some(local.port()));
+    routes.replica_ports.set(&config.name, Some(local.port()));
     Ok(())
 }
 
 fn rpc_service(
-    places: &Arc<Places>,
+    routes: &Arc<RoutingTable>,
     raft: &RaftGroups,
     router: &Arc<Router>,
     stores: &Integrity,
 ) -> Arc<dyn transport::Service> {
-    let service = NodeService::new(places.clone(), raft.clone(), Handle::current());
-    let service = logs::LogService::around(service, places, (&stores.engine, &stores.logs));
-    definitions::DefinitionService::around(service, places, router)
+    let service = NodeService::new(routes.clone(), raft.clone(), Handle::current());
+    let service = logs::LogService::around(service, routes, (&stores.engine, &stores.logs));
+    definitions::DefinitionService::around(service, routes, router)
 }
 
 async fn bind_rpc(

@@ -25,7 +25,7 @@ pub mod serving;
 use crate::config::Config;
 use crate::process::disk::Disk;
 use crate::process::groups::GroupKeeper;
-use crate::router::{Places, Router};
+use crate::router::{Router, RoutingTable};
 use crate::server::activity::Activity;
 use failures::Failures;
 use flotilla_base::ticks::next_tick;
@@ -95,23 +95,23 @@ impl Monitor {
     }
 
     /// Local groups that have no working leader.
-    pub fn leaderless(&self, places: &Places) -> Vec<GroupId> {
-        self.sampled(places).groups_where(ReplicaWatch::is_leaderless)
+    pub fn leaderless(&self, routes: &RoutingTable) -> Vec<GroupId> {
+        self.sampled(routes).groups_where(ReplicaWatch::is_leaderless)
     }
 
     /// Local groups that would commit no client's write if this node led them, by the last sample.
     /// Their policy also counts the disks of the other voters.
-    pub fn blocked(&self, places: &Places) -> Vec<GroupId> {
+    pub fn blocked(&self, routes: &RoutingTable) -> Vec<GroupId> {
         let mut blocked = self.0.lock().groups_where(ReplicaWatch::is_stalled);
-        let groups = places.groups();
+        let groups = routes.groups();
         let full = groups.iter().filter(|group| group.policy.get().disk != DiskRoom::Enough);
         blocked.extend(full.map(|group| group.context.group));
         blocked
     }
 
     /// The observations, with a recent sample of every running replica.
-    fn sampled(&self, places: &Places) -> MutexGuard<'_, Observed> {
-        let groups = places.groups();
+    fn sampled(&self, routes: &RoutingTable) -> MutexGuard<'_, Observed> {
+        let groups = routes.groups();
         let mut observed = self.0.lock();
         let now = Instant::now();
         let key = |group: &Arc<Group>| (group.context.group, group.replica);
@@ -142,7 +142,7 @@ pub fn start(
     let until = || stop.clone();
     tokio::spawn(until().run_until_cancelled_owned(probes::run(keeper.clone(), rtt)));
     tokio::spawn(until().run_until_cancelled_owned(link_lag::run(keeper.clone())));
-    tokio::spawn(until().run_until_cancelled_owned(keeper.places.clone().follow_peer_nodes()));
+    tokio::spawn(until().run_until_cancelled_owned(keeper.routes.clone().follow_peer_nodes()));
     tokio::spawn(until().run_until_cancelled_owned(load::run(keeper.clone(), Disk::of(config))));
     let sampling = sample(keeper.clone(), router.clone(), activity, Disk::of(config));
     tokio::spawn(until().run_until_cancelled_owned(sampling));
@@ -152,7 +152,7 @@ async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>, mut activity: Act
     let mut reader = safe_time::SafeTimes::default();
     loop {
         {
-            let safe_times = reader.read(&keeper.places);
+            let safe_times = reader.read(&keeper.routes);
             let disk_full = router.is_disk_full().then(|| disk.shortage());
             let (disk, conflicts) = (disk.usage(), conflict_counts::totals());
             let usage = NodeUsage { disk, conflicts, ..activity.sample(Instant::now()) };
@@ -166,7 +166,7 @@ async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>, mut activity: Act
         sample_absent_voters(&keeper);
         let readiness = keeper.readiness();
         metrics::gauge!("flotilla_node_ready").set(f64::from(u8::from(readiness.ok)));
-        let leaderless = keeper.monitor.leaderless(&keeper.places).len();
+        let leaderless = keeper.monitor.leaderless(&keeper.routes).len();
         metrics::gauge!("flotilla_groups_without_leader").set(leaderless as f64);
         next_tick(INTERVAL).await;
     }
@@ -174,27 +174,27 @@ async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>, mut activity: Act
 
 /// Publishes to the other nodes which groups cannot count on this node for a majority.
 fn sample_absent_voters(keeper: &GroupKeeper) {
-    let places = &keeper.places;
-    let Some(map) = places.map() else { return };
-    let observed = keeper.monitor.sampled(places);
+    let routes = &keeper.routes;
+    let Some(map) = routes.map() else { return };
+    let observed = keeper.monitor.sampled(routes);
     let is_absent = |info: &&GroupInfo| {
         let mut local =
-            info.replicas.iter().chain(&info.former).filter(|it| it.node == places.node);
+            info.replicas.iter().chain(&info.former).filter(|it| it.node == routes.node);
         local.any(|it| observed.replicas.get(&(info.id, it.id)).is_none_or(ReplicaWatch::is_behind))
     };
     let absent = map.groups.iter().filter(is_absent).map(|info| info.id).collect();
     drop(observed);
-    places.update_disks(|disks| disks.own.absent = absent);
+    routes.update_disks(|disks| disks.own.absent = absent);
 }
 
 impl GroupKeeper {
     /// The report for the next heartbeat.
     pub fn report(&self) -> NodeReport {
         let throttled = self.engine.throttle().wait(Writes::Led, Instant::now()).is_some();
-        let groups = self.places.groups();
+        let groups = self.routes.groups();
         // A group whose rows cannot be read is reported as damaged elsewhere.
         let homes = groups.iter().filter_map(|group| group.home_report().ok()?).collect();
-        let observed = self.monitor.sampled(&self.places);
+        let observed = self.monitor.sampled(&self.routes);
         NodeReport {
             stopping: observed.stopping,
             map_epoch: self.map_epoch(),
@@ -219,14 +219,14 @@ impl GroupKeeper {
     /// The answer of `/ready`: whether this node can serve every key now, with current replicas.
     pub fn readiness(&self) -> Health {
         let reasons = self.reasons_not_ready();
-        let details = serde_json::json!({ "node": self.places.node, "reasons": reasons });
+        let details = serde_json::json!({ "node": self.routes.node, "reasons": reasons });
         Health::new(reasons.is_empty(), details)
     }
 
     /// The reasons of [`GroupKeeper::readiness`].
     pub(super) fn reasons_not_ready(&self) -> Vec<String> {
-        let map = self.places.map();
-        reasons_not_ready(&self.places.node, map.as_deref(), &self.monitor.sampled(&self.places))
+        let map = self.routes.map();
+        reasons_not_ready(&self.routes.node, map.as_deref(), &self.monitor.sampled(&self.routes))
     }
 }
 

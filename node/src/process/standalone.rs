@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::process::groups::GroupKeeper;
 use crate::process::identity;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_topology::api::{
     ClusterMap, GroupInfo, NamespaceInfo, NamespaceSpec, NodeAddresses, NodeInfo, ReplicaInfo,
 };
@@ -75,10 +75,10 @@ fn add_namespace(
 /// Hosts the groups of the map, which never changes.
 pub fn serve(
     map: ClusterMap,
-    places: &Arc<Places>,
+    routes: &Arc<RoutingTable>,
     keeper: &Arc<GroupKeeper>,
     stop: CancellationToken,
 ) {
-    places.set_map(Arc::new(map));
+    routes.set_map(Arc::new(map));
     tokio::spawn(keeper.clone().keep(stop));
 }

@@ -8,7 +8,7 @@
 //!
 //! A barrier may come with a read lease (`leases`), which is renewed while it is in use.
 
-use crate::router::Places;
+use crate::router::RoutingTable;
 use crate::router::leases::Leases;
 use bytes::Bytes;
 use flotilla_group::messages::exec::{self, BARRIERS_MAX, Barrier, BarrierAnswer};
@@ -40,7 +40,7 @@ pub struct Barriers {
 }
 
 struct Shared {
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     /// The reads waiting for the next request to each node. An entry exists while one is in flight.
     waiting: Mutex<BTreeMap<String, BTreeMap<GroupId, Waiters>>>,
     /// Like `waiting`, for groups that are queried separately.
@@ -53,11 +53,11 @@ struct Shared {
 
 impl Barriers {
     /// A `lease_length` of zero disables read leases.
-    pub fn new(places: Arc<Places>, lease_length: Duration) -> Barriers {
+    pub fn new(routes: Arc<RoutingTable>, lease_length: Duration) -> Barriers {
         let (waiting, alone, leases) = Default::default();
         let leased_reads = metrics::counter!("flotilla_leased_reads_total");
         Barriers {
-            shared: Arc::new(Shared { places, waiting, alone, lease_length, leases }),
+            shared: Arc::new(Shared { routes, waiting, alone, lease_length, leases }),
             leased_reads,
         }
     }
@@ -215,7 +215,7 @@ impl Shared {
 
     async fn call(&self, node: &str, kind: u16, payload: Bytes) -> Result<Bytes, RpcError> {
         let unknown = || RpcError::Unreachable("the map has no such node".into());
-        let client = self.places.client(Role::Node, node).ok_or_else(unknown)?;
+        let client = self.routes.client(Role::Node, node).ok_or_else(unknown)?;
         client.call(Class::Forward, kind, payload, BARRIER_DEADLINE).await
     }
 }

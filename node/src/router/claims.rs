@@ -90,13 +90,13 @@ impl Router {
         overdue.get_or_init(Instant::now);
         presence.renumber();
         if let Ok(permit) = self.overdue.clone().try_acquire_owned() {
-            self.places.workers.spawn(async move { drop((claiming.await, permit)) });
+            self.routes.workers.spawn(async move { drop((claiming.await, permit)) });
         }
         Ok(Deadline::missed(true))
     }
 
     async fn send_claim(&self, request: &ClaimRequest, hint: Option<&str>) -> Outcome {
-        match self.places.map().map(|map| self.places.leader(&map, request.group, hint)) {
+        match self.routes.map().map(|map| self.routes.leader(&map, request.group, hint)) {
             Some(Target::Local(leader)) => leader.claim(request.clone()).await,
             Some(Target::Node(node)) => self.leaders.forward_claim(&node, request).await,
             Some(Target::Unknown) | None => Outcome::NotApplied { leader: None },
@@ -202,7 +202,7 @@ impl Claimant {
         let (mut receipt, presence) = (self.presence.receipt(), Arc::downgrade(&self.presence));
         let Claimant { router, mut request, sent, .. } = self;
         (request.claim.client, request.claim.reply) = (Client::Receiving, None);
-        router.clone().places.workers.spawn(async move {
+        router.clone().routes.workers.spawn(async move {
             request.claim.client = loop {
                 match tokio::time::timeout(RECEIVING_INTERVAL, &mut receipt).await {
                     Ok(Ok(closed)) => break Client::Missed(closed.saturating_duration_since(sent)),
@@ -224,7 +224,7 @@ impl Claimant {
     fn send_last(self, client: Client, hint: Option<String>) {
         let Claimant { router, mut request, .. } = self;
         (request.claim.client, request.claim.reply) = (client, None);
-        router.clone().places.workers.spawn(async move {
+        router.clone().routes.workers.spawn(async move {
             router.send_claim(&request, hint.as_deref()).await;
         });
     }

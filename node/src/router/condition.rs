@@ -3,7 +3,7 @@
 //! It is the only source for `SENTINEL`, the roles that clients see, the closing of writers and
 //! `/available?writable=1`. It is a hint: each group's write gate decides.
 
-use crate::router::Places;
+use crate::router::RoutingTable;
 use crate::router::peer_nodes::STREAM_MISSES_MAX;
 use crate::server::discovery::Writability;
 use flotilla_base::clock::wall_ms;
@@ -30,7 +30,7 @@ type Rows = Arc<[GroupHome]>;
 #[derive(Default)]
 pub(super) struct HomeRows(Mutex<BTreeMap<NamespaceId, (Instant, Rows)>>);
 
-impl Places {
+impl RoutingTable {
     /// Where a namespace takes writes. It does not wait.
     pub(crate) fn writability(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Writability {
         self.condition(map, namespace).map_or(Writability::Anywhere, writability)
@@ -45,9 +45,10 @@ impl Places {
         let assigned = map.home_of(namespace.id)?;
         // The map learns of a new home last, and not at all while PD is down.
         let (rows, reports) = (self.home_rows(map, namespace.id), self.peer_nodes.reports(map));
-        let told = reports.iter().flat_map(|report| &report.homes);
-        let told = told.filter(|(name, _)| *name == namespace.spec.name).map(|(_, it)| it.home);
-        let home = told.chain(rows.iter().map(|row| row.home)).fold(assigned.home, Home::max);
+        let reported = reports.iter().flat_map(|report| &report.homes);
+        let reported =
+            reported.filter(|(name, _)| *name == namespace.spec.name).map(|(_, it)| it.home);
+        let home = reported.chain(rows.iter().map(|row| row.home)).fold(assigned.home, Home::max);
         let is_unconfirmed = self.peer_nodes.started.elapsed() < STARTING
             && reports.len() < map.peers.iter().filter(|peer| peer.counts()).count();
         let mut it = Condition::default();

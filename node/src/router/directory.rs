@@ -4,7 +4,7 @@
 //! first group is named, because all nodes agree on it, it reaches a majority, it is replaced within
 //! an election, and it saves a colocated namespace a hop.
 
-use crate::router::{Places, Target};
+use crate::router::{RoutingTable, Target};
 use crate::server::discovery::{Directory, Endpoint, Writability};
 use flotilla_group::replica::Group;
 use flotilla_group::sync::home::peer_nodes::{ClientNode, ExtraPort, PeerReport};
@@ -22,7 +22,7 @@ pub(crate) fn has_working_leader(group: &Group) -> bool {
     group.raft.has_working_leader(group.raft.settings().lease() + CONTACT_WINDOW)
 }
 
-impl Places {
+impl RoutingTable {
     /// The nodes for the clients of a namespace.
     pub(crate) fn directory(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Directory {
         let endpoint = |cluster, node: &ClientNode| Endpoint {

@@ -183,7 +183,7 @@ impl Router {
     }
 
     fn may_claim(&self) -> bool {
-        self.places.map().is_some_and(|map| map.level >= FormatLevel::FIVE)
+        self.routes.map().is_some_and(|map| map.level >= FormatLevel::FIVE)
     }
 
     /// Waits until the keys of a write that was postponed and not claimed are unlocked. False if
@@ -213,13 +213,13 @@ impl Router {
     /// leader. The map's leader may be dead or have moved, and PD may be down; any replica knows
     /// better. The cluster port would redirect its client there, so it keeps to the map.
     pub(super) fn any_replica(&self, session: SessionView, group: GroupId) -> Option<String> {
-        if session.door == ClientPort::Cluster || self.places.group(group).is_some() {
+        if session.door == ClientPort::Cluster || self.routes.group(group).is_some() {
             return None;
         }
-        let map = self.places.map()?;
+        let map = self.routes.map()?;
         let info = map.groups.iter().find(|info| info.id == group)?;
         let all = info.replicas.iter().chain(&info.former);
-        let others: Vec<_> = all.filter(|replica| replica.node != self.places.node).collect();
+        let others: Vec<_> = all.filter(|replica| replica.node != self.routes.node).collect();
         let chosen = others.get(rand::random_range(0..others.len().max(1)))?;
         Some(chosen.node.clone())
     }
@@ -233,7 +233,7 @@ impl Router {
         which: Attempt,
     ) -> AttemptResult {
         let reads = commands.iter().all(|command| !command.spec.is_write());
-        let local = self.places.group(group);
+        let local = self.routes.group(group);
         if reads
             && session.readonly
             && session.door == ClientPort::Cluster
@@ -253,7 +253,7 @@ impl Router {
             Attempt::First => (true, None),
             Attempt::Retry(hint) => (false, hint),
         };
-        let leader = self.places.leader(map, group, hint.as_deref());
+        let leader = self.routes.leader(map, group, hint.as_deref());
         // A leader has usually compiled a script before. If not, the retry carries the body.
         let is_forwarded = first && !reads && matches!(leader, Target::Node(_));
         let shortened = if is_forwarded { without_bodies(commands) } else { None };
@@ -362,7 +362,7 @@ impl Router {
     }
 
     fn moved_to(&self, map: &ClusterMap, node: &str) -> AttemptResult {
-        match moved_to(map, node, &self.places.datacenter) {
+        match moved_to(map, node, &self.routes.datacenter) {
             Some(to) => AttemptResult::Moved(to),
             None => AttemptResult::NotApplied(None),
         }

@@ -11,6 +11,6 @@ impl Router {
 
     /// Whether writes are refused because this node's disk is nearly full.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.places.disk_level(&self.places.node) >= DiskLevel::BelowReserve
+        self.routes.disk_level(&self.routes.node) >= DiskLevel::BelowReserve
     }
 }

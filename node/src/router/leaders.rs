@@ -1,7 +1,7 @@
 //! Sends one request to a group's leader, without retries.
 
 use crate::router::write_batching::BatchSender;
-use crate::router::{Places, Target};
+use crate::router::{RoutingTable, Target};
 use bytes::Bytes;
 use flotilla_group::messages::claim::ClaimRequest;
 use flotilla_group::messages::exec::{
@@ -47,29 +47,29 @@ pub(super) fn forward_deadline(request_bytes: usize) -> Duration {
 
 /// What scripts add to [`forward_deadline`]. Their limit counts CPU time, of which a busy leader
 /// gets little. Other commands may wait behind a script, which matters once its limit is raised.
-pub(super) fn script_allowance(places: &Places, commands: &[Command]) -> Duration {
-    let limit = places.script_time_limit.duration();
+pub(super) fn script_allowance(routes: &RoutingTable, commands: &[Command]) -> Duration {
+    let limit = routes.script_time_limit.duration();
     match commands.iter().any(|one| one.spec.family == Family::Scripting) {
-        true => long_work_allowance(places),
+        true => long_work_allowance(routes),
         false => limit.saturating_sub(TimeLimit::DEFAULT),
     }
 }
 
 /// What a request adds to [`forward_deadline`] if it may use the whole time limit itself.
-pub(super) fn long_work_allowance(places: &Places) -> Duration {
-    places.script_time_limit.duration() + WORKING_WAIT_MAX
+pub(super) fn long_work_allowance(routes: &RoutingTable) -> Duration {
+    routes.script_time_limit.duration() + WORKING_WAIT_MAX
 }
 
 /// Sends a request that waits in the queue of a group's leader. A script ahead of it is limited in
 /// CPU time, so on a busy machine it can outlast any `deadline`. The request therefore waits on
 /// while the leader confirms that it leads, has a majority and applies its log.
 pub(super) async fn call_leader(
-    places: &Places,
+    routes: &RoutingTable,
     (client, group): (&Client, GroupId),
     (kind, payload): (u16, Bytes),
     deadline: Duration,
 ) -> Result<Bytes, RpcError> {
-    let script_limit = places.script_time_limit.duration().max(TimeLimit::DEFAULT);
+    let script_limit = routes.script_time_limit.duration().max(TimeLimit::DEFAULT);
     let longest = deadline + script_limit * SCRIPT_SLOWDOWN_MAX;
     let confirms = || async move {
         // The waiting requests may fill the connection of their own class.
@@ -108,26 +108,26 @@ async fn until_unconfirmed<F: Future<Output = bool>>(
 /// Sends commands to group leaders.
 #[derive(Clone)]
 pub struct Leaders {
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     /// Counts the commands forwarded to other nodes.
     forwarded: metrics::Counter,
 }
 
 impl Leaders {
-    /// Looks up leaders in `places`.
-    pub fn new(places: Arc<Places>) -> Leaders {
-        Leaders { places, forwarded: metrics::counter!("flotilla_forwarded_total") }
+    /// Looks up leaders in `routes`.
+    pub fn new(routes: Arc<RoutingTable>) -> Leaders {
+        Leaders { routes, forwarded: metrics::counter!("flotilla_forwarded_total") }
     }
 
     /// Sends a claim to another node.
     pub(super) async fn forward_claim(&self, node: &str, request: &ClaimRequest) -> Outcome {
         let refused = Outcome::NotApplied { leader: None };
-        let Some(client) = self.places.client(Role::Node, node) else { return refused };
+        let Some(client) = self.routes.client(Role::Node, node) else { return refused };
         let payload = request.encode();
         self.forwarded.increment(1);
-        let deadline = forward_deadline(payload.len()) + script_allowance(&self.places, &[]);
+        let deadline = forward_deadline(payload.len()) + script_allowance(&self.routes, &[]);
         let (to, call) = ((&client, request.group), (kinds::EXEC, payload));
-        match call_leader(&self.places, to, call, deadline).await {
+        match call_leader(&self.routes, to, call, deadline).await {
             Ok(answer) => {
                 decode_outcomes(&answer).unwrap_or_default().pop().unwrap_or(Outcome::Unknown)
             }
@@ -138,17 +138,17 @@ impl Leaders {
 
     /// Executes commands on another node, and returns one outcome for each.
     pub async fn forward(&self, group: GroupId, node: &str, commands: &[Command]) -> Vec<Outcome> {
-        let Some(client) = self.places.client(Role::Node, node) else {
+        let Some(client) = self.routes.client(Role::Node, node) else {
             return not_applied(commands);
         };
         let payload = ExecRequest::encode_of(group, commands);
         self.forwarded.increment(commands.len() as u64);
         let deadline = match commands {
             [one] if one.spec.id == Id::DbSize => KEY_COUNT_DEADLINE,
-            _ => forward_deadline(payload.len()) + script_allowance(&self.places, commands),
+            _ => forward_deadline(payload.len()) + script_allowance(&self.routes, commands),
         };
         let only_reads = || commands.iter().all(|one| !one.spec.is_write());
-        match call_leader(&self.places, (&client, group), (kinds::EXEC, payload), deadline).await {
+        match call_leader(&self.routes, (&client, group), (kinds::EXEC, payload), deadline).await {
             Ok(answer) => match decode_outcomes(&answer) {
                 Ok(outcomes) if outcomes.len() == commands.len() => outcomes,
                 // An older leader omits the reads that did not fit into its answer.
@@ -169,7 +169,7 @@ impl Leaders {
 impl BatchSender for Leaders {
     /// Looks up the leader now: it may have changed since the commands were queued.
     async fn send(&self, group: GroupId, commands: Vec<Command>) -> Vec<Outcome> {
-        match self.places.map().map(|map| self.places.leader(&map, group, None)) {
+        match self.routes.map().map(|map| self.routes.leader(&map, group, None)) {
             Some(Target::Local(leader)) => leader.exec(commands).await,
             Some(Target::Node(node)) => self.forward(group, &node, &commands).await,
             Some(Target::Unknown) | None => not_applied(&commands),

@@ -52,7 +52,10 @@ pub use leaders::FORWARD_DEADLINE;
 #[doc(hidden)]
 pub use probe::fuzz_target;
 pub(crate) use replica_reads::ReplicaReads;
-pub use routes::{Places, Target};
+/// The name in release 0.1.0.
+#[doc(hidden)]
+pub use routes::RoutingTable as Places;
+pub use routes::{RoutingTable, Target};
 pub use wait::POLLS_FORWARDED_MAX;
 
 use crate::config::Config;
@@ -93,7 +96,7 @@ pub const RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Routes and executes data commands.
 pub struct Router {
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     reply_deadline: Option<Duration>,
     /// The node's configuration, as shown by CONFIG GET and INFO.
     settings: Vec<(String, String)>,
@@ -111,20 +114,20 @@ pub struct Router {
 }
 
 impl Router {
-    /// A router over the groups and nodes of `places`.
-    pub fn new(places: Arc<Places>, config: &Config) -> Arc<Router> {
+    /// A router over the groups and nodes of `routes`.
+    pub fn new(routes: Arc<RoutingTable>, config: &Config) -> Arc<Router> {
         let (limits, settings) = (&config.limits, config.settings());
-        places.set_limits(limits);
-        places.update_policies(|node| node.scripts = config.scripts);
-        places.set_clients_memory(Budget::new(limits.clients_memory_max));
-        let barriers = Barriers::new(places.clone(), config.read_lease());
-        let leaders = Leaders::new(places.clone());
+        routes.set_limits(limits);
+        routes.update_policies(|node| node.scripts = config.scripts);
+        routes.set_clients_memory(Budget::new(limits.clients_memory_max));
+        let barriers = Barriers::new(routes.clone(), config.read_lease());
+        let leaders = Leaders::new(routes.clone());
         let batch_wait = Duration::from_millis(config.wave_wait_ms());
-        let batcher = WriteBatcher::new(leaders.clone(), places.workers.clone(), batch_wait);
+        let batcher = WriteBatcher::new(leaders.clone(), routes.workers.clone(), batch_wait);
         let random_key_start = AtomicUsize::new(0);
         let polls_forwarded = AtomicUsize::new(0);
         Arc::new(Router {
-            places,
+            routes,
             reply_deadline: config.reply_deadline(),
             settings,
             barriers,
@@ -139,10 +142,10 @@ impl Router {
 
     /// Records that the disk has `free` bytes left, of which client writes may not use `reserve`.
     pub fn set_disk_free(&self, free: u64, reserve: u64) {
-        self.places.policies.free_bytes.store(free, Ordering::Relaxed);
+        self.routes.policies.free_bytes.store(free, Ordering::Relaxed);
         let level = DiskLevel::of(free, reserve);
-        if self.places.disk_level(&self.places.node) != level {
-            self.places.update_disks(|disks| disks.own.level = level);
+        if self.routes.disk_level(&self.routes.node) != level {
+            self.routes.update_disks(|disks| disks.own.level = level);
             tracing::warn!(
                 free,
                 reserve,
@@ -155,7 +158,7 @@ impl Router {
     /// Refuses a command that the policy of the namespace does not allow.
     #[inline]
     fn admit(&self, namespace: NamespaceId, command: &Command) -> Result<(), Reply> {
-        admission::admit(&self.places.common_policy(), command)
+        admission::admit(&self.routes.common_policy(), command)
             .or_else(|_| self.admit_in_namespace(namespace, command))
     }
 
@@ -163,13 +166,13 @@ impl Router {
     /// format level, or if only the others lack space.
     #[cold]
     fn admit_in_namespace(&self, namespace: NamespaceId, command: &Command) -> Result<(), Reply> {
-        let map = self.places.map().ok_or_else(no_map)?;
-        let space_error = || self.places.space_error(&map, namespace);
-        admission::admit_explained(&self.places.policy(&map, namespace), command, space_error)
+        let map = self.routes.map().ok_or_else(no_map)?;
+        let space_error = || self.routes.space_error(&map, namespace);
+        admission::admit_explained(&self.routes.policy(&map, namespace), command, space_error)
     }
 
     fn admit_key(&self, key: &Bytes) -> Result<(), Reply> {
-        admission::admit_key(&self.places.common_policy(), key)
+        admission::admit_key(&self.routes.common_policy(), key)
     }
 
     /// The group that owns all of a command's keys. Most batches are one such command, and need no
@@ -208,7 +211,7 @@ impl Router {
         commands: Vec<Command>,
         limits: BatchLimits,
     ) -> Executed {
-        let Some(map) = self.places.map() else {
+        let Some(map) = self.routes.map() else {
             return limits.finish(vec![no_map(); commands.len()], || commands);
         };
         if let [command] = &commands[..]
@@ -312,7 +315,7 @@ impl Backend for Router {
     }
 
     fn clients_memory(&self) -> Option<Arc<Budget>> {
-        self.places.clients_memory()
+        self.routes.clients_memory()
     }
 
     fn reply_deadline(&self) -> Option<Duration> {
@@ -366,21 +369,21 @@ impl Backend for Router {
     }
 
     fn is_standalone(&self) -> bool {
-        self.places.is_standalone()
+        self.routes.is_standalone()
     }
 
     fn peers_with_writes(
         &self,
         namespaces: &[NamespaceId],
     ) -> Result<futures::stream::BoxStream<'static, Peers>, Reply> {
-        self.places.peers_with_writes(namespaces)
+        self.routes.peers_with_writes(namespaces)
     }
 
     fn token(
         self: Arc<Self>,
         namespaces: Vec<NamespaceId>,
     ) -> BoxFuture<'static, Result<Token, Reply>> {
-        Box::pin(async move { self.places.token(namespaces).await })
+        Box::pin(async move { self.routes.token(namespaces).await })
     }
 
     fn await_token(
@@ -388,51 +391,51 @@ impl Backend for Router {
         token: Token,
         stale_reads: bool,
     ) -> BoxFuture<'static, Result<(), Reply>> {
-        Box::pin(async move { self.places.await_token(token, stale_reads).await })
+        Box::pin(async move { self.routes.await_token(token, stale_reads).await })
     }
 
     fn cluster_port_has_all_keys(&self) -> bool {
-        self.places.cluster_port.has_all_keys()
+        self.routes.cluster_port.has_all_keys()
     }
 
     fn replica_port(&self, node: &str) -> Option<u16> {
-        self.places.replica_ports.get(node)
+        self.routes.replica_ports.get(node)
     }
 
     fn refresh_replica_ports(self: Arc<Self>) -> BoxFuture<'static, ()> {
-        Box::pin(async move { self.places.refresh_replica_ports().await })
+        Box::pin(async move { self.routes.refresh_replica_ports().await })
     }
 
     fn space(&self, namespace: NamespaceId) -> Result<Arc<Space>, Reply> {
         let gone = || Reply::error("TRYAGAIN the namespace is gone");
-        let map = self.places.map().ok_or_else(gone)?;
+        let map = self.routes.map().ok_or_else(gone)?;
         flotilla_eval::admission::require_level_2(&map.policy(namespace), "pub/sub", false)?;
         let info = map.namespaces.iter().find(|info| info.id == namespace).ok_or_else(gone)?;
-        Ok(self.places.hub.space(space_of(info)))
+        Ok(self.routes.hub.space(space_of(info)))
     }
 
     fn spaces(&self) -> Vec<Arc<Space>> {
-        self.places.hub.spaces()
+        self.routes.hub.spaces()
     }
 
     fn writability(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Writability {
-        self.places.writability(map, namespace)
+        self.routes.writability(map, namespace)
     }
 
     fn serves_replica_reads(&self, namespace: NamespaceId) -> bool {
-        self.places.serves_replica_reads(namespace)
+        self.routes.serves_replica_reads(namespace)
     }
 
     fn is_readable(&self, map: &ClusterMap, namespace: &NamespaceInfo, id: ClusterId) -> bool {
-        self.places.is_readable(map, namespace, id)
+        self.routes.is_readable(map, namespace, id)
     }
 
     fn directory(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Directory {
-        self.places.directory(map, namespace)
+        self.routes.directory(map, namespace)
     }
 
     fn follow(&self, space: Arc<Space>) {
-        self.places.workers.spawn(feed::follow(self.places.clone(), space));
+        self.routes.workers.spawn(feed::follow(self.routes.clone(), space));
     }
 
     fn prepare_script(
@@ -488,37 +491,37 @@ impl Backend for Router {
     }
 
     fn namespace(&self, name: &str) -> Option<NamespaceId> {
-        let map = self.places.map()?;
+        let map = self.routes.map()?;
         map.namespaces.iter().find(|namespace| namespace.spec.name == name).map(|n| n.id)
     }
 
     fn routed_namespace(&self, name: &str) -> Option<(NamespaceId, Routing)> {
-        let map = self.places.map()?;
+        let map = self.routes.map()?;
         let info = map.namespaces.iter().find(|namespace| namespace.spec.name == name)?;
         Some((info.id, info.options.routing))
     }
 
     fn map(&self) -> Option<Arc<ClusterMap>> {
-        self.places.map()
+        self.routes.map()
     }
 
     fn node(&self) -> &str {
-        &self.places.node
+        &self.routes.node
     }
 
     fn datacenter(&self) -> &str {
-        &self.places.datacenter
+        &self.routes.datacenter
     }
 
     fn info(&self, section: &str) -> Vec<(String, String)> {
-        let mut fields = self.places.info(section);
-        fields.extend(self.places.hub.info(section));
+        let mut fields = self.routes.info(section);
+        fields.extend(self.routes.hub.info(section));
         if section == "flotilla" {
             let named = |(name, value): &(String, String)| {
                 (format!("config_{}", name.replace('-', "_")), value.clone())
             };
             fields
-                .extend(self.settings.iter().chain([&self.places.cluster_port.shown()]).map(named));
+                .extend(self.settings.iter().chain([&self.routes.cluster_port.shown()]).map(named));
         }
         if section == "keyspace" {
             fields.extend(self.keyspace_info());
@@ -527,8 +530,8 @@ impl Backend for Router {
     }
 
     fn settings(&self) -> Vec<(String, String)> {
-        let from_cluster = [self.databases_setting(), self.places.cluster_port.shown()];
-        let ms = self.places.script_time_limit.ms();
+        let from_cluster = [self.databases_setting(), self.routes.cluster_port.shown()];
+        let ms = self.routes.script_time_limit.ms();
         let time_limit = SCRIPT_TIME_LIMIT_NAMES.map(|name| (name.to_owned(), ms.to_string()));
         self.settings.iter().cloned().chain(from_cluster).chain(time_limit).collect()
     }

@@ -1,7 +1,7 @@
 //! Keeps the peers' live nodes, assignments and open streams, which the syncers are asked for while
 //! any namespace has a home.
 
-use crate::router::Places;
+use crate::router::RoutingTable;
 use bytes::Bytes;
 use flotilla_base::ticks::next_tick;
 use flotilla_failover::policy::Clusters;
@@ -57,7 +57,7 @@ impl PeerNodes {
     }
 }
 
-impl Places {
+impl RoutingTable {
     /// The peers that count, and whose log of a namespace with a home does not arrive.
     pub(crate) fn unlinked(&self, map: &ClusterMap, namespace: NamespaceId) -> Clusters {
         // The voters must know before a silent home's lease has expired.

@@ -6,7 +6,7 @@
 //! * Local groups get a new policy before the router does, so they accept what it admits.
 
 use crate::config::Limits;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use crate::router::full_disks::{DiskRooms, Disks};
 use arc_swap::ArcSwap;
 use flotilla_group::replica::Group;
@@ -70,7 +70,7 @@ fn space_error(rooms: &DiskRooms, map: &ClusterMap, namespace: NamespaceId) -> O
     rooms.error(namespace).or_else(|| map.size_limit_refusal(namespace))
 }
 
-impl Places {
+impl RoutingTable {
     /// The policy of a namespace. This searches the map.
     pub fn policy(&self, map: &ClusterMap, namespace: NamespaceId) -> Policy {
         of_namespace(self.common_policy(), &self.policies.rooms.load(), map, namespace)

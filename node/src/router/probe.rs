@@ -3,7 +3,7 @@
 //! Format: the penalty in 8 bytes, which is all that releases before 0.5.0 send and read. Then a
 //! version, the disk's level, 1 if space is scarce, and 4 bytes for each absent group.
 
-use super::{DiskState, Places};
+use super::{DiskState, RoutingTable};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_topology::ids::GroupId;
@@ -58,7 +58,7 @@ impl ProbeAnswer {
     }
 }
 
-impl Places {
+impl RoutingTable {
     /// This node's answer to a probe.
     pub(crate) fn probe_answer(&self) -> Bytes {
         let penalty = self.penalty.load(Ordering::Relaxed);

@@ -3,7 +3,7 @@
 //! No other home has taken over while this node holds the lease. Each read checks that against the
 //! clock, because whatever a node had concluded before it was frozen is outdated when it resumes.
 
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_failover::clock::boot_ms;
 use flotilla_failover::lease::Lease;
 use flotilla_failover::messages::Terms;
@@ -36,7 +36,7 @@ impl ReplicaReads {
     }
 }
 
-impl Places {
+impl RoutingTable {
     /// See [`Backend::serves_replica_reads`](crate::server::Backend::serves_replica_reads).
     pub(super) fn serves_replica_reads(&self, namespace: NamespaceId) -> bool {
         let Some(map) = self.map() else { return true };

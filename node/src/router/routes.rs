@@ -41,7 +41,7 @@ pub enum Target {
 }
 
 /// The node's routing table: the partition map, local replicas and connections to other nodes.
-pub struct Places {
+pub struct RoutingTable {
     /// This node's name.
     pub node: String,
     /// This node's datacenter.
@@ -82,7 +82,7 @@ pub struct Places {
     pub(crate) penalty: AtomicU64,
 }
 
-impl Places {
+impl RoutingTable {
     /// Creates a routing table without a map. Without `tls` the node is standalone. Raft
     /// connections run on the runtime `raft`, all others on the `workers`. `catch_up` limits the
     /// rate of entries sent to nodes that were down.
@@ -94,8 +94,8 @@ impl Places {
         raft: Handle,
         workers: Workers,
         catch_up: Pace,
-    ) -> Arc<Places> {
-        Arc::new(Places {
+    ) -> Arc<RoutingTable> {
+        Arc::new(RoutingTable {
             node,
             datacenter,
             cluster,
@@ -278,7 +278,7 @@ impl Places {
     }
 }
 
-impl Clocks for Places {
+impl Clocks for RoutingTable {
     fn wall_ms_of(&self, member: &Member) -> Option<u64> {
         let client = self.client(member.role, &member.name)?;
         // The clock sample of a closed connection may be stale.
@@ -291,7 +291,7 @@ impl Clocks for Places {
     }
 }
 
-impl Network for Places {
+impl Network for RoutingTable {
     fn lease_waits(&self) -> LeaseWaits {
         self.lease_waits.clone()
     }

@@ -15,8 +15,15 @@ use tokio::runtime::Handle;
 fn leaderless() -> Arc<Router> {
     let (node, datacenter) = ("n1".to_owned(), "east".to_owned());
     let handle = Handle::current();
-    let places =
-        Places::new(node, datacenter, ClusterId(1), None, handle, Workers::current(), Pace::new(0));
+    let routes = RoutingTable::new(
+        node,
+        datacenter,
+        ClusterId(1),
+        None,
+        handle,
+        Workers::current(),
+        Pace::new(0),
+    );
     let group = GroupInfo {
         former: Vec::new(),
         id: GroupId(1),
@@ -29,8 +36,8 @@ fn leaderless() -> Arc<Router> {
         leader: None,
     };
     let map = ClusterMap { groups: vec![group], ..ClusterMap::new(ClusterId(1), "east") };
-    places.set_map(Arc::new(map));
-    Router::new(places, &Config::standalone("unused".into(), 7000))
+    routes.set_map(Arc::new(map));
+    Router::new(routes, &Config::standalone("unused".into(), 7000))
 }
 
 fn session() -> SessionView {
@@ -53,13 +60,13 @@ fn command(line: &str) -> Command {
 async fn a_namespace_grows_only_while_a_majority_of_its_voters_has_room() {
     let router = leaderless();
     let replica = |n: u64| ReplicaInfo { id: ReplicaId(n), node: format!("n{n}") };
-    let mut map = ClusterMap::clone(&router.places.map().unwrap());
+    let mut map = ClusterMap::clone(&router.routes.map().unwrap());
     map.groups[0].replicas = (1..=3).map(replica).collect();
-    router.places.set_map(Arc::new(map.clone()));
+    router.routes.set_map(Arc::new(map.clone()));
     let fill = |nodes: &[u64]| {
         let full = DiskState { level: DiskLevel::BelowReserve, ..DiskState::default() };
         let others = nodes.iter().map(|n| (replica(*n).node, full.clone())).collect();
-        router.places.update_disks(|disks| disks.others = others);
+        router.routes.update_disks(|disks| disks.others = others);
     };
     let admits = |id: u32, line: &str| router.admit(NamespaceId(id), &command(line)).is_ok();
 
@@ -75,7 +82,7 @@ async fn a_namespace_grows_only_while_a_majority_of_its_voters_has_room() {
 
     map.groups[0].replicas = (1..=5).map(replica).collect();
     map.placement.joining.extend([ReplicaId(4), ReplicaId(5)]);
-    router.places.set_map(Arc::new(map));
+    router.routes.set_map(Arc::new(map));
     assert!(!admits(1, "SET k v"), "joining replicas do not vote");
     fill(&[]);
     assert!(admits(1, "SET k v"));

@@ -39,16 +39,16 @@ impl Router {
     /// reply.
     pub(super) fn may_queue(&self, session: SessionView, command: &Command) -> Result<(), Reply> {
         self.admit(session.namespace, command)?;
-        let map = self.places.map().ok_or_else(no_map)?;
+        let map = self.routes.map().ok_or_else(no_map)?;
         if command.first_key().is_none() {
             // The other commands decide the group.
             return check_keyless(&map, session.namespace, command);
         }
         let (group, slot) = place(&map, session, command.keys())?;
-        match (session.door, self.places.leader(&map, group, None)) {
+        match (session.door, self.routes.leader(&map, group, None)) {
             // As in Redis Cluster, redirect the client before it has sent the other commands.
             (ClientPort::Cluster, Target::Node(node)) => {
-                match moved_to(&map, &node, &self.places.datacenter) {
+                match moved_to(&map, &node, &self.routes.datacenter) {
                     Some(to) => Err(moved(slot, &to)),
                     None => Ok(()),
                 }
@@ -63,7 +63,7 @@ impl Router {
         session: SessionView,
         keys: Vec<Bytes>,
     ) -> Result<Vec<Watch>, Reply> {
-        let map = self.places.map().ok_or_else(no_map)?;
+        let map = self.routes.map().ok_or_else(no_map)?;
         keys.iter().try_for_each(|key| self.admit_key(key))?;
         let at = place(&map, session, keys.iter())?;
         let reply = self.ask(session, &map, at, Ask::Watch(keys.clone())).await;
@@ -81,9 +81,9 @@ impl Router {
         mut transaction: Transaction,
         replying: Replying,
     ) -> Result<(Reply, Option<Release>), Reply> {
-        let map = self.places.map().ok_or_else(no_map)?;
+        let map = self.routes.map().ok_or_else(no_map)?;
         transaction.commands().try_for_each(|command| self.admit(session.namespace, command))?;
-        transaction.check_level(self.places.level())?;
+        transaction.check_level(self.routes.level())?;
         for command in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
             check_keyless(&map, session.namespace, command)?;
             if command.copies_to_database() {
@@ -139,12 +139,12 @@ impl Router {
         let mut hint: Option<String> = None;
         let mut redirected = false;
         loop {
-            let (outcome, release) = match self.places.leader(map, group, hint.take().as_deref()) {
+            let (outcome, release) = match self.routes.leader(map, group, hint.take().as_deref()) {
                 Target::Unknown => (Outcome::NotApplied { leader: None }, None),
                 Target::Local(leader) if provisional => leader.ask_provisionally(ask.clone()).await,
                 Target::Local(leader) => (leader.ask(ask.clone()).await, None),
                 Target::Node(node) if session.door == ClientPort::Cluster => {
-                    match moved_to(map, &node, &self.places.datacenter) {
+                    match moved_to(map, &node, &self.routes.datacenter) {
                         Some(to) => return (moved(slot, &to), None),
                         None => (Outcome::NotApplied { leader: None }, None),
                     }
@@ -196,15 +196,15 @@ impl Router {
             return (Outcome::Done(refusal), None);
         }
         let not_applied = Outcome::NotApplied { leader: None };
-        let Some(client) = self.places.client(Role::Node, node) else { return (not_applied, None) };
+        let Some(client) = self.routes.client(Role::Node, node) else { return (not_applied, None) };
         let allowance = match &ask {
-            Ask::Transact(_) => long_work_allowance(&self.places),
-            _ => script_allowance(&self.places, &[]),
+            Ask::Transact(_) => long_work_allowance(&self.routes),
+            _ => script_allowance(&self.routes, &[]),
         };
         let payload = AskRequest { group, ask }.encode();
         metrics::counter!("flotilla_forwarded_total").increment(1);
         let deadline = forward_deadline(payload.len()) + allowance;
-        let answer = call_leader(&self.places, (&client, group), (kind, payload), deadline).await;
+        let answer = call_leader(&self.routes, (&client, group), (kind, payload), deadline).await;
         let (outcome, ticket) = match answer {
             Ok(answer) => Ticket::detach(&decode_outcomes(&answer).unwrap_or_default()),
             Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => (not_applied, None),

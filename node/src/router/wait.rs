@@ -215,18 +215,18 @@ impl Router {
 
     /// Polls the leader of the keys' group.
     async fn poll(&self, session: SessionView, wait: Wait, hint: Option<String>) -> PollResult {
-        let Some(map) = self.places.map() else { return PollResult::NoLeader(None) };
+        let Some(map) = self.routes.map() else { return PollResult::NoLeader(None) };
         let routing = map.routing(session.namespace);
         let slot = wait.keys.first().map_or(Slot(0), |key| routing.slot(key));
         let group = match group_of(&map, session.namespace, slot) {
             Ok(group) => group,
             Err(reply) => return PollResult::Answer(reply),
         };
-        let result = match self.places.leader(&map, group, hint.as_deref()) {
+        let result = match self.routes.leader(&map, group, hint.as_deref()) {
             Target::Unknown => return PollResult::NoLeader(None),
             Target::Local(leader) => leader.wait(wait).await,
             Target::Node(node) if session.door == ClientPort::Cluster => {
-                return match moved_to(&map, &node, &self.places.datacenter) {
+                return match moved_to(&map, &node, &self.routes.datacenter) {
                     Some(to) => PollResult::Answer(Reply::error(format!("MOVED {slot} {to}"))),
                     None => PollResult::NoLeader(None),
                 };
@@ -255,7 +255,7 @@ impl Router {
         wait: Wait,
     ) -> Result<WaitResult, PollResult> {
         let elsewhere = || PollResult::NoLeader(None);
-        let client = self.places.client(Role::Node, node).ok_or_else(elsewhere)?;
+        let client = self.routes.client(Role::Node, node).ok_or_else(elsewhere)?;
         let _permit = PollPermit::take(&self.polls_forwarded).ok_or_else(|| {
             PollResult::Full(Reply::error(format!(
                 "ERR {POLLS_FORWARDED_MAX} clients of this node are already blocked on keys that \

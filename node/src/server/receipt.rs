@@ -78,13 +78,13 @@ mod tests {
         client.read_exact(&mut [0]).unwrap();
     }
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn a_client_that_closes_without_reading_has_missed_its_reply() {
-        assert_eq!(react(|_| None, read, PATIENCE).await, Some(Reaction::Missed));
+        assert_eq!(react(|_| None, read, TIMEOUT).await, Some(Reaction::Missed));
         let shut = |client: &mut TcpStream| client.shutdown(Shutdown::Both).unwrap();
-        assert_eq!(react(Some, shut, PATIENCE).await, Some(Reaction::Missed));
+        assert_eq!(react(Some, shut, TIMEOUT).await, Some(Reaction::Missed));
     }
 
     #[tokio::test]
@@ -92,11 +92,11 @@ mod tests {
         let half_close = |client: TcpStream| client.shutdown(Shutdown::Write).ok().map(|()| client);
         assert_eq!(react(half_close, read, RECEIPT_WAIT).await, None);
         assert_eq!(react(Some, read, RECEIPT_WAIT).await, None);
-        assert_eq!(react(Some, |_| {}, PATIENCE).await, Some(Reaction::Unclear));
+        assert_eq!(react(Some, |_| {}, TIMEOUT).await, Some(Reaction::Unclear));
         let go_on = |client: &mut TcpStream| {
             read(client);
             client.write_all(b"*").unwrap();
         };
-        assert_eq!(react(Some, go_on, PATIENCE).await, Some(Reaction::Input(1)));
+        assert_eq!(react(Some, go_on, TIMEOUT).await, Some(Reaction::Input(1)));
     }
 }

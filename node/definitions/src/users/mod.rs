@@ -8,8 +8,8 @@ mod parts;
 #[cfg(test)]
 mod tests;
 
-use crate::history::{History, Vector};
 use crate::ledger::version;
+use crate::user_versions::{History, Vector};
 use crate::{Change, Contents, Ledger, Update, Version, fingerprint, messages};
 use flotilla_protocol::acl::DEFAULT_USER;
 use flotilla_topology::api::{UserChange, UserRules, UserTable};

@@ -1,6 +1,6 @@
 //! A user's rules in the three parts that merge independently.
 
-use crate::history::{History, Vector};
+use crate::user_versions::{History, Vector};
 use flotilla_protocol::acl::{DEFAULT_USER, User};
 use flotilla_topology::api::UserRules;
 use std::collections::BTreeSet;

@@ -27,7 +27,7 @@ pub(super) fn site(id: ClusterId) -> usize {
 
 /// What a process of a site is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Life {
+pub(super) enum RunState {
     Running,
     /// It keeps its memory, and its messages wait.
     Paused,
@@ -36,7 +36,7 @@ pub(super) enum Life {
 
 /// A PD or a witness.
 pub(super) struct VoterProcess {
-    pub life: Life,
+    pub state: RunState,
     pub voter: Voter,
     /// The positions in its store, and when it wrote them.
     pub stored: (Positions, u64),
@@ -55,7 +55,7 @@ impl VoterProcess {
     ) -> VoterProcess {
         let voter = Voter::new(id, now_ms, stored.clone(), 0);
         VoterProcess {
-            life: Life::Running,
+            state: RunState::Running,
             voter,
             stored: (stored.1, now_ms),
             listened: (0, now_ms),
@@ -75,7 +75,7 @@ impl VoterProcess {
 }
 
 pub(super) struct Node {
-    pub life: Life,
+    pub state: RunState,
     /// When the process started. Replies to an earlier one are dropped.
     pub started_ms: u64,
     pub holder: Holder,
@@ -86,7 +86,7 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn start(now_ms: u64, rate: u64) -> Node {
         let holder = Holder::default();
-        Node { life: Life::Running, started_ms: now_ms, holder, claimed_ms: 0, rate }
+        Node { state: RunState::Running, started_ms: now_ms, holder, claimed_ms: 0, rate }
     }
 
     pub(super) fn clock(&self, now_ms: u64) -> u64 {

@@ -1,7 +1,7 @@
 //! The courses of histories in which a member is present but useless, or returns from a long outage.
 
 use super::Violation;
-use super::cluster::{Life, VoterProcess, id};
+use super::cluster::{RunState, VoterProcess, id};
 use super::faults::{RECOVERY_MS, SETTLE_MS, paths};
 use super::history::violated;
 use super::world::World;
@@ -30,13 +30,13 @@ impl World {
         let links = (0..clusters).flat_map(|it| [paths(standby, it)[1], paths(it, standby)[1]]);
         match self.pick(3) {
             0 => self.block(standby),
-            1 => self.set_voter(standby, Life::Dead),
+            1 => self.set_voter(standby, RunState::Dead),
             _ => self.disturb(&Vec::from_iter(links), None),
         }
         self.advance(1_000)?;
-        self.set_site(0, Life::Paused);
+        self.set_site(0, RunState::Paused);
         self.advance(6_000)?;
-        self.set_site(0, Life::Running);
+        self.set_site(0, RunState::Running);
         self.advance(RECOVERY_MS)?;
         self.demand_writes()
     }
@@ -58,10 +58,10 @@ impl World {
         self.set_policy(true, true);
         self.advance(SETTLE_MS)?;
         let sites = self.voters.len();
-        self.set_site(0, Life::Dead);
-        (1..sites).for_each(|at| self.set_voter(at, Life::Dead));
+        self.set_site(0, RunState::Dead);
+        (1..sites).for_each(|at| self.set_voter(at, RunState::Dead));
         self.advance(2 * self.max_loss_ms)?;
-        (1..sites).for_each(|at| self.set_site(at, Life::Running));
+        (1..sites).for_each(|at| self.set_site(at, RunState::Running));
         self.advance(RECOVERY_MS)?;
         self.demand_writes()
     }
@@ -77,9 +77,9 @@ impl World {
         let delay_ms = [0, 900][self.pick(2)];
         self.disturb(&paths(at, sites - 1)[..1], Some(delay_ms));
         self.advance(age_ms)?;
-        (0..clusters.min(sites - 1)).for_each(|at| self.set_site(at, Life::Dead));
+        (0..clusters.min(sites - 1)).for_each(|at| self.set_site(at, RunState::Dead));
         let restarted = clusters..if self.pick(2) == 0 { sites } else { 0 };
-        restarted.clone().for_each(|at| self.set_voter(at, Life::Dead));
+        restarted.clone().for_each(|at| self.set_voter(at, RunState::Dead));
         let down_ms = self.pick(5_000) as u64;
         self.advance(down_ms)?;
 
@@ -88,7 +88,7 @@ impl World {
         self.clusters[at].groups = groups;
         self.clusters[at].groups.iter_mut().for_each(|group| group.is_restored = true);
         self.voters[at] = VoterProcess::start(id(at), disk, self.net.now_ms, 1_000);
-        restarted.chain([at]).for_each(|at| self.set_site(at, Life::Running));
+        restarted.chain([at]).for_each(|at| self.set_site(at, RunState::Running));
         self.advance(RECOVERY_MS)?;
         self.heal();
         self.advance(IMPAIRED_MS + RECOVERY_MS)?;

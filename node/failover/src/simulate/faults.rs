@@ -1,7 +1,7 @@
 //! The course of a history: its faults, what the operator does, and what must follow.
 
 use super::Violation;
-use super::cluster::{Life, NAMESPACE, NODES, Node, VoterProcess, id};
+use super::cluster::{NAMESPACE, NODES, Node, RunState, VoterProcess, id};
 use super::history::violated;
 use super::network::{Path, Traffic};
 use super::world::World;
@@ -61,14 +61,15 @@ impl World {
 
     fn lose_one_process(&mut self) -> Result<(), Violation> {
         self.advance(SETTLE_MS)?;
-        let (site, life) = (self.pick(self.voters.len()), [Life::Dead, Life::Paused][self.pick(2)]);
+        let (site, state) =
+            (self.pick(self.voters.len()), [RunState::Dead, RunState::Paused][self.pick(2)]);
         match self.pick(3) {
-            0 if site < self.clusters.len() => self.lose_node(site, life),
+            0 if site < self.clusters.len() => self.lose_node(site, state),
             1 => {
                 let other = (site + 1) % self.voters.len();
                 self.net.cut.extend(paths(site, other).into_iter().chain(paths(other, site)));
             }
-            _ => self.set_voter(site, life),
+            _ => self.set_voter(site, state),
         }
         self.advance(RECOVERY_MS)?;
         if self.history.takeovers > 0 || !self.has_written_since(self.net.now_ms - 1_000) {
@@ -84,8 +85,8 @@ impl World {
             self.start_switchover();
         }
         match self.pick(5) {
-            0 => self.set_site(0, Life::Dead),
-            1 => self.set_site(0, Life::Paused),
+            0 => self.set_site(0, RunState::Dead),
+            1 => self.set_site(0, RunState::Paused),
             way => self.isolate(0, way != 2, way != 3),
         }
         self.advance(RECOVERY_MS)?;
@@ -126,7 +127,7 @@ impl World {
         self.advance(SETTLE_MS)?;
         self.disturb(&[paths(0, 1), paths(1, 0)].concat(), None);
         self.advance(SETTLE_MS)?;
-        self.set_site(0, Life::Dead);
+        self.set_site(0, RunState::Dead);
         self.restart_voter(self.voters.len() - 1, true);
         self.advance(RECOVERY_MS)
     }
@@ -153,7 +154,7 @@ impl World {
         let (sites, clusters, home) = (self.voters.len(), self.clusters.len(), self.home());
         let (any, other) = (self.pick(sites), self.pick(sites));
         let site = if self.pick(2) == 0 { home } else { any };
-        let (cluster, life) = (site % clusters, [Life::Dead, Life::Paused][self.pick(2)]);
+        let (cluster, state) = (site % clusters, [RunState::Dead, RunState::Paused][self.pick(2)]);
         match self.pick(21) {
             0 => self.isolate(site, true, true),
             1 => self.isolate(site, other % 2 == 0, other % 2 == 1),
@@ -170,11 +171,11 @@ impl World {
                 let replies = Vec::from_iter((0..sites).map(|from| (from, site, Traffic::Votes)));
                 self.disturb(&replies, Some(2_400));
             }
-            8 => self.set_site(site, life),
-            9 => self.set_voter(any, life),
+            8 => self.set_site(site, state),
+            9 => self.set_voter(any, state),
             10 => self.restart_voter(any, false),
             11 => self.restart_voter(any, true),
-            12 => self.lose_node(cluster, life),
+            12 => self.lose_node(cluster, state),
             13 => self.clusters[cluster].slow_until_ms = self.net.now_ms + 5_000,
             14 => {
                 self.note(format!("a group of {} loses its quorum", id(cluster)));
@@ -196,7 +197,7 @@ impl World {
         let counts = |it: &super::cluster::Cluster| !it.map.without.contains(&id(target));
         let may_move = target != home
             && self.clusters.iter().all(counts)
-            && self.voters[target].life == Life::Running;
+            && self.voters[target].state == RunState::Running;
         match operator {
             Operator::ChangesPolicy => self.set_policy(choice > 0, choice > 1),
             Operator::MovesHome if may_move => {
@@ -223,13 +224,14 @@ impl World {
     pub(super) fn set_policy(&mut self, automatic: bool, waits: bool) {
         let own =
             (0..self.clusters.len()).filter(|at| self.clusters[*at].map.home.cluster == id(*at));
-        let own: Vec<usize> = own.filter(|at| self.voters[*at].life == Life::Running).collect();
+        let own: Vec<usize> =
+            own.filter(|at| self.voters[*at].state == RunState::Running).collect();
         let choice = self.pick(own.len().max(1));
         let Some(&at) = own.get(choice) else { return };
         let known = self.voters[at].voter.records().get(NAMESPACE).map(|it| it.policy.clone());
         let version = next_version(known.as_ref().map_or(0, |it| it.guard.version), id(at));
         let is_whole = self.net.cut.is_empty()
-            && self.voters.iter().all(|it| it.life == Life::Running)
+            && self.voters.iter().all(|it| it.state == RunState::Running)
             && self.clusters.iter().all(|it| it.map == self.clusters[at].map);
         let (since, first_home) = match known.filter(|it| it.guard.automatic || !automatic) {
             Some(known) => (known.since, known.first_home),
@@ -277,12 +279,12 @@ impl World {
         self.disturb(&from.chain(to).collect::<Vec<_>>(), None);
     }
 
-    pub(super) fn set_voter(&mut self, at: usize, life: Life) {
-        self.note(format!("voter {}: {life:?}", id(at)));
-        match self.voters[at].life {
-            Life::Dead if life == Life::Running => self.restart_voter(at, false),
-            Life::Dead => {}
-            _ => self.voters[at].life = life,
+    pub(super) fn set_voter(&mut self, at: usize, state: RunState) {
+        self.note(format!("voter {}: {state:?}", id(at)));
+        match self.voters[at].state {
+            RunState::Dead if state == RunState::Running => self.restart_voter(at, false),
+            RunState::Dead => {}
+            _ => self.voters[at].state = state,
         }
     }
 
@@ -297,11 +299,11 @@ impl World {
         self.voters[at] = VoterProcess::start(id(at), stored, self.net.now_ms, rate);
     }
 
-    fn set_node(&mut self, at: usize, index: usize, life: Life) {
+    fn set_node(&mut self, at: usize, index: usize, state: RunState) {
         let (rate, cluster) = (self.clock_rate(), &mut self.clusters[at]);
-        match cluster.nodes[index].life {
-            Life::Dead if life == Life::Running => {
-                let is_cold = cluster.nodes.iter().all(|node| node.life == Life::Dead);
+        match cluster.nodes[index].state {
+            RunState::Dead if state == RunState::Running => {
+                let is_cold = cluster.nodes.iter().all(|node| node.state == RunState::Dead);
                 cluster.nodes[index] = Node::start(self.net.now_ms, rate);
                 for group in &mut cluster.groups {
                     group.is_cold |= is_cold;
@@ -311,25 +313,25 @@ impl World {
                     }
                 }
             }
-            Life::Dead => {}
-            _ => cluster.nodes[index].life = life,
+            RunState::Dead => {}
+            _ => cluster.nodes[index].state = state,
         }
     }
 
     /// The other node takes over the groups at once. Elections are covered by lost quorums.
-    fn lose_node(&mut self, at: usize, life: Life) {
+    fn lose_node(&mut self, at: usize, state: RunState) {
         let index = self.pick(NODES);
-        self.note(format!("node {index} of {}: {life:?}", id(at)));
-        self.set_node(at, index, life);
+        self.note(format!("node {index} of {}: {state:?}", id(at)));
+        self.set_node(at, index, state);
         let led = self.clusters[at].groups.iter_mut().filter(|it| it.leader == Some(index));
         led.for_each(|group| group.elect(Some((index + 1) % NODES)));
     }
 
-    pub(super) fn set_site(&mut self, at: usize, life: Life) {
-        self.set_voter(at, life);
+    pub(super) fn set_site(&mut self, at: usize, state: RunState) {
+        self.set_voter(at, state);
         if at < self.clusters.len() {
-            self.note(format!("all nodes of {}: {life:?}", id(at)));
-            (0..NODES).for_each(|index| self.set_node(at, index, life));
+            self.note(format!("all nodes of {}: {state:?}", id(at)));
+            (0..NODES).for_each(|index| self.set_node(at, index, state));
         }
     }
 
@@ -337,7 +339,7 @@ impl World {
         self.note("all faults end".to_owned());
         let (net, logged) = (&mut self.net, self.history.log.len());
         (net.cut, net.slow) = Default::default();
-        (0..self.voters.len()).for_each(|at| self.set_site(at, Life::Running));
+        (0..self.voters.len()).for_each(|at| self.set_site(at, RunState::Running));
         self.history.log.truncate(logged);
         for group in self.clusters.iter_mut().flat_map(|cluster| &mut cluster.groups) {
             group.blocked = false;

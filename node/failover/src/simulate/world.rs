@@ -2,7 +2,7 @@
 
 use super::Violation;
 use super::cluster::{
-    Cluster, Group, Life, NAMESPACE, NODES, Node, Pending, VoterProcess, id, site,
+    Cluster, Group, NAMESPACE, NODES, Node, Pending, RunState, VoterProcess, id, site,
 };
 use super::history::{Acked, History, WRITES_MAX, Writes, violated};
 use super::network::{Network, Traffic};
@@ -108,30 +108,30 @@ impl World {
     pub(super) fn advance(&mut self, by_ms: u64) -> Result<(), Violation> {
         let until_ms = self.net.now_ms + by_ms;
         while let Some(event) = self.net.next(until_ms) {
-            match (self.life(&event), &event) {
-                (Life::Running, _) => self.handle(event)?,
-                (Life::Paused, _)
+            match (self.state_of_receiver(&event), &event) {
+                (RunState::Running, _) => self.handle(event)?,
+                (RunState::Paused, _)
                 | (_, Event::VoterTick(_) | Event::NodeTick(..) | Event::DataTick(_)) => {
                     self.net.after(GOSSIP_INTERVAL_MS, event);
                 }
-                (Life::Dead, _) => {}
+                (RunState::Dead, _) => {}
             }
         }
         Ok(())
     }
 
     /// The state of the process that handles an event.
-    fn life(&self, event: &Event) -> Life {
-        let node = |cluster: usize, node: usize| self.clusters[cluster].nodes[node].life;
+    fn state_of_receiver(&self, event: &Event) -> RunState {
+        let node = |cluster: usize, node: usize| self.clusters[cluster].nodes[node].state;
         match event {
             Event::VoterTick(to) | Event::LeaseRequest { to, .. } | Event::Gossip { to, .. } => {
-                self.voters[*to].life
+                self.voters[*to].state
             }
             Event::NodeTick(cluster, index) => node(*cluster, *index),
             Event::Grant { asked, .. } => node(asked.cluster, asked.node),
-            Event::DataTick(_) => Life::Running,
+            Event::DataTick(_) => RunState::Running,
             Event::Shipment { to, group, .. } | Event::Receipt { to, group, .. } => {
-                self.clusters[*to].groups[*group].leader.map_or(Life::Dead, |it| node(*to, it))
+                self.clusters[*to].groups[*group].leader.map_or(RunState::Dead, |it| node(*to, it))
             }
         }
     }
@@ -327,7 +327,7 @@ impl World {
         let Cluster { map, nodes, groups, slow_until_ms } = &mut self.clusters[at];
         let group = &mut groups[number];
         let Some(leader) =
-            group.leader.filter(|it| nodes[*it].life == Life::Running && !group.blocked)
+            group.leader.filter(|it| nodes[*it].state == RunState::Running && !group.blocked)
         else {
             return;
         };

@@ -31,8 +31,8 @@ impl Activity {
 
     /// Whether a node says that it lacks the lease, and no other has lately said that it holds it.
     fn lacks_lease(&self, now_ms: u64) -> bool {
-        let said_ms = self.unleased_ms.filter(|at_ms| now_ms < at_ms + RECENT_MS);
-        said_ms > self.leased_ms.map(|at_ms| at_ms + 2 * CLAIM_INTERVAL_MS)
+        let unleased_ms = self.unleased_ms.filter(|at_ms| now_ms < at_ms + RECENT_MS);
+        unleased_ms > self.leased_ms.map(|at_ms| at_ms + 2 * CLAIM_INTERVAL_MS)
     }
 }
 

@@ -20,7 +20,7 @@ impl GroupKeeper {
         let Some((integrity, cause)) = self.integrity.get().zip(self.damage()) else {
             return false;
         };
-        let groups = self.places.groups();
+        let groups = self.routes.groups();
         futures::future::join_all(groups.iter().map(|group| self.end_group(group))).await;
         if let Err(error) = integrity.record(cause) {
             tracing::error!(%error, cause, "storage failed: the node is exiting, restart it");

@@ -20,7 +20,7 @@ impl GroupKeeper {
         let listed: HashSet<GroupId> = map.groups.iter().map(|info| info.id).collect();
         let gone = |id: GroupId| id < map.next_group && !listed.contains(&id);
         let mut dropped = BTreeSet::new();
-        for group in self.places.groups().iter().filter(|group| gone(group.context.group)) {
+        for group in self.routes.groups().iter().filter(|group| gone(group.context.group)) {
             self.end_group(group).await;
             dropped.insert(group.context.group);
         }
@@ -57,13 +57,13 @@ impl GroupKeeper {
                     || info.replicas.iter().any(|other| other.id > *replica)
             };
             stored.get(&info.id).is_some_and(is_issued)
-                && all.all(|replica| replica.node != self.places.node)
+                && all.all(|replica| replica.node != self.routes.node)
         };
         known.filter(replaced).map(|info| info.id).collect()
     }
 
     pub(super) async fn end_group(&self, group: &Group) {
-        self.places.remove_group(group.context.group);
+        self.routes.remove_group(group.context.group);
         self.raft.remove(group.context.group);
         group.raft.shutdown().await;
     }

@@ -14,7 +14,7 @@ pub(super) struct DirectoryFormat {
 impl GroupKeeper {
     /// Starts maintaining the format of the node's directory, whose identity file records `level`.
     pub async fn keep_format(&self, dir: PathBuf, level: FormatLevel) {
-        self.places.raise_level(level);
+        self.routes.raise_level(level);
         *self.format.lock().await = Some(DirectoryFormat { dir, level });
     }
 
@@ -25,11 +25,11 @@ impl GroupKeeper {
         let Some(format) = format.as_mut().filter(|it| it.level < FormatLevel::CURRENT) else {
             return;
         };
-        let applied = self.places.groups().iter().map(|group| group.applied().level).max();
-        if let Some(applied) = applied.filter(|applied| *applied > self.places.level()) {
-            self.places.raise_level(applied);
+        let applied = self.routes.groups().iter().map(|group| group.applied().level).max();
+        if let Some(applied) = applied.filter(|applied| *applied > self.routes.level()) {
+            self.routes.raise_level(applied);
         }
-        let (dir, level) = (format.dir.clone(), self.places.level());
+        let (dir, level) = (format.dir.clone(), self.routes.level());
         if level <= format.level {
             return;
         }

@@ -38,23 +38,23 @@ pub async fn join(
     let mut maps = pd.watch_map();
     let cached = maps.borrow().clone();
     if let Some(map) = cached {
-        keeper.places.set_map(map);
+        keeper.routes.set_map(map);
     }
     let request = PdRequest::RegisterNode { node: info, directory };
     let registered = register(&pd, &request).await?;
     if let Err(error) = &registered {
-        let goes_on = match keeper.places.map() {
+        let goes_on = match keeper.routes.map() {
             Some(_) => "continuing with the last known map",
             None => "there is no map yet, so no client is served until PD responds",
         };
         tracing::warn!(%error, "PD is not reachable (check `pd` and PD's `listen.rpc`): {goes_on}");
-        keeper.newer_map.clone().ask(keeper.places.clone()).await;
+        keeper.newer_map.clone().ask(keeper.routes.clone()).await;
     }
     // Use the client's map, not the one in PD's response: the client ignores maps older than its
     // own.
     let newest = maps.borrow_and_update().clone();
     if let Some(map) = newest {
-        keeper.places.set_map(map);
+        keeper.routes.set_map(map);
     }
     let follower = keeper.clone();
     let stopped = stop.clone();
@@ -65,13 +65,13 @@ pub async fn join(
                 changed = maps.changed() => if changed.is_err() { return },
             }
             if let Some(map) = maps.borrow_and_update().clone() {
-                follower.places.set_map(map);
+                follower.routes.set_map(map);
             }
         }
     });
     if let Some(integrity) = keeper.integrity.get() {
         let pd = (pd.clone(), registered.is_ok());
-        integrity.clone().report_to(pd, keeper.places.clone(), stop.clone()).await;
+        integrity.clone().report_to(pd, keeper.routes.clone(), stop.clone()).await;
     }
     tokio::spawn(keeper.clone().keep(stop.clone()));
     tokio::spawn(async move {
@@ -137,7 +137,7 @@ pub(super) async fn send_heartbeats(
     let (mut registered, mut had_name) = (false, false);
     let mut former = PreviousProcess::default();
     let mut scan: Option<JoinHandle<()>> = None;
-    let name = || keeper.places.node.clone();
+    let name = || keeper.routes.node.clone();
     loop {
         tokio::select! {
             () = stop.cancelled() => {
@@ -150,8 +150,8 @@ pub(super) async fn send_heartbeats(
         let request = if registered {
             // The scan may wait for the disk, which a heartbeat must not.
             if scan.as_ref().is_none_or(JoinHandle::is_finished) {
-                let (pd, groups) = (pd.clone(), keeper.places.groups());
-                let checkpoints = keeper.places.backups.checkpoints.get().cloned();
+                let (pd, groups) = (pd.clone(), keeper.routes.groups());
+                let checkpoints = keeper.routes.backups.checkpoints.get().cloned();
                 let report = move || {
                     pd.report_locked_keys(archives::locked_keys(&groups));
                     pd.report_checkpoints(checkpoints.map(|it| it.report()).unwrap_or_default());
@@ -174,12 +174,12 @@ pub(super) async fn send_heartbeats(
                 registered = false;
             }
             Ok(_) => (registered, had_name) = (true, true),
-            Err(error) if keeper.places.map().is_none() => {
+            Err(error) if keeper.routes.map().is_none() => {
                 tracing::warn!(%error, "still waiting for PD (check `pd` and PD's `listen.rpc`)");
             }
             Err(error) => {
                 tracing::debug!(%error, "heartbeat to PD failed");
-                tokio::spawn(keeper.newer_map.clone().ask(keeper.places.clone()));
+                tokio::spawn(keeper.newer_map.clone().ask(keeper.routes.clone()));
             }
         }
     }

@@ -2,7 +2,7 @@
 //! replica stops even if its node cannot reach PD.
 
 use super::GroupKeeper;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use bytes::Bytes;
 use flotilla_group::replica::{Group, Machine};
 use flotilla_group::sync::incomplete::LossNote;
@@ -26,12 +26,12 @@ pub(super) struct NewerMap(Arc<Mutex<Option<HostedReplicas>>>);
 impl NewerMap {
     /// Asks all other nodes. Expelled replicas that return together are still a majority of their
     /// old membership, and without PD only another node can tell them so.
-    pub(super) async fn ask(self, places: Arc<Places>) {
-        let Some(map) = places.map().filter(|map| map.level >= FormatLevel::TWO) else { return };
-        let own = (map.epoch, map.directories.get(&places.node));
+    pub(super) async fn ask(self, routes: Arc<RoutingTable>) {
+        let Some(map) = routes.map().filter(|map| map.level >= FormatLevel::TWO) else { return };
+        let own = (map.epoch, map.directories.get(&routes.node));
         let Ok(payload) = serde_json::to_vec(&own).map(Bytes::from) else { return };
-        let others = map.nodes.iter().filter(|node| node.name != places.node);
-        let clients = others.filter_map(|node| places.client(Role::Node, &node.name));
+        let others = map.nodes.iter().filter(|node| node.name != routes.node);
+        let clients = others.filter_map(|node| routes.client(Role::Node, &node.name));
         let asked = clients.map(|client| {
             let call = client.call(Class::Control, kinds::HOSTED, payload.clone(), ASK_DEADLINE);
             async {
@@ -72,7 +72,7 @@ impl GroupKeeper {
             order(map, id, group.replica)
                 .is_some_and(|order| self.logs.group(id).is_ok_and(|log| !is_forced(&log, order)))
         };
-        for group in self.places.groups() {
+        for group in self.routes.groups() {
             if self.newer_map.lacks(map.epoch, group.replica) {
                 tracing::warn!(
                     group = %group.context.group, replica = %group.replica,
@@ -101,7 +101,7 @@ impl GroupKeeper {
             tracing::warn!(%group, %replica, "forced recovery: this replica continues alone");
             machine.note_loss(map, LossNote::default())?;
             let applied = self.engine.group(group)?.map(|meta| meta.applied).unwrap_or_default();
-            force_sole_voter(&log, applied, order, Member::node(self.places.node.clone())).await?;
+            force_sole_voter(&log, applied, order, Member::node(self.routes.node.clone())).await?;
         }
         Ok(())
     }

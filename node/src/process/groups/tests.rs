@@ -39,7 +39,7 @@ impl Home {
     fn keeper(&self) -> Arc<GroupKeeper> {
         let (config, raft) = (&self.config, Handle::current());
         let (name, datacenter) = (config.name.clone(), config.datacenter.clone());
-        let places = Places::new(
+        let routes = RoutingTable::new(
             name,
             datacenter,
             config.cluster,
@@ -49,7 +49,7 @@ impl Home {
             Pace::new(0),
         );
         let (engine, logs) = (self.engine.clone(), self.logs.clone());
-        GroupKeeper::new(config, places, RaftGroups::default(), engine, logs, raft)
+        GroupKeeper::new(config, routes, RaftGroups::default(), engine, logs, raft)
     }
 
     /// A map with the groups 1 to `groups`, of a PD that gives out `next_group` next.
@@ -97,10 +97,10 @@ async fn a_group_that_pd_never_heard_of_is_kept() {
     home.both_groups_start().await;
     // PD was restored from a backup that predates group 2, and has changed the map since.
     keeper.reconcile(&home.map(6, 1, 2)).await;
-    assert!(keeper.places.group(GroupId(2)).is_some_and(|group| !group.is_stopped()));
+    assert!(keeper.routes.group(GroupId(2)).is_some_and(|group| !group.is_stopped()));
     assert_eq!(home.stored(), [[1, 2], [1, 2]]);
     keeper.reconcile(&home.map(7, 1, 3)).await;
-    assert!(keeper.places.group(GroupId(2)).is_none());
+    assert!(keeper.routes.group(GroupId(2)).is_none());
     assert_eq!(home.stored(), [[1], [1]], "this PD knew it, and has dropped it");
     keeper.stop().await;
 }
@@ -143,7 +143,7 @@ async fn a_node_starts_with_the_map_that_it_has_when_pd_has_lost_its_store() {
     let client = PdClient::new(addrs, tls(&authority, Role::Node, "n1")).with_map_file(file);
     let (keeper, stop) = (home.keeper(), CancellationToken::new());
     join(keeper.clone(), client, home.info(), 1, stop.clone()).await.unwrap();
-    assert_eq!(*keeper.places.map().unwrap(), known);
+    assert_eq!(*keeper.routes.map().unwrap(), known);
     stop.cancel();
     pd.shutdown().await;
 }
@@ -164,9 +164,9 @@ async fn a_replaced_replica_is_deleted_once_it_is_no_longer_a_member() {
     };
     let mine = before.groups[1].replicas.clone();
     keeper.reconcile(&elsewhere(6, 77, &mine)).await;
-    assert!(keeper.places.group(GroupId(2)).is_some(), "a majority may need it");
+    assert!(keeper.routes.group(GroupId(2)).is_some(), "a majority may need it");
     keeper.reconcile(&elsewhere(7, 0, &[])).await;
-    assert!(keeper.places.group(GroupId(2)).is_none());
+    assert!(keeper.routes.group(GroupId(2)).is_none());
     assert_eq!(home.stored(), [[1, 2], [1, 2]], "this PD may never have heard of it");
     keeper.reconcile(&elsewhere(8, 77, &[])).await;
     assert_eq!(home.stored(), [[1], [1]]);
@@ -193,14 +193,14 @@ async fn replicas_of_another_directory_never_start() {
     let home = Home::new().await;
     let keeper = home.keeper();
     keeper.directory.get_or_init(|| 7);
-    let (mut map, node) = (home.map(5, 2, 3), keeper.places.node.clone());
+    let (mut map, node) = (home.map(5, 2, 3), keeper.routes.node.clone());
     map.directories.insert(node.clone(), 6);
     keeper.reconcile(&map).await;
-    assert!(keeper.places.groups().is_empty(), "PD has not accepted this directory");
+    assert!(keeper.routes.groups().is_empty(), "PD has not accepted this directory");
     map.directories.insert(node.clone(), 7);
     map.placement.lost_below.insert(node, map.groups[1].replicas[0].id);
     keeper.reconcile(&map).await;
-    assert!(keeper.places.group(GroupId(1)).is_none() && keeper.places.group(GroupId(2)).is_some());
+    assert!(keeper.routes.group(GroupId(1)).is_none() && keeper.routes.group(GroupId(2)).is_some());
     keeper.stop().await;
 }
 
@@ -286,7 +286,7 @@ async fn a_starting_node_waits_for_its_predecessor_to_time_out() {
     let (pd, client, _requests) = pd_that_answers(&authority, answers).await;
     let (keeper, stop) = (home.keeper(), CancellationToken::new());
     join(keeper.clone(), client, home.info(), 1, stop.clone()).await.unwrap();
-    assert!(keeper.places.map().is_some());
+    assert!(keeper.routes.map().is_some());
     stop.cancel();
     pd.shutdown().await;
 
@@ -303,7 +303,7 @@ async fn a_pipeline_of_reads_resumes_at_the_command_that_was_aborted() {
     let keeper = home.keeper();
     keeper.reconcile(&home.map(5, 2, 3)).await;
     home.both_groups_start().await;
-    let group = keeper.places.group(GroupId(1)).unwrap();
+    let group = keeper.routes.group(GroupId(1)).unwrap();
     let mut status = group.raft.watch();
     let ready = status.wait_for(|status| status.ready());
     tokio::time::timeout(Duration::from_secs(30), ready).await.expect("elected").unwrap();
@@ -330,7 +330,7 @@ async fn under_pressure_writes_are_delayed_then_refused_and_reads_go_on() {
     let keeper = home.keeper();
     keeper.reconcile(&home.map(5, 2, 3)).await;
     home.both_groups_start().await;
-    let group = keeper.places.group(GroupId(1)).unwrap();
+    let group = keeper.routes.group(GroupId(1)).unwrap();
     let mut status = group.raft.watch();
     let ready = status.wait_for(|status| status.ready());
     tokio::time::timeout(Duration::from_secs(30), ready).await.expect("elected").unwrap();

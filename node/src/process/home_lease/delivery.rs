@@ -1,7 +1,7 @@
 //! `--wait-regions` for one group: follows how far a peer has confirmed its writes, and decides
 //! when the group continues alone. All replies of the group share one long poll of its syncer.
 
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_failover::confirmation::{Confirmation, Observed};
 use flotilla_failover::lease::Holder;
 use flotilla_failover::messages::AloneFlag;
@@ -59,7 +59,7 @@ impl Delivery {
     /// Starts, advances or ends the delivery of a replica.
     pub(super) fn follow(
         slot: &mut Option<Delivery>,
-        (places, map): (&Arc<Places>, &ClusterMap),
+        (routes, map): (&Arc<RoutingTable>, &ClusterMap),
         (group, report): (&Arc<Group>, &GuardReport),
         holder: &Holder,
         now_ms: u64,
@@ -79,11 +79,11 @@ impl Delivery {
             peers.filter(|it| it.standing != Standing::Live || terms.without.contains(&it.id));
         let ignored: Peers = ignored.map(|peer| peer.id).collect();
         let has_peer = ignored.len() < map.peers.len();
-        let delivery = slot.get_or_insert_with(|| Delivery::start(places, group, &ignored));
+        let delivery = slot.get_or_insert_with(|| Delivery::start(routes, group, &ignored));
         delivery.ignored.send_replace(ignored);
         let (id, tenure) = (group.context.group, (terms.home, group.term()));
         delivery.leader.take_if(|(known, _)| *known != tenure);
-        let awaits_definitions = places.awaits_definitions_of(group);
+        let awaits_definitions = routes.awaits_definitions_of(group);
         group.lease.update(|permission| {
             if delivery.leader.is_none() {
                 // The previous leader may have been alone.
@@ -121,10 +121,10 @@ impl Delivery {
         });
     }
 
-    fn start(places: &Arc<Places>, group: &Arc<Group>, ignored: &Peers) -> Delivery {
+    fn start(routes: &Arc<RoutingTable>, group: &Arc<Group>, ignored: &Peers) -> Delivery {
         let (ignored, watched) = watch::channel(ignored.clone());
-        let polls = poll(places.clone(), group.clone(), watched);
-        let definitions = confirm_definitions(places.clone(), group.clone());
+        let polls = poll(routes.clone(), group.clone(), watched);
+        let definitions = confirm_definitions(routes.clone(), group.clone());
         let task =
             tokio::spawn(futures::future::join3(polls, announce(group.clone()), definitions));
         Delivery {
@@ -137,13 +137,13 @@ impl Delivery {
     }
 }
 
-async fn poll(places: Arc<Places>, group: Arc<Group>, ignored: watch::Receiver<Peers>) {
+async fn poll(routes: Arc<RoutingTable>, group: Arc<Group>, ignored: watch::Receiver<Peers>) {
     let mut turn = 0;
     loop {
         let written = group.lease.get().delivered.map_or(Hlc::ZERO, |known| Hlc(known.0 + 1));
         let wait_beyond = Some(ignored.borrow().clone());
         let request = DeliveryRequest { group: group.context.group, written, wait_beyond };
-        match ask_syncer(&places, &request, turn).await {
+        match ask_syncer(&routes, &request, turn).await {
             Some(delivered) => group.lease.update(|it| it.delivered = it.delivered.max(delivered)),
             None => {
                 turn += 1;
@@ -154,14 +154,14 @@ async fn poll(places: Arc<Places>, group: Arc<Group>, ignored: watch::Receiver<P
 }
 
 async fn ask_syncer(
-    places: &Places,
+    routes: &RoutingTable,
     request: &DeliveryRequest,
     turn: usize,
 ) -> Option<Option<Hlc>> {
-    let map = places.map()?;
+    let map = routes.map()?;
     let learners = &map.groups.iter().find(|info| info.id == request.group)?.learners;
     let syncer =
-        places.client(Role::Syncer, &learners.get(turn % learners.len().max(1))?.syncer)?;
+        routes.client(Role::Syncer, &learners.get(turn % learners.len().max(1))?.syncer)?;
     let answer = syncer.call(Class::Wait, kinds::DELIVERED, request.encode(), 2 * POLL_MAX).await;
     match Answer::decode(&answer.ok()?).ok()? {
         Answer::Done(delivered) => Some(delivered),
@@ -170,13 +170,13 @@ async fn ask_syncer(
 }
 
 /// Has a peer confirm the definitions that were acknowledged while the group was alone.
-async fn confirm_definitions(places: Arc<Places>, group: Arc<Group>) {
+async fn confirm_definitions(routes: Arc<RoutingTable>, group: Arc<Group>) {
     let mut quiet_since = Instant::now();
     loop {
         let before = group.lease.get();
         let is_due = before.has_unconfirmed_definitions() && before.alone.is_none();
-        if is_due && places.awaits_definitions_of(&group) {
-            let receipt = places.standby_receipt(&group, None).await;
+        if is_due && routes.awaits_definitions_of(&group) {
+            let receipt = routes.standby_receipt(&group, None).await;
             if receipt.is_settled() {
                 group.lease.update(|it| it.definitions_confirmed = before.definitions_released);
             } else if quiet_since.elapsed() >= WARN_INTERVAL {

@@ -76,7 +76,7 @@ impl Claimant {
     }
 
     fn round(&mut self) {
-        let Some(map) = self.keeper.places.map().filter(|map| map.level >= FormatLevel::THREE)
+        let Some(map) = self.keeper.routes.map().filter(|map| map.level >= FormatLevel::THREE)
         else {
             return;
         };
@@ -84,10 +84,10 @@ impl Claimant {
         let is_due = now_ms >= self.claimed_ms + CLAIM_INTERVAL_MS;
         let claims = is_due || self.namespaces.values().any(Namespace::is_urgent);
         self.follow_map(&map, claims);
-        self.namespaces.values_mut().for_each(|it| it.publish(&self.keeper.places, &map, now_ms));
+        self.namespaces.values_mut().for_each(|it| it.publish(&self.keeper.routes, &map, now_ms));
         let lost = self.namespaces.values().filter(|it| it.is_lost).map(|it| it.id);
-        *self.keeper.places.unleased.lock() = lost.collect();
-        self.keeper.places.replica_reads.lock().retain(|id, _| map.home_of(*id).is_some());
+        *self.keeper.routes.unleased.lock() = lost.collect();
+        self.keeper.routes.replica_reads.lock().retain(|id, _| map.home_of(*id).is_some());
         if claims || self.namespaces.values().any(Namespace::is_urgent) {
             self.claimed_ms = now_ms;
             self.claim(&map, now_ms);
@@ -101,7 +101,7 @@ impl Claimant {
             let known = before.remove(&info.spec.name).filter(|known| known.id == info.id);
             let mut namespace = known.unwrap_or_else(|| Namespace::new(info));
             if all || namespace.may_be_stale(map) {
-                namespace.read(&self.keeper.places, map);
+                namespace.read(&self.keeper.routes, map);
             }
             self.namespaces.insert(info.spec.name.clone(), namespace);
         }
@@ -110,10 +110,10 @@ impl Claimant {
     fn claim(&mut self, map: &ClusterMap, now_ms: u64) {
         let mut asked = Clusters::from([map.cluster]);
         let mut claims = ByNamespace::<LeaseRequest>::new();
-        let blocked = self.keeper.monitor.blocked(&self.keeper.places);
+        let blocked = self.keeper.monitor.blocked(&self.keeper.routes);
         for (name, namespace) in &self.namespaces {
             asked.extend(namespace.voters());
-            let claim = namespace.claim((&self.keeper.places, map), &blocked, now_ms);
+            let claim = namespace.claim((&self.keeper.routes, map), &blocked, now_ms);
             claims.extend(claim.map(|claim| (name.clone(), claim)));
         }
         if claims.is_empty() {
@@ -136,7 +136,7 @@ impl Claimant {
         else {
             return;
         };
-        let (Some(map), now_ms) = (self.keeper.places.map(), boot_ms()) else { return };
+        let (Some(map), now_ms) = (self.keeper.routes.map(), boot_ms()) else { return };
         if let Some(directory) = directory.filter(|_| voter == map.cluster) {
             self.voters.update(directory);
         }
@@ -144,7 +144,7 @@ impl Claimant {
             if let Some((namespace, claim)) = self.namespaces.get_mut(&name).zip(claims.get(&name))
             {
                 namespace.holder.take(voter, (claim, asked_ms), grant, now_ms);
-                namespace.publish(&self.keeper.places, &map, now_ms);
+                namespace.publish(&self.keeper.routes, &map, now_ms);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! What a node claims for one namespace, and what it makes of the voters' answers.
 
 use super::delivery::Delivery;
-use crate::router::{Places, ReplicaReads, has_working_leader};
+use crate::router::{ReplicaReads, RoutingTable, has_working_leader};
 use flotilla_base::clock::wall_ms;
 use flotilla_failover::lease::{Holder, Lease};
 use flotilla_failover::messages::{LeaseRequest, LedGroup, Terms};
@@ -90,10 +90,10 @@ impl Namespace {
     }
 
     /// Reads what the local replicas have applied.
-    pub(super) fn read(&mut self, places: &Places, map: &ClusterMap) {
+    pub(super) fn read(&mut self, routes: &RoutingTable, map: &ClusterMap) {
         let mut before = std::mem::take(&mut self.replicas);
         let ids = map.groups.iter().filter(|info| info.namespace == self.id).map(|info| info.id);
-        for group in ids.filter_map(|id| places.group(id)) {
+        for group in ids.filter_map(|id| routes.group(id)) {
             // A replica that cannot be read claims nothing. Its reads and writes report the error.
             let Ok(Some(report)) = group.guard_report() else { continue };
             let id = group.context.group;
@@ -116,7 +116,7 @@ impl Namespace {
 
     pub(super) fn claim(
         &self,
-        (places, map): (&Places, &ClusterMap),
+        (routes, map): (&RoutingTable, &ClusterMap),
         blocked: &[GroupId],
         now_ms: u64,
     ) -> Option<LeaseRequest> {
@@ -128,13 +128,19 @@ impl Namespace {
             leased: terms.home.cluster == map.cluster && self.missing.is_none(),
             partitions: self.partitions,
             led: current.filter_map(|replica| replica.as_led(blocked)).collect(),
-            unlinked: places.unlinked(map, self.id),
+            unlinked: routes.unlinked(map, self.id),
             terms,
         })
     }
 
     /// Passes the lease on to the replica port, once the policy is known.
-    fn publish_reads(&self, places: &Places, map: &ClusterMap, lease: &Arc<Lease>, now_ms: u64) {
+    fn publish_reads(
+        &self,
+        routes: &RoutingTable,
+        map: &ClusterMap,
+        lease: &Arc<Lease>,
+        now_ms: u64,
+    ) {
         let mut guards = Vec::from_iter(self.obeyed());
         guards.dedup();
         let Some(terms) = self.terms(map).filter(|_| !guards.is_empty()) else { return };
@@ -144,22 +150,22 @@ impl Namespace {
         } else if home == map.cluster {
             ReplicaReads::Leased(lease.clone(), terms, guards.into_iter().cloned().collect())
         } else {
-            let before = places.replica_reads.lock().get(&self.id).cloned();
-            let is_linked = || !places.unlinked(map, self.id).contains(&home);
+            let before = routes.replica_reads.lock().get(&self.id).cloned();
+            let is_linked = || !routes.unlinked(map, self.id).contains(&home);
             // A former home may have closed before this process first looked.
             let was_home = |it: &Replica| it.group.may_have_unconfirmed_writes().unwrap_or(true);
             let left =
                 || self.replicas.values().any(was_home).then_some(ReplicaReads::Left(now_ms));
             before.or_else(left).map_or(ReplicaReads::Always, |it| it.in_standby(is_linked, now_ms))
         };
-        places.replica_reads.lock().insert(self.id, reads);
+        routes.replica_reads.lock().insert(self.id, reads);
     }
 
     /// Passes the voters' answers on to the groups.
-    pub(super) fn publish(&mut self, places: &Arc<Places>, map: &ClusterMap, now_ms: u64) {
+    pub(super) fn publish(&mut self, routes: &Arc<RoutingTable>, map: &ClusterMap, now_ms: u64) {
         let lease = Arc::new(self.holder.lease().clone());
         let terms = self.terms(map).filter(|terms| terms.home.cluster == map.cluster);
-        self.publish_reads(places, map, &lease, now_ms);
+        self.publish_reads(routes, map, &lease, now_ms);
         let lacks = |terms: &Terms| self.obeyed().any(|it| !lease.permits(it, terms, now_ms));
         self.missing = terms.filter(lacks).map(|terms| {
             let same = self.missing.take().filter(|(before, _)| *before == terms);
@@ -177,7 +183,7 @@ impl Namespace {
             replica.group.lease.update(|it| (it.lease, it.is_lost) = (lease.clone(), is_lost));
             replica.obey(&self.holder, now_ms);
             let Replica { group, report, delivery, .. } = replica;
-            Delivery::follow(delivery, (places, map), (group, report), &self.holder, now_ms);
+            Delivery::follow(delivery, (routes, map), (group, report), &self.holder, now_ms);
         }
     }
 }

@@ -12,7 +12,7 @@
 //! keeps in memory.
 
 use super::{Integrity, stores};
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_base::threads::may_block;
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_topology::api::{
@@ -38,7 +38,7 @@ const GENERATION_INTERVAL: Duration = Duration::from_secs(60);
 /// The task that reports.
 struct Reporter {
     integrity: Arc<Integrity>,
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     pd: PdClient,
     /// The last report that PD accepted, and when it is to be repeated.
     accepted: Option<(StorageReport, Instant)>,
@@ -50,12 +50,12 @@ impl Integrity {
     pub async fn report_to(
         self: Arc<Self>,
         (pd, is_up): (PdClient, bool),
-        places: Arc<Places>,
+        routes: Arc<RoutingTable>,
         stop: CancellationToken,
     ) {
         let generation_since = Instant::now();
         let mut reporter =
-            Reporter { integrity: self, places, pd, accepted: None, generation_since };
+            Reporter { integrity: self, routes, pd, accepted: None, generation_since };
         let mut pause = if is_up { reporter.round().await } else { REPORT_INTERVAL };
         if reporter.integrity.held.load(Ordering::Acquire) {
             tracing::warn!(
@@ -82,7 +82,7 @@ impl Reporter {
             if self.accepted.as_ref().is_some_and(is_known) {
                 break;
             }
-            let name = self.places.node.clone();
+            let name = self.routes.node.clone();
             match self.pd.call(PdRequest::NodeStorage { name, report: report.clone() }).await {
                 Ok(PdResponse::Storage { verdict, generation, next_replica }) => {
                     match self.follow(report, verdict, (generation, next_replica)) {
@@ -128,11 +128,11 @@ impl Reporter {
         if found.get().is_some() || !state.is_bounded() {
             return StorageReport { damage, ..StorageReport::default() };
         }
-        let map = self.places.map();
+        let map = self.routes.map();
         let groups = map.iter().flat_map(|map| &map.groups);
         let all = groups.flat_map(|group| group.replicas.iter().chain(&group.former));
         let lost =
-            all.filter(|replica| replica.node == self.places.node && state.is_lost(replica.id));
+            all.filter(|replica| replica.node == self.routes.node && state.is_lost(replica.id));
         let current = state.version_at(logs.durable_end());
         StorageReport {
             version: Some(state.unchecked.map_or(current, |unchecked| unchecked.version)),
@@ -177,7 +177,7 @@ impl Reporter {
             })?;
             integrity.held.store(false, Ordering::Release);
             self.generation_since = Instant::now();
-        } else if let Some(map) = self.places.map().filter(|_| report.damage.is_some()) {
+        } else if let Some(map) = self.routes.map().filter(|_| report.damage.is_some()) {
             self.finish_rebuild(&map, &report.lost)?;
         }
         self.accepted = Some((report, Instant::now() + REPEAT_INTERVAL));
@@ -190,7 +190,7 @@ impl Reporter {
         let integrity = &self.integrity;
         let mut wanted = map.groups.iter().flat_map(|group| &group.replicas);
         let is_lost =
-            |it: &ReplicaInfo| it.node == self.places.node && integrity.state.lock().is_lost(it.id);
+            |it: &ReplicaInfo| it.node == self.routes.node && integrity.state.lock().is_lost(it.id);
         if wanted.any(is_lost) || !(lost.is_empty() || integrity.disk.is_scarce()) {
             return Ok(());
         }
@@ -244,7 +244,7 @@ mod tests {
         let client =
             PdClient::new(vec![pd.local_addr().to_string()], tls(&authority, Role::Node, "n1"));
         let (runtime, workers) = (tokio::runtime::Handle::current(), Workers::current());
-        let places = Places::new(
+        let routes = RoutingTable::new(
             "n1".into(),
             "dc".into(),
             config.cluster,
@@ -254,7 +254,7 @@ mod tests {
             Pace::new(0),
         );
         let stop = CancellationToken::new();
-        integrity.clone().report_to((client, true), places, stop.clone()).await;
+        integrity.clone().report_to((client, true), routes, stop.clone()).await;
         assert!(integrity.admits(ReplicaId(5)) && !integrity.admits(ReplicaId(4)));
         let unchecked = State::load(dir.path()).unwrap().unchecked.unwrap();
         assert!(!unchecked.copied && !unchecked.doubtful, "an upgraded PD has nothing to doubt");

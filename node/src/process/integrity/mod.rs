@@ -28,7 +28,7 @@ mod tests;
 use crate::config::Config;
 use crate::process::StartError;
 use crate::process::disk::Disk;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_base::threads::may_block;
 use flotilla_engine::rocks::Engine;
 use flotilla_raft::log::LogStore;
@@ -170,12 +170,12 @@ impl Integrity {
     }
 
     /// Returns once damage has stopped the replicas, and other nodes have had time to take over.
-    pub async fn halted(&self, places: &Places) -> StartError {
+    pub async fn halted(&self, routes: &RoutingTable) -> StartError {
         self.halted.cancelled().await;
         let deadline = Instant::now() + ELECTIONS_WAIT;
         let leads =
-            |group: &GroupInfo| group.leader.as_ref().is_some_and(|it| it.node == places.node);
-        while places.map().is_some_and(|map| map.groups.iter().any(leads))
+            |group: &GroupInfo| group.leader.as_ref().is_some_and(|it| it.node == routes.node);
+        while routes.map().is_some_and(|map| map.groups.iter().any(leads))
             && Instant::now() < deadline
         {
             tokio::time::sleep(ELECTIONS_POLL).await;

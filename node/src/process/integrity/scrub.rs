@@ -10,7 +10,7 @@
 //! resumed one without a pause.
 
 use super::{Integrity, state};
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_base::{checked_json, files};
 use flotilla_raft::log::Log;
 use flotilla_topology::ids::GroupId;
@@ -107,16 +107,16 @@ fn pause_after(took: Duration) -> Duration {
 
 impl Integrity {
     /// Scrubs in the background until `stop`.
-    pub fn scrub(self: Arc<Self>, places: Arc<Places>, stop: CancellationToken) {
+    pub fn scrub(self: Arc<Self>, routes: Arc<RoutingTable>, stop: CancellationToken) {
         tokio::spawn(stop.run_until_cancelled_owned(async move {
             sleep(FIRST_PASS_AFTER).await;
             // What a resumed pass has skipped may have been damaged while the node was down.
-            if !Pass::run(&self, &places).await {
-                Pass::run(&self, &places).await;
+            if !Pass::run(&self, &routes).await {
+                Pass::run(&self, &routes).await;
             }
             loop {
                 sleep(PASS_PAUSE).await;
-                Pass::run(&self, &places).await;
+                Pass::run(&self, &routes).await;
             }
         }));
     }
@@ -144,7 +144,7 @@ struct Pass<'a> {
 
 impl Pass<'_> {
     /// Runs from the saved position to the end. Returns whether it started at the beginning.
-    async fn run(stores: &Arc<Integrity>, places: &Places) -> bool {
+    async fn run(stores: &Arc<Integrity>, routes: &RoutingTable) -> bool {
         let mut pass = Pass {
             stores,
             step_bytes: step_bytes(0),
@@ -165,7 +165,7 @@ impl Pass<'_> {
             }
             Position::Log { group, from } => Some((group, from)),
         };
-        let mut groups: Vec<_> = places.groups().iter().map(|group| group.context.group).collect();
+        let mut groups: Vec<_> = routes.groups().iter().map(|group| group.context.group).collect();
         groups.sort_unstable();
         let count = groups.len();
         for (done, group) in groups.into_iter().enumerate() {
@@ -174,7 +174,7 @@ impl Pass<'_> {
                 Some((resumed, from)) if group == resumed => from,
                 _ => 0,
             };
-            let Some(Ok(log)) = places.group(group).map(|_| stores.logs.group(group)) else {
+            let Some(Ok(log)) = routes.group(group).map(|_| stores.logs.group(group)) else {
                 continue;
             };
             set_backlog(stores.logs.disk_bytes() as u64 * (count - done) as u64 / count as u64);

@@ -90,7 +90,7 @@ struct DatabaseCheck {
 
 /// The routes of the check. Its measurements end with `stop`.
 pub fn routes(keeper: Arc<GroupKeeper>, options: &Options, stop: CancellationToken) -> Router {
-    let probes = Probes::new(keeper.places.clone(), stop);
+    let probes = Probes::new(keeper.routes.clone(), stop);
     let bdbs_ignore_home = options.bdbs_ignore_home;
     Router::new()
         .route("/available", get(available))
@@ -107,7 +107,7 @@ async fn available(State(node): Shared, Query(check): Query<Check>) -> Response 
 
 /// The whole cluster is one database, whose uid is the cluster id.
 async fn databases(State(node): Shared, headers: HeaderMap) -> Response {
-    let Some(map) = node.keeper.places.map() else { return node.answer(None).await };
+    let Some(map) = node.keeper.routes.map() else { return node.answer(None).await };
     let asked = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let endpoint = |host: String| json!({ "dns_name": host, "addr": [host] });
     let endpoints: Vec<_> = hosts(&map, asked).into_iter().map(endpoint).collect();
@@ -127,13 +127,13 @@ async fn database_available(
     Path(uid): Path<String>,
     Query(check): Query<DatabaseCheck>,
 ) -> Response {
-    if node.keeper.places.map().is_some_and(|map| map.cluster.to_string() != uid) {
+    if node.keeper.routes.map().is_some_and(|map| map.cluster.to_string() != uid) {
         return refusal(StatusCode::NOT_FOUND, "no database has this uid: see /v1/bdbs");
     }
     // The clients that ask for the lag send their writes to the database that passes. Without a
     // home every cluster takes them, and `default` need not exist.
     let name = check.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
-    let has_home = node.keeper.places.map().is_some_and(|map| map.home_named(name).is_some());
+    let has_home = node.keeper.routes.map().is_some_and(|map| map.home_named(name).is_some());
     let implied =
         if has_home && !node.bdbs_ignore_home { Writable::Required } else { Writable::Optional };
     let lag = Check {
@@ -157,7 +157,7 @@ impl Availability {
     /// The answer of `/ready`, and with a `check` also of the lag and the home.
     async fn answer(&self, check: Option<Check>) -> Response {
         let mut faults = Vec::new();
-        if let Some((check, map)) = check.zip(self.keeper.places.map()) {
+        if let Some((check, map)) = check.zip(self.keeper.routes.map()) {
             let named = |info: &&NamespaceInfo| {
                 check.namespace.as_ref().is_none_or(|name| *name == info.spec.name)
             };
@@ -182,11 +182,11 @@ impl Availability {
 
     /// Why this cluster takes no writes to a namespace, or to `default` if none is named.
     fn unwritable(&self, namespace: Option<&str>) -> Option<String> {
-        let (map, name) = (self.keeper.places.map()?, namespace.unwrap_or(DEFAULT_NAMESPACE));
+        let (map, name) = (self.keeper.routes.map()?, namespace.unwrap_or(DEFAULT_NAMESPACE));
         let Some(info) = map.namespaces.iter().find(|info| info.spec.name == name) else {
             return Some(format!("there is no namespace `{name}`"));
         };
-        let (home, condition) = self.keeper.places.condition(&map, info)?;
+        let (home, condition) = self.keeper.routes.condition(&map, info)?;
         let why =
             match (condition.obstacle(Question::Write)?, map.peers.iter().find(|it| it.id == home))
             {
@@ -205,7 +205,7 @@ impl Availability {
         check: &Check,
     ) -> Vec<String> {
         for info in namespaces {
-            let condition = self.keeper.places.condition(map, info);
+            let condition = self.keeper.routes.condition(map, info);
             if let Some(defect) = condition.and_then(|(_, it)| it.obstacle(Question::Read)) {
                 return vec![format!("namespace `{}`: this cluster {defect}", info.spec.name)];
             }
@@ -250,10 +250,10 @@ impl Availability {
 
     /// Whether any of these namespaces is known to have a key.
     async fn has_keys(&self, namespaces: BTreeSet<NamespaceId>) -> bool {
-        let places = self.keeper.places.clone();
+        let routes = self.keeper.routes.clone();
         let counted = tokio::task::spawn_blocking(move || {
-            let Some(map) = places.map() else { return false };
-            let totals = places.count_keys(&map, |id| namespaces.contains(&id));
+            let Some(map) = routes.map() else { return false };
+            let totals = routes.count_keys(&map, |id| namespaces.contains(&id));
             totals.values().any(|tally| tally.keys > 0)
         });
         counted.await.unwrap_or(false)

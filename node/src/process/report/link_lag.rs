@@ -142,10 +142,10 @@ pub(super) async fn run(keeper: Arc<GroupKeeper>) {
     let mut gauges = BTreeMap::new();
     loop {
         next_tick(INTERVAL).await;
-        let Some(map) = keeper.places.map() else { continue };
+        let Some(map) = keeper.routes.map() else { continue };
         let peers: Vec<ClusterId> =
             map.peers.iter().filter(|peer| peer.counts()).map(|peer| peer.id).collect();
-        let mut led = keeper.places.groups();
+        let mut led = keeper.routes.groups();
         led.retain(|group| !peers.is_empty() && group.leads() && group.synced().is_on());
         let (began, mut before) = (Instant::now(), std::mem::take(&mut searches));
         let mut lags = Vec::new();

@@ -56,7 +56,7 @@ struct Meters {
 impl Meters {
     fn sample(&mut self, keeper: &GroupKeeper, now: Instant) -> NodeLoad {
         let mut before = std::mem::take(&mut self.replicas);
-        for group in keeper.places.groups() {
+        for group in keeper.routes.groups() {
             let key = (group.context.group, group.replica);
             let mut meter = before.remove(&key).unwrap_or_default();
             let mut bytes = meter.bytes;
@@ -74,7 +74,7 @@ impl Meters {
         let mut load = NodeLoad::new(groups, self.disk.usage().map(|_| self.disk.spare_bytes()));
         load.disk = self.disk.report(keeper);
         load.warming_up = now < self.started + WARM_UP;
-        for group in keeper.places.groups().iter().filter(|group| group.synced().is_on()) {
+        for group in keeper.routes.groups().iter().filter(|group| group.synced().is_on()) {
             // A replica whose rows cannot be read is reported as damaged elsewhere.
             let mark = group.incomplete().ok().flatten();
             load.incomplete

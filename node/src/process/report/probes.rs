@@ -7,7 +7,7 @@
 
 use super::serving::{disk_of, probe};
 use crate::process::groups::GroupKeeper;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_base::ticks::next_tick;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -26,17 +26,17 @@ const FAILURES_MIN: u32 = 3;
 /// Probes all other nodes for as long as it is polled.
 pub(super) async fn run(keeper: Arc<GroupKeeper>, rtt: Duration) {
     let timeout = rtt + TIMEOUT_EXTRA;
-    tokio::join!(probe_all(&keeper, timeout), probe_scarce(&keeper.places, timeout));
+    tokio::join!(probe_all(&keeper, timeout), probe_scarce(&keeper.routes, timeout));
 }
 
 /// Probes a node and records its disk at once, since other probes may take long. Returns whether
 /// the node answered.
-async fn probe_disk(places: &Places, node: &str, timeout: Duration) -> bool {
-    let disk = probe(places, node, timeout).await.map(disk_of);
+async fn probe_disk(routes: &RoutingTable, node: &str, timeout: Duration) -> bool {
+    let disk = probe(routes, node, timeout).await.map(disk_of);
     let answered = disk.is_some();
     // Nearly every answer repeats the last one.
-    if !answered || places.disks().others.get(node) != disk.as_ref() {
-        places.update_disks(|disks| {
+    if !answered || routes.disks().others.get(node) != disk.as_ref() {
+        routes.update_disks(|disks| {
             let known = disks.others.entry(node.to_owned()).or_default();
             match disk {
                 Some(disk) => *known = disk,
@@ -48,15 +48,15 @@ async fn probe_disk(places: &Places, node: &str, timeout: Duration) -> bool {
 }
 
 async fn probe_all(keeper: &GroupKeeper, timeout: Duration) {
-    let places = &keeper.places;
+    let routes = &keeper.routes;
     let mut failures: BTreeMap<String, u32> = BTreeMap::new();
     loop {
         next_tick(INTERVAL).await;
-        let Some(map) = places.map() else { continue };
+        let Some(map) = routes.map() else { continue };
         let others: Vec<&String> =
-            map.nodes.iter().map(|node| &node.name).filter(|name| **name != places.node).collect();
-        let answered = join_all(others.iter().map(|name| probe_disk(places, name, timeout))).await;
-        places.update_disks(|disks| disks.others.retain(|name, _| others.contains(&name)));
+            map.nodes.iter().map(|node| &node.name).filter(|name| **name != routes.node).collect();
+        let answered = join_all(others.iter().map(|name| probe_disk(routes, name, timeout))).await;
+        routes.update_disks(|disks| disks.others.retain(|name, _| others.contains(&name)));
         let failed = others.into_iter().zip(answered).filter(|(_, answered)| !answered);
         let count = |name: &String| failures.get(name).map_or(1, |count| count.saturating_add(1));
         failures = failed.map(|(name, _)| (name.clone(), count(name))).collect();
@@ -66,14 +66,14 @@ async fn probe_all(keeper: &GroupKeeper, timeout: Duration) {
     }
 }
 
-async fn probe_scarce(places: &Places, timeout: Duration) {
+async fn probe_scarce(routes: &RoutingTable, timeout: Duration) {
     loop {
         let scarce: Vec<String> = {
-            let disks = places.disks();
+            let disks = routes.disks();
             let scarce = disks.others.iter().filter(|(_, it)| it.is_scarce && !it.is_silent);
             scarce.map(|(name, _)| name.clone()).collect()
         };
-        join_all(scarce.iter().map(|name| probe_disk(places, name, timeout))).await;
+        join_all(scarce.iter().map(|name| probe_disk(routes, name, timeout))).await;
         next_tick(if scarce.is_empty() { INTERVAL } else { INTERVAL_SCARCE }).await;
     }
 }

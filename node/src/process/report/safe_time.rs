@@ -3,7 +3,7 @@
 //! Followers report too: what they have applied is committed, so the safe time stays known while a
 //! group has no leader.
 
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_topology::api::GroupSafeTime;
 use flotilla_topology::ids::{GroupId, LogId};
 use std::collections::BTreeMap;
@@ -14,12 +14,12 @@ pub(super) struct SafeTimes(BTreeMap<GroupId, (LogId, Vec<GroupSafeTime>)>);
 
 impl SafeTimes {
     /// The present safe times. Only replicas that have applied something new are read.
-    pub fn read(&mut self, places: &Places) -> Vec<GroupSafeTime> {
+    pub fn read(&mut self, routes: &RoutingTable) -> Vec<GroupSafeTime> {
         let mut before = std::mem::take(&mut self.0);
-        if places.map().is_none_or(|map| map.peers.is_empty()) {
+        if routes.map().is_none_or(|map| map.peers.is_empty()) {
             return Vec::new();
         }
-        for group in places.groups().iter().filter(|group| group.synced().is_on()) {
+        for group in routes.groups().iter().filter(|group| group.synced().is_on()) {
             let (id, at) = (group.context.group, group.applied().log_id);
             let known = before.remove(&id).filter(|(read_at, _)| *read_at == at);
             // Errors in reading are logged by maintenance, which reads the same rows.

@@ -7,7 +7,7 @@
 use super::{GroupFault, Observed, group_faults};
 use crate::process::groups::GroupKeeper;
 use crate::router::probe::ProbeAnswer;
-use crate::router::{DiskState, Places};
+use crate::router::{DiskState, RoutingTable};
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -50,12 +50,12 @@ fn penalty(node: &str, map: Option<&ClusterMap>, observed: &Observed) -> u64 {
 
 /// Samples this node's penalty, and publishes it to the other nodes.
 pub(super) fn sample(keeper: &GroupKeeper) {
-    let (places, map) = (&keeper.places, keeper.places.map());
-    let mut observed = keeper.monitor.sampled(places);
-    let penalty = penalty(&places.node, map.as_deref(), &observed);
+    let (routes, map) = (&keeper.routes, keeper.routes.map());
+    let mut observed = keeper.monitor.sampled(routes);
+    let penalty = penalty(&routes.node, map.as_deref(), &observed);
     observed.penalties.truncate(SAMPLES - 1);
     observed.penalties.push_front(penalty);
-    places.penalty.store(penalty, Ordering::Relaxed);
+    routes.penalty.store(penalty, Ordering::Relaxed);
 }
 
 /// The route `/serving`.
@@ -64,10 +64,10 @@ pub fn route(keeper: Arc<GroupKeeper>) -> Router {
 }
 
 async fn serving(State(keeper): State<Arc<GroupKeeper>>) -> (StatusCode, Json<Health>) {
-    let (places, map) = (&keeper.places, keeper.places.map());
+    let (routes, map) = (&keeper.routes, keeper.routes.map());
     let own = {
-        let observed = keeper.monitor.sampled(places);
-        match penalty(&places.node, map.as_deref(), &observed) {
+        let observed = keeper.monitor.sampled(routes);
+        match penalty(&routes.node, map.as_deref(), &observed) {
             UNUSABLE => UNUSABLE,
             now => observed.penalties.iter().copied().fold(now, u64::min),
         }
@@ -76,14 +76,14 @@ async fn serving(State(keeper): State<Arc<GroupKeeper>>) -> (StatusCode, Json<He
         None => Some("this node serves no clients now".to_owned()),
         Some(_) if own == 0 => None,
         Some(map) => {
-            let others = map.nodes.iter().filter(|node| node.name != places.node);
-            let asked: Vec<_> = others.map(|node| ask(places, node)).collect();
+            let others = map.nodes.iter().filter(|node| node.name != routes.node);
+            let asked: Vec<_> = others.map(|node| ask(routes, node)).collect();
             better_choice(own, &join_all(asked).await)
         }
     };
     let ok = refusal.is_none();
     let reasons: Vec<_> = refusal.into_iter().chain(keeper.reasons_not_ready()).collect();
-    let health = Health::new(ok, serde_json::json!({ "node": places.node, "reasons": reasons }));
+    let health = Health::new(ok, serde_json::json!({ "node": routes.node, "reasons": reasons }));
     (if ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(health))
 }
 
@@ -95,14 +95,18 @@ struct OtherNode<'m> {
     penalty: Option<u64>,
 }
 
-async fn ask<'m>(places: &Places, node: &'m NodeInfo) -> OtherNode<'m> {
-    let penalty = probe(places, &node.name, ASK_TIMEOUT).await.map(|answer| answer.penalty);
+async fn ask<'m>(routes: &RoutingTable, node: &'m NodeInfo) -> OtherNode<'m> {
+    let penalty = probe(routes, &node.name, ASK_TIMEOUT).await.map(|answer| answer.penalty);
     OtherNode { name: &node.name, alive: node.alive, penalty }
 }
 
 /// Asks another node for its penalty and its disk. `None` if it does not answer.
-pub(super) async fn probe(places: &Places, node: &str, timeout: Duration) -> Option<ProbeAnswer> {
-    let client = places.client(Role::Node, node)?;
+pub(super) async fn probe(
+    routes: &RoutingTable,
+    node: &str,
+    timeout: Duration,
+) -> Option<ProbeAnswer> {
+    let client = routes.client(Role::Node, node)?;
     match client.call(Class::Control, kinds::PENALTY, Bytes::new(), timeout).await {
         Ok(answer) => ProbeAnswer::decode(&answer).ok(),
         // An earlier release counts as faultless, so that an upgrade waits for this node.

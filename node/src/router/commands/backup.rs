@@ -6,7 +6,7 @@
 
 mod unfinished;
 
-use crate::router::Places;
+use crate::router::RoutingTable;
 use bytes::Bytes;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::FrozenRows;
@@ -251,7 +251,7 @@ async fn step_until_installed(group: Arc<Group>, asked: Step) -> io::Result<Answ
     rounds.await.unwrap_or(Ok(Answer::Retry { leader: None }))
 }
 
-impl Places {
+impl RoutingTable {
     /// Serves a request from an authorized operator.
     pub(crate) async fn serve_backup(&self, call: Call) -> Answer {
         let answer = self.try_backup(call).await.unwrap_or_else(|error| {
@@ -342,7 +342,7 @@ impl Places {
     }
 }
 
-/// Whether a `FLOTILLA` command is for [`Places::backup_command`].
+/// Whether a `FLOTILLA` command is for [`RoutingTable::backup_command`].
 pub(super) fn is_backup(command: &Command) -> bool {
     let is = |name: &str| command.args[1].eq_ignore_ascii_case(name.as_bytes());
     is("backup") || is("restore")

@@ -45,7 +45,7 @@ impl Router {
         let clean = BulkClean::parse(&command.args[2..])
             .and_then(|clean| clean.check_plausible(wall_ms()).map(|()| clean));
         let clean = &clean.map_err(|why| Reply::error(format!("ERR {why}")))?;
-        let policy = self.places.policy(map, session.namespace);
+        let policy = self.routes.policy(map, session.namespace);
         require_level_2(&policy, "flotilla|clean", false)?;
         let info = map.namespaces.iter().find(|info| info.id == session.namespace);
         clean.check_synced(info.is_some_and(|info| info.spec.synced))?;
@@ -99,7 +99,7 @@ impl Router {
     async fn await_peer_writes(&self, request: Request<'_>, group: GroupId) -> Result<(), Reply> {
         let end = Instant::now() + CATCH_UP_MAX;
         let end = request.deadline.map_or(end, |deadline| deadline.last_attempt.min(end));
-        self.places.catch_up(request.map, group, end).await.map_err(|missing| {
+        self.routes.catch_up(request.map, group, end).await.map_err(|missing| {
             Reply::error(format!(
                 "TRYAGAIN not applied: WRITTEN needs {missing}: repeat the clean when `flotilla \
                  lag` shows that its link is current"

@@ -8,7 +8,7 @@
 //! Small groups are counted for every INFO. A large one is counted again only after a cooldown,
 //! which bounds the cost of monitoring; until then INFO shows its previous count.
 
-use crate::router::{Places, Router};
+use crate::router::{Router, RoutingTable};
 use bytes::Bytes;
 use flotilla_base::clock;
 use flotilla_base::threads::may_block;
@@ -141,8 +141,8 @@ impl KeyCounts {
     }
 
     /// Asks another node for the counts of its groups, except for those that are cooling down.
-    fn start_remote(self: &Arc<Self>, places: &Places, node: &str, groups: &[GroupId]) {
-        let Some(client) = places.client(Role::Node, node) else { return };
+    fn start_remote(self: &Arc<Self>, routes: &RoutingTable, node: &str, groups: &[GroupId]) {
+        let Some(client) = routes.client(Role::Node, node) else { return };
         let mut groups = groups.to_vec();
         let mut state = self.state.lock();
         groups.retain(|group| state.groups.entry(*group).or_default().begin());
@@ -151,7 +151,7 @@ impl KeyCounts {
             return;
         }
         let counts = self.clone();
-        places.workers.spawn(async move {
+        routes.workers.spawn(async move {
             let (began, request) = (Instant::now(), encode_barriers_request(&groups));
             let answer = client.call(Class::Forward, kinds::KEY_COUNTS, request, REMOTE_DEADLINE);
             let outcomes = answer.await.ok().and_then(|answer| decode_outcomes(&answer).ok());
@@ -196,7 +196,7 @@ impl KeyCounts {
     }
 }
 
-impl Places {
+impl RoutingTable {
     /// The latest key counts of the wanted namespaces. May block.
     pub(crate) fn count_keys(
         &self,
@@ -267,10 +267,10 @@ fn host_of<'m>(map: &ClusterMap, group: &'m GroupInfo) -> Option<&'m str> {
 impl Router {
     /// The fields of `INFO keyspace`: one for each database that has keys.
     pub(in crate::router) fn keyspace_info(&self) -> Vec<(String, String)> {
-        let Some(map) = self.places.map() else { return Vec::new() };
+        let Some(map) = self.routes.map() else { return Vec::new() };
         let databases: BTreeMap<_, _> =
             map.databases().map(|(number, info)| (info.id, number)).collect();
-        let totals = self.places.count_keys(&map, |id| databases.contains_key(&id));
+        let totals = self.routes.count_keys(&map, |id| databases.contains_key(&id));
         let totals: BTreeMap<u8, KeyTally> =
             totals.into_iter().map(|(id, tally)| (databases[&id], tally)).collect();
         let field = |(number, tally): (u8, KeyTally)| {
@@ -283,7 +283,7 @@ impl Router {
 
     /// The value of the setting `databases`: one more than the highest database that exists.
     pub(in crate::router) fn databases_setting(&self) -> (String, String) {
-        let map = self.places.map();
+        let map = self.routes.map();
         let names = map.iter().flat_map(|map| &map.namespaces).map(|info| &info.spec.name);
         let highest = names.filter_map(|name| database_number(name)).max().unwrap_or(0);
         ("databases".to_owned(), (highest + 1).to_string())

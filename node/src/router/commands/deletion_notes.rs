@@ -49,7 +49,7 @@ impl Router {
         command: Command,
         client: String,
     ) {
-        let (Some(map), Some(text)) = (self.places.map(), describe(&command)) else { return };
+        let (Some(map), Some(text)) = (self.routes.map(), describe(&command)) else { return };
         let scope = scope(&map, session.namespace, &command);
         if scope.is_empty() {
             return;
@@ -59,7 +59,7 @@ impl Router {
             join_names(chosen.map(|info| info.spec.name.as_str()))
         };
         tracing::info!(namespaces, command = text, client, "starting a bulk delete");
-        if self.places.common_policy().level < FormatLevel::THREE {
+        if self.routes.common_policy().level < FormatLevel::THREE {
             return;
         }
         let note = DeletionNote { id: rand::random(), before_ms: 0, command: text, client };

@@ -31,8 +31,8 @@ impl Router {
         session: SessionView,
         flags: Option<u16>,
     ) -> Result<u16, Reply> {
-        let map = self.places.map().ok_or_else(no_map)?;
-        if let Err(refusal) = require_level_2(&self.places.common_policy(), SETTING_NAME, false) {
+        let map = self.routes.map().ok_or_else(no_map)?;
+        if let Err(refusal) = require_level_2(&self.routes.common_policy(), SETTING_NAME, false) {
             return if flags.unwrap_or(0) == 0 { Ok(0) } else { Err(refusal) };
         }
         // The command names no key, so the cluster port forwards it too.

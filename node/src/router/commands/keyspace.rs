@@ -33,7 +33,7 @@ impl Router {
         let (client, args) = (session, &command.args[..]);
         // No single node could be named in a MOVED, so the cluster port forwards these too.
         let session = SessionView { door: ClientPort::Plain, ..session };
-        if let Err(refusal) = super::homes::check_steps((&self.places, map), session, command) {
+        if let Err(refusal) = super::homes::check_steps((&self.routes, map), session, command) {
             return refusal;
         }
         match command.spec.id {
@@ -45,7 +45,7 @@ impl Router {
             Id::Migrate => either(self.migrate(session, map, args).await),
             Id::Scan => self.scan(session, map, command, limits).await,
             Id::Flotilla if super::backup::is_backup(command) => {
-                self.places.backup_command(command).await
+                self.routes.backup_command(command).await
             }
             Id::Flotilla if super::range::is_range(command) => {
                 either(self.range(session, map, command, limits).await)

@@ -7,7 +7,7 @@
 //! flight.
 
 use crate::router::transact::no_map;
-use crate::router::{Places, RETRY_PAUSE_MIN, Target};
+use crate::router::{RETRY_PAUSE_MIN, RoutingTable, Target};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::marks::{
@@ -103,7 +103,7 @@ pub(crate) fn arrival_requests(
     requests
 }
 
-impl Places {
+impl RoutingTable {
     /// Calls another process of this cluster; `None` if it gives no readable answer.
     async fn call<T: WireValue>(
         &self,
@@ -332,7 +332,7 @@ impl Places {
         let mut each: Vec<BoxStream<'static, (usize, Peers)>> = Vec::new();
         for (index, group) in groups.iter().copied().enumerate() {
             let delivery = Delivery {
-                places: self.clone(),
+                routes: self.clone(),
                 origin,
                 group,
                 mark: None,
@@ -394,7 +394,7 @@ fn token_requests(map: &ClusterMap, token: &Token) -> Result<Vec<ArrivalRequest>
 
 /// One group's part of a `WAITDC`.
 struct Delivery {
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     origin: Origin,
     group: GroupId,
     mark: Option<WriteMark>,
@@ -410,7 +410,7 @@ impl Delivery {
     async fn poll(&mut self) -> Option<Peers> {
         let mark = match self.mark {
             Some(mark) => mark,
-            None => *self.mark.insert(self.places.mark(self.group).await.ok()?),
+            None => *self.mark.insert(self.routes.mark(self.group).await.ok()?),
         };
         let answered = self.ask_syncer(mark).await;
         let mut peers = self.peers.clone().unwrap_or_default();
@@ -420,7 +420,7 @@ impl Delivery {
                 // has lost.
                 let (group, origin) = (self.group, self.origin);
                 let kept = ArrivalRequest { group, origin, mark, any_history: false, wait: true };
-                self.places.await_arrival(kept).await.ok().filter(|kept| *kept)?;
+                self.routes.await_arrival(kept).await.ok().filter(|kept| *kept)?;
                 peers.extend(answered);
             }
             Some(_) => {}
@@ -433,10 +433,10 @@ impl Delivery {
     }
 
     async fn ask_syncer(&self, mark: WriteMark) -> Option<Peers> {
-        let map = self.places.map()?;
+        let map = self.routes.map()?;
         let learners = &map.groups.iter().find(|info| info.id == self.group)?.learners;
         let syncer = &learners.get(self.turn % learners.len().max(1))?.syncer;
-        let polls = &self.places.wait_limits.polls;
+        let polls = &self.routes.wait_limits.polls;
         let permit = self.peers.as_ref().and_then(|_| polls.try_acquire().ok());
         if self.peers.is_some() && permit.is_none() {
             sleep(SHORT_POLL_PAUSE).await;
@@ -445,7 +445,7 @@ impl Delivery {
         let wait_beyond = self.peers.clone().filter(|_| permit.is_some());
         let request = DeliveryRequest { group: self.group, written: mark.written, wait_beyond };
         let to = (Role::Syncer, syncer.as_str());
-        match self.places.call(to, class, kinds::DELIVERY, request.encode()).await? {
+        match self.routes.call(to, class, kinds::DELIVERY, request.encode()).await? {
             Answer::Done(peers) => Some(peers),
             Answer::NotLeader(_) | Answer::Refused { .. } => None,
         }

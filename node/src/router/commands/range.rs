@@ -34,7 +34,7 @@ impl Router {
         command: &Command,
         limits: &BatchLimits,
     ) -> Result<Reply, Reply> {
-        require_level_2(&self.places.policy(map, session.namespace), "flotilla|range", false)?;
+        require_level_2(&self.routes.policy(map, session.namespace), "flotilla|range", false)?;
         let options = RangeOptions::parse(&command.args)?;
         let routing = map.routing(session.namespace);
         let slot = routing.slot_of_prefix(&options.prefix).ok_or_else(|| not_fixed(routing))?;
@@ -54,14 +54,14 @@ impl Router {
         count: usize,
     ) -> Result<RangePage, Reply> {
         let session = SessionView { door: ClientPort::Plain, ..session };
-        let map = self.places.map().ok_or_else(no_map)?;
+        let map = self.routes.map().ok_or_else(no_map)?;
         let slot = map.routing(session.namespace).slot_of_prefix(&prefix);
         let mut options = RangeOptions::new(prefix);
         (options.after, options.count) = (after, count);
         (options.ty, options.with_values) = (Some(Type::String), true);
         let command = Command::parse(options.to_args()).map_err(|error| error.reply())?;
         self.admit(session.namespace, &command)?;
-        require_level_2(&self.places.policy(&map, session.namespace), "prefix scan", false)?;
+        require_level_2(&self.routes.policy(&map, session.namespace), "prefix scan", false)?;
 
         // This fails if the namespace is gone, which must not look like an empty page.
         let mut groups = vec![group_of(&map, session.namespace, slot.unwrap_or_default())?];

@@ -1,6 +1,6 @@
 //! Asks other nodes about their replicas: how far they have replicated, and their replica ports.
 
-use crate::router::{Places, Router, Target};
+use crate::router::{Router, RoutingTable, Target};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::exec::encode_barriers_request;
@@ -42,7 +42,7 @@ impl ReplicaPorts {
     }
 }
 
-impl Places {
+impl RoutingTable {
     /// The last index in the synced log of each other node that replicates a group. Empty unless
     /// this node leads it.
     pub(crate) fn replicated(&self, group: GroupId) -> Vec<u64> {
@@ -110,7 +110,7 @@ impl Router {
         self: Arc<Self>,
         namespaces: &[NamespaceId],
     ) -> BoxStream<'static, usize> {
-        let Some(map) = self.places.map() else { return stream::empty().boxed() };
+        let Some(map) = self.routes.map() else { return stream::empty().boxed() };
         let groups = map.groups.iter().filter(|group| namespaces.contains(&group.namespace));
         let groups: Vec<Progress> = groups.map(|group| Progress::new(&map, group)).collect();
         let first = least(&groups);
@@ -139,8 +139,8 @@ impl Router {
 
     /// Asks the group's leader once. `None` if it did not answer.
     async fn poll_replicas(&self, progress: &mut Progress) -> Option<()> {
-        let (group, map) = (progress.group, self.places.map()?);
-        let leader = self.places.leader(&map, group, None);
+        let (group, map) = (progress.group, self.routes.map()?);
+        let leader = self.routes.leader(&map, group, None);
         if progress.target.is_none() {
             let barrier = match &leader {
                 Target::Local(local) => local.barrier().await,
@@ -152,9 +152,9 @@ impl Router {
         let indexes = match &leader {
             Target::Node(node) => {
                 let request = encode_barriers_request(&[group]);
-                self.places.ask_numbers(node, kinds::REPLICATED, request).await?
+                self.routes.ask_numbers(node, kinds::REPLICATED, request).await?
             }
-            _ => self.places.replicated(group),
+            _ => self.routes.replicated(group),
         };
         let reached = indexes.into_iter().filter(|index| Some(*index) >= progress.target).count();
         progress.reached = progress.reached.max(reached);

@@ -5,7 +5,7 @@
 //! killed one but some have not answered within 3 s. A script starts again if its group loses its
 //! leader just as it is killed.
 
-use crate::router::{Places, Router};
+use crate::router::{Router, RoutingTable};
 use bytes::Bytes;
 use flotilla_base::codec::Encoder;
 use flotilla_group::messages::script::CacheRequest;
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// How long a node may take to answer. One that runs a long script may be short of CPU.
 const CONTROL_DEADLINE: Duration = Duration::from_secs(3);
 
-impl Places {
+impl RoutingTable {
     /// Answers another node's request about scripts.
     pub(crate) fn serve_scripts(&self, request: &CacheRequest) -> Bytes {
         let mut out = Encoder::new();
@@ -57,14 +57,14 @@ impl Router {
     /// SCRIPT KILL or FUNCTION KILL, in one namespace or in all.
     pub(super) async fn kill_calls(&self, kind: CallKind, namespace: Option<NamespaceId>) -> Reply {
         let replies = self.ask_every_node(CacheRequest::Kill(kind, namespace)).await;
-        kill_reply(&replies, self.places.map().map_or(1, |map| map.nodes.len()))
+        kill_reply(&replies, self.routes.map().map_or(1, |map| map.nodes.len()))
     }
 
     /// Sets `lua-time-limit` on every node. The error is the reply.
     pub(in crate::router) async fn broadcast_time_limit(&self, ms: u64) -> Result<(), Reply> {
         let set = self.ask_every_node(CacheRequest::TimeLimit(ms)).await.len();
         let live =
-            self.places.map().map_or(1, |map| map.nodes.iter().filter(|it| it.alive).count());
+            self.routes.map().map_or(1, |map| map.nodes.iter().filter(|it| it.alive).count());
         if set >= live {
             return Ok(());
         }
@@ -76,8 +76,8 @@ impl Router {
 
     /// The replies of this node and, from format level 4, of the others that answer.
     async fn ask_every_node(&self, request: CacheRequest) -> Vec<Reply> {
-        let mut replies = vec![self.places.script_reply(&request)];
-        if self.places.map().is_some_and(|map| map.level >= FormatLevel::FOUR) {
+        let mut replies = vec![self.routes.script_reply(&request)];
+        if self.routes.map().is_some_and(|map| map.level >= FormatLevel::FOUR) {
             let mut answers = self.ask_other_nodes(&request, CONTROL_DEADLINE);
             while let Some(answer) = answers.next().await {
                 replies.extend(answer);

@@ -48,7 +48,7 @@ impl Router {
         command: Command,
         rights: Bytes,
     ) -> Result<Command, Reply> {
-        require_scripts(&self.places.common_policy())?;
+        require_scripts(&self.routes.common_policy())?;
         let (id, args) = (command.spec.id, &command.args);
         if id == Id::Script {
             self.check_level(session, &command)?;
@@ -76,7 +76,7 @@ impl Router {
             let line = format!("ERR a script can be called with at most {CALL_ARGS_MAX} arguments");
             return Err(Reply::error(line));
         }
-        let script = match digest.map(|digest| (digest, self.places.scripts.get(&digest))) {
+        let script = match digest.map(|digest| (digest, self.routes.scripts.get(&digest))) {
             None => None,
             Some((digest, Some(body))) => Some((digest, body)),
             Some((digest, None)) => {
@@ -104,7 +104,7 @@ impl Router {
             Id::Eval => Some(is_read_only_script(target)),
             Id::EvalSha => {
                 let digest = Digest::parse(target)?;
-                let body = match self.places.scripts.get(&digest) {
+                let body = match self.routes.scripts.get(&digest) {
                     Some(body) => body,
                     None => self.fetch(digest).await.ok()?,
                 };
@@ -113,7 +113,7 @@ impl Router {
             Id::Fcall => {
                 let list = Command::parse(vec!["FUNCTION".into(), "LIST".into()]).ok()?;
                 let limits = BatchLimits::new(&[], usize::MAX, None, self.deadline());
-                let map = self.places.map()?;
+                let map = self.routes.map()?;
                 is_read_only_function(&self.function(session, &map, &list, &limits).await, target)
             }
             _ => None,
@@ -121,7 +121,7 @@ impl Router {
     }
 
     fn check_level(&self, session: SessionView, command: &Command) -> Result<(), Reply> {
-        let Some(map) = self.places.map() else { return Ok(()) };
+        let Some(map) = self.routes.map() else { return Ok(()) };
         require_level_2(&map.policy(session.namespace), command.spec.name, false)
     }
 
@@ -133,7 +133,7 @@ impl Router {
         match (name, &args[2..]) {
             ("load", [body]) => {
                 let digest = Digest::of(body);
-                if self.places.scripts.get(&digest).is_none() {
+                if self.routes.scripts.get(&digest).is_none() {
                     self.load(digest, body.clone()).await?;
                 }
                 Ok(Reply::bulk(digest.to_string()))
@@ -144,7 +144,7 @@ impl Router {
             }
             ("flush", _) => {
                 self.ask_other_nodes(&CacheRequest::Flush, CACHE_DEADLINE).count().await;
-                self.places.scripts.flush();
+                self.routes.scripts.flush();
                 Ok(Reply::Ok)
             }
             _ => Err(Reply::error("ERR syntax error")),
@@ -153,7 +153,7 @@ impl Router {
 
     /// Caches a body if it compiles, and returns it.
     async fn load(&self, digest: Digest, body: Bytes) -> Result<Bytes, Reply> {
-        let cache = &self.places.scripts;
+        let cache = &self.routes.scripts;
         if body.len() <= QUICK_BODY_BYTES {
             check_script(&body)?;
         } else {
@@ -170,7 +170,7 @@ impl Router {
         let mut answers = self.ask_other_nodes(&CacheRequest::Fetch(digest), CACHE_DEADLINE);
         while let Some(answer) = answers.next().await {
             if let Some(Reply::Bulk(body)) = answer {
-                self.places.scripts.insert(digest, &body);
+                self.routes.scripts.insert(digest, &body);
                 return Ok(body);
             }
         }
@@ -181,7 +181,7 @@ impl Router {
         let (mut found, mut missing) = (vec![Reply::Int(0); names.len()], Vec::new());
         for (index, name) in names.iter().enumerate() {
             match Digest::parse(name) {
-                Some(it) if self.places.scripts.get(&it).is_some() => found[index] = Reply::Int(1),
+                Some(it) if self.routes.scripts.get(&it).is_some() => found[index] = Reply::Int(1),
                 digest => missing.extend(digest.map(|digest| (index, digest))),
             }
         }
@@ -208,9 +208,9 @@ impl Router {
         request: &CacheRequest,
         deadline: Duration,
     ) -> impl Stream<Item = Option<Reply>> + Unpin + use<> {
-        let (map, payload) = (self.places.map(), request.encode());
-        let others = map.iter().flat_map(|map| &map.nodes).filter(|it| it.name != self.places.node);
-        let clients = others.filter_map(|node| self.places.client(Role::Node, &node.name));
+        let (map, payload) = (self.routes.map(), request.encode());
+        let others = map.iter().flat_map(|map| &map.nodes).filter(|it| it.name != self.routes.node);
+        let clients = others.filter_map(|node| self.routes.client(Role::Node, &node.name));
         let calls = clients.map(|client| {
             let payload = payload.clone();
             async move {
@@ -238,7 +238,7 @@ impl Router {
         };
         let writes =
             subcommand(Id::Function, &command.args).is_ok_and(|sub| sub.flags.has(Flags::WRITE));
-        if writes && let Err(refusal) = check_definitions((&*self.places, map), session.namespace) {
+        if writes && let Err(refusal) = check_definitions((&*self.routes, map), session.namespace) {
             return refusal;
         }
         let reply = self.function_in(session, map, *first, command, limits).await;

@@ -60,7 +60,7 @@ impl Router {
         command: Command,
         rights: Bytes,
     ) -> Result<Reply, Reply> {
-        let map = self.places.map().ok_or_else(no_map)?;
+        let map = self.routes.map().ok_or_else(no_map)?;
         self.admit(session.namespace, &command)?;
         let request = Request::parse(&command)?;
         let ids = map.groups.iter().filter(|group| group.namespace == session.namespace);
@@ -74,7 +74,7 @@ impl Router {
         match &request {
             Request::Create(definition) => {
                 check_change(&rights, &command, &definition.prefixes)?;
-                check_definitions((&*self.places, &*map), session.namespace)?;
+                check_definitions((&*self.routes, &*map), session.namespace)?;
                 let reply = groups.change(Call::Create(definition)).await?;
                 if let Some(hint) = gather::prefix_hint(definition).filter(|_| reply == Reply::Ok) {
                     tracing::warn!(index = %definition.name.escape_ascii(), "{hint}");
@@ -89,7 +89,7 @@ impl Router {
                     let definition = Definition::from_wire(&found).map_err(unreadable)?;
                     check_change(&rights, &command, &definition.prefixes)?;
                 }
-                check_definitions((&*self.places, &*map), session.namespace)?;
+                check_definitions((&*self.routes, &*map), session.namespace)?;
                 if *delete_hashes {
                     groups.delete_hashes(name).await?;
                 }

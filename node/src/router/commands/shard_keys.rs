@@ -48,11 +48,11 @@ impl Router {
     ) -> Reply {
         let id = command.spec.id;
         let has_all_keys =
-            session.door == ClientPort::Plain || self.places.cluster_port.has_all_keys();
+            session.door == ClientPort::Plain || self.routes.cluster_port.has_all_keys();
         if has_all_keys || !matches!(id, Id::Scan | Id::Keys | Id::DbSize) {
             return self.over_keyspace(session, map, command, limits).await;
         }
-        let shown = Shards::of(map, session.namespace).shown_by(&self.places.node);
+        let shown = Shards::of(map, session.namespace).shown_by(&self.routes.node);
         if id != Id::Scan {
             let groups = shown.into_iter().cloned().collect();
             let map = ClusterMap { groups, ..map.clone() };

@@ -69,7 +69,7 @@ fn is_busy_key(reply: &Reply) -> bool {
 impl KeyAt<'_> {
     fn in_step(self, step: TransferStep) -> Self {
         // Below level 2 there are no notifications, and a leader may not know the request.
-        let step = (self.router.places.level() >= FormatLevel::TWO).then_some(step);
+        let step = (self.router.routes.level() >= FormatLevel::TWO).then_some(step);
         KeyAt { step, ..self }
     }
 
@@ -140,7 +140,7 @@ impl KeyAt<'_> {
             return Ok(());
         }
         let group = |at: KeyAt<'_>| place(map, at.session, once(at.key)).map(|(group, _)| group);
-        let added = self.router.places.add_dependency(map, group(self)?, group(copy)?);
+        let added = self.router.routes.add_dependency(map, group(self)?, group(copy)?);
         let no_leader = |_| Reply::error("TRYAGAIN not applied: a database has no leader");
         tokio::time::timeout(DEPENDENCY_DEADLINE, added).await.map_err(no_leader)?
     }

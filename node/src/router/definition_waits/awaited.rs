@@ -2,7 +2,7 @@
 //! file, so that it knows them after a restart while PD is down.
 
 use super::HOLD_MAX;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_base::files;
 use flotilla_base::ticks::next_tick;
 use flotilla_definitions::messages::{PdQuery, decode, encode};
@@ -52,7 +52,7 @@ impl Awaited {
     }
 }
 
-impl Places {
+impl RoutingTable {
     /// Reads the file, and follows PD until `stop`. Without the file, nothing waits until PD answers.
     pub(crate) fn follow_awaited(
         self: &Arc<Self>,
@@ -100,13 +100,13 @@ impl Places {
     }
 }
 
-async fn follow(places: Arc<Places>, pd: Arc<PdClient>, file: PathBuf) {
+async fn follow(routes: Arc<RoutingTable>, pd: Arc<PdClient>, file: PathBuf) {
     loop {
         let asks = pd.map().is_some_and(|it| it.level >= FormatLevel::FOUR && !it.homes.is_empty());
         if asks
-            && let Ok(names) = places.awaited.ask_pd::<BTreeSet<String>>(&PdQuery::Awaited).await
+            && let Ok(names) = routes.awaited.ask_pd::<BTreeSet<String>>(&PdQuery::Awaited).await
         {
-            let before = std::mem::replace(&mut *places.awaited.names.lock(), names.clone());
+            let before = std::mem::replace(&mut *routes.awaited.names.lock(), names.clone());
             if before != names {
                 let path = file.clone();
                 let write = move || files::replace(&path, &encode(&names));

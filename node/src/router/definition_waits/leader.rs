@@ -1,7 +1,7 @@
 //! The receipt of a home's first group: a standby has the definitions, or the group is alone.
 
 use super::NO_LEADER;
-use crate::router::Places;
+use crate::router::RoutingTable;
 use flotilla_definitions::messages::PdQuery;
 use flotilla_definitions::messages::Subject;
 use flotilla_definitions::receipt::Receipt;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// How often a waiting change checks whether the group is alone.
 const ALONE_POLL: Duration = Duration::from_millis(50);
 
-impl Places {
+impl RoutingTable {
     /// One attempt at a receipt for a change that is already applied.
     pub(crate) async fn leader_receipt(&self, id: GroupId, subject: &Subject) -> Receipt {
         let no_leader = || Receipt::Pending(NO_LEADER.to_owned());

@@ -28,11 +28,11 @@ const NO_LEADER: &str = "the namespace's first group has no leader";
 impl Router {
     /// See [`Backend::confirm_users`](crate::server::Backend::confirm_users).
     pub(super) async fn await_users(&self, names: Vec<String>) -> Result<(), Reply> {
-        let Some(map) = self.places.map() else { return Ok(()) };
+        let Some(map) = self.routes.map() else { return Ok(()) };
         let subject = Subject { scope: Scope::Users, names };
         let mut waits = Vec::new();
         for home in &map.homes {
-            if let Some((_, group)) = self.places.awaited_home(&map, home.namespace) {
+            if let Some((_, group)) = self.routes.awaited_home(&map, home.namespace) {
                 waits.push(self.await_receipt(group, &subject, self.deadline()));
             }
         }
@@ -47,7 +47,7 @@ impl Router {
         (kind, name): (Kind, Option<String>),
         deadline: Option<Deadline>,
     ) -> Result<(), Reply> {
-        let Some((namespace, group)) = self.places.awaited_home(map, namespace) else {
+        let Some((namespace, group)) = self.routes.awaited_home(map, namespace) else {
             return Ok(());
         };
         let scope = Scope::Namespace(namespace.to_owned(), kind);
@@ -83,17 +83,17 @@ impl Router {
         subject: &Subject,
         turn: usize,
     ) -> Result<Receipt, String> {
-        let map = self.places.map().ok_or(NO_LEADER)?;
+        let map = self.routes.map().ok_or(NO_LEADER)?;
         // A node without a replica tries each, since the map's leader is outdated while PD is down.
-        let guesses = turn > 0 && self.places.group(group).is_none();
+        let guesses = turn > 0 && self.routes.group(group).is_none();
         let info = map.groups.iter().find(|it| guesses && it.id == group);
         let guess = info.and_then(|it| it.replicas.iter().cycle().nth(turn));
-        let node = match self.places.leader(&map, group, guess.map(|it| it.node.as_str())) {
-            Target::Local(_) => return Ok(self.places.leader_receipt(group, subject).await),
+        let node = match self.routes.leader(&map, group, guess.map(|it| it.node.as_str())) {
+            Target::Local(_) => return Ok(self.routes.leader_receipt(group, subject).await),
             Target::Node(node) => node,
             Target::Unknown => return Err(NO_LEADER.to_owned()),
         };
-        let client = self.places.client(Role::Node, &node).ok_or(NO_LEADER)?;
+        let client = self.routes.client(Role::Node, &node).ok_or(NO_LEADER)?;
         let query = encode(&NodeQuery::Confirm(group, subject.clone()));
         let answer = client.call(Class::Wait, kinds::NODE_DEFINITIONS, query, HOLD_MAX).await;
         decode(&answer.map_err(|error| format!("node `{node}`: {error}"))?)

@@ -7,7 +7,7 @@
 
 use super::answer;
 use super::positions::Positions;
-use crate::router::{Places, Target};
+use crate::router::{RoutingTable, Target};
 use crate::server::{Demand, Progress, Space, space_of};
 use flotilla_group::messages::feed::{
     FeedCursor, FeedPage, POLL_WAIT_MAX, Poll, Polled, SubscriptionCount,
@@ -92,7 +92,7 @@ impl Drop for Flight {
 type Answer = (String, u64, Option<Polled>);
 
 struct Follower {
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     space: Arc<Space>,
     instance: u64,
     serial: u64,
@@ -103,9 +103,9 @@ struct Follower {
 }
 
 /// Follows the space until it has been unused for [`LINGER`].
-pub(in crate::router) async fn follow(places: Arc<Places>, space: Arc<Space>) {
+pub(in crate::router) async fn follow(routes: Arc<RoutingTable>, space: Arc<Space>) {
     let mut follower = Follower {
-        places,
+        routes,
         space: space.clone(),
         instance: rand::random(),
         serial: 0,
@@ -150,14 +150,14 @@ impl Follower {
     /// Starts the polls that are due, and reports the progress.
     fn step(&mut self, demand: &Demand, now: Instant) {
         self.links.values_mut().for_each(|link| link.note_changes(&demand.changes));
-        let Some(map) = self.places.map() else { return };
+        let Some(map) = self.routes.map() else { return };
         if self.map.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &map)) {
             self.follow_map(&map, now);
         }
-        let places = &self.places;
+        let routes = &self.routes;
         let mut wanted =
-            self.positions.by_leader(now, |group| match places.leader(&map, group, None) {
-                Target::Local(_) => Some(places.node.clone()),
+            self.positions.by_leader(now, |group| match routes.leader(&map, group, None) {
+                Target::Local(_) => Some(routes.node.clone()),
                 Target::Node(node) => Some(node),
                 Target::Unknown => None,
             });
@@ -187,7 +187,7 @@ impl Follower {
             self.space.close_subscribers(); // the namespace has been dropped
         }
         let nodes: BTreeSet<&String> =
-            map.nodes.iter().map(|node| &node.name).chain([&self.places.node]).collect();
+            map.nodes.iter().map(|node| &node.name).chain([&self.routes.node]).collect();
         self.links.retain(|node, _| nodes.contains(node));
         for node in nodes {
             self.links.entry(node.clone()).or_default();
@@ -228,7 +228,7 @@ impl Follower {
             false if demand.keys && !cursors.is_empty() => KEYS_WAIT,
             false => POLL_WAIT_MAX,
         };
-        let is_local = node == self.places.node;
+        let is_local = node == self.routes.node;
         // A node that has failed gets the subscriptions once it has answered again.
         let changes = if link.retry_at.is_none() {
             link.changes.replace(Vec::new())
@@ -262,13 +262,13 @@ impl Follower {
     }
 
     fn send(&self, node: String, poll: Poll) -> BoxFuture<'static, Answer> {
-        let (places, space) = (self.places.clone(), self.space.clone());
+        let (routes, space) = (self.routes.clone(), self.space.clone());
         let polled = async move {
-            if node == places.node {
-                let reads = answer(&places, &space, &poll, || true).await;
+            if node == routes.node {
+                let reads = answer(&routes, &space, &poll, || true).await;
                 return (node, poll.serial, Some(Polled { has_subscriptions: true, reads }));
             }
-            let Some(client) = places.client(Role::Node, &node) else {
+            let Some(client) = routes.client(Role::Node, &node) else {
                 return (node, poll.serial, None);
             };
             let deadline = poll.wait + ANSWER_WAIT_MAX;

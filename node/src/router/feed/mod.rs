@@ -14,7 +14,7 @@ mod positions;
 
 pub(super) use follower::follow;
 
-use crate::router::Places;
+use crate::router::RoutingTable;
 use crate::server::Space;
 use flotilla_group::messages::feed::{FeedRead, Poll, Polled};
 use flotilla_group::replica::{Group, PAGES_BYTES_MAX};
@@ -29,27 +29,27 @@ const CONFIRM_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Registers another node's poll immediately, preserving arrival order. The future answers it.
 pub fn accept(
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     node: String,
     mut poll: Poll,
 ) -> impl Future<Output = Polled> + Send {
-    let space = places.hub.space(poll.space);
+    let space = routes.hub.space(poll.space);
     let has_subscriptions = space.admit_poll(&node, &mut poll);
     async move {
         let is_awaited = || has_subscriptions && space.is_awaited(&node, &poll);
-        Polled { has_subscriptions, reads: answer(&places, &space, &poll, is_awaited).await }
+        Polled { has_subscriptions, reads: answer(&routes, &space, &poll, is_awaited).await }
     }
 }
 
 /// Reads the feeds of the polled groups, once one has an event or the poll's time is up.
 async fn answer(
-    places: &Places,
+    routes: &RoutingTable,
     space: &Space,
     poll: &Poll,
     is_awaited: impl Fn() -> bool,
 ) -> Vec<FeedRead> {
     let until = Instant::now() + poll.wait;
-    let mut groups: Vec<_> = poll.cursors.iter().map(|cursor| places.group(cursor.group)).collect();
+    let mut groups: Vec<_> = poll.cursors.iter().map(|cursor| routes.group(cursor.group)).collect();
     if poll.keys {
         groups = join_all(groups.into_iter().map(unless_deposed)).await;
     }

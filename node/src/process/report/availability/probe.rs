@@ -6,7 +6,7 @@
 //! ends when checks stop coming.
 
 use super::rule::{Contact, Lag};
-use crate::router::{Places, arrival_requests};
+use crate::router::{RoutingTable, arrival_requests};
 use flotilla_group::messages::marks::{ArrivalRequest, Probe, ProbeRequest};
 use flotilla_topology::ids::{ClusterId, NamespaceId};
 use futures::future::join_all;
@@ -32,7 +32,7 @@ type Fetched = (Instant, Vec<ArrivalRequest>);
 
 /// The running measurements: at most one for each peer and namespace.
 pub(super) struct Probes {
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     stop: CancellationToken,
     starting_until: Instant,
     /// When each was last used, and its result.
@@ -40,9 +40,9 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    pub fn new(places: Arc<Places>, stop: CancellationToken) -> Arc<Probes> {
+    pub fn new(routes: Arc<RoutingTable>, stop: CancellationToken) -> Arc<Probes> {
         let starting_until = Instant::now() + STARTING;
-        Arc::new(Probes { places, stop, starting_until, running: Mutex::default() })
+        Arc::new(Probes { routes, stop, starting_until, running: Mutex::default() })
     }
 
     /// The lag behind a peer in a namespace, which is measured from now on.
@@ -95,7 +95,7 @@ impl Probes {
                 });
                 // A request also ends when its writes never can arrive.
                 let each: Vec<_> =
-                    requests.iter().map(|it| self.places.await_arrival(*it)).collect();
+                    requests.iter().map(|it| self.routes.await_arrival(*it)).collect();
                 if timeout_at(round_end, join_all(each)).await.is_err() {
                     break;
                 }
@@ -111,11 +111,11 @@ impl Probes {
     }
 
     async fn fetch(&self, (peer, namespace): Key) -> Result<Vec<ArrivalRequest>, Contact> {
-        let map = self.places.map();
+        let map = self.routes.map();
         let info = map.iter().flat_map(|map| &map.namespaces).find(|info| info.id == namespace);
         let (Some(map), Some(info)) = (&map, info) else { return Ok(Vec::new()) };
         let request = ProbeRequest { peer, namespace: info.spec.name.clone() };
-        match self.places.probe_peer(map, request).await {
+        match self.routes.probe_peer(map, request).await {
             Probe::Marks(origin, marks) => {
                 let mut requests = arrival_requests(map, namespace, origin, &marks);
                 requests.iter_mut().for_each(|request| request.any_history = true);
