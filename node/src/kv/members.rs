@@ -129,7 +129,7 @@ struct Change {
 impl Change {
     async fn join(&self, endpoint: Option<String>) -> Result<MemberChange, Error> {
         let node = &self.node;
-        let is_up = |status: &ClusterStatus| find(&status.map, node).is_some_and(|it| it.alive);
+        let is_up = |status: &ClusterStatus| status.map.node(node).is_some_and(|it| it.alive);
         let status = self.status().await?;
         let mut status = self.poll(status, self.wait.min(REGISTRATION_WAIT_MAX), is_up).await;
         check_joining(&status.map, node, endpoint.as_deref())?;
@@ -158,7 +158,7 @@ impl Change {
     async fn leave(&self) -> Result<MemberChange, Error> {
         let node = &self.node;
         let mut status = self.status().await?;
-        let Some(info) = find(&status.map, node) else {
+        let Some(info) = status.map.node(node) else {
             let message = format!("there is no node `{node}` in this cluster");
             return Err(Error::not_applied(Reason::NotFound, message));
         };
@@ -168,7 +168,7 @@ impl Change {
             status = self.poll(self.status_after_change().await?, self.wait, has_ended).await;
         }
         let (mut state, replicas) = (state_of(&status.map, node), replicas_on(&status.map, node));
-        if replicas == 0 && find(&status.map, node).is_some_and(|info| !info.alive) {
+        if replicas == 0 && status.map.node(node).is_some_and(|info| !info.alive) {
             match self.pd.call(PdRequest::RemoveNode { name: node.clone() }).await {
                 Ok(_) => state = MemberState::Removed,
                 // The node has just been restarted.
@@ -255,10 +255,6 @@ fn failed_change(error: PdError) -> Error {
     }
 }
 
-fn find<'m>(map: &'m ClusterMap, node: &str) -> Option<&'m NodeInfo> {
-    map.nodes.iter().find(|info| info.name == node)
-}
-
 /// Includes replicas that are being replaced, which vote until then.
 fn replicas_on(map: &ClusterMap, node: &str) -> usize {
     let hosts =
@@ -267,7 +263,7 @@ fn replicas_on(map: &ClusterMap, node: &str) -> usize {
 }
 
 fn state_of(map: &ClusterMap, node: &str) -> MemberState {
-    if find(map, node).is_none() {
+    if map.node(node).is_none() {
         MemberState::Removed
     } else if !map.placement.drained.contains(node) {
         MemberState::Active
@@ -279,7 +275,7 @@ fn state_of(map: &ClusterMap, node: &str) -> MemberState {
 }
 
 fn check_joining(map: &ClusterMap, node: &str, endpoint: Option<&str>) -> Result<(), Error> {
-    let Some(info) = find(map, node) else {
+    let Some(info) = map.node(node) else {
         let message = format!(
             "no node `{node}` has registered with PD: start it first, with this cluster's `pd` \
              addresses and a certificate for that name"

@@ -259,11 +259,8 @@ impl GroupKeeper {
         info: &GroupInfo,
         replica: &ReplicaInfo,
     ) -> anyhow::Result<()> {
-        let born_synced = map
-            .namespaces
-            .iter()
-            .find(|namespace| namespace.id == info.namespace)
-            .is_some_and(|namespace| namespace.born_synced());
+        let born_synced =
+            map.namespace(info.namespace).is_some_and(|namespace| namespace.born_synced());
         let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
         if self.engine.group(info.id)?.is_some_and(|meta| meta.replica < replica.id) {
             // Replica ids only increase, so the stored replica was replaced. Its successor starts
@@ -300,7 +297,7 @@ impl GroupKeeper {
         let context = (context, self.routes.policy(map, info.namespace));
         let group = Group::start_under(context, engine, replica.id, raft, applied, clocks, workers);
         group.set_home(map.home_of(info.namespace));
-        if let Some(namespace) = map.namespaces.iter().find(|known| known.id == info.namespace) {
+        if let Some(namespace) = map.namespace(info.namespace) {
             group.namespace.get_or_init(|| namespace.spec.name.clone());
             let space = self.routes.hub.space(crate::server::space_of(namespace));
             group.attach_feed(feed, space.clone(), space.readers.clone());

@@ -118,7 +118,7 @@ pub fn sample(routes: &RoutingTable, group: &Group, marks: Marks) -> Sample {
         let own = group.context.origin.cluster;
         // If the read fails, the purge reports that and removes nothing.
         for acked in group.link_floors().unwrap_or_default() {
-            if map.peers.iter().any(|peer| peer.id == acked.peer && peer.counts()) {
+            if map.peer(acked.peer).is_some_and(|peer| peer.counts()) {
                 let pin = acked.vector.iter().find(|(cluster, _)| *cluster == own);
                 let activity = pin.map(|(_, stamp)| Activity::FullSync(stamp.hlc));
                 let (index, behind) = (acked.position.index, acked.position.index < marks.peer);
@@ -243,7 +243,7 @@ impl Holds {
                 }
                 Receiver::Peer(peer) => {
                     let map = routes.map()?;
-                    let peer = map.peers.iter().find(|it| it.id == peer && it.counts())?;
+                    let peer = map.peer(peer).filter(|it| it.counts())?;
                     (TransferKind::FullSync, peer.name.clone())
                 }
             };

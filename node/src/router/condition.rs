@@ -68,7 +68,7 @@ impl RoutingTable {
         id: ClusterId,
     ) -> bool {
         let Some((home, mut it)) = self.condition(map, namespace) else { return true };
-        let peer = map.peers.iter().find(|peer| peer.id == id);
+        let peer = map.peer(id);
         let mut needed_ms = wall_ms().saturating_sub(READ_LAG_MAX_MS);
         if let Some(peer) = peer {
             let rows = self.home_rows(map, namespace.id);
@@ -87,7 +87,7 @@ impl RoutingTable {
             // While the home does not answer, readers have nothing more recent to go to.
             needed_ms = 0;
         }
-        let groups = map.groups.iter().filter(|group| group.namespace == namespace.id);
+        let groups = map.groups_of(namespace.id);
         let is_incomplete =
             |id| self.group(id).is_some_and(|it| matches!(it.incomplete(), Ok(Some(_))));
         it.note(
@@ -110,7 +110,7 @@ impl RoutingTable {
             return rows;
         }
         let read = Instant::now();
-        let groups = map.groups.iter().filter(|group| group.namespace == namespace);
+        let groups = map.groups_of(namespace);
         // A replica whose rows cannot be read is reported as damaged elsewhere.
         let rows: Rows = groups.filter_map(|it| self.group(it.id)?.home_report().ok()?).collect();
         let mut cache = self.home_rows.0.lock();

@@ -93,7 +93,7 @@ impl RoutingTable {
 
     /// The leader of a namespace's first group, unless a local replica has lost contact with it.
     fn first_leader(&self, map: &ClusterMap, namespace: &NamespaceInfo) -> Option<String> {
-        let first = map.groups.iter().find(|group| group.namespace == namespace.id)?.id;
+        let first = map.groups_of(namespace.id).next()?.id;
         if let Some(group) = self.group(first)
             && !has_working_leader(&group)
         {

@@ -217,7 +217,7 @@ impl Router {
             return None;
         }
         let map = self.routes.map()?;
-        let info = map.groups.iter().find(|info| info.id == group)?;
+        let info = map.group(group)?;
         let all = info.replicas.iter().chain(&info.former);
         let others: Vec<_> = all.filter(|replica| replica.node != self.routes.node).collect();
         let chosen = others.get(rand::random_range(0..others.len().max(1)))?;
@@ -399,7 +399,7 @@ fn take(
 
 /// The address of a node's cluster port, as seen from `datacenter`.
 pub(super) fn moved_to(map: &ClusterMap, node: &str, datacenter: &str) -> Option<String> {
-    let info = map.nodes.iter().find(|info| info.name == node)?;
+    let info = map.node(node)?;
     // Clients split the address at its last colon, and expect an IPv6 host without brackets.
     Some(info.addresses_from(datacenter).cluster_resp.replace(['[', ']'], ""))
 }

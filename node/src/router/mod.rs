@@ -410,7 +410,7 @@ impl Backend for Router {
         let gone = || Reply::error("TRYAGAIN the namespace is gone");
         let map = self.routes.map().ok_or_else(gone)?;
         flotilla_eval::admission::require_level_2(&map.policy(namespace), "pub/sub", false)?;
-        let info = map.namespaces.iter().find(|info| info.id == namespace).ok_or_else(gone)?;
+        let info = map.namespace(namespace).ok_or_else(gone)?;
         Ok(self.routes.hub.space(space_of(info)))
     }
 
@@ -492,12 +492,12 @@ impl Backend for Router {
 
     fn namespace(&self, name: &str) -> Option<NamespaceId> {
         let map = self.routes.map()?;
-        map.namespaces.iter().find(|namespace| namespace.spec.name == name).map(|n| n.id)
+        map.namespace_named(name).map(|n| n.id)
     }
 
     fn routed_namespace(&self, name: &str) -> Option<(NamespaceId, Routing)> {
         let map = self.routes.map()?;
-        let info = map.namespaces.iter().find(|namespace| namespace.spec.name == name)?;
+        let info = map.namespace_named(name)?;
         Some((info.id, info.options.routing))
     }
 

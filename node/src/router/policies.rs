@@ -55,7 +55,7 @@ fn of_namespace(
 ) -> Policy {
     let of_map = map.policy(namespace);
     policy.level = policy.level.max(of_map.level);
-    let is_synced = map.namespaces.iter().any(|info| info.id == namespace && info.spec.synced);
+    let is_synced = map.namespace(namespace).is_some_and(|info| info.spec.synced);
     let peers = map.lowest_peer_level().filter(|_| is_synced);
     policy.shipped_level = peers.map_or(policy.level, |peers| peers.min(policy.level));
     policy.options = of_map.options;
@@ -171,7 +171,7 @@ impl RoutingTable {
     pub(super) fn update_policy_of(&self, group: &Group) {
         let node = self.policies.node.lock();
         let Some(map) = self.map() else { return };
-        if let Some(info) = map.groups.iter().find(|info| info.id == group.context.group) {
+        if let Some(info) = map.group(group.context.group) {
             let rooms = self.policies.rooms.load();
             group.policy.set_space_error(space_error(&rooms, &map, info.namespace));
             group.policy.set(of_namespace(*node, &rooms, &map, info.namespace));

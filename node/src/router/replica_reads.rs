@@ -51,7 +51,7 @@ impl RoutingTable {
         });
         // A node that has just started has asked for no lease yet.
         known.unwrap_or_else(|| {
-            let groups = map.groups.iter().filter(|it| it.namespace == namespace);
+            let groups = map.groups_of(namespace);
             let groups = groups.filter_map(|it| self.group(it.id));
             let homes =
                 groups.filter(|it| is_here || it.may_have_unconfirmed_writes().unwrap_or(true));

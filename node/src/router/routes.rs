@@ -218,7 +218,7 @@ impl RoutingTable {
         let map = self.map()?;
         let addr = match role {
             Role::Node => {
-                let node = map.nodes.iter().find(|node| node.name == name)?;
+                let node = map.node(name)?;
                 &node.addresses_from(&self.datacenter).rpc
             }
             Role::Syncer => &map.syncers.iter().find(|syncer| syncer.name == name)?.rpc,

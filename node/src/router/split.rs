@@ -339,8 +339,7 @@ fn cross_prefix() -> Reply {
 }
 
 fn is_synced(map: &ClusterMap, namespace: NamespaceId) -> bool {
-    let mut known = map.namespaces.iter().filter(|known| known.id == namespace);
-    known.any(|known| known.spec.synced)
+    map.namespace(namespace).is_some_and(|known| known.spec.synced)
 }
 
 #[cfg(test)]

@@ -19,8 +19,7 @@ pub(crate) struct Shards<'m> {
 
 impl<'m> Shards<'m> {
     pub(crate) fn of(map: &'m ClusterMap, namespace: NamespaceId) -> Shards<'m> {
-        let all = map.groups.iter();
-        let mut groups: Vec<_> = all.filter(|group| group.namespace == namespace).collect();
+        let mut groups: Vec<_> = map.groups_of(namespace).collect();
         groups.sort_unstable_by_key(|group| group.slots);
         Shards { groups }
     }

@@ -60,7 +60,7 @@ impl GroupKeeper {
 }
 
 fn is_alive(map: &ClusterMap, node: &str) -> bool {
-    map.nodes.iter().any(|known| known.name == node && known.alive)
+    map.node(node).is_some_and(|known| known.alive)
 }
 
 /// Whether a leader is sending a snapshot, or a new replica is still reading the log after it.

@@ -159,7 +159,7 @@ async fn ask_syncer(
     turn: usize,
 ) -> Option<Option<Hlc>> {
     let map = routes.map()?;
-    let learners = &map.groups.iter().find(|info| info.id == request.group)?.learners;
+    let learners = &map.group(request.group)?.learners;
     let syncer =
         routes.client(Role::Syncer, &learners.get(turn % learners.len().max(1))?.syncer)?;
     let answer = syncer.call(Class::Wait, kinds::DELIVERED, request.encode(), 2 * POLL_MAX).await;

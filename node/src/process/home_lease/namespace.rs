@@ -92,7 +92,7 @@ impl Namespace {
     /// Reads what the local replicas have applied.
     pub(super) fn read(&mut self, routes: &RoutingTable, map: &ClusterMap) {
         let mut before = std::mem::take(&mut self.replicas);
-        let ids = map.groups.iter().filter(|info| info.namespace == self.id).map(|info| info.id);
+        let ids = map.groups_of(self.id).map(|info| info.id);
         for group in ids.filter_map(|id| routes.group(id)) {
             // A replica that cannot be read claims nothing. Its reads and writes report the error.
             let Ok(Some(report)) = group.guard_report() else { continue };

@@ -183,17 +183,15 @@ impl Availability {
     /// Why this cluster takes no writes to a namespace, or to `default` if none is named.
     fn unwritable(&self, namespace: Option<&str>) -> Option<String> {
         let (map, name) = (self.keeper.routes.map()?, namespace.unwrap_or(DEFAULT_NAMESPACE));
-        let Some(info) = map.namespaces.iter().find(|info| info.spec.name == name) else {
+        let Some(info) = map.namespace_named(name) else {
             return Some(format!("there is no namespace `{name}`"));
         };
         let (home, condition) = self.keeper.routes.condition(&map, info)?;
-        let why =
-            match (condition.obstacle(Question::Write)?, map.peers.iter().find(|it| it.id == home))
-            {
-                (Defect::Standby, Some(peer)) => format!("its home is `{}`", peer.name),
-                (Defect::Opening, _) => "its home is not open yet".to_owned(),
-                (defect, _) => format!("this cluster {defect}"),
-            };
+        let why = match (condition.obstacle(Question::Write)?, map.peer(home)) {
+            (Defect::Standby, Some(peer)) => format!("its home is `{}`", peer.name),
+            (Defect::Opening, _) => "its home is not open yet".to_owned(),
+            (defect, _) => format!("this cluster {defect}"),
+        };
         Some(format!("namespace `{name}` takes no writes here: {why}"))
     }
 

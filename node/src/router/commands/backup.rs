@@ -309,8 +309,8 @@ impl RoutingTable {
             }
             Call::CatchUp { group, peer } => {
                 let Some(map) = self.map() else { return Ok(None) };
-                let id = map.groups.iter().find(|info| info.id == group).map(|it| it.namespace);
-                let Some(namespace) = map.namespaces.iter().find(|it| Some(it.id) == id) else {
+                let info = map.group(group);
+                let Some(namespace) = info.and_then(|it| map.namespace(it.namespace)) else {
                     return Ok(None);
                 };
                 let caught_up = self.catch_up_with(&map, peer, namespace, None);

@@ -47,7 +47,7 @@ impl Router {
         let clean = &clean.map_err(|why| Reply::error(format!("ERR {why}")))?;
         let policy = self.routes.policy(map, session.namespace);
         require_level_2(&policy, "flotilla|clean", false)?;
-        let info = map.namespaces.iter().find(|info| info.id == session.namespace);
+        let info = map.namespace(session.namespace);
         clean.check_synced(info.is_some_and(|info| info.spec.synced))?;
         let start = clean.cursor.clone().unwrap_or_default();
         let request = Request { session, map, clean, deadline };
@@ -56,10 +56,9 @@ impl Router {
             let first = CleanCursor { slot: slot.unwrap_or_default(), ..CleanCursor::default() };
             return self.clean_step(request, &start.max(first)).await;
         }
-        let groups = map.groups.iter().filter(|group| {
-            group.namespace == session.namespace
-                && slot.is_none_or(|slot| group.slots.contains(slot))
-        });
+        let groups = map
+            .groups_of(session.namespace)
+            .filter(|group| slot.is_none_or(|slot| group.slots.contains(slot)));
         let walks: Vec<_> = groups.map(|group| self.clean_group(request, group)).collect();
         let all: Vec<_> = stream::iter(walks).buffer_unordered(GROUPS_AT_ONCE).collect().await;
         let matched: u64 = all.iter().map(|(matched, _)| matched).sum();

@@ -261,7 +261,7 @@ fn tally_of(outcome: &Outcome) -> Option<KeyTally> {
 fn host_of<'m>(map: &ClusterMap, group: &'m GroupInfo) -> Option<&'m str> {
     let leader = group.leader.iter().map(|leader| leader.node.as_str());
     let mut nodes = leader.chain(group.replicas.iter().map(|replica| replica.node.as_str()));
-    nodes.find(|name| map.nodes.iter().any(|node| node.alive && node.name == *name))
+    nodes.find(|name| map.node(name).is_some_and(|node| node.alive))
 }
 
 impl Router {

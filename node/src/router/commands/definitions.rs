@@ -63,7 +63,7 @@ impl Router {
         bodies: Vec<Bytes>,
     ) -> Result<(), Reply> {
         let map = &self.routes.map().ok_or_else(no_map)?;
-        let groups = map.groups.iter().filter(|group| group.namespace == session.namespace);
+        let groups = map.groups_of(session.namespace);
         let groups: Vec<GroupId> = groups.map(|group| group.id).collect();
         let (first, others) = groups.split_first().ok_or(Reply::Null)?;
         let execute = |command: Command| async move {

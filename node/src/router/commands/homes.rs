@@ -45,7 +45,7 @@ fn check_home(
         return Err(no_lease());
     }
     // Only a leader knows that, so the leaders on other nodes may still refuse a later step.
-    let all = map.groups.iter().filter(|info| info.namespace == namespace);
+    let all = map.groups_of(namespace);
     match all.filter_map(|info| routes.group(info.id)).any(|group| group.lease.get().refuses) {
         true => Err(no_region()),
         false => Ok(()),

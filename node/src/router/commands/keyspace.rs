@@ -93,7 +93,7 @@ impl Router {
         command: &Command,
         limits: &BatchLimits,
     ) -> Reply {
-        let groups = map.groups.iter().filter(|group| group.namespace == session.namespace);
+        let groups = map.groups_of(session.namespace);
         let counts = groups
             .map(|group| self.execute_in_group(session, map, group.id, from_ref(command), limits));
         let mut sum = 0;
@@ -118,10 +118,9 @@ impl Router {
             Err(reply) => return reply,
         };
         let slot = options.key.as_ref().map(|key| map.routing(session.namespace).slot(key));
-        let groups = map.groups.iter().filter(|group| {
-            group.namespace == session.namespace
-                && slot.is_none_or(|slot| group.slots.contains(slot))
-        });
+        let groups = map
+            .groups_of(session.namespace)
+            .filter(|group| slot.is_none_or(|slot| group.slots.contains(slot)));
         let answers = groups
             .map(|group| self.execute_in_group(session, map, group.id, from_ref(command), limits));
         let mut all = Vec::new();
@@ -144,10 +143,9 @@ impl Router {
     ) -> Reply {
         let (mut all, mut bytes) = (Vec::new(), 0);
         let slot = slot_of_pattern(map.routing(session.namespace), &command.args[1]);
-        let groups = map.groups.iter().filter(|group| {
-            group.namespace == session.namespace
-                && slot.is_none_or(|slot| group.slots.contains(slot))
-        });
+        let groups = map
+            .groups_of(session.namespace)
+            .filter(|group| slot.is_none_or(|slot| group.slots.contains(slot)));
         let groups: Vec<GroupId> = groups.map(|group| group.id).collect();
         for group in groups {
             let replies =
@@ -174,7 +172,7 @@ impl Router {
         command: &Command,
         limits: &BatchLimits,
     ) -> Reply {
-        let mut groups = groups_of(map, session);
+        let mut groups: Vec<GroupId> = map.groups_of(session.namespace).map(|it| it.id).collect();
         if !groups.is_empty() {
             let turn = self.random_key_start.fetch_add(1, Ordering::Relaxed) % groups.len();
             groups.rotate_left(turn);
@@ -195,11 +193,6 @@ pub(super) fn end_of_scan() -> Reply {
     Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())])
 }
 
-fn groups_of(map: &ClusterMap, session: SessionView) -> Vec<GroupId> {
-    let groups = map.groups.iter().filter(|group| group.namespace == session.namespace);
-    groups.map(|group| group.id).collect()
-}
-
 fn either(result: Result<Reply, Reply>) -> Reply {
     result.unwrap_or_else(|error| error)
 }
@@ -211,7 +204,7 @@ pub(super) fn database_of(
     session: SessionView,
     command: &str,
 ) -> Result<u8, Reply> {
-    let info = map.namespaces.iter().find(|info| info.id == session.namespace);
+    let info = map.namespace(session.namespace);
     info.and_then(|info| database_number(&info.spec.name)).ok_or_else(|| {
         Reply::error(format!(
             "ERR '{command}' works on the databases 0 to 15, but this connection uses a named \

@@ -10,10 +10,11 @@ use crate::router::transact::no_map;
 use crate::router::{RETRY_PAUSE_MIN, RoutingTable, Target};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
+use flotilla_base::codec::WireValue;
 use flotilla_group::messages::marks::{
     Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, POLL_MAX, Peers, Probe, ProbeRequest,
 };
-use flotilla_group::messages::sync::{Answer, WireValue};
+use flotilla_group::messages::sync::Answer;
 use flotilla_group::messages::token::{TOKEN_MARKS_MAX, Token, WriteMark};
 use flotilla_group::sync::home::notice::{Dependency, Notice, NoticeRequest};
 use flotilla_net::transport::{Class, kinds};
@@ -78,10 +79,6 @@ fn lost() -> Reply {
     )
 }
 
-fn groups_of(map: &ClusterMap, namespace: NamespaceId) -> impl Iterator<Item = GroupId> {
-    map.groups.iter().filter(move |group| group.namespace == namespace).map(|group| group.id)
-}
-
 /// The requests that show whether a namespace here has the writes of these marks.
 pub(crate) fn arrival_requests(
     map: &ClusterMap,
@@ -90,7 +87,7 @@ pub(crate) fn arrival_requests(
     marks: &[WriteMark],
 ) -> Vec<ArrivalRequest> {
     let mut requests = Vec::new();
-    for group in map.groups.iter().filter(|group| group.namespace == namespace) {
+    for group in map.groups_of(namespace) {
         let shared = marks.iter().filter(|mark| mark.slots.intersects(&group.slots));
         requests.extend(shared.map(|mark| ArrivalRequest {
             group: group.id,
@@ -124,7 +121,7 @@ impl RoutingTable {
         let mut hint = None::<String>;
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         loop {
-            let map = self.map().filter(|map| map.groups.iter().any(|it| it.id == group));
+            let map = self.map().filter(|map| map.group(group).is_some());
             let leader = self.leader(&*map.ok_or_else(dropped)?, group, hint.as_deref());
             hint = match ask(leader).await {
                 Some(Answer::Done(outcome)) => return Ok(outcome),
@@ -229,8 +226,8 @@ impl RoutingTable {
         group: GroupId,
         end: std::time::Instant,
     ) -> Result<(), String> {
-        let id = map.groups.iter().find(|info| info.id == group).map(|info| info.namespace);
-        let info = map.namespaces.iter().find(|info| Some(info.id) == id && info.spec.synced);
+        let info = map.group(group).and_then(|info| map.namespace(info.namespace));
+        let info = info.filter(|info| info.spec.synced);
         // With a home, no other cluster writes.
         let Some(info) = info.filter(|info| map.home_of(info.id).is_none()) else { return Ok(()) };
         let mut waits = Vec::new();
@@ -273,7 +270,7 @@ impl RoutingTable {
     /// See [`Backend::token`](crate::server::Backend::token).
     pub(in crate::router) async fn token(&self, wanted: Vec<NamespaceId>) -> Result<Token, Reply> {
         let map = self.map().ok_or_else(no_map)?;
-        let count = wanted.iter().flat_map(|id| groups_of(&map, *id)).count();
+        let count = wanted.iter().flat_map(|id| map.groups_of(*id)).count();
         if count > TOKEN_MARKS_MAX {
             return Err(Reply::error(format!(
                 "ERR a token covers at most {TOKEN_MARKS_MAX} groups: use a connection for each \
@@ -283,8 +280,8 @@ impl RoutingTable {
         let _admitted = self.wait_limits.admit(count)?;
         let mut each = Vec::new();
         for id in wanted {
-            let info = map.namespaces.iter().find(|info| info.id == id).ok_or_else(dropped)?;
-            let marks: Vec<_> = groups_of(&map, id).map(|group| self.mark(group)).collect();
+            let info = map.namespace(id).ok_or_else(dropped)?;
+            let marks: Vec<_> = map.groups_of(id).map(|group| self.mark(group.id)).collect();
             if marks.is_empty() {
                 return Err(Reply::error("TRYAGAIN the namespace has no groups yet"));
             }
@@ -326,7 +323,8 @@ impl RoutingTable {
         namespaces: &[NamespaceId],
     ) -> Result<BoxStream<'static, Peers>, Reply> {
         let map = self.map().ok_or_else(no_map)?;
-        let groups: Vec<GroupId> = namespaces.iter().flat_map(|id| groups_of(&map, *id)).collect();
+        let groups = namespaces.iter().flat_map(|id| map.groups_of(*id));
+        let groups: Vec<GroupId> = groups.map(|group| group.id).collect();
         let admitted = self.wait_limits.admit(groups.len())?;
         let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
         let mut each: Vec<BoxStream<'static, (usize, Peers)>> = Vec::new();
@@ -370,14 +368,14 @@ fn in_all(groups: &[Option<Peers>]) -> Option<Peers> {
 /// The requests for a token, or why it is refused.
 fn token_requests(map: &ClusterMap, token: &Token) -> Result<Vec<ArrivalRequest>, Reply> {
     let cluster = token.origin.cluster;
-    if cluster != map.cluster && map.peers.iter().all(|peer| peer.id != cluster) {
+    if cluster != map.cluster && map.peer(cluster).is_none() {
         return Err(Reply::error(format!(
             "ERR the token is from cluster {cluster}, which is not linked to this one"
         )));
     }
     let mut requests = Vec::new();
     for (name, marks) in &token.namespaces {
-        let info = map.namespaces.iter().find(|info| info.spec.name == *name && info.spec.synced);
+        let info = map.namespace_named(name).filter(|info| info.spec.synced);
         let here = info.map(|info| arrival_requests(map, info.id, token.origin, marks));
         requests.extend(here.filter(|here| !here.is_empty()).ok_or_else(|| {
             let name = name.escape_default();
@@ -434,7 +432,7 @@ impl Delivery {
 
     async fn ask_syncer(&self, mark: WriteMark) -> Option<Peers> {
         let map = self.routes.map()?;
-        let learners = &map.groups.iter().find(|info| info.id == self.group)?.learners;
+        let learners = &map.group(self.group)?.learners;
         let syncer = &learners.get(self.turn % learners.len().max(1))?.syncer;
         let polls = &self.routes.wait_limits.polls;
         let permit = self.peers.as_ref().and_then(|_| polls.try_acquire().ok());

@@ -66,7 +66,7 @@ impl Router {
         // This fails if the namespace is gone, which must not look like an empty page.
         let mut groups = vec![group_of(&map, session.namespace, slot.unwrap_or_default())?];
         if slot.is_none() {
-            let all = map.groups.iter().filter(|group| group.namespace == session.namespace);
+            let all = map.groups_of(session.namespace);
             groups = all.map(|group| group.id).collect();
         }
         let (router, map, command, deadline) = (&self, &*map, &command, self.deadline());

@@ -92,7 +92,7 @@ impl Progress {
     /// Starts from the majority that an acknowledgement implies. While replicas are added or moved,
     /// the map also lists non-voters, so this uses the smallest of the counts.
     fn new(map: &ClusterMap, group: &GroupInfo) -> Progress {
-        let namespace = map.namespaces.iter().find(|namespace| namespace.id == group.namespace);
+        let namespace = map.namespace(group.namespace);
         let configured = namespace.map_or(1, |namespace| usize::from(namespace.spec.replicas));
         let voters = configured.min(map.fewest_voters(group)).min(group.birth.len());
         let followers = group.replicas.len().saturating_sub(1);

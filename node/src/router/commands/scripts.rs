@@ -231,7 +231,7 @@ impl Router {
         command: &Command,
         limits: &BatchLimits,
     ) -> Reply {
-        let groups = map.groups.iter().filter(|group| group.namespace == session.namespace);
+        let groups = map.groups_of(session.namespace);
         let groups: Vec<GroupId> = groups.map(|group| group.id).collect();
         let Some((first, others)) = groups.split_first() else {
             return Reply::error("TRYAGAIN the namespace has no groups yet, or is gone");

@@ -63,7 +63,7 @@ impl Router {
         let map = self.routes.map().ok_or_else(no_map)?;
         self.admit(session.namespace, &command)?;
         let request = Request::parse(&command)?;
-        let ids = map.groups.iter().filter(|group| group.namespace == session.namespace);
+        let ids = map.groups_of(session.namespace);
         let ids: Vec<GroupId> = ids.map(|group| group.id).collect();
         if ids.is_empty() {
             return Err(Reply::error("TRYAGAIN the namespace has no groups yet, or is gone"));

@@ -74,9 +74,9 @@ impl RoutingTable {
         map: &'a ClusterMap,
         namespace: NamespaceId,
     ) -> Option<(&'a str, GroupId)> {
-        let info = map.namespaces.iter().find(|it| it.id == namespace)?;
+        let info = map.namespace(namespace)?;
         let (name, home) = (info.spec.name.as_str(), self.condition(map, info)?.0);
-        let first = map.groups.iter().find(|it| it.namespace == namespace)?;
+        let first = map.groups_of(namespace).next()?;
         let was_here = || match self.group(first.id) {
             Some(group) => group.may_have_unconfirmed_writes().unwrap_or(true),
             None => map.home_of(namespace).is_some_and(|it| {
@@ -94,8 +94,7 @@ impl RoutingTable {
         let Some(map) = self.map().filter(|_| group.context.slots.first.0 == 0) else {
             return false;
         };
-        let id = map.groups.iter().find(|it| it.id == group.context.group).map(|it| it.namespace);
-        let info = map.namespaces.iter().find(|it| Some(it.id) == id);
+        let info = map.group(group.context.group).and_then(|it| map.namespace(it.namespace));
         info.is_some_and(|it| self.awaited.names.lock().contains(&it.spec.name))
     }
 }

@@ -86,7 +86,7 @@ impl Router {
         let map = self.routes.map().ok_or(NO_LEADER)?;
         // A node without a replica tries each, since the map's leader is outdated while PD is down.
         let guesses = turn > 0 && self.routes.group(group).is_none();
-        let info = map.groups.iter().find(|it| guesses && it.id == group);
+        let info = map.group(group).filter(|_| guesses);
         let guess = info.and_then(|it| it.replicas.iter().cycle().nth(turn));
         let node = match self.routes.leader(&map, group, guess.map(|it| it.node.as_str())) {
             Target::Local(_) => return Ok(self.routes.leader_receipt(group, subject).await),

@@ -123,7 +123,7 @@ pub(super) fn update(shared: &Shared, before: Option<&ClusterMap>, map: &Cluster
             continue;
         }
         // A node without a map has called itself the master of every namespace.
-        let was_here = || before.is_none_or(|map| map.namespaces.iter().any(|it| it.id == info.id));
+        let was_here = || before.is_none_or(|map| map.namespace(info.id).is_some());
         let starts_as_standby = before.is_none()
             && map.home_of(info.id).is_some_and(|it| it.home.cluster != map.cluster);
         let (last_client, stage) = match known.get(name) {

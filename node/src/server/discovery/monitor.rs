@@ -206,7 +206,7 @@ impl Monitor {
         }
         self.namespaces.store(Arc::new(all));
         let mut aliases = ALIASES.to_vec();
-        aliases.retain(|alias| map.namespaces.iter().all(|info| info.spec.name != *alias));
+        aliases.retain(|alias| map.namespace_named(alias).is_none());
         for (namespace, event) in events {
             for name in aliases.iter().copied().chain([namespace]) {
                 self.publish(&event, name, namespace);

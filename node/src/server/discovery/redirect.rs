@@ -19,7 +19,7 @@ impl Session {
             return None;
         }
         let map = self.shared.backend.map()?;
-        let info = map.namespaces.iter().find(|info| info.spec.name == self.namespace)?;
+        let info = map.namespace_named(&self.namespace)?;
         let directory = self.shared.backend.directory(&map, info);
         let master = directory.master.filter(|master| master.cluster != map.cluster)?;
         Some((master.name, directory.master_cluster_port?))
@@ -39,7 +39,7 @@ impl Session {
     pub(in crate::server) fn map_of_home(&self, map: &ClusterMap) -> Option<ClusterMap> {
         let (mut name, cluster_resp) = self.home_node()?;
         let backend = &self.shared.backend;
-        let own = map.nodes.iter().find(|node| node.name == backend.node())?.clone();
+        let own = map.node(backend.node())?.clone();
         if name == own.name {
             name.push_str("/home"); // names are unique only within a cluster
         }
@@ -50,7 +50,7 @@ impl Session {
             replicas: members.map(|node| ReplicaInfo { id: ReplicaId(0), node }).into(),
             preferred_leader: name.clone(),
             leader: None,
-            ..map.groups.iter().find(|group| group.namespace == namespace)?.clone()
+            ..map.groups_of(namespace).next()?.clone()
         };
         let home = NodeInfo {
             name,

@@ -69,7 +69,7 @@ pub(super) fn master_of(session: &Session) -> Option<Master> {
         return None;
     }
     with_view(session, |view| {
-        let node = view.node(view.master_of(view.myself()?)?)?;
+        let node = view.map.node(view.master_of(view.myself()?)?)?;
         let (host, port) = view.address(Endpoint { node, replica_port: None });
         Some(Master { host: host.to_owned(), port, alive: node.alive })
     })?
@@ -117,7 +117,7 @@ pub fn leader_address<'m>(
     datacenter: &str,
 ) -> Option<&'m str> {
     let leader = leader_name(group);
-    let node = map.nodes.iter().find(|node| node.name == leader)?;
+    let node = map.node(leader)?;
     Some(&node.addresses_from(datacenter).cluster_resp)
 }
 
@@ -154,10 +154,6 @@ struct View<'m> {
 }
 
 impl<'m> View<'m> {
-    fn node(&self, name: &str) -> Option<&'m NodeInfo> {
-        self.map.nodes.iter().find(|node| node.name == name)
-    }
-
     fn address(&self, endpoint: Endpoint<'m>) -> (&'m str, i64) {
         let addresses = endpoint.node.addresses_from(self.backend.datacenter());
         let (host, port) = split_address(&addresses.cluster_resp);
@@ -184,7 +180,7 @@ impl<'m> View<'m> {
     }
 
     fn myself(&self) -> Option<Endpoint<'m>> {
-        let node = self.node(self.me)?;
+        let node = self.map.node(self.me)?;
         let replica = self.as_replica(node).filter(|_| self.at_replica_port);
         replica.or(Some(Endpoint { node, replica_port: None }))
     }
@@ -198,9 +194,10 @@ impl<'m> View<'m> {
     /// The master of a group, then its replicas.
     fn members(&self, group: &GroupInfo) -> Vec<Endpoint<'m>> {
         let leader = leader_name(group);
-        let master = self.node(leader).map(|node| Endpoint { node, replica_port: None });
+        let master = self.map.node(leader).map(|node| Endpoint { node, replica_port: None });
         let followers = group.replicas.iter().filter(|replica| replica.node != leader);
-        let replicas = followers.filter_map(|replica| self.as_replica(self.node(&replica.node)?));
+        let replicas =
+            followers.filter_map(|replica| self.as_replica(self.map.node(&replica.node)?));
         master.into_iter().chain(replicas).collect()
     }
 
@@ -306,7 +303,7 @@ impl<'m> View<'m> {
         let count = |group: &&GroupInfo| u32::from(group.slots.last.0 - group.slots.first.0) + 1;
         let assigned: u32 = groups.iter().map(count).sum();
         let led = groups.iter().filter(|group| {
-            self.node(leader_name(group)).is_some_and(|node| node.alive || node.name == self.me)
+            self.map.node(leader_name(group)).is_some_and(|node| node.alive || node.name == self.me)
         });
         let served: u32 = led.map(count).sum();
         let mut leaders: Vec<&str> = groups.iter().map(|group| leader_name(group)).collect();

@@ -102,7 +102,7 @@ fn synced_map(session: &Session, command: &str) -> Result<Arc<ClusterMap>, Reply
     let selected = session.view()?.namespace;
     let map = backend.map().ok_or_else(|| session.no_namespace(&session.namespace))?;
     require_level_2(&map.policy(selected), command, false)?;
-    if !map.namespaces.iter().any(|info| info.id == selected && info.spec.synced) {
+    if !map.namespace(selected).is_some_and(|info| info.spec.synced) {
         return Err(Reply::error(format!(
             "ERR '{command}' needs a synced namespace, and '{}' is not synced (see flotilla \
              namespace sync)",

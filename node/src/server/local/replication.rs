@@ -62,7 +62,7 @@ pub(super) fn master_of(session: &Session) -> Option<Master> {
         return cluster::master_of(session);
     }
     let (backend, map) = (&session.shared.backend, session.shared.backend.map()?);
-    let selected = map.namespaces.iter().find(|info| info.spec.name == session.namespace)?;
+    let selected = map.namespace_named(&session.namespace)?;
     let is_standby = backend.writability(&map, selected).is_replica();
     (is_standby || session.persona == Persona::Replica).then(|| {
         let master = backend.directory(&map, selected).master;
@@ -81,7 +81,7 @@ pub(super) fn is_replica(session: &Session) -> bool {
     let (backend, Some(map)) = (&session.shared.backend, session.shared.backend.map()) else {
         return false;
     };
-    let selected = map.namespaces.iter().find(|info| info.spec.name == session.namespace);
+    let selected = map.namespace_named(&session.namespace);
     selected.is_some_and(|info| {
         session.persona == Persona::Replica || backend.writability(&map, info).is_replica()
     })

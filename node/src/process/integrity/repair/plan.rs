@@ -268,7 +268,7 @@ pub fn what_it_means(plans: &[Plan<'_>]) -> &'static str {
 
 /// How a linked cluster gets back what these plans drop.
 pub fn next_step(plans: &[Plan<'_>], map: &ClusterMap) -> Option<&'static str> {
-    let is_synced = |id| map.namespaces.iter().any(|info| info.id == id && info.spec.synced);
+    let is_synced = |id| map.namespace(id).is_some_and(|info| info.spec.synced);
     let loses = plans.iter().any(|plan| is_synced(plan.group.namespace) && plan.loss().is_some());
     let level = map.peer_levels.values().copied().fold(map.level, FormatLevel::min);
     (loses && !map.peers.is_empty()).then_some(match level >= FormatLevel::FIVE {
