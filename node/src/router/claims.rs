@@ -9,7 +9,8 @@
 //! * The reply of one execution reaches at most one client. The last claim tells the leader whether
 //!   it has, after the connection has written it.
 
-use crate::router::exec::{key_locked, may_wait_on, try_again, unknown};
+use crate::router::exec::{key_locked, try_again, unknown};
+use crate::router::retry::may_wait_on;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{BatchLimits, ClientPort, Deadline, Presence, Sender, SessionView};
 use flotilla_base::backoff::Backoff;
@@ -141,7 +142,7 @@ impl Claimant {
             let refusal = if answered.elapsed() >= RETRY_DEADLINE {
                 crate::server::failures::count();
                 Some(try_again())
-            } else if !may_wait_on(&mut postponed_since) {
+            } else if !may_wait_on(&mut postponed_since, Instant::now()) {
                 Some(key_locked())
             } else {
                 self.deadline

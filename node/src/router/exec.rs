@@ -1,5 +1,5 @@
 //! Executes one group's commands: locally, at the leader, or on the local replica. Retries those
-//! that were definitely not applied.
+//! that were definitely not applied, as `retry` decides.
 //!
 //! Every batch allocates and copies this future, so the paths that wait for a timer or for another
 //! node are boxed.
@@ -11,11 +11,11 @@
 
 use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::claims::is_claimable;
+use crate::router::retry::{Decision, Retry};
 use crate::router::split::Part;
-use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
+use crate::router::{RETRY_PAUSE_MAX, Router, Target};
 use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
 use bytes::Bytes;
-use flotilla_base::backoff::Backoff;
 use flotilla_eval::large_writes::KeyLocked;
 use flotilla_group::messages::exec::{Barrier, Outcome};
 use flotilla_group::messages::script::without_bodies;
@@ -28,13 +28,11 @@ use flotilla_topology::ids::GroupId;
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::time::timeout;
+use std::time::Instant;
+use tokio::time::{sleep, timeout};
 
 /// How many ticks (entries that advance the group's clock) one attempt at a read may request.
 const TICKS_MAX: usize = 8;
-/// How long a command waits for a large one, or a large one for its own steps.
-const POSTPONED_MAX: Duration = Duration::from_secs(3600);
 
 /// Only the first attempt is batched with other clients' writes, so a command that was refused
 /// because of theirs is not refused for that reason again.
@@ -77,19 +75,14 @@ impl Router {
         (commands, parts): (&[Command], &[Part<()>]),
         limits: &BatchLimits,
     ) -> Vec<Reply> {
-        let mut deadline = Instant::now() + RETRY_DEADLINE;
-        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+        let mut retry = Retry::new(commands, Instant::now());
         let mut next = Attempt::First;
-        let mut redirected = false;
-        let mut postponed_since: Option<Instant> = None;
         let mut replies = Vec::with_capacity(commands.len());
-        loop {
-            let left = &commands[replies.len()..];
+        let refusal = loop {
             if let Some(refusal) = limits.refusal() {
-                replies.resize(commands.len(), refusal);
-                return replies;
+                break refusal;
             }
-            let is_first = matches!(next, Attempt::First);
+            let left = retry.left();
             let tried = match limits.deadline() {
                 None => Some(self.try_in_group(session, map, group, left, next).await),
                 Some(deadline) => {
@@ -97,8 +90,7 @@ impl Router {
                     Box::pin(deadline.limit(attempt)).await
                 }
             };
-            let mut is_postponed = false;
-            let hint = match tried {
+            match tried {
                 None => {
                     replies.extend(left.iter().map(|one| Deadline::missed(one.spec.is_write())));
                     return replies;
@@ -107,83 +99,57 @@ impl Router {
                     replies.extend(left.iter().map(|command| moved(command, &to)));
                     return replies;
                 }
-                Some(AttemptResult::NotApplied(leader)) => leader,
+                Some(AttemptResult::NotApplied(leader)) => retry.record_rejection(leader),
                 Some(AttemptResult::Outcomes(outcomes)) => {
-                    let stopped = take(outcomes, left, parts, limits, &mut replies);
-                    let first = commands.len() - left.len();
-                    if postponed_since.take_if(|_| replies.len() > first).is_some()
+                    let (first, was_postponed) = (replies.len(), retry.was_postponed());
+                    take(outcomes, &mut retry, parts, limits, &mut replies);
+                    if was_postponed
+                        && replies.get(first).is_some_and(|reply| !reply.is_error())
                         && is_claimable(&left[0])
-                        && !replies[first].is_error()
                         && !Box::pin(self.await_unlock(session, map, group, &left[0], limits)).await
                     {
                         replies[first] = unknown();
                     }
-                    is_postponed = stopped.as_ref().is_some_and(Outcome::is_postponed);
-                    match stopped {
-                        Some(Outcome::NotApplied { leader }) if !is_postponed => leader,
-                        _ => None,
+                }
+            }
+            let Some(stopped) = retry.left().first() else { return replies };
+            next = match retry.decide(self.may_claim(stopped), Instant::now()) {
+                Decision::Resend { pause, hint } => {
+                    if let Some(pause) = pause {
+                        Box::pin(sleep(pause)).await;
                     }
+                    Attempt::Retry(hint.or_else(|| self.any_replica(session, group)))
+                }
+                Decision::Claim => {
+                    let reply = match Box::pin(self.claim(session, group, stopped, limits)).await {
+                        Ok(reply) => reply,
+                        Err(refusal) => break refusal,
+                    };
+                    take(vec![Outcome::Done(reply)], &mut retry, parts, limits, &mut replies);
+                    if retry.left().is_empty() {
+                        return replies;
+                    }
+                    retry.restart(Instant::now());
+                    Attempt::Retry(None)
+                }
+                Decision::KeyLocked => {
+                    // A blocked client comes back at once, so this paces its attempts.
+                    Box::pin(sleep(RETRY_PAUSE_MAX)).await;
+                    break key_locked();
+                }
+                Decision::Block => break try_again(),
+                Decision::TimedOut => {
+                    crate::server::failures::count();
+                    break try_again();
                 }
             };
-            let (asked, left) = (left.len(), &commands[replies.len()..]);
-            if left.is_empty() {
-                return replies;
-            }
-            if left.len() < asked {
-                // A partial result is progress: a group stops at its limit on reply bytes.
-                backoff.reset();
-                deadline = Instant::now() + RETRY_DEADLINE;
-            }
-            if is_postponed && is_claimable(&left[0]) && self.may_claim() {
-                match Box::pin(self.claim(session, group, &left[0], limits)).await {
-                    Ok(reply) => {
-                        drop(take(vec![Outcome::Done(reply)], left, parts, limits, &mut replies))
-                    }
-                    Err(refusal) => replies.resize(commands.len(), refusal),
-                }
-                if replies.len() == commands.len() {
-                    return replies;
-                }
-                backoff.reset();
-                (deadline, postponed_since) = (Instant::now() + RETRY_DEADLINE, None);
-                (next, redirected) = (Attempt::Retry(None), false);
-                continue;
-            }
-            if is_postponed {
-                if left[0].may_block() || !may_wait_on(&mut postponed_since) {
-                    // A blocked client comes back at once, so this paces its attempts.
-                    Box::pin(tokio::time::sleep(RETRY_PAUSE_MAX)).await;
-                    replies.extend(left.iter().map(|_| key_locked()));
-                    return replies;
-                }
-                deadline = Instant::now() + RETRY_DEADLINE;
-                redirected = false;
-            }
-            // Blocking commands wait for a leader in `wait`, which notices a client disconnect.
-            let waits = hint.is_none() && !is_postponed && left.iter().any(Command::may_block);
-            // A first attempt can spend all that time behind a script, and then be refused only for
-            // what it was batched with, or for a missing body.
-            let is_owed_retry = is_first && left.iter().any(|one| one.spec.is_write());
-            if waits || (Instant::now() >= deadline && !is_owed_retry) {
-                if !waits {
-                    crate::server::failures::count();
-                }
-                replies.extend(left.iter().map(|_| try_again()));
-                return replies;
-            }
-            if hint.is_none() {
-                Box::pin(tokio::time::sleep(backoff.next_pause())).await;
-            } else if std::mem::replace(&mut redirected, true) {
-                // The first hint is followed at once. Stale hints must not bounce a command between
-                // two nodes at full speed.
-                Box::pin(tokio::time::sleep(RETRY_PAUSE_MIN)).await;
-            }
-            next = Attempt::Retry(hint.or_else(|| self.any_replica(session, group)));
-        }
+        };
+        replies.resize(commands.len(), refusal);
+        replies
     }
 
-    fn may_claim(&self) -> bool {
-        self.routes.map().is_some_and(|map| map.level >= FormatLevel::FIVE)
+    fn may_claim(&self, command: &Command) -> bool {
+        is_claimable(command) && self.routes.map().is_some_and(|map| map.level >= FormatLevel::FIVE)
     }
 
     /// Waits until the keys of a write that was postponed and not claimed are unlocked. False if
@@ -374,27 +340,21 @@ fn are_keyless_scripts(commands: &[Command]) -> bool {
     commands.iter().all(|one| one.spec.family == Family::Scripting && one.first_key().is_none())
 }
 
-/// Appends the replies up to the first command that was not applied, and returns its outcome.
+/// Appends the replies up to the first command that was not applied.
 fn take(
     outcomes: Vec<Outcome>,
-    commands: &[Command],
+    retry: &mut Retry,
     parts: &[Part<()>],
     limits: &BatchLimits,
     replies: &mut Vec<Reply>,
-) -> Option<Outcome> {
-    for (outcome, command) in outcomes.into_iter().zip(commands) {
-        replies.push(match outcome {
-            Outcome::Done(mut reply) => {
-                if let Some(part) = parts.get(replies.len()) {
-                    reply = part.within_reply_limit(reply);
-                }
-                limits.admit(reply, command.spec.is_write())
-            }
-            Outcome::Unknown => lost(command),
-            stopped @ Outcome::NotApplied { .. } => return Some(stopped),
-        });
-    }
-    None
+) {
+    retry.record(outcomes, |command, reply| {
+        let Some(mut reply) = reply else { return replies.push(lost(command)) };
+        if let Some(part) = parts.get(replies.len()) {
+            reply = part.within_reply_limit(reply);
+        }
+        replies.push(limits.admit(reply, command.spec.is_write()));
+    });
 }
 
 /// The address of a node's cluster port, as seen from `datacenter`.
@@ -455,11 +415,6 @@ pub(super) fn try_again() -> Reply {
          writes arrive faster than its store can absorb them (see flotilla_storage_pressure), or \
          the namespace's new home is not open yet (see flotilla status)",
     )
-}
-
-/// Whether a postponed request may be sent again. `since` keeps when it was first postponed.
-pub(super) fn may_wait_on(since: &mut Option<Instant>) -> bool {
-    since.get_or_insert_with(Instant::now).elapsed() < POSTPONED_MAX
 }
 
 pub(super) fn key_locked() -> Reply {

@@ -35,6 +35,7 @@ mod peer_nodes;
 mod policies;
 pub(crate) mod probe;
 mod replica_reads;
+mod retry;
 mod routes;
 mod split;
 #[cfg(test)]

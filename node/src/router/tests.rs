@@ -51,7 +51,7 @@ fn session() -> SessionView {
     }
 }
 
-fn command(line: &str) -> Command {
+pub(super) fn command(line: &str) -> Command {
     let words = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
     Command::parse(words.collect()).expect("a command")
 }

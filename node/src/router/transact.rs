@@ -2,10 +2,11 @@
 //! was definitely not applied.
 
 use crate::router::commands::transfer::drop_own_database;
-use crate::router::exec::{key_locked, may_wait_on, moved_to, try_again, unknown};
+use crate::router::exec::{key_locked, moved_to, try_again, unknown};
 use crate::router::leaders::{
     FORWARD_DEADLINE, call_leader, forward_deadline, long_work_allowance, script_allowance,
 };
+use crate::router::retry::may_wait_on;
 use crate::router::split::{check_keyless, place};
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{ClientPort, Deadline, SessionView};
@@ -157,7 +158,7 @@ impl Router {
                 Outcome::Unknown if !ask.writes() => {}
                 Outcome::Unknown => return (unknown(), None),
                 _ if outcome.is_postponed() => {
-                    if !may_wait_on(&mut postponed_since) {
+                    if !may_wait_on(&mut postponed_since, Instant::now()) {
                         return (key_locked(), None);
                     }
                     deadline = Instant::now() + RETRY_DEADLINE;
