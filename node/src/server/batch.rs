@@ -11,26 +11,26 @@ mod deletions;
 mod provisional;
 mod pushes;
 mod regions;
+mod replies;
 mod search;
+mod transactions;
+
+pub(super) use replies::Answer;
 
 use super::backend::{ClientPort, SessionView};
 use super::batch_limits::{BatchLimits, Executed, out_of_memory};
 use super::blocked::{BlockedClient, Ended};
 use super::deadline::Deadline;
 use super::local;
-use super::memory::FREE_BYTES;
 use super::scripting;
 use super::session::{Session, Silence};
 use super::socket::{ClientSocket, End};
-use super::transaction::is_report;
 use bytes::Bytes;
 use flotilla_eval::StreamWait;
-use flotilla_group::messages::transaction::Transaction;
-use flotilla_protocol::command::{
-    Command, CommandError, Family, Id, Place, Spec, is_container, subcommand,
-};
-use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Protocol, Reply};
+use flotilla_protocol::command::{Command, CommandError, Family, Id, Place};
+use flotilla_protocol::resp::Reply;
 use provisional::ProvisionalReplies;
+use replies::Slot;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::Poll;
@@ -50,21 +50,6 @@ const FIRST_SUB_BATCH: usize = 8;
 pub const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long a read waits for memory before it is refused.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// A reply, and how it is to be written.
-pub(super) struct Answer {
-    /// `None` if CLIENT REPLY suppresses it.
-    pub(super) reply: Option<Reply>,
-    pub(super) protocol: Protocol,
-}
-
-/// One request of the batch.
-enum Slot {
-    /// The reply is known, or suppressed.
-    Done(Answer),
-    /// Takes the next reply of the sub-batch.
-    Pending { spec: &'static Spec, silent: bool },
-}
 
 /// The result of a batch.
 pub(super) struct Done {
@@ -384,191 +369,6 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         reply.or(denial.filter(|_| !self.session.closing))
     }
 
-    /// Queues a command after MULTI.
-    fn queue(&mut self, mut command: Command) {
-        if let Err(reply) = self.session.resolve_database(&mut command) {
-            return self.refuse(false, reply);
-        }
-        let container = command.args.len() > 1 && is_container(command.spec.id);
-        let known = subcommand(command.spec.id, &command.args);
-        let reply = match known.err().filter(|_| container) {
-            Some(error) => self.session.transaction.refused(false, error.reply()),
-            None => {
-                let view = self.session.view().map(|view| forwarding(view, &command));
-                let backend = &self.session.shared.backend;
-                let may = |command: &Command| backend.may_queue(view?, command);
-                self.session.transaction.queue(command, may)
-            }
-        };
-        self.session.shared.stats.error(&reply);
-        self.answer(reply)
-    }
-
-    /// Executes MULTI, EXEC, DISCARD, WATCH, UNWATCH or TXN.
-    async fn transaction(&mut self, command: Command) {
-        let open = self.session.transaction.is_open();
-        // Commands that go to a group must execute after all earlier ones.
-        let queued = open && matches!(command.spec.id, Id::Unwatch | Id::Txn | Id::Watch);
-        if !queued && matches!(command.spec.id, Id::Watch | Id::Exec | Id::Txn) {
-            self.flush().await;
-            if self.end.is_some() {
-                return;
-            }
-        }
-        let reply = match command.spec.id {
-            Id::Multi => self.session.transaction.open(),
-            Id::Discard => self.session.transaction.discard(),
-            Id::Unwatch if !open => self.session.transaction.unwatch(),
-            Id::Watch if open => Reply::error("ERR WATCH inside MULTI is not allowed"),
-            Id::Unwatch | Id::Txn if open => return self.queue(command),
-            Id::Watch => self.watch(&command.args[1..]).await,
-            Id::Exec if self.session.transaction.has_local(pushes::changes_subscriptions) => {
-                return Box::pin(self.exec_with_subscriptions(command)).await;
-            }
-            Id::Exec => self.exec_and_show(&command).await,
-            _ => self.txn(&command.args).await,
-        };
-        match &reply {
-            Reply::Array(replies) => replies.iter().for_each(|one| self.session.note_reply(one)),
-            reply => self.session.note_reply(reply),
-        }
-        let took = self.started.elapsed();
-        self.session.shared.stats.answered(command.spec, &reply, took);
-        self.timed_until(std::slice::from_ref(&command), took);
-        self.answer(reply);
-        if !self.provisional.is_empty() && self.sub_batch.is_empty() {
-            // A provisional reply must be at its position before any answer is written.
-            self.flush().await;
-        }
-    }
-
-    async fn watch(&mut self, keys: &[Bytes]) -> Reply {
-        let view = match self.session.view() {
-            Ok(view) => view,
-            Err(reply) => return reply,
-        };
-        let keys = match self.session.transaction.not_watched(view.namespace, keys) {
-            Ok(keys) if keys.is_empty() => return Reply::Ok,
-            Ok(keys) => keys,
-            Err(reply) => return reply,
-        };
-        let watch = self.session.shared.backend.clone().watch(view, keys);
-        let watched = within_deadline(self.deadline(), watch, false).await.and_then(|done| done);
-        self.session.transaction.watched(view.namespace, watched)
-    }
-
-    async fn exec(&mut self) -> Reply {
-        // These commands take effect only if the final reply is a success.
-        let changes_session = self.session.transaction.has_local(|id| {
-            matches!(id, Id::Select | Id::Client) || pushes::changes_subscriptions(id)
-        });
-        let mut closed = match self.session.transaction.close() {
-            Ok(closed) => closed,
-            Err(reply) => return reply,
-        };
-        let used = closed.with_select().map(|queued| self.session.namespace_of(queued));
-        let selected = match used.transpose() {
-            Ok(used) => used.map(|used| {
-                self.session.written.leave(&self.session.namespace);
-                std::mem::replace(&mut self.session.namespace, used)
-            }),
-            Err(reply) => return reply,
-        };
-        for (index, command) in closed.scripts() {
-            closed.prepared(index, scripting::prepare(self.session, command).await);
-        }
-        let reply = match closed.transaction() {
-            None => Reply::Array(Vec::new()),
-            Some(transaction) => match self.session.view() {
-                Ok(view) => self.transact(view, transaction, changes_session).await,
-                Err(reply) => reply,
-            },
-        };
-        let (shared, took) = (self.session.shared.clone(), self.started.elapsed());
-        let (record, own) = (self.session.record.clone(), took.saturating_sub(self.answered_after));
-        let session = &self.session;
-        let shown =
-            shared.monitors.any().then(|| (session.namespace.clone(), session.record.clone()));
-        if let Some(selected) = selected {
-            self.session.written.leave(&self.session.namespace);
-            self.session.namespace = selected; // the queued SELECTs are executed below
-        }
-        let Reply::Array(of_group) = reply else { return reply };
-        let (mut replies, mut bytes) = (Vec::with_capacity(of_group.len()), 0);
-        for (command, reply) in closed.with_replies(of_group) {
-            let reply = match reply {
-                Some(reply) => reply,
-                None if bytes > COMMAND_REPLY_BYTES_MAX && is_report(&command) => {
-                    Reply::too_large()
-                }
-                None => Box::pin(self.queued_local(&command)).await.unwrap_or_else(|error| error),
-            };
-            shared.stats.answered(command.spec, &reply, took);
-            shared.timed(&record, std::slice::from_ref(&command), own);
-            if let Some((namespace, record)) = &shown {
-                let sent = flotilla_group::messages::script::unsealed(&command);
-                shared.monitors.show(namespace, &record.peer, sent.as_ref().unwrap_or(&command));
-            }
-            bytes += reply.size();
-            replies.push(reply);
-        }
-        Reply::Array(replies)
-    }
-
-    async fn txn(&mut self, args: &[Bytes]) -> Reply {
-        match (Transaction::parse(args), self.session.view()) {
-            (Err(reply), _) | (_, Err(reply)) => reply,
-            (Ok(mut transaction), Ok(view)) => {
-                for command in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
-                    if let Err(reply) = self.session.resolve_database(command) {
-                        return reply;
-                    }
-                }
-                match scripting::prepare_all(self.session, transaction).await {
-                    Ok(transaction) => self.transact(view, transaction, false).await,
-                    Err(reply) => reply,
-                }
-            }
-        }
-    }
-
-    /// Executes a transaction after a flush. Its reply must become the next answer, because it may
-    /// be provisional unless the caller `needs_final`.
-    async fn transact(
-        &mut self,
-        mut view: SessionView,
-        transaction: Transaction,
-        needs_final: bool,
-    ) -> Reply {
-        let flush = transaction.commands().find(|it| it.spec.id == Id::FlushDb).cloned();
-        if let Some(flush) = flush {
-            Box::pin(self.note_deletion(&flush)).await;
-        }
-        self.session.written.note_changes(transaction.commands());
-        self.note_write();
-        if let Some(pushes) = &mut self.session.pushes {
-            transaction.commands().for_each(|command| pushes.before_executing(command));
-        }
-        if view.door == ClientPort::Cluster && transaction.keys().next().is_none() {
-            view.door = ClientPort::Plain; // there is no slot to redirect the client by
-        }
-        let writes = transaction.commands().any(|command| command.spec.is_write());
-        let (backend, deadline) = (self.session.shared.backend.clone(), self.deadline());
-        if writes && self.has_more && !needs_final && self.session.pushes.is_none() {
-            let transact = backend.transact_provisionally(view, transaction);
-            let applied = self.watching(within_deadline(deadline, transact, writes)).await;
-            let (reply, release) = applied.unwrap_or_else(|late| (late, None));
-            if let Some(release) = release {
-                self.provisional.push(self.answers.len(), release, deadline);
-            }
-            return self.admit(reply, writes);
-        }
-        let transact = backend.transact(view, transaction);
-        let (Ok(reply) | Err(reply)) =
-            self.watching(within_deadline(deadline, transact, writes)).await;
-        self.admit(reply, writes)
-    }
-
     fn deadline(&self) -> Option<Deadline> {
         let length = self.session.shared.reply_deadline?;
         Some(Deadline::after(self.unanswered_since, length))
@@ -578,53 +378,6 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     fn note_write(&self) {
         self.session.written.note();
         self.session.record.update(|state| state.reply_pending = true);
-    }
-
-    /// Whether CLIENT REPLY suppresses the reply to a command that does not itself change the mode.
-    fn silent(&mut self) -> bool {
-        let silence = self.session.silence;
-        if silence == Silence::Next {
-            self.session.silence = Silence::Off;
-        }
-        silence != Silence::Off
-    }
-
-    fn answer(&mut self, reply: Reply) {
-        let silent = self.silent();
-        self.done(reply, silent)
-    }
-
-    fn done(&mut self, reply: Reply, silent: bool) {
-        let protocol = self.session.protocol;
-        self.reply_bytes += reply.size();
-        self.slots.push(Slot::Done(Answer { reply: (!silent).then_some(reply), protocol }));
-    }
-
-    /// Applies the limits to a reply that is not part of a sub-batch.
-    fn admit(&self, reply: Reply, writes: bool) -> Reply {
-        match reply.size() {
-            ..=FREE_BYTES => reply,
-            bytes => self.oversized(bytes, writes).unwrap_or_else(|| {
-                BatchLimits::of_memory(self.socket.replies.clone()).admit(reply, writes)
-            }),
-        }
-    }
-
-    /// The error in place of a whole reply of this size, if it is too large. The reply to a write
-    /// is always delivered, since the write has been applied.
-    fn oversized(&self, bytes: usize, writes: bool) -> Option<Reply> {
-        if writes {
-            None
-        } else if bytes > COMMAND_REPLY_BYTES_MAX {
-            Some(Reply::too_large())
-        } else if bytes - size_of::<Reply>() > self.session.shared.config.output_bytes_max {
-            Some(Reply::error(
-                "ERR the reply is larger than limits.output_bytes_max: ask for fewer keys or \
-                 fields at once",
-            ))
-        } else {
-            None
-        }
     }
 
     /// Executes the sub-batch and puts all replies so far in order. Nothing more is executed once
@@ -686,76 +439,6 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             }
         }
         out_of_memory()
-    }
-
-    /// Fills slots with `replies` and moves them to `answers`, up to the last one filled, or all
-    /// slots if this is the `last` part of the sub-batch. Returns the size of `replies`.
-    fn put_in_order(
-        &mut self,
-        slots: &mut std::vec::IntoIter<Slot>,
-        replies: Vec<Reply>,
-        executed: &[Command],
-        last: bool,
-    ) -> usize {
-        let (protocol, took) = (self.session.protocol, self.started.elapsed());
-        self.timed_until(executed, took);
-        let (mut replies, mut bytes) = (replies.into_iter(), 0);
-        while last || replies.len() > 0 {
-            let answer = match slots.next() {
-                None => break,
-                Some(Slot::Done(answer)) => answer,
-                Some(Slot::Pending { spec, silent }) => {
-                    let mut reply = replies.next().expect("as many replies as commands");
-                    let mut size = reply.size();
-                    if let Some(error) = self.oversized(size, spec.is_write()) {
-                        (size, reply) = (error.size(), error);
-                    }
-                    self.session.shared.stats.answered(spec, &reply, took);
-                    self.session.note_reply(&reply);
-                    bytes += size;
-                    Answer { reply: (!silent).then_some(reply), protocol }
-                }
-            };
-            self.answers.push(answer);
-        }
-        self.reply_bytes += bytes;
-        bytes
-    }
-
-    /// Writes the replies so far. A failure sets `self.end`.
-    async fn write_answered(&mut self) {
-        if self.end.is_some() {
-            return;
-        }
-        self.await_releases().await;
-        self.hold();
-        let answers = std::mem::take(&mut self.answers);
-        let has_answers = !answers.is_empty();
-        self.end = self.socket.write(answers, 0).await.err();
-        if self.session.presence.owes_receipts() {
-            // The rest of the batch does not wait for the client's reaction.
-            self.session.presence.give_receipts(self.end.is_some());
-        }
-        self.reply_bytes = 0;
-        self.hold();
-        if has_answers {
-            self.unanswered_since = Instant::now();
-        }
-    }
-
-    /// Charges the replies so far. False if they must be written before more are gathered.
-    fn may_gather(&mut self, bytes_max: usize) -> bool {
-        if self.reply_bytes <= FREE_BYTES {
-            self.socket.replies.release();
-            return true;
-        }
-        self.hold() && self.reply_bytes <= bytes_max
-    }
-
-    /// Charges the batch's memory. False if the budget is exceeded.
-    fn hold(&mut self) -> bool {
-        self.socket
-            .keep(self.session.transaction.bytes() + self.socket.batch_bytes + self.reply_bytes)
     }
 
     async fn execute_sub_batch(&mut self, sub_batch: Vec<Command>) -> Executed {
