@@ -72,46 +72,14 @@ impl Voter {
         now_ms: u64,
     ) -> NamespaceStatus {
         let (guard, home) = (&record.policy.guard, record.known.cluster);
-        let voter = |&id: &ClusterId| {
-            let heard = watch.heard.get(&id).filter(|heard| now_ms < heard.at_ms + LEASE_MS);
-            let theirs = heard.map(|it| &it.entry.record).or((id == self.me).then_some(record));
-            let votes = |it: &Record| !it.learning && it.policy.guard.version == guard.version;
-            let refusal = self.refusals.get(&id).filter(|(at_ms, _)| now_ms < at_ms + LEASE_MS);
-            VoterStatus {
-                id,
-                name: names.of(id),
-                witness: names.witnesses.contains(&id),
-                reachable: theirs.is_some() || refusal.is_some(),
-                voting: theirs.is_some_and(votes) && refusal.is_none(),
-                refusal: refusal.map(|(_, why)| why.clone()),
-            }
-        };
+        let voter = |&id: &ClusterId| self.voter_status(record, watch, id, names, now_ms);
         let voters: Vec<VoterStatus> = guard.voters.iter().map(voter).collect();
         let standby = |voter: &VoterStatus| {
-            let ours = self.obstacle(record, watch, voter.id, home, now_ms);
-            let ours = ours.filter(|it| *it != Obstacle::HomeWorks);
-            let silent = self.is_mute(watch, voter.id, now_ms).then_some(Obstacle::NoMajority);
-            let obstacle =
-                ours.or(silent).or_else(|| self.outvoted(record, watch, voter.id, now_ms));
+            let obstacle = self.standby_obstacle(record, watch, voter.id, now_ms);
             StandbyStatus { name: voter.name.clone(), obstacle: obstacle.map(|it| it.to_string()) }
         };
         let standbys = voters.iter().filter(|voter| !voter.witness && voter.id != home);
         let standbys: Vec<StandbyStatus> = standbys.map(standby).collect();
-        let activity = watch.clusters.get(&home).filter(|it| !it.lacks_lease(now_ms));
-        // A lease that the home got before its groups knew of the fence does not let them write.
-        let awaits_expiry = record.replaced.is_some_and(|old| record.leased.contains(&old));
-        let leased_ms = activity.and_then(|it| it.leased_ms).filter(|_| !awaits_expiry);
-        // A voter that the home could not reach has not recorded that it went on alone.
-        let recent = watch.heard.values().filter(|heard| now_ms < heard.at_ms + LEASE_MS);
-        let records = recent.map(|heard| &heard.entry.record).chain([record]);
-        let ours = record.served.as_ref().map(|it| it.home);
-        let mut served =
-            records.filter_map(|it| it.served.as_ref()).filter(|it| Some(it.home) == ours);
-        let is_alone =
-            match activity.and_then(|it| it.granted_ms).is_some_and(|ms| now_ms < ms + LEASE_MS) {
-                true => record.served.iter().any(|it| !it.alone.is_empty()),
-                false => served.any(|it| !it.alone.is_empty()),
-            };
         NamespaceStatus {
             namespace: namespace.to_owned(),
             automatic: guard.automatic,
@@ -123,15 +91,77 @@ impl Voter {
             set: record.policy.set.clone(),
             home: names.of(home),
             adopted: record.enforcing.contains(&home),
-            leased: leased_ms
-                .is_some_and(|at_ms| at_ms >= watch.since_ms && now_ms < at_ms + LEASE_MS),
-            alone: guard.waits && is_alone,
+            leased: home_holds_lease(record, watch, now_ms),
+            alone: guard.waits && home_is_alone(record, watch, now_ms),
             settled: now_ms >= watch.since_ms + IMPAIRED_MS,
             obstacle: obstacle(&voters, &standbys, home, guard.majority()),
             voters,
             standbys,
         }
     }
+
+    fn voter_status(
+        &self,
+        record: &Record,
+        watch: &Watch,
+        id: ClusterId,
+        names: &Names,
+        now_ms: u64,
+    ) -> VoterStatus {
+        let guard = &record.policy.guard;
+        let heard = watch.heard.get(&id).filter(|heard| now_ms < heard.at_ms + LEASE_MS);
+        let theirs = heard.map(|it| &it.entry.record).or((id == self.me).then_some(record));
+        let votes = |it: &Record| !it.learning && it.policy.guard.version == guard.version;
+        let refusal = self.refusals.get(&id).filter(|(at_ms, _)| now_ms < at_ms + LEASE_MS);
+        VoterStatus {
+            id,
+            name: names.of(id),
+            witness: names.witnesses.contains(&id),
+            reachable: theirs.is_some() || refusal.is_some(),
+            voting: theirs.is_some_and(votes) && refusal.is_none(),
+            refusal: refusal.map(|(_, why)| why.clone()),
+        }
+    }
+
+    /// Why a standby could not take over if the home were lost.
+    fn standby_obstacle(
+        &self,
+        record: &Record,
+        watch: &Watch,
+        standby: ClusterId,
+        now_ms: u64,
+    ) -> Option<Obstacle> {
+        let ours = self.obstacle(record, watch, standby, record.known.cluster, now_ms);
+        let ours = ours.filter(|it| *it != Obstacle::HomeWorks);
+        let silent = self.is_mute(watch, standby, now_ms).then_some(Obstacle::NoMajority);
+        ours.or(silent).or_else(|| self.outvoted(record, watch, standby, now_ms))
+    }
+}
+
+/// The claims of the home, unless it reports that it lacks the lease.
+fn home_activity<'w>(record: &Record, watch: &'w Watch, now_ms: u64) -> Option<&'w Activity> {
+    watch.clusters.get(&record.known.cluster).filter(|it| !it.lacks_lease(now_ms))
+}
+
+fn home_holds_lease(record: &Record, watch: &Watch, now_ms: u64) -> bool {
+    // A lease that the home got before its groups knew of the fence does not let them write.
+    let awaits_expiry = record.replaced.is_some_and(|old| record.leased.contains(&old));
+    let leased_ms = home_activity(record, watch, now_ms).and_then(|it| it.leased_ms);
+    !awaits_expiry
+        && leased_ms.is_some_and(|at_ms| at_ms >= watch.since_ms && now_ms < at_ms + LEASE_MS)
+}
+
+/// Whether a group of the home may have acknowledged writes that no peer has.
+fn home_is_alone(record: &Record, watch: &Watch, now_ms: u64) -> bool {
+    let Some(ours) = &record.served else { return false };
+    let granted_ms = home_activity(record, watch, now_ms).and_then(|it| it.granted_ms);
+    if granted_ms.is_some_and(|at_ms| now_ms < at_ms + LEASE_MS) {
+        return !ours.alone.is_empty();
+    }
+    // A voter that the home could not reach has not recorded that it went on alone.
+    let recent = watch.heard.values().filter(|heard| now_ms < heard.at_ms + LEASE_MS);
+    let theirs = recent.filter_map(|heard| heard.entry.record.served.as_ref());
+    theirs.chain([ours]).any(|it| it.home == ours.home && !it.alone.is_empty())
 }
 
 fn obstacle(

@@ -1,7 +1,8 @@
 //! Whether a voter lets one cluster replace another (rule 4).
 
-use super::{Activity, Sighting, Voter, Watch};
-use crate::record::{Record, Served};
+use super::fitness::predecessor;
+use super::{Voter, Watch};
+use crate::record::Record;
 use crate::status::Obstacle;
 use crate::timing::{BID_MS, IMPAIRED_MS, LEASE_MS, SILENCE_MS};
 use flotilla_base::flaws::{self, Flaw};
@@ -112,94 +113,6 @@ impl Voter {
         (!is_lost).then_some(Obstacle::HomeWorks)
     }
 
-    /// Why the candidate's copy is not good enough.
-    fn unfit(
-        &self,
-        record: &Record,
-        watch: &Watch,
-        candidate: ClusterId,
-        replaces: ClusterId,
-        now_ms: u64,
-    ) -> Option<Obstacle> {
-        let predecessor = predecessor(record, candidate, replaces);
-        let (policy, served) = (&record.policy, predecessor.or(record.served.as_ref()));
-        let left_out = |id: &ClusterId| served.is_some_and(|served| served.without.contains(id));
-        // A third cluster follows a takeover at once, and would keep its fence of the old home.
-        let is_fenced = record.replaced == Some(candidate) && record.enforcing.len() > 2;
-        if left_out(&candidate) || (is_fenced && served.is_none_or(|it| it.home < record.known)) {
-            return Some(Obstacle::CutOff);
-        }
-        let obeys = |seen: &&Sighting| seen.group.version == policy.guard.version;
-        let groups = watch.clusters.get(&candidate).and_then(|it| it.all_groups(now_ms));
-        let Some(groups) = groups.filter(|groups| groups.iter().all(obeys)) else {
-            return Some(Obstacle::Unready);
-        };
-        // A new home opens only once every survivor has fenced the old one, and sent what it has.
-        let survivors = record.enforcing.iter().filter(|id| {
-            ![candidate, replaces].contains(id)
-                && groups.iter().any(|it| !it.terms.without.contains(id))
-        });
-        let sources = || survivors.clone().chain([&candidate]);
-        if sources().filter_map(|id| watch.clusters.get(id)).any(Activity::is_rolled_back) {
-            return Some(Obstacle::RolledBack);
-        }
-        if groups.iter().any(|seen| seen.group.incomplete) {
-            return Some(Obstacle::Incomplete);
-        }
-        if groups.iter().any(|seen| !seen.group.whole) {
-            return Some(Obstacle::CutOff);
-        }
-        let mut fenced = groups.iter().flat_map(|seen| &seen.terms.without);
-        if fenced.any(|id| *id != replaces && !left_out(id)) {
-            return Some(Obstacle::Fenced);
-        }
-        if groups.iter().any(|seen| seen.group.blocked) {
-            return Some(Obstacle::Blocked);
-        }
-        let is_useless = |id: &ClusterId| {
-            let theirs = watch.clusters.get(id).and_then(|it| it.all_groups(now_ms));
-            let fails = |seen: &&Sighting| {
-                !seen.group.whole || seen.group.blocked || seen.unlinked.contains(&candidate)
-            };
-            self.is_mute(watch, *id, now_ms) || theirs.is_none_or(|it| it.iter().any(fails))
-        };
-        if survivors.clone().any(is_useless)
-            || groups.iter().flat_map(|it| &it.unlinked).any(|id| *id != replaces)
-        {
-            return Some(Obstacle::Unlinked);
-        }
-        let last_home = served.map_or(record.known, |served| served.home).cluster;
-        if last_home == candidate {
-            // A copy that was wiped or restored has not opened again.
-            let is_intact =
-                |seen: &&Sighting| seen.group.open || seen.terms.home.cluster != candidate;
-            return (!groups.iter().all(is_intact)).then_some(Obstacle::Incomplete);
-        }
-        let age = |seen: &&Sighting| match seen.terms.home.cluster == candidate {
-            true if predecessor.is_none() || seen.terms.home != record.known => None,
-            true if seen.group.open => Some(0),
-            _ => Some(seen.group.safe_age_ms? + (now_ms - seen.at_ms)),
-        };
-        let ages: Option<Vec<u64>> = groups.iter().map(age).collect();
-        let Some(age_ms) = ages.and_then(|ages| ages.into_iter().max()) else {
-            return Some(Obstacle::Incomplete);
-        };
-        if policy.guard.waits && served.is_some_and(|served| !served.alone.is_empty()) {
-            return Some(Obstacle::Alone);
-        }
-        // Every acknowledged write is then in some survivor, unless that was restored unseen.
-        let has_all_peers = served.is_some_and(|served| served.without.is_empty());
-        let is_intact = |id| watch.clusters.get(id).is_some_and(|it| it.is_intact(now_ms));
-        if policy.guard.waits && has_all_peers && sources().all(is_intact) {
-            return None;
-        }
-        // Some voter of any majority has made the home's last grant, or a later one.
-        let granted_ms = watch.clusters.get(&last_home).and_then(|it| it.granted_ms);
-        let quiet_ms = now_ms - granted_ms.unwrap_or(self.started_ms);
-        let loss_ms = (age_ms + LEASE_MS).saturating_sub(quiet_ms);
-        (loss_ms > policy.max_loss_ms).then_some(Obstacle::Behind(loss_ms))
-    }
-
     /// Whether the PD of a cluster has been silent for long.
     pub(super) fn is_mute(&self, watch: &Watch, cluster: ClusterId, now_ms: u64) -> bool {
         let heard_ms = watch.heard.get(&cluster).map_or(self.started_ms, |heard| heard.at_ms);
@@ -224,12 +137,4 @@ fn is_silent(watch: &Watch, cluster: ClusterId, now_ms: u64) -> bool {
 
 fn is_lost(watch: &Watch, home: ClusterId, now_ms: u64) -> bool {
     is_silent(watch, home, now_ms) || impaired_ms(watch, home, now_ms) >= IMPAIRED_MS
-}
-
-/// What `replaces` said as the home, if a switchover from it to `candidate` is unfinished. The
-/// candidate is then judged as its standby.
-fn predecessor(record: &Record, candidate: ClusterId, replaces: ClusterId) -> Option<&Served> {
-    record
-        .predecessor()
-        .filter(|it| it.home.cluster == replaces && record.known.cluster == candidate)
 }

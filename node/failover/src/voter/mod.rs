@@ -10,6 +10,7 @@
 
 mod candidate;
 mod describe;
+mod fitness;
 mod grants;
 mod judge;
 mod lossless;
