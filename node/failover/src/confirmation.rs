@@ -134,17 +134,14 @@ impl Confirmation {
     /// Asserts rule 5 for the step from `before`.
     fn check_step(&self, before: &Confirmation, seen: Observed) {
         let (old, new) = (before.mark(), self.mark());
-        debug_assert!(
-            old == new || self.order > before.order,
-            "rule 5: a new flag outranks the old"
-        );
+        assert!(old == new || self.order > before.order, "rule 5: a new flag outranks the old");
         let is_recorded = before.is_alone() || seen.recorded || flaws::has(Flaw::AloneUnrecorded);
-        debug_assert!(
+        assert!(
             !self.is_alone() || (is_recorded && old == new),
             "rule 5: a group is alone only under the flag that a majority has recorded"
         );
         let is_cleared = old.zip(new).is_some_and(|(old, new)| old.alone && !new.alone);
-        debug_assert!(
+        assert!(
             !is_cleared || flaws::has(Flaw::MarkClearedEarly),
             "rule 5: a group waits for a peer before it clears its flag"
         );

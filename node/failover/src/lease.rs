@@ -84,7 +84,7 @@ impl Holder {
         if self.policy.as_ref().is_none_or(|known| known.guard.version < version) {
             self.policy = Some(grant.policy);
         }
-        debug_assert!(
+        assert!(
             self.grants_run_from_claims() || flaws::has(Flaw::LeaseFromReply),
             "rule 1: a node stops relying on a grant before its voter counts it as expired"
         );
@@ -119,7 +119,7 @@ impl Holder {
         let is_forced =
             policy.forced.is_some_and(|from| home >= from) || flaws::has(Flaw::GuardDroppedEarly);
         let is_agreed = allows(guard) && allows(next);
-        debug_assert!(
+        assert!(
             !is_agreed || [guard, next].iter().all(|it| self.every_majority_has(it, next.version)),
             "rule 6: no majority of the old or the new voters can still act on an older policy"
         );

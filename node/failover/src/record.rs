@@ -108,7 +108,7 @@ impl Record {
         } else if home == self.known {
             self.replaced = self.replaced.or(replaced);
         }
-        debug_assert_eq!(self.floor(), floor.max(home), "rule 2: no greater promise is dropped");
+        assert_eq!(self.floor(), floor.max(home), "rule 2: no greater promise is dropped");
     }
 
     /// The assignments that were promised.

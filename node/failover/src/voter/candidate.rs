@@ -169,11 +169,11 @@ fn check_takeover(record: &Record, watch: &Watch, home: Home) {
         let heard = watch.heard.get(&id);
         heard.is_some_and(|heard| heard.entry.record.promised().any(|it| it == home))
     };
-    debug_assert!(
+    assert!(
         record.policy.guard.has_majority(|id| id == home.cluster || has_promised(id)),
         "rule 4: a majority has promised the new assignment"
     );
-    debug_assert!(
+    assert!(
         record.floor() == home && home.epoch > record.withdrawn,
         "rule 4: a bid that was outbid or withdrawn does not win"
     );

@@ -128,13 +128,14 @@ fn may_serve(record: &Record, claim: &LeaseRequest) -> bool {
 /// Asserts what holds after every grant to a home.
 fn check_grant(record: &Record, watch: &Watch, terms: &Terms, now_ms: u64) {
     let home = terms.home;
-    debug_assert_eq!(record.floor(), home, "rule 2: only the greatest assignment is granted");
-    debug_assert!(record.leased.contains(&home.cluster), "rule 3: every grant is stored");
+    assert_eq!(record.floor(), home, "rule 2: only the greatest assignment is granted");
+    assert!(record.leased.contains(&home.cluster), "rule 3: every grant is stored");
     // This uses the times of the grants, whereas the decision used the stored set.
     let has_expired = |cluster: &ClusterId| {
         let granted_ms = watch.clusters.get(cluster).and_then(|it| it.granted_ms);
         granted_ms.is_none_or(|at_ms| at_ms + LEASE_MS <= now_ms)
     };
+    // Not checked in release builds, because a clock that steps back would trigger it.
     debug_assert!(
         terms.without.iter().filter(|it| **it != home.cluster).all(has_expired)
             || flaws::has(Flaw::LeaseNotAwaited),
@@ -162,7 +163,7 @@ fn record_grant(record: &mut Record, from: ClusterId, claim: &LeaseRequest) {
         } else if !mark.alone && is_later {
             served.alone.remove(&group);
         }
-        debug_assert!(
+        assert!(
             !mark.alone || served.alone.get(&group) >= Some(&mark.order),
             "rule 5: a grant records that a group is alone"
         );

@@ -245,7 +245,7 @@ impl Voter {
                 let others = watch.learned.iter().filter(|it| **it != me);
                 let learned = others.filter(|it| guard.voters.contains(it)).count();
                 record.learning = learned + guard.majority() <= guard.voters.len();
-                debug_assert!(
+                assert!(
                     record.learning
                         || !guard.has_majority(|id| id == me || !watch.learned.contains(&id)),
                     "rule 7: a voter has learned from another member of every majority"
@@ -266,8 +266,8 @@ impl Voter {
             && let Some(record) = self.records.get_mut(namespace)
         {
             record.promises.insert(bid.cluster, bid.epoch);
-            debug_assert!(!record.learning, "rule 7: a voter promises nothing while it learns");
-            debug_assert!(
+            assert!(!record.learning, "rule 7: a voter promises nothing while it learns");
+            assert!(
                 record.enforcing.contains(&replaces) || flaws::has(Flaw::GuardAssumed),
                 "rule 4: only a cluster that is known to need a lease is replaced"
             );
