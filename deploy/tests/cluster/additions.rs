@@ -5,8 +5,9 @@ mod older_peer;
 mod three_regions;
 mod tools;
 
-use crate::harness::{Demo, FAR, Redis, eventually, json, light, metric, moment, run, show};
-use crate::import::parts::Server;
+use crate::harness::{
+    Demo, FAR, Redis, RedisServer, Server, eventually, json, light, metric, moment, run, show,
+};
 use flotilla_chaos::resp::Value;
 use std::ops::Range;
 
@@ -66,14 +67,14 @@ fn pfadd(key: &str, members: Range<usize>) -> String {
 /// A real Redis, which a test gives the commands of all regions.
 struct Reference {
     redis: Redis,
-    _server: Server,
+    _server: RedisServer,
     _dir: tempfile::TempDir,
 }
 
 impl Reference {
     fn start() -> Reference {
         let dir = tempfile::tempdir().unwrap();
-        let server = Server::redis("redis-server", dir.path(), &[]);
+        let server = RedisServer::start("redis-server", dir.path(), &[]);
         Reference { redis: server.client(0), _server: server, _dir: dir }
     }
 

@@ -2,9 +2,11 @@
 //! and WAIT.
 
 use crate::harness::{
-    Demo, Process, Redis, eventually, free_ports, libraries, light, said, signal,
+    Demo, Node, Process, Redis, Server, eventually, free_ports, http_get_within, libraries, light,
+    said, signal,
 };
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 const KEYS: usize = 60;
@@ -87,32 +89,11 @@ fn cluster_clients_see_each_key_once_and_read_from_replicas_and_wait_counts_them
     demo.stop();
 }
 
-/// The exporter's process, which ends with the test.
-struct Exporter(Child);
-
-impl Drop for Exporter {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn scrape(address: &str) -> Result<String, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let asked = flotilla_net::http_client::get(address, "/metrics", Duration::from_secs(30));
-    let answer = runtime.block_on(asked).map_err(|error| error.to_string())?;
-    Ok(String::from_utf8_lossy(&answer.body).into_owned())
-}
-
 #[test]
 fn the_prometheus_exporter_reads_true_counts() {
     let _machine = light();
-    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(4));
-    let data = dir.path().join("data").display().to_string();
-    let args = ["node", "--standalone", "--dir", &data, "--port", &port.to_string()];
-    let _node = Process::start(&args, &dir.path().join("log"));
-    let (address, web) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", port + 3));
-    let mut redis = Redis::new(&address);
+    let node = Node::ready();
+    let mut redis = node.redis();
     redis.becomes(&["SET", "big", &"v".repeat(10_000)], "OK");
     let usage: usize = redis.call(&["MEMORY", "USAGE", "big"]).parse().unwrap();
     assert!((10_000..10_200).contains(&usage), "{usage}");
@@ -128,11 +109,10 @@ fn the_prometheus_exporter_reads_true_counts() {
     redis.call(&["SET", "brief", "v", "PX", "1"]);
     assert!(redis.try_call(&["LPUSH", "big", "x"]).is_err() && redis.try_call(&["GET"]).is_err());
 
-    let mut exporter = Command::new("prometheus-redis-exporter");
-    exporter.args(["-redis.addr", &address, "-web.listen-address", &web, "-export-client-list"]);
-    let exporter =
-        exporter.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    let _exporter = Exporter(exporter.expect("the exporter is installed by `make setup-test`"));
+    let web = format!("127.0.0.1:{}", free_ports(1));
+    let args = ["-redis.addr", &node.address, "-web.listen-address", &web, "-export-client-list"];
+    let log = node.dir.path().join("exporter.log");
+    let _exporter = Process::start_program(Path::new("prometheus-redis-exporter"), &args, &log);
     let lines = [
         "redis_up 1\n",
         "redis_exporter_last_scrape_error{err=\"\"} 0\n",
@@ -149,7 +129,7 @@ fn the_prometheus_exporter_reads_true_counts() {
         "redis_db_keys{db=\"db0\"} 2\n",
     ];
     eventually("the exporter shows the counts", || {
-        let metrics = scrape(&web)?;
+        let (_, metrics) = http_get_within(&web, "/metrics", Duration::from_secs(30))?;
         match lines.iter().find(|line| !metrics.contains(**line)) {
             None => Ok(()),
             Some(line) => Err(format!("no {line} in {metrics}")),

@@ -1,6 +1,6 @@
 //! Syncers compare clusters all the time: they say nothing wrong under load, and find what was lost.
 
-use crate::harness::{Demo, Redis, busy, eventually, metric, path, said};
+use crate::harness::{Demo, Load, Redis, busy, eventually, metric, said};
 use flotilla_group::messages::sync::{
     Answer, BatchResult, CursorsAnswer, CursorsRequest, RemoteAnswer, RemoteBatch,
 };
@@ -12,9 +12,6 @@ use flotilla_topology::ids::{LogId, Origin, Role};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use serde_json::Value as Json;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -64,40 +61,12 @@ pub fn passes_since(demo: &Demo, cluster: &str, since: Instant) -> Vec<LinkAudit
     })
 }
 
-/// Writes to both sides until it is told to end: new keys, a key that never rests, deletes, ends.
-struct Load {
-    ends: Arc<AtomicBool>,
-    writes: Arc<AtomicU64>,
-    threads: Vec<JoinHandle<()>>,
-}
-
-impl Load {
-    fn start(demo: &Demo) -> Load {
-        let (ends, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let thread = |cluster: &'static str| {
-            let (mut redis, ends) = (demo.redis(cluster, 0), Arc::clone(&ends));
-            let writes = Arc::clone(&writes);
-            std::thread::spawn(move || {
-                for n in 0u64.. {
-                    if ends.load(Ordering::Relaxed) {
-                        return;
-                    }
-                    one_round(&mut redis, cluster, n);
-                    writes.fetch_add(1, Ordering::Relaxed);
-                }
-            })
-        };
-        let threads = ["east", "west"].map(thread).into();
-        Load { ends, writes, threads }
-    }
-
-    fn end(self) -> u64 {
-        self.ends.store(true, Ordering::Relaxed);
-        for thread in self.threads {
-            thread.join().expect("every write is answered");
-        }
-        self.writes.load(Ordering::Relaxed)
-    }
+/// Writes to both sides: new keys, a key that never rests, deletes and expiries.
+fn start_load(demo: &Demo) -> Load {
+    let clients = ["east", "west"].map(|cluster| (demo.redis(cluster, 0), cluster));
+    Load::start(clients, |(mut redis, cluster), rounds| {
+        rounds.for_each(|n| one_round(&mut redis, cluster, n));
+    })
 }
 
 fn one_round(redis: &mut Redis, cluster: &str, n: u64) {
@@ -197,7 +166,7 @@ fn what_was_lost_between_clusters_is_found_under_load_and_mended() {
     let _machine = busy();
     let demo = Demo::start(&["--rtt", "20ms"]);
     compare_often(&demo);
-    let load = Load::start(&demo);
+    let load = start_load(&demo);
     for cluster in ["east", "west"] {
         // Twice: the first pass may have begun before the load.
         let first = Instant::now();
@@ -238,7 +207,8 @@ fn what_was_lost_between_clusters_is_found_under_load_and_mended() {
         assert!(line.contains(&format!("flotilla link merge {other}")), "{line}");
         assert!(gauge(&demo, cluster, "flotilla_link_different_slots") > 0.0);
     }
-    let writes = load.end();
+    let writes: u64 = load.finished().iter().sum();
+    load.stop();
     assert!(writes > 100, "{writes} rounds are no load");
 
     // The lost key has not come by itself, and verify names its slot.

@@ -1,13 +1,11 @@
 //! Automatic failover and `--wait-regions`, with real clusters and a witness.
 
 use crate::harness::{
-    Demo, Redis, TAKEOVER, alone, busy, eventually, failover_status, flotilla, home_epoch, said,
-    show,
+    Demo, Load, Redis, Rounds, TAKEOVER, alone, busy, eventually, failover_status, home_epoch,
+    said, show,
 };
 use serde_json::Value as Json;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 impl Demo {
@@ -32,8 +30,7 @@ struct Ack {
 /// Clients that increment one counter in every cluster, whether it is the home or not.
 pub struct Writers {
     acks: Arc<Mutex<Vec<Ack>>>,
-    stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<()>>,
+    _load: Load,
 }
 
 impl Writers {
@@ -42,16 +39,12 @@ impl Writers {
     }
 
     pub fn start_with(clusters: &[&'static str], connect: impl Fn(&str) -> Redis) -> Writers {
-        let mut writers =
-            Writers { acks: Arc::default(), stop: Arc::default(), threads: Vec::new() };
-        for &cluster in clusters.iter().chain(clusters) {
-            let (redis, acks, stop) =
-                (connect(cluster), writers.acks.clone(), writers.stop.clone());
-            writers
-                .threads
-                .push(std::thread::spawn(move || increment(redis, cluster, &acks, &stop)));
-        }
-        writers
+        let acks = Arc::<Mutex<Vec<Ack>>>::default();
+        let clients = clusters.iter().chain(clusters).map(|&it| (connect(it), it, acks.clone()));
+        let load = Load::start(clients, |(redis, cluster, acks), rounds| {
+            increment(redis, cluster, &acks, rounds);
+        });
+        Writers { acks, _load: load }
     }
 
     fn acks(&self) -> Vec<Ack> {
@@ -81,17 +74,8 @@ impl Writers {
     }
 }
 
-impl Drop for Writers {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if !std::thread::panicking() {
-            self.threads.drain(..).for_each(|thread| thread.join().unwrap());
-        }
-    }
-}
-
-fn increment(mut redis: Redis, cluster: &'static str, acks: &Mutex<Vec<Ack>>, stop: &AtomicBool) {
-    while !stop.load(Ordering::Relaxed) {
+fn increment(mut redis: Redis, cluster: &'static str, acks: &Mutex<Vec<Ack>>, rounds: Rounds) {
+    for _ in rounds {
         let sent = Instant::now();
         if let Ok(value) = redis.try_call(&["INCR", "n"]) {
             let value = show(&value).parse().unwrap();
@@ -232,10 +216,7 @@ fn a_standby_that_is_behind_does_not_take_over_and_the_operator_has_a_way_out() 
     let _machine = busy();
     let demo = Demo::start_colocated(&["--witness", "--nodes", "1"]);
     let says = |words: &str| {
-        eventually(&format!("the status says {words}"), || {
-            let text = said(&demo.tool(&["status"]));
-            if text.contains(words) { Ok(()) } else { Err(text) }
-        });
+        demo.status_says(words);
     };
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     demo.automate(&["--max-loss", "10s"]);

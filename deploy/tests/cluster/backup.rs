@@ -10,51 +10,10 @@ mod s3;
 mod s3_faults;
 mod sources;
 
-use crate::harness::{
-    Demo, Process, Redis, busy, eventually, flotilla, free_ports, json, path, refused, said,
-    select, send,
-};
-use data::{Writers, contents, fill};
-use serde_json::Value as Json;
+use crate::harness::{Demo, busy, eventually, flotilla, json, path, refused, select, send};
+use data::{Writers, contents, fill_every_type};
 use std::path::{Path, PathBuf};
-use std::process::Output;
 use std::time::Instant;
-use tempfile::TempDir;
-
-/// A standalone node in a directory of its own.
-pub struct Node {
-    pub process: Process,
-    pub address: String,
-    dir: TempDir,
-}
-
-impl Node {
-    fn start(options: &[&str]) -> Node {
-        Node::start_in(tempfile::tempdir().unwrap(), "data", options)
-    }
-
-    /// Starts a node on the folder `data` of `dir`.
-    pub fn start_in(dir: TempDir, data: &str, options: &[&str]) -> Node {
-        let (data, port) = (path(&dir, data), free_ports(3).to_string());
-        let args = [&["node", "--standalone", "--dir", &data, "--port", &port], options].concat();
-        let process = Process::start(&args, &dir.path().join("log"));
-        Node { process, address: format!("127.0.0.1:{port}"), dir }
-    }
-
-    pub fn ready() -> Node {
-        let node = Node::start(&[]);
-        node.database("0").becomes(&["DBSIZE"], "0");
-        node
-    }
-
-    pub fn database(&self, name: &str) -> Redis {
-        select(Redis::new(&self.address), name)
-    }
-
-    pub fn tool(&self, words: &[&str]) -> Output {
-        flotilla(&[words, &["--node", &self.address, "--json"]].concat())
-    }
-}
 
 /// The files under a directory, in order.
 fn files(dir: &Path) -> Vec<PathBuf> {
@@ -77,8 +36,8 @@ fn a_backup_under_load_restores_into_a_cluster_with_another_partition_count() {
     let (mut east, mut west) = (source.redis("east", 0), source.redis("west", 0));
     let mut jobs = select(source.redis("east", 0), "jobs");
     eventually("both clusters have streams", || east.try_call(&["XADD", "s", "1-1", "f", "v"]));
-    fill(&mut east, data::elements(), false);
-    fill(&mut jobs, 10, true);
+    fill_every_type(&mut east, data::elements(), false);
+    fill_every_type(&mut jobs, 10, true);
     // Values that exist only as the merge of two clusters' rows.
     for line in ["INCRBY shared 5", "HINCRBY totals n 2", "RPUSH both x", "XADD s * f v"] {
         send(&mut east, line);

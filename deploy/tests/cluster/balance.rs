@@ -15,7 +15,7 @@ const VALUES_PER_MIB: u64 = 16;
 const REST: Duration = Duration::from_secs(30);
 
 fn status(demo: &Demo) -> Status {
-    let all: Json = serde_json::from_slice(&demo.tool(&["status", "--json"]).stdout).unwrap();
+    let all: Json = demo.status_json();
     serde_json::from_value(all["clusters"][0].clone()).unwrap()
 }
 

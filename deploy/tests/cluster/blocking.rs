@@ -9,7 +9,7 @@ pub const NODES: usize = 3;
 /// A client that waits in one command; its reply.
 pub fn waiter(demo: &Demo, cluster: &str, node: usize, command: &str) -> JoinHandle<String> {
     let before = waiting(demo, cluster, node);
-    let address = address(demo, cluster, node, "resp");
+    let address = demo.address(cluster, node, "resp");
     let args: Vec<String> = command.split(' ').map(str::to_owned).collect();
     let reply = spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -25,26 +25,11 @@ pub fn waiter(demo: &Demo, cluster: &str, node: usize, command: &str) -> JoinHan
     reply
 }
 
-fn address(demo: &Demo, cluster: &str, node: usize, door: &str) -> String {
-    demo.cluster(cluster)["nodes"][node][door].as_str().expect("an address").to_owned()
-}
-
 /// How many clients of a node wait.
 fn waiting(demo: &Demo, cluster: &str, node: usize) -> usize {
     let info = demo.redis(cluster, node).call(&["INFO", "clients"]);
     let field = info.lines().find_map(|line| line.strip_prefix("blocked_clients:"));
     field.and_then(|count| count.trim().parse().ok()).expect("a number")
-}
-
-/// The node that leads the group of a key.
-pub fn leader_of(demo: &Demo, cluster: &str, key: &str) -> usize {
-    eventually("a node leads", || {
-        let leads = |node: &usize| {
-            let mut door = Redis::new(&address(demo, cluster, *node, "cluster_resp"));
-            door.try_call(&["EXISTS", key]).is_ok()
-        };
-        (0..NODES).find(leads).ok_or_else(|| "all say MOVED".to_owned())
-    })
 }
 
 #[test]
@@ -83,7 +68,7 @@ fn served_through_any_node(demo: &Demo) {
         chain.into_iter().map(|waiter| waiter.join().expect("it is served")).collect();
     assert_eq!(served, ["x", "x", "c{q} x"]);
 
-    let follower = (leader_of(demo, "east", "q") + 1) % NODES;
+    let follower = (demo.leader_of("east", "q") + 1) % NODES;
     let timed = waiter(demo, "east", follower, "BZPOPMIN q 1.5");
     assert_eq!(timed.join().expect("it is answered"), "nil");
     let scored = waiter(demo, "east", follower, "BZMPOP 0 1 z{q} MAX COUNT 2");
@@ -100,22 +85,22 @@ fn served_through_any_node(demo: &Demo) {
 }
 
 fn moved_at_the_cluster_door(demo: &Demo) {
-    let leader = leader_of(demo, "east", "q");
+    let leader = demo.leader_of("east", "q");
     for node in 0..NODES {
-        let mut door = Redis::new(&address(demo, "east", node, "cluster_resp"));
+        let mut door = Redis::new(&demo.address("east", node, "cluster_resp"));
         let told = door.try_call(&["BLPOP", "q", "0.1"]);
         if node == leader {
             assert_eq!(told.map(|reply| show(&reply)), Ok("nil".to_owned()));
         } else {
             let moved = told.expect_err("it does not lead");
-            let to = address(demo, "east", leader, "cluster_resp");
+            let to = demo.address("east", leader, "cluster_resp");
             assert!(moved.starts_with("MOVED ") && moved.ends_with(&to), "{moved}");
         }
     }
 }
 
 fn goes_on_when_the_leader_dies(demo: &Demo) {
-    let leader = leader_of(demo, "east", "q");
+    let leader = demo.leader_of("east", "q");
     let (first, second) = ((leader + 1) % NODES, (leader + 2) % NODES);
     let waiters = [first, second].map(|node| waiter(demo, "east", node, "BLPOP q 0"));
     let name = demo.cluster("east")["nodes"][leader]["name"].as_str().expect("a name").to_owned();

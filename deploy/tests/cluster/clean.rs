@@ -4,9 +4,8 @@
 
 use crate::expiry::keys_from;
 use crate::harness::{
-    Demo, Process, Redis, alone, eventually, flotilla, free_ports, light, pipeline, said,
+    Connection, Demo, Node, Redis, alone, eventually, flotilla, light, pipeline, said, words,
 };
-use crate::pubsub::Listener;
 use serde_json::Value as Json;
 use std::time::Instant;
 
@@ -14,7 +13,7 @@ use std::time::Instant;
 const START: u64 = 1_700_000_000;
 
 fn ask(redis: &mut Redis, line: &str) -> String {
-    match redis.try_call(&line.split(' ').collect::<Vec<_>>()) {
+    match redis.try_call(&words(line)) {
         Ok(reply) => crate::harness::show(&reply),
         Err(error) => error,
     }
@@ -28,10 +27,8 @@ fn set_all(address: &str, count: u64, name: impl Fn(u64) -> String) {
 fn a_standalone_node_cleans_by_prefix_key_range_and_time() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let (dir, port) = (temp.path().join("node").display().to_string(), free_ports(4).to_string());
-    let args = ["node", "--standalone", "--partitions", "4", "--dir", &dir, "--port", &port];
-    let _node = Process::start(&args, &temp.path().join("output"));
-    let address = format!("127.0.0.1:{port}");
+    let node = Node::with(&["--partitions", "4"]).ready();
+    let address = node.address.clone();
     let mut redis = Redis::new(&address);
     redis.becomes(&["DBSIZE"], "0");
     set_all(&address, 6000, |number| format!("cpu:web{}:{}", number % 2, START + number / 2));
@@ -134,7 +131,7 @@ fn a_clean_by_write_time_spares_what_another_region_has_rewritten() {
         if text.contains("keys that only it has will stay") { Ok(()) } else { Err(text) }
     });
     demo.ctl(&["heal"]);
-    east.becomes(&line.split(' ').collect::<Vec<_>>(), "0");
+    east.becomes(&words(&line), "0");
     for redis in [&mut east, &mut west] {
         redis.becomes(&["EXISTS", "s:stale"], "0");
         assert_eq!([ask(redis, "GET s:string"), ask(redis, "HLEN s:hash")], ["new", "2"]);
@@ -168,7 +165,7 @@ fn watches_and_subscribers_see_the_deletes(address: &str) {
     let (mut redis, mut watcher) = (Redis::new(address), Redis::new(address));
     ask(&mut redis, "HSET job:1 f v");
     ask(&mut redis, "CONFIG SET notify-keyspace-events Eg");
-    let mut subscriber = Listener::subscribed(address, "SUBSCRIBE __keyevent@0__:del");
+    let mut subscriber = Connection::subscribed(address, "SUBSCRIBE __keyevent@0__:del");
     ask(&mut watcher, "WATCH job:1");
     assert_eq!(ask(&mut redis, "FLOTILLA CLEAN PREFIX job:"), "1");
     assert!(subscriber.frame().ends_with("job:1"));
@@ -197,7 +194,7 @@ fn a_clean_of_a_million_keys_spares_their_neighbours_and_both_regions_end_equal(
     const NEIGHBOURS: u64 = 10_000;
     let (_alone, keys) = (alone(), keys_from("FLOTILLA_CLEAN_KEYS"));
     let demo = Demo::start_timed(&["--nodes", "1", "--rtt", "10ms"]);
-    let address = demo.cluster("east")["nodes"][0]["resp"].as_str().unwrap().to_owned();
+    let address = demo.address("east", 0, "resp");
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     east.becomes(&["DBSIZE"], "0");
     // The times just outside the range, and the prefixes that sort next to the cleaned one.

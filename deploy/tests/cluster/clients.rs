@@ -3,9 +3,8 @@
 //!
 //! `FLOTILLA_CLIENTS` names the directory of the client libraries.
 
-use crate::harness::{Demo, alone, libraries, light};
-use crate::standalone::Standalone;
-use std::path::{Path, PathBuf};
+use crate::harness::{Demo, Node, alone, libraries, light};
+use std::path::Path;
 use std::process::Command;
 
 fn port(address: &serde_json::Value) -> String {
@@ -76,9 +75,7 @@ fn the_cache_of_redis_py_works_with_a_configured_version() {
 #[ignore = "slow: run by make test-extra"]
 fn redis_py_with_its_defaults_trims_half_a_million_at_once_and_runs_a_large_store_once() {
     let _machine = alone();
-    let dir = tempfile::tempdir().unwrap();
-    let node = Standalone::start(&dir.path().join("data"), &dir.path().join("log"));
-    node.write("ready");
+    let node = Node::ready();
     let output = Command::new("python3")
         .args(["tests/clients/redis_py_large.py", &node.port.to_string()])
         .env("PYTHONPATH", libraries().join("python"))

@@ -1,6 +1,6 @@
 //! The status, the data tools and discovery agree on whether a copy can be trusted.
 
-use crate::harness::{Demo, busy, copy, eventually, light, metric, said, show};
+use crate::harness::{Demo, busy, eventually, light, metric, said, show};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::time::format_time;
 use serde_json::Value as Json;
@@ -8,8 +8,7 @@ use serde_json::Value as Json;
 /// The whole status, once its first crisis has these words.
 fn crisis(demo: &Demo, words: &str) -> Json {
     eventually(&format!("a crisis says: {words}"), || {
-        let status: Json =
-            serde_json::from_slice(&demo.tool(&["status", "--json"]).stdout).unwrap();
+        let status: Json = demo.status_json();
         let text = status["crises"][0]["text"].to_string();
         if text.contains(words) { Ok(status) } else { Err(text) }
     })

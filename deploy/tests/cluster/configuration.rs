@@ -1,7 +1,7 @@
 //! Configuration as people type it, `flotilla config check`, and reloading without a restart.
 
 use crate::harness::{
-    Demo, Process, binary, eventually, flotilla, free_ports, light, metric, run, said, signal,
+    Demo, Node, binary, ensure, eventually, flotilla, light, metric, said, signal,
 };
 use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_net::tls::{Tls, TlsFiles};
@@ -85,30 +85,27 @@ fn the_client_port_takes_a_new_certificate_and_keeps_the_old_one_beside_a_wrong_
         let (authority, dir) = (Authority::create(name, 400).unwrap(), temp.path().join(name));
         authority.issue_files(&request("1/node/n1", 100), &dir).unwrap()
     };
-    let (old, new, port) = (issue("old"), issue("new"), free_ports(3).to_string());
+    let (old, new) = (issue("old"), issue("new"));
     let text = |path: &Path| path.display().to_string();
-    let (data, cert, key) = (text(&temp.path().join("data")), text(&old.cert), text(&old.key));
-    let tls = ["--tls-cert", &cert, "--tls-key", &key];
-    let args = [&["node", "--standalone", "--dir", &data, "--port", &port], &tls[..]].concat();
-    let node = Process::start(&args, &temp.path().join("log"));
+    let (cert, key) = (text(&old.cert), text(&old.key));
+    let node = Node::with(&["--tls-cert", &cert, "--tls-key", &key]).spawn();
+    let port = node.port.to_string();
     let trusts = |files: &TlsFiles| {
         let mut cli = Command::new("redis-cli");
         let output =
             cli.args(["-p", &port, "--tls", "--cacert", &text(&files.ca), "PING"]).output();
-        output.unwrap().stdout.starts_with(b"PONG").then_some(()).ok_or_else(|| node.output())
+        ensure(output.unwrap().stdout.starts_with(b"PONG"), node.process.output())
     };
     eventually("the node serves", || trusts(&old));
     std::fs::copy(&new.cert, &old.cert).unwrap();
-    signal("-USR1", node.pid());
+    signal("-USR1", node.process.pid());
     eventually("the mismatch is reported", || {
-        node.output()
-            .contains("does not go with the key")
-            .then_some(())
-            .ok_or_else(|| node.output())
+        let output = node.process.output();
+        ensure(output.contains("does not go with the key"), output)
     });
     assert!(trusts(&old).is_ok() && trusts(&new).is_err());
     std::fs::copy(&new.key, &old.key).unwrap();
-    signal("-USR1", node.pid());
+    signal("-USR1", node.process.pid());
     eventually("the new certificate is served", || trusts(&new));
     assert!(trusts(&old).is_err());
 }
@@ -161,10 +158,7 @@ fn running_servers_move_to_a_new_authority_and_log_level() {
     std::fs::write(demo.config("east-n1"), format!("{levels}\n{config}")).unwrap();
     all_show(&servers, "flotilla_certificate_seconds_left", |left| left <= 864_000.0);
     all_show(&servers, "flotilla_certificate_reload_failing", |failing| failing == 0.0);
-    eventually("the status follows", || {
-        let status = said(&demo.tool(&["status"]));
-        status.contains("expires in").then_some(()).ok_or(status)
-    });
+    demo.status_says("expires in");
 
     // West starts again and knows only the new authority; east has not been restarted.
     demo.ctl(&["kill", "west"]);

@@ -1,10 +1,11 @@
 //! What clients learn of each other's writes when two clusters could not, and what a node does whose
 //! clock is wrong; and what nodes tell of what they hold.
 
-use crate::harness::{Demo, Redis, eventually, light, metric, path, said};
+use crate::harness::{Demo, Redis, eventually, light, metric, said};
 use flotilla_base::clock;
+use flotilla_base::codec::WireValue;
 use flotilla_group::inspect::digest::{DigestCall, KeyPage, KeysRequest, ReplicaState};
-use flotilla_group::messages::sync::{Answer, WireValue};
+use flotilla_group::messages::sync::Answer;
 use flotilla_net::tls::{Tls, TlsFiles};
 use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::ids::{ClusterId, GroupId, Role};

@@ -1,6 +1,6 @@
 //! `flotilla cut-off apply`, and the file that a failback saves for it.
 
-use crate::harness::{Demo, Process, Redis, eventually, light, metric, run, said, show};
+use crate::harness::{Demo, Process, eventually, light, metric, run, said, show};
 use serde_json::{Value as Json, json};
 use std::path::Path;
 

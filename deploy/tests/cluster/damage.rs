@@ -5,13 +5,12 @@ mod incomplete;
 mod rebuilt;
 mod standalone;
 
-use crate::harness::{Demo, Process, Redis, eventually, run, said};
+use crate::harness::{Demo, Process, Redis, Server, eventually, said};
 use flotilla_chaos::resp::Value;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// Keys per MSET and MGET.
 const KEYS_PER_CALL: usize = 20;

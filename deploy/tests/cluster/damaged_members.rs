@@ -12,13 +12,6 @@ pub fn automatic(flags: &[&str]) -> Demo {
     demo
 }
 
-pub fn status_says(demo: &Demo, words: &str) -> String {
-    eventually(&format!("the status says: {words}"), || {
-        let text = said(&demo.tool(&["status"]));
-        if text.contains(words) { Ok(text) } else { Err(text) }
-    })
-}
-
 #[test]
 fn no_standby_takes_over_that_could_not_open_and_no_fence_drops_a_confirmed_write() {
     let _machine = busy();
@@ -26,13 +19,13 @@ fn no_standby_takes_over_that_could_not_open_and_no_fence_drops_a_confirmed_writ
     demo.ctl(&["kill", "west-syncer"]);
     demo.redis("east", 0).call(&["SET", "k", "kept"]);
     demo.ctl(&["pause", "east"]);
-    status_says(&demo, "does not fail over: `west` cannot take over, because it needs the other");
+    demo.status_says("does not fail over: `west` cannot take over, because it needs the other");
     demo.ctl(&["resume", "east"]);
     demo.redis("east", 0).becomes(&["SET", "still", "the home"], "OK");
 
     demo.ctl(&["kill", "east"]);
     demo.tool(&["failover", "--to", "west", "--force", "--timeout", "1s"]);
-    let status = status_says(&demo, "cluster `north` is unreachable since `east` was fenced");
+    let status = demo.status_says("cluster `north` is unreachable since `east` was fenced");
     assert!(!status.contains("link fence"), "{status}");
     let refused = demo.tool(&["link", "fence", "north", "--cluster", "west"]);
     assert!(!refused.status.success() && said(&refused).contains("--force"), "{}", said(&refused));
@@ -62,7 +55,7 @@ fn a_witness_that_cannot_write_says_so_before_it_is_needed() {
     let demo = automatic(&["--witness"]);
     let temporary = Path::new(&demo.state).with_file_name("demo/data/witness/votes.json.new");
     eventually("the name is free", || std::fs::create_dir(&temporary).map_err(|it| it.to_string()));
-    status_says(&demo, "could not fail over from `east` now: `witness` cannot vote (cannot write");
+    demo.status_says("could not fail over from `east` now: `witness` cannot vote (cannot write");
     demo.redis("east", 0).call(&["SET", "k", "v"]);
     std::fs::remove_dir(&temporary).unwrap();
     demo.is_protected("east");

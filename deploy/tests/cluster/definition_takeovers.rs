@@ -1,6 +1,6 @@
 //! Function libraries, indexes and users through partitions, takeovers and fences.
 
-use crate::damaged_members::{automatic, status_says};
+use crate::damaged_members::automatic;
 use crate::harness::{Demo, busy, eventually, failover_status, light};
 use std::time::{Duration, Instant};
 
@@ -35,7 +35,7 @@ fn a_takeover_keeps_acknowledged_definitions_and_names_a_missing_setting() {
     assert_eq!(west.call(&["FT._LIST"]), "idx");
     east.call(LOAD);
     west_takes_over_with_all_definitions(&demo);
-    status_says(&demo, "`west` and `east` differ in notify-keyspace-events");
+    demo.status_says("`west` and `east` differ in notify-keyspace-events");
     demo.stop();
 }
 
@@ -123,7 +123,7 @@ fn revocations_survive_a_partition_and_reach_a_fenced_region() {
     east.becomes(&["ACL", "LIST"], &merged);
     fails(&demo, &["AUTH", "b", "old"], "WRONGPASS");
     assert_eq!(east.call(&["AUTH", "b", "new"]), "OK");
-    status_says(&demo, "concurrent changes of user `a`, user `b`");
+    demo.status_says("concurrent changes of user `a`, user `b`");
 
     demo.ctl(&["kill", "east"]);
     demo.moves_home(&["failover", "--to", "west"]);

@@ -1,21 +1,17 @@
 //! Function libraries, indexes and users in two regions, and namespaces that are created in both.
 
-use crate::harness::{Demo, Redis, eventually, light, said};
+use crate::harness::{Demo, Redis, eventually, light, said, send};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 7 end)";
 /// Their keys are in both groups.
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-fn call(redis: &mut Redis, line: &str) -> String {
-    redis.call(&Vec::from_iter(line.split(' ')))
-}
-
 fn define(redis: &mut Redis, suffix: &str) {
     let library =
         LIBRARY.replace("lib", &format!("lib{suffix}")).replace("'f", &format!("'f{suffix}"));
     redis.call(&["FUNCTION", "LOAD", &library]);
-    call(redis, &format!("FT.CREATE idx{suffix} SCHEMA t TAG"));
-    call(redis, &format!("ACL SETUSER app{suffix} on >secret ~* +@all"));
+    send(redis, &format!("FT.CREATE idx{suffix} SCHEMA t TAG"));
+    send(redis, &format!("ACL SETUSER app{suffix} on >secret ~* +@all"));
 }
 
 fn becomes_usable(demo: &Demo, cluster: &str, suffix: &str) {
@@ -55,9 +51,9 @@ fn definitions_are_named_without_the_option_and_follow_with_it() {
     for key in KEYS {
         east.call(&["HSET", key, "t", "x"]);
     }
-    call(&mut east, "ACL SETUSER ops on >east +@all");
-    call(&mut west, "ACL SETUSER ops on >west +ping");
-    call(&mut east, "ACL SETUSER default -flushall");
+    send(&mut east, "ACL SETUSER ops on >east +@all");
+    send(&mut west, "ACL SETUSER ops on >west +ping");
+    send(&mut east, "ACL SETUSER default -flushall");
     define(&mut east, "");
 
     let named = [
@@ -70,7 +66,7 @@ fn definitions_are_named_without_the_option_and_follow_with_it() {
     assert!(named.iter().all(|it| steps.contains(it)), "{steps}");
     status_names(&demo, &named, 0);
     east.await_close();
-    assert_eq!(call(&mut west, "FT._LIST"), "");
+    assert_eq!(send(&mut west, "FT._LIST"), "");
     let refused = demo.tool(&["definitions", "copy", "--from", "east"]);
     assert!(!refused.status.success() && said(&refused).contains("follow_definitions"));
 
@@ -85,7 +81,7 @@ fn definitions_are_named_without_the_option_and_follow_with_it() {
     becomes_usable(&demo, "west", "");
     let conflicts = ["user `default` (only in `east`), user `ops` (different): neither replaces"];
     status_names(&demo, &conflicts, 1);
-    assert_eq!(call(&mut demo.redis("west", 0), "AUTH ops west"), "OK");
+    assert_eq!(send(&mut demo.redis("west", 0), "AUTH ops west"), "OK");
     assert_eq!(
         demo.tool(&["definitions", "copy", "--from", "west", "opps"]).status.code(),
         Some(1)
@@ -99,11 +95,11 @@ fn definitions_are_named_without_the_option_and_follow_with_it() {
     // Changes on both sides of a cut converge, and deletions follow.
     demo.ctl(&["cut", "east", "west"]);
     for line in ["FUNCTION DELETE lib", "FT.DROPINDEX idx", "ACL DELUSER app"] {
-        call(&mut east, line);
+        send(&mut east, line);
     }
-    call(&mut east, "ACL SETUSER ops resetpass >earlier");
+    send(&mut east, "ACL SETUSER ops resetpass >earlier");
     define(&mut west, "2");
-    call(&mut west, "ACL SETUSER ops resetpass >later");
+    send(&mut west, "ACL SETUSER ops resetpass >later");
     demo.ctl(&["heal"]);
     becomes_usable(&demo, "east", "2");
     demo.redis("east", 0).becomes(&["AUTH", "ops", "later"], "OK");
@@ -119,7 +115,7 @@ fn definitions_are_named_without_the_option_and_follow_with_it() {
         west.try_call(&["FUNCTION", "follow", "{}"]).unwrap_err().contains("unknown subcommand")
     );
     let hash =
-        call(&mut west, "ACL GETUSER app2").split(' ').find(|it| it.len() == 64).map(String::from);
+        send(&mut west, "ACL GETUSER app2").split(' ').find(|it| it.len() == 64).map(String::from);
     for shown in [demo.does(&["status", "--json", "--wait"]), demo.log(&pd_of(&demo, "east"))] {
         assert!(!shown.contains(hash.as_ref().unwrap()));
     }

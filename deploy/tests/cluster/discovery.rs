@@ -5,10 +5,7 @@ mod comparison;
 mod standby;
 mod user;
 
-use crate::harness::{Demo, Redis, light, send};
-use crate::standalone::Standalone;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use crate::harness::{Connection, Demo, Node, Redis, light};
 
 const WRITABLE: &str = "/available?writable=1";
 const FIND: [&str; 3] = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"];
@@ -19,44 +16,11 @@ fn addresses(demo: &Demo, cluster: &str) -> Vec<String> {
     nodes.iter().map(|node| node["resp"].as_str().expect("an address").to_owned()).collect()
 }
 
-/// A connection that shows when it is closed, and is never replaced.
-struct Raw(TcpStream);
-
-impl Raw {
-    fn after(address: &str, request: &str, reply: &str) -> Raw {
-        let mut raw = Raw(TcpStream::connect(address).unwrap());
-        raw.0.set_read_timeout(Some(crate::harness::PATIENCE)).unwrap();
-        raw.send(request).reads(reply);
-        raw
-    }
-
-    fn send(&mut self, request: &str) -> &mut Raw {
-        self.0.write_all(format!("{request}\r\n").as_bytes()).unwrap();
-        self
-    }
-
-    fn reads(&mut self, words: &str) {
-        let (mut text, mut byte) = (String::new(), [0]);
-        while !text.ends_with(words) {
-            self.0.read_exact(&mut byte).unwrap_or_else(|e| panic!("no {words} in {text}: {e}"));
-            text.push(byte[0].into());
-        }
-    }
-
-    /// What arrives until the server closes the connection.
-    fn rest(&mut self) -> String {
-        let mut text = String::new();
-        self.0.read_to_string(&mut text).expect("the connection is closed");
-        text
-    }
-}
-
 #[test]
 fn a_standalone_node_names_itself_to_those_who_may_use_the_namespace() {
     let _machine = light();
-    let temp = tempfile::tempdir().unwrap();
-    let node = Standalone::start(&temp.path().join("data"), &temp.path().join("log"));
-    let (address, own) = (format!("127.0.0.1:{}", node.port), format!("127.0.0.1 {}", node.port));
+    let node = Node::ready();
+    let (address, own) = (node.address.clone(), format!("127.0.0.1 {}", node.port));
     let mut redis = Redis::new(&address);
     redis.becomes(&FIND, &own);
     for (name, found) in [("default", &own[..]), ("0", &own), ("15", &own), ("absent", "nil")] {
@@ -90,7 +54,7 @@ fn discovery_roles_and_checks_follow_the_home_and_its_writers_are_closed() {
     let (mut ask_east, mut ask_west) = (Redis::new(&east), Redis::new(&west));
     ask_west.becomes(&FIND, &at_west);
 
-    let mut subscriber = Raw::after(&west, "SUBSCRIBE +switch-master", ":1\r\n");
+    let mut subscriber = Connection::after(&west, "SUBSCRIBE +switch-master", ":1\r\n");
     demo.moves_home(&["namespace", "home", "default", "east"]);
     // Switches are sampled, so a move there and back between two samples would publish nothing.
     subscriber.reads(&format!("mymaster {at_west} {at_east}\r\n"));
@@ -116,18 +80,18 @@ fn discovery_roles_and_checks_follow_the_home_and_its_writers_are_closed() {
     demo.route_answers("west", &database, 503, "its home is `east`");
     demo.route_answers("west", &format!("{database}&writable=0"), 200, "");
 
-    let mut writer = Raw::after(&east, "SET k v", "+OK\r\n");
-    let mut blocked = Raw::after(&east, "PING\r\nBLPOP q 0", "+PONG\r\n");
-    let mut idle = Raw::after(&east, "GET k", "v\r\n");
-    let mut other = Raw::after(&east, "SELECT 1\r\nINCR n", ":1\r\n");
+    let mut writer = Connection::after(&east, "SET k v", "+OK\r\n");
+    let mut blocked = Connection::after(&east, "PING\r\nBLPOP q 0", "+PONG\r\n");
+    let mut idle = Connection::after(&east, "GET k", "v\r\n");
+    let mut other = Connection::after(&east, "SELECT 1\r\nINCR n", ":1\r\n");
     demo.moves_home(&["switchover", "--to", "west"]);
     subscriber.reads(&format!("mymaster {at_east} {at_west}\r\n"));
     assert_eq!(writer.rest(), "");
     assert!(blocked.rest().starts_with("-READONLY"));
-    idle.send("GET k").reads("v\r\n");
-    assert!(idle.send("SET k w").rest().starts_with("-READONLY"));
-    other.send("INCR n").reads(":2\r\n");
-    Raw::after(&east, "SET k w", "write there\r\n").send("GET k").reads("v\r\n");
+    idle.send_line("GET k").reads("v\r\n");
+    assert!(idle.send_line("SET k w").rest().starts_with("-READONLY"));
+    other.send_line("INCR n").reads(":2\r\n");
+    Connection::after(&east, "SET k w", "write there\r\n").send_line("GET k").reads("v\r\n");
     ask_east.becomes(&FIND, &at_west);
     demo.route_answers("west", &database, 200, "");
 

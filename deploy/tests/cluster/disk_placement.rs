@@ -6,24 +6,8 @@ use serde_json::Value as Json;
 const MORE_THAN_ANY_DISK: i64 = 1 << 50;
 
 fn fill_disk(demo: &Demo, node: &str) {
-    let file = demo.config(node);
-    let mut config: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
-    let limits = config.entry("limits").or_insert(toml::Value::Table(toml::Table::new()));
-    limits.as_table_mut().unwrap().insert("disk_reserve".into(), MORE_THAN_ANY_DISK.into());
-    std::fs::write(&file, config.to_string()).unwrap();
-    demo.ctl(&["kill", node]);
-    demo.ctl(&["restart", node]);
-    await_status(
-        demo,
-        &format!("node `{node}` refuses writes because its disk is nearly full: `/"),
-    );
-}
-
-fn await_status(demo: &Demo, words: &str) -> String {
-    eventually(words, || {
-        let text = said(&demo.tool(&["status"]));
-        if text.contains(words) { Ok(text) } else { Err(text) }
-    })
+    demo.restart_with_reserve(node, MORE_THAN_ANY_DISK);
+    demo.status_says(&format!("node `{node}` refuses writes because its disk is nearly full: `/"));
 }
 
 #[test]
@@ -48,7 +32,7 @@ fn replicas_leave_a_full_node_and_a_drain_waits_for_its_space() {
     for words in ["has to wait: a replica needs", "on node `east-n3`, whose disk is nearly full"] {
         assert!(plan.contains(words), "{plan}");
     }
-    await_status(&demo, "(drain node east-n2) is running, 0 of 4 steps done: group 1: a replica");
+    demo.status_says("(drain node east-n2) is running, 0 of 4 steps done: group 1: a replica");
     demo.stop();
 }
 
@@ -57,8 +41,8 @@ fn status_names_the_disk_of_a_node_that_was_full_when_it_stopped() {
     let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "3"]);
     fill_disk(&demo, "east-n2");
-    await_status(&demo, "disk of east-n1: ");
-    let all: Json = serde_json::from_slice(&demo.tool(&["status", "--json"]).stdout).unwrap();
+    demo.status_says("disk of east-n1: ");
+    let all: Json = demo.status_json();
     let disk = &all["clusters"][0]["facts"]["disks"]["east-n2"];
     assert_eq!(disk["reserve_bytes"], MORE_THAN_ANY_DISK);
     assert!(disk["stored_bytes"].is_u64() && disk["free_bytes"].as_u64() > Some(0), "{disk}");
@@ -71,10 +55,10 @@ fn status_names_the_disk_of_a_node_that_was_full_when_it_stopped() {
     );
 
     demo.ctl(&["kill", "east-n3"]);
-    await_status(&demo, "starting `east-n3` also lets the other nodes add data again");
+    demo.status_says("starting `east-n3` also lets the other nodes add data again");
     demo.ctl(&["kill", "east-n2"]);
     let text =
-        await_status(&demo, "1 of 3 replicas are up: nothing is lost; free disk space on east-n2");
+        demo.status_says("1 of 3 replicas are up: nothing is lost; free disk space on east-n2");
     let dir = disk["dir"].as_str().unwrap();
     assert!(
         text.contains(&format!("its disk was nearly full at the last one: `{dir}` had")),

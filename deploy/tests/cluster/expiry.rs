@@ -4,14 +4,11 @@
 //! its nodes (1).
 
 use crate::conflicts::digests;
-use crate::harness::{Demo, Redis, alone, eventually, fill, light, metric, pipeline};
-use crate::pubsub::Listener;
+use crate::harness::{Connection, Demo, Redis, alone, eventually, light, metric, pipeline};
 use flotilla_base::clock::wall_ms;
-use flotilla_chaos::resp::{Client, Value};
 use flotilla_group::inspect::digest::{DigestCall, ReplicaState};
 use flotilla_topology::ids::GroupId;
 use serde_json::Value as Json;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -163,7 +160,7 @@ fn strings_that_expire_locally_vanish_at_once_and_each_replica_frees_their_space
 }
 
 fn a_cached_string_is_invalidated_when_it_expires(series: &Series) {
-    let mut client = Listener::new(series.address(2));
+    let mut client = Connection::new(series.address(2));
     for line in ["HELLO 3", "SELECT series", "CLIENT TRACKING ON", "SET cached v PX 500"] {
         client.call(line);
     }
@@ -221,12 +218,12 @@ fn local_expiry_survives_a_crash_a_snapshot_and_a_restore() {
 }
 
 /// A client that alternates between a write and a read, and times each pair.
-struct Load {
+struct TimedClient {
     redis: Redis,
     times: Vec<Duration>,
 }
 
-impl Load {
+impl TimedClient {
     fn run_until(&mut self, ms: u64) {
         while wall_ms() < ms {
             let (key, start) = (format!("load:{}", self.times.len() % 64), Instant::now());
@@ -270,7 +267,7 @@ fn keys_expire_within_one_second(policy: &str) -> ([u64; 2], u64) {
     series.demo.does(&["namespace", "snapshot", NAMESPACE]);
     let (full, expired_before) = (series.sst_bytes(0), series.expired());
     assert!(full > keys * VALUE_BYTES as u64, "{full} bytes");
-    let mut load = Load { redis: series.redis(0), times: Vec::new() };
+    let mut load = TimedClient { redis: series.redis(0), times: Vec::new() };
     sleep_until(at_ms - QUIET_MS);
     let before_quiet = series.log();
     load.run_until(at_ms - 100);

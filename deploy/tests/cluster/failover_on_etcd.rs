@@ -2,8 +2,8 @@
 
 use crate::automatic::Writers;
 use crate::harness::{
-    Demo, Process, Redis, TAKEOVER, alone, await_protection, binary, eventually, flotilla,
-    free_ports, home_epoch, metric, path, said, show,
+    Demo, Process, Redis, TAKEOVER, alone, await_protection, binary, eventually, free_ports,
+    home_epoch, metric, show, succeeds,
 };
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
@@ -29,11 +29,6 @@ struct Deployment {
 
 fn free_address() -> String {
     format!("127.0.0.1:{}", free_ports(1))
-}
-
-fn succeeds(args: &[&str]) {
-    let output = flotilla(args);
-    assert!(output.status.success(), "{args:?}: {}", said(&output));
 }
 
 impl Deployment {

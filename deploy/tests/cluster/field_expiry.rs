@@ -1,6 +1,6 @@
 //! Hash field expiry with real processes: at every replica, in WATCH, and between clusters.
 
-use crate::harness::{Demo, Redis, eventually, light, said};
+use crate::harness::{Demo, Redis, light};
 
 const FAR: &str = "4000000000000";
 
@@ -40,10 +40,7 @@ fn fields_expire_at_every_replica_and_a_renewal_crosses_a_partition() {
     for node in east.iter_mut().chain([&mut west]) {
         node.becomes(&["HGETALL", "h"], "b 2");
     }
-    eventually("the expired fields are collected", || {
-        let census = demo.tool(&["census"]);
-        if census.status.success() { Ok(()) } else { Err(said(&census)) }
-    });
+    demo.tombstones_are_collected();
     demo.verify_equal();
     demo.stop();
 }

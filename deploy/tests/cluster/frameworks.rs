@@ -1,9 +1,7 @@
 //! Frameworks that are built on Redis, with their default settings. `make setup-test` installs
 //! them, and the programs are in `tests/frameworks`.
 
-use crate::blocking::leader_of;
-use crate::harness::{Demo, busy, eventually, libraries};
-use crate::standalone::Standalone;
+use crate::harness::{Demo, Node, busy, eventually, libraries};
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -103,9 +101,8 @@ fn frameworks_run_their_jobs_on_a_standalone_node_and_in_the_demo() {
     let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let demo = Demo::start_colocated(&[]);
-    let node = Standalone::start(&temp.path().join("data"), &temp.path().join("log"));
-    node.write("ready");
-    let standalone = format!("127.0.0.1:{}", node.port);
+    let node = Node::ready();
+    let standalone = node.address.clone();
     let servers = [[standalone.clone(), standalone], two_nodes(&demo)];
     let start = |program| servers.each_ref().map(|at| Program::start(program, at, temp.path()));
 
@@ -134,7 +131,7 @@ fn bullmq_loses_no_job_while_its_leader_is_killed() {
             let log = || std::fs::read_to_string(&program.log).unwrap();
             (count.parse::<u32>().unwrap() >= jobs).then_some(()).ok_or_else(|| count + &log())
         });
-        let leader = leader_of(&demo, "east", completed[1]);
+        let leader = demo.leader_of("east", completed[1]);
         let name = demo.cluster("east")["nodes"][leader]["name"].as_str().unwrap().to_owned();
         demo.ctl(&["kill", &name]);
         let mut survivor = demo.redis("east", (leader + 1) % 3);
@@ -155,7 +152,7 @@ fn bullmq_loses_no_job_while_its_home_moves() {
     let temp = tempfile::tempdir().unwrap();
     let demo = Demo::start_colocated(&["--nodes", "1"]);
     demo.moves_home(&["namespace", "home", "default", "east"]);
-    let node = |name| demo.cluster(name)["nodes"][0]["resp"].as_str().unwrap().to_owned();
+    let node = |name| demo.address(name, 0, "resp");
     let script = ("node", "bullmq_switchover.js");
     let mut program = Program::start(script, &["east", "west"].map(node), temp.path());
     let completed = ["ZCARD", "bull:moves:completed"];

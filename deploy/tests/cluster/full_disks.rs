@@ -1,23 +1,13 @@
 //! Full disks stop growth, but no node, no read and no delete. A reserve that is larger than the
 //! disk stands in for a full one, except in the slow tests.
 
-use crate::harness::{Demo, Process, Redis, busy, eventually, free_ports, light, metric};
+use crate::harness::{Demo, Node, Redis, Server, busy, eventually, free_ports, light, metric};
 use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::workload::text;
 use std::path::Path;
 
 const MORE_THAN_ANY_DISK: i64 = 1 << 50;
 const FULL: &str = "the disk is nearly full";
-
-fn restart_with_reserve(demo: &Demo, node: &str, bytes: i64) {
-    let file = demo.config(node);
-    let mut config: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
-    let limits = config.entry("limits").or_insert(toml::Value::Table(toml::Table::new()));
-    limits.as_table_mut().unwrap().insert("disk_reserve".into(), bytes.into());
-    std::fs::write(&file, config.to_string()).unwrap();
-    demo.ctl(&["kill", node]);
-    demo.ctl(&["restart", node]);
-}
 
 /// Waits until SET is refused for lack of space, with an error that contains `cause`.
 fn await_refusal(redis: &mut Redis, cause: &str) -> String {
@@ -34,15 +24,15 @@ fn two_full_nodes_of_three_stop_growth_but_not_reads_or_deletes() {
     let mut with_room = demo.redis("east", 0);
     with_room.becomes(&["SET", "k", "v"], "OK");
 
-    restart_with_reserve(&demo, "east-n2", MORE_THAN_ANY_DISK);
-    restart_with_reserve(&demo, "east-n3", MORE_THAN_ANY_DISK);
+    demo.restart_with_reserve("east-n2", MORE_THAN_ANY_DISK);
+    demo.restart_with_reserve("east-n3", MORE_THAN_ANY_DISK);
     await_refusal(&mut with_room, "`east-n3`");
     demo.route_answers("east", "/ready", 200, "");
     with_room.becomes(&["GET", "k"], "v");
     eventually("DEL is accepted", || with_room.try_call(&["DEL", "k"]));
     with_room.becomes(&["EXISTS", "k"], "0");
 
-    restart_with_reserve(&demo, "east-n2", 512 << 20);
+    demo.restart_with_reserve("east-n2", 512 << 20);
     demo.redis("east", 1).becomes_despite(&["SET", "k", "v"], "OK", &[FULL]);
     await_refusal(&mut demo.redis("east", 2), "on node `east-n3`");
     with_room.becomes_despite(&["SET", "k", "v"], "OK", &[FULL]);
@@ -54,7 +44,7 @@ fn a_full_replica_stops_until_its_group_needs_it_and_then_nothing_grows() {
     let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "3", "--partitions", "1"]);
     let mut with_room = demo.redis("east", 0);
-    restart_with_reserve(&demo, "east-n2", MORE_THAN_ANY_DISK);
+    demo.restart_with_reserve("east-n2", MORE_THAN_ANY_DISK);
     let (mut full, process) = (demo.redis("east", 1), demo.cluster("east")["nodes"][1].clone());
     await_refusal(&mut full, "on node `east-n2` (limits.disk_reserve)");
     eventually("the replica stops", || {
@@ -79,13 +69,11 @@ fn a_full_replica_stops_until_its_group_needs_it_and_then_nothing_grows() {
 }
 
 /// Starts a standalone node that logs to its own disk.
-fn start_standalone(disk: &Path, port: u16) -> (Process, Redis) {
-    let (dir, number) = (disk.join("data").display().to_string(), port.to_string());
-    let args = ["node", "--standalone", "--dir", &dir, "--port", &number];
-    let process = Process::start(&args, &disk.join("log"));
-    let mut redis = Redis::new(&format!("127.0.0.1:{port}"));
+fn start_standalone(disk: &Path, port: u16) -> (Node, Redis) {
+    let node = Node::with(&[]).data(disk.join("data")).log(disk.join("log")).port(port).spawn();
+    let mut redis = node.redis();
     redis.becomes(&["PING"], "PONG");
-    (process, redis)
+    (node, redis)
 }
 
 #[test]
@@ -104,7 +92,7 @@ fn a_standalone_node_deletes_its_way_out_of_a_disk_that_another_program_has_fill
     disk.squeeze(0).unwrap();
     let error = await_refusal(&mut redis, "delete keys");
     assert!(!error.contains("limits."), "a standalone node has no such setting: {error}");
-    node.kill();
+    node.process.kill();
     disk.squeeze(0).unwrap();
 
     let (mut node, mut redis) = start_standalone(disk.path(), port);
@@ -117,7 +105,7 @@ fn a_standalone_node_deletes_its_way_out_of_a_disk_that_another_program_has_fill
         free if free > VALUES << 17 => Ok(()),
         free => Err(format!("{free} bytes are free")),
     });
-    assert!(node.terminate().success());
+    assert!(node.process.terminate().success());
 }
 
 #[test]
@@ -143,7 +131,7 @@ fn a_node_outlasts_a_program_that_takes_every_freed_block() {
     take_everything();
     await_refusal(&mut redis, "delete keys");
     assert_eq!(redis.call(&["GET", "7"]), value(7));
-    node.kill();
+    node.process.kill();
     take_everything();
 
     let (mut node, mut redis) = start_standalone(disk.path(), port);
@@ -153,5 +141,5 @@ fn a_node_outlasts_a_program_that_takes_every_freed_block() {
     for number in 0..64 {
         assert_eq!(redis.call(&["GET", &number.to_string()]), value(number));
     }
-    assert!(node.terminate().success());
+    assert!(node.process.terminate().success());
 }

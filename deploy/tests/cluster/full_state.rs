@@ -1,6 +1,6 @@
 //! What two clusters do about state as a whole: merging it, and forgetting what was deleted.
 
-use crate::harness::{Demo, eventually, light, metric, said};
+use crate::harness::{Demo, light, metric, said};
 
 /// Of each cluster of the demo.
 const GROUPS: usize = 4;
@@ -8,14 +8,6 @@ const GROUPS: usize = 4;
 /// A counter of a syncer, over all its labels.
 fn counted(demo: &Demo, cluster: &str, name: &str) -> u64 {
     metric(&demo.cluster(cluster)["syncers"][0], name).iter().sum::<f64>() as u64
-}
-
-/// Waits until what was deleted or has ended is forgotten in both clusters.
-fn nothing_to_collect(demo: &Demo) {
-    eventually("nothing waits to be collected", || {
-        let census = demo.tool(&["census"]);
-        if census.status.success() { Ok(()) } else { Err(said(&census)) }
-    });
 }
 
 /// Has east merge its full state, and waits as a script would: until `link list` says "live" again.
@@ -66,7 +58,7 @@ fn a_full_state_merge_brings_what_is_lacking_and_no_more() {
 
     // Once more: both hold the same, and nothing travels. What was deleted is forgotten at its own time in
     // each cluster, and travels as long as only one of them has done so.
-    nothing_to_collect(&demo);
+    demo.tombstones_are_collected();
     merge_into_west(&demo);
     east.call(&["SET", "at", "last"]);
     west.becomes(&["GET", "at"], "last");
@@ -97,7 +89,7 @@ fn what_was_deleted_or_has_ended_leaves_nothing_behind() {
     }
     east.call(&["SET", "stays", "v"]);
     east.call(&["HSET", "h:1", "f", "again"]);
-    nothing_to_collect(&demo);
+    demo.tombstones_are_collected();
     let census = said(&demo.tool(&["census"]));
     for line in census.lines().skip(1).filter(|line| line.contains("-n")) {
         let numbers: Vec<&str> = line.split_whitespace().skip(1).collect();

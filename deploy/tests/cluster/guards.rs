@@ -1,52 +1,47 @@
 //! Guards that must fail closed: lost rights, lost files, open ports and foreign hosts.
 
 use crate::harness::{
-    Demo, PATIENCE, Process, Redis, eventually, flotilla, free_ports, light, said, send, show,
+    Demo, Node, PATIENCE, Redis, Server, eventually, flotilla, free_ports, light, said, show,
+    succeeds, words,
 };
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
-use tempfile::TempDir;
 
 const ALL_RIGHTS: &str = "ACL SETUSER u reset on nopass ~* &* +@all";
 
-struct Standalone {
-    process: Process,
-    address: String,
+/// A node with an HTTP API, and the connection of its administrator.
+struct Administered {
+    server: Node,
     api: String,
     admin: Redis,
-    temp: TempDir,
 }
 
-impl Standalone {
-    fn start(options: &[&str]) -> Standalone {
-        let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(4));
-        let dir = temp.path().join("data").display().to_string();
-        let [port, api] = [port, port + 3].map(|port| port.to_string());
-        let args = ["node", "--standalone", "--dir", &dir, "--bind", "127.0.0.2"];
-        let args = [&args[..], &["--port", &port, "--api-port", &api], options].concat();
-        let process = Process::start(&args, &temp.path().join("log"));
-        let [address, api] = [port, api].map(|port| format!("127.0.0.2:{port}"));
-        let mut admin = Redis::new(&address);
+impl Administered {
+    fn start(flags: &[&str]) -> Administered {
+        const HOST: &str = "127.0.0.2";
+        let api_port = free_ports(1).to_string();
+        let server = Node::with(&[&["--api-port", &api_port], flags].concat()).host(HOST).ready();
+        let mut admin = server.redis();
         admin.becomes(&["SET", "k", "v"], "OK");
-        Standalone { process, address, api, admin, temp }
+        Administered { server, api: format!("{HOST}:{api_port}"), admin }
     }
 
     fn call(&mut self, line: &str) -> String {
-        self.admin.call(&line.split(' ').collect::<Vec<_>>())
+        self.admin.call(&words(line))
     }
 
     /// A connection of the user `u`, which gets these rules.
     fn user(&mut self, rules: &str) -> Redis {
         self.call(&format!("ACL SETUSER u reset on nopass {rules}"));
-        let mut user = Redis::new(&self.address);
+        let mut user = self.server.redis();
         user.call(&["AUTH", "u", "x"]);
         user
     }
 
     /// Sends commands as `u`, and returns the lines of their replies.
     fn send(&self, lines: &str) -> impl Iterator<Item = String> + use<> {
-        let stream = connect(&self.address, &format!("AUTH u x\r\n{lines}\r\n"));
+        let stream = connect(&self.server.address, &format!("AUTH u x\r\n{lines}\r\n"));
         BufReader::new(stream).lines().map(Result::unwrap).skip(1)
     }
 
@@ -61,7 +56,7 @@ fn contains(text: String, part: &str) -> Result<(), String> {
 
 /// The text of a reply or an error.
 fn reply(redis: &mut Redis, line: &str) -> String {
-    show(&redis.send(&line.split(' ').collect::<Vec<_>>()).unwrap())
+    show(&redis.send(&words(line)).unwrap())
 }
 
 fn connect(address: &str, request: &str) -> TcpStream {
@@ -90,7 +85,7 @@ fn status_of(mut response: TcpStream) -> u16 {
 #[test]
 fn a_blocked_client_that_loses_a_right_gets_nothing() {
     let _machine = light();
-    let mut node = Standalone::start(&[]);
+    let mut node = Administered::start(&[]);
     let commands = [
         "BLPOP l 0",
         "BRPOP l 0",
@@ -130,7 +125,7 @@ fn a_blocked_client_that_loses_a_right_gets_nothing() {
 #[test]
 fn rights_are_checked_again_after_a_pause_and_a_stalled_pipeline() {
     let _machine = light();
-    let mut node = Standalone::start(&[]);
+    let mut node = Administered::start(&[]);
     node.call(ALL_RIGHTS);
     node.call("CLIENT PAUSE 600000 WRITE");
     let (mut paused, request) =
@@ -154,7 +149,7 @@ fn rights_are_checked_again_after_a_pause_and_a_stalled_pipeline() {
 #[test]
 fn indexes_need_rights_to_their_prefixes_and_report_what_they_do() {
     let _machine = light();
-    let mut node = Standalone::start(&[]);
+    let mut node = Administered::start(&[]);
     node.call("FT.CREATE b PREFIX 1 b: SCHEMA t TAG");
     for rules in ["%R~* +@all", "~a:* +@search (~* +get)", "~a:* +@read +@write"] {
         let mut user = node.user(rules);
@@ -192,7 +187,7 @@ fn indexes_need_rights_to_their_prefixes_and_report_what_they_do() {
 #[test]
 fn a_limited_user_stays_within_its_databases_and_categories() {
     let _machine = light();
-    let mut node = Standalone::start(&[]);
+    let mut node = Administered::start(&[]);
     let mut user = node.user("~* +@all namespaces=4,5 default-namespace=4");
     for (line, wanted) in [
         ("SELECT 5", "OK"),
@@ -235,7 +230,7 @@ fn a_limited_user_stays_within_its_databases_and_categories() {
 #[test]
 fn files_and_logs_keep_secrets_and_a_node_without_its_users_does_not_start() {
     let _machine = light();
-    let mut node = Standalone::start(&["--log", "debug"]);
+    let mut node = Administered::start(&["--log", "debug"]);
     node.call("CONFIG SET slowlog-log-slower-than 0");
     for line in [
         "CONFIG SET tls-client-key-file-pass s3cret",
@@ -249,46 +244,42 @@ fn files_and_logs_keep_secrets_and_a_node_without_its_users_does_not_start() {
     assert_eq!((slow.matches("(redacted)").count(), slow.contains("s3cret")), (4, false), "{slow}");
     (0..100).for_each(|_| drop(node.call("INCR n")));
     node.call("ACL SETUSER default >s3cret");
-    node.process.kill();
-    assert!(node.process.output().len() < 100_000);
+    node.server.process.kill();
+    assert!(node.server.process.output().len() < 100_000);
 
-    let dir = node.temp.path().join("data");
+    let dir = node.server.dir.path().join("data");
     for path in dir.read_dir().unwrap().map(|entry| entry.unwrap().path()).chain([dir.clone()]) {
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "{path:?}");
     }
     std::fs::remove_file(dir.join("users.json")).unwrap();
-    let (dir, port) = (dir.to_str().unwrap(), free_ports(3).to_string());
-    let args = ["node", "--standalone", "--dir", dir, "--port", &port];
-    let start = || Process::start(&args, &node.temp.path().join("again"));
-    let mut refused = start();
-    assert!(!eventually("the node exits", || refused.ended().ok_or(String::new())).success());
-    contains(refused.output(), "flotilla user reset --yes --dir").unwrap();
-    assert!(flotilla(&["user", "reset", "--yes", "--dir", dir]).status.success());
-    let _started = start();
-    Redis::new(&format!("127.0.0.1:{port}")).becomes(&["GET", "n"], "100");
+    let process = &mut node.server.process;
+    process.restart();
+    assert!(!process.wait().success());
+    contains(process.output(), "flotilla user reset --yes --dir").unwrap();
+    succeeds(&["user", "reset", "--yes", "--dir", dir.to_str().unwrap()]);
+    process.restart();
+    node.server.redis().becomes(&["GET", "n"], "100");
 }
 
 /// The steps of the manual's Kubernetes page.
 #[test]
 fn clients_are_admitted_throughout_a_change_of_the_password_file() {
     let _machine = light();
-    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3).to_string());
+    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
     let [dir, file] = ["data", "secret"].map(|name| temp.path().join(name).display().to_string());
     let address = format!("127.0.0.1:{port}");
     let start = |password: &str| {
         std::fs::write(&file, password).unwrap();
-        let args = ["node", "--standalone", "--dir", &dir, "--port", &port];
-        let args = [&args[..], &["--requirepass-file", &file]].concat();
-        let (process, mut admin) =
-            (Process::start(&args, &temp.path().join("log")), Redis::new(&address));
+        let node = Node::with(&["--requirepass-file", &file]).data(&dir).port(port).spawn();
+        let mut admin = node.redis();
         admin.becomes(&["AUTH", password], "OK");
-        (process, admin)
+        (node, admin)
     };
     let admitted = || ["OLD", "NEW"].map(|it| Redis::new(&address).try_call(&["AUTH", it]).is_ok());
     let (mut node, mut admin) = start("OLD");
     assert_eq!(reply(&mut admin, "ACL SETUSER default >OLD >NEW"), "OK");
     assert_eq!(admitted(), [true, true]);
-    node.kill();
+    node.process.kill();
     let (_node, mut admin) = start("NEW");
     assert_eq!(admitted(), [true, true]);
     assert_eq!(reply(&mut admin, "ACL SETUSER default resetpass requirepass"), "OK");

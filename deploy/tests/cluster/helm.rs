@@ -1,19 +1,16 @@
 //! The Helm chart. No test has Kubernetes, so the chart's configuration files run on loopback.
 
 use crate::harness::{
-    Process, Redis, eventually, flotilla, free_ports, light, path, said, succeeds,
+    Process, Redis, cached, eventually, flotilla, free_ports, light, said, words,
 };
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::process::{Command, Output};
 
 fn helm(words: &[&str], values: &Json) -> Output {
-    let path = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
-    let cache = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, values.to_string()).unwrap();
-    let mut helm = Command::new(cache.expect("HOME is set").join("flotilla/helm/bin/helm"));
+    let mut helm = Command::new(cached("helm/bin/helm"));
     helm.args(words).args(["helm/flotilla", "--values"]).arg(file.path());
     helm.output().expect("Helm is installed: run .ci/setup-helm")
 }
@@ -225,7 +222,7 @@ fn the_release_of_a_witness_has_one_pod_whose_configuration_starts() {
         format!("cert authority --out {here}/ca"),
         format!("cert issue --authority {here}/ca --out {here}/tls {issue}"),
     ] {
-        let output = flotilla(&line.split(' ').collect::<Vec<_>>());
+        let output = flotilla(&words(&line));
         assert!(output.status.success(), "{}", said(&output));
     }
     let text = files["db-witness-0"].replace("0.0.0.0", "127.0.0.1");

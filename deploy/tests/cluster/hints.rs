@@ -1,6 +1,6 @@
 //! Errors name their cause, and the commands that messages suggest work as printed.
 
-use crate::harness::{Demo, binary, eventually, flotilla, light, said};
+use crate::harness::{Demo, binary, flotilla, light, said};
 use std::process::Command;
 
 /// Runs the first command in `message` that starts with `words`, through a shell and unchanged.
@@ -19,14 +19,8 @@ fn run_suggested(message: &str, words: &str) -> String {
 fn suggested_commands_work_with_two_clusters_in_the_state_file() {
     let _machine = light();
     let demo = Demo::start(&["--rtt", "5ms", "--nodes", "1"]);
-    let status_with = |words: &str| {
-        eventually(words, || {
-            let status = said(&demo.tool(&["status"]));
-            if status.contains(words) { Ok(status) } else { Err(status) }
-        })
-    };
     demo.does(&["link", "pause", "west"]);
-    run_suggested(&status_with("is paused"), "flotilla link resume");
+    run_suggested(&demo.status_says("is paused"), "flotilla link resume");
 
     let create = ["namespace", "create", "jobs", "--cluster", "west", "--replicas", "1"];
     demo.does(&create);
@@ -40,6 +34,7 @@ fn suggested_commands_work_with_two_clusters_in_the_state_file() {
     assert!(wrong_port.contains("`listen.http` port"), "{wrong_port}");
 
     demo.ctl(&["kill", "west-syncer"]);
-    let removed = run_suggested(&status_with("flotilla member remove"), "flotilla member remove");
+    let removed =
+        run_suggested(&demo.status_says("flotilla member remove"), "flotilla member remove");
     assert!(removed.contains("removed `west-syncer` from cluster `west`"), "{removed}");
 }

@@ -2,12 +2,12 @@
 //!
 //! `FLOTILLA_SWITCHOVERS` sets the number of switchovers under load (20).
 
-use crate::harness::{Demo, Redis, alone, eventually, light, said, show};
+use crate::harness::{Demo, Load, Redis, Rounds, alone, eventually, light, said, show};
 use flotilla_chaos::resp::Value;
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// One key in each of the four groups of `default`.
@@ -120,19 +120,10 @@ fn a_new_home_namespace_is_a_problem_until_every_cluster_has_it() {
     demo.stop();
 }
 
-/// Stops the clients also if the test fails, or the scope would wait for them forever.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Increments a counter whenever its cluster allows that; returns each value with its time.
-fn increment_until(stop: &AtomicBool, mut redis: Redis, key: &str) -> Vec<(u64, Instant)> {
+fn keep_incrementing(mut redis: Redis, key: &str, rounds: Rounds) -> Vec<(u64, Instant)> {
     let mut acknowledged = Vec::new();
-    while !stop.load(Ordering::Relaxed) {
+    for _ in rounds {
         // A node closes its writers when the home leaves, after all their replies. If it had
         // executed this command, the counter would have a gap.
         match redis.send(&["INCR", key]).or_else(|_| redis.send(&["INCR", key])).unwrap() {
@@ -157,34 +148,28 @@ fn switchovers_under_load_lose_no_write_and_never_have_two_writers() {
     let names = ["east", "west", "north"];
     let demo = Demo::start(&["--nodes", "1", "--datacenters", &names.join(",")]);
     demo.moves_home(&["namespace", "home", "default", "east"]);
-    let stop = AtomicBool::new(false);
-    let histories = std::thread::scope(|scope| {
-        let (stop, guard) = (&stop, StopOnDrop(&stop));
-        let start = |key| {
-            names.map(|name| {
-                let redis = demo.redis(name, 0);
-                scope.spawn(move || increment_until(stop, redis, key))
-            })
-        };
-        let clients = COUNTERS.map(start);
-        for round in 1..=rounds {
-            assert_eq!(demo.moves_home(&["switchover", "--to", names[round % 3]])["changed"], true);
-        }
-        // Two operators at once, to the two clusters that are not the home.
-        let state = demo.state.as_str();
+    let loads = COUNTERS.map(|key| {
+        let clients = names.map(|name| demo.redis(name, 0));
+        Load::start(clients, move |redis, rounds| keep_incrementing(redis, key, rounds))
+    });
+    for round in 1..=rounds {
+        assert_eq!(demo.moves_home(&["switchover", "--to", names[round % 3]])["changed"], true);
+    }
+    // Two operators at once, to the two clusters that are not the home.
+    let state = demo.state.as_str();
+    let outputs = std::thread::scope(|scope| {
         let operators = [1, 2].map(|step| {
             let words =
                 ["switchover", "--force", "--to", names[(rounds + step) % 3], "--state", state];
             scope.spawn(move || crate::harness::flotilla(&words))
         });
-        let outputs = operators.map(|operator| operator.join().unwrap());
-        assert!(outputs.iter().any(|it| it.status.success()), "{:?}", outputs.each_ref().map(said));
-        for lost in outputs.iter().filter(|output| !output.status.success()) {
-            assert!(said(lost).contains("another switchover"), "{}", said(lost));
-        }
-        drop(guard);
-        clients.map(|of_key| of_key.map(|client| client.join().unwrap()))
+        operators.map(|operator| operator.join().unwrap())
     });
+    assert!(outputs.iter().any(|it| it.status.success()), "{:?}", outputs.each_ref().map(said));
+    for lost in outputs.iter().filter(|output| !output.status.success()) {
+        assert!(said(lost).contains("another switchover"), "{}", said(lost));
+    }
+    let histories = loads.map(Load::stop);
     let mut pauses = Vec::new();
     for (key, by_cluster) in COUNTERS.iter().zip(&histories) {
         let tagged = by_cluster.iter().enumerate();

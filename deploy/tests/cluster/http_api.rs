@@ -1,10 +1,9 @@
 //! The HTTP API of real nodes, with curl and with Python's urllib (`tests/clients/http_api.py`).
 
 use crate::harness::{
-    Demo, Process, Redis, eventually, flotilla, free_ports, light, path, said, signal, succeeds,
+    Demo, Node, Process, Redis, eventually, flotilla, free_ports, light, said, signal, succeeds,
 };
 use serde_json::Value as Json;
-use std::path::Path;
 use std::process::Command;
 
 fn python(scenario: &str, args: &[&str]) {
@@ -27,12 +26,10 @@ fn curl(url: &str, body: Option<&str>) -> (u16, Json) {
 }
 
 /// A standalone node, and the URL that it prints.
-fn standalone(dir: &Path, port: u16, more: &[&str]) -> (Process, String) {
-    let (data, number) = (dir.join(port.to_string()).display().to_string(), port.to_string());
-    let args = [&["node", "--standalone", "--dir", &data, "--port", &number][..], more].concat();
-    let node = Process::start(&args, &dir.join(format!("{port}.log")));
+fn standalone(port: u16, flags: &[&str]) -> (Node, String) {
+    let node = Node::with(flags).port(port).spawn();
     let url = eventually("the node prints its API's address", || {
-        let output = node.output();
+        let output = node.process.output();
         let line = output.split_inclusive('\n').find_map(|line| line.strip_prefix("HTTP API at "));
         line.and_then(|line| line.strip_suffix('\n')).map(str::to_owned).ok_or(output.clone())
     });
@@ -54,8 +51,8 @@ impl Demo {
 #[test]
 fn a_standalone_node_serves_the_api_and_refuses_bad_input_and_web_pages() {
     let _machine = light();
-    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
-    let (mut node, url) = standalone(temp.path(), port, &[]);
+    let port = free_ports(3);
+    let (mut node, url) = standalone(port, &[]);
     let mut redis = Redis::new(&format!("127.0.0.1:{port}"));
     redis.becomes(&["HSET", "hash", "field", "value"], "1");
     python("data", &[&url]);
@@ -74,7 +71,7 @@ fn a_standalone_node_serves_the_api_and_refuses_bad_input_and_web_pages() {
         let clients = redis.call(&["CLIENT", "LIST"]);
         clients.contains("cmd=set ").then_some(()).ok_or(clients)
     });
-    assert!(node.terminate().success(), "{}", node.output());
+    assert!(node.process.terminate().success(), "{}", node.process.output());
     let (status, answer) = held.join().unwrap();
     assert_eq!((status, &answer["outcome"]), (503, &Json::from("not_applied")));
 }
@@ -86,7 +83,7 @@ fn the_default_api_port_never_keeps_a_standalone_node_from_starting() {
     // If this fails, the port is taken all the same.
     let taken = format!("127.0.0.1:{}", port + 30_000);
     let _taken = std::net::TcpListener::bind(&taken);
-    let nodes = [port, port + 3].map(|port| standalone(temp.path(), port, &[]));
+    let nodes = [port, port + 3].map(|port| standalone(port, &[]));
     for (_, url) in &nodes {
         assert!(!url.ends_with(&taken) && curl(&format!("{url}/members"), None).0 == 200);
     }
@@ -104,10 +101,6 @@ fn the_api_has_the_users_and_the_certificate_of_the_client_ports() {
     let _machine = light();
     let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
     let path = |name: &str| temp.path().join(name).display().to_string();
-    let succeeds = |args: &[&str]| {
-        let output = flotilla(args);
-        assert!(output.status.success(), "{args:?}: {}", said(&output));
-    };
     succeeds(&["cert", "authority", "--out", &path("ca")]);
     for out in ["old", "new"] {
         let identity = ["--cluster", "1", "--role", "node", "--name", "n1", "--ip", "127.0.0.1"];
@@ -118,7 +111,7 @@ fn the_api_has_the_users_and_the_certificate_of_the_client_ports() {
         ["old/ca.pem", "old/node-n1.pem", "old/node-n1.key", "password"].map(path);
     std::fs::write(&password, "secret").unwrap();
     let flags = ["--tls-cert", &cert, "--tls-key", &key, "--requirepass-file", &password];
-    let (node, url) = standalone(temp.path(), port, &flags);
+    let (node, url) = standalone(port, &flags);
     let redis_cli = |command: &str| {
         let mut cli = Command::new("redis-cli");
         cli.args(["-p", &port.to_string(), "--tls", "--cacert", &ca, "--pass", "secret"]);
@@ -135,7 +128,7 @@ fn the_api_has_the_users_and_the_certificate_of_the_client_ports() {
 
     std::fs::rename(path("new/node-n1.key"), &key).unwrap();
     std::fs::rename(path("new/node-n1.pem"), &cert).unwrap();
-    signal("-USR1", node.pid());
+    signal("-USR1", node.process.pid());
     python("certificate", &[&url, &cert]);
 }
 

@@ -10,12 +10,12 @@ mod resume;
 mod sources;
 
 use crate::harness::{
-    Demo, FAR, Process, alone, busy, cached, eventually, flotilla, free_ports, light, path, said,
-    signal,
+    Demo, FAR, Node, Process, RedisServer, Server, alone, busy, cached, client, eventually,
+    flotilla, free_ports, light, said, signal,
 };
 use parts::{
-    Server, Writer, assert_same, caught_up, client, cut_over, encode, every_type, follower,
-    import_with, mixed_key, pipe, refused, report, size,
+    assert_same, caught_up, cut_over, encode, every_type, follower, import_with, mixed_key, pipe,
+    refused, report, size, start_writer,
 };
 use serde_json::{Value as Json, json};
 use std::path::Path;
@@ -28,14 +28,14 @@ const KEYS: usize = 300;
 const LIBRARY: &str =
     "#!lua name=greet\nredis.register_function('hello', function() return 'hi' end)";
 
-fn filled(program: impl AsRef<Path>, dir: &Path, settings: &[&str]) -> Server {
-    let source = Server::redis(program, dir, settings);
+fn filled(program: impl AsRef<Path>, dir: &Path, settings: &[&str]) -> RedisServer {
+    let source = RedisServer::start(program, dir, settings);
     pipe(&source.address, every_type(LARGE).into_iter().chain((0..KEYS).map(mixed_key)));
     source.client(0).call(&["FUNCTION", "LOAD", LIBRARY]);
     source
 }
 
-fn assert_equal(source: &Server, target: &Server, databases: &[u32], field_expiry: bool) {
+fn assert_equal(source: &RedisServer, target: &Node, databases: &[u32], field_expiry: bool) {
     for db in databases {
         assert_same((&mut source.client(*db), &mut target.client(*db)), "*", field_expiry);
         assert_eq!(target.client(*db).call(&["FCALL", "hello", "0"]), "hi");
@@ -47,7 +47,7 @@ fn a_file_is_checked_copied_and_compared() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let (source, target) = (filled("redis-server", dir, &[]), Server::node(dir, &[]));
+    let (source, target) = (filled("redis-server", dir, &[]), Node::ready());
     // More than RESTORE accepts at once.
     pipe(&source.address, (0..21).map(|n| format!("RPUSH huge {n}{}", "x".repeat(1 << 20))));
     source.run("SAVE");
@@ -97,15 +97,15 @@ fn following_survives_kills_and_a_cut_over_waits_for_the_writers() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let (source, target) = (filled("redis-server", dir, &[]), Server::node(dir, &[]));
+    let (source, target) = (filled("redis-server", dir, &[]), Node::ready());
     let args = ["--from", &source.url, "--to", &target.url];
-    let writer = Writer::start(&source.address, KEYS);
+    let writer = start_writer(&source.address, KEYS);
     let mut importer = follower(dir, &args);
     for _ in 0..2 {
         caught_up(&mut importer, &source, &target.address);
-        writer.advance();
+        writer.advance(10);
         importer.kill();
-        writer.advance();
+        writer.advance(10);
         importer = follower(dir, &args);
     }
     caught_up(&mut importer, &source, &target.address);
@@ -147,7 +147,7 @@ fn a_gap_in_the_stream_needs_consent_to_copy_again() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let settings = ["--repl-backlog-size", "16kb", "--repl-diskless-sync", "no"];
-    let (source, target) = (Server::redis("redis-server", dir, &settings), Server::node(dir, &[]));
+    let (source, target) = (RedisServer::start("redis-server", dir, &settings), Node::ready());
     pipe(&source.address, (0..20).map(mixed_key));
     let args = ["--from", &source.url, "--to", &target.url];
     let mut importer = follower(dir, &args);
@@ -185,10 +185,10 @@ fn tls_and_passwords_work_and_no_password_is_shown() {
     let tls_port = free_ports(1).to_string();
     let files = ["--tls-cert-file", &cert, "--tls-key-file", &key, "--tls-ca-cert-file", &ca];
     let source =
-        Server::redis("redis-server", dir, &[&files[..], &["--tls-port", &tls_port]].concat());
+        RedisServer::start("redis-server", dir, &[&files[..], &["--tls-port", &tls_port]].concat());
     pipe(&source.address, ["SET k v", "CONFIG SET requirepass s3cret/from"].map(str::to_owned));
     std::fs::write(path("password"), "s3cret-to\n").unwrap();
-    let target = Server::node(dir, &["--requirepass-file", &path("password")]);
+    let target = Node::with(&["--requirepass-file", &path("password")]).listening();
 
     let url = |password: &str| format!("rediss://{password}localhost:{tls_port}");
     let tls = ["--from-ca", &ca, "--from-cert", &own_cert, "--from-key", &own_key];
@@ -221,7 +221,7 @@ fn imports_from(program: &str, newer_commands: &[&str]) {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let (source, target) = (filled(cached(program), dir, &[]), Server::node(dir, &[]));
+    let (source, target) = (filled(cached(program), dir, &[]), Node::ready());
     let expire = |key, field| format!("HPEXPIREAT {key} {FAR} FIELDS 1 {field}");
     let fields = [("k5", "name"), ("mid:hash", "field-20"), ("big:hash", "field-20")];
     pipe(&source.address, fields.map(|(key, field)| expire(key, field)));
@@ -232,12 +232,12 @@ fn imports_from(program: &str, newer_commands: &[&str]) {
     assert_equal(&source, &target, &[0, 5], true);
     assert_eq!(target.run("HPEXPIRETIME big:hash FIELDS 2 field-20 field-21"), format!("{FAR} -1"));
 
-    let writer = Writer::start(&source.address, KEYS);
+    let writer = start_writer(&source.address, KEYS);
     let mut importer = follower(dir, &["--from", &source.url, "--to", &target.url, "--flush"]);
     caught_up(&mut importer, &source, &target.address);
     pipe(&source.address, [expire("k15", "city"), "HPEXPIRE k25 1 FIELDS 1 city".to_owned()]);
     pipe(&source.address, newer_commands.iter().map(|line| (*line).to_owned()));
-    writer.advance();
+    writer.advance(10);
     drop(writer);
     cut_over(dir, &mut importer);
     assert_equal(&source, &target, &[0, 5], true);
@@ -274,7 +274,7 @@ fn a_partitioned_cluster_loses_nodes_during_an_import_that_is_killed_too() {
     let address = |node: usize| nodes[node]["resp"].as_str().unwrap();
     let urls: Vec<String> = (0..3).map(|node| format!("redis://{}", address(node))).collect();
     let args = ["--from", &source.url, "--to", &urls[0], "--to", &urls[1], "--to", &urls[2]];
-    let writer = Writer::start(&source.address, keys);
+    let writer = start_writer(&source.address, keys);
     let mut importer = follower(dir, &args);
     eventually("some keys are copied", || {
         let copied = stored(dir)["phase"]["copying"]["keys"].as_u64().unwrap_or(0);
@@ -284,7 +284,7 @@ fn a_partitioned_cluster_loses_nodes_during_an_import_that_is_killed_too() {
     let mut importer = follower(dir, &args);
     for (node, process) in nodes.iter().enumerate() {
         let name = process["name"].as_str().unwrap();
-        writer.advance();
+        writer.advance(10);
         demo.ctl(&["kill", name]);
         caught_up(&mut importer, &source, address((node + 1) % 3));
         demo.ctl(&["restart", name]);
@@ -315,7 +315,7 @@ fn consumer_groups_are_imported_into_a_synced_namespace() {
 
 /// The seconds that `redis-cli --pipe` takes to create the mixed keys in a new node.
 fn seconds_of_pipe(dir: &Path, keys: usize) -> f64 {
-    let (target, path) = (Server::node(dir, &[]), dir.join("commands"));
+    let (target, path) = (Node::ready(), dir.join("commands"));
     target.client(0).becomes(&["DEL", "ready"], "0");
     std::fs::write(&path, encode((0..keys).map(mixed_key))).unwrap();
     let (mut command, started) = (Command::new("redis-cli"), Instant::now());
@@ -337,12 +337,12 @@ fn a_million_mixed_keys_from_a_redis_under_writes_end_equal() {
     let temp = tempfile::tempdir().unwrap();
     let (dir, keys) = (temp.path(), size("FLOTILLA_IMPORT_KEYS", 1_000_000));
     let piped = keys as f64 / seconds_of_pipe(dir, keys);
-    let (source, target) = (filled("redis-server", dir, &[]), Server::node(dir, &[]));
+    let (source, target) = (filled("redis-server", dir, &[]), Node::ready());
     pipe(&source.address, (KEYS..keys).map(mixed_key));
-    let writer = Writer::start(&source.address, keys);
+    let writer = start_writer(&source.address, keys);
     let mut importer = follower(dir, &["--from", &source.url, "--to", &target.url]);
     caught_up(&mut importer, &source, &target.address);
-    writer.advance();
+    writer.advance(10);
     drop(writer);
     let (memory, started) = (peak_memory(&importer), Instant::now());
     let report = cut_over(dir, &mut importer);

@@ -1,8 +1,9 @@
 //! Secondary indexes with real processes: client libraries, access rights, two regions, restarts,
 //! restores, and the cost of a query.
 
-use crate::harness::{Demo, Redis, alone, eventually, flotilla, libraries, light, said};
-use crate::standalone::Standalone;
+use crate::harness::{
+    Demo, Node, Redis, Server, alone, eventually, flotilla, libraries, light, said,
+};
 use flotilla_chaos::resp::{Client, Value};
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -50,11 +51,9 @@ fn fill(address: &str, count: usize, line: impl Fn(usize) -> String) {
     });
 }
 
-fn start(dir: &tempfile::TempDir, name: &str) -> (Standalone, String, Redis) {
-    let node = Standalone::start(&dir.path().join(name), &dir.path().join(format!("{name}.log")));
-    let address = format!("127.0.0.1:{}", node.port);
-    let mut redis = Redis::new(&address);
-    eventually("the node serves", || redis.try_call(&["DBSIZE"]));
+fn start(dir: &tempfile::TempDir, name: &str) -> (Node, String, Redis) {
+    let node = Node::with(&[]).data(dir.path().join(name)).ready();
+    let (address, redis) = (node.address.clone(), node.redis());
     (node, address, redis)
 }
 

@@ -1,6 +1,6 @@
 //! `authentic`: nobody without the right certificate gets an answer on an internal port.
 
-use crate::harness::{Demo, light, path};
+use crate::harness::{Demo, light};
 use bytes::Bytes;
 use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_net::tls::{Tls, TlsFiles};

@@ -6,7 +6,6 @@ mod readers;
 mod remote_writes;
 mod resends;
 
-use crate::blocking::leader_of;
 use crate::harness::{
     Demo, PATIENCE, Redis, alone, busy, eventually, light, metric, node_memory, peak_mib, said,
     show,
@@ -20,7 +19,7 @@ const OTHER_WRITE_MAX: Duration = Duration::from_millis(250);
 const GROWTH_MIB_MAX: usize = 384;
 
 fn address(demo: &Demo, node: usize) -> String {
-    demo.cluster("east")["nodes"][node]["resp"].as_str().expect("an address").to_owned()
+    demo.address("east", node, "resp")
 }
 
 /// Sends commands in pipelines, and waits longer for their replies than [`Redis`] does.
@@ -146,7 +145,7 @@ fn a_million_members_are_trimmed_and_renamed_beside_other_writes_and_across_a_ki
     }
 
     for (line, reply) in [("RENAME {z}b {z}a", "OK"), ("ZREMRANGEBYRANK {z}a 0 -1001", "999000")] {
-        let leader = leader_of(&demo, "east", "{z}other");
+        let leader = demo.leader_of("east", "{z}other");
         let (name, survivor) = (format!("east-n{}", leader + 1), address(&demo, (leader + 1) % 3));
         std::thread::scope(|scope| {
             let installed = || -> f64 {

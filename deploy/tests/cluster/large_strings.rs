@@ -1,7 +1,6 @@
 //! Large strings with real processes: what small commands on them cost, and how they merge.
 
-use crate::harness::{Demo, Redis, alone, busy, eventually};
-use crate::standalone::Standalone;
+use crate::harness::{Demo, Node, Redis, Server, alone, busy, eventually};
 use flotilla_chaos::resp::Value;
 use std::time::{Duration, Instant};
 
@@ -87,10 +86,9 @@ fn compare_costs(place: &str, redis: &mut Redis) -> [(&'static str, Vec<u8>); 3]
 fn a_standalone_node_changes_a_large_string_at_the_cost_of_a_small_one() {
     let _machine = alone();
     let temp = tempfile::tempdir().unwrap();
-    let (dir, log) = (temp.path().join("data"), temp.path().join("log"));
-    let connect = |node: &Standalone| Redis::new(&format!("127.0.0.1:{}", node.port));
-    let node = Standalone::start(&dir, &log);
-    let mut redis = connect(&node);
+    let dir = temp.path().join("data");
+    let node = Node::with(&[]).data(&dir).ready();
+    let mut redis = node.redis();
     let values = compare_costs("standalone", &mut redis);
 
     // A script changes both ends of a value. No read may see only one of the changes.
@@ -98,7 +96,7 @@ fn a_standalone_node_changes_a_large_string_at_the_cost_of_a_small_one() {
                      return redis.call('SETRANGE', KEYS[1], 100000, ARGV[1])";
     redis.call(&["EVAL", both_ends, "1", "ends", "0000"]);
     std::thread::scope(|scope| {
-        let mut writer = connect(&node);
+        let mut writer = node.redis();
         let writing = scope.spawn(move || {
             for number in 1..500 {
                 writer.call(&["EVAL", both_ends, "1", "ends", &format!("{number:04}")]);
@@ -111,8 +109,8 @@ fn a_standalone_node_changes_a_large_string_at_the_cost_of_a_small_one() {
     });
 
     drop(node);
-    let node = Standalone::start(&dir, &log);
-    values.iter().for_each(|(key, value)| holds(&mut connect(&node), key, value));
+    let node = Node::with(&[]).data(&dir).ready();
+    values.iter().for_each(|(key, value)| holds(&mut node.redis(), key, value));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! It is built in `~/.cache/flotilla/library-example` with a new lock file, so it needs the crate
 //! registry.
 
-use crate::harness::{Process, alone, eventually, free_ports, path, said};
+use crate::harness::{Process, alone, cache_dir, eventually, free_ports, said};
 use flotilla_net::http_client;
 use serde_json::{Value as Json, json};
 use std::fs;
@@ -125,9 +125,7 @@ fn call(address: &str, path: &str, body: Option<Json>) -> Json {
 #[ignore = "slow: run by make test-extra"]
 fn a_project_outside_the_checkout_builds_the_library_example_and_runs_three_nodes() {
     let _machine = alone();
-    let path = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
-    let cache = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")));
-    let work = cache.expect("HOME is set").join("flotilla/library-example");
+    let work = cache_dir().join("library-example");
     fs::create_dir_all(&work).unwrap();
     // All checkouts share the directory.
     let lock = fs::File::create(work.join("lock")).unwrap();

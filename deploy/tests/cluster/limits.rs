@@ -1,34 +1,21 @@
 //! Limits on memory, open files and time hold against real processes.
 
 use crate::harness::{
-    Demo, PATIENCE, Process, Redis, alone, busy, eventually, free_ports, light, metric, peak_mib,
+    Demo, Node, PATIENCE, Process, Redis, alone, busy, eventually, light, metric, peak_mib,
     proc_number, show, signal,
 };
 use flotilla_chaos::resp::{Client, Value, encode};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
+const FOUR_GROUPS: &[&str] = &["--partitions", "4"];
 const MIB: usize = 1 << 20;
 const TOO_LARGE: &str = "ERR the reply is larger than 48 MiB";
 
-struct Standalone {
-    process: Process,
-    address: String,
-    dir: TempDir,
-}
-
-impl Standalone {
-    fn start(ulimit: &str) -> Standalone {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(3).to_string());
-        let data = dir.path().join("data").display().to_string();
-        let args = ["node", "--standalone", "--partitions", "4", "--dir", &data, "--port", &port];
-        let process = Process::start_limited(ulimit, &args, &dir.path().join("log"));
-        let address = format!("127.0.0.1:{port}");
-        Redis::new(&address).becomes(&["DBSIZE"], "0");
-        Standalone { process, address, dir }
-    }
+/// A script for `sh -c` that runs its arguments under the limits that `ulimit` sets.
+fn limited(ulimit: &str) -> String {
+    format!("{ulimit} && exec \"$0\" \"$@\"")
 }
 
 fn soft_file_limit(pid: u64) -> usize {
@@ -53,11 +40,7 @@ fn reconfigure(demo: &Demo, edit: impl Fn(&mut toml::Table)) -> Vec<serde_json::
     let nodes = || demo.cluster("east")["nodes"].as_array().expect("nodes").clone();
     for node in nodes() {
         let name = node["name"].as_str().expect("a name");
-        let mut config = std::fs::read_to_string(demo.config(name)).unwrap().parse().unwrap();
-        edit(&mut config);
-        std::fs::write(demo.config(name), config.to_string()).unwrap();
-        demo.ctl(&["kill", name]);
-        demo.ctl(&["restart", name]);
+        demo.restart_with(name, &edit);
     }
     for node in nodes() {
         Redis::new(&address(&node, "resp")).becomes(&["DBSIZE"], "0");
@@ -68,7 +51,7 @@ fn reconfigure(demo: &Demo, edit: impl Fn(&mut toml::Table)) -> Vec<serde_json::
 #[test]
 fn replies_beyond_the_limit_are_refused_before_they_take_memory() {
     let _machine = light();
-    let node = Standalone::start("true");
+    let node = Node::with(FOUR_GROUPS).ready();
     let (mut redis, value) = (Redis::new(&node.address), "v".repeat(MIB));
     // These four keys are in four groups.
     for key in ["a", "b", "c", "d"] {
@@ -179,7 +162,8 @@ fn a_node_raises_its_open_file_limit_and_refuses_clients_beyond_it() {
     let _machine = light();
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
-    let node = Standalone::start("ulimit -Sn 256 && ulimit -Hn 1024");
+    let script = limited("ulimit -Sn 256 && ulimit -Hn 1024");
+    let node = Node::with(FOUR_GROUPS).under(&["sh", "-c", &script]).ready();
     assert_eq!(soft_file_limit(node.process.pid()), 1024);
     let mut redis = Redis::new(&node.address);
     assert_eq!(redis.call(&["CONFIG", "GET", "maxclients"]), "maxclients 400");
@@ -218,7 +202,11 @@ fn pd_and_the_syncer_raise_their_open_file_limit() {
         let config = demo.config(name).display().to_string();
         let ulimit = "ulimit -Sn 256 && ulimit -Hn 2000";
         let log = tempfile::NamedTempFile::new().unwrap();
-        let process = Process::start_limited(ulimit, &[server, "--config", &config], log.path());
+        let process = Process::start_under(
+            &["sh", "-c", &limited(ulimit)],
+            &[server, "--config", &config],
+            log.path(),
+        );
         eventually("the limit is raised", || match soft_file_limit(process.pid()) {
             2000 => Ok(()),
             other => Err(other.to_string()),
@@ -231,7 +219,7 @@ fn pd_and_the_syncer_raise_their_open_file_limit() {
 #[test]
 fn a_leader_that_takes_long_over_a_large_write_is_waited_for() {
     let _machine = alone();
-    let node = Standalone::start("true");
+    let node = Node::with(FOUR_GROUPS).ready();
     let sadd: String = (0..100_000).map(|member| format!(" {member}")).collect();
     let geoadd: String = (0..30_000).map(|member| format!(" 1 {} {member}", member % 80)).collect();
     let lines = [format!("SADD a{sadd}"), format!("GEOADD b{geoadd}")];

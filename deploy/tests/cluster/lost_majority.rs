@@ -110,10 +110,7 @@ fn a_linked_cluster_notices_the_lost_writes_and_gives_them_back() {
     eventually("the groups are recovered", || demo.force_recover(&["--yes"]));
     set_keys(&mut east, "new");
     assert_eq!(east.call(&["INCRBY", "count", "100"]), "101");
-    eventually("the status names the remedy", || {
-        let status = said(&demo.tool(&["status"]));
-        status.contains("flotilla link rejoin east").then_some(()).ok_or(status)
-    });
+    demo.status_says("flotilla link rejoin east");
     demo.does(&["link", "rejoin", "east", "--timeout", "90s"]);
     for redis in [&mut east, &mut west] {
         keys_become(redis, "late", "v");

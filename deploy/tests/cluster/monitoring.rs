@@ -1,21 +1,17 @@
 //! The metrics, alert rules and Grafana dashboard, checked with a real Prometheus.
 
-use crate::harness::{Demo, Process, busy, eventually, free_ports, metric, said};
+use crate::harness::{Demo, Process, busy, eventually, free_ports, http_get, metric, said};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
-use std::time::Duration;
 
 fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 fn get(address: &str, path: &str) -> Result<String, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let asked = flotilla_net::http_client::get(address, path, Duration::from_secs(5));
-    let answer = runtime.block_on(asked).map_err(|error| error.to_string())?;
-    let body = String::from_utf8_lossy(&answer.body).into_owned();
-    if answer.is_ok() { Ok(body) } else { Err(body) }
+    let (status, body) = http_get(address, path)?;
+    if status == 200 { Ok(body) } else { Err(body) }
 }
 
 fn check_metrics(text: &str) -> Output {

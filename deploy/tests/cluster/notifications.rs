@@ -1,8 +1,7 @@
 //! Keyspace notifications: the same as those of a real Redis, and through other nodes and clusters.
 
-use crate::harness::{Demo, Process, Redis, free_ports, light, run};
-use crate::oracle::servers::{self, Release};
-use crate::pubsub::Listener;
+use crate::harness::{Connection, Demo, Node, Redis, light};
+use crate::oracle::servers::Release;
 
 /// Commands whose events Redis 7.0 knows, separated by line ends and semicolons.
 const COMMANDS: &str = "
@@ -60,8 +59,8 @@ XDELEX s ACKED IDS 1 1; XDELEX s IDS 1 1; XACKDEL s g IDS 1 1; XACKDEL s g IDS 1
 /// Each command with its events, and last the events of a key that expires.
 fn transcript(address: &str, commands: &str) -> Vec<String> {
     Redis::new(address).becomes(&["CONFIG", "SET", "notify-keyspace-events", "KEAn"], "OK");
-    let mut client = Listener::new(address);
-    let mut listener = Listener::subscribed(address, "PSUBSCRIBE __key*");
+    let mut client = Connection::new(address);
+    let mut listener = Connection::subscribed(address, "PSUBSCRIBE __key*");
     let commands = commands.split([';', '\n']).map(str::trim).filter(|line| !line.is_empty());
     let mut run = |line: &str| {
         let words = line.split(' ').map(|word| format!("\"{word}\""));
@@ -83,12 +82,10 @@ fn transcript(address: &str, commands: &str) -> Vec<String> {
 fn events_match(release: &Release, commands: &str) {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let redis = servers::Redis::start(release, temp.path(), &[]);
-    let (dir, port) = (temp.path().join("data").display().to_string(), free_ports(3).to_string());
-    let args = ["node", "--standalone", "--dir", &dir, "--port", &port];
-    let _node = Process::start(&args, &temp.path().join("log"));
-    let theirs = transcript(&format!("127.0.0.1:{}", redis.port), commands);
-    let ours = transcript(&format!("127.0.0.1:{port}"), commands);
+    let redis = release.start(temp.path(), &[]);
+    let node = Node::ready();
+    let theirs = transcript(&redis.address, commands);
+    let ours = transcript(&node.address, commands);
     assert!(theirs.last().unwrap().ends_with("__:expired brief"), "{theirs:?}");
     let different = ours.iter().zip(&theirs).filter(|(ours, theirs)| ours != theirs);
     let different: Vec<_> = different.map(|(a, b)| format!("ours:  {a}\nRedis: {b}")).collect();
@@ -123,7 +120,7 @@ fn each_cluster_reports_merged_writes_and_expiry_through_any_node() {
     assert_eq!(setting("east"), "notify-keyspace-events ");
     let west = demo.cluster("west");
     let address = west["nodes"][2]["resp"].as_str().expect("an address");
-    let mut listener = Listener::subscribed(address, "PSUBSCRIBE __keyevent@0__:*");
+    let mut listener = Connection::subscribed(address, "PSUBSCRIBE __keyevent@0__:*");
     let mut hears = |event: &str| assert!(listener.frame().ends_with(event), "{event}");
 
     demo.redis("east", 0).call(&["SET", "session", "v"]);

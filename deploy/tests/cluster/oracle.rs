@@ -9,9 +9,9 @@ mod redis8;
 pub mod servers;
 mod steps;
 
-use crate::harness::{Connection, Reply, eventually, light};
+use crate::harness::{Connection, Node, Reply, Server, eventually, light};
 use flotilla_protocol::command::{BEYOND_REDIS, SUBCOMMANDS, TABLE};
-use servers::{Flotilla, Redis, Release};
+use servers::Release;
 use std::collections::{BTreeMap, BTreeSet};
 use steps::{File, How, Section, Step};
 
@@ -111,15 +111,15 @@ fn replies_are_those_of_redis() {
 fn compare(release: &Release, files: &[File]) {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let redis_cluster = Redis::start_cluster(release, &temp.path().join("redis-cluster"));
-    let redis = Redis::start(release, &temp.path().join("redis"), &[]);
-    let flotilla = Flotilla::start(temp.path());
+    let redis_cluster = release.start_cluster(&temp.path().join("redis-cluster"));
+    let redis = release.start(&temp.path().join("redis"), &[]);
+    let flotilla = Node::with_one_group();
     let mut wrong = Vec::new();
     for protocol in [2, 3] {
         let pair = Pair { ours: flotilla.port, theirs: redis.port, protocol };
         run(&pair, files, |family| family != CLUSTER, &mut wrong);
     }
-    redis_cluster.ready();
+    redis_cluster.shows("CLUSTER INFO", "cluster_state:ok");
     for protocol in [2, 3] {
         let pair = Pair { ours: flotilla.port + 1, theirs: redis_cluster.port, protocol };
         run(&pair, files, |family| family == CLUSTER, &mut wrong);

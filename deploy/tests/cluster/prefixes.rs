@@ -2,29 +2,14 @@
 //!
 //! `FLOTILLA_PREFIX_KEYS` sets the keys of the timing test (a million).
 
-use crate::harness::{Demo, Redis, alone, eventually, light, run, said, show, words};
+use crate::harness::{
+    Demo, Redis, alone, eventually, light, refuses, said, select, send, show, words,
+};
 use flotilla_chaos::resp::Value;
 use std::time::{Duration, Instant};
 
 /// The keys of one series, which is what the timed scans read.
 const SERIES_KEYS: usize = 100;
-
-fn select(demo: &Demo, cluster: &str, node: usize, namespace: &str) -> Redis {
-    let mut redis = demo.redis(cluster, node);
-    redis.becomes(&["SELECT", namespace], "OK");
-    eventually("the namespace serves", || redis.try_call(&["DBSIZE"]));
-    redis
-}
-
-fn send(redis: &mut Redis, line: &str) -> String {
-    redis.call(&words(line))
-}
-
-#[track_caller]
-fn refuses(redis: &mut Redis, line: &str, cause: &str) {
-    let error = redis.try_call(&words(line)).unwrap_err();
-    assert!(error.contains(cause), "{line}: {error}");
-}
 
 fn create(demo: &Demo, cluster: &str, rest: &str) {
     demo.does(&words(&format!("namespace create {rest} --replicas 1 --cluster {cluster}")));
@@ -97,21 +82,21 @@ fn options_are_checked_and_shown(demo: &Demo) {
         let output = demo.tool(&words(&format!("namespace {line} --cluster east")));
         assert!(!output.status.success() && said(&output).contains(cause), "{}", said(&output));
     }
-    let mut cache = select(demo, "east", 0, "cache");
+    let mut cache = select(demo.redis("east", 0), "cache");
     send(&mut cache, "MSET a/b/1 1 a/b/2 2 a/c/1 3");
     assert_eq!(send(&mut cache, "FLOTILLA RANGE a/b/"), "nil a/b/1 a/b/2");
-    refuses(&mut cache, "FLOTILLA RANGE a/", "does not fix a partition");
+    refuses(&mut cache, &words("FLOTILLA RANGE a/"), "does not fix a partition");
 }
 
 fn ranges_are_paged_in_both_directions(demo: &Demo) {
     let series = |name: &str| Vec::from_iter((0..250).map(|at| format!("{name}:{at:03}")));
-    let mut east = select(demo, "east", 0, "ts");
+    let mut east = select(demo.redis("east", 0), "ts");
     for name in ["cpu", "cpu2", "mem", "disk"] {
         set_all(&mut east, &series(name));
     }
-    select(demo, "west", 0, "ts").becomes(&["DBSIZE"], "1000");
+    select(demo.redis("west", 0), "ts").becomes(&["DBSIZE"], "1000");
     for (cluster, node) in [("east", 0), ("east", 1), ("west", 1)] {
-        let mut redis = select(demo, cluster, node, "ts");
+        let mut redis = select(demo.redis(cluster, node), "ts");
         let mut expected = series("cpu");
         assert_eq!(scan_all(&mut redis, "cpu:*"), expected);
         assert_eq!(send(&mut redis, "KEYS cpu:*"), expected.join(" "));
@@ -135,15 +120,16 @@ fn ranges_are_paged_in_both_directions(demo: &Demo) {
     send(&mut east, "HSET mem:100h f v");
     let bounded = send(&mut east, "FLOTILLA RANGE mem: FROM 100 TO 102 WITHVALUES");
     assert_eq!(bounded, "nil mem:100 v mem:100h nil mem:101 v");
-    refuses(&mut east, "FLOTILLA RANGE cpu", "does not fix a partition");
-    refuses(&mut east, "FLOTILLA RANGE cpu: COUNT 0", "COUNT must be");
-    refuses(&mut demo.redis("east", 0), "FLOTILLA RANGE cpu:", "needs a whole {hash tag}");
+    refuses(&mut east, &words("FLOTILLA RANGE cpu"), "does not fix a partition");
+    refuses(&mut east, &words("FLOTILLA RANGE cpu: COUNT 0"), "COUNT must be");
+    refuses(&mut demo.redis("east", 0), &words("FLOTILLA RANGE cpu:"), "needs a whole {hash tag}");
 }
 
 /// Each of these computes a slot in another place.
 fn commands_find_their_keys(demo: &Demo) {
     for (node, p) in [(0, "a"), (1, "a2"), (0, "b"), (1, "b2")] {
-        let [mut one, mut other] = [node, 1 - node].map(|node| select(demo, "east", node, "ts"));
+        let [mut one, mut other] =
+            [node, 1 - node].map(|node| select(demo.redis("east", node), "ts"));
         let mut run = |line: &str| send(&mut one, &line.replace('@', p));
         assert_eq!(run("MSETNX @:{x} 1 @:{y} 2"), "1");
         assert_eq!(run("RENAME @:{x} @:n"), "OK");
@@ -171,7 +157,7 @@ fn commands_find_their_keys(demo: &Demo) {
         assert_eq!(run("EXEC"), "nil", "a watched key has expired");
 
         let waiting = std::thread::spawn(move || send(&mut other, &format!("BLPOP {p}:q 0")));
-        let mut observer = select(demo, "east", 1 - node, "ts");
+        let mut observer = select(demo.redis("east", 1 - node), "ts");
         eventually("the client is blocked", || {
             let info = observer.call(&["INFO", "clients"]);
             if info.contains("blocked_clients:1") { Ok(()) } else { Err(info) }
@@ -179,30 +165,30 @@ fn commands_find_their_keys(demo: &Demo) {
         run("RPUSH @:q job");
         assert_eq!(waiting.join().unwrap(), format!("{p}:q job"));
     }
-    let mut redis = select(demo, "east", 0, "ts");
-    refuses(&mut redis, "RENAME a:{x} b:{x}", "one routing prefix");
-    refuses(&mut redis, "SORT a:ids BY b:w*", "routing prefix before the *");
-    refuses(&mut redis, "EVAL return(redis.call('get','b:n')) 1 a:n", "one routing prefix");
+    let mut redis = select(demo.redis("east", 0), "ts");
+    refuses(&mut redis, &words("RENAME a:{x} b:{x}"), "one routing prefix");
+    refuses(&mut redis, &words("SORT a:ids BY b:w*"), "routing prefix before the *");
+    refuses(&mut redis, &words("EVAL return(redis.call('get','b:n')) 1 a:n"), "one routing prefix");
 }
 
 fn a_user_needs_the_right_to_read_the_whole_prefix(demo: &Demo) {
     send(&mut demo.redis("east", 0), "ACL SETUSER reader on >secret +@all %R~cpu:1* %W~mem:*");
-    let mut reader = select(demo, "east", 0, "ts");
+    let mut reader = select(demo.redis("east", 0), "ts");
     reader.becomes(&["AUTH", "reader", "secret"], "OK");
     send(&mut reader, "SELECT ts");
     assert_eq!(page(&mut reader, "FLOTILLA RANGE cpu:12").1.len(), 10);
-    refuses(&mut reader, "FLOTILLA RANGE cpu:", "NOPERM");
-    refuses(&mut reader, "FLOTILLA RANGE mem:", "NOPERM");
+    refuses(&mut reader, &words("FLOTILLA RANGE cpu:"), "NOPERM");
+    refuses(&mut reader, &words("FLOTILLA RANGE mem:"), "NOPERM");
 }
 
 fn the_cluster_port_refuses_prefix_routing_and_scans_a_hash_tag_once(demo: &Demo) {
     let east = demo.cluster("east");
     let mut ports =
         [0, 1].map(|at| Redis::new(east["nodes"][at]["cluster_resp"].as_str().unwrap()));
-    refuses(&mut ports[0], "SELECT ts", "routed by prefix");
+    refuses(&mut ports[0], &words("SELECT ts"), "routed by prefix");
     send(&mut ports[0], "MULTI");
     send(&mut ports[0], "SELECT ts");
-    refuses(&mut ports[0], "EXEC", "routed by prefix");
+    refuses(&mut ports[0], &words("EXEC"), "routed by prefix");
 
     let mut plain = demo.redis("east", 0);
     send(&mut plain, "ACL SETUSER series on >secret +@all ~* default-namespace=ts");
@@ -210,7 +196,7 @@ fn the_cluster_port_refuses_prefix_routing_and_scans_a_hash_tag_once(demo: &Demo
     pinned.becomes(&["AUTH", "series", "secret"], "OK");
     for line in ["GET cpu:001", "SET cpu:001 x", "SCAN 0", "CLUSTER KEYSLOT cpu:1", "CLUSTER SLOTS"]
     {
-        refuses(&mut pinned, line, "routed by prefix");
+        refuses(&mut pinned, &words(line), "routed by prefix");
     }
 
     for tag in ["a", "b"] {
@@ -227,11 +213,11 @@ fn a_restore_keeps_the_routing_or_follows_its_target(demo: &Demo) {
     let out = dir.path().join("backup").display().to_string();
     demo.does(&["backup", "--out", &out, "--namespace", "ts", "--cluster", "east"]);
     create(demo, "east", "by-key --partitions 3");
-    let keys = send(&mut select(demo, "east", 0, "ts"), "DBSIZE");
+    let keys = send(&mut select(demo.redis("east", 0), "ts"), "DBSIZE");
     for into in ["new", "by-key"] {
         let from = ["restore", "--from", &out, "--namespace", "ts", "--cluster", "east"];
         demo.does(&[&from[..], &["--into", into]].concat());
-        let mut redis = select(demo, "east", 1, into);
+        let mut redis = select(demo.redis("east", 1), into);
         assert_eq!(send(&mut redis, "DBSIZE"), keys);
         assert_eq!(send(&mut redis, "MGET cpu:000 mem:249 a:{y}"), "v v 2");
         assert_eq!(redis.try_call(&words("FLOTILLA RANGE cpu:")).is_ok(), into == "new");
@@ -241,7 +227,7 @@ fn a_restore_keeps_the_routing_or_follows_its_target(demo: &Demo) {
 fn links_refuse_another_routing(demo: &Demo) {
     create(demo, "east", "mixed --route-prefix : --partitions 1 --synced");
     create(demo, "west", "mixed --partitions 1 --synced");
-    let mut sides = ["east", "west"].map(|cluster| select(demo, cluster, 0, "mixed"));
+    let mut sides = ["east", "west"].map(|cluster| select(demo.redis(cluster, 0), "mixed"));
     send(&mut sides[0], "SET from:east v");
     send(&mut sides[1], "SET from:west v");
     eventually("both directions are refused", || {
@@ -266,7 +252,7 @@ fn a_prefix_scan_costs_at_most_twice_as_much_with_ten_times_the_keys() {
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "1", "--partitions", "1"]);
     let mut sides = [("small", keys / 10), ("large", keys)].map(|(name, keys): (&str, usize)| {
         create(&demo, "east", &format!("{name} --route-prefix : --partitions 4"));
-        let mut redis = select(&demo, "east", 0, name);
+        let mut redis = select(demo.redis("east", 0), name);
         let name = |key| format!("{}{:03}", series_prefix(key / SERIES_KEYS), key % SERIES_KEYS);
         for first in (0..keys).step_by(5000) {
             set_all(&mut redis, &Vec::from_iter((first..keys.min(first + 5000)).map(name)));

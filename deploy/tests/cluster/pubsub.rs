@@ -1,86 +1,14 @@
 //! Pub/sub, client-side caching and MONITOR: through every node, while leaders die, and between
 //! clusters.
 
-use crate::harness::{Demo, PATIENCE, Process, Redis, eventually, free_ports, light, send, show};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use crate::harness::{Connection, Demo, Node, Redis, eventually, light, show};
+use std::io::BufRead;
 
 const NODES: usize = 3;
 
-/// A connection that reads frames one by one, each as its words.
-pub struct Listener(BufReader<TcpStream>);
-
-impl Listener {
-    pub fn new(address: &str) -> Listener {
-        let stream = TcpStream::connect(address).expect("it connects");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        Listener(BufReader::new(stream))
-    }
-
-    fn resp3(address: &str) -> Listener {
-        let mut listener = Listener::new(address);
-        assert!(listener.call("HELLO 3").contains("proto 3"));
-        listener
-    }
-
-    pub fn subscribed(address: &str, command: &str) -> Listener {
-        let mut listener = Listener::new(address);
-        assert_eq!(listener.call(command), format!("{} 1", command.to_lowercase()));
-        listener
-    }
-
-    fn send(&mut self, line: &str) {
-        self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).expect("it is sent");
-    }
-
-    pub fn call(&mut self, line: &str) -> String {
-        self.send(line);
-        self.frame()
-    }
-
-    pub fn frame(&mut self) -> String {
-        let mut line = String::new();
-        self.0.read_line(&mut line).expect("a frame comes");
-        let Some((kind, rest)) = line.trim_end().split_at_checked(1) else {
-            return "(closed)".to_owned();
-        };
-        match (kind, rest.parse::<usize>()) {
-            ("$" | "=", Ok(len)) => {
-                let mut text = vec![0; len + 2];
-                self.0.read_exact(&mut text).expect("the whole string comes");
-                String::from_utf8_lossy(&text[..len]).into_owned()
-            }
-            ("*" | ">" | "~" | "%", Ok(count)) => {
-                let count = if kind == "%" { 2 * count } else { count };
-                (0..count).map(|_| self.frame()).collect::<Vec<_>>().join(" ")
-            }
-            ("$" | "*" | "_", _) => "nil".to_owned(),
-            _ => rest.to_owned(),
-        }
-    }
-
-    /// The pushes for everything that has been acknowledged so far.
-    pub fn pushes(&mut self) -> Vec<String> {
-        self.send("PING");
-        let frames = std::iter::repeat_with(|| self.frame());
-        let pushes = frames.take_while(|frame| !frame.to_lowercase().starts_with("pong"));
-        pushes.inspect(|frame| assert_ne!(frame, "(closed)")).collect()
-    }
-}
-
-fn address(demo: &Demo, cluster: &str, node: usize, port: &str) -> String {
-    demo.cluster(cluster)["nodes"][node][port].as_str().expect("an address").to_owned()
-}
-
 /// The node that leads the group of slot 0, which takes every PUBLISH. The empty key is in slot 0.
 fn leader(demo: &Demo) -> usize {
-    eventually("a node leads", || {
-        let leads = |node: &usize| {
-            let mut port = Redis::new(&address(demo, "east", *node, "cluster_resp"));
-            port.try_call(&["EXISTS", ""]).is_ok()
-        };
-        (0..NODES).find(leads).ok_or_else(|| "all say MOVED".to_owned())
-    })
+    demo.leader_of("east", "")
 }
 
 fn info(redis: &mut Redis, field: &str) -> String {
@@ -104,9 +32,9 @@ fn messages_and_invalidations_reach_every_node_and_outlive_leaders() {
 
 fn every_node_and_port_delivers_and_counts(demo: &Demo) {
     let ports = (0..NODES).flat_map(|node| ["resp", "cluster_resp"].map(|port| (node, port)));
-    let addresses: Vec<String> = ports.map(|(n, port)| address(demo, "east", n, port)).collect();
-    let subscribe = |address: &String| Listener::subscribed(address, "SUBSCRIBE news");
-    let mut listeners: Vec<Listener> = addresses.iter().map(subscribe).collect();
+    let addresses: Vec<String> = ports.map(|(n, port)| demo.address("east", n, port)).collect();
+    let subscribe = |address: &String| Connection::subscribed(address, "SUBSCRIBE news");
+    let mut listeners: Vec<Connection> = addresses.iter().map(subscribe).collect();
     for address in &addresses {
         assert_eq!(Redis::new(address).call(&["PUBLISH", "news", address]), "6");
     }
@@ -116,7 +44,7 @@ fn every_node_and_port_delivers_and_counts(demo: &Demo) {
         assert_eq!(Redis::new(&pair[0]).call(&["PUBSUB", "NUMSUB", "news"]), "news 6");
         assert_eq!(Redis::new(&pair[1]).call(&["PUBSUB", "NUMSUB", "news"]), "news 2");
     }
-    let mut shard = Listener::subscribed(&addresses[1], "SSUBSCRIBE news");
+    let mut shard = Connection::subscribed(&addresses[1], "SSUBSCRIBE news");
     assert_eq!(demo.redis("east", 2).call(&["SPUBLISH", "news", "x"]), "1");
     assert_eq!(shard.frame(), "smessage news x");
     drop(listeners);
@@ -125,9 +53,9 @@ fn every_node_and_port_delivers_and_counts(demo: &Demo) {
 
 fn a_pipelined_unsubscription_follows_acknowledged_messages(demo: &Demo) {
     for node in 0..NODES {
-        let mut listener = Listener::resp3(&address(demo, "east", node, "resp"));
+        let mut listener = Connection::resp3(&demo.address("east", node, "resp"));
         assert_eq!(listener.call("SUBSCRIBE own"), "subscribe own 1");
-        listener.send("PUBLISH own m\r\nUNSUBSCRIBE own");
+        listener.send_line("PUBLISH own m\r\nUNSUBSCRIBE own");
         let mut frames = [listener.frame(), listener.frame()];
         frames.sort();
         assert_eq!(frames, ["1", "message own m"]);
@@ -138,10 +66,10 @@ fn a_pipelined_unsubscription_follows_acknowledged_messages(demo: &Demo) {
 /// As Celery does it: many subscriptions come and go, and nobody reads their confirmations. Two
 /// commits follow the last one; waiting for other nodes before each would take much longer.
 fn unconfirmed_subscriptions_get_their_messages(demo: &Demo) {
-    let mut listener = Listener::subscribed(&address(demo, "east", 0, "resp"), "SUBSCRIBE first");
+    let mut listener = Connection::subscribed(&demo.address("east", 0, "resp"), "SUBSCRIBE first");
     let mut redis = demo.redis("east", 0);
     let churn = (0..100).map(|n| format!("SUBSCRIBE t{n}\r\nUNSUBSCRIBE t{n}\r\n"));
-    listener.send(&(churn.collect::<String>() + "SUBSCRIBE result"));
+    listener.send_line(&(churn.collect::<String>() + "SUBSCRIBE result"));
     redis.call(&["SET", "result", "done"]);
     redis.call(&["PUBLISH", "result", "done"]);
     assert_eq!((0..201).map(|_| listener.frame()).last().unwrap(), "subscribe result 2");
@@ -158,7 +86,7 @@ fn leaders_have_settled(demo: &Demo, cluster: &str) {
 fn caches_are_invalidated_through_any_node(demo: &Demo) {
     leaders_have_settled(demo, "east");
     for node in 0..NODES {
-        let mut cache = Listener::resp3(&address(demo, "east", node, "resp"));
+        let mut cache = Connection::resp3(&demo.address("east", node, "resp"));
         assert_eq!(cache.call("CLIENT TRACKING ON"), "OK");
         let key = format!("cached{node}");
         assert_eq!(cache.call(&format!("HGET {key} f")), "nil");
@@ -171,9 +99,9 @@ fn nothing_is_lost_or_repeated_while_leaders_die(demo: &Demo) {
     for _ in 0..2 {
         let killed = leader(demo);
         let followers = [(killed + 1) % NODES, (killed + 2) % NODES];
-        let at = |node| address(demo, "east", node, "resp");
-        let mut listeners = followers.map(|node| Listener::subscribed(&at(node), "SUBSCRIBE n"));
-        let _dies = Listener::subscribed(&at(killed), "SUBSCRIBE n");
+        let at = |node| demo.address("east", node, "resp");
+        let mut listeners = followers.map(|node| Connection::subscribed(&at(node), "SUBSCRIBE n"));
+        let _dies = Connection::subscribed(&at(killed), "SUBSCRIBE n");
         let mut publisher = Redis::new(&at(followers[0]));
         let name = demo.cluster("east")["nodes"][killed]["name"].clone();
         let name = name.as_str().expect("a name");
@@ -210,7 +138,7 @@ fn messages_cross_clusters_only_from_a_mesh_namespace_and_do_not_echo() {
     east.becomes(&["PUBLISH", "c", "early"], "0");
     west.becomes(&["PUBLISH", "c", "early"], "0");
     let subscribe =
-        |cluster| Listener::subscribed(&address(&demo, cluster, 1, "resp"), "SUBSCRIBE c");
+        |cluster| Connection::subscribed(&demo.address(cluster, 1, "resp"), "SUBSCRIBE c");
     let (mut here, mut there) = (subscribe("east"), subscribe("west"));
     // A write to slot 0 follows the messages in the same log.
     let follow_with_a_write = |from: &mut Redis, to: &mut Redis, value: &str| {
@@ -239,7 +167,7 @@ fn messages_cross_clusters_only_from_a_mesh_namespace_and_do_not_echo() {
 
     // A synced namespace writes nothing when a key expires.
     leaders_have_settled(&demo, "west");
-    let mut cache = Listener::resp3(&address(&demo, "west", 2, "resp"));
+    let mut cache = Connection::resp3(&demo.address("west", 2, "resp"));
     assert_eq!(cache.call("CLIENT TRACKING ON BCAST PREFIX short"), "OK");
     east.call(&["SET", "short", "v", "PX", "1500"]);
     assert_eq!([cache.frame(), cache.frame()], ["invalidate short"; 2]);
@@ -251,11 +179,8 @@ fn messages_cross_clusters_only_from_a_mesh_namespace_and_do_not_echo() {
 #[test]
 fn a_standalone_node_pushes_to_subscribers_caches_and_monitors() {
     let _machine = light();
-    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3).to_string());
-    let dir = temp.path().join("data").display().to_string();
-    let args = ["node", "--standalone", "--dir", &dir, "--port", &port];
-    let _node = Process::start(&args, &temp.path().join("log"));
-    let address = format!("127.0.0.1:{port}");
+    let node = Node::ready();
+    let address = node.address.clone();
     Redis::new(&address).becomes(&["PUBLISH", "c", "early"], "0");
     databases_share_their_channels(&address);
     a_blocked_client_gets_its_pushes(&address);
@@ -267,7 +192,7 @@ fn a_standalone_node_pushes_to_subscribers_caches_and_monitors() {
 
 fn databases_share_their_channels(address: &str) {
     let (mut redis, mut listener) =
-        (Redis::new(address), Listener::subscribed(address, "PSUBSCRIBE d*"));
+        (Redis::new(address), Connection::subscribed(address, "PSUBSCRIBE d*"));
     redis.call(&["SELECT", "3"]);
     for command in [&["MULTI"][..], &["SET", "k", "v"], &["PUBLISH", "db", "multi"]] {
         redis.call(command);
@@ -285,9 +210,9 @@ fn databases_share_their_channels(address: &str) {
 }
 
 fn a_blocked_client_gets_its_pushes(address: &str) {
-    let (mut redis, mut listener) = (Redis::new(address), Listener::resp3(address));
+    let (mut redis, mut listener) = (Redis::new(address), Connection::resp3(address));
     assert_eq!(listener.call("SUBSCRIBE b"), "subscribe b 1");
-    listener.send("BLPOP queue 0");
+    listener.send_line("BLPOP queue 0");
     eventually("it blocks", || {
         (info(&mut redis, "blocked_clients") == "1").then_some(()).ok_or_else(String::new)
     });
@@ -298,7 +223,7 @@ fn a_blocked_client_gets_its_pushes(address: &str) {
 }
 
 fn tracking_follows_its_options(address: &str) {
-    let (mut redis, mut cache) = (Redis::new(address), Listener::resp3(address));
+    let (mut redis, mut cache) = (Redis::new(address), Connection::resp3(address));
     assert_eq!(cache.call("CLIENT TRACKING ON OPTIN"), "OK");
     for line in ["GET skipped", "CLIENT CACHING YES", "MULTI", "GET a", "GET b", "EXEC", "GET c"] {
         cache.call(line);
@@ -322,7 +247,7 @@ fn tracking_follows_its_options(address: &str) {
     assert_eq!([cache.frame(), cache.frame()], ["invalidate short"; 2], "written, then expired");
     drop(cache);
 
-    let mut target = Listener::new(address);
+    let mut target = Connection::new(address);
     let id = target.call("CLIENT ID");
     target.call("SUBSCRIBE __redis__:invalidate");
     redis.call(&["CLIENT", "TRACKING", "ON", "REDIRECT", &id, "BCAST", "PREFIX", "user:"]);
@@ -331,7 +256,7 @@ fn tracking_follows_its_options(address: &str) {
 }
 
 fn a_monitor_sees_commands_but_no_passwords(address: &str) {
-    let (mut client, mut monitor) = (Listener::new(address), Listener::new(address));
+    let (mut client, mut monitor) = (Connection::new(address), Connection::new(address));
     assert_eq!(monitor.call("MONITOR"), "OK");
     for line in ["AUTH user secret", "CONFIG GET port", "MULTI", "SET k v", "EXEC"] {
         client.call(line);
@@ -347,7 +272,7 @@ fn a_monitor_sees_commands_but_no_passwords(address: &str) {
 fn pushes_end_with_the_rights_to_them(address: &str) {
     let mut redis = Redis::new(address);
     redis.call(&["ACL", "SETUSER", "app", "on", "nopass", "+@all", "~app:*", "&a", "&b"]);
-    let [mut a, mut b, mut monitor, mut cache] = [(); 4].map(|()| Listener::resp3(address));
+    let [mut a, mut b, mut monitor, mut cache] = [(); 4].map(|()| Connection::resp3(address));
     for listener in [&mut a, &mut b, &mut monitor, &mut cache] {
         assert_eq!(listener.call("AUTH app any"), "OK");
     }
@@ -365,8 +290,8 @@ fn pushes_end_with_the_rights_to_them(address: &str) {
 
 fn a_subscriber_that_does_not_read_is_disconnected(address: &str) {
     let mut redis = Redis::new(address);
-    let _stalled = Listener::subscribed(address, "SUBSCRIBE flood");
-    let mut reader = Listener::subscribed(address, "SUBSCRIBE flood");
+    let _stalled = Connection::subscribed(address, "SUBSCRIBE flood");
+    let mut reader = Connection::subscribed(address, "SUBSCRIBE flood");
     let payload = "x".repeat(1 << 20);
     let published = (0..200).position(|_| {
         let receivers = redis.call(&["PUBLISH", "flood", &payload]);

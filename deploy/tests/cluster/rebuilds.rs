@@ -202,8 +202,7 @@ impl Shown {
         if self.is_enough() {
             return;
         }
-        let status: Json =
-            serde_json::from_slice(&demo.tool(&["status", "--json"]).stdout).unwrap();
+        let status: Json = demo.status_json();
         let Ok(now) =
             serde_json::from_value::<Transfer>(status["transfers"][demo.sender()][0].clone())
         else {

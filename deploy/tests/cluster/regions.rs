@@ -2,15 +2,16 @@
 //! check.
 
 use crate::harness::{
-    Demo, Process, Redis, alone, ensure, eventually, http_get, libraries, light, metric, refuses,
-    said, show,
+    Demo, Load, Process, Redis, Rounds, alone, ensure, eventually, http_get, libraries, light,
+    metric, refuses, said, show,
 };
 use flotilla_base::clock::wall_ms;
 use serde_json::Value as Json;
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// A timeout that only a failure reaches.
@@ -232,13 +233,14 @@ struct Acknowledged {
     confirmed: bool,
 }
 
-fn write_until(
+fn keep_writing(
     mut east: Redis,
     (name, waits): (usize, bool),
-    (stop, count): (&AtomicBool, &AtomicUsize),
+    count: &AtomicUsize,
+    rounds: Rounds,
 ) -> Vec<Acknowledged> {
     let mut all = Vec::new();
-    for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+    for number in rounds {
         let key = format!("{name}:{number}");
         if east.try_call(&["SET", &key, "v"]).is_ok() {
             let at_ms = wall_ms();
@@ -252,43 +254,30 @@ fn write_until(
     all
 }
 
-/// Ends the writers, also when the test fails.
-struct StopWriters<'a>(&'a AtomicBool);
-
-impl Drop for StopWriters<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Cuts the link under load, kills east, and checks west against its safe time, which is returned.
 fn lose_east_under_load(demo: &Demo, confirmations: usize) -> u64 {
-    let (stop, counts) = (AtomicBool::new(false), [AtomicUsize::new(0), AtomicUsize::new(0)]);
+    let counts = Arc::<[AtomicUsize; 2]>::default();
     let grows = |which: usize, by: usize| {
         let wanted = counts[which].load(Ordering::Relaxed) + by;
         eventually("writes go on", || ensure(counts[which].load(Ordering::Relaxed) >= wanted, by));
     };
-    let (cut_ms, written) = std::thread::scope(|scope| {
-        let stopper = StopWriters(&stop);
-        let writers = [0, 1, 2].map(|name| {
-            let (east, waits) = (demo.redis("east", 0), name == 0);
-            let shared = (&stop, &counts[usize::from(waits)]);
-            scope.spawn(move || write_until(east, (name, waits), shared))
-        });
-        grows(0, 100);
-        let loaded_ms = wall_ms();
-        grows(1, confirmations);
-        eventually("the safe time follows the load", || {
-            let safe_ms = demo.safe_time_of("west", "received_ms")?;
-            ensure(safe_ms > loaded_ms, safe_ms)
-        });
-        demo.ctl(&["cut", "east", "west"]);
-        let cut_ms = wall_ms();
-        grows(0, 100);
-        demo.ctl(&["kill", "east"]);
-        drop(stopper);
-        (cut_ms, writers.map(|writer| writer.join().unwrap()))
+    let clients = [0, 1, 2].map(|name| (demo.redis("east", 0), name, counts.clone()));
+    let load = Load::start(clients, |(east, name, counts), rounds| {
+        let waits = name == 0;
+        keep_writing(east, (name, waits), &counts[usize::from(waits)], rounds)
     });
+    grows(0, 100);
+    let loaded_ms = wall_ms();
+    grows(1, confirmations);
+    eventually("the safe time follows the load", || {
+        let safe_ms = demo.safe_time_of("west", "received_ms")?;
+        ensure(safe_ms > loaded_ms, safe_ms)
+    });
+    demo.ctl(&["cut", "east", "west"]);
+    let cut_ms = wall_ms();
+    grows(0, 100);
+    demo.ctl(&["kill", "east"]);
+    let written = load.stop();
     let known = || demo.safe_time_of("west", "received_ms");
     let before_ms = eventually("the safe time is known", known);
     // Nothing of the survivor's memory may be needed.
@@ -507,7 +496,7 @@ fn in_a_cut_the_home_stays_available_and_the_other_region_fails_until_it_takes_o
     answer(&mut east, &["SET", "cut-off", "v"]);
     let cut_off = token(&mut east);
     demo.route_answers("west", check, 503, "peer `east`");
-    assert_eq!(http_get(&demo.cluster("east")["nodes"][0], check).unwrap().0, 200);
+    assert_eq!(http_get(&demo.address("east", 0, "http"), check).unwrap().0, 200);
 
     demo.ctl(&["kill", "east"]);
     demo.does(&["failover", "--to", "west"]);

@@ -2,9 +2,7 @@
 
 use crate::harness::{Demo, Redis, copy, eventually, http_json, light, said, signal};
 use serde_json::Value as Json;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+use std::path::PathBuf;
 
 fn set_all(redis: &mut Redis, prefix: &str, count: u32) {
     (0..count).for_each(|number| drop(redis.call(&["SET", &format!("{prefix}:{number}"), "v"])));
@@ -165,7 +163,7 @@ fn an_idle_link_has_no_lag_and_a_syncer_without_its_nodes_is_not_ready() {
     let deaf = |link: &Json| link["reason"] == "not-following" && link["lag_unknown"] == true;
     demo.links_become("east", "hear nothing", deaf);
     let syncer = &demo.cluster("east")["syncers"][0];
-    assert_eq!(get(syncer, "/ready").expect("/ready").0, 503);
+    assert_eq!(http_json(syncer, "/ready").expect("/ready").0, 503);
     let ages = crate::harness::metric(syncer, "flotilla_link_age_seconds");
     assert!(!ages.is_empty() && ages.iter().all(|age| age.is_nan()), "{ages:?}");
     signal("-CONT", node);

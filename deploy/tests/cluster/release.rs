@@ -7,8 +7,7 @@ mod second;
 mod third;
 mod witnessed;
 
-use crate::backup::Node;
-use crate::harness::{Demo, Redis, flotilla, json, light, path, select};
+use crate::harness::{Demo, Node, Redis, Server, flotilla, json, light, path, select};
 use fixture::{Namespace, Step, await_indexes, call, holds, replays, unpack};
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -79,7 +78,7 @@ fn standalone_opens_whole(fixture: &str) {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let expected: Standalone = unpack(fixture, temp.path());
-    let mut node = Node::start_in(temp, "standalone", &[]);
+    let mut node = Node::with(&[]).data(temp.path().join("standalone")).spawn();
     for (name, namespace) in &expected.namespaces {
         let mut redis = node.database(name);
         holds(&mut redis, namespace);

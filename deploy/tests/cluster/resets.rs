@@ -1,8 +1,7 @@
 //! A delete or reset in one region, against the later writes of others that have not seen it.
 
 use crate::additions::{SMALL, connect, write_concurrently};
-use crate::backup::Node;
-use crate::harness::{Demo, FAR, Redis, json, light, moment, path, run};
+use crate::harness::{Demo, FAR, Node, Redis, Server, json, light, moment, path, run};
 
 /// The increments of each writer in one phase.
 const INCREMENTS: u64 = 20;

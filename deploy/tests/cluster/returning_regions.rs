@@ -50,10 +50,7 @@ fn a_returned_region_saves_its_cut_off_writes_and_becomes_a_standby() {
     demo.does(&["cut-off", "apply", file]);
     demo.redis("east", 0).becomes(&["GET", "lost"], "v");
     files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
-    eventually("the status forgets a deleted file", || {
-        let status = said(&demo.tool(&["status"]));
-        if status.contains("cut-off apply") { Err(status) } else { Ok(()) }
-    });
+    demo.status_omits("cut-off apply");
     demo.moves_home(&["failback"]);
     demo.redis("east", 0).becomes(&["SET", "after", "east"], "OK");
     demo.verify_equal();

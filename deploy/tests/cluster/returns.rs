@@ -92,10 +92,7 @@ fn a_fenced_cluster_returns_with_its_data_and_nothing_deleted_comes_back() {
     west.becomes(&["GET", "after"], "it");
     west.call(&["SET", "and", "back"]);
     east.becomes(&["GET", "and"], "back");
-    eventually("nothing waits to be collected", || {
-        let census = demo.tool(&["census"]);
-        if census.status.success() { Ok(()) } else { Err(said(&census)) }
-    });
+    demo.tombstones_are_collected();
     demo.verify_equal();
     demo.stop();
 }

@@ -1,6 +1,6 @@
 //! What a rewind has removed comes back from its checkpoint, by the steps of the manual.
 
-use crate::harness::{Demo, Redis, eventually, flotilla, light, said};
+use crate::harness::{Demo, Redis, flotilla, light, said};
 use std::path::PathBuf;
 
 const MANUAL: &str = include_str!("../../../docs/operate/region-down.md");
@@ -20,13 +20,6 @@ fn follow_manual(demo: &Demo, block: usize) {
         let words = line.split(' ').skip(1);
         demo.does(&Vec::from_iter(words.map(|it| if it == "before-rewind" { &*dir } else { it })));
     }
-}
-
-fn await_status(demo: &Demo, words: &str, is_wanted: bool) {
-    eventually(&format!("it is {is_wanted} that the status says {words}"), || {
-        let status = said(&demo.tool(&["status"]));
-        if status.contains(words) == is_wanted { Ok(()) } else { Err(status) }
-    });
 }
 
 fn assert_fails(demo: &Demo, words: &[&str], code: i32, text: &str) {
@@ -69,7 +62,7 @@ fn the_manual_brings_back_the_keys_and_consumer_groups_that_a_return_removed() {
     demo.redis("west", 0).becomes(&["FLUSHDB"], "OK");
     demo.redis("west", 0).call(&["XADD", "orders", "9-1", "f", "new"]);
     demo.ctl(&["restart", "east"]);
-    await_status(&demo, NOTE, true);
+    demo.status_says(NOTE);
     demo.does(&["status", "--wait", "--timeout", "90s"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     assert_eq!(east.call(&["KEYS", "*"]), "orders");
@@ -118,7 +111,7 @@ fn checkpoints_on_several_nodes_survive_restarts_and_a_partial_backup_fails() {
     assert_eq!(client("east", "spread").call(&["EXISTS", "jobs"]), "0");
 
     demo.ctl(&["kill", "east-n3"]);
-    await_status(&demo, "no live node has 1 of its groups", true);
+    demo.status_says("no live node has 1 of its groups");
     let dirs = ["one", "part", "all"].map(|name| beside_state(&demo, name));
     let [one, part, all] = dirs.each_ref().map(String::as_str);
     let backup = ["backup", "--cluster", "east", "--before-rewind", "2", "--verify", "--out"];
@@ -155,7 +148,7 @@ fn checkpoints_on_several_nodes_survive_restarts_and_a_partial_backup_fails() {
         demo.ctl(&["kill", node]);
         demo.ctl(&["restart", node]);
     }
-    await_status(&demo, NOTE, false);
+    demo.status_omits(NOTE);
     assert!(!folder("east-n2").exists() && !folder("east-n3").exists());
     demo.stop();
 }

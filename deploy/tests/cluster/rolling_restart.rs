@@ -1,10 +1,13 @@
 //! A rolling restart that follows the manual fails no write, however much each node has missed.
 
-use crate::harness::{Demo, Redis, alone, busy, eventually, runs, said, show, signal};
+use crate::harness::{
+    Demo, Load, Redis, Rounds, alone, busy, eventually, runs, said, show, signal,
+};
 use flotilla_base::clock::wall_ms;
 use flotilla_chaos::resp::Value;
 use rand::RngCore;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 const NODES: [&str; 3] = ["east-n1", "east-n2", "east-n3"];
@@ -40,18 +43,9 @@ fn the_last_node_of_a_cluster_stops_without_waiting_for_a_successor() {
     demo.stop();
 }
 
-/// Ends the clients when the test ends, also by a panic.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
-}
-
 fn rolling_restart(missed_bytes: usize) {
     let demo = Demo::start(&["--datacenters", "east"]);
-    let (stop, written) = (AtomicBool::new(false), AtomicU64::new(0));
+    let written = Arc::new(AtomicU64::new(0));
     let clients_write = || {
         let goal = written.load(Ordering::SeqCst) + 200;
         eventually("clients write", || match written.load(Ordering::SeqCst) {
@@ -59,35 +53,32 @@ fn rolling_restart(missed_bytes: usize) {
             count => Err(format!("{count} of {goal}")),
         });
     };
-    let errors: Vec<String> = std::thread::scope(|scope| {
-        let stopper = StopOnDrop(&stop);
-        let start = |client: usize| {
-            let (redis, stop, written) = (demo.redis("east", client % 3), &stop, &written);
-            scope.spawn(move || write_until(stop, redis, client, written))
-        };
-        let clients: Vec<_> = (0..6).map(start).collect();
-        demo.wait_healthy();
+    let clients = (0..6).map(|client| (demo.redis("east", client % 3), client, written.clone()));
+    let clients = Load::start(clients, |(redis, client, written), rounds| {
+        write_keys(rounds, redis, client, &written)
+    });
+    demo.wait_healthy();
+    std::thread::scope(|scope| {
         let load = scope.spawn(|| write_bulk(&demo, 0, missed_bytes));
         while !load.is_finished() {
             demo.does(&["status"]); // load alone is no problem
             std::thread::sleep(Duration::from_millis(250));
         }
-        for (index, name) in NODES.into_iter().enumerate() {
-            let next = (index + 1) % 3;
-            demo.does(&["member", "ok-to-stop", name, "--wait", "--timeout", "120s"]);
-            let pid = demo.pid(name);
-            signal("-TERM", pid);
-            let second = demo.tool(&["member", "ok-to-stop", NODES[next]]);
-            assert_eq!(second.status.code(), Some(1), "two at a time: {}", said(&second));
-            eventually("the node exits", || if runs(pid) { Err(demo.log(name)) } else { Ok(()) });
-            write_bulk(&demo, next, missed_bytes);
-            demo.ctl(&["restart", name]);
-            demo.wait_healthy();
-            clients_write();
-        }
-        drop(stopper);
-        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     });
+    for (index, name) in NODES.into_iter().enumerate() {
+        let next = (index + 1) % 3;
+        demo.does(&["member", "ok-to-stop", name, "--wait", "--timeout", "120s"]);
+        let pid = demo.pid(name);
+        signal("-TERM", pid);
+        let second = demo.tool(&["member", "ok-to-stop", NODES[next]]);
+        assert_eq!(second.status.code(), Some(1), "two at a time: {}", said(&second));
+        eventually("the node exits", || if runs(pid) { Err(demo.log(name)) } else { Ok(()) });
+        write_bulk(&demo, next, missed_bytes);
+        demo.ctl(&["restart", name]);
+        demo.wait_healthy();
+        clients_write();
+    }
+    let errors = clients.stop().concat();
     assert!(errors.is_empty(), "{}\n{}", errors.join("\n"), leader_changes(&demo));
     demo.stop();
 }
@@ -105,14 +96,9 @@ fn leader_changes(demo: &Demo) -> String {
 }
 
 /// Writes through one node, and returns the error replies. A client whose node is down reconnects.
-fn write_until(
-    stop: &AtomicBool,
-    mut redis: Redis,
-    client: usize,
-    written: &AtomicU64,
-) -> Vec<String> {
+fn write_keys(rounds: Rounds, mut redis: Redis, client: usize, written: &AtomicU64) -> Vec<String> {
     let mut errors = Vec::new();
-    for n in (0u64..).take_while(|_| !stop.load(Ordering::SeqCst)) {
+    for n in rounds {
         let sent = Instant::now();
         match redis.send(&["SET", &format!("key:{client}:{}", n % 64), &n.to_string()]) {
             // Like Redis, a node that is starting asks clients to try again.

@@ -5,7 +5,7 @@
 use crate::harness::{Demo, PATIENCE, binary, busy, eventually, light, said};
 use flotilla_chaos::checkers::{acked_survives, linearizable};
 use flotilla_chaos::workload::{Config, Load, Ran};
-use flotilla_topology::api::{ClusterStatus, OperationKind};
+use flotilla_topology::api::OperationKind;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,9 +1,7 @@
 //! Failovers, failbacks and rejoins during which a second thing goes wrong.
 
 use crate::harness::{Demo, Process, Redis, alone, eventually, fill, light, metric, said};
-use serde_json::{Value as Json, json};
-use std::ops::Range;
-use std::path::{Path, PathBuf};
+use serde_json::json;
 
 /// One node in each of these regions. East is the home of `default`, which has two groups.
 fn regions(names: &str) -> Demo {

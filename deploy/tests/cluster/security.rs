@@ -1,11 +1,10 @@
 //! TLS, passwords and ACL users, with real processes and real clients.
 
 use crate::harness::{
-    Demo, PATIENCE, Process, Redis, eventually, flotilla, free_ports, libraries, light, path, said,
-    succeeds,
+    Connection, Demo, Node, Process, Redis, eventually, flotilla, free_ports, libraries, light,
+    said, succeeds, words,
 };
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::BufRead;
 use std::path::Path;
 use std::process::Command;
 
@@ -91,34 +90,26 @@ fn redis_py_works(port: u16, certs: &str) {
 #[test]
 fn a_user_of_one_database_cannot_reach_or_watch_the_others() {
     let _machine = light();
-    let temp = tempfile::tempdir().unwrap();
-    let (dir, port) = (temp.path().join("data").display().to_string(), free_ports(3).to_string());
-    let args = ["node", "--standalone", "--dir", &dir, "--port", &port];
-    let _node = Process::start(&args, &temp.path().join("log"));
-    let address = format!("127.0.0.1:{port}");
+    let node = Node::ready();
+    let address = node.address.clone();
     let (mut admin, mut app) = (Redis::new(&address), Redis::new(&address));
     admin.becomes(&["SET", "hidden", "v"], "OK");
     let rules = "ACL SETUSER app on >abc ~a &* +@all namespaces=1 default-namespace=1";
-    admin.call(&rules.split(' ').collect::<Vec<_>>());
+    admin.call(&words(rules));
     app.call(&["AUTH", "app", "abc"]);
     app.becomes(&["EXISTS", "a"], "0");
     let shared = "CONFIG SET notify-keyspace-events KA";
     for denied in ["SELECT default", "MOVE a 2", "COPY a a DB 2", "FLUSHALL", "MONITOR", shared] {
-        let error = app.try_call(&denied.split(' ').collect::<Vec<_>>()).unwrap_err();
+        let error = app.try_call(&words(denied)).unwrap_err();
         assert!(error.starts_with("NOPERM"), "{denied}: {error}");
     }
 
-    let mut subscriber = TcpStream::connect(&address).unwrap();
-    subscriber.set_read_timeout(Some(PATIENCE)).unwrap();
-    subscriber.write_all(b"AUTH app abc\r\nPSUBSCRIBE __key*\r\n").unwrap();
-    let mut lines = BufReader::new(subscriber).lines().map(Result::unwrap);
-    assert!(lines.any(|line| line == ":1"));
+    let mut subscriber = Connection::after(&address, "AUTH app abc\r\nPSUBSCRIBE __key*", ":1\r\n");
     let channels = ["__keyspace@0__:hidden", "__keyevent@2__:set", "__keyspace@1__:a"];
     for channel in channels {
         admin.call(&["PUBLISH", channel, "set"]);
     }
-    let first = lines.find(|line| line.starts_with("__key") && line != "__key*");
-    assert_eq!(first.unwrap(), channels[2]);
+    assert_eq!(subscriber.frame(), format!("pmessage __key* {} set", channels[2]));
 }
 
 /// Waits until a node accepts the user's password, and returns that connection.
@@ -172,13 +163,10 @@ fn users_reach_all_nodes_and_an_operator_can_change_them_without_a_login() {
     shown.extend(demo.pids().iter().map(|(name, _)| demo.log(name)));
     assert!(shown.iter().all(|text| !text.contains(HASH)));
 
-    let address = demo.cluster("east")["nodes"][1]["resp"].as_str().unwrap().to_owned();
-    let mut idle = TcpStream::connect(address).unwrap();
-    idle.set_read_timeout(Some(PATIENCE)).unwrap();
-    idle.write_all(b"AUTH app abc\r\n").unwrap();
-    idle.read_exact(&mut [0; 5]).unwrap();
+    let address = demo.address("east", 1, "resp");
+    let mut idle = Connection::after(&address, "AUTH app abc", "+OK\r\n");
     demo.does(&["user", "delete", "app"]);
-    assert_eq!(idle.read(&mut [0]).unwrap(), 0, "the node closes it");
+    assert_eq!(idle.rest(), "", "the node closes it");
     demo.does(&["user", "delete", "default"]);
     demo.redis("east", 1).becomes(&["GET", "app:k"], "v");
     demo.stop();

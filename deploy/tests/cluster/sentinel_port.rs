@@ -1,14 +1,13 @@
 //! The Sentinel port, and what happens to connections when a home leaves.
 
-use crate::harness::{Demo, Redis, busy, eventually, light};
-use crate::pubsub::Listener;
+use crate::harness::{Connection, Demo, Redis, busy, eventually, light};
 
 const FIND: [&str; 3] = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"];
 const CLOSED: &str = "(closed)";
 
 /// A port of the first node of east, and the same of west.
 fn ports(demo: &Demo, port: &str) -> [String; 2] {
-    ["east", "west"].map(|at| demo.cluster(at)["nodes"][0][port].as_str().unwrap().to_owned())
+    ["east", "west"].map(|at| demo.address(at, 0, port))
 }
 
 fn spaced(address: &str) -> String {
@@ -29,8 +28,8 @@ fn start(flags: &[&str]) -> Demo {
 }
 
 /// A connection that has sent these requests, and got `reply` to the last.
-fn after(address: &str, requests: &[&str], reply: &str) -> Listener {
-    let mut connection = Listener::new(address);
+fn after(address: &str, requests: &[&str], reply: &str) -> Connection {
+    let mut connection = Connection::new(address);
     let replies = Vec::from_iter(requests.iter().map(|request| connection.call(request)));
     assert_eq!(replies.last().unwrap(), reply, "{requests:?}: {replies:?}");
     connection
@@ -39,13 +38,13 @@ fn after(address: &str, requests: &[&str], reply: &str) -> Listener {
 /// Waits for a reply that contains `part`, and returns it.
 fn shows(address: &str, request: &str, part: &str) -> String {
     eventually(&format!("{request} shows {part}"), || {
-        let reply = Listener::new(address).call(request);
+        let reply = Connection::new(address).call(request);
         if reply.contains(part) { Ok(reply) } else { Err(reply) }
     })
 }
 
 /// Reads events up to one that contains `part`.
-fn hears(listener: &mut Listener, part: &str) {
+fn hears(listener: &mut Connection, part: &str) {
     loop {
         let frame = listener.frame();
         assert!(frame != CLOSED && !frame.contains("forged"), "{frame} before {part}");
@@ -67,9 +66,9 @@ fn every_kind_of_client_is_led_to_the_new_home() {
     // The home's replica passes a check of its role, and is never stale.
     let replicas = shows(&sentinels[0], "SENTINEL REPLICAS mymaster", "flags slave");
     assert!(!replicas.contains(&west), "{replicas}");
-    let mut replica = Listener::new(replicas.split(' ').nth(1).unwrap());
+    let mut replica = Connection::new(replicas.split(' ').nth(1).unwrap());
     assert!(replica.call("ROLE").starts_with(&format!("slave {} connected", spaced(&east))));
-    let mut writer = Listener::new(&east);
+    let mut writer = Connection::new(&east);
     for _ in 0..20 {
         assert_eq!(writer.call("INCR n"), replica.call("GET n"));
     }
@@ -77,9 +76,9 @@ fn every_kind_of_client_is_led_to_the_new_home() {
     assert_eq!(writer.call("ACL SETUSER app on >pw +@connection namespaces=3"), "OK");
     shows(&sentinels[0], "AUTH app pw", "OK");
     let mut limited = after(&sentinels[0], &["AUTH app pw", "PSUBSCRIBE *"], "psubscribe * 1");
-    let mut events = sentinels.each_ref().map(|at| Listener::subscribed(at, "PSUBSCRIBE *"));
+    let mut events = sentinels.each_ref().map(|at| Connection::subscribed(at, "PSUBSCRIBE *"));
     assert_eq!(writer.call("PUBLISH +switch-master forged"), "0");
-    let subscriber = Listener::subscribed(&east, "SUBSCRIBE news");
+    let subscriber = Connection::subscribed(&east, "SUBSCRIBE news");
     let (reader, idle) = (after(&east, &["GET n"], "20"), after(&east, &["PING"], "PONG"));
     let mut other = after(&east, &["SELECT 1", "INCR n"], "1");
     let mut clustered = after(&cluster[0], &["SET foo v"], "OK");
@@ -94,7 +93,7 @@ fn every_kind_of_client_is_led_to_the_new_home() {
         assert_eq!(connection.frame(), CLOSED);
     }
     assert_eq!(other.call("INCR n"), "2");
-    let mut late = Listener::new(&east);
+    let mut late = Connection::new(&east);
     assert!(late.call("SET k v").starts_with("READONLY"));
     assert_eq!(late.frame(), CLOSED);
 
@@ -115,7 +114,7 @@ fn a_home_in_doubt_is_still_named_and_flagged() {
     let demo = start(&[]);
     let (sentinel, east) = (demo.sentinel("west", 0), spaced(&ports(&demo, "resp")[0]));
     Redis::new(&sentinel).becomes(&FIND, &east);
-    let mut events = Listener::subscribed(&sentinel, "PSUBSCRIBE [-+]sdown");
+    let mut events = Connection::subscribed(&sentinel, "PSUBSCRIBE [-+]sdown");
     for syncer in ["west-syncer", "east-syncer"] {
         demo.ctl(&["kill", syncer]);
         hears(&mut events, &format!(" +sdown master mymaster {east}"));
@@ -135,13 +134,13 @@ fn the_port_answers_and_publishes_without_a_leader_and_without_pd() {
     let demo = Demo::start_with_sentinel(&["--rtt", "10ms"]);
     let sentinel = demo.sentinel("east", 0);
     shows(&sentinel, "SENTINEL CKQUORUM mymaster", "OK 3 usable");
-    let mut events = Listener::subscribed(&sentinel, "SUBSCRIBE +sdown");
+    let mut events = Connection::subscribed(&sentinel, "SUBSCRIBE +sdown");
     for name in ["east-pd", "east-n2", "east-n3"] {
         demo.ctl(&["kill", name]);
     }
     hears(&mut events, "master mymaster");
     shows(&sentinel, "SENTINEL MASTER mymaster", "flags s_down,master");
-    let mut events = Listener::subscribed(&sentinel, "SUBSCRIBE -sdown");
+    let mut events = Connection::subscribed(&sentinel, "SUBSCRIBE -sdown");
     for name in ["east-pd", "east-n2"] {
         demo.ctl(&["restart", name]);
     }
@@ -170,7 +169,7 @@ fn without_the_port_only_writers_are_closed() {
         assert_eq!(connection.frame(), CLOSED);
     }
     assert!(
-        Listener::new(&ports(&demo, "cluster_resp")[0]).call("SET k w").starts_with("READONLY")
+        Connection::new(&ports(&demo, "cluster_resp")[0]).call("SET k w").starts_with("READONLY")
     );
 }
 

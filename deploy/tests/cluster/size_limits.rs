@@ -1,23 +1,23 @@
 //! The size limit of a namespace: what it refuses, what goes on, and the ways back under it.
 
 use crate::harness::{
-    Demo, Redis, TAKEOVER, eventually, failover_status, flotilla, home_epoch, json, light, metric,
-    path, said, select, show,
+    Demo, Redis, TAKEOVER, eventually, failover_status, flotilla, home_epoch, http_get, json,
+    light, metric, path, said, select, show, words,
 };
 use serde_json::Value as Json;
 use std::process::Output;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const VALUE_BYTES: usize = 100_000;
 /// So many values exceed a limit of 2 MiB by half.
 const KEYS: usize = 32;
 
 fn run(demo: &Demo, line: &str) -> Output {
-    demo.tool(&Vec::from_iter(line.split(' ')))
+    demo.tool(&words(line))
 }
 
 fn does(demo: &Demo, line: &str) -> String {
-    demo.does(&Vec::from_iter(line.split(' ')))
+    demo.does(&words(line))
 }
 
 /// Writes [`KEYS`] values that do not compress.
@@ -42,11 +42,8 @@ fn await_refusal(redis: &mut Redis, words: &str) -> String {
 }
 
 fn assert_ready(demo: &Demo, cluster: &str) {
-    let address = demo.cluster(cluster)["nodes"][0]["http"].as_str().unwrap().to_owned();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let asked = flotilla_net::http_client::get(&address, "/ready", Duration::from_secs(5));
-    let answer = runtime.block_on(asked).unwrap();
-    assert_eq!(answer.status, 200, "{}", String::from_utf8_lossy(&answer.body));
+    let (status, body) = http_get(&demo.address(cluster, 0, "http"), "/ready").unwrap();
+    assert_eq!(status, 200, "{body}");
 }
 
 /// `jobs` is over its limit of 2 MiB, and every tool says so.

@@ -1,6 +1,6 @@
 //! Deleted data gives its disk space back, and no longer slows scans, without a restart.
 
-use crate::harness::{Demo, Process, Redis, alone, busy, bytes_in, eventually, free_ports, show};
+use crate::harness::{Demo, Node, Redis, Server, alone, busy, bytes_in, eventually, noise, show};
 use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::resp::Value;
 use std::path::Path;
@@ -10,23 +10,11 @@ use std::time::{Duration, Instant};
 const DEADLINE: Duration = Duration::from_secs(60);
 const VALUE_BYTES: usize = 10_000;
 
-/// Starts a standalone node on `dir`, with its output in `temp`.
-fn standalone(temp: &Path, dir: &Path) -> (Process, Redis) {
-    let port = free_ports(3).to_string();
-    let args = [
-        "node",
-        "--standalone",
-        "--partitions",
-        "4",
-        "--dir",
-        dir.to_str().unwrap(),
-        "--port",
-        &port,
-    ];
-    let process = Process::start(&args, &temp.join("output"));
-    let mut redis = Redis::new(&format!("127.0.0.1:{port}"));
-    redis.becomes(&["DBSIZE"], "0");
-    (process, redis)
+/// Starts a standalone node on `dir`.
+fn standalone(dir: &Path) -> (Node, Redis) {
+    let node = Node::with(&["--partitions", "4"]).data(dir).ready();
+    let redis = node.redis();
+    (node, redis)
 }
 
 fn within_deadline(what: &str, check: impl FnMut() -> Result<(), String>) {
@@ -47,13 +35,6 @@ fn shrink_below(limits: &[(&Path, u64)]) {
     for (dir, limit) in limits {
         println!("{}: {} bytes, limit {limit}", dir.display(), bytes_in(dir));
     }
-}
-
-/// A value that does not compress.
-fn noise() -> Vec<u8> {
-    let mut value = vec![0; VALUE_BYTES];
-    rand::fill(&mut value[..]);
-    value
 }
 
 /// Runs `command` with the arguments of all numbers below `count`, `batch` numbers at a time.
@@ -80,7 +61,7 @@ fn key(prefix: &str, number: usize) -> Vec<u8> {
 }
 
 fn fill(redis: &mut Redis, prefix: &str, count: usize) -> Result<(), String> {
-    for_all(redis, &["MSET"], (count, 50), |number| vec![key(prefix, number), noise()])
+    for_all(redis, &["MSET"], (count, 50), |number| vec![key(prefix, number), noise(VALUE_BYTES)])
 }
 
 fn delete(redis: &mut Redis, prefix: &str, count: usize) {
@@ -92,10 +73,10 @@ fn fill_in_every_way(redis: &mut Redis, count: usize) {
     for prefix in ["deleted", "expired", "shrunk"] {
         fill(redis, prefix, count).unwrap();
     }
-    let field = |number: usize| vec![number.to_string().into_bytes(), noise()];
+    let field = |number: usize| vec![number.to_string().into_bytes(), noise(VALUE_BYTES)];
     for_all(redis, &["HSET", "hash"], (count, 50), field).unwrap();
     for list in ["trimmed", "popped"] {
-        for_all(redis, &["RPUSH", list], (count, 50), |_| vec![noise()]).unwrap();
+        for_all(redis, &["RPUSH", list], (count, 50), |_| vec![noise(VALUE_BYTES)]).unwrap();
     }
 }
 
@@ -116,7 +97,7 @@ fn every_way_of_removing_data_frees_its_space() {
     let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("node/data");
-    let (mut node, mut redis) = standalone(temp.path(), &temp.path().join("node"));
+    let (mut node, mut redis) = standalone(&temp.path().join("node"));
     fill_in_every_way(&mut redis, COUNT);
     let stored = (6 * COUNT * VALUE_BYTES) as u64;
     eventually("most values are in files", || match bytes_in(&data) {
@@ -127,7 +108,7 @@ fn every_way_of_removing_data_frees_its_space() {
     shrink_below(&[(&data, stored / 20)]);
     assert_eq!(redis.call(&["DBSIZE"]), (COUNT + 1).to_string());
     assert_eq!(redis.call(&["GET", "{shrunk0}7"]), "small");
-    assert!(node.terminate().success(), "{}", node.output());
+    assert!(node.process.terminate().success(), "{}", node.process.output());
 }
 
 #[test]
@@ -136,7 +117,7 @@ fn deleting_all_keys_shrinks_the_whole_directory_to_a_tenth() {
     let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let (dir, data) = (temp.path().join("node"), temp.path().join("node/data"));
-    let (_node, mut redis) = standalone(temp.path(), &dir);
+    let (_node, mut redis) = standalone(&dir);
     fill(&mut redis, "k", 30_000).unwrap();
     let limits = [&*data, &*dir].map(|dir| (dir, bytes_in(dir) / 10));
     delete(&mut redis, "k", 30_000);
@@ -188,7 +169,7 @@ fn a_full_disk_takes_writes_again_after_its_keys_are_deleted() {
     let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&temp.path().join("disk"), 1100 << 20).unwrap();
-    let (_node, mut redis) = standalone(temp.path(), &disk.path().join("node"));
+    let (_node, mut redis) = standalone(&disk.path().join("node"));
     for round in 0..2 {
         // Free space is checked once a second, so a writer at full speed overshoots the reserve.
         let mut written = 0;
@@ -215,7 +196,7 @@ fn scans_after_a_mass_delete_are_as_fast_as_on_a_fresh_store() {
     const MEMBERS: usize = 50_000;
     let _machine = alone();
     let temp = tempfile::tempdir().unwrap();
-    let (_node, mut redis) = standalone(temp.path(), &temp.path().join("node"));
+    let (_node, mut redis) = standalone(&temp.path().join("node"));
     let pair = |prefix| move |number| vec![key(prefix, number), b"v".to_vec()];
     let member = |number: usize| vec![number.to_string().into_bytes()];
     for_all(&mut redis, &["MSET"], (10, 50), pair("kept")).unwrap();

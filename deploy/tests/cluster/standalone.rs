@@ -1,57 +1,32 @@
 //! `flotilla node --standalone`: one process that needs nothing else.
 
-use crate::harness::{Process, Redis, flotilla, free_ports, light, run, said};
+use crate::harness::{Node, Server, flotilla, free_ports, light, said};
 use std::path::Path;
 use std::process::Command;
-
-pub struct Standalone {
-    pub process: Process,
-    pub port: u16,
-}
-
-impl Standalone {
-    pub fn start(dir: &Path, log: &Path) -> Standalone {
-        let port = free_ports(3);
-        let (dir, number) = (dir.display().to_string(), port.to_string());
-        let args = ["node", "--standalone", "--dir", &dir, "--port", &number];
-        let node = Standalone { process: Process::start(&args, log), port };
-        node.redis().becomes(&["PING"], "PONG");
-        node
-    }
-
-    fn redis(&self) -> Redis {
-        Redis::new(&format!("127.0.0.1:{}", self.port))
-    }
-
-    pub fn write(&self, key: &str) {
-        let mut redis = self.redis();
-        redis.becomes(&["SET", key, key], "OK");
-    }
-}
 
 #[test]
 fn what_was_acknowledged_survives_a_stop_and_a_kill() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let (dir, log) = (temp.path().join("data"), temp.path().join("log"));
-    let mut first = Standalone::start(&dir, &log);
-    first.write("stopped");
+    let dir = temp.path().join("data");
+    let mut first = Node::with(&[]).data(&dir).ready();
+    first.redis().becomes(&["SET", "stopped", "stopped"], "OK");
     for command in [&["WAITDC", "1", "1"][..], &["FLOTILLA", "TOKEN"]] {
         assert!(first.redis().try_call(command).unwrap_err().contains("standalone node"));
     }
     let status = first.process.terminate();
     assert!(status.success(), "{status}: {}", first.process.output());
-    let mut second = Standalone::start(&dir, &log);
+    let mut second = Node::with(&[]).data(&dir).ready();
     second.redis().becomes(&["GET", "stopped"], "stopped");
-    second.write("killed");
+    second.redis().becomes(&["SET", "killed", "killed"], "OK");
     second.process.kill();
-    let third = Standalone::start(&dir, &log);
+    let third = Node::with(&[]).data(&dir).ready();
     third.redis().becomes(&["GET", "killed"], "killed");
     redis_cli_works(&third);
     another_node_is_refused(&dir, temp.path());
 }
 
-fn redis_cli_works(node: &Standalone) {
+fn redis_cli_works(node: &Node) {
     let port = node.port.to_string();
     let run = |args: &[&str]| {
         let output = Command::new("redis-cli").args(["-p", &port]).args(args).output();

@@ -1,6 +1,9 @@
 //! `status`, `lag`, `/ready` and the metrics report faults, and nothing else.
 
-use crate::harness::{Demo, Process, Redis, eventually, flotilla, free_ports, light, metric, said};
+use crate::harness::{
+    Demo, Node, Process, Redis, Server, eventually, flotilla, free_ports, http_get, light, metric,
+    said,
+};
 use flotilla_chaos::wan::Relay;
 use flotilla_net::tls::TlsFiles;
 use flotilla_net::tls::issue::{Authority, Request};
@@ -17,10 +20,8 @@ const GROUPS: usize = 4;
 
 /// The status code and body of a route; `None` if nothing listens.
 fn get(address: &str, path: &str) -> Option<(u16, Json)> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let asked = flotilla_net::http_client::get(address, path, Duration::from_secs(5));
-    let answer = runtime.block_on(asked).ok()?;
-    Some((answer.status, serde_json::from_slice(&answer.body).expect("JSON")))
+    let (status, body) = http_get(address, path).ok()?;
+    Some((status, serde_json::from_str(&body).expect("JSON")))
 }
 
 fn route(process: &Json, path: &str, wanted: u16) -> Result<Json, String> {
@@ -153,14 +154,12 @@ fn a_node_that_is_cut_off_leaves_the_load_balancer_until_it_is_back() {
 
 #[test]
 fn a_standalone_node_serves_once_it_is_ready() {
-    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
-    let dir = temp.path().join("data").display().to_string();
-    let args = ["node", "--standalone", "--dir", &dir, "--port", &port.to_string()];
-    let _node = Process::start(&args, &temp.path().join("log"));
-    let node = serde_json::json!({ "http": format!("127.0.0.1:{}", port + 2) });
-    eventually("the node is ready", || route(&node, "/ready", 200));
-    assert_eq!(route(&node, "/health", 200).unwrap()["groups_without_leader"], 0);
-    write_keys(&mut Redis::new(&format!("127.0.0.1:{port}")), "x");
+    let _machine = light();
+    let node = Node::with(&[]).spawn();
+    let ports = serde_json::json!({ "http": format!("127.0.0.1:{}", node.port + 2) });
+    eventually("the node is ready", || route(&ports, "/ready", 200));
+    assert_eq!(route(&ports, "/health", 200).unwrap()["groups_without_leader"], 0);
+    write_keys(&mut node.redis(), "x");
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! What commands that stop a member or remove data say about the other regions.
 
-use crate::harness::{Demo, eventually, flotilla, light, said};
+use crate::harness::{Demo, eventually, flotilla, light, said, words};
 use std::process::Output;
 
 const SMALL: [&str; 7] = ["--rtt", "10ms", "--nodes", "1", "--partitions", "1", "--witness"];
 
 fn run(demo: &Demo, line: &str) -> Output {
-    demo.tool(&Vec::from_iter(line.split(' ')))
+    demo.tool(&words(line))
 }
 
 fn check(output: &Output, code: i32, words: &str) -> Result<(), String> {

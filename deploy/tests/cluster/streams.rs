@@ -1,6 +1,6 @@
 //! Streams with real processes: blocking reads while a leader dies, and two datacenters.
 
-use crate::blocking::{NODES, leader_of, waiter};
+use crate::blocking::{NODES, waiter};
 use crate::harness::{Demo, eventually, light};
 
 #[test]
@@ -8,7 +8,7 @@ fn blocked_stream_readers_outlive_their_leader() {
     let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
     eventually("streams are allowed", || demo.redis("east", 0).try_call(&["XLEN", "s"]));
-    let leader = leader_of(&demo, "east", "s");
+    let leader = demo.leader_of("east", "s");
     let (first, second) = ((leader + 1) % NODES, (leader + 2) % NODES);
     let mut writer = demo.redis("east", second);
     assert_eq!(writer.call(&["XADD", "s", "1-1", "f", "old"]), "1-1");

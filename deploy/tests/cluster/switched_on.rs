@@ -1,7 +1,6 @@
 //! Sync is switched on for a namespace that has data in two clusters which never knew of each other's.
 
-use crate::harness::{Demo, Redis, eventually, light, said, show};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::harness::{Demo, Load, Redis, Rounds, eventually, light, said, show, words};
 
 /// Keys of each kind.
 const KEYS: u64 = 60;
@@ -27,7 +26,7 @@ impl Old {
     }
 
     fn line(&mut self, line: &str) -> String {
-        self.call(&line.split(' ').collect::<Vec<_>>())
+        self.call(&words(line))
     }
 
     fn becomes(&mut self, line: &str, wanted: &str) {
@@ -59,18 +58,19 @@ fn fill(old: &mut Old, cluster: &str, base: u64) {
     old.line("EXPIRE h:ends 3600");
 }
 
-/// Writes until `stop`, and tells how often.
-fn write(mut old: Old, cluster: &str, stop: &AtomicBool, done: &AtomicU64) {
-    while !stop.load(Ordering::SeqCst) {
-        let n = done.load(Ordering::SeqCst);
+/// Returns the number of rounds that it has written.
+fn write((mut old, cluster): (Old, &str), rounds: Rounds) -> u64 {
+    let mut done = 0;
+    for n in rounds {
         old.line(&format!("INCR hits:{cluster}"));
         old.line(&format!("HSET run:{cluster} f{} {n}", n % 50));
         old.line(&format!("SET run:{cluster}:{n} {n}"));
         if n.is_multiple_of(3) {
             old.line(&format!("DEL run:{cluster}:{n}"));
         }
-        done.store(n + 1, Ordering::SeqCst);
+        done += 1;
     }
+    done
 }
 
 #[test]
@@ -84,36 +84,13 @@ fn two_clusters_with_data_are_kept_in_step_from_now_on() {
     let (mut east, mut west) = (Old::of(&demo, "east", 0), Old::of(&demo, "west", 0));
     fill(&mut east, "east", 5);
     fill(&mut west, "west", 100);
-    let (stop, done) = (AtomicBool::new(false), [const { AtomicU64::new(0) }; 2]);
-    let wait = |more: u64| {
-        let until = done.each_ref().map(|done| done.load(Ordering::SeqCst) + more);
-        eventually("both sides have written on", || {
-            let now = done.each_ref().map(|done| done.load(Ordering::SeqCst));
-            if now.iter().zip(until).all(|(now, until)| *now >= until) {
-                Ok(())
-            } else {
-                Err(format!("{now:?} of {until:?}"))
-            }
-        });
-    };
-    std::thread::scope(|scope| {
-        for (cluster, done) in ["east", "west"].into_iter().zip(&done) {
-            let (old, stop) = (Old::of(&demo, cluster, 1), &stop);
-            scope.spawn(move || write(old, cluster, stop, done));
-        }
-        // However this ends, the writers must.
-        let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            wait(WRITES);
-            switch_on(&demo);
-            wait(WRITES);
-        }));
-        stop.store(true, Ordering::SeqCst);
-        if let Err(panic) = ended {
-            std::panic::resume_unwind(panic);
-        }
-    });
+    let clients = ["east", "west"].map(|cluster| (Old::of(&demo, cluster, 1), cluster));
+    let load = Load::start(clients, write);
+    load.advance(WRITES);
+    switch_on(&demo);
+    load.advance(WRITES);
+    let hits = load.stop().try_into().expect("two clients");
     demo.verify_equal();
-    let hits = done.each_ref().map(|done| done.load(Ordering::SeqCst));
     all_is_everywhere(&mut east, &mut west, hits);
     writes_go_both_ways(&mut east, &mut west);
     demo.verify_equal();

@@ -1,7 +1,7 @@
 //! Two syncers in each of two clusters: when one is killed, the other one serves its groups and its
 //! links within three seconds, counted from the kill to what a client of the other cluster sees.
 
-use crate::harness::{Process, Redis, alone, eventually, flotilla, free_ports, run, said};
+use crate::harness::{Process, Redis, Server, alone, eventually, flotilla, free_ports, said};
 use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_topology::ids::{ClusterId, Identity, Role};
 use serde_json::Value as Json;

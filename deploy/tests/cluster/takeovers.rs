@@ -1,6 +1,6 @@
 //! What an automatic takeover may move, and what it must leave alone.
 
-use crate::damaged_members::{automatic, status_says};
+use crate::damaged_members::automatic;
 use crate::harness::{Demo, Redis, alone, busy, eventually, said};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -52,7 +52,7 @@ fn restore(demo: &Demo, region: &str, members: &[&str], home: &str, meanwhile: i
         std::fs::rename(dir.with_extension("old"), dir).unwrap();
     }
     demo.ctl(&["restart", region]);
-    status_says(demo, "this copy may hold writes that were cut off");
+    demo.status_says("this copy may hold writes that were cut off");
     assert!(demo.redis(region, 0).try_call(&["INCR", "n"]).is_err());
 }
 
@@ -102,7 +102,7 @@ fn the_newer_region_can_return_after_an_older_snapshot_was_forced() {
     demo.does(&["failover", "--to", "east", "--force"]);
     second(&demo, "east").becomes(&["SET", "new", "b"], "OK");
     demo.ctl(&["restart", "west"]);
-    status_says(&demo, "Run `flotilla failback --to west");
+    demo.status_says("Run `flotilla failback --to west");
     let out = Path::new(&demo.state).with_file_name("cut-off.jsonl");
     let failback = said(&demo.tool(&["failback", "--to", "west", "--out", out.to_str().unwrap()]));
     assert!(failback.contains("run `flotilla link rejoin east"), "{failback}");
@@ -127,7 +127,7 @@ fn a_takeover_spares_the_namespaces_that_it_does_not_move() {
     demo.ctl(&["isolate", "east"]);
     assert_eq!(east.call(&["EXPIRE", "session", "3600"]), "1");
     demo.redis("west", 0).becomes(&["SET", "open", "now"], "OK");
-    status_says(&demo, "are kept for `east`");
+    demo.status_says("are kept for `east`");
     west.becomes(&["EXISTS", "session"], "0");
     // A group that had fenced east would collect the key in this time.
     sleep(Duration::from_secs(12));
@@ -158,7 +158,7 @@ fn a_strict_home_refuses_writes_that_no_other_region_would_have() {
     demo.ctl(&["cut", "east", "west"]);
     assert!(demo.redis("east", 0).try_call(&["SET", "k", "lost"]).is_err());
     refuses(&demo, "east", "NOREPLICAS");
-    status_says(&demo, "the home `east` is strict");
+    demo.status_says("the home `east` is strict");
     demo.ctl(&["kill", "east"]);
     refuses(&demo, "west", "NOREPLICAS");
     demo.does(&["namespace", "home", "default", "west", "--auto", "--no-strict"]);
@@ -179,7 +179,7 @@ fn databases_that_got_their_home_together_move_together() {
     let large = String::from_iter((0..4 << 20).map(|_| rng.random_range('!'..='~')));
     second(&demo, "east").call(&["SET", "large", &large]);
     demo.ctl(&["isolate", "east"]);
-    status_says(&demo, "does not fail over: `west` cannot take over, because it could not take");
+    demo.status_says("does not fail over: `west` cannot take over, because it could not take");
     demo.ctl(&["heal"]);
     second(&demo, "west").becomes(&["EXISTS", "large"], "1");
     demo.is_protected("east");
@@ -200,7 +200,7 @@ fn the_downtime_of_a_voter_does_not_count_as_lost_writes() {
     demo.ctl(&["kill", "witness"]);
     demo.ctl(&["kill", "east"]);
     sleep(Duration::from_secs(11));
-    status_says(&demo, "Bring `witness` back");
+    demo.status_says("Bring `witness` back");
     demo.ctl(&["restart", "witness"]);
     demo.redis("west", 0).becomes(&["SET", "open", "now"], "OK");
     assert_eq!(demo.redis("west", 0).call(&["GET", "k"]), "kept");

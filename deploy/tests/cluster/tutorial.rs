@@ -41,7 +41,7 @@ fn the_commands_of_the_tutorial_print_what_it_shows() {
             && makefile.contains(") demo --load $(DEMO_ARGS)")
     );
     let demo = Demo::start_with_sentinel(&["--load", "--witness"]);
-    let first = demo.cluster("east")["nodes"][0]["resp"].as_str().unwrap().to_owned();
+    let first = demo.address("east", 0, "resp");
     let offset = first.parse::<std::net::SocketAddr>().unwrap().port() - DEFAULT_PORT;
 
     let mut follows_kill = false;

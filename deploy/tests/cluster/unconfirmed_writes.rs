@@ -1,9 +1,8 @@
 //! Writes that no other region has confirmed: no reply and no advice may rely on them.
 
-use crate::damaged_members::{automatic, status_says};
-use crate::harness::{Demo, Redis, busy, eventually, said};
-use std::io::{BufRead, BufReader, ErrorKind, Write};
-use std::net::TcpStream;
+use crate::damaged_members::automatic;
+use crate::harness::{Connection, Demo, Redis, Reply, busy, eventually, said};
+use std::io::BufRead;
 use std::path::Path;
 use std::time::Duration;
 
@@ -71,7 +70,7 @@ fn follow(demo: &Demo, text: &str, words: &str) -> String {
 fn assert_status_names_differing_options(demo: &Demo) {
     demo.does(&["namespace", "colocate", "default", "--off", "--cluster", "west"]);
     let difference = "`default` is colocated in `east` but not in `west`";
-    follow(demo, &status_says(demo, difference), difference);
+    follow(demo, &demo.status_says(difference), difference);
     assert!(!said(&demo.tool(&["status"])).contains(difference));
 }
 
@@ -85,15 +84,13 @@ fn assert_no_replica_read_after_a_freeze(demo: &Demo) {
     Redis::new(&address).becomes(&["EXISTS", "balance"], "1");
     demo.ctl(&["pause", "east"]);
     await_error(demo, "west", &["DEL", "probe"], "NOREPLICAS");
-    let mut replica = TcpStream::connect(&address).unwrap();
-    replica.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    replica.write_all(b"GET balance\r\n").unwrap();
+    let mut replica = Connection::with_timeout(&address, Duration::from_secs(30));
+    replica.send_line("GET balance");
     demo.ctl(&["resume", "east"]);
-    let mut reply = String::new();
+    let reply = replica.reply();
     // The node may instead close the connection, as it does with all clients when the home leaves.
-    let read = BufReader::new(replica).read_line(&mut reply).map_err(|error| error.kind());
-    let is_closed = matches!(read, Ok(0) | Err(ErrorKind::ConnectionReset));
-    assert!(is_closed || reply.starts_with("-TRYAGAIN not read"), "{reply}");
+    let text = reply.shown();
+    assert!(reply == Reply::Closed || text.starts_with("-TRYAGAIN not read"), "{text}");
     await_error(demo, "east", STORE_ONCE, "READONLY");
     eventually("the former home refuses the read", || {
         let error = Redis::new(&address).try_call(&["GET", "balance"]).expect_err("it is stale");
@@ -133,7 +130,7 @@ fn no_reply_and_no_advice_relies_on_an_unconfirmed_write() {
     assert_no_replica_read_after_a_freeze(&demo);
     assert_retries_fail(&demo, "READONLY");
     demo.ctl(&["heal"]);
-    let status = status_says(&demo, "has saved writes");
+    let status = demo.status_says("has saved writes");
     assert!(status.contains(NONE_ACKNOWLEDGED) && !status.contains("cut-off apply"), "{status}");
     demo.is_protected("west");
     demo.does(&["status", "--wait", "--timeout", "60s"]);
@@ -145,7 +142,7 @@ fn no_reply_and_no_advice_relies_on_an_unconfirmed_write() {
     let manual = demo.does(&["namespace", "home", "default", "west", "--manual", "--force"]);
     let command = follow(&demo, &manual, "to restore them");
     assert!(include_str!("../../../docs/operate/region-down.md").contains(&command), "{command}");
-    status_says(&demo, "strict, writes wait for another region");
+    demo.status_says("strict, writes wait for another region");
     demo.stop();
 }
 
@@ -203,6 +200,6 @@ fn acknowledgements_are_unknown_if_the_old_home_was_forced_to_write() {
         demo.does(&["namespace", "home", "default", "east", "--manual", "--force"]);
         demo.redis("east", 0).becomes(&["SET", "forced", "acknowledged"], "OK");
         demo.ctl(&["restart", "west-pd"]);
-        status_says(demo, "cluster west (id");
+        demo.status_says("cluster west (id");
     });
 }

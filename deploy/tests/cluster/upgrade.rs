@@ -6,8 +6,8 @@
 mod homes;
 
 use crate::harness::{
-    Demo, Process, Redis, binary, busy, eventually, free_ports, light, run, runs, said, select,
-    show, signal, succeeds,
+    Demo, Load, Process, Redis, Rounds, Server, binary, busy, eventually, free_ports, light, runs,
+    said, show, signal,
 };
 use flotilla_chaos::resp::Value;
 use flotilla_topology::policy::FormatLevel;
@@ -15,7 +15,7 @@ use serde_json::Value as Json;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 const CLUSTERS: [&str; 2] = ["east", "west"];
@@ -99,13 +99,6 @@ impl Installation {
         let identity = std::fs::read(self.data.join(node).join("identity.json")).unwrap();
         serde_json::from_slice::<Json>(&identity).unwrap()["format"].as_u64().expect("a format")
     }
-
-    pub fn status_says(&self, words: &str) {
-        eventually(&format!("the status says: {words}"), || {
-            let status = said(&self.demo.tool(&["status"]));
-            status.contains(words).then_some(()).ok_or(status)
-        });
-    }
 }
 
 /// Adds members to a set and increments a counter through one node, and records the outcomes.
@@ -139,7 +132,7 @@ impl Writer {
         format!("{kind}:{}:{}", self.cluster, self.node)
     }
 
-    fn run(&self, demo: &Demo, stop: &AtomicBool) -> Written {
+    fn run(&self, demo: &Demo, rounds: Rounds) -> Written {
         let mut redis = demo.redis(self.cluster, self.node);
         let succeeds = |redis: &mut Redis, args: &[&str]| match redis.send(args) {
             Ok(reply @ Value::Error(_)) => {
@@ -154,7 +147,7 @@ impl Writer {
             reply => reply.is_ok(),
         };
         let mut written = Written { members: Vec::new(), counter: 0..1 };
-        for n in (0u64..).take_while(|_| !stop.load(Ordering::SeqCst)) {
+        for n in rounds {
             std::thread::sleep(WRITE_PAUSE);
             // The connection may be a new one.
             if self.select(&mut redis).is_err()
@@ -190,26 +183,9 @@ impl Writer {
     }
 }
 
-/// Stops the writers when the test ends, also by a panic.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
-}
-
 /// Runs `steps` beside the writers. The clusters must then be equal, with every acknowledged write.
 fn under_load(demo: &Demo, writers: &[Writer], steps: impl FnOnce()) {
-    let stop = &AtomicBool::new(false);
-    let written = std::thread::scope(|scope| {
-        let stopper = StopOnDrop(stop);
-        let running =
-            Vec::from_iter(writers.iter().map(|it| scope.spawn(move || it.run(demo, stop))));
-        steps();
-        drop(stopper);
-        Vec::from_iter(running.into_iter().map(|writer| writer.join().unwrap()))
-    });
+    let written = Load::during(writers, |writer, rounds| writer.run(demo, rounds), steps);
     demo.verify_equal();
     for cluster in CLUSTERS {
         for (writer, written) in writers.iter().zip(&written) {
@@ -238,15 +214,14 @@ fn released_binary_refuses(released: &Path, args: &[&str]) {
     let error = format!("format {}", FormatLevel::CURRENT);
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut process = Process::start_program(released, args, log.path());
-    let status =
-        eventually("the release exits", || process.ended().ok_or_else(|| process.output()));
+    let status = process.wait();
     assert!(!status.success() && process.output().contains(&error), "{}", process.output());
 }
 
 fn upgrade_east(site: &Installation, released: &Path, restart: &impl Fn(&str)) {
     let (nodes, syncer) = (site.members("east", "nodes"), &site.members("east", "syncers")[0]);
     let pd = &site.members("east", "pd")[0];
-    site.status_says("PD runs release 0.1.0");
+    site.demo.status_says("PD runs release 0.1.0");
     restart(pd);
     restart(&nodes[0]);
     let mut redis = site.demo.redis("east", 0);
@@ -254,17 +229,18 @@ fn upgrade_east(site: &Installation, released: &Path, restart: &impl Fn(&str)) {
     for command in [&["WAITDC", "1", "1"][..], &["FLOTILLA", "TOKEN"]] {
         assert!(redis.try_call(command).unwrap_err().contains("needs format level 2"));
     }
-    site.status_says(&format!("held back by node `{}`, node `{}`, syncer", nodes[1], nodes[2]));
+    site.demo
+        .status_says(&format!("held back by node `{}`, node `{}`, syncer", nodes[1], nodes[2]));
 
     install(released, &site.program);
     restart(&nodes[0]);
     restart(pd);
     install(Path::new(binary()), &site.program);
     restart(pd);
-    site.status_says(&format!("held back by node `{}`, ", nodes[0]));
+    site.demo.status_says(&format!("held back by node `{}`, ", nodes[0]));
 
     nodes.iter().for_each(|node| restart(node));
-    site.status_says(&format!("held back by syncer `{syncer}`:"));
+    site.demo.status_says(&format!("held back by syncer `{syncer}`:"));
     is_refused(&mut site.demo.redis("east", 0), STREAM, THIS_CLUSTER);
     assert!(nodes.iter().all(|node| site.directory_format(node) == 1));
     restart(syncer);
@@ -288,7 +264,7 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
         install(Path::new(binary()), &site.program);
         upgrade_east(&site, &released, &restart);
 
-        site.status_says("cluster `west` is at format level 1");
+        site.demo.status_says("cluster `west` is at format level 1");
         let mut east = demo.redis("east", 0);
         east.becomes_despite(SCRIPT, "OK", &["format level"]);
         assert_eq!(east.call(&["WAITDC", "west", "60000"]), "1", "a released peer confirms too");

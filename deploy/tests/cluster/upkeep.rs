@@ -5,9 +5,8 @@
 
 use crate::audit::{compare_often, passes_since};
 use crate::harness::{
-    Demo, PATIENCE, alone, bytes_in, eventually, light, metric, noise, pipeline, said,
+    Demo, Node, PATIENCE, alone, bytes_in, eventually, light, metric, noise, pipeline, said,
 };
-use crate::standalone::Standalone;
 use flotilla_chaos::resp::{Client, Value};
 use serde_json::{Value as Json, json};
 use std::path::Path;
@@ -37,16 +36,15 @@ fn next_scrub_position(dir: &Path, last: &[u8]) -> Vec<u8> {
 fn a_scrub_continues_where_a_crash_interrupted_it() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let (dir, log) = (temp.path().join("node"), temp.path().join("output"));
-    let mut node = Standalone::start(&dir, &log);
-    node.write("ready");
+    let dir = temp.path().join("node");
+    let mut node = Node::with(&[]).data(&dir).ready();
     let set = |number: u64| vec![b"SET".to_vec(), number.to_string().into_bytes(), noise(2000)];
-    pipeline(&format!("127.0.0.1:{}", node.port), "0", 0..6000, set);
+    pipeline(&node.address, "0", 0..6000, set);
     assert!(node.process.terminate().success());
     // On a slow machine, a pass has begun on a part of the keys.
     let _ = std::fs::remove_file(dir.join("scrub.json"));
 
-    let mut node = Standalone::start(&dir, &log);
+    let mut node = Node::with(&[]).data(&dir).ready();
     let process = json!({ "http": format!("127.0.0.1:{}", node.port + 2) });
     let first = next_scrub_position(&dir, &[]);
     let backlog = highest(&process, "flotilla_scrub_backlog_bytes");
@@ -57,7 +55,7 @@ fn a_scrub_continues_where_a_crash_interrupted_it() {
     let interrupted = scrub_position(&dir);
 
     // A pass that started over would save `first` again.
-    let _node = Standalone::start(&dir, &log);
+    let _node = Node::with(&[]).data(&dir).ready();
     let resumed = next_scrub_position(&dir, &interrupted);
     assert!(resumed > interrupted, "{resumed:?} after {interrupted:?}");
 }

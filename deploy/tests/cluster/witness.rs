@@ -1,19 +1,15 @@
 //! The witness as a process: its ports, its configuration, and its place in the demo.
 
-use crate::harness::{Demo, eventually, flotilla, light, metric, said, signal};
-use std::time::Duration;
+use crate::harness::{Demo, ensure, eventually, flotilla, http_get, light, metric, said, signal};
 
 #[test]
 fn the_witness_of_a_demo_serves_its_ports_and_takes_faults() {
     let _machine = light();
     let demo = Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"]);
     let witness = demo.read_state()["demo"]["witness"].clone();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let is_ready = || {
-        let address = witness["http"].as_str().unwrap();
-        let asked = flotilla_net::http_client::get(address, "/ready", Duration::from_secs(5));
-        let answer = runtime.block_on(asked).map_err(|error| error.to_string())?;
-        answer.is_ok().then_some(()).ok_or_else(|| String::from_utf8_lossy(&answer.body).into())
+        let (status, body) = http_get(witness["http"].as_str().unwrap(), "/ready")?;
+        ensure(status == 200, body)
     };
     eventually("the witness is ready", is_ready);
     assert!(metric(&witness, "flotilla_certificate_seconds_left")[0] > 0.0);

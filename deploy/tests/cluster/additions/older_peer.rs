@@ -43,7 +43,7 @@ fn a_peer_of_the_third_release_reads_every_write_and_its_values_add_up_after_its
 
     // West cannot decode a level-4 row, so one in the log or the full sync would stop the link.
     site.upgrade("east");
-    site.status_says("cluster `west` is at format level 3");
+    site.demo.status_says("cluster `west` is at format level 3");
     let mut east = demo.redis("east", 0);
     assert_rounds(demo, 1);
     run(&mut east, &additions(2));

@@ -2,12 +2,12 @@
 
 use super::groups::consume;
 use super::{REGIONS, Reference, SMALL, connect, pfadd, write_concurrently};
-use crate::backup::Node;
 use crate::backup::archive::{caught_up, follow};
 use crate::backup::export::Export;
 use crate::cut_off::apply;
-use crate::harness::{Demo, FAR, Redis, cached, eventually, json, light, path, run};
-use crate::import::parts::Server;
+use crate::harness::{
+    Demo, FAR, Node, Redis, RedisServer, Server, cached, eventually, json, light, path, run,
+};
 use std::path::Path;
 
 const READS: &str = "ZRANGE board 0 -1 WITHSCORES; GET float; HGET h:item price; \
@@ -156,7 +156,7 @@ fn merged_values_are_exported_in_every_format() {
     let out = path(&snapshots, "dump.rdb");
     demo.does(&["export", "--format", "rdb", "--out", &out, "--cluster", "west"]);
     let strict = ["--sanitize-dump-payload", "yes"];
-    let server = Server::redis(cached("redis8/bin/redis-server"), snapshots.path(), &strict);
+    let server = RedisServer::start(cached("redis8/bin/redis-server"), snapshots.path(), &strict);
     let mut redis = Redis::new(&server.address);
     eventually("the file is loaded", || redis.try_call(&["DBSIZE"]));
     assert_values(&mut redis, &mut reference, MERGED);

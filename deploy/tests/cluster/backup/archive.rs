@@ -1,16 +1,15 @@
 //! Continuous archives, and restores to a time.
 
-use super::data::{Writers, assert_same, contents, fill};
-use super::{Node, files};
+use super::data::{Writers, assert_same, contents, fill_every_type};
+use super::files;
 use crate::harness::{
-    Demo, Process, eventually, flotilla, json, light, metric, moment, path, refused, said, select,
-    send,
+    Demo, Node, Process, Server, eventually, flotilla, json, light, metric, moment, path, refused,
+    said, select, send,
 };
 use flotilla_backup::parse_time;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::SystemTime;
 
 /// Waits until the newest base of an archive can restore a time, and returns the archive's summary.
 pub fn wait_until_restorable(list: impl Fn() -> std::process::Output, at_ms: u64) -> Json {
@@ -45,7 +44,7 @@ fn a_restore_to_just_before_a_flush_has_every_earlier_write() {
     caught_up(&archive);
     let writers = Writers::start(|| node.database("0"));
     // More rows than a flush deletes one by one, and an entry that is sent in parts.
-    fill(&mut redis, 2_100, true);
+    fill_every_type(&mut redis, 2_100, true);
     redis.call(&["SET", "large", &"x".repeat(9 << 20)]);
     archiver.kill();
     writers.wait_for_more();
@@ -66,7 +65,7 @@ fn a_restore_to_just_before_a_flush_has_every_earlier_write() {
 
     let latest = contents(&mut redis);
     assert!(archiver.terminate().success(), "{}", archiver.output());
-    let other = Node::start(&["--partitions", "3"]);
+    let other = Node::with(&["--partitions", "3"]).spawn();
     let mut restored = other.database("0");
     refused(other.tool(&["backup", "--follow", "--out", &archive]), "the archive of another node");
     json(other.tool(&["restore", "--from", &archive]));
@@ -96,12 +95,9 @@ impl Demo {
     /// has purged entries that are newer than the call.
     pub fn exceed_the_backlog_budget(&self) {
         let pd = self.cluster("east")["pd"][0]["name"].as_str().unwrap().to_owned();
-        let config = self.config(&pd);
-        let mut settings: toml::Table = std::fs::read_to_string(&config).unwrap().parse().unwrap();
-        settings.insert("backlog_budget_bytes".into(), toml::Value::Integer(64 << 20));
-        std::fs::write(&config, settings.to_string()).unwrap();
-        self.ctl(&["kill", &pd]);
-        self.ctl(&["restart", &pd]);
+        self.restart_with(&pd, |config| {
+            config.insert("backlog_budget_bytes".into(), toml::Value::Integer(64 << 20));
+        });
         // The indexes of each group's replicas in the plan of a subcommand.
         let indexes = |subcommand: &str, field: &str| {
             let output = self.tool(&["namespace", subcommand, "default", "--dry-run", "--json"]);
@@ -148,7 +144,7 @@ fn an_archive_survives_failures_and_records_a_gap_beyond_the_backlog_budget() {
     let options = ["--state", &demo.state, "--namespace", "default", "--max-lag", "6s"];
     let mut archiver = follow(&archive, &options);
     let writers = Writers::start(|| demo.redis("east", 0));
-    fill(&mut demo.redis("east", 0), 100, true);
+    fill_every_type(&mut demo.redis("east", 0), 100, true);
     demo.archive_status_shows("s behind; gaps: 0", 0);
     for node in [1, 2] {
         demo.ctl(&["kill", &name("nodes", node)]);
@@ -210,9 +206,6 @@ fn an_archive_survives_failures_and_records_a_gap_beyond_the_backlog_budget() {
     let release = ["backup", "--release", summary["id"].as_str().unwrap(), "--json"];
     assert_eq!(json(demo.tool(&release))["groups"], 2);
     assert_eq!(json(demo.tool(&release))["changed"], false);
-    eventually("the status has no archive", || {
-        let status = said(&demo.tool(&["status"]));
-        if status.contains("archive") { Err(status) } else { Ok(()) }
-    });
+    demo.status_omits("archive");
     demo.stop();
 }

@@ -1,9 +1,10 @@
 //! Damaged backups, interrupted restores, and users without the rights.
 
-use super::data::{assert_same, contents, fill};
-use super::{Node, files};
+use super::data::{assert_same, contents, fill_every_type};
+use super::files;
 use crate::harness::{
-    Process, Redis, eventually, flotilla, json, light, path, refused, said, send,
+    Node, Process, Redis, Server, eventually, flotilla, json, light, path, refused, said, send,
+    words,
 };
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -52,7 +53,7 @@ pub(super) fn interrupt_restore(node: &Node, backup: &str, into: &str) {
 
 fn assert_hidden(node: &Node, redis: &mut Redis) {
     for line in ["GET string:1", "SET k v", "KEYS *", "DBSIZE", "SCAN 0", "FLUSHDB", "WATCH k"] {
-        let reply = redis.try_call(&line.split(' ').collect::<Vec<_>>());
+        let reply = redis.try_call(&words(line));
         assert!(reply.as_ref().is_err_and(|it| it.contains("being restored")), "{line}: {reply:?}");
     }
     assert!(redis.try_call(&["EVAL_RO", "return redis.call('HLEN', 'hash')", "0"]).is_err());
@@ -65,7 +66,7 @@ fn a_damaged_backup_is_refused_and_an_interrupted_restore_resumes_or_rolls_back(
     let mut node = Node::ready();
     let (backup, mut source) = (path(&node.dir, "backup"), node.database("0"));
     let (mut first, mut second) = (node.database("1"), node.database("2"));
-    fill(&mut source, 2_500, true);
+    fill_every_type(&mut source, 2_500, true);
     let expected = contents(&mut source);
     json(node.tool(&["backup", "--out", &backup, "--namespace", "0"]));
     refused(node.tool(&["backup", "--out", &backup]), "holds a backup of other namespaces");
@@ -100,10 +101,7 @@ fn a_damaged_backup_is_refused_and_an_interrupted_restore_resumes_or_rolls_back(
     );
 
     interrupt_restore(&node, &backup, "1");
-    node.process.kill();
-    let (data, port) = (path(&node.dir, "data"), node.address.rsplit(':').next().unwrap());
-    let args = ["node", "--standalone", "--dir", &data, "--port", port];
-    node.process = Process::start(&args, &node.dir.path().join("log"));
+    node.process.restart();
     node.database("0");
     first = Redis::new(&node.address);
     send(&mut first, "SELECT 1");
@@ -130,7 +128,7 @@ fn a_standalone_node_is_backed_up_and_restored_only_by_users_with_the_rights() {
     let [ca, cert, key] =
         ["ca.pem", "node-n1.pem", "node-n1.key"].map(|it| format!("{certs}/{it}"));
     let tls = ["--tls-cert", &cert, "--tls-key", &key, "--tls-allow-plaintext"];
-    let node = Node::start(&[&tls[..], &["--requirepass-file", &password]].concat());
+    let node = Node::with(&[&tls[..], &["--requirepass-file", &password]].concat()).spawn();
     let mut admin = Redis::new(&node.address);
     admin.becomes(&["AUTH", "a b\"$c"], "OK");
     admin.becomes(&["SET", "k", "v"], "OK");

@@ -2,12 +2,11 @@
 //!
 //! `FLOTILLA_BACKUP_ELEMENTS` sets the elements of each large collection.
 
-use crate::harness::{Redis, eventually, send, show, words};
+use crate::harness::{Load, Redis, eventually, send, show};
 use flotilla_chaos::resp::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::JoinHandle;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 const WRITERS: usize = 4;
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('answer', function() return 42 end)";
@@ -18,7 +17,7 @@ pub fn elements() -> usize {
 }
 
 /// Writes keys of every type. `groups` adds consumer groups.
-pub fn fill(redis: &mut Redis, elements: usize, groups: bool) {
+pub fn fill_every_type(redis: &mut Redis, elements: usize, groups: bool) {
     for first in (0..elements).step_by(500) {
         let words = |word: &dyn Fn(usize) -> String| {
             (first..elements.min(first + 500)).map(word).collect::<Vec<_>>().join(" ")
@@ -100,53 +99,47 @@ pub fn assert_same(found: &BTreeMap<String, String>, expected: &BTreeMap<String,
 /// Clients that each keep counting in a string and a list, in one script.
 pub struct Writers {
     acknowledged: Arc<[AtomicU64; WRITERS]>,
-    stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<()>>,
+    load: Load,
 }
 
 fn keys_of(writer: usize) -> [String; 2] {
     ["count", "list"].map(|name| format!("{{writer{writer}}}:{name}"))
 }
 
+fn counts(acknowledged: &[AtomicU64; WRITERS]) -> Vec<u64> {
+    acknowledged.iter().map(|count| count.load(Ordering::SeqCst)).collect()
+}
+
 impl Writers {
     pub fn start(connect: impl Fn() -> Redis) -> Writers {
         const STEP: &str = "return redis.call('RPUSH', KEYS[2], redis.call('INCR', KEYS[1]))";
         let acknowledged: Arc<[AtomicU64; WRITERS]> = Arc::default();
-        let stop: Arc<AtomicBool> = Arc::default();
-        let threads = (0..WRITERS).map(|writer| {
-            let (mut redis, acknowledged, stop) = (connect(), acknowledged.clone(), stop.clone());
-            std::thread::spawn(move || {
-                let [count, list] = keys_of(writer);
-                while !stop.load(Ordering::SeqCst) {
-                    match redis.try_call(&["EVAL", STEP, "2", &count, &list]) {
-                        Ok(Value::Int(n)) => acknowledged[writer].store(n as u64, Ordering::SeqCst),
-                        _ => std::thread::sleep(std::time::Duration::from_millis(20)),
-                    }
+        let clients = (0..WRITERS).map(|writer| (writer, connect(), acknowledged.clone()));
+        let load = Load::start(clients, |(writer, mut redis, acknowledged), rounds| {
+            let [count, list] = keys_of(writer);
+            for _ in rounds {
+                match redis.try_call(&["EVAL", STEP, "2", &count, &list]) {
+                    Ok(Value::Int(n)) => acknowledged[writer].store(n as u64, Ordering::SeqCst),
+                    _ => std::thread::sleep(std::time::Duration::from_millis(20)),
                 }
-            })
+            }
         });
-        let threads = threads.collect();
-        Writers { acknowledged, stop, threads }
-    }
-
-    fn counts(&self) -> Vec<u64> {
-        self.acknowledged.iter().map(|count| count.load(Ordering::SeqCst)).collect()
+        Writers { acknowledged, load }
     }
 
     /// Waits until each has made progress, and returns their acknowledged counts.
     pub fn wait_for_more(&self) -> Vec<u64> {
-        let before = self.counts();
+        let before = counts(&self.acknowledged);
         eventually("all writers make progress", || {
-            let now = self.counts();
+            let now = counts(&self.acknowledged);
             let moved = now.iter().zip(&before).all(|(now, before)| *now >= before + 10);
             if moved { Ok(now) } else { Err(format!("{now:?}")) }
         })
     }
 
-    pub fn stop(mut self) -> Vec<u64> {
-        self.stop.store(true, Ordering::SeqCst);
-        self.threads.drain(..).for_each(|thread| thread.join().unwrap());
-        self.counts()
+    pub fn stop(self) -> Vec<u64> {
+        self.load.stop();
+        counts(&self.acknowledged)
     }
 
     /// Checks that each writer's keys are as after a whole number of steps, and returns those.
@@ -159,11 +152,5 @@ impl Writers {
             count
         };
         (0..WRITERS).map(check).collect()
-    }
-}
-
-impl Drop for Writers {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::SeqCst);
     }
 }

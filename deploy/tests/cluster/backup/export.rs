@@ -6,14 +6,13 @@ mod load;
 mod rdb;
 
 use super::archive::{self, caught_up};
-use super::data::fill;
-use super::{Node, files};
+use super::data::fill_every_type;
+use super::files;
 use crate::harness::{
-    Demo, Process, Redis, busy, eventually, flotilla, libraries, light, moment, path, refused, run,
-    said, send, signal,
+    Demo, Node, Process, Redis, Server, busy, eventually, flotilla, json, libraries, light, moment,
+    path, refused, said, send, signal,
 };
 use crate::release::fixture::unpack;
-use load::Load;
 use serde_json::{Value as Json, json};
 use std::path::Path;
 use std::process::{Command, Output};
@@ -134,9 +133,9 @@ fn survive_kills(
     let dir = tempfile::tempdir().unwrap();
     let mut exports = ["jsonl", "parquet"].map(|format| Export::new(&dir, format));
     let mut probe = Probe { redis: Redis::new(addresses[0]), written: 0 };
-    fill(&mut probe.redis, 2_100, addresses.len() == 1);
+    fill_every_type(&mut probe.redis, 2_100, addresses.len() == 1);
     let load =
-        Load::start(addresses.iter().flat_map(|it| [Redis::new(it), Redis::new(it)]).collect());
+        load::start(addresses.iter().flat_map(|it| [Redis::new(it), Redis::new(it)]).collect());
     let merging = [options, &["--merge-after", "4"]].concat();
     // One more kill, as early as the first snapshot.
     for export in &mut exports {
@@ -154,7 +153,7 @@ fn survive_kills(
         if kill == 1 {
             send(&mut probe.redis, "FLUSHDB");
             send(&mut probe.redis, "FUNCTION FLUSH");
-            fill(&mut probe.redis, 100, addresses.len() == 1);
+            fill_every_type(&mut probe.redis, 100, addresses.len() == 1);
         }
         let options = if kill + 1 < KILLS { &merging[..] } else { options };
         exports.iter_mut().for_each(|export| export.follow(options));
@@ -162,7 +161,7 @@ fn survive_kills(
     probe.wait_for_files(&exports, 2);
     let steady = moment().to_string();
     probe.wait_for_files(&exports, steady_files);
-    println!("{} commands, and {} probes", load.stop(), probe.written);
+    println!("{} commands, and {} probes", load.stop().iter().sum::<u64>(), probe.written);
     // A patched text, and a string that expires after its last record.
     probe.redis.call(&["SET", "text", &"é".repeat(40_000)]);
     for line in ["SETRANGE text 8190 größer", "APPEND text end", "SET brief 1 PX 50"] {
@@ -300,7 +299,7 @@ fn writes_outrun_a_stopped_exporter_which_then_reports_a_gap_and_takes_a_snapsho
     let (dir, east) = (tempfile::tempdir().unwrap(), demo.cluster("east"));
     let (mut export, mut redis) = (Export::new(&dir, "parquet"), demo.redis("east", 0));
     let address = east["nodes"][0]["resp"].as_str().unwrap();
-    fill(&mut redis, 100, true);
+    fill_every_type(&mut redis, 100, true);
     export.follow(&["--state", &demo.state, "--interval", "100ms", "--max-lag", "6s"]);
     demo.archive_status_shows("s behind; gaps: 0", 0);
     // Between them, these nodes lead at least one of the groups.
@@ -366,11 +365,11 @@ fn resume_exports(fixture: &str) {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let expected: Json = unpack(fixture, temp.path());
-    let node = Node::start_in(temp, "standalone", &[]);
+    let node = Node::with(&[]).data(temp.path().join("standalone")).spawn();
     node.database("0").call(&["SET", "after the upgrade", "v"]);
     for format in ["jsonl", "parquet"] {
         let name = format!("export-{format}");
-        let export = Export { dir: path(&node.dir, &name), format, process: None };
+        let export = Export { dir: path(&temp, &name), format, process: None };
         let before = export.files();
         assert_eq!(json!(before), expected["exports"][&name]);
         assert_eq!(json(node.tool(&["export", "--out", &export.dir]))["gaps"], 0);

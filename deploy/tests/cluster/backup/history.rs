@@ -4,16 +4,13 @@ use super::archive::{caught_up, follow};
 use super::in_place::Shell;
 use crate::harness::{
     Demo, Process, Redis, busy, eventually, flotilla, json, moment, path, refused, said, select,
+    words,
 };
 use flotilla_backup::parse_time;
 use serde_json::Value as Json;
 use std::ops::Range;
 
 const REGIONS: [&str; 2] = ["east", "west"];
-
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
 
 fn start() -> Demo {
     Demo::start(&words("--witness --nodes 1 --partitions 1 --rtt 2ms"))
@@ -41,16 +38,9 @@ fn deploy_again(demo: &Demo, sites: &[&str]) {
     });
 }
 
-fn status_shows(demo: &Demo, wanted: &str) -> String {
-    eventually(wanted, || {
-        let text = said(&demo.tool(&["status"]));
-        if text.contains(wanted) { Ok(text) } else { Err(text) }
-    })
-}
-
 /// The policies in east's status.
 fn policies(demo: &Demo) -> Json {
-    let status: Json = serde_json::from_slice(&demo.tool(&["status", "--json"]).stdout).unwrap();
+    let status: Json = demo.status_json();
     let east = status["clusters"].as_array().unwrap().iter().find(|it| it["map"]["name"] == "east");
     east.unwrap()["facts"]["failover"].clone()
 }
@@ -81,12 +71,12 @@ fn rebuild_and_take_over(keeps_witness: bool) {
     for name in &names[..2] {
         set_keys(&mut select(demo.redis("west", 0), name), 0..1);
     }
-    status_shows(&demo, "strict, and refuses writes");
+    demo.status_says("strict, and refuses writes");
     demo.ctl(&["kill", "west"]);
 
     let [home, standby] = if keeps_witness {
         deploy_again(&demo, &REGIONS);
-        let text = status_shows(&demo, "acknowledges writes without waiting");
+        let text = demo.status_says("acknowledges writes without waiting");
         assert!(!text.contains("has lost its home"), "{text}");
         ["west", "east"]
     } else {
@@ -187,12 +177,12 @@ fn a_rebuild_whose_end_is_cut_off_is_unfinished_in_the_standby_and_resumes_there
     let mut west = demo.redis("west", 0);
     assert_ne!(west.call(&["DBSIZE"]), "600");
     west.becomes(&["SET", "later", "v"], "OK");
-    status_shows(&demo, "a restore into namespace `default` has not finished");
+    demo.status_says("a restore into namespace `default` has not finished");
     let back_up = |region: &str| {
         demo.tool(&["backup", "--json", "--cluster", region, "--out", &path(&dir, region)])
     };
     refused(back_up("west"), "has not finished");
-    let ended = eventually("the first run ends", || first.ended().ok_or_else(|| first.output()));
+    let ended = first.wait();
     assert!(!ended.success(), "{}", first.output());
 
     demo.does(&rebuild);

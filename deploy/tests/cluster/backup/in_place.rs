@@ -1,11 +1,10 @@
 //! Restores into live namespaces, and the rebuild of all regions, by the commands of the manual.
 
-use super::Node;
 use super::archive::{caught_up, follow, wait_until_restorable};
-use super::data::{Writers, assert_same, contents, contents_matching, fill};
+use super::data::{Writers, assert_same, contents, contents_matching, fill_every_type};
 use crate::harness::{
-    Demo, PATIENCE, Process, Redis, binary, busy, eventually, flotilla, json, light, metric,
-    moment, path, refused, run, said, select, send,
+    Demo, Node, PATIENCE, Process, Redis, Server, binary, busy, eventually, flotilla, json, light,
+    metric, moment, path, refused, said, select, send,
 };
 use serde_json::Value as Json;
 use std::io::{Read, Write};
@@ -77,7 +76,7 @@ fn read_mixed(redis: &mut Redis, count: usize) -> Vec<String> {
 
 /// A flush of a synced namespace deletes key by key, which can outlast the timeout of `Redis`.
 fn flush_as_cron(demo: &Demo, cluster: &str) {
-    let address = demo.cluster(cluster)["nodes"][0]["resp"].as_str().unwrap().to_owned();
+    let address = demo.address(cluster, 0, "resp");
     let (mut socket, mut replies) = (std::net::TcpStream::connect(address).unwrap(), String::new());
     socket.write_all(b"CLIENT SETNAME cron\r\nFLUSHDB\r\nQUIT\r\n").unwrap();
     socket.read_to_string(&mut replies).unwrap();
@@ -94,7 +93,7 @@ fn undo_a_flush(keys: usize) {
     let _archiver = follow(&shell.archive, &at_paris);
     caught_up(&shell.archive);
     eventually("both clusters have streams", || paris.try_call(&["XADD", "s", "1-1", "f", "v"]));
-    fill(&mut paris, 2_500, false);
+    fill_every_type(&mut paris, 2_500, false);
     fill_mixed(&mut paris, keys);
     paris.becomes(&["WAITDC", "1", "1000"], "1");
     // PD copies functions, so `WAITDC` does not cover them.
@@ -253,11 +252,7 @@ fn assert_only_the_queue_is_missing(redis: &mut Redis) {
 }
 
 fn status_names_an_unfinished_restore(demo: &Demo) {
-    eventually("the status reports the restore", || {
-        let status = said(&demo.tool(&["status"]));
-        let line = "a restore into namespace `default` has not finished";
-        if status.contains(line) { Ok(()) } else { Err(status) }
-    });
+    demo.status_says("a restore into namespace `default` has not finished");
 }
 
 #[test]
@@ -432,8 +427,8 @@ pub fn rebuild_all_regions(shell: &Shell) {
     }
     let mut jobs = select(lost.redis("virginia", 0), "jobs");
     eventually("the home is open", || jobs.try_call(&["XADD", "s", "1-1", "f", "v"]));
-    fill(&mut jobs, 10, true);
-    fill(&mut lost.redis("paris", 0), 10, false);
+    fill_every_type(&mut jobs, 10, true);
+    fill_every_type(&mut lost.redis("paris", 0), 10, false);
     send(&mut select(lost.redis("paris", 0), "cache"), "SET page:1 cached");
     send(&mut lost.redis("paris", 0), "FT.CREATE i ON HASH SCHEMA f2 TAG");
     send(&mut lost.redis("paris", 0), "ACL SETUSER app on >secret ~app:* +@read");
@@ -523,7 +518,7 @@ fn a_forced_rebuild_keeps_a_key_that_only_a_peer_has_and_warns_of_a_missing_home
     status_names_an_unfinished_restore(&demo);
     assert_eq!(send(&mut paris, "DBSIZE"), "0");
     demo.ctl(&["heal"]);
-    let status = eventually("the rebuild ends", || rebuild.ended().ok_or_else(|| rebuild.output()));
+    let status = rebuild.wait();
     assert!(status.success(), "{}", rebuild.output());
     demo.verify_equal();
     assert_eq!(send(&mut virginia, "MGET k other"), "new old");

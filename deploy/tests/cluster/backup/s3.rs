@@ -1,36 +1,28 @@
 //! Backups and archives in S3, against SeaweedFS on loopback. `.ci/setup-seaweedfs` installs it.
 
-use super::Node;
 use super::archive::wait_until_restorable;
-use super::data::{assert_same, contents, fill};
+use super::data::{assert_same, contents, fill_every_type};
 use super::in_place::{Shell, rebuild_all_regions};
 use crate::harness::{
-    Process, binary, eventually, free_ports, json, light, moment, path, refused, run, said, send,
+    Node, Process, Server, binary, cached, eventually, free_ports, json, light, moment, path,
+    refused, said, send,
 };
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "test-key", "secretKey": "test-secret"}]}]}"#;
 
-fn weed() -> PathBuf {
-    let home = || Path::new(&std::env::var_os("HOME").unwrap()).join(".cache");
-    let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(home, PathBuf::from);
-    let weed = cache.join("flotilla/seaweedfs/bin/weed");
-    assert!(weed.exists(), "{} is missing: run .ci/setup-seaweedfs", weed.display());
-    weed
-}
-
 const SERVERS: [&str; 4] = ["s3", "master", "volume", "filer"];
 
 /// SeaweedFS, with two ports for each of its servers from `port` on.
-struct Server {
+struct SeaweedFs {
     process: Process,
     port: u16,
 }
 
-impl Drop for Server {
+impl Drop for SeaweedFs {
     /// No option moves these sockets out of `/tmp`.
     fn drop(&mut self) {
         self.process.kill();
@@ -41,7 +33,7 @@ impl Drop for Server {
 }
 
 /// Starts SeaweedFS, and returns the endpoint of its S3 server.
-fn start_server(dir: &TempDir) -> (Server, String) {
+fn start_server(dir: &TempDir) -> (SeaweedFs, String) {
     let port = free_ports(8);
     std::fs::write(path(dir, "identities.json"), IDENTITIES).unwrap();
     let fixed = "server -s3 -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false \
@@ -59,8 +51,9 @@ fn start_server(dir: &TempDir) -> (Server, String) {
         args.push(format!("-{option}={}", path(dir, name)));
     }
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let process = Process::start_program(&weed(), &args, &dir.path().join("output"));
-    (Server { process, port }, format!("http://127.0.0.1:{port}"))
+    let process =
+        Process::start_program(&cached("seaweedfs/bin/weed"), &args, &dir.path().join("output"));
+    (SeaweedFs { process, port }, format!("http://127.0.0.1:{port}"))
 }
 
 #[test]
@@ -101,7 +94,7 @@ fn backups_and_archives_are_kept_in_s3() {
     });
 
     let mut source = node.database("0");
-    fill(&mut source, 2_500, true);
+    fill_every_type(&mut source, 2_500, true);
     let backup = "s3://backups/nightly/a b";
     assert_eq!(json(run(&["backup", "--out", backup, "--verify"]))["verified"], true);
     assert_eq!(json(run(&["backup", "--out", backup, "--if-missing"]))["changed"], false);

@@ -1,9 +1,10 @@
 //! S3's error replies, from a mock on loopback.
 
-use super::Node;
 use super::archive::wait_until_restorable;
 use super::sources::exits_with;
-use crate::harness::{Process, binary, eventually, json, light, moment, path, refused};
+use crate::harness::{
+    Node, Process, Server, binary, eventually, json, light, moment, path, refused,
+};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -1,12 +1,11 @@
 //! Backups, archives and exports of a source that is incomplete, stale or replaced.
 
-use super::Node;
 use super::archive::caught_up;
 use super::bad_input::interrupt_restore;
-use super::data::fill;
+use super::data::fill_every_type;
 use crate::harness::{
-    Demo, Process, Redis, eventually, flotilla, json, light, moment, path, refused, run, said,
-    select, send,
+    Demo, Node, Process, Server, eventually, fill, flotilla, json, light, moment, path, refused,
+    said, select, send, words,
 };
 use flotilla_backup::archive::Catalog;
 use flotilla_base::clock::wall_ms;
@@ -17,12 +16,8 @@ use tempfile::TempDir;
 
 const ONE_SHOT_TOOLS: [&str; 3] = ["backup", "export --format jsonl", "export --format rdb"];
 
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
-
 pub(super) fn exits_with(process: &mut Process, why: &str) {
-    let ended = eventually("the process exits", || process.ended().ok_or_else(|| process.output()));
+    let ended = process.wait();
     assert!(ended.code() == Some(1) && process.output().contains(why), "{}", process.output());
 }
 
@@ -63,13 +58,6 @@ fn restored_keys(from: &str) -> String {
     let node = Node::ready();
     json(node.tool(&["restore", "--from", from, "--namespace", "0"]));
     send(&mut node.database("0"), "DBSIZE")
-}
-
-/// Sets keys to incompressible values of 1,000 bytes.
-fn set_keys(redis: &mut Redis, count: usize) {
-    let pair = |n| [format!("k:{n}").into_bytes(), (0..1000).map(|_| rand::random()).collect()];
-    let command = Vec::from_iter([b"MSET".to_vec()].into_iter().chain((0..count).flat_map(pair)));
-    assert_eq!(redis.send(&command).unwrap().text().as_deref(), Some("OK"));
 }
 
 /// Runs the data tools against one source.
@@ -147,7 +135,7 @@ fn a_cluster_that_is_deployed_again_does_not_continue_the_old_archive() {
     let _machine = light();
     let demo = Demo::start(&words("--datacenters west --nodes 1 --partitions 1"));
     let tools = Tools::of_west(&demo);
-    set_keys(&mut demo.redis("west", 0), 100);
+    fill(&mut demo.redis("west", 0), 0..100, 1000);
     json(tools.run("backup --json", "backup"));
     refused(tools.run("backup --verify", "backup"), "no new backup was taken");
     let (archive, mut followers) = tools.followers();
@@ -174,7 +162,7 @@ fn a_cluster_that_is_deployed_again_does_not_continue_the_old_archive() {
 fn an_unfinished_restore_is_left_out_and_the_other_namespaces_are_copied() {
     let _machine = light();
     let node = Node::ready();
-    fill(&mut node.database("0"), 2_500, true);
+    fill_every_type(&mut node.database("0"), 2_500, true);
     node.database("1");
     let all = Tools::new(&["--node", &node.address]);
     let target = Tools::new(&["--node", &node.address, "--namespace", "1"]);
@@ -222,7 +210,7 @@ fn a_wiped_region_is_not_copied_until_it_has_rejoined() {
     let _machine = light();
     let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 2ms"));
     let tools = Tools::of_west(&demo);
-    set_keys(&mut demo.redis("west", 0), 10);
+    fill(&mut demo.redis("west", 0), 0..10, 1000);
     demo.verify_equal();
     is_refused_after_a_wipe(&demo, &tools);
     is_copied_after_a_rejoin(&demo, &tools, "10");
@@ -236,7 +224,7 @@ fn a_stale_region_is_copied_with_a_warning_and_a_rewinding_one_is_not() {
     let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 10ms"));
     let tools = Tools::of_west(&demo);
     demo.moves_home(&words("namespace home 0 east"));
-    set_keys(&mut demo.redis("east", 0), 100);
+    fill(&mut demo.redis("east", 0), 0..100, 1000);
     demo.verify_equal();
     assert!(json(tools.run("backup --json", "current"))["warnings"][0].is_null());
     demo.ctl(&words("cut east west"));
@@ -247,7 +235,7 @@ fn a_stale_region_is_copied_with_a_warning_and_a_rewinding_one_is_not() {
     let (archive, mut followers) = tools.followers();
     demo.ctl(&words("cut west east"));
     demo.moves_home(&words("failover --to east --force"));
-    set_keys(&mut demo.redis("east", 0), 3000);
+    fill(&mut demo.redis("east", 0), 0..3000, 1000);
     demo.ctl(&words("wan east west --rate 500kbit"));
     demo.ctl(&["heal"]);
     tools.all_say(0, "`east` has fenced this cluster");
@@ -273,7 +261,7 @@ fn an_idle_region_is_not_stale_and_one_from_an_older_copy_is_not_copied() {
     let _machine = light();
     let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 10ms"));
     let tools = Tools::of_west(&demo);
-    set_keys(&mut demo.redis("east", 0), 10);
+    fill(&mut demo.redis("east", 0), 0..10, 1000);
     demo.verify_equal();
     eventually("the safe time is older than a stale copy's", || {
         let status = demo.tool(&words("status --json"));
@@ -291,7 +279,7 @@ fn an_idle_region_is_not_stale_and_one_from_an_older_copy_is_not_copied() {
     drop(archiver);
 
     demo.copy_west();
-    set_keys(&mut demo.restart_west(), 100);
+    fill(&mut demo.restart_west(), 0..100, 1000);
     demo.verify_equal();
     demo.restore_west();
     demo.restart_west();
@@ -306,7 +294,7 @@ fn a_region_that_was_wiped_rejoins_or_gets_its_first_sync_is_not_copied() {
     let _machine = light();
     let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 10ms"));
     let tools = Tools::of_west(&demo);
-    set_keys(&mut demo.redis("west", 0), 3000);
+    fill(&mut demo.redis("west", 0), 0..3000, 1000);
     demo.verify_equal();
     demo.ctl(&words("wan east west --rate 300kbit"));
     is_refused_after_a_wipe(&demo, &tools);
@@ -339,7 +327,7 @@ fn an_archive_names_what_a_drop_a_dead_node_and_a_forced_recovery_have_left_behi
     };
     let create = words("namespace create 1 --replicas 1 --partitions 3");
     demo.does(&create);
-    set_keys(&mut select(demo.redis("west", 0), "1"), 10);
+    fill(&mut select(demo.redis("west", 0), "1"), 0..10, 1000);
     let _archiver = tools.start("backup", "archive");
     caught_up(&archive);
     demo.does(&words("namespace drop 1 --yes"));
@@ -412,7 +400,7 @@ fn followers_go_on_after_the_authority_is_replaced() {
             std::fs::copy(format!("{out}/{stem}.{ending}"), files[key].as_str().unwrap()).unwrap();
         }
     }
-    set_keys(&mut demo.restart_west(), 10);
+    fill(&mut demo.restart_west(), 0..10, 1000);
     followers.iter().for_each(|it| logs(it, "reloaded the certificates"));
     caught_up(&archive);
     assert_eq!(restored_keys(&archive), "10");

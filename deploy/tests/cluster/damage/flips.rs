@@ -2,7 +2,7 @@
 //! latest writes, and followed by the loss and return of the node with the other copy.
 
 use super::{Cluster, KEYS_PER_CALL, files, flip, missing, try_missing, try_write, used};
-use crate::harness::{busy, eventually, light};
+use crate::harness::{Server, busy, eventually, light};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

@@ -1,7 +1,6 @@
 //! A copy that a repair or a forced recovery has left incomplete never replaces a better one.
 
 use super::{flip, largest_table, missing, newest_log, used, value, write};
-use crate::damaged_members::status_says;
 use crate::harness::{Demo, Process, busy, eventually, flotilla, light, said};
 use std::path::Path;
 
@@ -94,7 +93,7 @@ fn a_repaired_standby_wins_no_takeover_and_refills_itself() {
     repair(&demo, "west");
     demo.ctl(&["pause", "east"]);
     let _west = start(&demo, "west");
-    let status = status_says(&demo, "all data of the home, or has lost some");
+    let status = demo.status_says("all data of the home, or has lost some");
     assert!(!status.contains("failover --to west"), "{status}");
     assert!(!missing(&mut demo.redis("west", 0), 0..KEYS).is_empty());
     demo.ctl(&["resume", "east"]);
@@ -111,14 +110,14 @@ fn a_home_that_was_created_again_gives_way_to_the_last_whole_copy() {
     demo.ctl(&["add-node", "west"]);
     demo.is_protected("east");
     demo.ctl(&["kill", "east"]);
-    status_says(&demo, "the home `west` is strict");
+    demo.status_says("the home `west` is strict");
     demo.ctl(&["kill", "west-n1"]);
     demo.ctl(&["restart", "east"]);
     recreate_west(&demo);
-    status_says(&demo, "cannot rejoin as a standby by itself: `west` has an incomplete copy");
-    status_says(&demo, "To go on from the last whole copy, run `flotilla failover --to east`");
+    demo.status_says("cannot rejoin as a standby by itself: `west` has an incomplete copy");
+    demo.status_says("To go on from the last whole copy, run `flotilla failover --to east`");
     demo.does(&["failover", "--to", "east"]);
-    status_says(&demo, "Run `flotilla failback --to west`");
+    demo.status_says("Run `flotilla failback --to west`");
     let failback = fail_back(&demo, "west");
     assert!(failback.status.success(), "{}", said(&failback));
     demo.redis("east", 0).becomes(&["SET", "open", "now"], "OK");
@@ -136,7 +135,7 @@ fn the_crisis_names_a_damaged_node_and_its_repair() {
     damage(&demo, "east");
     let mut damaged = start(&demo, "east");
     demo.redis("west", 0).becomes(&["SET", "open", "now"], "OK");
-    let status = status_says(&demo, "The storage of node `east-n1` in `east` is damaged: stop it");
+    let status = demo.status_says("The storage of node `east-n1` in `east` is damaged: stop it");
     assert!(!status.contains("Bring `east` back"), "{status}");
     damaged.terminate();
     repair(&demo, "east");
@@ -153,7 +152,7 @@ fn a_repaired_home_accepts_no_write_until_its_standby_has_refilled_it() {
     let demo = filled(Some(&[]));
     demo.ctl(&["cut", "east", "west"]);
     let _east = drop_rows(&demo, "east");
-    status_says(&demo, "the home `east` has an incomplete copy");
+    demo.status_says("the home `east` has an incomplete copy");
     let refusal = demo.redis("east", 0).try_call(&["SET", "early", "1"]).unwrap_err();
     assert!(refusal.starts_with("TRYAGAIN"), "{refusal}");
     demo.ctl(&["heal"]);
@@ -171,9 +170,9 @@ fn a_rejoin_without_a_home_does_not_take_lost_keys_for_deleted_ones() {
     demo.ctl(&["cut", "east", "west"]);
     demo.does(&["link", "fence", "east", "--cluster", "west"]);
     let _west = drop_rows(&demo, "west");
-    status_says(&demo, "here is incomplete");
+    demo.status_says("here is incomplete");
     demo.ctl(&["heal"]);
-    status_says(&demo, "Run `flotilla link rejoin east`");
+    demo.status_says("Run `flotilla link rejoin east`");
     demo.does(&["link", "rejoin", "east"]);
     has_all_keys(&demo, "east", 0);
     has_all_keys(&demo, "west", 0);
@@ -202,9 +201,9 @@ fn only_an_operator_chooses_between_an_incomplete_home_and_an_older_copy() {
     demo.ctl(&["kill", "east"]);
     demo.redis("west", 0).becomes(&["SET", "later", "1"], "OK");
     let _west = drop_rows(&demo, "west");
-    status_says(&demo, "the home `west` has an incomplete copy. Bring `east` back");
+    demo.status_says("the home `west` has an incomplete copy. Bring `east` back");
     demo.ctl(&["restart", "east"]);
-    status_says(&demo, "No copy has everything");
+    demo.status_says("No copy has everything");
     let failback = said(&fail_back(&demo, "east"));
     assert!(failback.contains("`east` may have the last copy"), "{failback}");
     for region in ["east", "west"] {

@@ -1,7 +1,7 @@
 //! A cluster rebuilds damaged and rolled-back replicas without an operator.
 
 use super::{Cluster, flip, largest_table, missing, newest_log, used, write};
-use crate::harness::{copy, flotilla, light, said};
+use crate::harness::{Server, copy, flotilla, light, said};
 use std::ops::Range;
 
 impl Cluster {

@@ -4,7 +4,9 @@
 //! Both have their master in east, and the Sentinel that is asked is in west.
 
 use super::{FIND, addresses};
-use crate::harness::{Connection, Demo, Process, Redis, Reply, eventually, free_ports, light};
+use crate::harness::{
+    Connection, Demo, Process, Redis, Reply, eventually, free_ports, light, words,
+};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -183,7 +185,7 @@ impl Transcript {
 
     fn ask(&mut self, port: u16, protocol: u8, step: Step) {
         let mut connection = Connection::open(port, protocol);
-        let mut ask = |command: &str| connection.ask(&Vec::from_iter(command.split(' ')));
+        let mut ask = |command: &str| connection.ask(&words(command));
         let mut lines = Vec::from(EQUAL.map(|it| format!("{it}: {}", ask(it).shown())));
         lines.extend(ALIKE.map(|it| format!("{it}: {}", shape(&ask(it)))));
         lines.push(format!("HELLO: {}", shape(&ask("HELLO"))));

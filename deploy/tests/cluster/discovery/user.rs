@@ -1,7 +1,7 @@
 //! The ACL user that the manual gives to Sentinel clients.
 
-use super::{FIND, Raw, addresses};
-use crate::harness::{Demo, Redis, light};
+use super::{FIND, addresses};
+use crate::harness::{Connection, Demo, Redis, light};
 
 const LOGIN: [&str; 3] = ["AUTH", "app", "a-long-random-password"];
 
@@ -35,8 +35,9 @@ fn the_manuals_user_finds_the_master_checks_roles_and_hears_of_a_switch() {
     assert!(master.call(&["INFO", "replication"]).contains("role:master"));
     assert!(master.try_call(&["FLUSHALL"]).unwrap_err().starts_with("NOPERM"));
 
-    let subscribers = ["SUBSCRIBE +switch-master", "PSUBSCRIBE *"]
-        .map(|request| Raw::after(&port, &format!("{}\r\n{request}", LOGIN.join(" ")), ":1\r\n"));
+    let subscribers = ["SUBSCRIBE +switch-master", "PSUBSCRIBE *"].map(|request| {
+        Connection::after(&port, &format!("{}\r\n{request}", LOGIN.join(" ")), ":1\r\n")
+    });
     demo.moves_home(&["namespace", "home", "3", "east"]);
     for mut subscriber in subscribers {
         subscriber.reads(&format!("mymaster {at_west} {at_east}\r\n"));

@@ -82,12 +82,12 @@ pub fn words(line: &str) -> Vec<&str> {
 /// Sends a line as one command, which must succeed.
 #[track_caller]
 pub fn send(redis: &mut Redis, line: &str) -> String {
-    redis.call(&line.split(' ').collect::<Vec<_>>())
+    redis.call(&words(line))
 }
 
 /// Runs commands that are separated by semicolons, and returns their replies in the same form.
 pub fn run(redis: &mut Redis, lines: &str) -> String {
-    let replies = lines.split("; ").map(|line| redis.call(&line.split(' ').collect::<Vec<_>>()));
+    let replies = lines.split("; ").map(|line| send(redis, line));
     replies.collect::<Vec<_>>().join("; ")
 }
 

@@ -1,6 +1,6 @@
 //! A raw Redis connection. It never reconnects, and keeps the RESP type of each reply.
 
-use super::show;
+use super::PATIENCE;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
@@ -38,6 +38,17 @@ impl Reply {
         text
     }
 
+    /// Its values, separated by spaces.
+    fn text(&self) -> String {
+        match self {
+            Reply::Line(line) if matches!(line[0], b'$' | b'*' | b'_') => "nil".to_owned(),
+            Reply::Line(line) => String::from_utf8_lossy(&line[1..]).trim_end().to_owned(),
+            Reply::Text(_, text) => String::from_utf8_lossy(text).into_owned(),
+            Reply::Nested(_, all) => Vec::from_iter(all.iter().map(Reply::text)).join(" "),
+            Reply::Closed => "(closed)".to_owned(),
+        }
+    }
+
     fn show(&self, out: &mut String) {
         match self {
             Reply::Line(line) => out.push_str(&line.escape_ascii().to_string()),
@@ -59,16 +70,47 @@ impl Reply {
     }
 }
 
-/// A connection to one of the two servers.
+/// A connection that reads replies and pushes one by one.
 pub struct Connection(BufReader<TcpStream>);
 
 impl Connection {
-    /// Connects, and chooses the protocol.
-    pub fn open(port: u16, protocol: u8) -> Connection {
-        let stream = TcpStream::connect(("127.0.0.1", port)).expect("a server that listens");
+    /// Connects with RESP2.
+    pub fn new(address: &str) -> Connection {
+        Connection::with_timeout(address, PATIENCE)
+    }
+
+    /// The same with another timeout for each read.
+    pub fn with_timeout(address: &str, timeout: Duration) -> Connection {
+        let stream = TcpStream::connect(address).expect("a server that listens");
         stream.set_nodelay(true).expect("a socket");
-        stream.set_read_timeout(Some(REPLY_TIMEOUT)).expect("a socket");
-        let mut connection = Connection(BufReader::new(stream));
+        stream.set_read_timeout(Some(timeout)).expect("a socket");
+        Connection(BufReader::new(stream))
+    }
+
+    /// Connects with RESP3.
+    pub fn resp3(address: &str) -> Connection {
+        let mut connection = Connection::new(address);
+        assert!(connection.call("HELLO 3").contains("proto 3"));
+        connection
+    }
+
+    /// Connects, and sends a command that subscribes to one channel or pattern.
+    pub fn subscribed(address: &str, command: &str) -> Connection {
+        let mut connection = Connection::new(address);
+        assert_eq!(connection.call(command), format!("{} 1", command.to_lowercase()));
+        connection
+    }
+
+    /// Connects, sends inline commands, and reads up to the bytes `reply`.
+    pub fn after(address: &str, request: &str, reply: &str) -> Connection {
+        let mut connection = Connection::new(address);
+        connection.send_line(request).reads(reply);
+        connection
+    }
+
+    /// Connects to a local port, and chooses the protocol.
+    pub fn open(port: u16, protocol: u8) -> Connection {
+        let mut connection = Connection::with_timeout(&format!("127.0.0.1:{port}"), REPLY_TIMEOUT);
         if protocol == 3 {
             let hello = connection.ask(&["HELLO", "3"]);
             // While a step has set a password, new connections stay in RESP2 on both servers.
@@ -100,7 +142,7 @@ impl Connection {
                 ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
                     Reply::Closed
                 }
-                _ => panic!("no reply within {REPLY_TIMEOUT:?}: {error}"),
+                _ => panic!("no reply: {error}"),
             },
         }
     }
@@ -109,6 +151,60 @@ impl Connection {
     pub fn ask<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Reply {
         self.send(words);
         self.reply()
+    }
+
+    /// Sends inline commands.
+    pub fn send_line(&mut self, line: &str) -> &mut Connection {
+        self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).expect("it is sent");
+        self
+    }
+
+    /// Sends an inline command, and returns the next frame.
+    pub fn call(&mut self, line: &str) -> String {
+        self.send_line(line).frame()
+    }
+
+    /// The next reply or push, as its words without their types. A reset connection panics.
+    pub fn frame(&mut self) -> String {
+        let is_closed = self.0.fill_buf().expect("a frame comes").is_empty();
+        let frame = if is_closed { Reply::Closed } else { self.read().expect("a whole frame") };
+        frame.text()
+    }
+
+    /// The pushes for everything that has been acknowledged so far.
+    pub fn pushes(&mut self) -> Vec<String> {
+        self.send_line("PING");
+        let frames = std::iter::repeat_with(|| self.frame());
+        let pushes = frames.take_while(|frame| !frame.to_lowercase().starts_with("pong"));
+        pushes.inspect(|frame| assert_ne!(frame, "(closed)")).collect()
+    }
+
+    /// Reads until these bytes have arrived.
+    pub fn reads(&mut self, words: &str) {
+        let (mut text, mut byte) = (String::new(), [0]);
+        while !text.ends_with(words) {
+            self.0.read_exact(&mut byte).unwrap_or_else(|e| panic!("no {words} in {text}: {e}"));
+            text.push(byte[0].into());
+        }
+    }
+
+    /// What arrives until the server closes the connection.
+    pub fn rest(&mut self) -> String {
+        let mut text = String::new();
+        self.0.read_to_string(&mut text).expect("the connection is closed");
+        text
+    }
+
+    /// The next line with its type byte, or nothing if the server has closed the connection.
+    pub fn next_line(&mut self) -> String {
+        let mut line = String::new();
+        self.0.read_line(&mut line).expect("a line comes");
+        line.trim_end().to_owned()
+    }
+
+    /// Closes the sending side only.
+    pub fn half_close(&self) {
+        self.0.get_ref().shutdown(Shutdown::Write).expect("a socket");
     }
 
     fn read(&mut self) -> std::io::Result<Reply> {

@@ -18,11 +18,7 @@ pub fn noise(bytes: usize) -> Vec<u8> {
 /// Sets the keys `k:N` to incompressible values.
 pub fn fill(redis: &mut Redis, numbers: Range<usize>, bytes: usize) {
     for numbers in Vec::from_iter(numbers).chunks(500) {
-        let pair = |number: &usize| {
-            let mut value = vec![0u8; bytes];
-            rand::fill(&mut value[..]);
-            [format!("k:{number}").into_bytes(), value]
-        };
+        let pair = |number: &usize| [format!("k:{number}").into_bytes(), noise(bytes)];
         let words: Vec<_> =
             [b"MSET".to_vec()].into_iter().chain(numbers.iter().flat_map(pair)).collect();
         assert_eq!(redis.send(&words).expect("a reply").text().as_deref(), Some("OK"));

@@ -2,7 +2,7 @@
 
 use super::crashes;
 use super::process::show_end_of;
-use super::{Process, Redis, binary, eventually, flotilla, free_ports, path, refuses, runs, said};
+use super::{Process, Redis, binary, eventually, flotilla, free_ports, runs, said};
 use serde_json::Value as Json;
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -121,6 +121,14 @@ impl Demo {
         self.ctl(&["restart", name]);
     }
 
+    /// Restarts a node with this `limits.disk_reserve`. A huge reserve stands for a full disk.
+    pub fn restart_with_reserve(&self, node: &str, bytes: i64) {
+        self.restart_with(node, |config| {
+            let limits = config.entry("limits").or_insert(toml::Table::new().into());
+            limits.as_table_mut().unwrap().insert("disk_reserve".into(), bytes.into());
+        });
+    }
+
     /// A path for a file of the test, which is removed with the demo.
     pub fn file(&self, name: &str) -> PathBuf {
         Path::new(&self.state).with_file_name(name)
@@ -138,9 +146,24 @@ impl Demo {
         found.unwrap_or_else(|| panic!("no process {name}")).1
     }
 
+    /// The address of a node's port, such as `resp`, `cluster_resp` or `http`.
+    pub fn address(&self, cluster: &str, node: usize, port: &str) -> String {
+        self.cluster(cluster)["nodes"][node][port].as_str().expect("an address").to_owned()
+    }
+
     /// A connection to the plain port of a node.
     pub fn redis(&self, cluster: &str, node: usize) -> Redis {
-        Redis::new(self.cluster(cluster)["nodes"][node]["resp"].as_str().expect("an address"))
+        Redis::new(&self.address(cluster, node, "resp"))
+    }
+
+    /// The node that leads the group of a key.
+    pub fn leader_of(&self, cluster: &str, key: &str) -> usize {
+        let nodes = self.cluster(cluster)["nodes"].as_array().expect("nodes").len();
+        let leads = |node: &usize| {
+            let mut redis = Redis::new(&self.address(cluster, *node, "cluster_resp"));
+            redis.try_call(&["EXISTS", key]).is_ok()
+        };
+        eventually("a node leads", || (0..nodes).find(leads).ok_or("all say MOVED".into()))
     }
 
     /// The address of a node's Sentinel port.

@@ -27,22 +27,21 @@ pub fn bytes_in(dir: &Path) -> u64 {
     std::fs::read_dir(dir).into_iter().flatten().flatten().map(size).sum()
 }
 
-/// A program that a script in `.ci` has installed into the user's cache.
-pub fn cached(path: &str) -> PathBuf {
+/// Flotilla's folder in the user's cache.
+pub fn cache_dir() -> PathBuf {
     let variable = |name| std::env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
     let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
-    let program = cache.expect("HOME is set").join("flotilla").join(path);
-    assert!(program.exists(), "{} is missing: `make test-extra` installs it", program.display());
+    cache.expect("HOME is set").join("flotilla")
+}
+
+/// A program that a script in `.ci` has installed into the user's cache.
+pub fn cached(path: &str) -> PathBuf {
+    let program = cache_dir().join(path);
+    assert!(program.exists(), "{} is missing: `make test-slow` installs it", program.display());
     program
 }
 
-/// Where `.ci/setup-clients` puts the libraries.
+/// Where `.ci/setup-clients` puts the client libraries.
 pub fn libraries() -> PathBuf {
-    let from_env = |name: &str| std::env::var_os(name).map(PathBuf::from);
-    from_env("FLOTILLA_CLIENTS").unwrap_or_else(|| {
-        let cache = from_env("XDG_CACHE_HOME")
-            .or_else(|| Some(from_env("HOME")?.join(".cache")))
-            .expect("HOME is set");
-        cache.join("flotilla/clients")
-    })
+    std::env::var_os("FLOTILLA_CLIENTS").map_or_else(|| cache_dir().join("clients"), PathBuf::from)
 }

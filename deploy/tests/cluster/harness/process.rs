@@ -52,6 +52,7 @@ pub fn peak_mib(pid: u64) -> usize {
 
 /// A child process that does not outlive the test.
 pub struct Process {
+    command: Command,
     child: Child,
     /// Where its output goes.
     pub log: PathBuf,
@@ -72,11 +73,12 @@ impl Process {
         Process::spawn(Command::new(program), args, log)
     }
 
-    /// Starts `flotilla` under the limits that a shell command sets.
-    pub fn start_limited(ulimit: &str, args: &[&str], log: &Path) -> Process {
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &format!("{ulimit} && exec \"$0\" \"$@\""), binary()]);
-        Process::spawn(shell, args, log)
+    /// Starts `flotilla` through a command that replaces itself with its further arguments.
+    pub fn start_under(wrapper: &[&str], args: &[&str], log: &Path) -> Process {
+        let words = [wrapper, &[binary()]].concat();
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]);
+        Process::spawn(command, args, log)
     }
 
     fn spawn(mut command: Command, args: &[&str], log: &Path) -> Process {
@@ -87,10 +89,17 @@ impl Process {
             .stdout(open().expect("log opens"))
             .stderr(open().expect("log opens"))
             .spawn()
-            .expect("flotilla starts");
+            .unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
         let must_run = matches!(args, ["node" | "pd" | "syncer" | "witness" | "demo", ..]);
         let log_file = std::fs::File::open(log).expect("log opens");
-        Process { child, log: log.to_owned(), log_file, must_run }
+        Process { command, child, log: log.to_owned(), log_file, must_run }
+    }
+
+    /// Kills a server if it still runs, and starts the same command again with the same log.
+    pub fn restart(&mut self) {
+        self.kill();
+        self.child = self.command.spawn().expect("the server starts again");
+        self.must_run = true;
     }
 
     /// The process id.
@@ -119,7 +128,12 @@ impl Process {
     /// Sends SIGTERM, and waits for the exit status.
     pub fn terminate(&mut self) -> ExitStatus {
         signal("-TERM", self.pid());
-        eventually("the process ends", || self.ended().ok_or_else(|| self.output()))
+        self.wait()
+    }
+
+    /// Waits for the exit status.
+    pub fn wait(&mut self) -> ExitStatus {
+        eventually("the process exits", || self.ended().ok_or_else(|| self.output()))
     }
 
     /// Sends SIGKILL, and waits for the exit.

@@ -1,6 +1,6 @@
 //! Reads a demo's status, and waits for it to change.
 
-use super::{Demo, PATIENCE, ensure, eventually, http_get, said};
+use super::{Demo, PATIENCE, ensure, eventually, http_get, http_get_within, said};
 use flotilla_topology::api::ClusterStatus;
 use serde_json::Value as Json;
 
@@ -8,11 +8,9 @@ impl Demo {
     /// The status of a cluster, from its PD.
     pub fn status_of(&self, cluster: &str) -> ClusterStatus {
         let address = self.cluster(cluster)["pd"][0]["http"].as_str().unwrap().to_owned();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         eventually("PD reports its status", || {
-            let asked = flotilla_net::http_client::get(&address, "/api/v1/status", PATIENCE);
-            let answer = runtime.block_on(asked).map_err(|error| error.to_string())?;
-            serde_json::from_slice(&answer.body).map_err(|error| error.to_string())
+            let (_, body) = http_get_within(&address, "/api/v1/status", PATIENCE)?;
+            serde_json::from_str(&body).map_err(|error| error.to_string())
         })
     }
 
@@ -21,10 +19,19 @@ impl Demo {
         serde_json::from_slice(&self.tool(&["status", "--json"]).stdout).expect("JSON")
     }
 
-    pub fn status_says(&self, words: &str) {
-        eventually(&format!("the status says {words}"), || {
+    /// Waits until the output of `flotilla status` has these words, and returns it.
+    pub fn status_says(&self, words: &str) -> String {
+        eventually(&format!("the status says: {words}"), || {
             let text = said(&self.tool(&["status"]));
-            if text.contains(words) { Ok(()) } else { Err(text) }
+            if text.contains(words) { Ok(text) } else { Err(text) }
+        })
+    }
+
+    /// Waits until the output of `flotilla status` does not have these words.
+    pub fn status_omits(&self, words: &str) {
+        eventually(&format!("the status no longer says: {words}"), || {
+            let text = said(&self.tool(&["status"]));
+            if text.contains(words) { Err(text) } else { Ok(()) }
         });
     }
 
@@ -49,7 +56,7 @@ impl Demo {
     /// Waits until the first node of a cluster answers a route with this status and these words.
     pub fn route_answers(&self, cluster: &str, path: &str, status: u16, words: &str) {
         eventually(&format!("{path} of {cluster} is {status}"), || {
-            let answer = http_get(&self.cluster(cluster)["nodes"][0], path)?;
+            let answer = http_get(&self.address(cluster, 0, "http"), path)?;
             ensure(answer.0 == status && answer.1.contains(words), answer)
         });
     }

@@ -1,19 +1,19 @@
 //! Imports and exports while the home of the namespace moves.
 
-use super::parts::{Server, assert_same, caught_up, follower, pipe, refused, report, stops};
-use crate::harness::{Demo, busy, eventually};
+use super::parts::{assert_same, caught_up, follower, pipe, refused, report, stops};
+use crate::harness::{Demo, RedisServer, Server, busy, eventually};
 use serde_json::{Value as Json, json};
 
 fn automatic_demo() -> (Demo, [String; 2]) {
     let demo = Demo::start_with_sentinel(&["--witness", "--nodes", "1", "--partitions", "1"]);
     demo.automate(&[]);
-    let address = |name| demo.cluster(name)["nodes"][0]["resp"].as_str().unwrap().to_owned();
+    let address = |name| demo.address(name, 0, "resp");
     let addresses = ["east", "west"].map(address);
     (demo, addresses)
 }
 
 /// Changes 200 keys and deletes one, while nothing that east acknowledges reaches west.
-fn write_unshipped(demo: &Demo, source: &Server) {
+fn write_unshipped(demo: &Demo, source: &RedisServer) {
     demo.ctl(&["cut", "east", "west"]);
     pipe(&source.address, (0..200).map(|n| format!("SET k{n} new")));
     source.run("DEL gone");
@@ -31,7 +31,7 @@ fn writes_that_were_cut_off_are_copied_again_after_a_failback() {
     let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let (dir, (demo, [east, west])) = (temp.path(), automatic_demo());
-    let (source, to) = (Server::redis("redis-server", dir, &[]), format!("redis://{east}"));
+    let (source, to) = (RedisServer::start("redis-server", dir, &[]), format!("redis://{east}"));
     source.run("MSET k0 old gone 1");
     let args = ["--from", &source.url, "--to", &to, "--no-compare"];
     let mut importer = follower(dir, &args);
@@ -80,7 +80,7 @@ fn an_import_continues_in_the_new_home_and_says_that_it_has_no_standby() {
     let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let (dir, (demo, [east, west])) = (temp.path(), automatic_demo());
-    let source = Server::redis("redis-server", dir, &[]);
+    let source = RedisServer::start("redis-server", dir, &[]);
     let [to_east, to_west] = [&east, &west].map(|address| format!("redis://{address}"));
     source.run("MSET k0 old gone 1");
     demo.redis("east", 0).becomes(&["SET", "own", "1"], "OK");
@@ -113,7 +113,7 @@ fn a_user_who_may_not_use_tokens_imports_with_a_warning_and_can_repeat_that() {
     let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let (dir, (demo, [east, _])) = (temp.path(), automatic_demo());
-    let source = Server::redis("redis-server", dir, &[]);
+    let source = RedisServer::start("redis-server", dir, &[]);
     source.run("SET k v");
     source.run("SAVE");
     let user = ["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@read", "+@write", "+info"];

@@ -1,8 +1,8 @@
 //! The kinds of files and servers that are imported, and those that are refused by name.
 
-use super::parts::{Server, assert_same, folder, pipe, refused, report};
+use super::parts::{assert_same, folder, pipe, refused, report};
 use super::{assert_equal, filled};
-use crate::harness::{FAR, Redis, binary, fill, light, said};
+use crate::harness::{FAR, Node, RedisServer, Server, binary, light, said};
 use std::process::Command;
 
 #[test]
@@ -10,8 +10,8 @@ fn gzip_and_pipes_are_read_and_other_formats_are_named() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let source = Server::redis("redis-server", dir, &["--appendonly", "yes"]);
-    let target = Server::node(dir, &[]);
+    let source = RedisServer::start("redis-server", dir, &["--appendonly", "yes"]);
+    let target = Node::ready();
     let base = "appendonlydir/appendonly.aof.1.base.rdb";
     let tail = "appendonlydir/appendonly.aof.1.incr.aof";
     refused(dir, &["--from", base, "--to", &target.url, "--dry-run"], 0, "has no keys");
@@ -25,7 +25,7 @@ fn gzip_and_pipes_are_read_and_other_formats_are_named() {
         said(&output)
     };
     shell(&format!("cat dump.rdb {tail} >old.aof; gzip -k dump.rdb; tar czf all.tgz dump.rdb"));
-    shell(&format!("redis-cli -p {} --rdb - | cat >diskless.rdb", source.port()));
+    shell(&format!("redis-cli -p {} --rdb - | cat >diskless.rdb", source.port));
     shell("head -c -4 dump.rdb.gz >short.gz");
     let enterprise = b"REDIS0011\xFE\0\x6B\x80\x7F\0\0\0\0\x01k\x01v\xFF\0\0\0\0\0\0\0\0";
     std::fs::write(dir.join("enterprise.rdb"), enterprise).unwrap();
@@ -64,7 +64,7 @@ fn keys_that_are_left_out_may_exceed_the_limits() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let (source, target) = (filled("redis-server", dir, &[]), Server::node(dir, &[]));
+    let (source, target) = (filled("redis-server", dir, &[]), Node::ready());
     source.run("SETBIT bitmap 200000000 1");
     source.run(&format!("XGROUP CREATE events {} $", "g".repeat(5000)));
     let args = ["--from", &source.url, "--to", &target.url, "--restart", "--flush"];
@@ -82,7 +82,7 @@ fn scan_copies_a_server_without_psync_and_a_flotilla() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let source = filled("redis-server", dir, &["--rename-command", "PSYNC", ""]);
-    let (first, second) = (Server::node(dir, &[]), Server::node(dir, &[]));
+    let (first, second) = (Node::ready(), Node::ready());
     refused(dir, &["--from", &source.url, "--to", &first.url], 1, "--scan");
     let args = ["--from", &source.url, "--to", &first.url, "--scan"];
     source.client(5).call(&["XGROUP", "CREATE", "s", &"g".repeat(5000), "$", "MKSTREAM"]);
@@ -100,7 +100,7 @@ fn scan_copies_a_server_without_psync_and_a_flotilla() {
 
     // Redis before 7.0 lacks these.
     let settings = ["--rename-command", "PEXPIRETIME", "", "--rename-command", "FUNCTION", ""];
-    let old = Server::redis("redis-server", &folder(dir, "old"), &settings);
+    let old = RedisServer::start("redis-server", &folder(dir, "old"), &settings);
     old.run(&format!("SET old 1 PXAT {FAR}"));
     report(dir, &["--from", &old.url, "--to", &second.url, "--scan", "--merge"], 0);
     assert!(second.run("PEXPIRETIME old").parse::<u64>().unwrap().abs_diff(FAR) < 2000);
@@ -111,7 +111,7 @@ fn scan_copies_a_server_without_psync_and_a_flotilla() {
 fn collections_too_large_for_dump_are_read_from_a_named_namespace() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let (dir, node) = (temp.path(), Server::node(temp.path(), &[]));
+    let (dir, node) = (temp.path(), Node::ready());
     let (mut client, filler) = (node.client(0), "x".repeat(32 << 10));
     client.becomes(&["DEL", "ready"], "0");
     let mut fill = |words: &[&str]| {
@@ -137,7 +137,7 @@ fn a_key_that_fits_one_command_is_replaced_at_once() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let (source, target) = (filled("redis-server", dir, &[]), Server::node(dir, &[]));
+    let (source, target) = (filled("redis-server", dir, &[]), Node::ready());
     let args = ["--from", &source.url, "--to", &target.url, "--merge"];
     target.client(0).becomes(&["RPUSH", "big:list", "old"], "1");
     target.run("ACL SETUSER default -del -rpush");
@@ -150,7 +150,7 @@ fn a_large_key_is_one_large_write_or_else_is_named_when_half_written() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let (source, target) = (Server::redis("redis-server", dir, &[]), Server::node(dir, &[]));
+    let (source, target) = (RedisServer::start("redis-server", dir, &[]), Node::ready());
     let args = ["--from", &source.url, "--to", &target.url, "--merge"];
     let filler = "x".repeat(16 << 10);
     pipe(&source.address, (0..270).map(|n| format!("RPUSH list {n}{filler}")));
@@ -177,7 +177,7 @@ fn the_expiry_that_marks_a_half_restored_key_is_an_ordinary_one_in_redis() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let (source, target) = (Server::redis("redis-server", dir, &[]), Server::node(dir, &[]));
+    let (source, target) = (RedisServer::start("redis-server", dir, &[]), Node::ready());
     source.run("RPUSH list a");
     source.run("PEXPIREAT list 251987654321013");
     report(dir, &["--from", &source.url, "--to", &target.url], 0);

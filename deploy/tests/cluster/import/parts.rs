@@ -1,16 +1,15 @@
 //! Sources, targets and data for the import tests, and a comparison that shares no code with the
 //! importer's.
 
-use crate::harness::{FAR, Process, Redis, binary, eventually, free_ports, run, said, show};
+use crate::harness::{
+    FAR, Load, Process, Redis, RedisServer, Server, binary, eventually, said, show,
+};
 use flotilla_chaos::resp::Value;
 use serde_json::Value as Json;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// A number from the environment, for running a large test small.
@@ -18,95 +17,10 @@ pub fn size(variable: &str, default: usize) -> usize {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// A Redis or a standalone node, which ends with the test.
-pub struct Server {
-    process: Process,
-    pub address: String,
-    pub url: String,
-}
-
-impl Server {
-    fn new(process: Process, port: u16) -> Server {
-        let address = format!("127.0.0.1:{port}");
-        eventually("the server listens", || {
-            TcpStream::connect(&address).map_err(|error| format!("{error}: {}", process.output()))
-        });
-        Server { process, url: format!("redis://{address}"), address }
-    }
-
-    /// Starts a Redis or Valkey whose `dump.rdb` is in `dir`.
-    pub fn redis(program: impl AsRef<Path>, dir: &Path, settings: &[&str]) -> Server {
-        Server::redis_at(free_ports(1), program, dir, settings)
-    }
-
-    /// The same on a port that an earlier server is about to leave.
-    pub fn redis_at(port: u16, program: impl AsRef<Path>, dir: &Path, settings: &[&str]) -> Server {
-        eventually("the port is free", || {
-            TcpStream::connect(("127.0.0.1", port)).err().ok_or_else(String::new)
-        });
-        let (number, folder) = (port.to_string(), dir.display().to_string());
-        let mut args = vec!["--port", &number, "--bind", "127.0.0.1", "--dir", &folder];
-        args.extend(["--save", "", "--repl-diskless-sync-delay", "0"]);
-        args.extend(["--repl-backlog-size", "64mb"]);
-        args.extend(settings);
-        Server::new(Process::start_program(program.as_ref(), &args, &dir.join("redis.log")), port)
-    }
-
-    pub fn replica(&self, dir: &Path) -> Server {
-        Server::redis("redis-server", dir, &["--replicaof", "127.0.0.1", &self.port().to_string()])
-    }
-
-    pub fn sentinel(dir: &Path) -> Server {
-        let (port, file) = (free_ports(1), dir.join("sentinel.conf"));
-        std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n")).unwrap();
-        let (args, log) = ([file.to_str().unwrap(), "--sentinel"], dir.join("sentinel.log"));
-        Server::new(Process::start_program(Path::new("redis-server"), &args, &log), port)
-    }
-
-    pub fn port(&self) -> u16 {
-        self.address.rsplit_once(':').unwrap().1.parse().unwrap()
-    }
-
-    pub fn pid(&self) -> u64 {
-        self.process.pid()
-    }
-
-    /// Waits until the reply to a command contains `text`.
-    pub fn shows(&self, line: &str, text: &str) {
-        eventually(&format!("{line} shows {text}"), || {
-            let reply = self.run(line);
-            if reply.contains(text) { Ok(()) } else { Err(reply) }
-        });
-    }
-
-    pub fn node(dir: &Path, settings: &[&str]) -> Server {
-        let port = free_ports(3);
-        let (number, data) = (port.to_string(), dir.join(format!("node{port}")));
-        let data = data.display().to_string();
-        let args =
-            [&["node", "--standalone", "--dir", &data, "--port", &number], settings].concat();
-        Server::new(Process::start(&args, &dir.join("node.log")), port)
-    }
-
-    pub fn client(&self, db: u32) -> Redis {
-        client(&self.address, db)
-    }
-
-    pub fn run(&self, line: &str) -> String {
-        self.client(0).call(&line.split(' ').collect::<Vec<_>>())
-    }
-}
-
 /// A new directory in `dir`.
 pub fn folder(dir: &Path, name: &str) -> PathBuf {
     std::fs::create_dir(dir.join(name)).unwrap();
     dir.join(name)
-}
-
-pub fn client(address: &str, db: u32) -> Redis {
-    let mut client = Redis::new(address);
-    client.becomes(&["SELECT", &db.to_string()], "OK");
-    client
 }
 
 /// Commands in RESP. A line's words are separated by spaces.
@@ -309,7 +223,7 @@ pub fn wait_for_snapshot(importer: &mut Process) {
 }
 
 /// Waits until the importer has copied a write that is made now.
-pub fn caught_up(importer: &mut Process, source: &Server, target: &str) {
+pub fn caught_up(importer: &mut Process, source: &RedisServer, target: &str) {
     wait_for_snapshot(importer);
     let mark = source.run("INCR mark");
     let mut target = Redis::new(target);
@@ -322,8 +236,7 @@ pub fn caught_up(importer: &mut Process, source: &Server, target: &str) {
 
 /// Waits until the importer has exited with `code`, and said `text`.
 pub fn stops(importer: &mut Process, code: i32, text: &str) {
-    let status =
-        eventually("the importer exits", || importer.ended().ok_or_else(|| importer.output()));
+    let status = importer.wait();
     let output = importer.output();
     assert!(status.code() == Some(code) && output.contains(text), "{status}: {output}");
 }
@@ -339,59 +252,30 @@ pub fn cut_over(dir: &Path, importer: &mut Process) -> Json {
     report
 }
 
-/// Writes to a source until it is dropped. Most of its commands are not idempotent.
-pub struct Writer {
-    stop: Arc<AtomicBool>,
-    rounds: Arc<AtomicU64>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Writer {
-    /// The source has the first `keys` mixed keys.
-    pub fn start(address: &str, keys: usize) -> Writer {
-        let (stop, rounds) = <(Arc<AtomicBool>, Arc<AtomicU64>)>::default();
-        let (address, stopped, counted) = (address.to_owned(), stop.clone(), rounds.clone());
-        let thread = std::thread::spawn(move || {
-            while !stopped.load(Ordering::Relaxed) {
-                let n = counted.fetch_add(1, Ordering::Relaxed) as usize;
-                let at = n * 7919 % (keys / 10) * 10;
-                let lines = [
-                    format!("INCR w:counter{}", n % 7),
-                    format!("RPUSH big:list pushed-{n}"),
-                    format!("HINCRBY big:hash field-{} 3", n % 11),
-                    format!("ZINCRBY big:zset 0.1 member-{}", n % 13),
-                    format!("XADD big:stream * n {n}"),
-                    "XREADGROUP GROUP workers bob COUNT 1 STREAMS big:stream >".to_owned(),
-                    "SPOP big:set".to_owned(),
-                    format!("APPEND k{at} +"),
-                    format!("DEL k{}", at + 1),
-                    format!("LMOVE k{} w:moved{} LEFT RIGHT", at + 6, n % 100),
-                    format!("MSET w:a{} {n} w:b{} {n}", n % 5, n % 3),
-                    "MULTI".to_owned(),
-                    format!("HSET w:session{} user u{n}", n % 9),
-                    format!("PEXPIREAT w:session{} {FAR}", n % 9),
-                    "EXEC".to_owned(),
-                ];
-                pipe(&address, lines);
-                std::thread::sleep(Duration::from_millis(10));
-            }
-        });
-        Writer { stop, rounds, thread: Some(thread) }
-    }
-
-    /// Waits until it has written some more.
-    pub fn advance(&self) {
-        let wanted = self.rounds.load(Ordering::Relaxed) + 10;
-        eventually("the writer writes", || {
-            (self.rounds.load(Ordering::Relaxed) >= wanted).then_some(()).ok_or_else(String::new)
-        });
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        let ended = self.thread.take().map(JoinHandle::join);
-        assert!(matches!(ended, Some(Ok(()))) || std::thread::panicking(), "the writer failed");
-    }
+/// Writes to a source that has the first `keys` mixed keys. Most commands are not idempotent.
+pub fn start_writer(address: &str, keys: usize) -> Load {
+    Load::start([address.to_owned()], move |address, rounds| {
+        for n in rounds {
+            let at = n as usize * 7919 % (keys / 10) * 10;
+            let lines = [
+                format!("INCR w:counter{}", n % 7),
+                format!("RPUSH big:list pushed-{n}"),
+                format!("HINCRBY big:hash field-{} 3", n % 11),
+                format!("ZINCRBY big:zset 0.1 member-{}", n % 13),
+                format!("XADD big:stream * n {n}"),
+                "XREADGROUP GROUP workers bob COUNT 1 STREAMS big:stream >".to_owned(),
+                "SPOP big:set".to_owned(),
+                format!("APPEND k{at} +"),
+                format!("DEL k{}", at + 1),
+                format!("LMOVE k{} w:moved{} LEFT RIGHT", at + 6, n % 100),
+                format!("MSET w:a{} {n} w:b{} {n}", n % 5, n % 3),
+                "MULTI".to_owned(),
+                format!("HSET w:session{} user u{n}", n % 9),
+                format!("PEXPIREAT w:session{} {FAR}", n % 9),
+                "EXEC".to_owned(),
+            ];
+            pipe(&address, lines);
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    })
 }

@@ -1,30 +1,31 @@
 //! Imports from a real Redis Cluster.
 
 use super::parts::{
-    Server, Writer, assert_same_keys, cut_over, folder, follower, mixed_key, pipe, refused, report,
+    assert_same_keys, cut_over, folder, follower, mixed_key, pipe, refused, report, start_writer,
     stops, wait_for_snapshot,
 };
 use super::{KEYS, LARGE, LIBRARY};
-use crate::harness::{Process, Redis, TAKEOVER, eventually, free_ports, light, signal};
+use crate::harness::{Node, Process, RedisServer, Server, eventually, free_ports, light, signal};
 use std::path::Path;
 
 /// A hash tag of each master.
 const TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
 
 /// Three masters with data, and a replica of the first.
-fn cluster(dir: &Path) -> Vec<Server> {
-    let mut nodes: Vec<Server> = Vec::new();
+fn cluster(dir: &Path) -> Vec<RedisServer> {
+    let mut nodes: Vec<RedisServer> = Vec::new();
     for (n, slots) in ["0 5460", "5461 10922", "10923 16383", ""].into_iter().enumerate() {
         let bus = free_ports(1).to_string();
         let settings = ["--cluster-enabled", "yes", "--cluster-port", &bus];
-        let node = Server::redis("redis-server", &folder(dir, &format!("redis{n}")), &settings);
+        let node =
+            RedisServer::start("redis-server", &folder(dir, &format!("redis{n}")), &settings);
         node.run("CONFIG SET cluster-require-full-coverage no");
         node.run(&format!("CLUSTER SET-CONFIG-EPOCH {}", n + 1));
         if !slots.is_empty() {
             node.run(&format!("CLUSTER ADDSLOTSRANGE {slots}"));
         }
         for other in &nodes {
-            other.run(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", node.port()));
+            other.run(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", node.port));
         }
         nodes.push(node);
     }
@@ -42,7 +43,7 @@ fn cluster(dir: &Path) -> Vec<Server> {
     nodes
 }
 
-fn caught_up(importer: &mut Process, masters: [&Server; 3], target: &Server) {
+fn caught_up(importer: &mut Process, masters: [&RedisServer; 3], target: &Node) {
     wait_for_snapshot(importer);
     for (master, tag) in masters.into_iter().zip(TAGS) {
         master.run(&format!("RPOPLPUSH {tag}jobs {tag}busy"));
@@ -56,9 +57,9 @@ fn caught_up(importer: &mut Process, masters: [&Server; 3], target: &Server) {
     }
 }
 
-fn assert_equal(masters: [&Server; 3], target: &Server) {
-    let count = |server: &Server| server.run("DBSIZE").parse::<usize>().unwrap();
-    assert_eq!(masters.into_iter().map(count).sum::<usize>(), count(target));
+fn assert_equal(masters: [&RedisServer; 3], target: &Node) {
+    let count = |server: &dyn Server| server.run("DBSIZE").parse::<usize>().unwrap();
+    assert_eq!(masters.into_iter().map(|master| count(master)).sum::<usize>(), count(target));
     for master in masters {
         assert_same_keys((&mut master.client(0), &mut target.client(0)), "*", false);
     }
@@ -70,12 +71,12 @@ fn three_masters_under_writes_end_equal_with_one_cut_over() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, nodes) = (temp.path(), cluster(temp.path()));
-    let (masters, target) = ([0, 1, 2].map(|n| &nodes[n]), Server::node(dir, &[]));
-    let [first, second, third] = masters.map(|master| Writer::start(&master.address, KEYS));
+    let (masters, target) = ([0, 1, 2].map(|n| &nodes[n]), Node::ready());
+    let [first, second, third] = masters.map(|master| start_writer(&master.address, KEYS));
     let mut importer = follower(dir, &["--from", &nodes[3].url, "--to", &target.url]);
     caught_up(&mut importer, masters, &target);
     importer.kill();
-    first.advance();
+    first.advance(10);
     let mut importer = follower(dir, &["--from", &nodes[1].url, "--to", &target.url]);
     masters[1].run("FLUSHALL");
     caught_up(&mut importer, masters, &target);
@@ -93,7 +94,7 @@ fn every_mode_reads_all_slots_or_refuses() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, nodes) = (temp.path(), cluster(temp.path()));
-    let (masters, target) = ([0, 1, 2].map(|n| &nodes[n]), Server::node(dir, &[]));
+    let (masters, target) = ([0, 1, 2].map(|n| &nodes[n]), Node::ready());
     let args = ["--from", &nodes[0].url, "--to", &target.url, "--restart"];
     for mode in [&[][..], &["--scan"], &["--merge", "--all-masters"]] {
         report(dir, &[&args[..], mode].concat(), 0);
@@ -117,7 +118,7 @@ fn every_mode_reads_all_slots_or_refuses() {
     nodes[2].run(&format!("CLUSTER SETSLOT {slot} IMPORTING {from}"));
     nodes[1].run(&format!("CLUSTER SETSLOT {slot} MIGRATING {to}"));
     let keys = nodes[1].run(&format!("CLUSTER GETKEYSINSLOT {slot} 100"));
-    nodes[1].run(&format!("MIGRATE 127.0.0.1 {}  0 60000 KEYS {keys}", nodes[2].port()));
+    nodes[1].run(&format!("MIGRATE 127.0.0.1 {}  0 60000 KEYS {keys}", nodes[2].port));
     stops(&mut importer, 1, "is migrating");
     refused(dir, &args, 1, "is migrating");
     for n in [2, 1, 0] {
@@ -129,7 +130,7 @@ fn every_mode_reads_all_slots_or_refuses() {
 
     nodes[2].run("CLUSTER DELSLOTS 16383");
     refused(dir, &args, 3, "slot 16383 of the Redis Cluster has no working master");
-    signal("-KILL", nodes[1].pid());
+    signal("-KILL", nodes[1].process.pid());
     refused(dir, &args, 3, &nodes[1].address);
     assert_eq!(target.run("EXISTS {a}jobs {b}jobs {c}jobs"), "3");
 }
@@ -140,10 +141,10 @@ fn following_continues_after_a_planned_failover_and_a_lost_master() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, nodes) = (temp.path(), cluster(temp.path()));
-    let target = Server::node(dir, &[]);
+    let target = Node::ready();
     let masters = |first: usize| [first, 1, 2].map(|n| &nodes[n]);
     masters(0).iter().for_each(|master| master.shows("CLUSTER NODES", "slave"));
-    let writer = Writer::start(&nodes[1].address, KEYS);
+    let writer = start_writer(&nodes[1].address, KEYS);
     let args = ["--from", &nodes[0].url, "--to", &target.url, "--timeout", "10s"];
     let mut importer = follower(dir, &args);
     caught_up(&mut importer, masters(0), &target);
@@ -153,7 +154,7 @@ fn following_continues_after_a_planned_failover_and_a_lost_master() {
     let mut client = nodes[3].client(0);
     client.call(&["INCR", "{b}mark"]);
     client.becomes(&["WAIT", "1", "1000"], "1");
-    signal("-KILL", nodes[3].pid());
+    signal("-KILL", nodes[3].process.pid());
     nodes[0].run("CLUSTER FAILOVER TAKEOVER");
     caught_up(&mut importer, masters(0), &target);
     drop(writer);
@@ -167,7 +168,7 @@ fn a_failed_master_delays_no_other(failure: &str) {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, nodes) = (temp.path(), cluster(temp.path()));
-    let target = Server::node(dir, &[]);
+    let target = Node::ready();
     let masters = |first: usize| [first, 1, 2].map(|n| &nodes[n]);
     masters(0).iter().for_each(|master| master.shows("CLUSTER NODES", "slave"));
     nodes[3].run("CONFIG SET cluster-replica-no-failover yes");
@@ -180,7 +181,7 @@ fn a_failed_master_delays_no_other(failure: &str) {
     let mut replica = nodes[3].client(0);
     replica.call(&["READONLY"]);
     replica.becomes(&["EXISTS", "{b}pending"], "1");
-    signal(failure, nodes[0].pid());
+    signal(failure, nodes[0].process.pid());
     signal("-CONT", importer.pid());
     if failure == "-STOP" {
         // Only the cluster can tell a frozen master from a slow one.

@@ -1,15 +1,15 @@
 //! What a run makes of the stored state of an earlier one.
 
-use super::parts::{Server, caught_up, follower, mixed_key, pipe, refused, report, stops};
-use crate::harness::light;
+use super::parts::{caught_up, follower, mixed_key, pipe, refused, report, stops};
+use crate::harness::{Node, RedisServer, Server, light};
 use serde_json::json;
 use std::path::Path;
 
 /// A Redis with 40 keys in database 0 and one in database 5, and an empty node.
-fn servers(dir: &Path) -> (Server, Server) {
-    let source = Server::redis("redis-server", dir, &[]);
+fn servers(dir: &Path) -> (RedisServer, Node) {
+    let source = RedisServer::start("redis-server", dir, &[]);
     pipe(&source.address, (0..40).map(mixed_key).chain(["SELECT 5".into(), "SET five 5".into()]));
-    (source, Server::node(dir, &[]))
+    (source, Node::ready())
 }
 
 fn with<'a>(args: &[&'a str], more: &[&'a str]) -> Vec<&'a str> {
@@ -17,7 +17,7 @@ fn with<'a>(args: &[&'a str], more: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// Runs an import until `server` refuses it `command`.
-fn interrupt(dir: &Path, args: &[&str], (server, command): (&Server, &str)) {
+fn interrupt(dir: &Path, args: &[&str], (server, command): (&dyn Server, &str)) {
     server.run(&format!("ACL SETUSER default -{command}"));
     refused(dir, args, 1, "NOPERM");
     server.run("ACL SETUSER default +@all");
@@ -41,7 +41,7 @@ fn an_unfinished_import_is_resumed_only_as_it_was_started() {
     ] {
         refused(dir, &with(&args, more), 2, text);
     }
-    let other = Server::node(dir, &[]);
+    let other = Node::ready();
     refused(dir, &with(&args, &["--to", &other.url]), 2, "not nodes of one cluster");
     refused(dir, &["--cutover"], 1, "the importer is not running");
 

@@ -2,17 +2,16 @@
 
 use super::LARGE;
 use super::parts::{
-    Server, assert_same, caught_up, cut_over, folder, follower, mixed_key, pipe, refused, report,
-    stops,
+    assert_same, caught_up, cut_over, folder, follower, mixed_key, pipe, refused, report, stops,
 };
-use crate::harness::{Demo, FAR, eventually, light, signal};
+use crate::harness::{Demo, FAR, Node, RedisServer, Server, eventually, light, signal};
 
 #[test]
 fn no_mistake_destroys_the_last_copy_or_repeats_an_old_result() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let (source, target) = (Server::redis("redis-server", dir, &[]), Server::node(dir, &[]));
+    let (source, target) = (RedisServer::start("redis-server", dir, &[]), Node::ready());
     pipe(&source.address, (0..20).map(mixed_key));
     source.run("ACL SETUSER blind on >pw ~* +@all -info");
     let args = ["--from", &source.url, "--to", &target.url, "--flush"];
@@ -32,9 +31,9 @@ fn no_mistake_destroys_the_last_copy_or_repeats_an_old_result() {
 
     let mut importer = follower(dir, &[&args[..], &["--restart"]].concat());
     caught_up(&mut importer, &source, &target.address);
-    let port = source.port();
-    signal("-KILL", source.pid());
-    let empty = Server::redis_at(port, "redis-server", &folder(dir, "empty"), &[]);
+    let port = source.port;
+    signal("-KILL", source.process.pid());
+    let empty = RedisServer::start_at(port, "redis-server", &folder(dir, "empty"), &[]);
     stops(&mut importer, 1, "may be the only copy");
     refused(dir, &again, 1, "may be the only copy");
     refused(dir, &["--from", &empty.url, "--to", &target.url, "--compare-only"], 1, "22 differ");
@@ -44,17 +43,17 @@ fn no_mistake_destroys_the_last_copy_or_repeats_an_old_result() {
 fn a_sentinel_a_loading_server_and_a_replica_out_of_sync_are_refused() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let (dir, target) = (temp.path(), Server::node(temp.path(), &[]));
-    let is_refused = |source: &Server, code, text: &str| {
+    let (dir, target) = (temp.path(), Node::ready());
+    let is_refused = |source: &RedisServer, code, text: &str| {
         for mode in ["--flush", "--follow", "--scan", "--compare-only", "--dry-run"] {
             refused(dir, &["--from", &source.url, "--to", &target.url, mode], code, text);
         }
     };
-    is_refused(&Server::sentinel(dir), 2, "is a Sentinel");
-    let master = Server::redis("redis-server", dir, &["--repl-diskless-sync-delay", "1000"]);
+    is_refused(&RedisServer::sentinel(dir), 2, "is a Sentinel");
+    let master = RedisServer::start("redis-server", dir, &["--repl-diskless-sync-delay", "1000"]);
     pipe(&master.address, (0..50_000).map(mixed_key).chain(["SAVE".to_owned()]));
     let slowly = ["--key-load-delay", "2000", "--loading-process-events-interval-bytes", "1024"];
-    is_refused(&Server::redis("redis-server", dir, &slowly), 3, "still loading");
+    is_refused(&RedisServer::start("redis-server", dir, &slowly), 3, "still loading");
     let replica = master.replica(&folder(dir, "replica"));
     master.shows("INFO replication", "state=wait_bgsave");
     is_refused(&replica, 3, "not in sync with its master");
@@ -71,7 +70,7 @@ fn moves_are_replayed_and_a_full_source_is_followed() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let (source, target) = (Server::redis("redis-server", dir, &[]), Server::node(dir, &[]));
+    let (source, target) = (RedisServer::start("redis-server", dir, &[]), Node::ready());
     for command in ["RPUSH jobs", "RPUSH done", "SADD set"] {
         pipe(&source.address, (0..2 * LARGE).map(|n| format!("{command} job-{n}")));
     }
@@ -119,7 +118,7 @@ fn a_failover_chooses_the_real_replica_and_a_stale_replica_is_not_cut_over() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let (first, target) = (Server::redis("redis-server", dir, &[]), Server::node(dir, &[]));
+    let (first, target) = (RedisServer::start("redis-server", dir, &[]), Node::ready());
     let args = ["--from", &first.url, "--to", &target.url, "--flush", "--timeout", "5s"];
     let mut importer = follower(dir, &args);
     caught_up(&mut importer, &first, &target.address);
@@ -131,9 +130,9 @@ fn a_failover_chooses_the_real_replica_and_a_stale_replica_is_not_cut_over() {
     second.shows("ROLE", "master");
     caught_up(&mut importer, &second, &target.address);
 
-    signal("-STOP", second.pid());
+    signal("-STOP", second.process.pid());
     refused(dir, &["--cutover"], 1, "stopped before the cut-over");
-    signal("-CONT", second.pid());
+    signal("-CONT", second.process.pid());
     stops(&mut importer, 3, "hears nothing from its master");
     let mut importer = follower(dir, &args);
     caught_up(&mut importer, &second, &target.address);
@@ -141,10 +140,10 @@ fn a_failover_chooses_the_real_replica_and_a_stale_replica_is_not_cut_over() {
 
     let mut importer = follower(dir, &[&args[..], &["--restart"]].concat());
     caught_up(&mut importer, &second, &target.address);
-    let port = second.port();
+    let port = second.port;
     drop(second);
     stops(&mut importer, 3, "not in sync with its master");
-    let _empty = Server::redis_at(port, "redis-server", &folder(dir, "empty"), &[]);
+    let _empty = RedisServer::start_at(port, "redis-server", &folder(dir, "empty"), &[]);
     first.shows("INFO replication", "master_link_status:up");
     refused(dir, &[&args[..], &["--follow"]].concat(), 1, "may be the only copy");
     assert_eq!((first.run("DBSIZE"), target.run("DBSIZE")), ("0".into(), "1".into()));
@@ -156,14 +155,14 @@ fn a_source_shuts_down_promptly_and_its_older_file_is_not_followed() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
-    let source = Server::redis("redis-server", dir, &["--shutdown-timeout", "1000"]);
-    let target = Server::node(dir, &[]);
+    let source = RedisServer::start("redis-server", dir, &["--shutdown-timeout", "1000"]);
+    let target = Node::ready();
     let mut importer = follower(dir, &["--from", &source.url, "--to", &target.url, "--flush"]);
     caught_up(&mut importer, &source, &target.address);
     source.run("SAVE");
     caught_up(&mut importer, &source, &target.address);
-    signal("-TERM", source.pid());
-    let _older = Server::redis_at(source.port(), "redis-server", dir, &[]);
+    signal("-TERM", source.process.pid());
+    let _older = RedisServer::start_at(source.port, "redis-server", dir, &[]);
     stops(&mut importer, 1, "may be the only copy");
     assert_eq!(target.run("GET mark"), "2");
 }
@@ -176,7 +175,8 @@ fn a_linked_region_is_not_flushed_and_a_dry_run_finds_a_read_only_target() {
     let (dir, demo) = (temp.path(), Demo::start(&["--datacenters", "east,west", "--nodes", "1"]));
     let url =
         |name| format!("redis://{}", demo.cluster(name)["nodes"][0]["resp"].as_str().unwrap());
-    let (east, west, source) = (url("east"), url("west"), Server::redis("redis-server", dir, &[]));
+    let (east, west, source) =
+        (url("east"), url("west"), RedisServer::start("redis-server", dir, &[]));
     source.run("SET k v");
     report(dir, &["--from", &source.url, "--to", &east], 0);
     demo.redis("west", 0).becomes(&["GET", "k"], "v");

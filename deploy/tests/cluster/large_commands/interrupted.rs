@@ -4,14 +4,14 @@
 //! scenario has proved nothing and is repeated with a larger key.
 
 use super::{call, fill, send};
-use crate::backup::Node;
 use crate::backup::archive::{caught_up, follow};
 use crate::backup::export::Export;
 use crate::cut_off::apply;
-use crate::harness::{Demo, PATIENCE, Process, busy, eventually, json, metric, moment, path, show};
-use crate::import::parts::Server;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use crate::harness::{
+    Connection, Demo, Node, PATIENCE, Process, RedisServer, Server, busy, eventually, json, metric,
+    moment, path, show,
+};
+use std::io::BufRead;
 use std::path::{Path, PathBuf};
 
 /// The number of members in each attempt.
@@ -48,8 +48,7 @@ impl Regions {
     fn start(members: usize) -> Regions {
         let demo = Demo::start(&["--nodes", "1", "--partitions", "1", "--rtt", "2ms"]);
         demo.moves_home(&["namespace", "home", "default", "east"]);
-        let [east, west] = ["east", "west"]
-            .map(|name| demo.cluster(name)["nodes"][0]["resp"].as_str().unwrap().to_owned());
+        let [east, west] = ["east", "west"].map(|name| demo.address(name, 0, "resp"));
         fill(&east, ("ZADD k", "# m#"), members, 100);
         demo.verify_equal();
         Regions { demo, members, east, west }
@@ -69,10 +68,9 @@ impl Regions {
     }
 
     /// Sends the command, and returns its connection once both regions have reached the phase.
-    fn begin(&self, phase: Phase) -> TcpStream {
-        let mut client = TcpStream::connect(&self.east).unwrap();
-        let line = format!("ZUNIONSTORE k {SOURCES}{}\r\n", " k".repeat(SOURCES));
-        client.write_all(line.as_bytes()).unwrap();
+    fn begin(&self, phase: Phase) -> Connection {
+        let mut client = Connection::with_timeout(&self.east, PATIENCE * 10);
+        client.send_line(&format!("ZUNIONSTORE k {SOURCES}{}", " k".repeat(SOURCES)));
         self.wait_for(phase);
         // A piece is counted before its entry commits. This write follows it in the same log.
         let replies = send(&self.east, &["SET barrier 1", "WAITDC 1 60000"].map(str::to_owned));
@@ -120,13 +118,6 @@ impl Regions {
     }
 }
 
-fn reply(client: TcpStream) -> String {
-    let mut line = String::new();
-    client.set_read_timeout(Some(PATIENCE * 10)).unwrap();
-    BufReader::new(client).read_line(&mut line).unwrap();
-    line.trim_end().to_owned()
-}
-
 /// Runs a scenario, which returns `None` if it has missed its phase.
 fn in_the_middle(scenario: impl Fn(&Regions) -> Option<()>) {
     let _machine = busy();
@@ -144,15 +135,15 @@ fn in_the_middle(scenario: impl Fn(&Regions) -> Option<()>) {
 }
 
 fn switch_over(regions: &Regions, phase: Phase) -> Option<()> {
-    let client = regions.begin(phase);
+    let mut client = regions.begin(phase);
     regions.demo.moves_home(&["switchover", "--to", "west"]);
     let success = format!(":{}", regions.members);
     if phase == Phase::Installing {
         regions.still_in("west", phase)?;
         assert_eq!(regions.value_at(&regions.west), NEW);
-        assert_eq!(reply(client), success);
+        assert_eq!(client.next_line(), success);
     } else {
-        let refusal = reply(client);
+        let refusal = client.next_line();
         (refusal != success).then_some(())?;
         assert!(refusal.starts_with("-READONLY"), "{refusal}");
     }
@@ -241,7 +232,7 @@ fn copy(regions: &Regions, phase: Phase) -> Option<()> {
     let _archiver = follow(&archive, &at_east);
     caught_up(&archive);
 
-    let client = regions.begin(phase);
+    let mut client = regions.begin(phase);
     let at = moment().to_string();
     let start = |log: &str, words: &[&str]| {
         Process::start(&[words, &at_east[..]].concat(), &dir.path().join(log))
@@ -257,9 +248,9 @@ fn copy(regions: &Regions, phase: Phase) -> Option<()> {
         });
     }
     regions.still_in("east", phase)?;
-    assert_eq!(reply(client), format!(":{}", regions.members));
+    assert_eq!(client.next_line(), format!(":{}", regions.members));
     for mut tool in tools {
-        let status = eventually("the tool ends", || tool.ended().ok_or_else(|| tool.output()));
+        let status = tool.wait();
         assert!(status.success(), "{}", tool.output());
     }
     caught_up(&archive);
@@ -270,7 +261,7 @@ fn copy(regions: &Regions, phase: Phase) -> Option<()> {
         regions.assert_writable(&node.address, phase.value());
         export.equals(&node.address);
     }
-    let server = Server::redis("redis-server", dir.path(), &[]);
+    let server = RedisServer::start("redis-server", dir.path(), &[]);
     eventually("the file is loaded", || server.client(0).try_call(&["DBSIZE"]));
     assert_eq!(regions.value_at(&server.address), phase.value());
     regions.assert_writable(&regions.east, NEW);

@@ -7,13 +7,12 @@
 //! * `rename N`: whether that `RENAME` has happened, as its source or its target shows.
 
 use super::{address, fill};
-use crate::blocking::leader_of;
-use crate::harness::{Demo, PATIENCE, busy, eventually, send, show};
+use crate::harness::{Demo, Load, PATIENCE, Rounds, busy, eventually, show};
 use flotilla_chaos::checkers::linearizable::check;
 use flotilla_chaos::history::{Answer, Op, Record, Recorder};
 use flotilla_chaos::resp::{Client, Value};
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 const NODES: usize = 3;
@@ -213,26 +212,12 @@ struct Run<'a> {
     recorder: Recorder,
     /// The generation of the last source that was built, or 0.
     rename: AtomicUsize,
-    is_over: AtomicBool,
 }
 
 impl Run<'_> {
     fn session(&self, number: usize) -> Session<'_> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         Session { run: self, number, node: number % NODES, runtime, client: None }
-    }
-
-    fn turns(&self) -> impl Iterator<Item = usize> {
-        (1..).take_while(|_| !self.is_over.load(SeqCst))
-    }
-}
-
-/// Stops the clients, also when the test fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, SeqCst);
     }
 }
 
@@ -244,7 +229,6 @@ fn check_round(demo: &Demo, addresses: &[String], round: usize) {
         live: format!("{{k}}live{round}"),
         recorder: Recorder::default(),
         rename: AtomicUsize::new(0),
-        is_over: AtomicBool::new(false),
     };
     // The successful requests of each reader, of the writer, and of the large commands.
     let done = &[const { AtomicUsize::new(0) }; NODES + 2];
@@ -256,26 +240,23 @@ fn check_round(demo: &Demo, addresses: &[String], round: usize) {
         }
     };
     run.session(NODES + 1).change(0);
-    std::thread::scope(|scope| {
-        let _stop = Stop(&run.is_over);
-        for (number, count) in done.iter().enumerate() {
-            scope.spawn(move || {
-                let mut session = run.session(number);
-                for turn in run.turns() {
-                    let outcome = match number {
-                        0..NODES => session.read(turn),
-                        NODES => session.write(turn),
-                        _ => {
-                            session.change(turn);
-                            Some(())
-                        }
-                    };
-                    count.fetch_add(usize::from(outcome.is_some()), SeqCst);
+    let client = |number: usize, rounds: Rounds| {
+        let mut session = run.session(number);
+        for turn in rounds.map(|round| round as usize + 1) {
+            let outcome = match number {
+                0..NODES => session.read(turn),
+                NODES => session.write(turn),
+                _ => {
+                    session.change(turn);
+                    Some(())
                 }
-            });
+            };
+            done[number].fetch_add(usize::from(outcome.is_some()), SeqCst);
         }
+    };
+    Load::during(0..done.len(), client, || {
         advance(NODES + 1, 3 + round % 3);
-        let name = format!("east-n{}", leader_of(demo, "east", "{k}other") + 1);
+        let name = format!("east-n{}", demo.leader_of("east", "{k}other") + 1);
         demo.ctl(&["kill", &name]);
         advance(NODES + 1, 2);
         demo.ctl(&["restart", &name]);

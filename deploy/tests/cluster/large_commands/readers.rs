@@ -1,14 +1,13 @@
 //! Clients that learn of a large command from an invalidation or a keyspace notification.
 
 use super::{call, fill};
-use crate::harness::{Demo, Redis, light};
-use crate::pubsub::Listener;
+use crate::harness::{Connection, Demo, Redis, light};
 
 const READ: &str = "ZCARD {k}live";
 
 /// Reads as a client-side cache does, only after an invalidation, until it has the new value.
 fn follow_invalidations(address: &str) {
-    let mut cache = Listener::new(address);
+    let mut cache = Connection::new(address);
     cache.call("HELLO 3");
     assert_eq!(cache.call("CLIENT TRACKING ON"), "OK");
     loop {
@@ -28,16 +27,15 @@ fn follow_invalidations(address: &str) {
 fn caches_and_subscribers_of_both_regions_end_with_the_new_value() {
     let _machine = light();
     let demo = Demo::start(&["--nodes", "1", "--partitions", "1", "--rtt", "2ms"]);
-    let [east, west] = ["east", "west"].map(|name| {
-        demo.cluster(name)["nodes"][0]["resp"].as_str().expect("an address").to_owned()
-    });
+    let [east, west] = ["east", "west"].map(|name| demo.address(name, 0, "resp"));
     fill(&east, ("ZADD {k}new", "# m#"), 4_500, 500);
     assert_eq!(call(&east, "ZADD {k}live 0 old"), "1");
     Redis::new(&west).becomes(&["ZCARD", "{k}live"], "1");
     std::thread::scope(|scope| {
         for (address, event) in [(&east, " rename_to"), (&west, " zadd")] {
             Redis::new(address).becomes(&["CONFIG", "SET", "notify-keyspace-events", "KA"], "OK");
-            let mut subscriber = Listener::subscribed(address, "SUBSCRIBE __keyspace@0__:{k}live");
+            let mut subscriber =
+                Connection::subscribed(address, "SUBSCRIBE __keyspace@0__:{k}live");
             scope.spawn(move || follow_invalidations(address));
             scope.spawn(move || {
                 let frame = subscriber.frame();

@@ -5,42 +5,31 @@
 //! timeout, and the scenario is repeated with a larger key.
 
 use super::{address, call, fill};
-use crate::blocking::leader_of;
-use crate::harness::{Demo, PATIENCE, light};
-use crate::standalone::Standalone;
-use std::io::{BufRead, BufReader, Write};
-use std::net::{Shutdown, TcpStream};
+use crate::harness::{Connection, Demo, Node, PATIENCE, Server, light};
 use std::time::Duration;
 
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The number of elements that the command changes in each attempt.
 const SIZES: [usize; 4] = [10_000, 30_000, 90_000, 270_000];
 
-fn connect(address: &str) -> TcpStream {
-    let client = TcpStream::connect(address).unwrap();
-    client.set_read_timeout(Some(PATIENCE * 10)).unwrap();
-    client
-}
-
-fn reply(client: &TcpStream) -> String {
-    let mut line = String::new();
-    BufReader::new(client).read_line(&mut line).unwrap();
-    line.trim_end().to_owned()
+fn connect(address: &str) -> Connection {
+    Connection::with_timeout(address, PATIENCE * 10)
 }
 
 /// Sends a line through each address, and times out at all but the last. Returns the last reply,
 /// unless an earlier copy has got its own.
 fn resend(addresses: &[&str], line: &str) -> Option<String> {
-    let clients = Vec::from_iter(addresses.iter().map(|address| connect(address)));
-    let (mut last, earlier) = clients.split_last().unwrap();
-    for mut client in earlier {
-        client.write_all(format!("{line}\r\n").as_bytes()).unwrap();
+    let mut clients = Vec::from_iter(addresses.iter().map(|address| connect(address)));
+    let mut last = clients.pop().unwrap();
+    for client in &mut clients {
+        client.send_line(line);
         std::thread::sleep(CLIENT_TIMEOUT);
-        client.shutdown(Shutdown::Write).unwrap();
+        client.half_close();
     }
-    last.write_all(format!("{line}\r\n").as_bytes()).unwrap();
-    let answered = earlier.iter().filter(|client| !reply(client).starts_with("-UNKNOWN")).count();
-    Some(reply(last)).filter(|_| answered == 0)
+    last.send_line(line);
+    let earlier = clients.iter_mut().map(Connection::next_line);
+    let answered = earlier.filter(|reply| !reply.starts_with("-UNKNOWN")).count();
+    Some(last.next_line()).filter(|_| answered == 0)
 }
 
 /// Trims half of a sorted set, which a second run would empty.
@@ -63,10 +52,8 @@ fn trims_once(addresses: &[&str]) {
 #[test]
 fn a_standalone_node_runs_a_resent_trim_once_and_runs_one_whose_client_has_left() {
     let _machine = light();
-    let dir = tempfile::tempdir().unwrap();
-    let node = Standalone::start(&dir.path().join("data"), &dir.path().join("log"));
-    node.write("ready");
-    let address = &format!("127.0.0.1:{}", node.port);
+    let node = Node::ready();
+    let address = &node.address;
     trims_once(&[address, address]);
 
     fill(address, ("ZADD left", "# #"), 15_000, 1000);
@@ -74,15 +61,15 @@ fn a_standalone_node_runs_a_resent_trim_once_and_runs_one_whose_client_has_left(
         assert_eq!(call(address, "ZREMRANGEBYRANK left 0 4999"), "5000");
         assert_eq!(call(address, "ZCARD left"), left, "a client that got its reply means it again");
     }
-    connect(address).write_all(b"ZREMRANGEBYRANK left 10 -1\r\n").unwrap();
-    crate::harness::Redis::new(address).becomes(&["ZCARD", "left"], "10");
+    connect(address).send_line("ZREMRANGEBYRANK left 10 -1");
+    node.redis().becomes(&["ZCARD", "left"], "10");
 }
 
 #[test]
 fn a_trim_that_is_resent_through_other_nodes_runs_once() {
     let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
-    let leader = leader_of(&demo, "east", "q");
+    let leader = demo.leader_of("east", "q");
     let nodes = [1, 0, 2].map(|offset| address(&demo, (leader + offset) % 3));
     trims_once(&nodes.each_ref().map(String::as_str));
     demo.stop();

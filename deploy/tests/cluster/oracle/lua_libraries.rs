@@ -1,8 +1,8 @@
 //! Compares Lua's libraries on the random and extreme values that `lua_libraries.lua` generates.
 
 use super::SHOWN_MAX;
-use super::servers::{Flotilla, Redis, Release};
-use crate::harness::{Connection, Reply, light};
+use super::servers::Release;
+use crate::harness::{Connection, Node, Reply, light};
 
 const SCRIPT: &str = include_str!("lua_libraries.lua");
 const SEEDS: [&str; 5] = ["0", "42", "-1", "2147483648", "1798509098893"];
@@ -11,8 +11,8 @@ const SEEDS: [&str; 5] = ["0", "42", "-1", "2147483648", "1798509098893"];
 fn lua_libraries_compute_what_they_do_in_redis() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let redis = Redis::start(&Release::counted(), &temp.path().join("redis"), &[]);
-    let flotilla = Flotilla::start(temp.path());
+    let redis = Release::counted().start(&temp.path().join("redis"), &[]);
+    let flotilla = Node::with_one_group();
     let mut wrong = Vec::new();
     for library in ["bit", "cjson", "cmsgpack", "struct"] {
         for seed in SEEDS {

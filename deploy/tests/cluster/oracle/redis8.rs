@@ -3,9 +3,9 @@
 //! It uses Redis 8.8, and also compares their arities, flags and key positions. It is a slow test:
 //! `make test` only checks that every such command has steps.
 
-use super::servers::{Flotilla, Redis, Release};
+use super::servers::Release;
 use super::{check_coverage, compare, steps, supported};
-use crate::harness::{Connection, Reply, light};
+use crate::harness::{Connection, Node, Reply, light};
 use flotilla_protocol::command::BEYOND_REDIS;
 
 /// Commands that Redis 8 lacks too, with their subcommands.
@@ -56,8 +56,8 @@ fn definition(connection: &mut Connection, name: &str) -> Option<Vec<Reply>> {
 fn commands_that_redis_8_adds_have_its_definitions() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let redis = Redis::start(&Release::redis8(), &temp.path().join("redis"), &[]);
-    let flotilla = Flotilla::start(temp.path());
+    let redis = Release::redis8().start(&temp.path().join("redis"), &[]);
+    let flotilla = Node::with_one_group();
     let (mut ours, mut theirs) =
         (Connection::open(flotilla.port, 2), Connection::open(redis.port, 2));
     let mut wrong = Vec::new();

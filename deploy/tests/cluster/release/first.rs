@@ -2,8 +2,7 @@
 
 use super::Linked;
 use super::fixture::{Namespace, call, holds, replays, scan, unpack};
-use crate::backup::Node;
-use crate::harness::{Demo, Redis, eventually, light, said};
+use crate::harness::{Demo, Node, Redis, Server, light};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -20,7 +19,7 @@ fn a_standalone_directory_of_the_first_release_opens_whole() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let expected: Namespace = unpack("0.1.0/standalone", temp.path());
-    let mut node = Node::start_in(temp, "standalone", &[]);
+    let mut node = Node::with(&[]).data(temp.path().join("standalone")).spawn();
     let mut redis = node.database("0");
     holds(&mut redis, &expected);
     replays(&mut redis, &expected.writes);
@@ -46,10 +45,7 @@ fn linked_clusters_of_the_first_release_open_whole_and_converge() {
 }
 
 fn defaults_are_those_of_the_first_release(demo: &Demo) {
-    eventually("automatic moves are paused at level 2", || {
-        let status = said(&demo.tool(&["status"]));
-        status.contains("paused since the upgrade").then_some(()).ok_or(status)
-    });
+    demo.status_says("paused since the upgrade");
     let restart = |name| ["kill", "restart"].map(|verb| demo.ctl(&[verb, name]));
     let cluster_port = |node: usize| {
         Redis::new(demo.cluster("east")["nodes"][node]["cluster_resp"].as_str().unwrap())

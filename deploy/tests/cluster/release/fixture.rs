@@ -1,6 +1,6 @@
 //! Unpacks the files in `tests/release`, and compares a namespace with what they expect.
 
-use crate::harness::{Redis, eventually, run, said};
+use crate::harness::{Redis, eventually, said};
 use flotilla_chaos::resp::Value;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

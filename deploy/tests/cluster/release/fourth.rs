@@ -6,8 +6,7 @@ use super::witnessed::{
     witness_keeps_its_votes,
 };
 use super::{connect, is_restored, standalone_opens_whole, verified_backups};
-use crate::backup::Node;
-use crate::harness::{Demo, busy, eventually, json, light, path};
+use crate::harness::{Demo, Node, Server, busy, eventually, json, light, path};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 

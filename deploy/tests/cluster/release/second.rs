@@ -2,8 +2,7 @@
 
 use super::fixture::{Namespace, Step, replays, unpack};
 use super::{Linked, connect, has_settings, is_restored, standalone_opens_whole, verified_backups};
-use crate::backup::Node;
-use crate::harness::{Demo, Redis, busy, eventually, json, light};
+use crate::harness::{Demo, Node, Redis, Server, busy, eventually, json, light};
 use serde::Deserialize;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;

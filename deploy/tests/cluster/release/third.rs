@@ -6,8 +6,7 @@ use super::witnessed::{
     witness_keeps_its_votes,
 };
 use super::{connect, has_settings, is_restored, standalone_opens_whole, verified_backups};
-use crate::backup::Node;
-use crate::harness::{Demo, busy, flotilla, light, path};
+use crate::harness::{Demo, Node, Server, busy, flotilla, json, light, path};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use super::fixture::{Namespace, Step, holds, replays, unpack};
 use super::{connect, has_settings};
 use crate::harness::{
-    Demo, PATIENCE, Process, eventually, flotilla, free_ports, light, metric, path, said,
+    Demo, Process, eventually, flotilla, free_ports, http_get, json, light, metric, path, said,
 };
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -170,11 +170,9 @@ pub fn witness_keeps_its_votes(fixture: &str, namespaces: u32) {
     std::fs::write(&file, toml::to_string(&config).unwrap()).unwrap();
 
     let mut witness = Process::start(&["witness", "--config", &file], &temp.path().join("log"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     eventually("the witness can vote on its namespaces", || {
         assert_eq!(witness.ended(), None);
-        let ready = runtime.block_on(flotilla_net::http_client::get(&http, "/ready", PATIENCE));
-        let can_vote = ready.is_ok_and(|answer| answer.is_ok())
+        let can_vote = http_get(&http, "/ready").is_ok_and(|(status, _)| status == 200)
             && metric(&config["listen"], "flotilla_witness_namespaces") == [f64::from(namespaces)];
         can_vote.then_some(()).ok_or_else(|| witness.output())
     });

@@ -1,7 +1,6 @@
 //! Long scripts: they finish or can be killed, and nothing takes them for a failure.
 
-use crate::harness::{Connection, Demo, Redis, Reply, alone, busy, eventually, home_epoch};
-use crate::oracle::servers::Flotilla;
+use crate::harness::{Connection, Demo, Node, Redis, Reply, alone, busy, eventually, home_epoch};
 use serde_json::Value as Json;
 use std::time::{Duration, Instant};
 
@@ -31,8 +30,7 @@ fn assert_not_busy(redis: &mut Redis, family: &str) {
 /// The leader and the term of each group of east, once all are at their preferred nodes.
 fn leaders(demo: &Demo) -> Vec<Json> {
     eventually("the leaders are settled", || {
-        let status: Json =
-            serde_json::from_slice(&demo.tool(&["status", "--json"]).stdout).unwrap();
+        let status: Json = demo.status_json();
         let mut clusters = status["clusters"].as_array().ok_or("no status")?.iter();
         let east = clusters.find(|it| it["map"]["name"] == "east").ok_or("no map")?;
         let groups = east["map"]["groups"].as_array().ok_or("no groups")?;
@@ -46,8 +44,7 @@ fn leaders(demo: &Demo) -> Vec<Json> {
 #[test]
 fn a_script_deletes_100_000_keys_within_the_default_limit() {
     let _machine = busy();
-    let temp = tempfile::tempdir().unwrap();
-    let node = Flotilla::start(temp.path());
+    let node = Node::with_one_group();
     let mut redis = Connection::open(node.port, 2);
     let fill = "local ids, items = {}, {}
                 for i = 1, 2500 do

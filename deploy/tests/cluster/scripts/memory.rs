@@ -1,7 +1,6 @@
 //! The scripts of a node share one memory budget.
 
-use crate::harness::{Connection, Reply, busy};
-use crate::oracle::servers::Flotilla;
+use crate::harness::{Connection, Node, Reply, busy};
 
 fn peak_mib(redis: &mut Connection) -> u64 {
     let Reply::Text(_, info) = redis.ask(&["INFO", "memory"]) else { panic!("INFO is a string") };
@@ -13,8 +12,7 @@ fn peak_mib(redis: &mut Connection) -> u64 {
 #[test]
 fn runaway_scripts_in_many_databases_share_one_memory_budget() {
     let _machine = busy();
-    let temp = tempfile::tempdir().unwrap();
-    let node = Flotilla::start(temp.path());
+    let node = Node::with_one_group();
     let one = Reply::Line(b":1".to_vec());
     let connect = |database: u32| {
         let mut redis = Connection::open(node.port, 2);

@@ -5,7 +5,7 @@
 
 use super::{CLUSTERS, Installation, THIS_CLUSTER, Writer, install, released_binary, under_load};
 use crate::automatic::{ISOLATED, KILLED, Writers, lose};
-use crate::harness::{Demo, Redis, alone, binary, eventually, run, said, show};
+use crate::harness::{Demo, Redis, alone, binary, eventually, said, show};
 use flotilla_topology::policy::FormatLevel;
 use serde_json::Value as Json;
 use std::path::Path;
@@ -113,7 +113,7 @@ fn upgrade_both_regions(site: &Installation, level: u64) {
             demo.is_protected("east");
         }
         upgrade_region(site, "east", level, || clients_write("east"));
-        site.status_says(&format!("cluster `west` is at format level {level}"));
+        site.demo.status_says(&format!("cluster `west` is at format level {level}"));
         if level < 4 {
             assert_refused(&mut shared(demo, "east"), &copy, "would write more than");
         }

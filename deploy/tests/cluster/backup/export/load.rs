@@ -1,13 +1,10 @@
 //! Random writes of every type to a few keys, so that they overwrite and merge with each other.
 
-use crate::harness::Redis;
+use crate::harness::{Load, Redis};
 use flotilla_chaos::resp::Value;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// The pause after each command, which leaves the cores to the servers and the exporters.
@@ -69,41 +66,16 @@ fn command(random: &mut StdRng) -> Vec<Vec<u8>> {
     line.split(' ').map(word).collect()
 }
 
-/// One client for each connection.
-pub struct Load {
-    stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<u64>>,
-}
-
-impl Load {
-    pub fn start(connections: Vec<Redis>) -> Load {
-        let stop: Arc<AtomicBool> = Arc::default();
-        let threads = (0..).zip(connections).map(|(seed, mut redis)| {
-            let stop = stop.clone();
-            std::thread::spawn(move || {
-                let (mut random, mut executed) = (StdRng::seed_from_u64(seed), 0);
-                while !stop.load(Ordering::SeqCst) {
-                    // Many commands meet a key of another type.
-                    let reply = redis.send(&command(&mut random)).unwrap();
-                    executed += u64::from(!matches!(reply, Value::Error(_)));
-                    std::thread::sleep(PAUSE);
-                }
-                executed
-            })
-        });
-        let threads = threads.collect();
-        Load { stop, threads }
-    }
-
-    /// Returns the number of commands that succeeded.
-    pub fn stop(mut self) -> u64 {
-        self.stop.store(true, Ordering::SeqCst);
-        self.threads.drain(..).map(|thread| thread.join().unwrap()).sum()
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::SeqCst);
-    }
+/// Starts one client for each connection. Each returns the number of its commands that succeeded.
+pub fn start(connections: Vec<Redis>) -> Load<u64> {
+    Load::start((0..).zip(connections), |(seed, mut redis), rounds| {
+        let (mut random, mut executed) = (StdRng::seed_from_u64(seed), 0);
+        for _ in rounds {
+            // Many commands meet a key of another type.
+            let reply = redis.send(&command(&mut random)).unwrap();
+            executed += u64::from(!matches!(reply, Value::Error(_)));
+            std::thread::sleep(PAUSE);
+        }
+        executed
+    })
 }

@@ -1,11 +1,12 @@
 //! `flotilla export --format rdb`, loaded by real servers.
 
-use crate::backup::data::fill;
-use crate::backup::{Node, files};
+use crate::backup::data::fill_every_type;
+use crate::backup::files;
 use crate::harness::{
-    Demo, FAR, Redis, cached, eventually, light, path, refused, run, said, select, send,
+    Demo, FAR, Node, Redis, RedisServer, Server, cached, eventually, json, light, path, refused,
+    said, select, send,
 };
-use crate::import::parts::{Server, assert_same, every_type, mixed_key, pipe};
+use crate::import::parts::{assert_same, every_type, mixed_key, pipe};
 use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -13,8 +14,8 @@ use std::process::Command;
 use tempfile::TempDir;
 
 /// Starts a server on the `dump.rdb` of a directory, with its strictest checks.
-fn load(program: impl AsRef<Path>, dir: &TempDir) -> Server {
-    let server = Server::redis(program, dir.path(), &["--sanitize-dump-payload", "yes"]);
+fn load(program: impl AsRef<Path>, dir: &TempDir) -> RedisServer {
+    let server = RedisServer::start(program, dir.path(), &["--sanitize-dump-payload", "yes"]);
     eventually("the file is loaded", || server.client(0).try_call(&["DBSIZE"]));
     server
 }
@@ -41,7 +42,7 @@ fn redis_loads_the_file_and_is_equal() {
         node.tool(&[&["export", "--format", "rdb", "--out", out], more].concat())
     };
     send(&mut redis, "SET expired 1 PX 1");
-    fill(&mut redis, 17_000, true);
+    fill_every_type(&mut redis, 17_000, true);
     pipe(&node.address, every_type(250).into_iter().chain((0..100).map(mixed_key)));
     // More than DUMP can return.
     (0..17).for_each(|n| drop(send(&mut redis, &format!("RPUSH huge {n}{}", "x".repeat(1 << 20)))));
@@ -97,12 +98,12 @@ fn redis_8_and_valkey_load_a_synced_cluster() {
             eventually(line, || redis.try_call(&line.split(' ').collect::<Vec<_>>()));
         }
     }
-    fill(&mut east, 1_000, false);
+    fill_every_type(&mut east, 1_000, false);
     send(&mut east, &format!("HPEXPIREAT hash {FAR} FIELDS 1 f9"));
     demo.verify_equal();
     demo.does(&["namespace", "create", "jobs", "--replicas", "1", "--cluster", "east"]);
     let mut jobs = select(demo.redis("east", 0), "jobs");
-    fill(&mut jobs, 10, true);
+    fill_every_type(&mut jobs, 10, true);
     [&mut east, &mut jobs].into_iter().for_each(add_values_at_bounds);
     let export = |more: &[&str]| {
         let dir = tempfile::tempdir().unwrap();
