@@ -10,7 +10,7 @@ mod s3;
 mod s3_faults;
 mod sources;
 
-use crate::harness::{Demo, busy, eventually, flotilla, json, path, refused, select, send};
+use crate::harness::{Demo, LEVEL_UNKNOWN, busy, flotilla, json, path, refused, select, send};
 use data::{Writers, contents, fill_every_type};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -35,13 +35,13 @@ fn a_backup_under_load_restores_into_a_cluster_with_another_partition_count() {
     assert!(at_east(&create).status.success());
     let (mut east, mut west) = (source.redis("east", 0), source.redis("west", 0));
     let mut jobs = select(source.redis("east", 0), "jobs");
-    eventually("both clusters have streams", || east.try_call(&["XADD", "s", "1-1", "f", "v"]));
+    east.accepts(&["XADD", "s", "1-1", "f", "v"], LEVEL_UNKNOWN);
     fill_every_type(&mut east, data::elements(), false);
     fill_every_type(&mut jobs, 10, true);
     // Values that exist only as the merge of two clusters' rows.
     for line in ["INCRBY shared 5", "HINCRBY totals n 2", "RPUSH both x", "XADD s * f v"] {
         send(&mut east, line);
-        eventually(line, || west.try_call(&line.split(' ').collect::<Vec<_>>()));
+        west.accepts(&line.split(' ').collect::<Vec<_>>(), LEVEL_UNKNOWN);
     }
     source.verify_equal();
     let expected = [contents(&mut east), contents(&mut jobs)];

@@ -18,7 +18,7 @@ fn the_load_writes_in_each_datacenter_survives_a_kill_and_can_be_stopped() {
 
     // The client of east is connected to the first node, and has to move to another one.
     demo.ctl(&["kill", "east-n1"]);
-    eventually("east deletes its counter", || east.try_call(&["DEL", "demo:east:visits"]));
+    east.accepts(&["DEL", "demo:east:visits"], &[]);
     east.becomes(&["EXISTS", "demo:east:visits"], "1");
     demo.ctl(&["restart", "east-n1"]);
 

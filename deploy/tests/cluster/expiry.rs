@@ -199,7 +199,7 @@ fn local_expiry_survives_a_crash_a_snapshot_and_a_restore() {
         (0..2).try_for_each(|node| series.has_reclaimed(node, 400_000))
     });
     assert!(series.sst_bytes(2) > 4_000_000, "the third one still stores the strings");
-    eventually("a name is used again", || redis.try_call(&["RPUSH", "sample:1", "x"]));
+    redis.accepts(&["RPUSH", "sample:1", "x"], &[]);
     demo.ctl(&["restart", series.name(2)]);
     assert_eq!(series.equal_replicas(), 6);
     eventually("the third has its space back", || series.has_reclaimed(2, 400_000));

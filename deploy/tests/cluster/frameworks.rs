@@ -135,7 +135,7 @@ fn bullmq_loses_no_job_while_its_leader_is_killed() {
         let name = demo.cluster("east")["nodes"][leader]["name"].as_str().unwrap().to_owned();
         demo.ctl(&["kill", &name]);
         let mut survivor = demo.redis("east", (leader + 1) % 3);
-        eventually("another node leads", || survivor.try_call(&["INCR", "kills"]));
+        survivor.accepts(&["INCR", "kills"], &[]);
         demo.ctl(&["restart", &name]);
         demo.redis("east", leader).becomes(&["EXISTS", "kills"], "1");
         writeln!(program.child.stdin.as_mut().unwrap()).unwrap();

@@ -7,7 +7,7 @@
 //! * A Redis command is sent once. Where a node is meant to close the connection, call
 //!   `Redis::await_close` or `Redis::reconnect`.
 //! * `Redis::becomes` repeats a write only after the errors that `retries` lists. Name any other
-//!   with `becomes_despite`.
+//!   with `becomes_despite` or `accepts`.
 //! * An operator's command runs once. `Demo::does_when_possible` first waits until its dry run
 //!   passes.
 //!
@@ -46,6 +46,7 @@ pub use machine::{alone, busy, free_ports, light};
 pub use node::Node;
 pub use process::{Process, peak_mib, proc_number, runs, signal};
 pub use redis_server::RedisServer;
+pub use retries::LEVEL_UNKNOWN;
 pub use server::{Server, client};
 pub use tools::{binary, flotilla, json, refused, said, succeeds};
 pub use wait::{PATIENCE, ensure, eventually, moment};

@@ -105,7 +105,7 @@ fn flood_with_unread_replies(clients: usize, value_mib: usize, budget_mib: usize
             (forwarded() - before >= 5.0) == is_forwarded
         });
         let key = found.expect("a key of such a group");
-        eventually("the value is written", || redis.try_call(&["SET", &key, &value]));
+        redis.accepts(&["SET", &key, &value], &[]);
         let gets = vec![format!("GET {key}"); 3];
         eventually("a client that reads gets its whole pipeline", || {
             let replies = pipeline(&target, &gets);
@@ -279,8 +279,8 @@ fn with_paused_followers_every_command_is_answered_by_the_reply_deadline() {
     let mut check = |key: &str, replies: &[&Value]| {
         let count = |prefix| replies.iter().filter(|reply| show(reply).starts_with(prefix)).count();
         assert_eq!(count("UNKNOWN ") + count("TRYAGAIN "), replies.len(), "{key}: {replies:?}");
-        let value = eventually("it serves again", || redis.try_call(&["INCRBY", key, "0"]));
-        assert!(show(&value).parse::<usize>().unwrap() <= count("UNKNOWN "), "{key}: {replies:?}");
+        let value = redis.accepts(&["INCRBY", key, "0"], &[]);
+        assert!(value.parse::<usize>().unwrap() <= count("UNKNOWN "), "{key}: {replies:?}");
     };
     check("n", &[&incr[0], &exec[2]]);
     spread.iter().enumerate().for_each(|(key, reply)| check(&format!("key{key}"), &[reply]));

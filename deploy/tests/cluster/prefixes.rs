@@ -18,7 +18,7 @@ fn create(demo: &Demo, cluster: &str, rest: &str) {
 fn set_all(redis: &mut Redis, keys: &[String]) {
     let pairs = keys.iter().flat_map(|key| [key.as_str(), "v"]);
     let command: Vec<&str> = std::iter::once("MSET").chain(pairs).collect();
-    eventually("the keys are written", || redis.try_call(&command));
+    redis.accepts(&command, &[]);
 }
 
 /// The first element of a reply to SCAN or FLOTILLA RANGE, and its keys.

@@ -1,13 +1,13 @@
 //! Streams with real processes: blocking reads while a leader dies, and two datacenters.
 
 use crate::blocking::{NODES, waiter};
-use crate::harness::{Demo, eventually, light};
+use crate::harness::{Demo, LEVEL_UNKNOWN, light};
 
 #[test]
 fn blocked_stream_readers_outlive_their_leader() {
     let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
-    eventually("streams are allowed", || demo.redis("east", 0).try_call(&["XLEN", "s"]));
+    demo.redis("east", 0).accepts(&["XLEN", "s"], LEVEL_UNKNOWN);
     let leader = demo.leader_of("east", "s");
     let (first, second) = ((leader + 1) % NODES, (leader + 2) % NODES);
     let mut writer = demo.redis("east", second);
@@ -49,7 +49,7 @@ fn streams_are_united_between_datacenters() {
     let demo = Demo::start(&["--rtt", "20ms"]);
     let [mut east, mut west] = ["east", "west"].map(|cluster| demo.redis(cluster, 0));
     for redis in [&mut east, &mut west] {
-        eventually("streams are allowed", || redis.try_call(&["XDEL", "s", "1"]));
+        redis.accepts(&["XDEL", "s", "1"], LEVEL_UNKNOWN);
     }
     let reader = waiter(&demo, "west", 1, "XREAD BLOCK 0 STREAMS s $");
     assert_eq!(east.call(&["XADD", "s", "1-1", "f", "v"]), "1-1");

@@ -6,8 +6,8 @@
 mod homes;
 
 use crate::harness::{
-    Demo, Load, Process, Redis, Rounds, Server, binary, busy, eventually, free_ports, light, runs,
-    said, show, signal,
+    Demo, LEVEL_UNKNOWN, Load, Process, Redis, Rounds, Server, binary, busy, eventually,
+    free_ports, light, runs, said, show, signal,
 };
 use flotilla_chaos::resp::Value;
 use flotilla_topology::policy::FormatLevel;
@@ -279,7 +279,7 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
         }
         for cluster in CLUSTERS {
             let mut redis = demo.redis(cluster, 0);
-            eventually("streams are allowed", || redis.try_call(STREAM));
+            redis.accepts(STREAM, LEVEL_UNKNOWN);
         }
     });
 

@@ -9,8 +9,8 @@ use super::archive::{self, caught_up};
 use super::data::fill_every_type;
 use super::files;
 use crate::harness::{
-    Demo, Node, Process, Redis, Server, busy, eventually, flotilla, json, libraries, light, moment,
-    path, refused, said, send, signal,
+    Demo, LEVEL_UNKNOWN, Node, Process, Redis, Server, busy, eventually, flotilla, json, libraries,
+    light, moment, path, refused, said, send, signal,
 };
 use crate::release::fixture::unpack;
 use serde_json::{Value as Json, json};
@@ -276,7 +276,7 @@ fn the_views_equal_a_region_after_exporters_are_killed_under_load_from_two() {
     let addresses = ["east", "west"].map(|name| demo.cluster(name)["nodes"][0]["resp"].clone());
     let addresses = addresses.each_ref().map(|address| address.as_str().unwrap());
     for mut redis in addresses.map(Redis::new) {
-        eventually("both clusters have streams", || redis.try_call(&["XADD", "s", "*", "f", "v"]));
+        redis.accepts(&["XADD", "s", "*", "f", "v"], LEVEL_UNKNOWN);
     }
     let archive = path(&dir, "archive");
     let _archiver = archive::follow(&archive, &["--state", &demo.state, "--cluster", "east"]);
@@ -307,7 +307,7 @@ fn writes_outrun_a_stopped_exporter_which_then_reports_a_gap_and_takes_a_snapsho
         let name = east["nodes"][node]["name"].as_str().unwrap();
         demo.ctl(&["kill", name]);
         for key in ["a", "b", "c", "d"] {
-            eventually("a write", || redis.try_call(&["RPUSH", key, name]));
+            redis.accepts(&["RPUSH", key, name], &[]);
         }
         export.equals(address);
         demo.ctl(&["restart", name]);

@@ -3,8 +3,8 @@
 use super::archive::{caught_up, follow, wait_until_restorable};
 use super::data::{Writers, assert_same, contents, contents_matching, fill_every_type};
 use crate::harness::{
-    Demo, Node, PATIENCE, Process, Redis, Server, binary, busy, eventually, flotilla, json, light,
-    metric, moment, path, refused, said, select, send,
+    Demo, LEVEL_UNKNOWN, Node, PATIENCE, Process, Redis, Server, binary, busy, flotilla, json,
+    light, metric, moment, path, refused, said, select, send,
 };
 use serde_json::Value as Json;
 use std::io::{Read, Write};
@@ -92,7 +92,7 @@ fn undo_a_flush(keys: usize) {
     let at_paris = ["--state", &demo.state, "--cluster", "paris", "--namespace", "0"];
     let _archiver = follow(&shell.archive, &at_paris);
     caught_up(&shell.archive);
-    eventually("both clusters have streams", || paris.try_call(&["XADD", "s", "1-1", "f", "v"]));
+    paris.accepts(&["XADD", "s", "1-1", "f", "v"], LEVEL_UNKNOWN);
     fill_every_type(&mut paris, 2_500, false);
     fill_mixed(&mut paris, keys);
     paris.becomes(&["WAITDC", "1", "1000"], "1");
@@ -426,7 +426,7 @@ pub fn rebuild_all_regions(shell: &Shell) {
         lost.does(&Vec::from_iter(["namespace"].into_iter().chain(line.split(' '))));
     }
     let mut jobs = select(lost.redis("virginia", 0), "jobs");
-    eventually("the home is open", || jobs.try_call(&["XADD", "s", "1-1", "f", "v"]));
+    jobs.accepts(&["XADD", "s", "1-1", "f", "v"], LEVEL_UNKNOWN);
     fill_every_type(&mut jobs, 10, true);
     fill_every_type(&mut lost.redis("paris", 0), 10, false);
     send(&mut select(lost.redis("paris", 0), "cache"), "SET page:1 cached");

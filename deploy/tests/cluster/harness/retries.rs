@@ -19,6 +19,9 @@ const TRANSIENT: [&str; 8] = [
     "NOREPLICAS ",
 ];
 
+/// What a stream command gets until its cluster has learnt the format levels of all its peers.
+pub const LEVEL_UNKNOWN: &[&str] = &["needs format level"];
+
 /// Whether a command may change data, definitions or settings.
 fn is_write(args: &[&str]) -> bool {
     match args {
@@ -43,6 +46,13 @@ impl Redis {
             let reply = self.attempt(args, expected)?;
             (reply == wanted).then_some(()).ok_or(reply)
         });
+    }
+
+    /// Repeats a write until it succeeds, and returns its reply. It may get [`TRANSIENT`] errors,
+    /// and those that contain one of `expected`.
+    pub fn accepts(&mut self, args: &[&str], expected: &[&str]) -> String {
+        let what = format!("{args:?} at {} succeeds", self.address);
+        eventually(&what, || self.attempt(args, expected))
     }
 
     /// Sends a command once. Panics if a write gets an error that is not transient or `expected`.

@@ -5,7 +5,7 @@
 
 use super::{CLUSTERS, Installation, THIS_CLUSTER, Writer, install, released_binary, under_load};
 use crate::automatic::{ISOLATED, KILLED, Writers, lose};
-use crate::harness::{Demo, Redis, alone, binary, eventually, said, show};
+use crate::harness::{Demo, Redis, alone, binary, eventually, said};
 use flotilla_topology::policy::FormatLevel;
 use serde_json::Value as Json;
 use std::path::Path;
@@ -137,8 +137,8 @@ fn upgrade_both_regions(site: &Installation, level: u64) {
         }
     });
 
-    let copied = eventually("a large command works", || shared(demo, "east").try_call(&copy));
-    assert_eq!(show(&copied), "1");
+    let copied = shared(demo, "east").accepts(&copy, &["would write more than"]);
+    assert_eq!(copied, "1");
     shared(demo, "west").becomes(&["LLEN", &copy_name], &LENGTH.to_string());
     demo.verify_equal();
 }

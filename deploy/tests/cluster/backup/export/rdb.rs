@@ -3,8 +3,8 @@
 use crate::backup::data::fill_every_type;
 use crate::backup::files;
 use crate::harness::{
-    Demo, FAR, Node, Redis, RedisServer, Server, cached, eventually, json, light, path, refused,
-    said, select, send,
+    Demo, FAR, LEVEL_UNKNOWN, Node, Redis, RedisServer, Server, cached, eventually, json, light,
+    path, refused, said, select, send,
 };
 use crate::import::parts::{assert_same, every_type, mixed_key, pipe};
 use serde_json::json;
@@ -95,7 +95,7 @@ fn redis_8_and_valkey_load_a_synced_cluster() {
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     for line in ["XADD s * f v", "INCRBY shared 5", "ZINCRBY scores 1.5 m", "RPUSH both x"] {
         for redis in [&mut east, &mut west] {
-            eventually(line, || redis.try_call(&line.split(' ').collect::<Vec<_>>()));
+            redis.accepts(&line.split(' ').collect::<Vec<_>>(), LEVEL_UNKNOWN);
         }
     }
     fill_every_type(&mut east, 1_000, false);
