@@ -102,6 +102,7 @@ test: lint build-checked ## checks formatting and lints, and runs all but the sl
 	$(TEST) --no-run
 	$(TEST) --lib --bins $(addprefix --test ,$(filter-out cluster,$(TEST_PROGRAMS)))
 	$(TEST) --doc
+	@rm -f '$(CARGO_TARGET_DIR)/tmp/test-times.tsv'
 	$(END_TO_END)
 
 test-extra: test-rustdoc test-slow test-packaged test-install ## runs all slow checks

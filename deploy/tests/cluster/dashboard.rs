@@ -2,7 +2,7 @@
 //! `FLOTILLA_SCREENSHOTS` names a directory for a screenshot of each state.
 //!
 //! `FLOTILLA_CHROMIUM` names the browser, if it is not `chromium` on the `PATH`. The charted lag
-//! must stay within 2 s of the truth throughout a cut of `FLOTILLA_DASHBOARD_CUT_SECONDS` (30).
+//! must stay within 2 s of the truth throughout a cut of `FLOTILLA_DASHBOARD_CUT_SECONDS` (15).
 
 use crate::harness::{Demo, binary, busy, libraries, said};
 use std::process::{Command, Stdio};

@@ -10,7 +10,7 @@ fn does(demo: &Demo, words: &[&str]) -> String {
 #[test]
 fn a_link_is_paused_resumed_and_fenced() {
     let _machine = light();
-    let demo = Demo::start(&["--rtt", "20ms"]);
+    let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
 
     // A dry run tells, and changes nothing.

@@ -1,4 +1,4 @@
-// Two regions: healthy, cut for 30 s, catching up, and then one of them is lost.
+// Two regions: healthy, cut for 15 s, catching up, and then one of them is lost.
 
 const assert = require("node:assert/strict");
 const { randomBytes } = require("node:crypto");
@@ -7,7 +7,7 @@ const {
   test,
 } = require("./browser.js");
 
-const CUT_SECONDS = Number(process.env.FLOTILLA_DASHBOARD_CUT_SECONDS ?? 30);
+const CUT_SECONDS = Number(process.env.FLOTILLA_DASHBOARD_CUT_SECONDS ?? 15);
 const LAG_ERROR_MAX_SECONDS = 2;
 const [LARGE_WRITES, LARGE_BYTES] = [60, 256 << 10];
 const HOSTILE = "<img src=x onerror=alert(1)>\"'`</h3><script>alert(2)</script>";

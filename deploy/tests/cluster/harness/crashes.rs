@@ -47,26 +47,26 @@ pub fn unplanned_exits(output: &str) -> Vec<String> {
     output.lines().filter_map(unplanned).collect()
 }
 
-const ONE_GROUP: [&str; 4] = ["--datacenters", "east", "--partitions", "1"];
+const ONE_GROUP: [&str; 6] = ["--datacenters", "east", "--nodes", "1", "--partitions", "1"];
 
 #[test]
-#[should_panic(expected = "east-n3 (pid")]
+#[should_panic(expected = "east-n1 (pid")]
 fn an_unplanned_exit_fails_a_test() {
     let _machine = light();
     let demo = Demo::start(&ONE_GROUP);
-    signal("-ALRM", demo.pid("east-n3"));
+    signal("-ALRM", demo.pid("east-n1"));
     eventually("the demo reports the exit", || {
         let output = demo.process.output();
-        if output.contains("restart east-n3") { Ok(()) } else { Err(output) }
+        if output.contains("restart east-n1") { Ok(()) } else { Err(output) }
     });
     demo.stop();
 }
 
 #[test]
-#[should_panic(expected = "east-n3.log: thread 'raft'")]
+#[should_panic(expected = "east-n1.log: thread 'raft'")]
 fn a_panic_in_a_log_fails_a_test_that_never_stops_its_demo() {
     let _machine = light();
     let demo = Demo::start(&ONE_GROUP);
-    let log = std::fs::File::options().append(true).open(demo.logs().join("east-n3.log"));
+    let log = std::fs::File::options().append(true).open(demo.logs().join("east-n1.log"));
     log.unwrap().write_all(b"thread 'raft' (7) panicked at src/lib.rs:1:1:\nbug\n").unwrap();
 }

@@ -2,67 +2,139 @@
 //!
 //! `make` gives every test a thread, so these reservations decide which tests run together.
 //!
-//! One busy test and two light ones run at a time. `make test TEST_ARGS=--show-output` prints how
-//! long each took.
+//! Each pair of cores runs one busy test and two light ones. A third light test borrows the busy
+//! slot while no busy test waits. `FLOTILLA_TEST_SLOTS=BUSY,LIGHT` sets other numbers.
 
 use flotilla_chaos::process::HeldPort;
 use parking_lot::{Condvar, Mutex};
+use std::io::Write;
 use std::ops::Range;
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 /// The load that two cores can take without spurious elections.
-const MACHINE: Slots = Slots { busy: 1, light: 2 };
+const PER_PAIR: Slots = Slots { busy: 1, light: 2 };
+/// More cores add no slots, because all tests share one disk and [`PORTS`].
+const PAIRS_MAX: usize = 4;
 /// Below the ports that Linux gives to outgoing connections.
 const PORTS: Range<u16> = 10_000..31_000;
+/// Gets a line for each reservation: test, kind, Unix time of its start, and seconds.
+const TIMES_FILE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/test-times.tsv");
 
-static FREE: Mutex<Slots> = Mutex::new(MACHINE);
-static RETURNED: Condvar = Condvar::new();
+static MACHINE: LazyLock<Mutex<Machine>> = LazyLock::new(|| Mutex::new(Machine::new(all_slots())));
+static CHANGED: Condvar = Condvar::new();
 
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 struct Slots {
     busy: usize,
     light: usize,
 }
 
+fn all_slots() -> Slots {
+    if let Ok(text) = std::env::var("FLOTILLA_TEST_SLOTS") {
+        return match Vec::from_iter(text.split(',').map(str::parse))[..] {
+            [Ok(busy @ 1..), Ok(light)] => Slots { busy, light },
+            _ => panic!("FLOTILLA_TEST_SLOTS must be BUSY,LIGHT, such as 1,2, not {text}"),
+        };
+    }
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let pairs = (cores / 2).clamp(1, PAIRS_MAX);
+    Slots { busy: pairs * PER_PAIR.busy, light: pairs * PER_PAIR.light }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Kind {
+    Alone,
+    Busy,
+    Light,
+}
+
+struct Machine {
+    all: Slots,
+    free: Slots,
+    busy_waiting: usize,
+}
+
+impl Machine {
+    fn new(all: Slots) -> Machine {
+        Machine { all, free: all, busy_waiting: 0 }
+    }
+
+    /// Takes the slots for a test, unless it must wait.
+    fn take(&mut self, kind: Kind) -> Option<Slots> {
+        let may_borrow = self.free.light == 0 && self.busy_waiting == 0;
+        let slots = match kind {
+            Kind::Alone => self.all,
+            Kind::Light if !may_borrow => Slots { busy: 0, light: 1 },
+            Kind::Light | Kind::Busy => Slots { busy: 1, light: 0 },
+        };
+        self.free = Slots {
+            busy: self.free.busy.checked_sub(slots.busy)?,
+            light: self.free.light.checked_sub(slots.light)?,
+        };
+        Some(slots)
+    }
+}
+
 /// A test's part of the machine, until it is dropped.
 #[must_use]
 pub struct Reservation {
+    kind: Kind,
     slots: Slots,
     since: Instant,
 }
 
 /// For a test that checks how long something takes, or needs all processors.
 pub fn alone() -> Reservation {
-    reserve(MACHINE)
+    reserve(Kind::Alone)
 }
 
-/// For a test that generates load. Only light tests run beside it.
+/// For a test that generates load. Only light tests share its pair of cores.
 pub fn busy() -> Reservation {
-    reserve(Slots { busy: 1, light: 0 })
+    reserve(Kind::Busy)
 }
 
 /// For a test that mostly waits.
 pub fn light() -> Reservation {
-    reserve(Slots { busy: 0, light: 1 })
+    reserve(Kind::Light)
 }
 
-fn reserve(slots: Slots) -> Reservation {
-    let mut free = FREE.lock();
-    RETURNED.wait_while(&mut free, |free| free.busy < slots.busy || free.light < slots.light);
-    free.busy -= slots.busy;
-    free.light -= slots.light;
-    Reservation { slots, since: Instant::now() }
+fn reserve(kind: Kind) -> Reservation {
+    let mut machine = MACHINE.lock();
+    machine.busy_waiting += usize::from(kind == Kind::Busy);
+    let slots = loop {
+        match machine.take(kind) {
+            Some(slots) => break slots,
+            None => CHANGED.wait(&mut machine),
+        }
+    };
+    machine.busy_waiting -= usize::from(kind == Kind::Busy);
+    CHANGED.notify_all();
+    Reservation { kind, slots, since: Instant::now() }
+}
+
+impl Reservation {
+    /// The test runner's own time would include the wait for the reservation.
+    fn record_time(&self) -> std::io::Result<()> {
+        let seconds = self.since.elapsed().as_secs_f64();
+        let start = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64() - seconds;
+        let thread = std::thread::current();
+        let test = thread.name().unwrap_or_default();
+        let line = format!("{test}\t{:?}\t{start:.1}\t{seconds:.1}\n", self.kind);
+        let mut file = std::fs::File::options().create(true).append(true).open(TIMES_FILE)?;
+        file.write_all(line.as_bytes())
+    }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        // The test runner's own time would include the wait for the reservation.
-        println!("held {:?} for {:.1?}", self.slots, self.since.elapsed());
-        let mut free = FREE.lock();
-        free.busy += self.slots.busy;
-        free.light += self.slots.light;
-        RETURNED.notify_all();
+        if let Err(error) = self.record_time() {
+            eprintln!("cannot write {TIMES_FILE}: {error}");
+        }
+        let mut machine = MACHINE.lock();
+        machine.free.busy += self.slots.busy;
+        machine.free.light += self.slots.light;
+        CHANGED.notify_all();
     }
 }
 
@@ -79,4 +151,16 @@ pub fn free_ports(count: u16) -> u16 {
         }
     }
     panic!("no {count} consecutive ports in {PORTS:?} are free");
+}
+
+#[test]
+fn a_light_test_borrows_the_busy_slot_only_while_no_busy_test_waits() {
+    let mut machine = Machine::new(Slots { busy: 1, light: 1 });
+    assert_eq!(machine.take(Kind::Light), Some(Slots { busy: 0, light: 1 }));
+    assert_eq!(machine.take(Kind::Alone), None);
+    machine.busy_waiting = 1;
+    assert_eq!(machine.take(Kind::Light), None);
+    machine.busy_waiting = 0;
+    assert_eq!(machine.take(Kind::Light), Some(Slots { busy: 1, light: 0 }));
+    assert_eq!([Kind::Busy, Kind::Light].map(|kind| machine.take(kind)), [None, None]);
 }

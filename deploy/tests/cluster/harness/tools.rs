@@ -2,8 +2,14 @@
 
 use super::crashes;
 use serde_json::Value as Json;
+use std::cell::Cell;
 use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
+
+thread_local! {
+    /// How often this thread has called [`flotilla`].
+    pub(super) static COMMANDS_RUN: Cell<u64> = const { Cell::new(0) };
+}
 
 /// The binary under test: `FLOTILLA_BIN`, or the one that Cargo has built with these tests.
 pub fn binary() -> &'static str {
@@ -13,6 +19,7 @@ pub fn binary() -> &'static str {
 
 /// Runs `flotilla` to completion.
 pub fn flotilla(args: &[&str]) -> Output {
+    COMMANDS_RUN.set(COMMANDS_RUN.get() + 1);
     let mut command = Command::new(binary());
     // A test must not reach the deployment of the user who runs it.
     command.args(args).env_remove("FLOTILLA_STATE").stdin(Stdio::null());
