@@ -3,7 +3,7 @@
 
 use crate::harness::{
     Demo, Node, Process, Redis, Server, eventually, free_ports, http_get_within, libraries, light,
-    said, signal,
+    output_text, signal,
 };
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +13,7 @@ const KEYS: usize = 60;
 
 fn run(command: &mut Command) -> String {
     let output = command.output().expect("the program is installed by `make setup-test`");
-    assert!(output.status.success(), "{command:?}: {}", said(&output));
+    assert!(output.status.success(), "{command:?}: {}", output_text(&output));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 

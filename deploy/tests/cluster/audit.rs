@@ -1,6 +1,6 @@
 //! Syncers compare clusters all the time: they say nothing wrong under load, and find what was lost.
 
-use crate::harness::{Demo, Load, Redis, busy, eventually, metric, said};
+use crate::harness::{Demo, Load, Redis, busy, eventually, metric, output_text};
 use flotilla_group::messages::sync::{
     Answer, BatchResult, CursorsAnswer, CursorsRequest, RemoteAnswer, RemoteBatch,
 };
@@ -32,11 +32,11 @@ pub fn compare_often(demo: &Demo) {
 
 fn status(demo: &Demo, cluster: &str) -> ClusterStatus {
     let output = demo.tool(&["status", "--json"]);
-    let told: Json = serde_json::from_slice(&output.stdout).expect("status prints JSON");
+    let report: Json = serde_json::from_slice(&output.stdout).expect("status prints JSON");
     let clusters: Vec<ClusterStatus> =
-        serde_json::from_value(told["clusters"].clone()).expect("clusters");
+        serde_json::from_value(report["clusters"].clone()).expect("clusters");
     let found = clusters.into_iter().find(|one| one.map.name == cluster);
-    found.unwrap_or_else(|| panic!("no cluster {cluster}: {told}"))
+    found.unwrap_or_else(|| panic!("no cluster {cluster}: {report}"))
 }
 
 /// The sum of a gauge over all syncers of a cluster.
@@ -216,15 +216,19 @@ fn what_was_lost_between_clusters_is_found_under_load_and_mended() {
         let slots = slot.to_string();
         let words = ["verify", "--namespace", "default", "--slots", &slots, "--json"];
         let output = demo.tool(&words);
-        if output.status.code() == Some(1) { Ok(said(&output)) } else { Err(said(&output)) }
+        if output.status.code() == Some(1) {
+            Ok(output_text(&output))
+        } else {
+            Err(output_text(&output))
+        }
     });
     assert!(lost.contains("lost:0"), "{lost}");
     let nonsense = demo.tool(&["verify", "--slots", "9-7"]);
-    assert_eq!(nonsense.status.code(), Some(2), "{}", said(&nonsense));
+    assert_eq!(nonsense.status.code(), Some(2), "{}", output_text(&nonsense));
     let nowhere = demo.tool(&["verify", "--namespace", "nowhere"]);
-    assert_eq!(nowhere.status.code(), Some(2), "{}", said(&nowhere));
+    assert_eq!(nowhere.status.code(), Some(2), "{}", output_text(&nowhere));
 
-    // Both ways: a delete that was lost may have been forgotten in east meanwhile, since west had said
+    // Both ways: a delete that was lost may have been forgotten in east meanwhile, since west had output_text
     // that it has everything.
     demo.does(&["link", "merge", "west"]);
     demo.does(&["link", "merge", "east"]);

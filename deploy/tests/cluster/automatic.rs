@@ -2,7 +2,7 @@
 
 use crate::harness::{
     Demo, Load, Redis, Rounds, TAKEOVER, alone, busy, eventually, failover_status, home_epoch,
-    said, show,
+    output_text, show,
 };
 use serde_json::Value as Json;
 use std::sync::{Arc, Mutex};
@@ -122,10 +122,10 @@ fn a_cut_off_home_stops_before_its_standby_takes_over_and_no_write_is_lost() {
     let demo = Demo::start_colocated(&["--witness", "--nodes", "1"]);
     let refused =
         demo.tool(&["namespace", "home", "default", "east", "--auto", "--max-loss", "1s"]);
-    assert!(said(&refused).contains("at least 10 s"), "{}", said(&refused));
+    assert!(output_text(&refused).contains("at least 10 s"), "{}", output_text(&refused));
     demo.redis("west", 0).call(&["SET", "no home", "yet"]);
     demo.automate(&["--wait-regions", "1"]);
-    assert!(said(&demo.tool(&["status"])).contains("a failover could happen now"));
+    assert!(output_text(&demo.tool(&["status"])).contains("a failover could happen now"));
     demo.redis("east", 0).call(&["SET", "k", "v"]);
     assert_eq!(demo.redis("west", 0).call(&["GET", "k"]), "v", "the reply has waited for west");
 
@@ -221,7 +221,7 @@ fn a_standby_that_is_behind_does_not_take_over_and_the_operator_has_a_way_out() 
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     demo.automate(&["--max-loss", "10s"]);
     assert!(
-        said(&demo.tool(&["namespace", "drop", "default", "--cluster", "east", "--yes"]))
+        output_text(&demo.tool(&["namespace", "drop", "default", "--cluster", "east", "--yes"]))
             .contains("--manual")
     );
     demo.does(&["link", "pause", "west", "--cluster", "east"]);
@@ -240,7 +240,11 @@ fn a_standby_that_is_behind_does_not_take_over_and_the_operator_has_a_way_out() 
 
     demo.ctl(&["kill", "witness"]);
     let stuck = demo.tool(&["failover", "--to", "west", "--force", "--timeout", "8s"]);
-    assert!(said(&stuck).contains("default west --manual --force"), "{}", said(&stuck));
+    assert!(
+        output_text(&stuck).contains("default west --manual --force"),
+        "{}",
+        output_text(&stuck)
+    );
     let refusal = demo.redis("west", 0).try_call(&["SET", "k", "west"]).unwrap_err();
     assert!(refusal.starts_with("TRYAGAIN"), "{refusal}");
     demo.does(&["namespace", "home", "default", "west", "--manual", "--force", "--timeout", "60s"]);

@@ -1,6 +1,6 @@
 //! `flotilla bench --sections`, with the smallest sizes: every section produces its figures.
 
-use crate::harness::{alone, flotilla, said};
+use crate::harness::{alone, flotilla, output_text};
 use serde_json::Value as Json;
 
 /// Runs the sections, and returns the printed report and the JSON sections.
@@ -15,7 +15,7 @@ fn bench(sections: &str, setups: &str, more: &[&str]) -> (String, Vec<Json>) {
     args.extend(["--dir", data.to_str().unwrap(), "--json", json.to_str().unwrap()]);
     args.extend(more);
     let output = flotilla(&args);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     let report = String::from_utf8(output.stdout).unwrap();
     println!("{report}");
     let json: Json = serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap();

@@ -1,6 +1,6 @@
 //! Commands that wait, through nodes that do not lead, while leaders die, and between datacenters.
 
-use crate::harness::{Demo, PATIENCE, Redis, eventually, light, show};
+use crate::harness::{Demo, Redis, TIMEOUT, eventually, light, show};
 use flotilla_chaos::resp::Client;
 use std::thread::{JoinHandle, spawn};
 
@@ -14,7 +14,7 @@ pub fn waiter(demo: &Demo, cluster: &str, node: usize, command: &str) -> JoinHan
     let reply = spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(async {
-            let mut client = Client::connect(&address, PATIENCE).await.expect("it connects");
+            let mut client = Client::connect(&address, TIMEOUT).await.expect("it connects");
             show(&client.call(&args).await.expect("it is answered"))
         })
     });
@@ -88,11 +88,11 @@ fn moved_at_the_cluster_door(demo: &Demo) {
     let leader = demo.leader_of("east", "q");
     for node in 0..NODES {
         let mut door = Redis::new(&demo.address("east", node, "cluster_resp"));
-        let told = door.try_call(&["BLPOP", "q", "0.1"]);
+        let result = door.try_call(&["BLPOP", "q", "0.1"]);
         if node == leader {
-            assert_eq!(told.map(|reply| show(&reply)), Ok("nil".to_owned()));
+            assert_eq!(result.map(|reply| show(&reply)), Ok("nil".to_owned()));
         } else {
-            let moved = told.expect_err("it does not lead");
+            let moved = result.expect_err("it does not lead");
             let to = demo.address("east", leader, "cluster_resp");
             assert!(moved.starts_with("MOVED ") && moved.ends_with(&to), "{moved}");
         }

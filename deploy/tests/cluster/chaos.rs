@@ -1,6 +1,6 @@
 //! A short run of every scenario, as `flotilla chaos` does it.
 
-use crate::harness::{Process, alone, binary, busy, eventually, flotilla, said};
+use crate::harness::{Process, alone, binary, busy, eventually, flotilla, output_text};
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
@@ -10,7 +10,7 @@ fn promises_hold_while_each_process_dies_and_the_wan_is_cut() {
     // A cluster that returns is sent everything, which takes longer than the rest.
     args.extend(["--fault", "1s", "--long-cut", "3s", "--settle", "90"]);
     let output = flotilla(&args);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
 }
 
 #[test]
@@ -18,9 +18,9 @@ fn promises_hold_while_each_process_dies_and_the_wan_is_cut() {
 fn linked_clusters_recover_from_every_accident() {
     let _machine = busy();
     let output = flotilla(&["chaos", "--scenario", "accidents", "--seed", "1", "--load", "100"]);
-    let told = said(&output);
-    assert!(output.status.success(), "{told}");
-    assert_eq!(told.matches(": passed, ").count(), 9, "{told}");
+    let report = output_text(&output);
+    assert!(output.status.success(), "{report}");
+    assert_eq!(report.matches(": passed, ").count(), 9, "{report}");
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn a_stretched_cluster_serves_while_two_datacenters_cannot_reach_each_other() {
     let mut args = vec!["chaos", "--mode", "stretched", "--scenario", "partial-partition"];
     args.extend(["--seed", "1", "--load", "100"]);
     let output = flotilla(&args);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
 }
 
 /// Small and large nodes lay their threads out differently, and all other tests have only what fits this machine.
@@ -54,7 +54,7 @@ exec '{}' "$@"
     args.extend(["--program", program.to_str().unwrap(), "--dir", run.to_str().unwrap()]);
     args.extend(["--seed", "1", "--fault", "1s"]);
     let output = flotilla(&args);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     let config = std::fs::read_to_string(run.join("config/east-n1.toml")).unwrap();
     assert!(config.starts_with("threads = 4\nread_lease_ms = 5\n"), "{config}");
 }
@@ -66,7 +66,7 @@ fn a_stretched_cluster_survives_the_loss_of_a_datacenter() {
     let mut args = vec!["chaos", "--mode", "stretched", "--scenario", "kill-datacenter"];
     args.extend(["--seed", "1", "--load", "100", "--fault", "1s"]);
     let output = flotilla(&args);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn three_clusters_survive_a_one_way_cut_between_any_two() {
     let mut args = vec!["chaos", "--datacenters", "a,b,c", "--scenario", "cut-one-way"];
     args.extend(["--seed", "1", "--load", "100", "--fault", "1s"]);
     let output = flotilla(&args);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
 }
 
 #[test]
@@ -86,9 +86,13 @@ fn a_syncer_that_was_paused_beyond_its_assignments_does_no_harm() {
     let mut args = vec!["chaos", "--scenario", "pause-syncer", "--syncers", "2"];
     args.extend(["--seed", "1", "--load", "100", "--fault", "1s"]);
     let output = flotilla(&args);
-    assert!(output.status.success(), "{}", said(&output));
-    assert!(said(&output).contains("reach the other clusters after"), "{}", said(&output));
-    assert!(said(&output).contains("status of east: healthy"), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
+    assert!(
+        output_text(&output).contains("reach the other clusters after"),
+        "{}",
+        output_text(&output)
+    );
+    assert!(output_text(&output).contains("status of east: healthy"), "{}", output_text(&output));
 }
 
 #[test]
@@ -99,11 +103,11 @@ fn a_scenario_that_would_break_nothing_is_refused_before_anything_starts() {
         &["wipe-cluster", "--datacenters", "east"],
     ] {
         let output = flotilla(&[&["chaos", "--scenario"], args].concat());
-        let told = said(&output);
-        assert_eq!(output.status.code(), Some(2), "{told}");
+        let report = output_text(&output);
+        assert_eq!(output.status.code(), Some(2), "{report}");
         assert!(
-            told.contains("does not apply to this topology") && !told.contains("starting"),
-            "{told}"
+            report.contains("does not apply to this topology") && !report.contains("starting"),
+            "{report}"
         );
     }
 }
@@ -115,8 +119,8 @@ fn a_run_that_is_told_to_end_has_not_passed() {
     let log = dir.path().join("log");
     let mut chaos = Process::start(&["chaos", "--minutes", "5", "--seed", "1"], &log);
     eventually("the clusters are started", || {
-        let told = chaos.output();
-        if told.contains("starting the clusters") { Ok(()) } else { Err(told) }
+        let report = chaos.output();
+        if report.contains("starting the clusters") { Ok(()) } else { Err(report) }
     });
     let status = chaos.terminate();
     assert_eq!(status.code(), Some(7), "{}", chaos.output());
@@ -129,9 +133,9 @@ fn what_was_acknowledged_is_there_after_the_power_of_all_nodes_was_cut() {
     let mut args = vec!["chaos", "--scenario", "power-cut", "--rounds", "2"];
     args.extend(["--seed", "1", "--load", "100"]);
     let output = flotilla(&args);
-    let told = said(&output);
-    assert!(output.status.success(), "{told}");
-    assert!(!told.contains(" violated: "), "{told}");
+    let report = output_text(&output);
+    assert!(output.status.success(), "{report}");
+    assert!(!report.contains(" violated: "), "{report}");
 }
 
 #[test]
@@ -142,9 +146,9 @@ fn a_cluster_joins_under_load_though_syncers_die() {
     args.extend(["--rate", "1mbit", "--seed", "1", "--load", "50", "--fault", "500ms"]);
     args.extend(["--silence-max", "10s", "--settle", "90"]);
     let output = flotilla(&args);
-    let told = said(&output);
-    assert!(output.status.success(), "{told}");
-    assert_eq!(told.matches("during the full sync").count(), 2, "{told}");
+    let report = output_text(&output);
+    assert!(output.status.success(), "{report}");
+    assert_eq!(report.matches("during the full sync").count(), 2, "{report}");
 }
 
 #[test]
@@ -154,10 +158,10 @@ fn another_syncer_takes_over_and_the_time_is_reported() {
     let mut args = vec!["chaos", "--scenario", "syncer-takeover", "--rounds", "2"];
     args.extend(["--seed", "1", "--load", "100"]);
     let output = flotilla(&args);
-    let told = said(&output);
-    assert!(output.status.success(), "{told}");
-    assert!(told.contains("takeover to others: median"), "{told}");
-    assert!(told.contains("takeover from others: median"), "{told}");
+    let report = output_text(&output);
+    assert!(output.status.success(), "{report}");
+    assert!(report.contains("takeover to others: median"), "{report}");
+    assert!(report.contains("takeover from others: median"), "{report}");
 }
 
 #[test]
@@ -168,14 +172,14 @@ fn other_nodes_lead_the_groups_of_one_that_is_killed_and_the_silence_is_told() {
     let mut args = vec!["chaos", "--scenario", "failover", "--rounds", "2"];
     args.extend(["--seed", "1", "--load", "100"]);
     let output = flotilla(&args);
-    let told = said(&output);
+    let report = output_text(&output);
     let slow = |line: &&str| {
         let gap = line.split_once("accepted no writes for ").and_then(|it| it.1.split_once(" ms"));
         gap.is_some_and(|(ms, _)| ms.parse::<f64>().expect("a number") <= OUTAGE_MS_MAX)
     };
-    let violated: Vec<&str> = told.lines().filter(|line| line.contains(" violated: ")).collect();
+    let violated: Vec<&str> = report.lines().filter(|line| line.contains(" violated: ")).collect();
     let too_slow = !violated.is_empty() && violated.iter().all(slow);
-    assert!(output.status.success() || too_slow, "{told}");
-    assert!(told.contains("which led 4 of 12 groups"), "{told}");
-    assert!(told.contains("of 8 groups"), "{told}");
+    assert!(output.status.success() || too_slow, "{report}");
+    assert!(report.contains("which led 4 of 12 groups"), "{report}");
+    assert!(report.contains("of 8 groups"), "{report}");
 }

@@ -4,7 +4,7 @@
 
 use crate::expiry::keys_from;
 use crate::harness::{
-    Connection, Demo, Node, Redis, alone, eventually, flotilla, light, pipeline, said, words,
+    Connection, Demo, Node, Redis, alone, eventually, flotilla, light, output_text, pipeline, words,
 };
 use serde_json::Value as Json;
 use std::time::Instant;
@@ -69,8 +69,8 @@ fn a_standalone_node_cleans_by_prefix_key_range_and_time() {
     let counted = flotilla(&[&line[..], &["--dry-run", "--json"]].concat());
     let report: Json = serde_json::from_slice(&counted.stdout).expect("JSON");
     let counts = ["matched", "deleted", "without_time"].map(|field| report[field].as_u64());
-    assert_eq!(counts, [Some(5880), Some(0), Some(1)], "{}", said(&counted));
-    let deleted = said(&flotilla(&line));
+    assert_eq!(counts, [Some(5880), Some(0), Some(1)], "{}", output_text(&counted));
+    let deleted = output_text(&flotilla(&line));
     assert!(deleted.contains("deleted 5880 keys\nkept 1 keys that have no time"), "{deleted}");
     assert_eq!(ask(&mut redis, "EXISTS cpu cpu; cpu:web0:latest"), "3");
     assert_eq!(ask(&mut redis, "FLOTILLA CLEAN ALLKEYS"), "3");
@@ -104,7 +104,7 @@ fn risky_cleans_ask_only_on_a_terminal(address: &str) {
         command.args(["-c", shell]).env("SHELL", "/bin/sh").env("BIN", crate::harness::binary());
         command.envs([("NODE", address), ("FLAGS", flags), ("ANSWER", answer)]);
         let output = command.output().unwrap();
-        assert!(said(&output).contains(shown), "{flags}: {}", said(&output));
+        assert!(output_text(&output).contains(shown), "{flags}: {}", output_text(&output));
         assert_eq!(ask(&mut redis, "DBSIZE"), left, "{flags}");
         assert_eq!(output.status.success(), left == "0", "{flags}");
     }
@@ -127,7 +127,7 @@ fn a_clean_by_write_time_spares_what_another_region_has_rewritten() {
     assert!(refusal.contains("needs the latest writes of cluster west"), "{refusal}");
     assert_eq!(ask(&mut east, &format!("{line} DRYRUN")), "3");
     eventually("a clean by name warns that it may miss keys", || {
-        let text = said(&demo.tool(&["clean", "--cluster", "east", "--prefix", "other:"]));
+        let text = output_text(&demo.tool(&["clean", "--cluster", "east", "--prefix", "other:"]));
         if text.contains("keys that only it has will stay") { Ok(()) } else { Err(text) }
     });
     demo.ctl(&["heal"]);
@@ -153,8 +153,9 @@ fn another_server_at_the_nodes_address_is_not_cleaned(demo: &Demo) {
     demo.ctl(&["restart", "east-n1"]);
     let clean = |more: &[&str]| {
         let output = demo.tool(&[&["clean", "--cluster", "east", "--all-keys"], more].concat());
-        let is_refused = said(&output).contains("node `west-n1` of cluster `west` answers there");
-        if is_refused { Ok(output.status.code()) } else { Err(said(&output)) }
+        let is_refused =
+            output_text(&output).contains("node `west-n1` of cluster `west` answers there");
+        if is_refused { Ok(output.status.code()) } else { Err(output_text(&output)) }
     };
     eventually("PD has the new address", || clean(&["--dry-run"]));
     assert_eq!(clean(&[]), Ok(Some(3)));
@@ -183,9 +184,12 @@ fn users_clean_only_their_own_keys(address: &str, file: &std::path::Path) {
     let login = ["--node", address, "--user", "jobs", "--password-file", file.to_str().unwrap()];
     let clean = |prefix| flotilla(&[&["clean", "--prefix", prefix][..], &login].concat());
     let refused = clean("cpu:");
-    assert!(refused.status.code() == Some(1) && said(&refused).contains("NOPERM"), "{refused:?}");
+    assert!(
+        refused.status.code() == Some(1) && output_text(&refused).contains("NOPERM"),
+        "{refused:?}"
+    );
     assert!(ask(&mut redis, "ACL LOG 1").contains("cpu:*"));
-    assert!(said(&clean("job:")).contains("deleted 1 keys"));
+    assert!(output_text(&clean("job:")).contains("deleted 1 keys"));
 }
 
 #[test]

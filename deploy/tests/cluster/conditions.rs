@@ -1,6 +1,6 @@
 //! The status, the data tools and discovery agree on whether a copy can be trusted.
 
-use crate::harness::{Demo, busy, eventually, light, metric, said, show};
+use crate::harness::{Demo, busy, eventually, light, metric, output_text, show};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::time::format_time;
 use serde_json::Value as Json;
@@ -29,8 +29,8 @@ fn a_replaced_home_is_stale_for_the_status_for_backups_and_for_exports() {
     let copy = |words: &[&str], name: &str| {
         let path = dir.path().join(name).display().to_string();
         let output = demo.tool(&[words, &[&path, "--cluster", "east", "--json"]].concat());
-        assert!(output.status.success(), "{}", said(&output));
-        (said(&output), serde_json::from_slice::<Json>(&output.stdout).unwrap())
+        assert!(output.status.success(), "{}", output_text(&output));
+        (output_text(&output), serde_json::from_slice::<Json>(&output.stdout).unwrap())
     };
     let healthy_at = format_time(wall_ms());
     let (text, _) = copy(&["backup", "--verify", "--out"], "healthy");

@@ -1,7 +1,7 @@
 //! Configuration as people type it, `flotilla config check`, and reloading without a restart.
 
 use crate::harness::{
-    Demo, Node, binary, ensure, eventually, flotilla, light, metric, said, signal,
+    Demo, Node, binary, ensure, eventually, flotilla, light, metric, output_text, signal,
 };
 use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_net::tls::{Tls, TlsFiles};
@@ -34,7 +34,7 @@ fn check(dir: &Path, text: &str) -> (Option<i32>, Json) {
         let mut command = Command::new(binary());
         command.args(["config", "check", "a.toml"]).args(flags);
         let output = command.current_dir(dir).env("HOME", "/home/ops").output().unwrap();
-        assert!(!said(&output).contains("S3CRET"), "{}", said(&output));
+        assert!(!output_text(&output).contains("S3CRET"), "{}", output_text(&output));
         output
     };
     let (text, json) = (run(&[]), run(&["--json"]));
@@ -75,7 +75,7 @@ fn config_check_shows_the_values_in_effect_and_never_a_password() {
     }
     assert_eq!(flotilla(&["config", "check", "missing.toml"]).status.code(), Some(2));
     let topology = flotilla(&["config", "check", "examples/topology.toml", "--kind", "TOPOLOGY"]);
-    assert!(topology.status.success(), "{}", said(&topology));
+    assert!(topology.status.success(), "{}", output_text(&topology));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn running_servers_move_to_a_new_authority_and_log_level() {
     let mut kill = Command::new(binary());
     kill.args(["demo-ctl", "kill", "east-pd"]).env("FLOTILLA_STATE", &demo.state);
     let killed = kill.output().unwrap();
-    assert!(killed.status.success(), "{}", said(&killed));
+    assert!(killed.status.success(), "{}", output_text(&killed));
     eventually("the node logs at the new level", || {
         let log = demo.log("east-n1");
         log.contains("heartbeat to PD failed").then_some(()).ok_or(log)

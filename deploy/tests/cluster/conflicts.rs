@@ -1,7 +1,7 @@
 //! What clients learn of each other's writes when two clusters could not, and what a node does whose
 //! clock is wrong; and what nodes tell of what they hold.
 
-use crate::harness::{Demo, Redis, eventually, light, metric, said};
+use crate::harness::{Demo, Redis, eventually, light, metric, output_text};
 use flotilla_base::clock;
 use flotilla_base::codec::WireValue;
 use flotilla_group::inspect::digest::{DigestCall, KeyPage, KeysRequest, ReplicaState};
@@ -19,10 +19,11 @@ pub fn group_of(demo: &Demo, cluster: &str, key: &str) -> Json {
     let slot = u64::from(Slot::of(key.as_bytes()).0);
     eventually("the preferred leader leads", || {
         let output = demo.tool(&["status", "--json"]);
-        let status: Json = serde_json::from_slice(&output.stdout).map_err(|_| said(&output))?;
+        let status: Json =
+            serde_json::from_slice(&output.stdout).map_err(|_| output_text(&output))?;
         let clusters = status["clusters"].as_array().ok_or("no clusters")?;
-        let found = clusters.iter().find(|told| told["map"]["name"] == cluster);
-        let groups = found.and_then(|told| told["map"]["groups"].as_array()).ok_or("no groups")?;
+        let found = clusters.iter().find(|it| it["map"]["name"] == cluster);
+        let groups = found.and_then(|it| it["map"]["groups"].as_array()).ok_or("no groups")?;
         let carries = |group: &&Json| {
             let bound = |name: &str| group["slots"][name].as_u64().expect("a slot");
             (bound("first")..=bound("last")).contains(&slot)
@@ -60,25 +61,25 @@ pub fn digests<T: WireValue>(demo: &Demo, node: &Json, call: &DigestCall) -> Res
 }
 
 /// The leader names the keys of a slot; all replicas tell the same of themselves at one position.
-fn digests_are_told(demo: &Demo, group: &Json, key: &'static str) {
+fn digests_are_served(demo: &Demo, group: &Json, key: &'static str) {
     let id = GroupId(group["id"].as_u64().expect("a number").try_into().expect("a group"));
     let leading = node(demo, "east", &group["leader"]["node"]);
     let (at_ms, slot) = (clock::wall_ms(), Slot::of(key.as_bytes()));
     let call = DigestCall::Keys(KeysRequest { group: id, at_ms, slot, after: None, max: 10 });
-    let page: KeyPage = eventually("the keys are told", || digests(demo, &leading, &call));
+    let page: KeyPage = eventually("the keys are listed", || digests(demo, &leading, &call));
     let names: Vec<&[u8]> = page.keys.iter().map(|digest| &digest.key[..]).collect();
     assert_eq!((names, page.more), (vec![key.as_bytes()], false));
     let replicas = group["replicas"].as_array().expect("replicas").clone();
     assert_eq!(replicas.len(), 3);
     eventually("all replicas stand at one position", || {
-        let told = replicas.iter().map(|replica| {
+        let report = replicas.iter().map(|replica| {
             let node = node(demo, "east", &replica["node"]);
             digests::<ReplicaState>(demo, &node, &DigestCall::Replica(id))
         });
-        let told = told.collect::<Result<Vec<_>, String>>()?;
-        let level = told.iter().all(|state| state.at == told[0].at);
-        assert!(!level || told.iter().all(|state| *state == told[0]), "{told:?}");
-        if level { Ok(()) } else { Err(format!("{told:?}")) }
+        let report = report.collect::<Result<Vec<_>, String>>()?;
+        let level = report.iter().all(|state| state.at == report[0].at);
+        assert!(!level || report.iter().all(|state| *state == report[0]), "{report:?}");
+        if level { Ok(()) } else { Err(format!("{report:?}")) }
     });
 }
 
@@ -109,14 +110,15 @@ fn both_sides_tell_of_a_conflict() {
     demo.ctl(&["heal"]);
     east.becomes(&["GET", "both"], "of-west");
     for (redis, kind) in [(&mut west, "floor"), (&mut east, "replaced")] {
-        let told = eventually("the conflict is told", || {
-            let told = redis.call(&["FLOTILLA", "CONFLICTS", "KEY", "both"]);
-            if told.is_empty() { Err("no conflict".to_owned()) } else { Ok(told) }
+        let report = eventually("the conflict is reported", || {
+            let report = redis.call(&["FLOTILLA", "CONFLICTS", "KEY", "both"]);
+            if report.is_empty() { Err("no conflict".to_owned()) } else { Ok(report) }
         });
-        let get = |name: &str| field(&told, name).unwrap_or_else(|| panic!("no {name}: {told}"));
-        assert_eq!(get("kind"), kind, "{told}");
-        assert_eq!(get("lost-value"), "of-east", "{told}");
-        assert_ne!(get("lost-cluster"), get("won-cluster"), "{told}");
+        let get =
+            |name: &str| field(&report, name).unwrap_or_else(|| panic!("no {name}: {report}"));
+        assert_eq!(get("kind"), kind, "{report}");
+        assert_eq!(get("lost-value"), "of-east", "{report}");
+        assert_ne!(get("lost-cluster"), get("won-cluster"), "{report}");
         assert_eq!(redis.call(&["FLOTILLA", "CONFLICTS", "KEY", "agreed"]), "");
     }
     demo.verify_equal();
@@ -132,7 +134,7 @@ fn a_leader_whose_clock_is_ahead_is_held_back() {
     let name = leading["name"].as_str().expect("a name").to_owned();
     let mut redis = Redis::new(leading["resp"].as_str().expect("an address"));
     redis.call(&["SET", "k", "v"]);
-    digests_are_told(&demo, &group, "k");
+    digests_are_served(&demo, &group, "k");
     let clocks = Path::new(&demo.state).with_file_name("demo").join("clocks");
     let shift = |ms: &str| {
         std::fs::create_dir_all(&clocks).expect("a directory");

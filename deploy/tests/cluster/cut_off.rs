@@ -1,13 +1,13 @@
 //! `flotilla cut-off apply`, and the file that a failback saves for it.
 
-use crate::harness::{Demo, Process, eventually, light, metric, run, said, show};
+use crate::harness::{Demo, Process, eventually, light, metric, output_text, run, show};
 use serde_json::{Value as Json, json};
 use std::path::Path;
 
 pub fn apply(demo: &Demo, file: &Path, flags: &[&str], code: i32) -> Json {
     let output =
         demo.tool(&[&["cut-off", "apply", file.to_str().unwrap(), "--json"], flags].concat());
-    assert_eq!(output.status.code(), Some(code), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(code), "{}", output_text(&output));
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
 
@@ -96,7 +96,7 @@ fn a_data_set_is_validated_first_and_loads_across_an_interruption() {
     for (last, code) in [("{\"op\":", 2), (&foreign, 1)] {
         std::fs::write(&file, text.clone() + last).unwrap();
         let output = demo.tool(&words);
-        assert!(said(&output).contains("line 60001: "), "{}", said(&output));
+        assert!(output_text(&output).contains("line 60001: "), "{}", output_text(&output));
         assert_eq!((output.status.code(), run(&mut west, "DBSIZE").as_str()), (Some(code), "0"));
     }
 
@@ -120,7 +120,7 @@ fn a_data_set_is_validated_first_and_loads_across_an_interruption() {
 
     run(&mut west, "SET a\x1b\n other");
     std::fs::write(&file, record("a\x1b\n", "string", 1)).unwrap();
-    let output = said(&demo.tool(&words));
+    let output = output_text(&demo.tool(&words));
     assert!(output.contains(r#"skipped "a\x1b\n" in `default`: unverifiable"#), "{output}");
     demo.stop();
 }
@@ -149,7 +149,7 @@ fn a_move_is_skipped_or_merged_whole_and_a_run_is_repeated_after_a_failover() {
     demo.does(&["failback", "--out", words[2]]);
 
     east = demo.redis("east", 0);
-    let plan = said(&demo.tool(&[&words[..], &["--dry-run"]].concat()));
+    let plan = output_text(&demo.tool(&[&words[..], &["--dry-run"]].concat()));
     for part in ["0 written, 1 DELETED", "skipped \"größe\"", "keep the file"] {
         assert!(plan.contains(part), "{plan}");
     }
@@ -164,7 +164,7 @@ fn a_move_is_skipped_or_merged_whole_and_a_run_is_repeated_after_a_failover() {
     }
 
     std::fs::write(&file, "").unwrap();
-    assert!(said(&demo.tool(&words)).contains("is empty"));
+    assert!(output_text(&demo.tool(&words)).contains("is empty"));
     let record = json!({
         "namespace": "default", "key": "k", "timestamp": "5.0@1", "op": "put", "type": "string",
         "value": "v",

@@ -5,7 +5,7 @@ mod incomplete;
 mod rebuilt;
 mod standalone;
 
-use crate::harness::{Demo, Process, Redis, Server, eventually, said};
+use crate::harness::{Demo, Process, Redis, Server, eventually, output_text};
 use flotilla_chaos::resp::Value;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -161,7 +161,7 @@ impl Cluster {
     fn reports(&self, parts: &[&str]) {
         eventually(&format!("status reports {parts:?}"), || {
             let output = self.demo.tool(&["status"]);
-            let text = said(&output);
+            let text = output_text(&output);
             let found = text.lines().any(|line| parts.iter().all(|part| line.contains(part)));
             if found && !output.status.success() { Ok(()) } else { Err(text) }
         });
@@ -172,7 +172,7 @@ impl Cluster {
         eventually("the cluster is healthy", || {
             let output = self.demo.tool(&["status"]);
             let keeps = (1..=3).any(|node| self.dir(node).join("damaged").exists());
-            if output.status.success() && !keeps { Ok(()) } else { Err(said(&output)) }
+            if output.status.success() && !keeps { Ok(()) } else { Err(output_text(&output)) }
         });
     }
 }

@@ -1,6 +1,6 @@
 //! Automatic failover with a member that is alive, but cannot do its job.
 
-use crate::harness::{Demo, alone, busy, eventually, said};
+use crate::harness::{Demo, alone, busy, eventually, output_text};
 use crate::syncs::Trace;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -28,7 +28,11 @@ fn no_standby_takes_over_that_could_not_open_and_no_fence_drops_a_confirmed_writ
     let status = demo.status_says("cluster `north` is unreachable since `east` was fenced");
     assert!(!status.contains("link fence"), "{status}");
     let refused = demo.tool(&["link", "fence", "north", "--cluster", "west"]);
-    assert!(!refused.status.success() && said(&refused).contains("--force"), "{}", said(&refused));
+    assert!(
+        !refused.status.success() && output_text(&refused).contains("--force"),
+        "{}",
+        output_text(&refused)
+    );
     demo.ctl(&["restart", "west-syncer"]);
     demo.redis("west", 0).becomes(&["SET", "open", "now"], "OK");
     assert_eq!(demo.redis("west", 0).call(&["GET", "k"]), "kept");

@@ -4,7 +4,7 @@
 //! `FLOTILLA_CHROMIUM` names the browser, if it is not `chromium` on the `PATH`. The charted lag
 //! must stay within 2 s of the truth throughout a cut of `FLOTILLA_DASHBOARD_CUT_SECONDS` (15).
 
-use crate::harness::{Demo, binary, busy, libraries, said};
+use crate::harness::{Demo, binary, busy, libraries, output_text};
 use std::process::{Command, Stdio};
 
 fn browse(script: &str, demo_args: &[&str]) {
@@ -23,7 +23,7 @@ fn browse_demo(script: &str, start: impl FnOnce() -> Demo) {
         .stdin(Stdio::null())
         .output()
         .expect("node starts");
-    assert!(output.status.success(), "{script}: {}", said(&output));
+    assert!(output.status.success(), "{script}: {}", output_text(&output));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     demo.stop();
 }

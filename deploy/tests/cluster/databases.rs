@@ -1,6 +1,6 @@
 //! The demo's colocated databases, and namespace options, across two clusters.
 
-use crate::harness::{Demo, Redis, eventually, light, said};
+use crate::harness::{Demo, Redis, eventually, light, output_text};
 
 fn select(demo: &Demo, cluster: &str, node: usize, namespace: &str) -> Redis {
     let mut redis = demo.redis(cluster, node);
@@ -77,7 +77,7 @@ fn colocation_follows_the_namespace_option(demo: &Demo) {
         if list.contains("publish mesh") { Ok(()) } else { Err(list) }
     });
     for (name, reason) in [("0", "SELECT 0"), ("x\nforged", "x\\nforged")] {
-        let refused = said(&demo.tool(&["namespace", "create", name, "--cluster", "east"]));
+        let refused = output_text(&demo.tool(&["namespace", "create", name, "--cluster", "east"]));
         assert!(refused.contains(reason), "{refused}");
     }
     assert!(!demo.log("east-pd").contains("\nforged"));

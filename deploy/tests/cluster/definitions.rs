@@ -1,6 +1,6 @@
 //! Function libraries, indexes and users in two regions, and namespaces that are created in both.
 
-use crate::harness::{Demo, Redis, eventually, light, said, send};
+use crate::harness::{Demo, Redis, eventually, light, output_text, send};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 7 end)";
 /// Their keys are in both groups.
@@ -31,7 +31,7 @@ fn becomes_usable(demo: &Demo, cluster: &str, suffix: &str) {
 fn status_names(demo: &Demo, words: &[&str], code: i32) {
     eventually(&format!("the status names {words:?}"), || {
         let output = demo.tool(&["status"]);
-        let text = said(&output);
+        let text = output_text(&output);
         let is_so = output.status.code() == Some(code) && words.iter().all(|it| text.contains(it));
         if is_so { Ok(()) } else { Err(text) }
     });
@@ -68,7 +68,7 @@ fn definitions_are_named_without_the_option_and_follow_with_it() {
     east.await_close();
     assert_eq!(send(&mut west, "FT._LIST"), "");
     let refused = demo.tool(&["definitions", "copy", "--from", "east"]);
-    assert!(!refused.status.success() && said(&refused).contains("follow_definitions"));
+    assert!(!refused.status.success() && output_text(&refused).contains("follow_definitions"));
 
     // Turning the option on copies what is missing, and replaces nothing.
     for cluster in ["east", "west"] {
@@ -129,14 +129,15 @@ fn creates_a_namespace_in_all_regions(demo: &Demo) {
     let (create, pd) = (Vec::from_iter(line.split(' ')), pd_of(demo, "west"));
     demo.ctl(&["kill", &pd]);
     let partial = demo.tool(&create);
-    assert_eq!(partial.status.code(), Some(6), "{}", said(&partial));
+    assert_eq!(partial.status.code(), Some(6), "{}", output_text(&partial));
     assert!(
-        said(&partial).contains("east: jobs") && said(&partial).contains("not created in `west`")
+        output_text(&partial).contains("east: jobs")
+            && output_text(&partial).contains("not created in `west`")
     );
     demo.ctl(&["restart", &pd]);
     eventually("the restarted PD sees its node", || {
         let output = demo.tool(&["member", "ok-to-stop", &pd]);
-        output.status.success().then_some(()).ok_or_else(|| said(&output))
+        output.status.success().then_some(()).ok_or_else(|| output_text(&output))
     });
     let created = demo.does(&create);
     assert_eq!(demo.does(&create), created);

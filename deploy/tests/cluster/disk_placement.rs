@@ -1,6 +1,6 @@
 //! PD's moves and advice when disks are nearly full. A huge reserve stands for a full disk.
 
-use crate::harness::{Demo, eventually, light, said};
+use crate::harness::{Demo, eventually, light, output_text};
 use serde_json::Value as Json;
 
 const MORE_THAN_ANY_DISK: i64 = 1 << 50;
@@ -47,11 +47,11 @@ fn status_names_the_disk_of_a_node_that_was_full_when_it_stopped() {
     assert_eq!(disk["reserve_bytes"], MORE_THAN_ANY_DISK);
     assert!(disk["stored_bytes"].is_u64() && disk["free_bytes"].as_u64() > Some(0), "{disk}");
     let answer = demo.tool(&["member", "ok-to-stop", "east-n3"]);
-    assert_eq!(answer.status.code(), Some(1), "{}", said(&answer));
+    assert_eq!(answer.status.code(), Some(1), "{}", output_text(&answer));
     assert!(
-        said(&answer).contains("the disk of node `east-n2` is nearly full"),
+        output_text(&answer).contains("the disk of node `east-n2` is nearly full"),
         "{}",
-        said(&answer)
+        output_text(&answer)
     );
 
     demo.ctl(&["kill", "east-n3"]);

@@ -1,6 +1,6 @@
 //! Some seeds of `flotilla chaos --scenario drill`.
 
-use crate::harness::{binary, flotilla, light, said};
+use crate::harness::{binary, flotilla, light, output_text};
 use std::process::Command;
 
 fn assert_passes(seed: &str) {
@@ -10,7 +10,7 @@ fn assert_passes(seed: &str) {
 fn assert_passes_with(flags: &[&str], seed: &str) {
     let _machine = light();
     let output = flotilla(&[&["chaos", "--scenario", "drill", "--seed", seed], flags].concat());
-    let text = said(&output);
+    let text = output_text(&output);
     assert!(output.status.success() && text.contains(&format!("seed {seed}: passed")), "{text}");
 }
 
@@ -103,7 +103,7 @@ fn assert_loss_is_found_and_undone(seed: &str) {
     command.args(["chaos", "--scenario", "drill", "--repairs", "--seed", seed, "--dir"]);
     command.arg(dir.path()).env("FLOTILLA_FLAW", "IncompleteUnmarked").env_remove("FLOTILLA_STATE");
     let output = command.output().unwrap();
-    let text = said(&output);
+    let text = output_text(&output);
     assert_eq!(output.status.code(), Some(1), "{text}");
     // The drill has harmed only west.
     for expected in [

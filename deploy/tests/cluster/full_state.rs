@@ -1,6 +1,6 @@
 //! What two clusters do about state as a whole: merging it, and forgetting what was deleted.
 
-use crate::harness::{Demo, light, metric, said};
+use crate::harness::{Demo, light, metric, output_text};
 
 /// Of each cluster of the demo.
 const GROUPS: usize = 4;
@@ -90,7 +90,7 @@ fn what_was_deleted_or_has_ended_leaves_nothing_behind() {
     east.call(&["SET", "stays", "v"]);
     east.call(&["HSET", "h:1", "f", "again"]);
     demo.tombstones_are_collected();
-    let census = said(&demo.tool(&["census"]));
+    let census = output_text(&demo.tool(&["census"]));
     for line in census.lines().skip(1).filter(|line| line.contains("-n")) {
         let numbers: Vec<&str> = line.split_whitespace().skip(1).collect();
         assert_eq!(numbers, ["2", "2", "0", "0", "0", "0", "0"], "{census}");

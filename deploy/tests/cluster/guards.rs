@@ -1,7 +1,7 @@
 //! Guards that must fail closed: lost rights, lost files, open ports and foreign hosts.
 
 use crate::harness::{
-    Demo, Node, PATIENCE, Redis, Server, eventually, flotilla, free_ports, light, said, show,
+    Demo, Node, Redis, Server, TIMEOUT, eventually, flotilla, free_ports, light, output_text, show,
     succeeds, words,
 };
 use std::io::{BufRead, BufReader, Read, Write};
@@ -61,7 +61,7 @@ fn reply(redis: &mut Redis, line: &str) -> String {
 
 fn connect(address: &str, request: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();
     stream
 }
@@ -311,7 +311,7 @@ fn an_open_node_is_reported_and_pd_refuses_foreign_hosts() {
     restart_pd("");
     eventually("PD answers", || {
         let output = demo.tool(&["status"]);
-        if output.status.success() { Ok(()) } else { Err(said(&output)) }
+        if output.status.success() { Ok(()) } else { Err(output_text(&output)) }
     });
     assert_eq!(get("/api/v1/status", "dashboard.example"), 200);
     contains(demo.log("east-pd"), "DNS rebinding").unwrap();
@@ -327,12 +327,12 @@ fn an_open_node_is_reported_and_pd_refuses_foreign_hosts() {
     for is_protected in [true, false] {
         std::fs::write(&file, format!("protected_mode = {is_protected}\n{config}")).unwrap();
         let check = flotilla(&["config", "check", file.to_str().unwrap()]);
-        assert!(check.status.success(), "{}", said(&check));
-        assert_eq!(said(&check).contains(WARNING), !is_protected);
+        assert!(check.status.success(), "{}", output_text(&check));
+        assert_eq!(output_text(&check).contains(WARNING), !is_protected);
     }
     demo.ctl(&["kill", "east-n1"]);
     demo.ctl(&["restart", "east-n1"]);
-    let status = || said(&demo.tool(&["status"]));
+    let status = || output_text(&demo.tool(&["status"]));
     eventually("status warns", || contains(status(), WARNING));
     contains(demo.log("east-n1"), WARNING).unwrap();
     assert_eq!([get("/", "pd.example"), get("/", "other.example")], [200, 403]);

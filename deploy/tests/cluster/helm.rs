@@ -1,7 +1,7 @@
 //! The Helm chart. No test has Kubernetes, so the chart's configuration files run on loopback.
 
 use crate::harness::{
-    Process, Redis, cached, eventually, flotilla, free_ports, light, said, words,
+    Process, Redis, cached, eventually, flotilla, free_ports, light, output_text, words,
 };
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ fn helm(words: &[&str], values: &Json) -> Output {
 
 fn rendered(values: &Json) -> String {
     let output = helm(&["template", "db"], values);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -51,7 +51,7 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     });
     for values in [&json!({}), &linked] {
         let output = helm(&["lint", "--strict"], values);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
     }
     let with_api = files(&json!({"node": {"ports": {"api": 8001}}}));
     let with_api: toml::Table = with_api["db-node-0"].parse().unwrap();
@@ -118,7 +118,11 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
         (json!({"archivers": {"a": {"output": "s3://b"}}}), "unknown key output"),
     ] {
         let output = helm(&["template", "db"], &values);
-        assert!(!output.status.success() && said(&output).contains(reason), "{}", said(&output));
+        assert!(
+            !output.status.success() && output_text(&output).contains(reason),
+            "{}",
+            output_text(&output)
+        );
     }
 }
 
@@ -146,7 +150,7 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
     let role = |pod: &str| pod.split('-').nth(1).unwrap().to_owned();
     let succeeds = |args: &[&str]| {
         let output = flotilla(args);
-        if output.status.success() { Ok(()) } else { Err(said(&output)) }
+        if output.status.success() { Ok(()) } else { Err(output_text(&output)) }
     };
     let (authority, tls) = (path("authority"), path("tls"));
     succeeds(&["cert", "authority", "--out", &authority]).unwrap();
@@ -208,12 +212,16 @@ fn the_release_of_a_witness_has_one_pod_whose_configuration_starts() {
         "ports": {"rpc": port, "http": port + 1}, "external": {"type": "LoadBalancer"},
     }});
     let output = helm(&["lint", "--strict"], &values);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     let (files, manifests) = (files(&values), rendered(&values));
     assert_eq!(files.keys().collect::<Vec<_>>(), ["db-witness-0"]);
     assert!(manifests.contains("db-witness-0-external") && !manifests.contains("component: node"));
     let output = helm(&["template", "db"], &json!({"witness": {"enabled": true}}));
-    assert!(said(&output).contains("witness.id must be 1 to 255"), "{}", said(&output));
+    assert!(
+        output_text(&output).contains("witness.id must be 1 to 255"),
+        "{}",
+        output_text(&output)
+    );
 
     let dir = tempfile::tempdir().unwrap();
     let here = dir.path().display().to_string();
@@ -223,7 +231,7 @@ fn the_release_of_a_witness_has_one_pod_whose_configuration_starts() {
         format!("cert issue --authority {here}/ca --out {here}/tls {issue}"),
     ] {
         let output = flotilla(&words(&line));
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
     }
     let text = files["db-witness-0"].replace("0.0.0.0", "127.0.0.1");
     let config = format!("{here}/witness.toml");

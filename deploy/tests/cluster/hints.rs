@@ -1,6 +1,6 @@
 //! Errors name their cause, and the commands that messages suggest work as printed.
 
-use crate::harness::{Demo, binary, flotilla, light, said};
+use crate::harness::{Demo, binary, flotilla, light, output_text};
 use std::process::Command;
 
 /// Runs the first command in `message` that starts with `words`, through a shell and unchanged.
@@ -11,8 +11,8 @@ fn run_suggested(message: &str, words: &str) -> String {
     let mut shell = Command::new("sh");
     shell.args(["-c", &script]).env("BINARY", binary()).env_remove("FLOTILLA_STATE");
     let output = shell.output().unwrap();
-    assert!(output.status.success(), "{command}: {}", said(&output));
-    said(&output)
+    assert!(output.status.success(), "{command}: {}", output_text(&output));
+    output_text(&output)
 }
 
 #[test]
@@ -24,13 +24,13 @@ fn suggested_commands_work_with_two_clusters_in_the_state_file() {
 
     let create = ["namespace", "create", "jobs", "--cluster", "west", "--replicas", "1"];
     demo.does(&create);
-    let refused = said(&demo.tool(&[&create[..], &["--partitions", "3"]].concat()));
+    let refused = output_text(&demo.tool(&[&create[..], &["--partitions", "3"]].concat()));
     assert!(run_suggested(&refused, "flotilla namespace drop").contains("from cluster `west`"));
 
-    let unknown = said(&demo.tool(&["link", "add", "north", "--cluster", "east"]));
+    let unknown = output_text(&demo.tool(&["link", "add", "north", "--cluster", "east"]));
     assert!(unknown.contains("pass the id of `north` with --id"), "{unknown}");
     let rpc = demo.cluster("east")["pd"][0]["rpc"].as_str().unwrap().to_owned();
-    let wrong_port = said(&flotilla(&["status", "--pd", &rpc]));
+    let wrong_port = output_text(&flotilla(&["status", "--pd", &rpc]));
     assert!(wrong_port.contains("`listen.http` port"), "{wrong_port}");
 
     demo.ctl(&["kill", "west-syncer"]);

@@ -2,7 +2,7 @@
 //!
 //! `FLOTILLA_SWITCHOVERS` sets the number of switchovers under load (20).
 
-use crate::harness::{Demo, Load, Redis, Rounds, alone, eventually, light, said, show};
+use crate::harness::{Demo, Load, Redis, Rounds, alone, eventually, light, output_text, show};
 use flotilla_chaos::resp::Value;
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     west.call(&["SET", "k", "v"]);
     eventually("two clusters are too few for automatic failover", || {
-        let refusal = said(&demo.tool(&["namespace", "home", "default", "east", "--auto"]));
+        let refusal = output_text(&demo.tool(&["namespace", "home", "default", "east", "--auto"]));
         if refusal.contains("needs 3 voters") { Ok(()) } else { Err(refusal) }
     });
     assert_eq!(demo.moves_home(&["namespace", "home", "default", "east"])["changed"], true);
@@ -64,8 +64,8 @@ fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
     eventually("a paused link is the reason for a refusal", || {
         let output = demo.tool(&["switchover", "--to", "west", "--dry-run"]);
         let is_refused = output.status.code() == Some(1);
-        let is_told = said(&output).contains("east -> west is paused");
-        if is_refused && is_told { Ok(()) } else { Err(said(&output)) }
+        let names_cause = output_text(&output).contains("east -> west is paused");
+        if is_refused && names_cause { Ok(()) } else { Err(output_text(&output)) }
     });
     demo.does(&["link", "resume", "west", "--cluster", "east"]);
     assert_eq!(demo.moves_home(&["switchover", "--to", "west", "--dry-run"])["changed"], true);
@@ -165,9 +165,13 @@ fn switchovers_under_load_lose_no_write_and_never_have_two_writers() {
         });
         operators.map(|operator| operator.join().unwrap())
     });
-    assert!(outputs.iter().any(|it| it.status.success()), "{:?}", outputs.each_ref().map(said));
+    assert!(
+        outputs.iter().any(|it| it.status.success()),
+        "{:?}",
+        outputs.each_ref().map(output_text)
+    );
     for lost in outputs.iter().filter(|output| !output.status.success()) {
-        assert!(said(lost).contains("another switchover"), "{}", said(lost));
+        assert!(output_text(lost).contains("another switchover"), "{}", output_text(lost));
     }
     let histories = loads.map(Load::stop);
     let mut pauses = Vec::new();
@@ -255,7 +259,9 @@ fn a_region_is_lost_and_returns(survivors: &[&str]) {
     west.becomes(&["GET", "kept"], "v");
     let written = lose_east_under_load(&demo, survivors);
 
-    assert!(said(&demo.tool(&["switchover", "--to", "west", "--dry-run"])).contains("refused"));
+    assert!(
+        output_text(&demo.tool(&["switchover", "--to", "west", "--dry-run"])).contains("refused")
+    );
     let plan = demo.does(&["failover", "--to", "west", "--dry-run"]);
     assert!(plan.contains("safe time of `default`: 20"), "{plan}");
     assert_read_only(demo.redis("west", 0).try_call(&["SET", "k", "v"]), "east");
@@ -287,10 +293,10 @@ fn a_region_is_lost_and_returns(survivors: &[&str]) {
         if refusal.starts_with("READONLY") { Ok(()) } else { Err(refusal) }
     });
     demo.status_says("`flotilla failback --to east`.");
-    let status = said(&demo.tool(&["status"]));
+    let status = output_text(&demo.tool(&["status"]));
     assert!(!status.contains("link rejoin") && !status.contains("link return"), "{status}");
     let rejoin = demo.tool(&["link", "rejoin", "east"]);
-    assert!(rejoin.status.code() == Some(1) && said(&rejoin).contains("failback --to east"));
+    assert!(rejoin.status.code() == Some(1) && output_text(&rejoin).contains("failback --to east"));
     let file = Path::new(&demo.state).with_file_name("cut-off.jsonl");
     let failback = ["failback", "--out", file.to_str().unwrap()];
     assert!(demo.does(&[&failback[..], &["--dry-run"]].concat()).contains("only what differs"));

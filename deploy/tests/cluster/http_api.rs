@@ -1,7 +1,8 @@
 //! The HTTP API of real nodes, with curl and with Python's urllib (`tests/clients/http_api.py`).
 
 use crate::harness::{
-    Demo, Node, Process, Redis, eventually, flotilla, free_ports, light, said, signal, succeeds,
+    Demo, Node, Process, Redis, eventually, flotilla, free_ports, light, output_text, signal,
+    succeeds,
 };
 use serde_json::Value as Json;
 use std::process::Command;
@@ -9,7 +10,7 @@ use std::process::Command;
 fn python(scenario: &str, args: &[&str]) {
     let mut python = Command::new("python3");
     let output = python.args(["tests/clients/http_api.py", scenario]).args(args).output().unwrap();
-    assert!(said(&output).contains("all ok"), "{scenario}: {}", said(&output));
+    assert!(output_text(&output).contains("all ok"), "{scenario}: {}", output_text(&output));
 }
 
 /// The status and the JSON of a response to a request with or without a body.
@@ -21,7 +22,8 @@ fn curl(url: &str, body: Option<&str>) -> (u16, Json) {
     }
     let output = curl.output().expect("curl is installed by `make setup-test`");
     let text = String::from_utf8_lossy(&output.stdout);
-    let (json, status) = text.rsplit_once('\n').unwrap_or_else(|| panic!("{}", said(&output)));
+    let (json, status) =
+        text.rsplit_once('\n').unwrap_or_else(|| panic!("{}", output_text(&output)));
     (status.parse().unwrap(), serde_json::from_str(json).unwrap())
 }
 
@@ -90,7 +92,7 @@ fn the_default_api_port_never_keeps_a_standalone_node_from_starting() {
     let (dir, third) = (temp.path().join("third").display().to_string(), (port + 6).to_string());
     let args = ["node", "--standalone", "--dir", &dir, "--port", &third];
     let refused = flotilla(&[&args[..], &["--api-port", &port.to_string()]].concat());
-    assert!(refused.status.code() == Some(2) && said(&refused).contains("(api)"));
+    assert!(refused.status.code() == Some(2) && output_text(&refused).contains("(api)"));
     let _off = Process::start(&[&args[..], &["--no-api"]].concat(), &temp.path().join("log"));
     Redis::new(&format!("127.0.0.1:{third}")).becomes(&["SET", "k", "v"], "OK");
     assert!(curl(&format!("http://127.0.0.1:{}/addresses", port + 8), None).1["api"].is_null());
@@ -115,7 +117,7 @@ fn the_api_has_the_users_and_the_certificate_of_the_client_ports() {
     let redis_cli = |command: &str| {
         let mut cli = Command::new("redis-cli");
         cli.args(["-p", &port.to_string(), "--tls", "--cacert", &ca, "--pass", "secret"]);
-        said(&cli.args(command.split(' ')).output().expect("redis-cli runs"))
+        output_text(&cli.args(command.split(' ')).output().expect("redis-cli runs"))
     };
     for user in
         ["app on >a:b ~app:* +@all namespaces=1 default-namespace=1", "reader on >abc ~* +@read"]

@@ -11,7 +11,7 @@ mod sources;
 
 use crate::harness::{
     Demo, FAR, Node, Process, RedisServer, Server, alone, busy, cached, client, eventually,
-    flotilla, free_ports, light, said, signal,
+    flotilla, free_ports, light, output_text, signal,
 };
 use parts::{
     assert_same, caught_up, cut_over, encode, every_type, follower, import_with, mixed_key, pipe,
@@ -177,7 +177,7 @@ fn tls_and_passwords_work_and_no_password_is_shown() {
         [&issue[..], &["--role", "client", "--name", "app"]].concat(),
     ] {
         let output = flotilla(&args);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
     }
     let [ca, cert, key, own_cert, own_key] =
         ["ca.pem", "node-n1.pem", "node-n1.key", "client-app.pem", "client-app.key"]
@@ -211,7 +211,7 @@ fn tls_and_passwords_work_and_no_password_is_shown() {
     let variables =
         [("FLOTILLA_FROM_PASSWORD", "s3cret/from"), ("FLOTILLA_TO_PASSWORD", "s3cret-to")];
     let output = import_with(dir, &again, &variables);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     shown += &std::fs::read_to_string(dir.join("flotilla-import/import.json")).unwrap();
     assert!(!shown.contains("s3cret"), "{shown}");
 }
@@ -321,7 +321,11 @@ fn seconds_of_pipe(dir: &Path, keys: usize) -> f64 {
     let (mut command, started) = (Command::new("redis-cli"), Instant::now());
     command.args(["-u", &target.url, "--pipe"]).stdin(std::fs::File::open(path).unwrap());
     let output = command.output().unwrap();
-    assert!(said(&output).contains(&format!("errors: 0, replies: {keys}")), "{}", said(&output));
+    assert!(
+        output_text(&output).contains(&format!("errors: 0, replies: {keys}")),
+        "{}",
+        output_text(&output)
+    );
     started.elapsed().as_secs_f64()
 }
 

@@ -2,7 +2,7 @@
 //! restores, and the cost of a query.
 
 use crate::harness::{
-    Demo, Node, Redis, Server, alone, eventually, flotilla, libraries, light, said,
+    Demo, Node, Redis, Server, alone, eventually, flotilla, libraries, light, output_text,
 };
 use flotilla_chaos::resp::{Client, Value};
 use std::collections::BTreeMap;
@@ -76,7 +76,7 @@ fn an_index_is_built_on_existing_data_and_survives_a_kill_a_restore_and_a_flush(
         ["restore", "--from", &out, "--node", &target],
     ] {
         let output = flotilla(&tool);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
     }
     becomes(&mut restored, query, "50 u:1057 u:1157");
 
@@ -96,7 +96,7 @@ fn client_libraries_search(demo: &Demo) {
         let mut command = Command::new(program);
         command.args([script, &port("resp"), &port("cluster_resp")]);
         let output = command.env(variable, libraries().join(path)).output().unwrap();
-        assert!(output.status.success(), "{script}: {}", said(&output));
+        assert!(output.status.success(), "{script}: {}", output_text(&output));
     }
 }
 

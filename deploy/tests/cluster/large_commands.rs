@@ -7,8 +7,8 @@ mod remote_writes;
 mod resends;
 
 use crate::harness::{
-    Demo, PATIENCE, Redis, alone, busy, eventually, light, metric, node_memory, peak_mib, said,
-    show,
+    Demo, Redis, TIMEOUT, alone, busy, eventually, light, metric, node_memory, output_text,
+    peak_mib, show,
 };
 use flotilla_chaos::resp::{Client, Value};
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ fn address(demo: &Demo, node: usize) -> String {
 fn send(address: &str, lines: &[String]) -> Vec<Value> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let mut client = Client::connect(address, PATIENCE * 10).await.unwrap();
+        let mut client = Client::connect(address, TIMEOUT * 10).await.unwrap();
         let mut replies = Vec::new();
         for some in lines.chunks(64) {
             let commands: Vec<Vec<&str>> = some.iter().map(|it| it.split(' ').collect()).collect();
@@ -99,8 +99,8 @@ fn verify_sees_no_difference_in_a_large_write_that_is_being_installed() {
     demo.ctl(&["heal"]);
     eventually("the clusters are equal", || {
         let round = demo.tool(&["verify", "--timeout", "1ms"]);
-        assert!(!said(&round).contains("different in slots"), "{}", said(&round));
-        round.status.success().then_some(()).ok_or_else(|| said(&round))
+        assert!(!output_text(&round).contains("different in slots"), "{}", output_text(&round));
+        round.status.success().then_some(()).ok_or_else(|| output_text(&round))
     });
     demo.stop();
 }

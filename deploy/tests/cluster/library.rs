@@ -3,7 +3,7 @@
 //! It is built in `~/.cache/flotilla/library-example` with a new lock file, so it needs the crate
 //! registry.
 
-use crate::harness::{Process, alone, cache_dir, eventually, free_ports, said};
+use crate::harness::{Process, alone, cache_dir, eventually, free_ports, output_text};
 use flotilla_net::http_client;
 use serde_json::{Value as Json, json};
 use std::fs;
@@ -15,7 +15,7 @@ const EXAMPLE: &str = "node/embedded/examples/kv_service";
 
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{command:?}: {}", said(&output));
+    assert!(output.status.success(), "{command:?}: {}", output_text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 

@@ -1,7 +1,7 @@
 //! Limits on memory, open files and time hold against real processes.
 
 use crate::harness::{
-    Demo, Node, PATIENCE, Process, Redis, alone, busy, eventually, light, metric, peak_mib,
+    Demo, Node, Process, Redis, TIMEOUT, alone, busy, eventually, light, metric, peak_mib,
     proc_number, show, signal,
 };
 use flotilla_chaos::resp::{Client, Value, encode};
@@ -27,7 +27,7 @@ fn pipeline(address: &str, lines: &[impl AsRef<str>]) -> Vec<Value> {
     let commands: Vec<Vec<&str>> =
         lines.iter().map(|line| line.as_ref().split(' ').collect()).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let replies = async { Client::connect(address, PATIENCE).await?.pipeline(&commands).await };
+    let replies = async { Client::connect(address, TIMEOUT).await?.pipeline(&commands).await };
     runtime.block_on(replies).expect("replies")
 }
 
@@ -171,7 +171,7 @@ fn a_node_raises_its_open_file_limit_and_refuses_clients_beyond_it() {
         (0..1050).map(|_| TcpStream::connect(&node.address).unwrap()).collect();
     for client in &idle[400..] {
         let mut line = String::new();
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
         BufReader::new(client).read_line(&mut line).unwrap();
         assert_eq!(line, "-ERR max number of clients reached\r\n");
     }

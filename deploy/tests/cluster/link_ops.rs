@@ -1,6 +1,6 @@
 //! What operators do with links, from the command line to what clients see.
 
-use crate::harness::{Demo, light, said};
+use crate::harness::{Demo, light, output_text};
 use serde_json::Value as Json;
 
 fn does(demo: &Demo, words: &[&str]) -> String {
@@ -33,8 +33,13 @@ fn a_link_is_paused_resumed_and_fenced() {
     east.becomes(&["GET", "back"], "1");
     assert_eq!(west.call(&["GET", "while"]), "nil");
     let status = demo.tool(&["status"]);
-    assert_eq!(status.status.code(), Some(1), "a paused link is a problem: {}", said(&status));
-    assert!(said(&status).contains("flotilla link resume west"), "{}", said(&status));
+    assert_eq!(
+        status.status.code(),
+        Some(1),
+        "a paused link is a problem: {}",
+        output_text(&status)
+    );
+    assert!(output_text(&status).contains("flotilla link resume west"), "{}", output_text(&status));
 
     does(&demo, &["resume", "west"]);
     west.becomes(&["GET", "while"], "paused");
@@ -45,8 +50,12 @@ fn a_link_is_paused_resumed_and_fenced() {
     demo.verify_equal();
 
     let refused = demo.tool(&["link", "remove", "west"]);
-    assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
-    assert!(said(&refused).contains("flotilla link pause west"), "{}", said(&refused));
+    assert_eq!(refused.status.code(), Some(1), "{}", output_text(&refused));
+    assert!(
+        output_text(&refused).contains("flotilla link pause west"),
+        "{}",
+        output_text(&refused)
+    );
 
     // Who is fenced is told, and gets nothing.
     does(&demo, &["fence", "west"]);

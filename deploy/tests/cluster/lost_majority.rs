@@ -1,6 +1,6 @@
 //! `flotilla member force-recover`, and manual snapshots and purges.
 
-use crate::harness::{Demo, Redis, eventually, light, said};
+use crate::harness::{Demo, Redis, eventually, light, output_text};
 use serde_json::Value as Json;
 
 const KEYS: usize = 40;
@@ -24,14 +24,14 @@ impl Demo {
         let words =
             ["member", "force-recover", "east-n2", "east-n3", "--json", "--cluster", "east"];
         let output = self.tool(&[&words, flags].concat());
-        output.status.success().then_some(()).ok_or_else(|| said(&output))?;
+        output.status.success().then_some(()).ok_or_else(|| output_text(&output))?;
         Ok(serde_json::from_slice(&output.stdout).expect("JSON"))
     }
 
     fn becomes_healthy(&self) {
         eventually("the clusters are healthy", || {
             let status = self.tool(&["status"]);
-            if status.status.success() { Ok(()) } else { Err(said(&status)) }
+            if status.status.success() { Ok(()) } else { Err(output_text(&status)) }
         });
     }
 
@@ -150,6 +150,10 @@ fn a_manual_purge_keeps_what_a_linked_cluster_lacks() {
     demo.ctl(&["restart", "east-n1"]);
     keys_become(&mut east, "held", "v");
     let unknown = demo.tool(&["namespace", "purge-log", "nothing", "--cluster", "east"]);
-    assert!(said(&unknown).contains("has no namespace `nothing`"), "{}", said(&unknown));
+    assert!(
+        output_text(&unknown).contains("has no namespace `nothing`"),
+        "{}",
+        output_text(&unknown)
+    );
     demo.stop();
 }

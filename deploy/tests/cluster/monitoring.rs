@@ -1,6 +1,6 @@
 //! The metrics, alert rules and Grafana dashboard, checked with a real Prometheus.
 
-use crate::harness::{Demo, Process, busy, eventually, free_ports, http_get, metric, said};
+use crate::harness::{Demo, Process, busy, eventually, free_ports, http_get, metric, output_text};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
@@ -72,7 +72,7 @@ impl Prometheus {
 fn alert_rules_pass_their_tests_and_have_runbooks_and_real_metrics() {
     let mut promtool = Command::new("promtool");
     let output = promtool.args(["test", "rules", "monitoring/alerts_test.yml"]).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
 
     let (rules, tests) = (read("monitoring/alerts.yml"), read("monitoring/alerts_test.yml"));
     let (runbooks, manual) =
@@ -118,7 +118,7 @@ fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
     let all = [targets(&demo, "east"), targets(&demo, "west")].concat();
     for address in all.iter().filter(|address| leader["http"] != **address) {
         let output = check_metrics(&get(address, "/metrics?deprecated=false").unwrap());
-        assert!(output.status.success(), "{address}: {}", said(&output));
+        assert!(output.status.success(), "{address}: {}", output_text(&output));
         let output = check_metrics(&get(address, "/metrics").unwrap());
         let findings = String::from_utf8_lossy(&output.stderr).into_owned();
         let is_known = |line: &str| line.starts_with("flotilla_clock_ahead_ms metric names");

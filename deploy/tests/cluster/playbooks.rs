@@ -3,7 +3,7 @@
 //! That needs root, cgroup v2 and about 4 GiB of memory. `make test` runs `limits.py` beside it,
 //! which checks `--limit` without root.
 
-use crate::harness::{alone, binary, flotilla, said};
+use crate::harness::{alone, binary, flotilla, output_text};
 use serde_json::Value;
 use std::process::{Command, Stdio};
 
@@ -62,8 +62,8 @@ fn rendering_reports_changes_and_invalid_files_in_json() {
     let out = dir.path().join("site").display().to_string();
     let render = |file: &str| {
         let output = flotilla(&["topology", "render", file, "--out", &out, "--json"]);
-        let report: Value =
-            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)));
+        let report: Value = serde_json::from_slice(&output.stdout)
+            .unwrap_or_else(|_| panic!("{}", output_text(&output)));
         (output.status.code(), report)
     };
     for changed in [true, false] {

@@ -3,7 +3,7 @@
 //! `FLOTILLA_PREFIX_KEYS` sets the keys of the timing test (a million).
 
 use crate::harness::{
-    Demo, Redis, alone, eventually, light, refuses, said, select, send, show, words,
+    Demo, Redis, alone, eventually, light, output_text, refuses, select, send, show, words,
 };
 use flotilla_chaos::resp::Value;
 use std::time::{Duration, Instant};
@@ -80,7 +80,11 @@ fn options_are_checked_and_shown(demo: &Demo) {
         ("create ts --partitions 4 --replicas 1 --synced --route-prefix /", "fixed at creation"),
     ] {
         let output = demo.tool(&words(&format!("namespace {line} --cluster east")));
-        assert!(!output.status.success() && said(&output).contains(cause), "{}", said(&output));
+        assert!(
+            !output.status.success() && output_text(&output).contains(cause),
+            "{}",
+            output_text(&output)
+        );
     }
     let mut cache = select(demo.redis("east", 0), "cache");
     send(&mut cache, "MSET a/b/1 1 a/b/2 2 a/c/1 3");
@@ -231,7 +235,7 @@ fn links_refuse_another_routing(demo: &Demo) {
     send(&mut sides[0], "SET from:east v");
     send(&mut sides[1], "SET from:west v");
     eventually("both directions are refused", || {
-        let status = said(&demo.tool(&["status"]));
+        let status = output_text(&demo.tool(&["status"]));
         let reasons = ["prefix `:` at the sender, but by key", "key at the sender, but by prefix"];
         if reasons.iter().all(|reason| status.contains(reason)) { Ok(()) } else { Err(status) }
     });

@@ -3,7 +3,9 @@
 //!
 //! The large forms load 1 GB, or `FLOTILLA_REBUILD_SIZE`.
 
-use crate::harness::{Demo, PATIENCE, Redis, busy, copy, eventually, light, metric, said, signal};
+use crate::harness::{
+    Demo, Redis, TIMEOUT, busy, copy, eventually, light, metric, output_text, signal,
+};
 use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::resp::{Client, Value};
 use flotilla_topology::api::Transfer;
@@ -45,8 +47,8 @@ impl Scale {
     }
 
     /// The limit for a transfer and its catch-up: 2 MiB/s and some slack.
-    fn patience(self) -> Duration {
-        2 * PATIENCE + Duration::from_secs(self.data_bytes / (2 * MIB))
+    fn timeout(self) -> Duration {
+        2 * TIMEOUT + Duration::from_secs(self.data_bytes / (2 * MIB))
     }
 
     /// Starts a demo with one group, and restarts its nodes and PDs with the settings of the test.
@@ -86,11 +88,11 @@ impl Scale {
             demo.cluster(&demo.sender())["nodes"][node]["resp"].as_str().unwrap().to_owned();
         let words = if verb == "SET" { 3 } else { 2 };
         let run = async |connection: u64| {
-            let mut client = Client::connect(&address, PATIENCE).await.unwrap();
+            let mut client = Client::connect(&address, TIMEOUT).await.unwrap();
             for first in (connection * PIPELINE..keys).step_by((CONNECTIONS * PIPELINE) as usize) {
                 let rows =
                     (first..keys.min(first + PIPELINE)).map(|n| (format!("key:{n}"), value(n)));
-                let (mut rows, deadline): (Vec<_>, _) = (rows.collect(), Instant::now() + PATIENCE);
+                let (mut rows, deadline): (Vec<_>, _) = (rows.collect(), Instant::now() + TIMEOUT);
                 while !rows.is_empty() {
                     assert!(Instant::now() < deadline, "{verb} {} keeps failing", rows[0].0);
                     let commands = rows.iter().map(|(key, value)| {
@@ -177,7 +179,7 @@ impl Writer {
     fn trickle(&mut self, scale: Scale, what: &str, mut is_done: impl FnMut() -> bool) {
         let start = Instant::now();
         while !is_done() {
-            assert!(start.elapsed() < scale.patience(), "{what}: not in {:?}", scale.patience());
+            assert!(start.elapsed() < scale.timeout(), "{what}: not in {:?}", scale.timeout());
             self.write();
             std::thread::sleep(TRICKLE_INTERVAL);
         }
@@ -212,7 +214,7 @@ impl Shown {
         if now.eta_seconds.is_some() && is_new {
             println!("{now}");
             self.states.push(now);
-            self.text += &said(&demo.tool(&["status"]));
+            self.text += &output_text(&demo.tool(&["status"]));
         }
     }
 
@@ -249,8 +251,8 @@ impl Demo {
         });
     }
 
-    fn verify_equal_within(&self, patience: Duration) {
-        let (start, timeout) = (Instant::now(), format!("{}s", patience.as_secs()));
+    fn verify_equal_within(&self, timeout: Duration) {
+        let (start, timeout) = (Instant::now(), format!("{}s", timeout.as_secs()));
         let report = self.does(&["verify", "--json", "--timeout", &timeout]);
         assert_eq!(serde_json::from_str::<Json>(&report).unwrap()["verdict"], "equal", "{report}");
         println!("verified in {:.1?}", start.elapsed());
@@ -371,7 +373,7 @@ fn fill_an_empty_region(scale: Scale) {
     println!("{syncs} full syncs, {} MiB written meanwhile", writer.bytes() / MIB);
     assert_eq!(syncs, 1);
     shown.check(scale, "full sync of group 1 to west");
-    demo.verify_equal_within(scale.patience());
+    demo.verify_equal_within(scale.timeout());
     demo.stop();
 }
 
@@ -489,7 +491,7 @@ fn a_sender_whose_disk_runs_low_gives_up_its_hold_and_refuses_no_write() {
         writer.write();
         assert!(disk.free().unwrap() > RESERVE_BYTES, "the log has taken the reserve");
     }
-    let status = said(&demo.tool(&["status"]));
+    let status = output_text(&demo.tool(&["status"]));
     let parts =
         ["outrun `c-n1`", "`a-n1` had too little free disk", "`raft.snapshot_bytes_per_second`"];
     assert!(parts.iter().all(|part| status.contains(part)), "{status}");

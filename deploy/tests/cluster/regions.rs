@@ -3,7 +3,7 @@
 
 use crate::harness::{
     Demo, Load, Process, Redis, Rounds, alone, ensure, eventually, http_get, libraries, light,
-    metric, refuses, said, show,
+    metric, output_text, refuses, show,
 };
 use flotilla_base::clock::wall_ms;
 use serde_json::Value as Json;
@@ -57,7 +57,8 @@ impl Demo {
     /// A time in the `flotilla lag` of a cluster with one peer.
     fn safe_time_of(&self, cluster: &str, field: &str) -> Result<u64, String> {
         let output = self.tool(&["lag", "--json"]);
-        let links: Json = serde_json::from_slice(&output.stdout).map_err(|_| said(&output))?;
+        let links: Json =
+            serde_json::from_slice(&output.stdout).map_err(|_| output_text(&output))?;
         let link = links.as_array().into_iter().flatten().find(|link| link["from"] == cluster);
         link.and_then(|link| link[field].as_u64()).ok_or_else(|| links.to_string())
     }
@@ -313,9 +314,9 @@ fn the_survivor_has_every_confirmed_write_and_all_before_the_safe_time() {
     let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
     demo.route_answers("west", "/available", 200, "");
     let safe_ms = lose_east_under_load(&demo, 10);
-    let status = said(&demo.tool(&["status"]));
+    let status = output_text(&demo.tool(&["status"]));
     assert!(status.contains("safe time: from east 2"), "{status}");
-    let table = said(&demo.tool(&["lag", "--namespaces"]));
+    let table = output_text(&demo.tool(&["lag", "--namespaces"]));
     assert!(table.lines().any(|row| row.contains("default") && row.contains("ago)")), "{table}");
     eventually("the metric shows the safe time", || {
         let seconds = metric(&demo.cluster("west")["pd"][0], "flotilla_pd_safe_timestamp_seconds");

@@ -1,6 +1,6 @@
 //! A linked cluster is wiped, restored from an older copy, or creates a namespace again.
 
-use crate::harness::{Demo, Redis, copy, eventually, http_json, light, said, signal};
+use crate::harness::{Demo, Redis, copy, eventually, http_json, light, output_text, signal};
 use serde_json::Value as Json;
 use std::path::PathBuf;
 
@@ -28,7 +28,11 @@ fn a_wiped_cluster_stops_its_links_and_rejoins_with_the_writes_of_both() {
     assert_eq!(west.call(&["INCR", "n"]), "1");
     demo.west_has_diverged();
     let wrong = demo.tool(&["link", "rejoin", "east"]);
-    assert!(!wrong.status.success() && said(&wrong).contains("rejoin west"), "{}", said(&wrong));
+    assert!(
+        !wrong.status.success() && output_text(&wrong).contains("rejoin west"),
+        "{}",
+        output_text(&wrong)
+    );
     let plan = demo.does(&["link", "rejoin", "west", "--dry-run"]);
     assert!(plan.contains("from incarnation 1 to 2") && plan.contains("dry run"), "{plan}");
     assert!(demo.rejoin_west().contains("rejoined at incarnation 2"));

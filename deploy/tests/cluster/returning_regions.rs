@@ -1,6 +1,6 @@
 //! A region that an automatic failover has replaced becomes a standby without a command.
 
-use crate::harness::{Demo, eventually, light, said};
+use crate::harness::{Demo, eventually, light, output_text};
 use std::path::PathBuf;
 
 /// Makes east the automatic home, cuts it off, has it accept `lost`, and kills it. Returns the
@@ -17,7 +17,7 @@ fn lose_east<'a>(demo: &Demo, survivors: &[&'a str]) -> &'a str {
     demo.ctl(&["kill", "east"]);
     eventually("a survivor accepts writes", || {
         let accepts = |it: &&str| demo.redis(it, 0).try_call(&["SET", "after", "v"]).is_ok();
-        survivors.iter().copied().find(accepts).ok_or_else(|| said(&demo.tool(&["status"])))
+        survivors.iter().copied().find(accepts).ok_or_else(|| output_text(&demo.tool(&["status"])))
     })
 }
 
@@ -30,7 +30,7 @@ fn saved_files_of_standby(demo: &Demo, home: &str) -> Vec<PathBuf> {
     let refusal = east.try_call(&["SET", "k", "v"]).expect_err("the home stays where it is");
     assert!(refusal.starts_with("READONLY") && refusal.contains(home), "{refusal}");
     eventually("the status names a file", || {
-        let status = said(&demo.tool(&["status"]));
+        let status = output_text(&demo.tool(&["status"]));
         let named = status.split("`flotilla cut-off apply ").skip(1);
         let files: Vec<PathBuf> =
             named.filter_map(|it| Some(it.split_once('`')?.0.into())).collect();
@@ -88,7 +88,7 @@ fn a_region_that_cannot_save_undoes_nothing_and_the_status_names_the_failback() 
     std::fs::write(state.with_file_name("demo/data/east-pd/cut-off"), "not a folder").unwrap();
     demo.ctl(&["restart", "east"]);
     eventually("the status asks for an operator", || {
-        let status = said(&demo.tool(&["status"]));
+        let status = output_text(&demo.tool(&["status"]));
         let asks = ["by itself: cannot use", "Run `flotilla failback --to east`"];
         if asks.iter().all(|it| status.contains(it)) { Ok(()) } else { Err(status) }
     });

@@ -1,10 +1,10 @@
 //! A cluster is fenced, both sides go on, and it comes back with its data.
 
-use crate::harness::{Demo, eventually, light, said};
+use crate::harness::{Demo, eventually, light, output_text};
 use serde_json::Value as Json;
 
 /// Raises the incarnation in the configuration of a cluster's PD, and restarts the cluster.
-fn begins_another_life(demo: &Demo, cluster: &str) {
+fn raise_incarnation(demo: &Demo, cluster: &str) {
     let names: Vec<String> = demo.pids().into_iter().map(|(name, _)| name).collect();
     let mine = |name: &&String| name.starts_with(&format!("{cluster}-"));
     let pd = names.iter().find(|name| mine(name) && name.contains("pd")).expect("a PD");
@@ -56,7 +56,7 @@ fn a_fenced_cluster_returns_with_its_data_and_nothing_deleted_comes_back() {
     }
     // Nobody holds back what east deletes: it is forgotten.
     eventually("east has forgotten what it deleted", || {
-        let census = said(&demo.tool(&["census"]));
+        let census = output_text(&demo.tool(&["census"]));
         let mut east = census.lines().filter(|line| line.contains("east-n"));
         let clean = |line: &str| {
             let numbers: Vec<&str> = line.split_whitespace().skip(1).collect();
@@ -66,7 +66,7 @@ fn a_fenced_cluster_returns_with_its_data_and_nothing_deleted_comes_back() {
     });
     demo.ctl(&["heal"]);
 
-    begins_another_life(&demo, "west");
+    raise_incarnation(&demo, "west");
     demo.does(&["link", "return", "west"]);
     links_are(&demo, "live");
     demo.verify_equal();

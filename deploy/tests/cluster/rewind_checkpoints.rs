@@ -1,6 +1,6 @@
 //! What a rewind has removed comes back from its checkpoint, by the steps of the manual.
 
-use crate::harness::{Demo, Redis, flotilla, light, said};
+use crate::harness::{Demo, Redis, flotilla, light, output_text};
 use std::path::PathBuf;
 
 const MANUAL: &str = include_str!("../../../docs/operate/region-down.md");
@@ -25,9 +25,9 @@ fn follow_manual(demo: &Demo, block: usize) {
 fn assert_fails(demo: &Demo, words: &[&str], code: i32, text: &str) {
     let output = demo.tool(words);
     assert!(
-        output.status.code() == Some(code) && said(&output).contains(text),
+        output.status.code() == Some(code) && output_text(&output).contains(text),
         "{}",
-        said(&output)
+        output_text(&output)
     );
 }
 
@@ -119,7 +119,9 @@ fn checkpoints_on_several_nodes_survive_restarts_and_a_partial_backup_fails() {
     assert_fails(&demo, &[&backup[..], &[all, "--dry-run"]].concat(), 1, "no live node");
     assert_fails(&demo, &[&backup[..], &[all]].concat(), 3, "no backup was written");
     assert_fails(&demo, &[&backup[..], &[part, "--allow-incomplete"]].concat(), 3, "east-n3");
-    assert!(said(&flotilla(&["backup", "--list", part])).contains("all keys of 1 of its groups"));
+    assert!(
+        output_text(&flotilla(&["backup", "--list", part])).contains("all keys of 1 of its groups")
+    );
 
     demo.ctl(&["restart", "east-n3"]);
     demo.does(&["status", "--wait", "--timeout", "90s"]);

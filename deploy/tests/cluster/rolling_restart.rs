@@ -1,7 +1,7 @@
 //! A rolling restart that follows the manual fails no write, however much each node has missed.
 
 use crate::harness::{
-    Demo, Load, Redis, Rounds, alone, busy, eventually, runs, said, show, signal,
+    Demo, Load, Redis, Rounds, alone, busy, eventually, output_text, runs, show, signal,
 };
 use flotilla_base::clock::wall_ms;
 use flotilla_chaos::resp::Value;
@@ -71,7 +71,7 @@ fn rolling_restart(missed_bytes: usize) {
         let pid = demo.pid(name);
         signal("-TERM", pid);
         let second = demo.tool(&["member", "ok-to-stop", NODES[next]]);
-        assert_eq!(second.status.code(), Some(1), "two at a time: {}", said(&second));
+        assert_eq!(second.status.code(), Some(1), "two at a time: {}", output_text(&second));
         eventually("the node exits", || if runs(pid) { Err(demo.log(name)) } else { Ok(()) });
         write_bulk(&demo, next, missed_bytes);
         demo.ctl(&["restart", name]);

@@ -2,7 +2,7 @@
 //!
 //! `FLOTILLA_SCALING_GROUPS` sets the number of groups (16).
 
-use crate::harness::{Demo, PATIENCE, binary, busy, eventually, light, said};
+use crate::harness::{Demo, TIMEOUT, binary, busy, eventually, light, output_text};
 use flotilla_chaos::checkers::{acked_survives, linearizable};
 use flotilla_chaos::workload::{Config, Load, Ran};
 use flotilla_topology::api::OperationKind;
@@ -13,7 +13,7 @@ use tokio::runtime::Runtime;
 
 const KEYS: usize = 200;
 /// How long a command may wait for its operation.
-const TIMEOUT: [&str; 2] = ["--timeout", "120s"];
+const TIMEOUT_FLAG: [&str; 2] = ["--timeout", "120s"];
 
 impl Demo {
     /// The replicas on each node of a cluster that has any.
@@ -29,12 +29,12 @@ impl Demo {
 
     /// Runs a command that waits for an operation, and returns whether it changed anything.
     fn operate(&self, words: &[&str]) -> bool {
-        let report = self.does(&[words, &TIMEOUT, &["--json"]].concat());
+        let report = self.does(&[words, &TIMEOUT_FLAG, &["--json"]].concat());
         serde_json::from_str::<Json>(&report).unwrap()["changed"].as_bool().unwrap()
     }
 
     fn await_operations(&self) -> String {
-        self.does(&[&["operations", "--wait"][..], &TIMEOUT].concat())
+        self.does(&[&["operations", "--wait"][..], &TIMEOUT_FLAG].concat())
     }
 
     fn write_keys(&self, cluster: &str, value: &str) {
@@ -75,7 +75,7 @@ fn start_load(runtime: &Runtime, demo: &Demo) -> Load {
 
 /// The history is linearizable, and the nodes at `addresses` return every acknowledged write.
 fn assert_nothing_lost(runtime: &Runtime, ran: Ran, addresses: &[String]) {
-    let finals = runtime.block_on(ran.read_finals(addresses, PATIENCE)).unwrap();
+    let finals = runtime.block_on(ran.read_finals(addresses, TIMEOUT)).unwrap();
     let (history, counts) = (ran.history(), ran.counts);
     let report = linearizable::check(&history);
     println!("{counts:?}; {} operations on {} keys checked", report.operations, report.keys);
@@ -89,16 +89,16 @@ fn a_node_is_added_and_another_one_is_drained_under_load_and_removed() {
     let demo = Demo::start(&["--datacenters", "east"]);
     demo.write_keys("east", "v");
     let refused = demo.tool(&["member", "drain", "east-n1"]);
-    assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
-    assert!(said(&refused).contains("add a node"), "{}", said(&refused));
+    assert_eq!(refused.status.code(), Some(1), "{}", output_text(&refused));
+    assert!(output_text(&refused).contains("add a node"), "{}", output_text(&refused));
 
     let runtime = Runtime::new().unwrap();
     let load = start_load(&runtime, &demo);
-    assert!(runtime.block_on(load.more_writes(100, PATIENCE)), "no writes before the drain");
+    assert!(runtime.block_on(load.more_writes(100, TIMEOUT)), "no writes before the drain");
     let mut add = std::process::Command::new(binary());
     add.args(["demo-ctl", "add-node", "east"]).env("FLOTILLA_STATE", &demo.state);
     let added = add.output().unwrap();
-    assert!(added.status.success(), "{}", said(&added));
+    assert!(added.status.success(), "{}", output_text(&added));
     assert!(demo.does(&["member", "drain", "east-n1", "--dry-run"]).contains("`east-n4` gets"));
     assert!(demo.operate(&["member", "drain", "east-n1"]));
     assert!(!demo.operate(&["member", "drain", "east-n1"]));
@@ -108,7 +108,7 @@ fn a_node_is_added_and_another_one_is_drained_under_load_and_removed() {
     assert!(demo.operate(&["operations", "transfer-leader", "1", "east-n4"]));
     assert_eq!(demo.status_of("east").map.groups[0].leader.as_ref().unwrap().node, "east-n4");
     assert!(demo.does(&["operations"]).contains("drain node east-n1"));
-    assert!(runtime.block_on(load.more_writes(100, PATIENCE)), "no writes after the drain");
+    assert!(runtime.block_on(load.more_writes(100, TIMEOUT)), "no writes after the drain");
     let ran = runtime.block_on(load.stop());
 
     // The new replicas must be voters, or the groups would now have no majority.
@@ -131,7 +131,7 @@ fn no_acknowledged_write_is_lost_while_a_cluster_grows_drains_and_loses_a_node()
     let load = start_load(&runtime, &demo);
     let began = Instant::now();
     let phase = |name: &str| {
-        assert!(runtime.block_on(load.more_writes(100, PATIENCE)), "no writes after: {name}");
+        assert!(runtime.block_on(load.more_writes(100, TIMEOUT)), "no writes after: {name}");
         let (latency, counts) = (load.take_latency(), demo.replica_counts("east"));
         println!(
             "{:>5.1?} {name}: {} writes, longest pause {:.0?}, replicas {counts:?}",
@@ -149,7 +149,7 @@ fn no_acknowledged_write_is_lost_while_a_cluster_grows_drains_and_loses_a_node()
             moves.then_some(()).ok_or_else(|| format!("{schedule:?}"))
         });
         demo.ctl(&["kill", "east-pd"]);
-        assert!(runtime.block_on(load.more_writes(100, PATIENCE)), "no writes without PD");
+        assert!(runtime.block_on(load.more_writes(100, TIMEOUT)), "no writes without PD");
         demo.ctl(&["restart", "east-pd"]);
     };
     phase("3 nodes");
@@ -228,7 +228,7 @@ fn a_wiped_node_returns_and_a_namespace_changes_its_replicas_and_datacenters() {
     demo.ctl(&["restart", "b-n1"]);
 
     ["a", "b"].into_iter().for_each(|name| drop(demo.ctl(&["add-node", name])));
-    let refused = said(&demo.tool(&["member", "drain", "c-n1"]));
+    let refused = output_text(&demo.tool(&["member", "drain", "c-n1"]));
     assert!(refused.contains("would hold a majority"), "{refused}");
     let alter = |words: &[&str]| {
         assert!(demo.operate(&[&["namespace", "alter", "default"], words].concat()));

@@ -1,6 +1,6 @@
 //! Failovers, failbacks and rejoins during which a second thing goes wrong.
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, fill, light, metric, said};
+use crate::harness::{Demo, Process, Redis, alone, eventually, fill, light, metric, output_text};
 use serde_json::json;
 
 /// One node in each of these regions. East is the home of `default`, which has two groups.
@@ -84,10 +84,14 @@ fn a_failback_saves_what_a_restored_survivor_has_lost() {
     demo.ctl(&["restart", "east"]);
     demo.advises("one-copy", &["failback", "--to", "east"]);
     let mistaken = demo.tool(&["failback", "--to", "west"]);
-    let (code, text) = (mistaken.status.code(), said(&mistaken));
+    let (code, text) = (mistaken.status.code(), output_text(&mistaken));
     assert!(code == Some(1) && text.contains("another cluster is waiting"), "{code:?} {text}");
     let folder = demo.tool(&["failback", "--out", demo.file("").to_str().unwrap()]);
-    assert!(!folder.status.success() && said(&folder).contains("directory"), "{}", said(&folder));
+    assert!(
+        !folder.status.success() && output_text(&folder).contains("directory"),
+        "{}",
+        output_text(&folder)
+    );
     let saved = demo.brings_back(&["failback"]);
     assert!(saved.contains(r#""value":"500""#), "{saved}");
     let mut east = demo.redis("east", 0);
@@ -219,7 +223,7 @@ fn an_abort_reopens_the_old_home_without_the_bystander_and_tokens_cross_a_third_
     let mut east = demo.redis("east", 0);
     demo.ctl(&["kill", "north"]);
     let stuck = demo.tool(&["switchover", "--to", "west", "--force", "--timeout", "1s"]);
-    assert_eq!(stuck.status.code(), Some(5), "{}", said(&stuck));
+    assert_eq!(stuck.status.code(), Some(5), "{}", output_text(&stuck));
     refusal_starts(&mut east, &["SET", "k", "v"], "READONLY");
     demo.moves_home(&["switchover", "--to", "east"]);
     east.reconnect();

@@ -2,7 +2,7 @@
 
 use crate::harness::{
     Connection, Demo, Node, Process, Redis, eventually, flotilla, free_ports, libraries, light,
-    said, succeeds, words,
+    output_text, succeeds, words,
 };
 use std::io::BufRead;
 use std::path::Path;
@@ -41,7 +41,7 @@ fn a_standalone_node_serves_tls_and_keeps_its_users() {
     args.extend(["--requirepass-file", &password]);
     args.extend(["--tls-cert", &cert, "--tls-key", &key, "--tls-ca", &ca]);
     let missing = flotilla(&args);
-    assert!(missing.status.code() == Some(2) && said(&missing).contains("password file"));
+    assert!(missing.status.code() == Some(2) && output_text(&missing).contains("password file"));
     std::fs::write(&password, "from-file\n").unwrap();
 
     let tls = ["--tls", "--cacert", &ca, "--cert", &own_cert, "--key", &own_key];
@@ -65,7 +65,7 @@ fn a_standalone_node_serves_tls_and_keeps_its_users() {
     redis_py_works(port, &certs);
     assert_eq!(call("default", "from-file", "ACL SETUSER default off"), "OK");
     let refused = flotilla(&["user", "delete", "default", "--dir", &data]);
-    assert!(said(&refused).contains("a node is running"), "{}", said(&refused));
+    assert!(output_text(&refused).contains("a node is running"), "{}", output_text(&refused));
     node.kill();
 
     node = start("app", "abc");
@@ -84,7 +84,11 @@ fn redis_py_works(port: u16, certs: &str) {
         .env("PYTHONPATH", libraries().join("python"))
         .output()
         .expect("python3 runs");
-    assert!(output.status.success() && said(&output).contains("all ok"), "{}", said(&output));
+    assert!(
+        output.status.success() && output_text(&output).contains("all ok"),
+        "{}",
+        output_text(&output)
+    );
 }
 
 #[test]

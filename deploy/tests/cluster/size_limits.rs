@@ -2,7 +2,7 @@
 
 use crate::harness::{
     Demo, Redis, TAKEOVER, eventually, failover_status, flotilla, home_epoch, http_get, json,
-    light, metric, path, said, select, show, words,
+    light, metric, output_text, path, select, show, words,
 };
 use serde_json::Value as Json;
 use std::process::Output;
@@ -49,7 +49,7 @@ fn assert_ready(demo: &Demo, cluster: &str) {
 /// `jobs` is over its limit of 2 MiB, and every tool says so.
 fn assert_reported(demo: &Demo) {
     let status = run(demo, "status");
-    let text = said(&status);
+    let text = output_text(&status);
     assert_eq!(status.status.code(), Some(1), "{text}");
     assert!(text.contains("size of jobs: 3.1 MiB, limit 2.0 MiB, exceeded"), "{text}");
     assert!(text.contains("problem: namespace `jobs` has exceeded its size limit"), "{text}");
@@ -121,7 +121,10 @@ fn a_restore_keeps_the_limit_and_ignores_it_but_an_import_stops_until_it_is_lift
         ("alter nothing --max-size 1GiB", 1, "there is no namespace `nothing`"),
     ] {
         let output = run(&demo, &format!("namespace {line}"));
-        assert!(output.status.code() == Some(code) && said(&output).contains(cause), "{output:?}");
+        assert!(
+            output.status.code() == Some(code) && output_text(&output).contains(cause),
+            "{output:?}"
+        );
     }
     for (flag, changed) in [(" --dry-run", true), ("", true), ("", false)] {
         let report =
@@ -145,12 +148,12 @@ fn a_restore_keeps_the_limit_and_ignores_it_but_an_import_stops_until_it_is_lift
     let line = format!("import --from {url} --to {url} --db 0=copy --merge --dir");
     let progress = path(&dir, "import");
     let import = || flotilla(&Vec::from_iter(line.split(' ').chain([progress.as_str()])));
-    let stopped = said(&import());
+    let stopped = output_text(&import());
     assert!(stopped.contains("--max-size SIZE`; once it has room, repeat"), "{stopped}");
     does(&demo, "namespace alter copy --max-size none");
     copy.becomes_despite(&["SET", "n", "2"], "OK", &["OOM "]);
     let resumed = import();
-    assert!(resumed.status.success(), "{}", said(&resumed));
+    assert!(resumed.status.success(), "{}", output_text(&resumed));
     assert_eq!(copy.call(&["GET", "imported"]), "v");
     demo.stop();
 }
@@ -174,7 +177,7 @@ fn a_namespace_at_its_limit_causes_no_failover_and_its_regions_converge() {
     let refusal = await_refusal(&mut east, "`active`");
     let refused_since = Instant::now();
     assert!(!refusal.contains("cut off"), "{refusal}");
-    let status = said(&run(&demo, "status"));
+    let status = output_text(&run(&demo, "status"));
     let difference = "`active` has a size limit of 2.0 MiB in `east` but none in `west`";
     assert!(status.contains(difference) && !status.contains("crisis"), "{status}");
     assert!(status.contains("alter active --max-size SIZE --cluster east"), "{status}");

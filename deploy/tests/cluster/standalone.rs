@@ -1,6 +1,6 @@
 //! `flotilla node --standalone`: one process that needs nothing else.
 
-use crate::harness::{Node, Server, flotilla, free_ports, light, said};
+use crate::harness::{Node, Server, flotilla, free_ports, light, output_text};
 use std::path::Path;
 use std::process::Command;
 
@@ -56,7 +56,7 @@ fn another_node_is_refused(dir: &Path, temp: &Path) {
     );
     std::fs::write(&config, text).unwrap();
     let output = flotilla(&["node", "--config", &config.display().to_string()]);
-    let text = said(&output);
+    let text = output_text(&output);
     assert_eq!(output.status.code(), Some(2), "{text}");
     assert!(text.contains("standalone") && text.contains("data"), "names whose it is: {text}");
 }

@@ -1,6 +1,6 @@
 //! A demo that restarts on a third of a core becomes healthy, keeps its leaders and serves writes.
 
-use crate::harness::{Demo, alone, said};
+use crate::harness::{Demo, alone, output_text};
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -26,7 +26,7 @@ fn on_a_third_of_a_core(demo: &Demo, work: impl FnOnce()) {
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap();
     let core = allowed.trim().split(['-', ',']).next().unwrap();
     let pinned = Command::new("taskset").args(["-apc", core, &pid.to_string()]).output().unwrap();
-    assert!(pinned.status.success(), "{}", said(&pinned));
+    assert!(pinned.status.success(), "{}", output_text(&pinned));
     std::thread::scope(|scope| {
         let (_working, done) = mpsc::channel::<()>();
         scope.spawn(move || {

@@ -2,7 +2,7 @@
 
 use crate::harness::{
     Demo, Node, Process, Redis, Server, eventually, flotilla, free_ports, http_get, light, metric,
-    said,
+    output_text,
 };
 use flotilla_chaos::wan::Relay;
 use flotilla_net::tls::TlsFiles;
@@ -48,7 +48,7 @@ impl Demo {
     /// The output of `flotilla status`, if it reports a problem with these words.
     fn status_shows(&self, words: &str) -> Result<String, String> {
         let output = self.tool(&["status"]);
-        let text = said(&output);
+        let text = output_text(&output);
         if output.status.code() == Some(1) && text.contains(words) { Ok(text) } else { Err(text) }
     }
 
@@ -87,7 +87,7 @@ fn a_lost_quorum_is_reported_although_all_groups_were_parked() {
     demo.ctl(&["kill", "east-n3"]);
     let killed = Instant::now();
     let refused = demo.tool(&["member", "ok-to-stop", "east-n1", "--json"]);
-    assert_eq!(refused.status.code(), Some(1), "PD has not noticed yet: {}", said(&refused));
+    assert_eq!(refused.status.code(), Some(1), "PD has not noticed yet: {}", output_text(&refused));
     reported(killed, "the node is not ready", || route(survivor, "/ready", 503));
     reported(killed, "all groups are counted", || {
         let at_node = route(survivor, "/health", 200)?["groups_without_leader"].clone();
@@ -248,7 +248,7 @@ fn the_nodes_know_the_lag_while_the_syncer_is_deaf_or_dead() {
     demo.ctl(&["kill", &syncer]);
     demo.ctl(&["kill", "east-n1"]);
     eventually("the lag is unknown", || demo.lag_is(|lag| lag.is_none()));
-    assert!(said(&demo.tool(&["lag"])).contains("unknown"));
+    assert!(output_text(&demo.tool(&["lag"])).contains("unknown"));
     demo.ctl(&["restart", "east-n1"]);
     let link = eventually("the lag is known again", || demo.lag_is(|lag| lag.is_some()));
     let short_by = first_write.elapsed().as_secs_f64() - link["lag_seconds"].as_f64().unwrap();
@@ -288,7 +288,7 @@ fn certificates_that_expire_soon_are_reported() {
         format!("listen = {{ rpc = {own_rpc:?}, link = {own_rpc:?}, http = {own_http:?} }}");
     let syncer = start(Role::Syncer, 5, format!("datacenter = \"a\"\npd = [{rpc:?}]\n{listen}\n"));
     eventually("both are shown", || {
-        let text = said(&flotilla(&["status", "--pd", &http]));
+        let text = output_text(&flotilla(&["status", "--pd", &http]));
         let shown = text.contains("problem: the certificate of syncer `syncer` expires in 5 days")
             && text.contains("note: the certificate of pd `pd` expires in 20 days");
         if shown { Ok(()) } else { Err(text + &syncer.output()) }

@@ -1,6 +1,6 @@
 //! What commands that stop a member or remove data say about the other regions.
 
-use crate::harness::{Demo, eventually, flotilla, light, said, words};
+use crate::harness::{Demo, eventually, flotilla, light, output_text, words};
 use std::process::Output;
 
 const SMALL: [&str; 7] = ["--rtt", "10ms", "--nodes", "1", "--partitions", "1", "--witness"];
@@ -10,8 +10,10 @@ fn run(demo: &Demo, line: &str) -> Output {
 }
 
 fn check(output: &Output, code: i32, words: &str) -> Result<(), String> {
-    let is_so = output.status.code() == Some(code) && said(output).contains(words);
-    is_so.then_some(()).ok_or_else(|| format!("expected {code} and {words:?}: {}", said(output)))
+    let is_so = output.status.code() == Some(code) && output_text(output).contains(words);
+    is_so
+        .then_some(())
+        .ok_or_else(|| format!("expected {code} and {words:?}: {}", output_text(output)))
 }
 
 /// Runs commands that change nothing, all at once. Each has an exit code and words of its output.

@@ -1,6 +1,6 @@
 //! Sync is switched on for a namespace that has data in two clusters which never knew of each other's.
 
-use crate::harness::{Demo, Load, Redis, Rounds, eventually, light, said, show, words};
+use crate::harness::{Demo, Load, Redis, Rounds, eventually, light, output_text, show, words};
 
 /// Keys of each kind.
 const KEYS: u64 = 60;
@@ -104,8 +104,8 @@ fn switch_on(demo: &Demo) {
     }
     assert!(demo.does(&["namespace", "list"]).contains("not synced"));
     let refused = demo.tool(&["namespace", "sync", "nothing", "--cluster", "east"]);
-    assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
-    assert!(said(&refused).contains("no namespace `nothing`"), "{}", said(&refused));
+    assert_eq!(refused.status.code(), Some(1), "{}", output_text(&refused));
+    assert!(output_text(&refused).contains("no namespace `nothing`"), "{}", output_text(&refused));
 
     // One side alone is refused by the other, and says why.
     assert!(!sync(demo, "east", &[]).contains("dry run"));

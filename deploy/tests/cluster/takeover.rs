@@ -1,7 +1,9 @@
 //! Two syncers in each of two clusters: when one is killed, the other one serves its groups and its
 //! links within three seconds, counted from the kill to what a client of the other cluster sees.
 
-use crate::harness::{Process, Redis, Server, alone, eventually, flotilla, free_ports, said};
+use crate::harness::{
+    Process, Redis, Server, alone, eventually, flotilla, free_ports, output_text,
+};
 use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_topology::ids::{ClusterId, Identity, Role};
 use serde_json::Value as Json;
@@ -146,7 +148,7 @@ impl World {
         eventually("two syncers share the groups of each cluster", || {
             let output = flotilla(&["status", "--json", "--pd", &pds[0], "--pd", &pds[1]]);
             let status: Json = serde_json::from_slice(&output.stdout)
-                .map_err(|error| format!("{error}: {}", said(&output)))?;
+                .map_err(|error| format!("{error}: {}", output_text(&output)))?;
             let clusters = status["clusters"].as_array().ok_or("no clusters")?.clone();
             let shared = clusters.iter().all(|cluster| {
                 let groups = cluster["map"]["groups"].as_array().expect("groups").iter();

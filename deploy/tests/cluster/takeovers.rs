@@ -1,7 +1,7 @@
 //! What an automatic takeover may move, and what it must leave alone.
 
 use crate::damaged_members::automatic;
-use crate::harness::{Demo, Redis, alone, busy, eventually, said};
+use crate::harness::{Demo, Redis, alone, busy, eventually, output_text};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::path::Path;
@@ -61,7 +61,7 @@ fn a_home_that_starts_from_an_older_snapshot_gives_way() {
     let _machine = busy();
     let demo = automatic(&["--witness"]);
     restore(&demo, "east", &["n1", "pd"], "east", || ());
-    let fence = said(&demo.tool(&["link", "fence", "west", "--cluster", "east"]));
+    let fence = output_text(&demo.tool(&["link", "fence", "west", "--cluster", "east"]));
     assert!(fence.contains("--force"), "{fence}");
     demo.ctl(&["restart", "west"]);
     demo.redis("west", 0).becomes(&["SET", "open", "now"], "OK");
@@ -81,7 +81,7 @@ fn an_older_snapshot_becomes_the_home_only_by_force() {
         let demo = automatic(&["--witness"]);
         restore(&demo, region, members, home, || ());
         let refused = demo.tool(&["failover", "--to", region, "--timeout", "20s"]);
-        assert!(said(&refused).contains("--force"), "{}", said(&refused));
+        assert!(output_text(&refused).contains("--force"), "{}", output_text(&refused));
         demo.does(&["failover", "--to", region, "--force", "--timeout", "30s"]);
         demo.redis(region, 0).becomes(&["SET", "open", "now"], "OK");
         assert_eq!(demo.redis(region, 0).call(&["GET", "n"]), "1");
@@ -104,7 +104,8 @@ fn the_newer_region_can_return_after_an_older_snapshot_was_forced() {
     demo.ctl(&["restart", "west"]);
     demo.status_says("Run `flotilla failback --to west");
     let out = Path::new(&demo.state).with_file_name("cut-off.jsonl");
-    let failback = said(&demo.tool(&["failback", "--to", "west", "--out", out.to_str().unwrap()]));
+    let failback =
+        output_text(&demo.tool(&["failback", "--to", "west", "--out", out.to_str().unwrap()]));
     assert!(failback.contains("run `flotilla link rejoin east"), "{failback}");
     demo.does(&["link", "rejoin", "east", "--timeout", "80s"]);
     demo.is_protected("east");

@@ -1,6 +1,6 @@
 //! Executes the `console` blocks of the tutorial, and compares the output with the page.
 
-use crate::harness::{Demo, binary, eventually, light, said};
+use crate::harness::{Demo, binary, eventually, light, output_text};
 use std::process::{Command, Stdio};
 
 /// The first port of a demo with the defaults, which the page assumes.
@@ -61,12 +61,16 @@ fn the_commands_of_the_tutorial_print_what_it_shows() {
         let output = eventually(line, || {
             let output = command.output().unwrap();
             // The page tells the reader to repeat the command while the home moves.
-            let is_early = follows_kill && said(&output).contains("READONLY");
-            if is_early { Err(said(&output)) } else { Ok(output) }
+            let is_early = follows_kill && output_text(&output).contains("READONLY");
+            if is_early { Err(output_text(&output)) } else { Ok(output) }
         });
         follows_kill = line.ends_with("kill east");
         let is_as_shown = fits(shown, String::from_utf8_lossy(&output.stdout).trim_end());
-        assert!(output.status.success() && is_as_shown, "$ {line}\n{shown}\n\n{}", said(&output));
+        assert!(
+            output.status.success() && is_as_shown,
+            "$ {line}\n{shown}\n\n{}",
+            output_text(&output)
+        );
     }
     assert!(demo.process.output().contains(" build"), "{}", demo.process.output());
     demo.stop();

@@ -1,6 +1,6 @@
 //! The demo as a newcomer uses it: two clusters, a link each way, and what breaks them.
 
-use crate::harness::{Demo, eventually, flotilla, light, runs, said, signal};
+use crate::harness::{Demo, eventually, flotilla, light, output_text, runs, signal};
 use serde_json::Value as Json;
 
 const INCREMENTS: i64 = 300;
@@ -59,7 +59,7 @@ fn counters_add_up(demo: &Demo) {
 fn tools_answer(demo: &Demo) {
     let status = eventually("status is healthy", || {
         let output = demo.tool(&["status", "--json"]);
-        if output.status.success() { Ok(output.stdout) } else { Err(said(&output)) }
+        if output.status.success() { Ok(output.stdout) } else { Err(output_text(&output)) }
     });
     let status: Json = serde_json::from_slice(&status).unwrap();
     assert_eq!(status["clusters"].as_array().unwrap().len(), 2);
@@ -68,13 +68,16 @@ fn tools_answer(demo: &Demo) {
     assert_eq!(links.as_array().unwrap().len(), 2, "{links}");
     let pd = demo.cluster("east")["pd"][0]["http"].as_str().unwrap().to_owned();
     let by_address = flotilla(&["status", "--pd", &pd]);
-    assert!(said(&by_address).contains("cluster east"), "{}", said(&by_address));
+    assert!(output_text(&by_address).contains("cluster east"), "{}", output_text(&by_address));
     assert!(demo.ctl(&["status"]).contains("network east -> west"));
     let wan = ["wan", "east", "west", "--rtt", "30ms", "--loss", "0.1%", "--rate", "100mbit"];
-    let told = demo.ctl(&wan);
-    assert!(told.contains("round trip 30ms") && told.contains("loss 0.1%, 100 mbit"), "{told}");
+    let report = demo.ctl(&wan);
+    assert!(
+        report.contains("round trip 30ms") && report.contains("loss 0.1%, 100 mbit"),
+        "{report}"
+    );
     let nobody = flotilla(&["demo-ctl", "--state", &demo.state, "kill", "nobody"]);
-    assert_eq!(nobody.status.code(), Some(2), "{}", said(&nobody));
+    assert_eq!(nobody.status.code(), Some(2), "{}", output_text(&nobody));
 }
 
 fn a_cut_is_one_way(demo: &Demo) {
@@ -84,7 +87,7 @@ fn a_cut_is_one_way(demo: &Demo) {
     west.call(&["SET", "cut:west", "2"]);
     assert_eq!(west.call(&["GET", "cut:east"]), "nil");
     let verify = demo.tool(&["verify", "--timeout", "1s"]);
-    assert_eq!(verify.status.code(), Some(6), "{}", said(&verify));
+    assert_eq!(verify.status.code(), Some(6), "{}", output_text(&verify));
     demo.ctl(&["heal"]);
     west.becomes(&["GET", "cut:east"], "1");
     east.becomes(&["GET", "cut:west"], "2");
@@ -96,8 +99,8 @@ fn a_killed_syncer_comes_back(demo: &Demo) {
     signal("-KILL", pid);
     eventually("the demo tells of the death and names the log", || {
         let output = demo.process.output();
-        let told = output.contains("east-syncer") && output.contains("east-syncer.log");
-        if told && !runs(pid) { Ok(()) } else { Err(output) }
+        let is_reported = output.contains("east-syncer") && output.contains("east-syncer.log");
+        if is_reported && !runs(pid) { Ok(()) } else { Err(output) }
     });
     east.call(&["SET", "while", "dead"]);
     demo.ctl(&["restart", "east-syncer"]);

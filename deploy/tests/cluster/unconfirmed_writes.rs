@@ -1,7 +1,7 @@
 //! Writes that no other region has confirmed: no reply and no advice may rely on them.
 
 use crate::damaged_members::automatic;
-use crate::harness::{Connection, Demo, Redis, Reply, busy, eventually, said};
+use crate::harness::{Connection, Demo, Redis, Reply, busy, eventually, output_text};
 use std::io::BufRead;
 use std::path::Path;
 use std::time::Duration;
@@ -71,7 +71,7 @@ fn assert_status_names_differing_options(demo: &Demo) {
     demo.does(&["namespace", "colocate", "default", "--off", "--cluster", "west"]);
     let difference = "`default` is colocated in `east` but not in `west`";
     follow(demo, &demo.status_says(difference), difference);
-    assert!(!said(&demo.tool(&["status"])).contains(difference));
+    assert!(!output_text(&demo.tool(&["status"])).contains(difference));
 }
 
 /// Freezes east until west has taken over. A read waits at its replica port meanwhile.
@@ -100,7 +100,7 @@ fn assert_no_replica_read_after_a_freeze(demo: &Demo) {
 
 fn assert_apply_warns(demo: &Demo, file: &Path, warns: bool) {
     let output = demo.tool(&["cut-off", "apply", file.to_str().unwrap(), "--dry-run"]);
-    let text = said(&output);
+    let text = output_text(&output);
     assert!(output.status.success() && text.contains(NONE_ACKNOWLEDGED) == warns, "{text}");
 }
 

@@ -7,7 +7,7 @@ mod homes;
 
 use crate::harness::{
     Demo, LEVEL_UNKNOWN, Load, Process, Redis, Rounds, Server, binary, busy, eventually,
-    free_ports, light, runs, said, show, signal,
+    free_ports, light, output_text, runs, show, signal,
 };
 use flotilla_chaos::resp::Value;
 use flotilla_topology::policy::FormatLevel;
@@ -34,7 +34,7 @@ pub fn released_binary(version: &str) -> PathBuf {
     let output =
         Command::new("../.ci/released-binary").arg(version).stderr(Stdio::inherit()).output();
     let output = output.expect("the script starts");
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     PathBuf::from(String::from_utf8(output.stdout).expect("a path").trim_end())
 }
 
@@ -82,7 +82,7 @@ impl Installation {
         self.terminate(name);
         eventually("the demo restarts it", || {
             let output = self.demo.try_ctl(&["restart", name]);
-            output.status.success().then_some(()).ok_or_else(|| said(&output))
+            output.status.success().then_some(()).ok_or_else(|| output_text(&output))
         });
         self.demo.wait_healthy();
     }

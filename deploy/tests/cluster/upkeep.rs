@@ -5,7 +5,7 @@
 
 use crate::audit::{compare_often, passes_since};
 use crate::harness::{
-    Demo, Node, PATIENCE, alone, bytes_in, eventually, light, metric, noise, pipeline, said,
+    Demo, Node, TIMEOUT, alone, bytes_in, eventually, light, metric, noise, output_text, pipeline,
 };
 use flotilla_chaos::resp::{Client, Value};
 use serde_json::{Value as Json, json};
@@ -94,7 +94,7 @@ const SAMPLES: u32 = 60;
 /// Writes new keys with a 5 s expiry, as fast as the node takes them.
 fn write_expiring_keys(address: &str, written: &AtomicU64, until: Instant) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let mut client = runtime.block_on(Client::connect(address, PATIENCE)).unwrap();
+    let mut client = runtime.block_on(Client::connect(address, TIMEOUT)).unwrap();
     let set = |number: u64| {
         let key = number.to_string().into_bytes();
         vec![b"SET".to_vec(), key, noise(100), b"EX".to_vec(), b"5".to_vec()]
@@ -119,7 +119,7 @@ struct Sample {
 fn sample(demo: &Demo, root: &Path, prefix: &str) -> [Sample; 2] {
     let output = demo.tool(&["census", "--json"]);
     let census: Vec<Json> = serde_json::from_slice(&output.stdout)
-        .unwrap_or_else(|error| panic!("{error}: {}", said(&output)));
+        .unwrap_or_else(|error| panic!("{error}: {}", output_text(&output)));
     CLUSTERS.map(|cluster| {
         let counts = census.iter().find(|it| it["cluster"] == cluster).expect("a count");
         let count = |name: &str| counts[name].as_u64().expect("a number");

@@ -1,6 +1,6 @@
 //! What is asked wrongly ends at once, with its exit code and a line that says what to do.
 
-use crate::harness::{binary, flotilla, free_ports, said};
+use crate::harness::{binary, flotilla, free_ports, output_text};
 use flotilla_chaos::process::HeldPort;
 
 #[test]
@@ -19,8 +19,12 @@ fn a_taken_port_is_told_before_anything_starts() {
         "--dir",
         &demo_dir.display().to_string(),
     ]);
-    assert_eq!(output.status.code(), Some(2), "{}", said(&output));
-    assert!(said(&output).contains(&format!("port {}", port + 41)), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(2), "{}", output_text(&output));
+    assert!(
+        output_text(&output).contains(&format!("port {}", port + 41)),
+        "{}",
+        output_text(&output)
+    );
     assert!(!demo_dir.exists(), "nothing was written");
 }
 
@@ -31,9 +35,9 @@ fn a_node_without_its_port_says_so_and_ends() {
     let _held = HeldPort::wanted(port + 1).unwrap();
     let (dir, number) = (dir.path().display().to_string(), port.to_string());
     let output = flotilla(&["node", "--standalone", "--dir", &dir, "--port", &number]);
-    let said = said(&output);
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(said.contains(&format!("{}", port + 1)) && !said.contains("panicked"), "{said}");
+    let text = output_text(&output);
+    assert_eq!(output.status.code(), Some(2), "{text}");
+    assert!(text.contains(&format!("{}", port + 1)) && !text.contains("panicked"), "{text}");
 }
 
 #[test]
@@ -101,7 +105,7 @@ fn exit_codes_tell_usage_from_failure_from_silence() {
     ];
     for (args, code) in cases {
         let output = flotilla(args);
-        assert_eq!(output.status.code(), Some(*code), "{args:?}: {}", said(&output));
+        assert_eq!(output.status.code(), Some(*code), "{args:?}: {}", output_text(&output));
         assert!(!output.stderr.is_empty() || *code == 1 || *code == 6, "{args:?} says nothing");
     }
     assert_eq!(flotilla(&["--help"]).status.code(), Some(0));
@@ -136,22 +140,25 @@ fn help_is_wrapped_and_lists_the_logging_flags_apart() {
 fn completions_and_man_pages_cover_the_subcommands() {
     for shell in ["bash", "zsh", "fish"] {
         let output = flotilla(&["completions", shell]);
-        assert!(output.status.success() && said(&output).contains("recover-from"), "{shell}");
+        assert!(
+            output.status.success() && output_text(&output).contains("recover-from"),
+            "{shell}"
+        );
     }
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("man1");
     let output = flotilla(&["man", "--out", &out.display().to_string()]);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     let page = |name: &str| std::fs::read_to_string(out.join(name)).unwrap();
     assert!(page("flotilla.1").contains("Exit codes"));
     assert!(page("flotilla-link-fence.1").contains("PEER"));
     let refused = flotilla(&["man", "--out", &out.join("flotilla.1").display().to_string()]);
-    assert_eq!(refused.status.code(), Some(2), "{}", said(&refused));
+    assert_eq!(refused.status.code(), Some(2), "{}", output_text(&refused));
 }
 
 #[test]
 fn the_binary_carries_its_allocator_settings() {
     let mut command = std::process::Command::new(binary());
     let output = command.arg("--version").env("MALLOC_CONF", "stats_print:true").output().unwrap();
-    assert!(said(&output).contains("opt.dirty_decay_ms: 1000 "), "{}", said(&output));
+    assert!(output_text(&output).contains("opt.dirty_decay_ms: 1000 "), "{}", output_text(&output));
 }

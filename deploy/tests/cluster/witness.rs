@@ -1,6 +1,8 @@
 //! The witness as a process: its ports, its configuration, and its place in the demo.
 
-use crate::harness::{Demo, ensure, eventually, flotilla, http_get, light, metric, said, signal};
+use crate::harness::{
+    Demo, ensure, eventually, flotilla, http_get, light, metric, output_text, signal,
+};
 
 #[test]
 fn the_witness_of_a_demo_serves_its_ports_and_takes_faults() {
@@ -16,13 +18,13 @@ fn the_witness_of_a_demo_serves_its_ports_and_takes_faults() {
 
     let file = demo.config("witness");
     let checked = flotilla(&["config", "check", file.to_str().unwrap()]);
-    assert!(said(&checked).contains("is a valid witness file"), "{}", said(&checked));
+    assert!(output_text(&checked).contains("is a valid witness file"), "{}", output_text(&checked));
     let text = std::fs::read_to_string(&file).unwrap();
     let wrong = file.with_file_name("wrong.toml");
     std::fs::write(&wrong, text.replace("id = 3", "id = 4")).unwrap();
     for (config, cause) in [(&wrong, "is for flotilla://4/pd/witness"), (&file, "(listen.rpc)")] {
         let refused = flotilla(&["witness", "--config", config.to_str().unwrap()]);
-        let output = said(&refused);
+        let output = output_text(&refused);
         assert!(refused.status.code() == Some(2) && output.contains(cause), "{output}");
     }
 

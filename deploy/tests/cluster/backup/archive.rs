@@ -3,8 +3,8 @@
 use super::data::{Writers, assert_same, contents, fill_every_type};
 use super::files;
 use crate::harness::{
-    Demo, Node, Process, Server, eventually, flotilla, json, light, metric, moment, path, refused,
-    said, select, send,
+    Demo, Node, Process, Server, eventually, flotilla, json, light, metric, moment, output_text,
+    path, refused, select, send,
 };
 use flotilla_backup::parse_time;
 use serde_json::Value as Json;
@@ -15,7 +15,8 @@ use std::path::Path;
 pub fn wait_until_restorable(list: impl Fn() -> std::process::Output, at_ms: u64) -> Json {
     eventually("the archive has caught up", || {
         let output = list();
-        let summary: Json = serde_json::from_slice(&output.stdout).map_err(|_| said(&output))?;
+        let summary: Json =
+            serde_json::from_slice(&output.stdout).map_err(|_| output_text(&output))?;
         let newest = summary["bases"].as_array().unwrap().last();
         let until =
             newest.map(|base| parse_time(base["restorable_until"].as_str().unwrap()).unwrap());
@@ -86,8 +87,9 @@ impl Demo {
     pub fn archive_status_shows(&self, text: &str, exit_code: i32) {
         eventually(&format!("the status shows `{text}`"), || {
             let output = self.tool(&["status"]);
-            let shown = output.status.code() == Some(exit_code) && said(&output).contains(text);
-            if shown { Ok(()) } else { Err(said(&output)) }
+            let shown =
+                output.status.code() == Some(exit_code) && output_text(&output).contains(text);
+            if shown { Ok(()) } else { Err(output_text(&output)) }
         });
     }
 
@@ -102,7 +104,7 @@ impl Demo {
         let indexes = |subcommand: &str, field: &str| {
             let output = self.tool(&["namespace", subcommand, "default", "--dry-run", "--json"]);
             if !output.status.success() {
-                return Err(said(&output));
+                return Err(output_text(&output));
             }
             let mut groups: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
             for replica in json(output)["replicas"].as_array().unwrap() {

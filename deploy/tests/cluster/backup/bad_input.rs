@@ -3,8 +3,8 @@
 use super::data::{assert_same, contents, fill_every_type};
 use super::files;
 use crate::harness::{
-    Node, Process, Redis, Server, eventually, flotilla, json, light, path, refused, said, send,
-    words,
+    Node, Process, Redis, Server, eventually, flotilla, json, light, output_text, path, refused,
+    send, words,
 };
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -121,7 +121,7 @@ fn a_standalone_node_is_backed_up_and_restored_only_by_users_with_the_rights() {
     let issue = [&issue[..], &["--role", "node", "--name", "n1", "--ip", "127.0.0.1"]].concat();
     for words in [&["cert", "authority", "--out", &ca][..], &issue] {
         let output = flotilla(words);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
     }
     std::fs::write(&password, "a b\"$c\n").unwrap();
     std::fs::write(&wrong, "other\n").unwrap();

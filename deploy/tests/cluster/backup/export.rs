@@ -10,7 +10,7 @@ use super::data::fill_every_type;
 use super::files;
 use crate::harness::{
     Demo, LEVEL_UNKNOWN, Node, Process, Redis, Server, busy, eventually, flotilla, json, libraries,
-    light, moment, path, refused, said, send, signal,
+    light, moment, output_text, path, refused, send, signal,
 };
 use crate::release::fixture::unpack;
 use serde_json::{Value as Json, json};
@@ -96,7 +96,7 @@ impl Export {
             if output.status.success() {
                 Ok(json(output))
             } else {
-                Err(said(&output) + &self.log())
+                Err(output_text(&output) + &self.log())
             }
         })
     }

@@ -3,8 +3,8 @@
 use super::archive::{caught_up, follow};
 use super::in_place::Shell;
 use crate::harness::{
-    Demo, Process, Redis, busy, eventually, flotilla, json, moment, path, refused, said, select,
-    words,
+    Demo, Process, Redis, busy, eventually, flotilla, json, moment, output_text, path, refused,
+    select, words,
 };
 use flotilla_backup::parse_time;
 use serde_json::Value as Json;
@@ -33,7 +33,7 @@ fn deploy_again(demo: &Demo, sites: &[&str]) {
         demo.ctl(&["restart", site]);
     }
     eventually("the new clusters have a namespace", || {
-        let text = said(&demo.tool(&["status"]));
+        let text = output_text(&demo.tool(&["status"]));
         (text.matches("  namespace default:").count() == 2).then_some(()).ok_or(text)
     });
 }
@@ -132,7 +132,8 @@ fn the_archive_of_an_isolated_home_is_stale_and_then_abandoned() {
     let during = moment();
     lists("deposed");
     eventually("the archive has the log of that time", || {
-        let text = said(&restore(&format!("--into old --cluster west --dry-run --at {during}")));
+        let text =
+            output_text(&restore(&format!("--into old --cluster west --dry-run --at {during}")));
         text.contains("this home had no lease").then_some(()).ok_or(text)
     });
     let listed = list();

@@ -3,8 +3,8 @@
 use super::archive::{caught_up, follow, wait_until_restorable};
 use super::data::{Writers, assert_same, contents, contents_matching, fill_every_type};
 use crate::harness::{
-    Demo, LEVEL_UNKNOWN, Node, PATIENCE, Process, Redis, Server, binary, busy, flotilla, json,
-    light, metric, moment, path, refused, said, select, send,
+    Demo, LEVEL_UNKNOWN, Node, Process, Redis, Server, TIMEOUT, binary, busy, flotilla, json,
+    light, metric, moment, output_text, path, refused, select, send,
 };
 use serde_json::Value as Json;
 use std::io::{Read, Write};
@@ -43,7 +43,7 @@ impl Shell {
         let mut time = String::new();
         for line in block.lines().skip(1) {
             let output = self.run(demo, &line.replace("2026-03-01T14:04:59.310Z", &time));
-            let text = said(&output);
+            let text = output_text(&output);
             println!("$ {line}\n{text}");
             assert!(output.status.success(), "{line}: {text}");
             if let Some((_, rest)) = text.rsplit_once("the state before it is --at ") {
@@ -233,7 +233,7 @@ fn kill_within_the_queue(words: &[&str], node: &Json, redis: &mut Redis, delete:
         let began = std::time::Instant::now();
         // The second piece is sent once the first is committed.
         while staged() < before + 2.0 {
-            assert!(began.elapsed() < PATIENCE, "nothing is staged: {}", restore.output());
+            assert!(began.elapsed() < TIMEOUT, "nothing is staged: {}", restore.output());
             std::thread::sleep(std::time::Duration::from_millis(2));
         }
         restore.kill();
@@ -241,7 +241,7 @@ fn kill_within_the_queue(words: &[&str], node: &Json, redis: &mut Redis, delete:
             return;
         }
         let output = flotilla(words);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
     }
     panic!("every kill came too late");
 }
@@ -529,6 +529,10 @@ fn a_forced_rebuild_keeps_a_key_that_only_a_peer_has_and_warns_of_a_missing_home
     let alone = Demo::start_colocated(&["--datacenters", "paris", "--nodes", "1"]);
     let output = alone.tool(&["restore", "--from", &homed, "--rebuild"]);
     let warning = "was `virginia`, which is fenced or not linked with `paris`, so `paris` becomes";
-    assert!(output.status.success() && said(&output).contains(warning), "{}", said(&output));
+    assert!(
+        output.status.success() && output_text(&output).contains(warning),
+        "{}",
+        output_text(&output)
+    );
     alone.stop();
 }

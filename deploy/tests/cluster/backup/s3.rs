@@ -4,8 +4,8 @@ use super::archive::wait_until_restorable;
 use super::data::{assert_same, contents, fill_every_type};
 use super::in_place::{Shell, rebuild_all_regions};
 use crate::harness::{
-    Node, Process, Server, binary, cached, eventually, free_ports, json, light, moment, path,
-    refused, said, send,
+    Node, Process, Server, binary, cached, eventually, free_ports, json, light, moment,
+    output_text, path, refused, send,
 };
 use std::path::Path;
 use std::process::Command;
@@ -90,7 +90,7 @@ fn backups_and_archives_are_kept_in_s3() {
             .status
             .success()
             .then_some(())
-            .ok_or_else(|| said(&output) + &server.process.output())
+            .ok_or_else(|| output_text(&output) + &server.process.output())
     });
 
     let mut source = node.database("0");

@@ -4,8 +4,8 @@ use super::archive::caught_up;
 use super::bad_input::interrupt_restore;
 use super::data::fill_every_type;
 use crate::harness::{
-    Demo, Node, Process, Server, eventually, fill, flotilla, json, light, moment, path, refused,
-    said, select, send, words,
+    Demo, Node, Process, Server, eventually, fill, flotilla, json, light, moment, output_text,
+    path, refused, select, send, words,
 };
 use flotilla_backup::archive::Catalog;
 use flotilla_base::clock::wall_ms;
@@ -30,7 +30,7 @@ fn logs(process: &Process, text: &str) {
 fn list(archive: &str) -> Json {
     eventually("the archive is listed", || {
         let output = flotilla(&["backup", "--list", archive, "--json"]);
-        serde_json::from_slice(&output.stdout).map_err(|_| said(&output))
+        serde_json::from_slice(&output.stdout).map_err(|_| output_text(&output))
     })
 }
 
@@ -107,8 +107,9 @@ impl Tools {
         for tool in ONE_SHOT_TOOLS {
             eventually(&format!("`{tool}` says `{text}`"), || {
                 let output = self.run(tool, &fresh());
-                let is_so = output.status.code() == Some(code) && said(&output).contains(text);
-                is_so.then_some(()).ok_or_else(|| said(&output))
+                let is_so =
+                    output.status.code() == Some(code) && output_text(&output).contains(text);
+                is_so.then_some(()).ok_or_else(|| output_text(&output))
             });
         }
         let out = fresh();
@@ -265,7 +266,8 @@ fn an_idle_region_is_not_stale_and_one_from_an_older_copy_is_not_copied() {
     demo.verify_equal();
     eventually("the safe time is older than a stale copy's", || {
         let status = demo.tool(&words("status --json"));
-        let status: Json = serde_json::from_slice(&status.stdout).map_err(|_| said(&status))?;
+        let status: Json =
+            serde_json::from_slice(&status.stdout).map_err(|_| output_text(&status))?;
         let mut clusters = status["clusters"].as_array().into_iter().flatten();
         let west = clusters.find(|it| it["map"]["name"] == "west").ok_or("west is silent")?;
         let times = &west["health"]["safe_times"];
@@ -354,7 +356,12 @@ fn an_archive_names_what_a_drop_a_dead_node_and_a_forced_recovery_have_left_behi
         let export = scope.spawn(|| tools.run("export --namespace 1", "export"));
         (tools.run("backup", "partial"), export.join().unwrap())
     });
-    assert_eq!([partial.status.code(), export.status.code()], [Some(3); 2], "{}", said(&partial));
+    assert_eq!(
+        [partial.status.code(), export.status.code()],
+        [Some(3); 2],
+        "{}",
+        output_text(&partial)
+    );
     assert_eq!(restored_keys(&path(&tools.dir, "partial")), "1");
 
     ["kill west-n2", "kill west-n3", "restart west-n1"]
@@ -385,7 +392,7 @@ fn followers_go_on_after_the_authority_is_replaced() {
         let line = format!("cert issue --cluster {} --role {role} --name {name}", west["id"]);
         let output =
             flotilla(&[&words(&line)[..], &["--authority", &authority, "--out", &out]].concat());
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
         let config =
             || toml::from_str::<Json>(&std::fs::read_to_string(demo.config(name)).unwrap());
         let files = if role == "client" {

@@ -1,7 +1,7 @@
 //! A copy that a repair or a forced recovery has left incomplete never replaces a better one.
 
 use super::{flip, largest_table, missing, newest_log, used, value, write};
-use crate::harness::{Demo, Process, busy, eventually, flotilla, light, said};
+use crate::harness::{Demo, Process, busy, eventually, flotilla, light, output_text};
 use std::path::Path;
 
 const KEYS: usize = 2000;
@@ -26,14 +26,14 @@ fn has_all_keys(demo: &Demo, region: &str, node: usize) {
     let mut redis = demo.redis(region, node);
     eventually(&format!("{region} has all keys"), || match missing(&mut redis, 0..KEYS).len() {
         0 => Ok(()),
-        count => Err(format!("{count} are missing: {}", said(&demo.tool(&["status"])))),
+        count => Err(format!("{count} are missing: {}", output_text(&demo.tool(&["status"])))),
     });
 }
 
 fn becomes_healthy(demo: &Demo) {
     eventually("the status has no problem", || {
         let status = demo.tool(&["status"]);
-        status.status.success().then_some(()).ok_or_else(|| said(&status))
+        status.status.success().then_some(()).ok_or_else(|| output_text(&status))
     });
 }
 
@@ -52,7 +52,7 @@ fn damage(demo: &Demo, region: &str) {
 fn repair(demo: &Demo, region: &str) {
     let config = demo.config(&format!("{region}-n1"));
     let output = flotilla(&["node", "repair", "--yes", "--config", config.to_str().unwrap()]);
-    let text = said(&output);
+    let text = output_text(&output);
     assert!(output.status.success() && text.contains("drops all keys in"), "{text}");
     assert!(text.contains("until another region has refilled them"), "{text}");
 }
@@ -74,7 +74,7 @@ fn recreate_west(demo: &Demo) {
     let recover = ["member", "force-recover", "west-n1", "--recreate-empty", "--cluster", "west"];
     eventually("the node counts as lost", || {
         let plan = demo.tool(&[&recover[..], &["--dry-run"]].concat());
-        plan.status.success().then_some(()).ok_or_else(|| said(&plan))
+        plan.status.success().then_some(()).ok_or_else(|| output_text(&plan))
     });
     demo.does(&[&recover[..], &["--yes"]].concat());
 }
@@ -119,7 +119,7 @@ fn a_home_that_was_created_again_gives_way_to_the_last_whole_copy() {
     demo.does(&["failover", "--to", "east"]);
     demo.status_says("Run `flotilla failback --to west`");
     let failback = fail_back(&demo, "west");
-    assert!(failback.status.success(), "{}", said(&failback));
+    assert!(failback.status.success(), "{}", output_text(&failback));
     demo.redis("east", 0).becomes(&["SET", "open", "now"], "OK");
     for (region, node) in [("east", 0), ("west", 1)] {
         has_all_keys(&demo, region, node);
@@ -204,11 +204,14 @@ fn only_an_operator_chooses_between_an_incomplete_home_and_an_older_copy() {
     demo.status_says("the home `west` has an incomplete copy. Bring `east` back");
     demo.ctl(&["restart", "east"]);
     demo.status_says("No copy has everything");
-    let failback = said(&fail_back(&demo, "east"));
+    let failback = output_text(&fail_back(&demo, "east"));
     assert!(failback.contains("`east` may have the last copy"), "{failback}");
     for region in ["east", "west"] {
         let refused = demo.tool(&["failover", "--to", region]);
-        assert!(!refused.status.success() && said(&refused).contains("--force"), "{refused:?}");
+        assert!(
+            !refused.status.success() && output_text(&refused).contains("--force"),
+            "{refused:?}"
+        );
     }
 
     let backup = Path::new(&demo.state).with_file_name("older");

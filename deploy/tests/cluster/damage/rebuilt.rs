@@ -1,7 +1,7 @@
 //! A cluster rebuilds damaged and rolled-back replicas without an operator.
 
 use super::{Cluster, flip, largest_table, missing, newest_log, used, write};
-use crate::harness::{Server, copy, flotilla, light, said};
+use crate::harness::{Server, copy, flotilla, light, output_text};
 use std::ops::Range;
 
 impl Cluster {
@@ -30,8 +30,8 @@ impl Cluster {
     fn repair(&self, node: usize, more: &[&str]) -> String {
         let output =
             flotilla(&[&["node", "repair", "--config", &self.config(node)], more].concat());
-        assert!(output.status.success(), "{}", said(&output));
-        said(&output)
+        assert!(output.status.success(), "{}", output_text(&output));
+        output_text(&output)
     }
 }
 

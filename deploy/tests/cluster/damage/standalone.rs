@@ -1,7 +1,7 @@
 //! A standalone node refuses damaged data, and `flotilla node repair` salvages it.
 
 use super::{files, flip, largest_table, missing, newest_log, used, write};
-use crate::harness::{Node, Server, copy, flotilla, light, said};
+use crate::harness::{Node, Server, copy, flotilla, light, output_text};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -36,8 +36,8 @@ impl DataDir {
     fn repair(&self, more: &[&str]) -> String {
         let output =
             flotilla(&[&["node", "repair", "--dir", self.dir.to_str().unwrap()], more].concat());
-        assert!(output.status.success(), "{}", said(&output));
-        said(&output)
+        assert!(output.status.success(), "{}", output_text(&output));
+        output_text(&output)
     }
 
     /// Repairs, and returns the keys that are missing afterwards. The node takes writes again.

@@ -1,6 +1,6 @@
 //! Wipes or rolls back the cluster `west` of a demo, and rejoins it.
 
-use super::{Demo, Redis, copy, eventually, http_json, said};
+use super::{Demo, Redis, copy, eventually, http_json, output_text};
 use serde_json::Value as Json;
 use std::path::{Path, PathBuf};
 
@@ -76,7 +76,7 @@ impl Demo {
             assert!(code == 503 && body.to_string().contains("link rejoin west"), "{body}");
         }
         let status = self.tool(&["status"]);
-        let text = said(&status);
+        let text = output_text(&status);
         assert!(!status.status.success() && text.contains("flotilla link rejoin west"), "{text}");
     }
 

@@ -1,6 +1,6 @@
 //! A raw Redis connection. It never reconnects, and keeps the RESP type of each reply.
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
@@ -76,7 +76,7 @@ pub struct Connection(BufReader<TcpStream>);
 impl Connection {
     /// Connects with RESP2.
     pub fn new(address: &str) -> Connection {
-        Connection::with_timeout(address, PATIENCE)
+        Connection::with_timeout(address, TIMEOUT)
     }
 
     /// The same with another timeout for each read.

@@ -2,7 +2,7 @@
 
 use super::crashes;
 use super::process::show_end_of;
-use super::{Process, Redis, binary, eventually, flotilla, free_ports, runs, said};
+use super::{Process, Redis, binary, eventually, flotilla, free_ports, output_text, runs};
 use serde_json::Value as Json;
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -181,7 +181,7 @@ impl Demo {
     /// A command to the demo; must succeed.
     pub fn ctl(&self, words: &[&str]) -> String {
         let output = self.try_ctl(words);
-        assert!(output.status.success(), "demo-ctl {words:?}: {}", said(&output));
+        assert!(output.status.success(), "demo-ctl {words:?}: {}", output_text(&output));
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
@@ -193,7 +193,7 @@ impl Demo {
     /// Runs a tool that must succeed, and returns its standard output.
     pub fn does(&self, words: &[&str]) -> String {
         let output = self.tool(words);
-        assert!(output.status.success(), "{words:?}: {}", said(&output));
+        assert!(output.status.success(), "{words:?}: {}", output_text(&output));
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
@@ -201,9 +201,9 @@ impl Demo {
     pub fn refuses(&self, command: &[&str], words: &str) {
         let output = self.tool(command);
         assert!(
-            output.status.code() == Some(1) && said(&output).contains(words),
+            output.status.code() == Some(1) && output_text(&output).contains(words),
             "{}",
-            said(&output)
+            output_text(&output)
         );
     }
 
@@ -213,7 +213,7 @@ impl Demo {
         let dry_run = Vec::from_iter(unconfirmed.chain(["--dry-run"]));
         eventually(&dry_run.join(" "), || {
             let output = self.tool(&dry_run);
-            output.status.success().then_some(()).ok_or_else(|| said(&output))
+            output.status.success().then_some(()).ok_or_else(|| output_text(&output))
         });
         self.does(words)
     }

@@ -1,6 +1,6 @@
 //! Files of tests, and the programs that `.ci` installs for them.
 
-use super::said;
+use super::output_text;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
@@ -13,7 +13,7 @@ pub fn path(dir: &TempDir, name: &str) -> String {
 /// Copies the contents of a directory. Files that exist in `to` are overwritten in place.
 pub fn copy(from: &Path, to: &Path) {
     let output = Command::new("cp").arg("-aT").args([from, to]).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
 }
 
 /// Bytes of all files below a directory.

@@ -1,6 +1,6 @@
 //! Reads a demo's status, and waits for it to change.
 
-use super::{Demo, PATIENCE, ensure, eventually, http_get, http_get_within, said};
+use super::{Demo, TIMEOUT, ensure, eventually, http_get, http_get_within, output_text};
 use flotilla_topology::api::ClusterStatus;
 use serde_json::Value as Json;
 
@@ -9,7 +9,7 @@ impl Demo {
     pub fn status_of(&self, cluster: &str) -> ClusterStatus {
         let address = self.cluster(cluster)["pd"][0]["http"].as_str().unwrap().to_owned();
         eventually("PD reports its status", || {
-            let (_, body) = http_get_within(&address, "/api/v1/status", PATIENCE)?;
+            let (_, body) = http_get_within(&address, "/api/v1/status", TIMEOUT)?;
             serde_json::from_str(&body).map_err(|error| error.to_string())
         })
     }
@@ -22,7 +22,7 @@ impl Demo {
     /// Waits until the output of `flotilla status` has these words, and returns it.
     pub fn status_says(&self, words: &str) -> String {
         eventually(&format!("the status says: {words}"), || {
-            let text = said(&self.tool(&["status"]));
+            let text = output_text(&self.tool(&["status"]));
             if text.contains(words) { Ok(text) } else { Err(text) }
         })
     }
@@ -30,7 +30,7 @@ impl Demo {
     /// Waits until the output of `flotilla status` does not have these words.
     pub fn status_omits(&self, words: &str) {
         eventually(&format!("the status no longer says: {words}"), || {
-            let text = said(&self.tool(&["status"]));
+            let text = output_text(&self.tool(&["status"]));
             if text.contains(words) { Err(text) } else { Ok(()) }
         });
     }
@@ -80,7 +80,7 @@ impl Demo {
     /// Runs `verify` until it says that the clusters are equal.
     pub fn verify_equal(&self) {
         let output = self.tool(&["verify", "--json", "--timeout", "60s"]);
-        assert!(output.status.success(), "verify: {}", said(&output));
+        assert!(output.status.success(), "verify: {}", output_text(&output));
         let report: Json = serde_json::from_slice(&output.stdout).expect("verify prints JSON");
         assert_eq!(report["verdict"], "equal", "{report}");
     }
@@ -89,7 +89,7 @@ impl Demo {
     pub fn tombstones_are_collected(&self) {
         eventually("tombstones are collected", || {
             let census = self.tool(&["census"]);
-            if census.status.success() { Ok(()) } else { Err(said(&census)) }
+            if census.status.success() { Ok(()) } else { Err(output_text(&census)) }
         });
     }
 }

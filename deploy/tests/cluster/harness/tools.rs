@@ -29,7 +29,7 @@ pub fn flotilla(args: &[&str]) -> Output {
 }
 
 /// Standard output and error of a command, for messages.
-pub fn said(output: &Output) -> String {
+pub fn output_text(output: &Output) -> String {
     let (out, err) = (&output.stdout, &output.stderr);
     format!("{}\n{}{}", output.status, String::from_utf8_lossy(out), String::from_utf8_lossy(err))
 }
@@ -37,20 +37,20 @@ pub fn said(output: &Output) -> String {
 /// Runs a command that must succeed, and returns its output.
 pub fn succeeds(args: &[&str]) -> String {
     let output = flotilla(args);
-    assert!(output.status.success(), "{args:?}: {}", said(&output));
-    said(&output)
+    assert!(output.status.success(), "{args:?}: {}", output_text(&output));
+    output_text(&output)
 }
 
 /// What a command that must succeed prints.
 #[track_caller]
 pub fn json(output: Output) -> Json {
-    assert!(output.status.success(), "{}", said(&output));
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)))
+    assert!(output.status.success(), "{}", output_text(&output));
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", output_text(&output)))
 }
 
 /// Checks that a command has failed for this reason.
 #[track_caller]
 pub fn refused(output: Output, why: &str) {
-    let text = said(&output);
+    let text = output_text(&output);
     assert!(matches!(output.status.code(), Some(1 | 2)) && text.contains(why), "{why}: {text}");
 }

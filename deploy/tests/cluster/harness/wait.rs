@@ -4,14 +4,14 @@ use super::tools::COMMANDS_RUN;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The timeout of every wait, long enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How often a condition is checked.
 const PERIOD: Duration = Duration::from_millis(25);
 /// The longest pause after a check that has run a command.
 const PERIOD_MAX: Duration = Duration::from_millis(250);
 
-/// Waits until `check` succeeds. Panics with `what` and the last error after [`PATIENCE`].
+/// Waits until `check` succeeds. Panics with `what` and the last error after [`TIMEOUT`].
 ///
 /// Running `flotilla` takes CPU time from the servers. After a check that did, the pause therefore
 /// grows to a fifth of the time waited so far.
@@ -21,7 +21,7 @@ pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -
         let commands_before = COMMANDS_RUN.get();
         match check() {
             Ok(value) => return value,
-            Err(why) if began.elapsed() > PATIENCE => panic!("{what}: {why}"),
+            Err(why) if began.elapsed() > TIMEOUT => panic!("{what}: {why}"),
             Err(_) if COMMANDS_RUN.get() == commands_before => std::thread::sleep(PERIOD),
             Err(_) => std::thread::sleep((began.elapsed() / 5).clamp(PERIOD, PERIOD_MAX)),
         }

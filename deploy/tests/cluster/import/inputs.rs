@@ -2,7 +2,7 @@
 
 use super::parts::{assert_same, folder, pipe, refused, report};
 use super::{assert_equal, filled};
-use crate::harness::{FAR, Node, RedisServer, Server, binary, light, said};
+use crate::harness::{FAR, Node, RedisServer, Server, binary, light, output_text};
 use std::process::Command;
 
 #[test]
@@ -21,8 +21,8 @@ fn gzip_and_pipes_are_read_and_other_formats_are_named() {
         let mut shell = Command::new("sh");
         let output = shell.args(["-ec", script, binary(), &target.url]).current_dir(dir).output();
         let output = output.unwrap();
-        assert!(output.status.success(), "{}", said(&output));
-        said(&output)
+        assert!(output.status.success(), "{}", output_text(&output));
+        output_text(&output)
     };
     shell(&format!("cat dump.rdb {tail} >old.aof; gzip -k dump.rdb; tar czf all.tgz dump.rdb"));
     shell(&format!("redis-cli -p {} --rdb - | cat >diskless.rdb", source.port));

@@ -2,7 +2,7 @@
 //! importer's.
 
 use crate::harness::{
-    FAR, Load, Process, Redis, RedisServer, Server, binary, eventually, said, show,
+    FAR, Load, Process, Redis, RedisServer, Server, binary, eventually, output_text, show,
 };
 use flotilla_chaos::resp::Value;
 use serde_json::Value as Json;
@@ -192,14 +192,14 @@ pub fn import_with(dir: &Path, args: &[&str], variables: &[(&str, &str)]) -> Out
 /// The report of an import that must exit with `code`.
 pub fn report(dir: &Path, args: &[&str], code: i32) -> Json {
     let output = import(dir, &[args, &["--json"]].concat());
-    assert_eq!(output.status.code(), Some(code), "{args:?}: {}", said(&output));
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)))
+    assert_eq!(output.status.code(), Some(code), "{args:?}: {}", output_text(&output));
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", output_text(&output)))
 }
 
 /// The output of an import that must exit with `code` and say `text`.
 pub fn refused(dir: &Path, args: &[&str], code: i32, text: &str) -> String {
     let output = import(dir, args);
-    let all = said(&output);
+    let all = output_text(&output);
     assert!(output.status.code() == Some(code) && all.contains(text), "{args:?}: {all}");
     all
 }
@@ -234,7 +234,7 @@ pub fn caught_up(importer: &mut Process, source: &RedisServer, target: &str) {
     });
 }
 
-/// Waits until the importer has exited with `code`, and said `text`.
+/// Waits until the importer has exited with `code`, and printed `text`.
 pub fn stops(importer: &mut Process, code: i32, text: &str) {
     let status = importer.wait();
     let output = importer.output();
@@ -244,7 +244,7 @@ pub fn stops(importer: &mut Process, code: i32, text: &str) {
 /// Cuts over, and checks that both processes found no difference.
 pub fn cut_over(dir: &Path, importer: &mut Process) -> Json {
     let output = import(dir, &["--cutover", "--json"]);
-    assert!(output.status.success(), "{}\n{}", said(&output), importer.output());
+    assert!(output.status.success(), "{}\n{}", output_text(&output), importer.output());
     let status = eventually("the importer exits", || importer.ended().ok_or_else(String::new));
     assert!(status.success(), "{status}: {}", importer.output());
     let report: Json = serde_json::from_slice(&output.stdout).unwrap();

@@ -8,7 +8,7 @@ use crate::backup::archive::{caught_up, follow};
 use crate::backup::export::Export;
 use crate::cut_off::apply;
 use crate::harness::{
-    Connection, Demo, Node, PATIENCE, Process, RedisServer, Server, busy, eventually, json, metric,
+    Connection, Demo, Node, Process, RedisServer, Server, TIMEOUT, busy, eventually, json, metric,
     moment, path, show,
 };
 use std::io::BufRead;
@@ -69,7 +69,7 @@ impl Regions {
 
     /// Sends the command, and returns its connection once both regions have reached the phase.
     fn begin(&self, phase: Phase) -> Connection {
-        let mut client = Connection::with_timeout(&self.east, PATIENCE * 10);
+        let mut client = Connection::with_timeout(&self.east, TIMEOUT * 10);
         client.send_line(&format!("ZUNIONSTORE k {SOURCES}{}", " k".repeat(SOURCES)));
         self.wait_for(phase);
         // A piece is counted before its entry commits. This write follows it in the same log.

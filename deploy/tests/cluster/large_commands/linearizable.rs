@@ -7,7 +7,7 @@
 //! * `rename N`: whether that `RENAME` has happened, as its source or its target shows.
 
 use super::{address, fill};
-use crate::harness::{Demo, Load, PATIENCE, Rounds, busy, eventually, show};
+use crate::harness::{Demo, Load, Rounds, TIMEOUT, busy, eventually, show};
 use flotilla_chaos::checkers::linearizable::check;
 use flotilla_chaos::history::{Answer, Op, Record, Recorder};
 use flotilla_chaos::resp::{Client, Value};
@@ -51,7 +51,7 @@ impl Session<'_> {
     /// Sends a pipeline once. `None` if it was certainly not applied. A failure ends the connection.
     fn send(&mut self, lines: &[&str]) -> Option<Call> {
         std::thread::sleep(PAUSE);
-        let connect = Client::connect(&self.run.addresses[self.node], PATIENCE);
+        let connect = Client::connect(&self.run.addresses[self.node], TIMEOUT);
         let mut client = self.client.take().or_else(|| self.runtime.block_on(connect).ok())?;
         let commands = Vec::from_iter(lines.iter().map(|line| Vec::from_iter(line.split(' '))));
         let invoked = self.run.recorder.now();

@@ -5,7 +5,7 @@
 //! timeout, and the scenario is repeated with a larger key.
 
 use super::{address, call, fill};
-use crate::harness::{Connection, Demo, Node, PATIENCE, Server, light};
+use crate::harness::{Connection, Demo, Node, Server, TIMEOUT, light};
 use std::time::Duration;
 
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -13,7 +13,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_millis(200);
 const SIZES: [usize; 4] = [10_000, 30_000, 90_000, 270_000];
 
 fn connect(address: &str) -> Connection {
-    Connection::with_timeout(address, PATIENCE * 10)
+    Connection::with_timeout(address, TIMEOUT * 10)
 }
 
 /// Sends a line through each address, and times out at all but the last. Returns the last reply,

@@ -1,6 +1,6 @@
 //! Unpacks the files in `tests/release`, and compares a namespace with what they expect.
 
-use crate::harness::{Redis, eventually, said};
+use crate::harness::{Redis, eventually, output_text};
 use flotilla_chaos::resp::Value;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -35,7 +35,7 @@ pub fn unpack<T: DeserializeOwned>(name: &str, dir: &Path) -> T {
     let fixture = Path::new("tests/release").join(name);
     let run = |command: &mut Command| {
         let output = command.output().expect("tar and gzip are installed");
-        assert!(output.status.success(), "{command:?}: {}", said(&output));
+        assert!(output.status.success(), "{command:?}: {}", output_text(&output));
         output.stdout
     };
     run(Command::new("tar").arg("-xJf").arg(fixture.join("data.tar.xz")).arg("-C").arg(dir));

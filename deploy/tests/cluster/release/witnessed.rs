@@ -3,7 +3,8 @@
 use super::fixture::{Namespace, Step, holds, replays, unpack};
 use super::{connect, has_settings};
 use crate::harness::{
-    Demo, Process, eventually, flotilla, free_ports, http_get, json, light, metric, path, said,
+    Demo, Process, eventually, flotilla, free_ports, http_get, json, light, metric, output_text,
+    path,
 };
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -66,7 +67,7 @@ impl Clusters {
 
     pub fn apply_cut_off_writes(&self, demo: &Demo, file: &str) {
         let output = demo.tool(&["cut-off", "apply", "--json", file]);
-        assert_eq!(output.status.code(), Some(8), "a key is skipped: {}", said(&output));
+        assert_eq!(output.status.code(), Some(8), "a key is skipped: {}", output_text(&output));
         let report: Json = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(report["already_applied"], self.cut_off.already_applied);
         let fields =
@@ -107,7 +108,7 @@ pub fn await_health(demo: &Demo) {
 fn await_definitions(demo: &Demo) {
     eventually("both clusters have the same definitions", || {
         let output = demo.tool(&["definitions", "diff"]);
-        output.status.success().then_some(()).ok_or_else(|| said(&output))
+        output.status.success().then_some(()).ok_or_else(|| output_text(&output))
     });
 }
 

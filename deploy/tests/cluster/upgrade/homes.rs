@@ -5,7 +5,7 @@
 
 use super::{CLUSTERS, Installation, THIS_CLUSTER, Writer, install, released_binary, under_load};
 use crate::automatic::{ISOLATED, KILLED, Writers, lose};
-use crate::harness::{Demo, Redis, alone, binary, eventually, said};
+use crate::harness::{Demo, Redis, alone, binary, eventually, output_text};
 use flotilla_topology::policy::FormatLevel;
 use serde_json::Value as Json;
 use std::path::Path;
@@ -27,7 +27,7 @@ fn prepare(site: &Installation, policy: &[&str]) {
         eventually(&words.join(" "), || {
             let mut tool = Command::new(&site.program);
             let output = tool.args(words).args(["--state", &site.demo.state]).output().unwrap();
-            output.status.success().then_some(()).ok_or_else(|| said(&output))
+            output.status.success().then_some(()).ok_or_else(|| output_text(&output))
         });
     };
     for cluster in CLUSTERS {
@@ -50,7 +50,8 @@ fn shared(demo: &Demo, cluster: &str) -> Redis {
 fn await_levels(demo: &Demo, levels: [u64; 2]) {
     eventually(&format!("the format levels are {levels:?}"), || {
         let output = demo.tool(&["status", "--json"]);
-        let status: Json = serde_json::from_slice(&output.stdout).map_err(|_| said(&output))?;
+        let status: Json =
+            serde_json::from_slice(&output.stdout).map_err(|_| output_text(&output))?;
         let found = [0_usize, 1].map(|at| status["clusters"][at]["map"]["level"].as_u64());
         (found == levels.map(Some)).then_some(()).ok_or_else(|| format!("{found:?}"))
     });
@@ -162,7 +163,7 @@ fn a_rolling_upgrade_from_the_third_release_with_automatic_failovers_loses_nothi
     let site = Installation::start(&released, &[&DEMO[..], &["--witness"]].concat());
     prepare(&site, &["--auto", "--wait-regions", "1"]);
     let strict = ["namespace", "home", "default", "east", "--auto", "--strict"];
-    let refusal = said(&site.demo.tool(&strict));
+    let refusal = output_text(&site.demo.tool(&strict));
     assert!(refusal.contains("--strict needs format level 4"), "{refusal}");
     upgrade_both_regions(&site, 3);
     // This needs level 4 at the witness too.

@@ -4,7 +4,7 @@ use crate::backup::data::fill_every_type;
 use crate::backup::files;
 use crate::harness::{
     Demo, FAR, LEVEL_UNKNOWN, Node, Redis, RedisServer, Server, cached, eventually, json, light,
-    path, refused, said, select, send,
+    output_text, path, refused, select, send,
 };
 use crate::import::parts::{assert_same, every_type, mixed_key, pipe};
 use serde_json::json;
@@ -74,7 +74,7 @@ fn redis_loads_the_file_and_is_equal() {
     let plain = path(&dir, "5.rdb");
     let summary = json(run(&plain, &["--namespace", "5"]));
     assert!(summary["rdb_version"] == 8 && summary["databases"] == json!({"5": 1}), "{summary}");
-    let checked = said(&Command::new("redis-check-rdb").arg(plain).output().unwrap());
+    let checked = output_text(&Command::new("redis-check-rdb").arg(plain).output().unwrap());
     assert!(checked.contains("Checksum OK"), "{checked}");
     let other = tempfile::tempdir().unwrap();
     add_values_at_bounds(&mut node.database("5"));
@@ -83,7 +83,7 @@ fn redis_loads_the_file_and_is_equal() {
     json(run(&out, &[&only[..], &["--stream-encoding", "old"]].concat()));
     assert_same((&mut node.database("5"), &mut load("redis-server", &other).client(5)), "*", false);
     let download = ["-u", &format!("redis://{}", node.address), "--rdb", &path(&dir, "cli.rdb")];
-    let refusal = said(&Command::new("redis-cli").args(download).output().unwrap());
+    let refusal = output_text(&Command::new("redis-cli").args(download).output().unwrap());
     assert!(refusal.contains("flotilla export --format rdb"), "{refusal}");
 }
 
