@@ -32,7 +32,7 @@ TEST_ROOTS := $(wildcard $(foreach crate,* node/* deploy/*,$(crate)/tests/*/main
 TEST_PROGRAMS := $(basename $(notdir $(patsubst %/main.rs,%,$(filter-out node/src/% deploy/src/%,$(TEST_ROOTS)))))
 # Slow tests whose names contain one of these run against the packaged binary: they measure time, or
 # install it on other hosts.
-PACKAGED_TESTS := million costs_at_most as_fast_as playbooks::
+PACKAGED_TESTS := million costs_at_most as_fast_as install::playbooks::
 
 BUILD_ARGS ?=
 TEST_ARGS ?=

@@ -1,0 +1,19 @@
+//! Home namespaces: switchovers, failovers, failbacks, and how clients find the home.
+
+pub mod automatic;
+mod conditions;
+pub mod cut_off;
+mod damaged_members;
+mod definition_takeovers;
+mod discovery;
+mod failover_on_etcd;
+mod home_takeover;
+mod homes;
+mod returning_regions;
+mod rewind_checkpoints;
+mod second_faults;
+mod sentinel_port;
+mod stops;
+mod unconfirmed_writes;
+mod waiting_pipelines;
+mod witness;

@@ -1,0 +1,13 @@
+//! Ways to run Flotilla, its configuration, and upgrades from earlier releases.
+
+mod configuration;
+mod demo_load;
+mod demo_sentinel;
+mod hangup;
+mod helm;
+mod library;
+mod playbooks;
+pub mod release;
+mod standalone;
+mod tutorial;
+pub mod upgrade;

@@ -1,0 +1,184 @@
+//! Rolling upgrades from releases 0.2.0 to 0.4.0, during which a home moves between the releases.
+//!
+//! It moves in both directions: by switchover from 0.2.0 on, and by automatic failover from 0.3.0
+//! on.
+
+use super::{CLUSTERS, Installation, THIS_CLUSTER, Writer, install, released_binary, under_load};
+use crate::failover::automatic::{ISOLATED, KILLED, Writers, lose};
+use crate::harness::{Demo, Redis, alone, binary, eventually, output_text};
+use flotilla_topology::policy::FormatLevel;
+use serde_json::Value as Json;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+const CURRENT: u64 = FormatLevel::CURRENT.0 as u64;
+const DEMO: [&str; 4] = ["--partitions", "2", "--rtt", "10ms"];
+/// A namespace that both regions write. `default` has a home.
+const SHARED: &str = "shared";
+/// Needs format level 4 in its own cluster.
+const MSETEX: &[&str] = &["MSETEX", "1", "expiring", "v", "EX", "9000"];
+/// Each row repeats its key, so a list of this length under a name of this length exceeds 20 MiB.
+const LENGTH: usize = 5_000;
+
+/// Creates the namespaces and a list, with the old release's own tools.
+fn prepare(site: &Installation, policy: &[&str]) {
+    let run = |words: &[&str]| {
+        eventually(&words.join(" "), || {
+            let mut tool = Command::new(&site.program);
+            let output = tool.args(words).args(["--state", &site.demo.state]).output().unwrap();
+            output.status.success().then_some(()).ok_or_else(|| output_text(&output))
+        });
+    };
+    for cluster in CLUSTERS {
+        run(&["namespace", "create", SHARED, "--synced", "--colocated", "--cluster", cluster]);
+    }
+    run(&[&["namespace", "home", "default", "east", "--timeout", "60s"], policy].concat());
+    site.demo.wait_healthy();
+    let mut push = vec!["RPUSH", "list"];
+    push.extend(std::iter::repeat_n("element", LENGTH));
+    shared(&site.demo, "west").call(&push);
+    shared(&site.demo, "east").becomes(&["LLEN", "list"], &LENGTH.to_string());
+}
+
+fn shared(demo: &Demo, cluster: &str) -> Redis {
+    let mut redis = demo.redis(cluster, 0);
+    redis.becomes(&["SELECT", SHARED], "OK");
+    redis
+}
+
+fn await_levels(demo: &Demo, levels: [u64; 2]) {
+    eventually(&format!("the format levels are {levels:?}"), || {
+        let output = demo.tool(&["status", "--json"]);
+        let status: Json =
+            serde_json::from_slice(&output.stdout).map_err(|_| output_text(&output))?;
+        let found = [0_usize, 1].map(|at| status["clusters"][at]["map"]["level"].as_u64());
+        (found == levels.map(Some)).then_some(()).ok_or_else(|| format!("{found:?}"))
+    });
+}
+
+/// The command is refused with these words, and is never accepted meanwhile.
+fn assert_refused(redis: &mut Redis, command: &[&str], words: &str) {
+    eventually(&format!("{} is refused", command[0]), || {
+        let error = redis.try_call(command).expect_err("it needs format level 4");
+        error.contains(words).then_some(()).ok_or(error)
+    });
+}
+
+/// Follows the steps of the manual, and calls `check` after each restart.
+fn upgrade_region(site: &Installation, cluster: &str, level: u64, check: impl Fn()) {
+    for kind in ["pd", "nodes", "syncers"] {
+        for name in site.members(cluster, kind) {
+            site.demo.does(&["member", "ok-to-stop", &name, "--wait", "--timeout", "90s"]);
+            site.restart(&name);
+            check();
+            if kind == "nodes" && level < 4 {
+                assert_refused(&mut shared(&site.demo, cluster), MSETEX, THIS_CLUSTER);
+            }
+        }
+    }
+    shared(&site.demo, cluster).becomes_despite(MSETEX, "1", &["format level"]);
+}
+
+/// Upgrades east and then west from format `level`. The home starts and ends in east.
+fn upgrade_both_regions(site: &Installation, level: u64) {
+    let demo = &site.demo;
+    let has_witness = demo.pids().iter().any(|(name, _)| name == "witness");
+    let copy_name = "c".repeat(LENGTH);
+    let copy = ["COPY", "list", copy_name.as_str()];
+    let writers = Vec::from_iter(CLUSTERS.into_iter().flat_map(|cluster| {
+        [
+            Writer { has_home: true, ..Writer::new(cluster, 1) },
+            Writer { namespace: Some(SHARED), ..Writer::new(cluster, 2) },
+        ]
+    }));
+    await_levels(demo, [level, level]);
+
+    under_load(demo, &writers, || {
+        let counters = Writers::start(demo, &CLUSTERS);
+        let clients_write = |home: &str| {
+            let allowed = writers.iter().filter(|it| !it.has_home || it.cluster == home);
+            allowed.for_each(Writer::makes_progress);
+            counters.continue_for(Duration::ZERO, home);
+            counters.assert_no_value_repeats();
+        };
+        let switch_to = |home: &str| {
+            demo.moves_home(&["switchover", "--to", home]);
+            clients_write(home);
+        };
+        clients_write("east");
+        install(Path::new(binary()), &site.program);
+        if has_witness {
+            demo.wait_healthy();
+            site.restart("witness");
+            demo.is_protected("east");
+        }
+        upgrade_region(site, "east", level, || clients_write("east"));
+        site.demo.status_says(&format!("cluster `west` is at format level {level}"));
+        if level < 4 {
+            assert_refused(&mut shared(demo, "east"), &copy, "would write more than");
+        }
+
+        switch_to("west");
+        if has_witness {
+            // West is not killed, because it would restart from the new binary.
+            for (home, loss, standby) in [("west", ISOLATED, "east"), ("east", KILLED, "west")] {
+                assert_eq!(lose(demo, &counters, home, loss).0, standby);
+                demo.wait_healthy();
+                clients_write(standby);
+            }
+        }
+        switch_to("east");
+        await_levels(demo, [CURRENT, level]);
+
+        upgrade_region(site, "west", level, || clients_write("east"));
+        await_levels(demo, [CURRENT, CURRENT]);
+        if has_witness {
+            demo.is_protected("east");
+        }
+    });
+
+    let copied = shared(demo, "east").accepts(&copy, &["would write more than"]);
+    assert_eq!(copied, "1");
+    shared(demo, "west").becomes(&["LLEN", &copy_name], &LENGTH.to_string());
+    demo.verify_equal();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_rolling_upgrade_from_the_second_release_with_switchovers_loses_nothing() {
+    let released = released_binary("0.2.0");
+    let _machine = alone();
+    let site = Installation::start(&released, &DEMO);
+    prepare(&site, &[]);
+    upgrade_both_regions(&site, 2);
+    site.demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_rolling_upgrade_from_the_third_release_with_automatic_failovers_loses_nothing() {
+    let released = released_binary("0.3.0");
+    let _machine = alone();
+    let site = Installation::start(&released, &[&DEMO[..], &["--witness"]].concat());
+    prepare(&site, &["--auto", "--wait-regions", "1"]);
+    let strict = ["namespace", "home", "default", "east", "--auto", "--strict"];
+    let refusal = output_text(&site.demo.tool(&strict));
+    assert!(refusal.contains("--strict needs format level 4"), "{refusal}");
+    upgrade_both_regions(&site, 3);
+    // This needs level 4 at the witness too.
+    site.demo.moves_home(&strict);
+    site.demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_rolling_upgrade_from_the_fourth_release_with_automatic_failovers_loses_nothing() {
+    let released = released_binary("0.4.0");
+    let _machine = alone();
+    let site =
+        Installation::start(&released, &[&DEMO[..], &["--witness", "--no-sentinel"]].concat());
+    prepare(&site, &["--auto", "--wait-regions", "1"]);
+    upgrade_both_regions(&site, 4);
+    site.demo.stop();
+}

@@ -1,0 +1,17 @@
+//! Linked clusters: shipping, merging, fencing and rejoining.
+
+mod additions;
+pub mod audit;
+mod clock_jump;
+pub mod conflicts;
+mod definitions;
+mod fenced_rejoin;
+mod full_state;
+mod link_ops;
+mod recipes;
+mod regions;
+mod rejoin;
+mod resets;
+mod switched_on;
+mod syncer_takeover;
+mod two_datacenters;

@@ -1,0 +1,13 @@
+//! The operator's tools, monitoring, and the lab's commands.
+
+pub mod backup;
+mod bench;
+mod chaos;
+mod clean;
+mod dashboard;
+mod drill;
+mod hints;
+mod import;
+mod monitoring;
+mod status;
+mod usage;
