@@ -80,7 +80,7 @@ async fn ask<T: DeserializeOwned>(
         let pd = Client::new(address, tls, Expect { cluster, role: Role::Pd, name: None });
         pd.call(Class::Bulk, kinds::PD_DEFINITIONS, encode(query), deadline).await
     };
-    let mut answers: FuturesUnordered<_> = addresses.into_iter().map(call).collect();
+    let mut answers: FuturesUnordered<_> = pds.addresses.into_iter().map(call).collect();
     let (mut code, mut reasons) = (exit::CANNOT_CONNECT, Vec::new());
     while let Some(answer) = answers.next().await {
         reasons.push(match answer {
