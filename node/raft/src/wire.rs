@@ -11,7 +11,9 @@ use crate::convert::{self, log_id, put_vote, raft_log_id, take_vote};
 use crate::log::{Record, RecordKind};
 use crate::types::Applied;
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
+use flotilla_base::codec::{
+    DecodeError, Decoder, Encoder, WireValue, decode_payload, encode_payload, unseal_bytes, wire,
+};
 use flotilla_net::transport::kinds;
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use openraft::raft::{
@@ -85,16 +87,15 @@ pub fn is_heartbeat(payload: &Bytes) -> bool {
     read().unwrap_or(false)
 }
 
-fn start_answer() -> Encoder {
-    let mut out = Encoder::with_capacity(32);
-    out.put_u8(VERSION);
-    out
+fn encode_answer(put: impl FnOnce(&mut Encoder)) -> Bytes {
+    encode_payload(VERSION, 32, put)
 }
 
-fn answer(bytes: &Bytes) -> Decoded<Decoder<'_>> {
-    let mut input = Decoder::shared(bytes);
-    input.version(VERSION)?;
-    Ok(input)
+fn decode_answer<T>(
+    bytes: &Bytes,
+    take: impl FnOnce(&mut Decoder<'_>) -> Decoded<T>,
+) -> Decoded<T> {
+    decode_payload(VERSION, Decoder::shared(bytes), take)
 }
 
 /// An append. Encoding: stream id (0 if standalone), sequence number, vote, previous entry, commit
@@ -155,8 +156,7 @@ fn take_entry(input: &mut Decoder<'_>) -> Decoded<(Entry, u64)> {
 
 /// Encodes 0 and the match position, 1 and the conflicting entry, or 2 and a higher vote.
 pub(crate) fn encode_append_answer(result: &StreamAppendResult<C>) -> Bytes {
-    let mut out = start_answer();
-    match result {
+    encode_answer(|out| match result {
         Ok(matching) => {
             out.put_u8(0);
             out.put_log_id(log_id(matching.as_ref()));
@@ -167,23 +167,22 @@ pub(crate) fn encode_append_answer(result: &StreamAppendResult<C>) -> Bytes {
         }
         Err(StreamAppendError::HigherVote(vote)) => {
             out.put_u8(2);
-            put_vote(&mut out, vote);
+            put_vote(out, vote);
         }
-    }
-    out.into_bytes()
+    })
 }
 
 pub(crate) fn decode_append_answer(bytes: &Bytes) -> Decoded<StreamAppendResult<C>> {
-    let mut input = answer(bytes)?;
-    let wrong = input.error("an append response, 0 to 2");
-    let result = match input.u8()? {
-        0 => Ok(raft_log_id(input.log_id()?)),
-        1 => Err(StreamAppendError::Conflict(raft_log_id(input.log_id()?).ok_or(wrong)?)),
-        2 => Err(StreamAppendError::HigherVote(take_vote(&mut input)?)),
-        _ => return Err(wrong),
-    };
-    input.finish()?;
-    Ok(result)
+    decode_answer(bytes, |input| {
+        let wrong = input.error("an append response, 0 to 2");
+        let result = match input.u8()? {
+            0 => Ok(raft_log_id(input.log_id()?)),
+            1 => Err(StreamAppendError::Conflict(raft_log_id(input.log_id()?).ok_or(wrong)?)),
+            2 => Err(StreamAppendError::HigherVote(take_vote(input)?)),
+            _ => return Err(wrong),
+        };
+        Ok(result)
+    })
 }
 
 /// Whether an append response accepts the append's sender as leader.
@@ -208,20 +207,20 @@ pub(crate) fn take_vote_request(mut input: Decoder<'_>) -> Decoded<VoteRequest<C
 }
 
 pub(crate) fn encode_vote_answer(response: &VoteResponse<C>) -> Bytes {
-    let mut out = start_answer();
-    put_vote(&mut out, &response.vote);
-    out.put_bool(response.vote_granted);
-    out.put_log_id(log_id(response.last_log_id.as_ref()));
-    out.into_bytes()
+    encode_answer(|out| {
+        put_vote(out, &response.vote);
+        out.put_bool(response.vote_granted);
+        out.put_log_id(log_id(response.last_log_id.as_ref()));
+    })
 }
 
 pub(crate) fn decode_vote_answer(bytes: &Bytes) -> Decoded<VoteResponse<C>> {
-    let mut input = answer(bytes)?;
-    let vote = take_vote(&mut input)?;
-    let granted = input.bool()?;
-    let last = raft_log_id(input.log_id()?);
-    input.finish()?;
-    Ok(VoteResponse::new(vote, last, granted))
+    decode_answer(bytes, |input| {
+        let vote = take_vote(input)?;
+        let granted = input.bool()?;
+        let last = raft_log_id(input.log_id()?);
+        Ok(VoteResponse::new(vote, last, granted))
+    })
 }
 
 pub(crate) fn encode_transfer(address: &Address, request: &TransferLeaderRequest<C>) -> Bytes {
@@ -242,40 +241,38 @@ pub(crate) fn take_transfer(mut input: Decoder<'_>) -> Decoded<TransferLeaderReq
 
 /// Encodes 0 for success, 1 and two votes, or 2 and two positions: expected, then actual.
 pub(crate) fn encode_transfer_answer(response: &TransferLeaderResponse<C>) -> Bytes {
-    let mut out = start_answer();
-    match response {
+    encode_answer(|out| match response {
         Ok(()) => out.put_u8(0),
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
             out.put_u8(1);
-            put_vote(&mut out, expected);
-            put_vote(&mut out, actual);
+            put_vote(out, expected);
+            put_vote(out, actual);
         }
         Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
             out.put_u8(2);
             out.put_log_id(log_id(expected.as_ref()));
             out.put_log_id(log_id(actual.as_ref()));
         }
-    }
-    out.into_bytes()
+    })
 }
 
 pub(crate) fn decode_transfer_answer(bytes: &Bytes) -> Decoded<TransferLeaderResponse<C>> {
-    let mut input = answer(bytes)?;
-    let wrong = input.error("a leadership transfer response, 0 to 2");
-    let response = match input.u8()? {
-        0 => Ok(()),
-        1 => Err(TransferLeaderError::VoteChanged {
-            expected: take_vote(&mut input)?,
-            actual: take_vote(&mut input)?,
-        }),
-        2 => Err(TransferLeaderError::LogNotFlushed {
-            expected: raft_log_id(input.log_id()?),
-            actual: raft_log_id(input.log_id()?),
-        }),
-        _ => return Err(wrong),
-    };
-    input.finish()?;
-    Ok(response)
+    decode_answer(bytes, |input| {
+        let wrong = input.error("a leadership transfer response, 0 to 2");
+        let response = match input.u8()? {
+            0 => Ok(()),
+            1 => Err(TransferLeaderError::VoteChanged {
+                expected: take_vote(input)?,
+                actual: take_vote(input)?,
+            }),
+            2 => Err(TransferLeaderError::LogNotFlushed {
+                expected: raft_log_id(input.log_id()?),
+                actual: raft_log_id(input.log_id()?),
+            }),
+            _ => return Err(wrong),
+        };
+        Ok(response)
+    })
 }
 
 /// A part of a snapshot transfer. All parts name the transfer, so that a late one is not taken for
@@ -361,42 +358,26 @@ impl SnapshotPart {
 /// The receiver's response to a snapshot message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum SnapshotAnswer {
-    /// 0: the next expected chunk, and whether the receiver wants chunks at all.
+    /// The next expected chunk, and whether the receiver wants chunks at all.
     Next { seq: u64, wants_data: bool },
-    /// 1: the snapshot was installed, or refused because of a higher vote. Has the receiver's vote.
+    /// The snapshot was installed, or refused because of a higher vote. Has the receiver's vote.
     Done(Vote),
-    /// 2: the transfer is unknown, and must begin again.
+    /// The transfer is unknown, and must begin again.
     Lost,
 }
 
+wire! { enum SnapshotAnswer, "a snapshot response, 0 to 2" {
+    0 => Next { seq: varint, wants_data },
+    1 => Done(vote: with(put_vote, take_vote)),
+    2 => Lost,
+}}
+
 impl SnapshotAnswer {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = start_answer();
-        match self {
-            SnapshotAnswer::Next { seq, wants_data } => {
-                out.put_u8(0);
-                out.put_varint(*seq);
-                out.put_bool(*wants_data);
-            }
-            SnapshotAnswer::Done(vote) => {
-                out.put_u8(1);
-                put_vote(&mut out, vote);
-            }
-            SnapshotAnswer::Lost => out.put_u8(2),
-        }
-        out.into_bytes()
+        encode_answer(|out| self.put(out))
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Decoded<SnapshotAnswer> {
-        let mut input = answer(bytes)?;
-        let wrong = input.error("a snapshot response, 0 to 2");
-        let answer = match input.u8()? {
-            0 => SnapshotAnswer::Next { seq: input.varint()?, wants_data: input.bool()? },
-            1 => SnapshotAnswer::Done(take_vote(&mut input)?),
-            2 => SnapshotAnswer::Lost,
-            _ => return Err(wrong),
-        };
-        input.finish()?;
-        Ok(answer)
+        decode_answer(bytes, SnapshotAnswer::take)
     }
 }

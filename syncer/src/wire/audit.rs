@@ -1,9 +1,9 @@
 //! The messages of an audit stream: one request at a time, each with its reply.
 
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, WireValue, wire};
 use flotilla_group::inspect::digest::DigestSample;
 use flotilla_group::inspect::digest::look::Cells;
-use flotilla_group::messages::sync::{TEXT_BYTES_MAX, WireValue, clip};
+use flotilla_group::messages::sync::TEXT_BYTES_MAX;
 use flotilla_topology::slot::SlotRange;
 
 type Decoded<T> = Result<T, DecodeError>;
@@ -47,63 +47,22 @@ pub enum AuditMessage {
     },
 }
 
-impl AuditMessage {
-    pub fn put(&self, out: &mut Encoder) {
-        out.put_u8(AUDIT_VERSION);
-        match self {
-            AuditMessage::Open { namespace } => {
-                out.put_u8(1);
-                out.put_text(namespace);
-            }
-            AuditMessage::AskSample { number, at_ms, cells } => {
-                out.put_u8(2);
-                out.put_varint(*number);
-                out.put_varint(*at_ms);
-                cells.put(out);
-            }
-            AuditMessage::Sample { number, parts } => {
-                out.put_u8(3);
-                out.put_varint(*number);
-                out.put_varint(parts.len() as u64);
-                for part in parts {
-                    out.put_slots(part.slots);
-                    part.sample.put(out);
-                }
-            }
-            AuditMessage::NotNow { number, reason } => {
-                out.put_u8(4);
-                out.put_varint(*number);
-                out.put_text(clip(reason));
-            }
-        }
-    }
+wire! { enum AuditMessage, "an audit message kind (1 to 4)" {
+    1 => Open { namespace: text(TEXT_BYTES_MAX) },
+    2 => AskSample { number: varint, at_ms: varint, cells: Cells },
+    3 => Sample { number: varint, parts: list(PARTS_MAX, PART_BYTES_MIN, Part { slots, sample }) },
+    4 => NotNow { number: varint, reason: clipped(TEXT_BYTES_MAX) },
+}}
 
-    pub fn take(from: &mut Decoder<'_>) -> Decoded<AuditMessage> {
-        from.version(AUDIT_VERSION)?;
-        let unknown = from.error("an audit message kind (1 to 4)");
-        Ok(match from.u8()? {
-            1 => AuditMessage::Open { namespace: from.text(TEXT_BYTES_MAX)?.to_owned() },
-            2 => AuditMessage::AskSample {
-                number: from.varint()?,
-                at_ms: from.varint()?,
-                cells: Cells::take(from)?,
-            },
-            3 => {
-                let number = from.varint()?;
-                let count = from.count(PARTS_MAX, PART_BYTES_MIN)?;
-                let part = |from: &mut Decoder<'_>| -> Decoded<_> {
-                    Ok(Part { slots: from.slots()?, sample: DigestSample::take(from)? })
-                };
-                let parts = (0..count).map(|_| part(from)).collect::<Decoded<_>>()?;
-                AuditMessage::Sample { number, parts }
-            }
-            4 => AuditMessage::NotNow {
-                number: from.varint()?,
-                reason: from.text(TEXT_BYTES_MAX)?.to_owned(),
-            },
-            _ => return Err(unknown),
-        })
-    }
+/// Appends a message after its own version.
+pub(super) fn put(out: &mut Encoder, message: &AuditMessage) {
+    out.put_u8(AUDIT_VERSION);
+    message.put(out);
+}
+
+pub(super) fn take(from: &mut Decoder<'_>) -> Decoded<AuditMessage> {
+    from.version(AUDIT_VERSION)?;
+    AuditMessage::take(from)
 }
 
 /// One group's part of a digest sample.

@@ -2,7 +2,7 @@
 //! row chunks may be in flight.
 
 use crate::wire::{Shape, put_body, take_body};
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, wire};
 use flotilla_group::messages::sync::TEXT_BYTES_MAX;
 use flotilla_group::sync::full::compare::{Different, RangeDigest, RangeKeys, Wanted};
 use flotilla_group::sync::full::export_request::{
@@ -65,89 +65,55 @@ pub enum FullSyncMessage {
     Closed,
 }
 
-impl FullSyncMessage {
-    pub fn put(&self, out: &mut Encoder) {
-        match self {
-            FullSyncMessage::Open { namespace, id, cut, shape } => {
-                out.put_u8(if shape.is_plain() { 1 } else { 13 });
-                out.put_text(namespace);
-                out.put_u64(*id);
-                cut.put(out);
-                shape.put(out);
-            }
-            FullSyncMessage::Opened { rejoining } => {
-                out.put_u8(2);
-                out.put_bool(*rejoining);
-            }
-            FullSyncMessage::Older { cursor } => {
-                out.put_u8(3);
-                out.put_log_id(*cursor);
-            }
-            FullSyncMessage::States(states) => {
-                out.put_u8(4);
-                put_states(out, states);
-            }
-            FullSyncMessage::Different(different) => {
-                out.put_u8(5);
-                put_different(out, different);
-            }
-            FullSyncMessage::Keys(keys) => {
-                out.put_u8(6);
-                put_keys(out, keys);
-            }
-            FullSyncMessage::Wanted(wanted) => {
-                out.put_u8(7);
-                put_wanted(out, wanted);
-            }
-            FullSyncMessage::Rows(rows) | FullSyncMessage::KeyRows(rows) => {
-                out.put_u8(if matches!(self, FullSyncMessage::Rows(_)) { 8 } else { 14 });
-                let mut body = Encoder::new();
-                put_rows(&mut body, rows);
-                put_body(out, body.as_slice());
-            }
-            FullSyncMessage::Merged => out.put_u8(9),
-            FullSyncMessage::Parked { ahead_ms } => {
-                out.put_u8(10);
-                out.put_varint(*ahead_ms);
-            }
-            FullSyncMessage::Close => out.put_u8(11),
-            FullSyncMessage::Closed => out.put_u8(12),
-        }
-    }
+const OPEN_PLAIN: u8 = 1;
+const OPEN_WITH_SHAPE: u8 = 13;
 
-    pub fn take(from: &mut Decoder<'_>) -> Decoded<FullSyncMessage> {
-        let unknown = from.error("a full-sync message kind (1 to 14)");
-        Ok(match from.u8()? {
-            kind @ (1 | 13) => FullSyncMessage::Open {
-                namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
-                id: from.u64()?,
-                cut: Box::new(SyncSnapshotMeta::take(from)?),
-                shape: if kind == 1 { Shape::default() } else { Shape::take(from)? },
-            },
-            2 => FullSyncMessage::Opened { rejoining: from.bool()? },
-            3 => FullSyncMessage::Older { cursor: from.log_id()? },
-            4 => FullSyncMessage::States(take_states(from)?),
-            5 => FullSyncMessage::Different(take_different(from)?),
-            6 => FullSyncMessage::Keys(take_keys(from)?),
-            7 => FullSyncMessage::Wanted(take_wanted(from)?),
-            kind @ (8 | 14) => {
-                let body = take_body(from)?;
-                let mut rows = Decoder::shared(&body);
-                let taken = take_rows(&mut rows)?;
-                rows.finish()?;
-                if kind == 8 {
-                    FullSyncMessage::Rows(taken)
-                } else {
-                    FullSyncMessage::KeyRows(taken)
-                }
-            }
-            9 => FullSyncMessage::Merged,
-            10 => FullSyncMessage::Parked { ahead_ms: from.varint()? },
-            11 => FullSyncMessage::Close,
-            12 => FullSyncMessage::Closed,
-            _ => return Err(unknown),
-        })
-    }
+wire! { enum FullSyncMessage, "a full-sync message kind (1 to 14)" {
+    2 => Opened { rejoining },
+    3 => Older { cursor },
+    4 => States(states: with(put_states, take_states)),
+    5 => Different(different: with(put_different, take_different)),
+    6 => Keys(keys: with(put_keys, take_keys)),
+    7 => Wanted(wanted: with(put_wanted, take_wanted)),
+    8 => Rows(rows: with(put_rows_body, take_rows_body)),
+    9 => Merged,
+    10 => Parked { ahead_ms: varint },
+    11 => Close,
+    12 => Closed,
+    14 => KeyRows(rows: with(put_rows_body, take_rows_body)),
+} irregular {
+    OPEN_PLAIN | OPEN_WITH_SHAPE => Open { namespace, id, cut, shape } with(put_open, take_open),
+}}
+
+fn put_open(out: &mut Encoder, namespace: &str, id: &u64, cut: &SyncSnapshotMeta, shape: &Shape) {
+    out.put_u8(if shape.is_plain() { OPEN_PLAIN } else { OPEN_WITH_SHAPE });
+    out.put_text(namespace);
+    out.put_u64(*id);
+    cut.put(out);
+    shape.put(out);
+}
+
+fn take_open(from: &mut Decoder<'_>, kind: u8) -> Decoded<FullSyncMessage> {
+    Ok(FullSyncMessage::Open {
+        namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
+        id: from.u64()?,
+        cut: Box::new(SyncSnapshotMeta::take(from)?),
+        shape: if kind == OPEN_PLAIN { Shape::default() } else { Shape::take(from)? },
+    })
+}
+
+fn put_rows_body(out: &mut Encoder, rows: &[RangeRows]) {
+    let mut body = Encoder::new();
+    put_rows(&mut body, rows);
+    put_body(out, body.as_slice());
+}
+
+fn take_rows_body(from: &mut Decoder<'_>) -> Decoded<Vec<RangeRows>> {
+    let body = take_body(from)?;
+    let mut from = Decoder::shared(&body);
+    let rows = take_rows(&mut from)?;
+    from.finish()?;
+    Ok(rows)
 }
 
 #[cfg(test)]

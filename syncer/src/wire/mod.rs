@@ -25,10 +25,13 @@ pub mod packed;
 use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::FullSyncMessage;
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
+use flotilla_base::codec::{
+    DecodeError, Decoder, Encoder, WireValue, decode_payload, put_list, take_list, unseal_bytes,
+    wire,
+};
 use flotilla_group::messages::sync::{
-    CURSORS_MAX, EFFECTS_MAX, RemoteEffect, TEXT_BYTES_MAX, VECTOR_MAX, Vector, WireValue, clip,
-    put_vector, take_vector,
+    CURSORS_MAX, EFFECTS_MAX, RemoteEffect, TEXT_BYTES_MAX, VECTOR_MAX, Vector, put_vector,
+    take_vector,
 };
 use flotilla_group::messages::token::WriteMark;
 use flotilla_group::sync::home::Statement;
@@ -117,6 +120,14 @@ pub struct Hello {
     pub layout: u64,
 }
 
+wire! { struct Hello {
+    oldest,
+    newest,
+    cluster,
+    incarnation: Incarnation(number: varint32),
+    layout: varint,
+}}
+
 /// The settings of a namespace that its receivers must match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Shape {
@@ -140,7 +151,7 @@ impl Shape {
         self == Shape::default()
     }
 
-    fn put(self, out: &mut Encoder) {
+    fn put(&self, out: &mut Encoder) {
         let colocated = if self.colocated { SHAPE_COLOCATED } else { 0 };
         if let Some(rule) = self.routing.rule() {
             out.put_raw(&[colocated | SHAPE_PREFIX, rule.delimiter(), rule.parts()]);
@@ -173,6 +184,12 @@ pub struct PeerHomes {
     /// The cluster's live nodes, to which the peer sends the clients of these namespaces.
     pub nodes: Vec<ClientNode>,
 }
+
+wire! { struct PeerHomes {
+    fenced,
+    homes: list(HOMES_MAX, 5, tuple(namespace: text(TEXT_BYTES_MAX), statement: Statement)),
+    nodes,
+}}
 
 /// A message on any stream of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -287,28 +304,41 @@ pub enum Message {
     },
 }
 
-const KIND_HELLO: u8 = 1;
-const KIND_PING: u8 = 2;
 const KIND_PONG: u8 = 3;
 const KIND_OPEN: u8 = 4;
-const KIND_CURSOR: u8 = 5;
 const KIND_BATCH: u8 = 6;
-const KIND_ACK: u8 = 7;
-const KIND_GAP: u8 = 8;
-const KIND_PARKED: u8 = 9;
-const KIND_REFUSED: u8 = 10;
-const KIND_FULL_SYNC: u8 = 11;
-const KIND_AUDIT: u8 = 12;
-const KIND_ASK_HISTORIES: u8 = 13;
-const KIND_HISTORIES: u8 = 14;
-const KIND_RECEIVING: u8 = 15;
-const KIND_MESH_APPLIED: u8 = 16;
-const KIND_ASK_MARKS: u8 = 20;
-const KIND_MARKS: u8 = 21;
+/// Not a message: a [packed frame](packed).
 const KIND_PACKED: u8 = 24;
-const KIND_ASK_HOMES: u8 = 25;
-const KIND_HOMES: u8 = 26;
-const KIND_AFTER: u8 = 27;
+
+wire! { enum Message, "a message kind that this release knows" {
+    1 => Hello(hello),
+    2 => Ping { sent_ms: varint },
+    KIND_OPEN => Open {
+        namespace: text(TEXT_BYTES_MAX),
+        group,
+        slots,
+        shape: methods(Shape::put, take_shape),
+    },
+    5 => Cursor { group, cursor },
+    KIND_BATCH => Batch(batch: Batch),
+    7 => Ack { group, cursor, received_ms: varint, committed_ms: varint },
+    8 => Gap { group, cursor },
+    9 => Parked { group, ahead_ms: varint },
+    10 => Refused { reason: clipped(TEXT_BYTES_MAX) },
+    11 => FullSync(message),
+    12 => Audit(message: with(audit::put, audit::take)),
+    13 => AskHistories { namespace: text(TEXT_BYTES_MAX), slots },
+    14 => Histories(all: list(CURSORS_MAX, 8)),
+    15 => Receiving,
+    16 => MeshApplied { mesh: varint },
+    20 => AskMarks { namespace: text(TEXT_BYTES_MAX) },
+    21 => Marks(marks),
+    25 => AskHomes,
+    26 => Homes(homes),
+    27 => After { namespace: text(TEXT_BYTES_MAX), mark },
+} irregular {
+    KIND_PONG => Pong { sent_ms, wall_ms, knows, mesh, level } with(put_pong, take_pong),
+}}
 
 const SHAPE_COLOCATED: u8 = 1;
 /// Followed by the delimiter and the number of parts.
@@ -343,185 +373,10 @@ impl Message {
         frame(version, |out| self.put(out))
     }
 
-    fn put(&self, out: &mut Encoder) {
-        match self {
-            Message::Hello(hello) => hello.put(out),
-            Message::Ping { sent_ms } => {
-                out.put_u8(KIND_PING);
-                out.put_varint(*sent_ms);
-            }
-            Message::Pong { sent_ms, wall_ms, knows, mesh, level } => {
-                out.put_u8(KIND_PONG);
-                out.put_varint(*sent_ms);
-                out.put_varint(*wall_ms);
-                out.put_varint(knows.len() as u64);
-                for (cluster, view) in knows {
-                    out.put_cluster(*cluster);
-                    out.put_u8(*view as u8);
-                }
-                if *mesh > 0 || !level.is_default() {
-                    out.put_varint(*mesh);
-                }
-                if !level.is_default() {
-                    out.put_u8(level.0);
-                }
-            }
-            Message::Open { namespace, group, slots, shape } => {
-                out.put_u8(KIND_OPEN);
-                out.put_text(namespace);
-                out.put_group(*group);
-                out.put_slots(*slots);
-                shape.put(out);
-            }
-            Message::Cursor { group, cursor } => put_position(out, KIND_CURSOR, *group, *cursor),
-            Message::Batch(batch) => batch.put_with(out, put_body),
-            Message::Ack { group, cursor, received_ms, committed_ms } => {
-                put_position(out, KIND_ACK, *group, *cursor);
-                out.put_varint(*received_ms);
-                out.put_varint(*committed_ms);
-            }
-            Message::Gap { group, cursor } => put_position(out, KIND_GAP, *group, *cursor),
-            Message::Parked { group, ahead_ms } => {
-                out.put_u8(KIND_PARKED);
-                out.put_group(*group);
-                out.put_varint(*ahead_ms);
-            }
-            Message::FullSync(message) => {
-                out.put_u8(KIND_FULL_SYNC);
-                message.put(out);
-            }
-            Message::Audit(message) => {
-                out.put_u8(KIND_AUDIT);
-                message.put(out);
-            }
-            Message::AskHistories { namespace, slots } => {
-                out.put_u8(KIND_ASK_HISTORIES);
-                out.put_text(namespace);
-                out.put_slots(*slots);
-            }
-            Message::Histories(all) => {
-                out.put_u8(KIND_HISTORIES);
-                out.put_varint(all.len() as u64);
-                all.iter().for_each(|history| history.put(out));
-            }
-            Message::AskMarks { namespace } => {
-                out.put_u8(KIND_ASK_MARKS);
-                out.put_text(namespace);
-            }
-            Message::Marks(marks) => {
-                out.put_u8(KIND_MARKS);
-                marks.put(out);
-            }
-            Message::AskHomes => out.put_u8(KIND_ASK_HOMES),
-            Message::Homes(PeerHomes { fenced, homes, nodes }) => {
-                out.put_u8(KIND_HOMES);
-                out.put_bool(*fenced);
-                out.put_varint(homes.len() as u64);
-                for (namespace, statement) in homes {
-                    out.put_text(namespace);
-                    statement.put(out);
-                }
-                nodes.put(out);
-            }
-            Message::After { namespace, mark } => {
-                out.put_u8(KIND_AFTER);
-                out.put_text(namespace);
-                mark.put(out);
-            }
-            Message::Receiving => out.put_u8(KIND_RECEIVING),
-            Message::MeshApplied { mesh } => {
-                out.put_u8(KIND_MESH_APPLIED);
-                out.put_varint(*mesh);
-            }
-            Message::Refused { reason } => {
-                out.put_u8(KIND_REFUSED);
-                out.put_text(clip(reason));
-            }
-        }
-    }
-
     /// Decodes a frame without its length prefix.
     pub fn decode(frame: &Bytes) -> Decoded<Message> {
         let sealed = unseal_bytes(frame)?;
-        let mut from = Decoder::shared(&sealed);
-        let version = from.version(LINK_VERSION)?;
-        let error = from.error("a message kind that this release knows");
-        let message = match from.u8()? {
-            KIND_HELLO => Message::Hello(Hello::take(&mut from)?),
-            KIND_PING => Message::Ping { sent_ms: from.varint()? },
-            KIND_PONG => Message::Pong {
-                sent_ms: from.varint()?,
-                wall_ms: from.varint()?,
-                knows: {
-                    let count = from.count(VECTOR_MAX, 2)?;
-                    (0..count)
-                        .map(|_| Ok((from.cluster()?, take_view(&mut from)?)))
-                        .collect::<Decoded<_>>()?
-                },
-                mesh: if version > 1 { from.varint()? } else { 0 },
-                level: if version >= LEVEL_VERSION {
-                    take_level(&mut from)?
-                } else {
-                    FormatLevel::ONE
-                },
-            },
-            KIND_OPEN => Message::Open {
-                namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
-                group: from.group()?,
-                slots: from.slots()?,
-                shape: if version >= LEVEL_VERSION {
-                    Shape::take(&mut from)?
-                } else {
-                    Shape::default()
-                },
-            },
-            KIND_CURSOR => Message::Cursor { group: from.group()?, cursor: from.log_id()? },
-            KIND_BATCH => Message::Batch(Batch::take(&mut from)?),
-            KIND_ACK => Message::Ack {
-                group: from.group()?,
-                cursor: from.log_id()?,
-                received_ms: from.varint()?,
-                committed_ms: from.varint()?,
-            },
-            KIND_GAP => Message::Gap { group: from.group()?, cursor: from.log_id()? },
-            KIND_PARKED => Message::Parked { group: from.group()?, ahead_ms: from.varint()? },
-            KIND_REFUSED => Message::Refused { reason: from.text(TEXT_BYTES_MAX)?.to_owned() },
-            KIND_FULL_SYNC => Message::FullSync(FullSyncMessage::take(&mut from)?),
-            KIND_AUDIT => Message::Audit(AuditMessage::take(&mut from)?),
-            KIND_ASK_HISTORIES => Message::AskHistories {
-                namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
-                slots: from.slots()?,
-            },
-            KIND_HISTORIES => {
-                let count = from.count(CURSORS_MAX, 8)?;
-                let all = (0..count).map(|_| History::take(&mut from));
-                Message::Histories(all.collect::<Decoded<_>>()?)
-            }
-            KIND_ASK_MARKS => {
-                Message::AskMarks { namespace: from.text(TEXT_BYTES_MAX)?.to_owned() }
-            }
-            KIND_MARKS => Message::Marks(Vec::<WriteMark>::take(&mut from)?),
-            KIND_ASK_HOMES => Message::AskHomes,
-            KIND_HOMES => {
-                let (fenced, count) = (from.bool()?, from.count(HOMES_MAX, 5)?);
-                let one =
-                    |_| Ok((from.text(TEXT_BYTES_MAX)?.to_owned(), Statement::take(&mut from)?));
-                Message::Homes(PeerHomes {
-                    fenced,
-                    homes: (0..count).map(one).collect::<Decoded<_>>()?,
-                    nodes: WireValue::take(&mut from)?,
-                })
-            }
-            KIND_AFTER => Message::After {
-                namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
-                mark: WriteMark::take(&mut from)?,
-            },
-            KIND_RECEIVING => Message::Receiving,
-            KIND_MESH_APPLIED => Message::MeshApplied { mesh: from.varint()? },
-            _ => return Err(error),
-        };
-        from.finish()?;
-        Ok(message)
+        decode_payload(LINK_VERSION, Decoder::shared(&sealed), Message::take)
     }
 }
 
@@ -538,10 +393,42 @@ fn frame(version: u8, put: impl FnOnce(&mut Encoder)) -> Bytes {
     Bytes::from(frame)
 }
 
-fn put_position(out: &mut Encoder, kind: u8, group: GroupId, cursor: LogId) {
-    out.put_u8(kind);
-    out.put_group(group);
-    out.put_log_id(cursor);
+fn take_shape(from: &mut Decoder<'_>) -> Decoded<Shape> {
+    if from.leading_version() >= LEVEL_VERSION { Shape::take(from) } else { Ok(Shape::default()) }
+}
+
+fn put_pong(
+    out: &mut Encoder,
+    sent_ms: &u64,
+    wall_ms: &u64,
+    knows: &[(ClusterId, View)],
+    mesh: &u64,
+    level: &FormatLevel,
+) {
+    out.put_u8(KIND_PONG);
+    out.put_varint(*sent_ms);
+    out.put_varint(*wall_ms);
+    put_list(out, knows, |(cluster, view), out| {
+        out.put_cluster(*cluster);
+        out.put_u8(*view as u8);
+    });
+    if *mesh > 0 || !level.is_default() {
+        out.put_varint(*mesh);
+    }
+    if !level.is_default() {
+        out.put_u8(level.0);
+    }
+}
+
+fn take_pong(from: &mut Decoder<'_>, _kind: u8) -> Decoded<Message> {
+    let version = from.leading_version();
+    Ok(Message::Pong {
+        sent_ms: from.varint()?,
+        wall_ms: from.varint()?,
+        knows: take_list(from, VECTOR_MAX, 2, |from| Ok((from.cluster()?, take_view(from)?)))?,
+        mesh: if version > 1 { from.varint()? } else { 0 },
+        level: if version >= LEVEL_VERSION { take_level(from)? } else { FormatLevel::ONE },
+    })
 }
 
 /// A peer may be at a level that this release does not know.
@@ -561,25 +448,6 @@ fn take_view(from: &mut Decoder<'_>) -> Decoded<View> {
 }
 
 impl Hello {
-    fn put(&self, out: &mut Encoder) {
-        out.put_u8(KIND_HELLO);
-        out.put_u8(self.oldest);
-        out.put_u8(self.newest);
-        out.put_cluster(self.cluster);
-        out.put_varint(u64::from(self.incarnation.0));
-        out.put_varint(self.layout);
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Hello> {
-        Ok(Hello {
-            oldest: from.u8()?,
-            newest: from.u8()?,
-            cluster: from.cluster()?,
-            incarnation: Incarnation(from.varint32()?),
-            layout: from.varint()?,
-        })
-    }
-
     /// Whether the two sides have a wire version in common.
     pub fn understands(&self, other: &Hello) -> bool {
         self.oldest <= other.newest && other.oldest <= self.newest
@@ -592,8 +460,11 @@ impl Batch {
         self.effects.iter().map(|effect| effect.body.len() + 20).sum()
     }
 
+    fn put(&self, out: &mut Encoder) {
+        self.put_with(out, put_body);
+    }
+
     fn put_with(&self, out: &mut Encoder, put_body: impl FnOnce(&mut Encoder, &[u8])) {
-        out.put_u8(KIND_BATCH);
         out.put_origin(self.origin);
         out.put_group(self.group);
         out.put_slots(self.slots);

@@ -5,7 +5,7 @@
 //! length, the version, a kind, the length of the plain frame, and the next part of that zstd
 //! frame. The plain frame keeps its checksum, which therefore also covers the shared context.
 
-use super::{BODY_PLAIN, Batch, Decoded, KIND_PACKED, PACKED_VERSION, frame};
+use super::{BODY_PLAIN, Batch, Decoded, KIND_BATCH, KIND_PACKED, PACKED_VERSION, frame};
 use bytes::Bytes;
 use flotilla_base::codec::{Decoder, Encoder};
 use std::io;
@@ -53,6 +53,7 @@ impl Packer {
         }
         let Context::Open { zstd, .. } = &mut self.0 else { return None };
         let plain = frame(1, |out| {
+            out.put_u8(KIND_BATCH);
             batch.put_with(out, |out, body| {
                 out.put_u8(BODY_PLAIN);
                 out.put_bytes(body);

@@ -67,6 +67,11 @@ impl<'a> Decoder<'a> {
         }
     }
 
+    /// The version byte with which the whole input starts, for fields that later versions added.
+    pub fn leading_version(&self) -> u8 {
+        self.all.first().copied().unwrap_or(0)
+    }
+
     /// Exactly `len` bytes that carry no length of their own.
     #[inline]
     pub fn raw(&mut self, len: usize, expected: &'static str) -> Decoded<&'a [u8]> {

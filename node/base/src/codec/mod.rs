@@ -21,14 +21,20 @@
 //! | `Origin` | cluster byte, varint incarnation |
 //! | `SlotRange` | first and last slot, 2 bytes each |
 //! | checksum (`seal`) | crc32c of the preceding bytes, 4 bytes, big-endian |
+//!
+//! Regular messages declare their encoding once, with [`wire!`].
 
+mod declare;
 mod decode;
 mod encode;
 #[cfg(test)]
 mod tests;
+mod value;
 
+pub use crate::wire;
 pub use decode::Decoder;
 pub use encode::Encoder;
+pub use value::{ListItem, WireValue, decode_payload, encode_payload, put_list, take_list};
 
 use bytes::Bytes;
 

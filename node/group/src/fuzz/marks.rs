@@ -4,11 +4,12 @@ use crate::fuzz::sample::{GROUP, ORIGIN};
 use crate::messages::marks::{
     Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, Peers, Probe, ProbeRequest,
 };
-use crate::messages::sync::{Answer, WireValue};
+use crate::messages::sync::Answer;
 use crate::messages::token::{Token, WriteMark};
 use crate::sync::home::Statement;
 use crate::sync::home::peer_nodes::{ClientNode, PeerReport};
 use crate::sync::receipts::{EndedHistory, Receipts};
+use flotilla_base::codec::WireValue;
 use flotilla_base::fuzz::Target;
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::ClusterId;

@@ -12,7 +12,7 @@ use crate::messages::claim::{Claim, ClaimRequest, Client};
 use crate::messages::exec::{self, Barrier, ExecRequest};
 use crate::messages::sync::{
     AckedPosition, Answer, BatchResult, CursorsRequest, LeaderIs, RemoteBatch, RemoteEffect, Seed,
-    SeedRequest, WireValue,
+    SeedRequest,
 };
 use crate::messages::ticket::Ticket;
 use crate::messages::transaction::{Ask, AskRequest, Transaction, Watch, WatchStart};
@@ -25,6 +25,7 @@ use crate::sync::incarnation::IncarnationState;
 use crate::sync::live_set::LiveSet;
 use crate::sync::reconcile::{FencedWatermarks, Reconciliation};
 use bytes::Bytes;
+use flotilla_base::codec::WireValue;
 use flotilla_base::fuzz::Target;
 use flotilla_eval::{Comparison, Condition, KeyDigest, SlotDigest};
 use flotilla_model::entry::{Entry, Evaluation, Header, RowOp};

@@ -1,10 +1,9 @@
 //! Row statistics of a replica, from a full scan: live data, and rows awaiting garbage collection.
 //! Payload of RPC kind 37, which any replica can serve.
 
-use crate::messages::sync::WireValue;
 use crate::replica::Group;
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, decode_payload, encode_payload, wire};
 use flotilla_engine::rows::FrozenRows;
 use flotilla_model::full_state::{Resume, Unit, Units};
 use flotilla_model::view::Rows;
@@ -62,35 +61,23 @@ impl AddAssign for Census {
     }
 }
 
-impl WireValue for Census {
-    fn put(&self, out: &mut Encoder) {
-        let mut all = *self;
-        all.fields().into_iter().for_each(|count| out.put_varint(*count));
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Result<Census, DecodeError> {
-        let mut census = Census::default();
-        for count in census.fields() {
-            *count = from.varint()?;
-        }
-        Ok(census)
-    }
-}
+wire! { struct Census {
+    keys: varint,
+    elements: varint,
+    dead_heads: varint,
+    floors: varint,
+    tombstones: varint,
+    lapsed: varint,
+    queued: varint,
+}}
 
 /// Encodes a request for the row counts of this group.
 pub fn encode_request(group: GroupId) -> Bytes {
-    let mut out = Encoder::new();
-    out.put_u8(CENSUS_VERSION);
-    out.put_group(group);
-    out.into_bytes()
+    encode_payload(CENSUS_VERSION, 0, |out| out.put_group(group))
 }
 
 pub fn decode_request(payload: &[u8]) -> Result<GroupId, DecodeError> {
-    let mut input = Decoder::new(payload);
-    input.version(CENSUS_VERSION)?;
-    let group = input.group()?;
-    input.finish()?;
-    Ok(group)
+    decode_payload(CENSUS_VERSION, Decoder::new(payload), Decoder::group)
 }
 
 /// Counts a replica's applied rows. Blocks on the disk.

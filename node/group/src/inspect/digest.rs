@@ -18,12 +18,12 @@ pub use look::{DigestSample, SampleRequest};
 pub use replica::ReplicaState;
 
 use crate::context::eval_context;
-use crate::messages::sync::{Answer, Vector, WireValue, put_vector, take_vector};
+use crate::messages::sync::{Answer, Vector, put_vector, take_vector};
 use crate::replica::Group;
 use crate::sync::cursor::{self, version_vector};
 use bytes::Bytes;
 use flotilla_base::clock;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, WireValue, wire};
 use flotilla_base::threads::may_block;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_eval::{KeyDigest, SlotDigest, Txn};
@@ -187,39 +187,25 @@ pub struct DigestAnswer {
     pub slots: Vec<SlotDigest>,
 }
 
-fn put_sum(out: &mut Encoder, sum: u128) {
+fn put_sum(out: &mut Encoder, sum: &u128) {
     out.put_u64((sum >> 64) as u64);
-    out.put_u64(sum as u64);
+    out.put_u64(*sum as u64);
 }
 
 fn take_sum(from: &mut Decoder<'_>) -> Decoded<u128> {
     Ok(u128::from(from.u64()?) << 64 | u128::from(from.u64()?))
 }
 
-impl WireValue for DigestAnswer {
-    fn put(&self, out: &mut Encoder) {
-        out.put_log_id(self.at);
-        out.put_stamp(self.own);
-        put_vector(out, &self.vector);
-        out.put_varint(self.slots.len() as u64);
-        for digest in &self.slots {
-            out.put_slot(digest.slot);
-            put_sum(out, digest.sum);
-            out.put_varint(digest.keys);
-        }
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<DigestAnswer> {
-        let (at, own, vector) = (from.log_id()?, from.stamp()?, take_vector(from)?);
-        let count = from.count(usize::from(SLOT_COUNT), 19)?;
-        let mut slots = Vec::with_capacity(count);
-        for _ in 0..count {
-            let (slot, sum) = (from.slot()?, take_sum(from)?);
-            slots.push(SlotDigest { slot, sum, keys: from.varint()? });
-        }
-        Ok(DigestAnswer { at, own, vector, slots })
-    }
-}
+wire! { struct DigestAnswer {
+    at,
+    own,
+    vector: with(put_vector, take_vector),
+    slots: list(usize::from(SLOT_COUNT), 19, SlotDigest {
+        slot,
+        sum: with(put_sum, take_sum),
+        keys: varint,
+    }),
+}}
 
 /// Keys of a slot, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -230,27 +216,14 @@ pub struct KeyPage {
     pub more: bool,
 }
 
-impl WireValue for KeyPage {
-    fn put(&self, out: &mut Encoder) {
-        out.put_varint(self.keys.len() as u64);
-        for digest in &self.keys {
-            out.put_bytes(&digest.key);
-            put_sum(out, digest.sum);
-        }
-        out.put_bool(self.more);
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<KeyPage> {
-        let count = from.count(PAGE_KEYS_MAX, 17)?;
-        let mut keys = Vec::with_capacity(count);
-        for _ in 0..count {
-            // Copied: a shared slice would keep the whole page alive for one name.
-            let key = Bytes::copy_from_slice(&from.bytes(usize::MAX)?);
-            keys.push(KeyDigest { key, sum: take_sum(from)? });
-        }
-        Ok(KeyPage { keys, more: from.bool()? })
-    }
-}
+// `Answer::decode` copies the keys: a shared slice would keep the whole page alive for one name.
+wire! { struct KeyPage {
+    keys: list(PAGE_KEYS_MAX, 17, KeyDigest {
+        key: bytes(usize::MAX),
+        sum: with(put_sum, take_sum),
+    }),
+    more,
+}}
 
 impl Group {
     /// Digests applied state at a group time, if this replica leads.

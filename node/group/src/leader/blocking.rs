@@ -25,10 +25,10 @@ pub(crate) use wait_queue::WaitQueue;
 pub use wait_queue::{NEXT_AFTER, WAIT_QUEUE_BYTES_MAX, WAITERS_MAX};
 
 use crate::leader::{Leader, LeaderClock};
-use crate::messages::exec::decode_name;
+use crate::messages::exec::NAME_BYTES_MAX;
 use crate::proposer::{EntryOutcome, Job};
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, wire};
 use flotilla_eval::{StreamTail, StreamWait, Txn};
 use flotilla_model::Type;
 use flotilla_model::view::{Rows, View};
@@ -138,46 +138,13 @@ impl WaitRequest {
     }
 }
 
-const READY: u8 = 0;
-const NOTHING: u8 = 1;
-const NOT_LEADER: u8 = 2;
-const FULL: u8 = 3;
-
-impl WaitResult {
-    /// The payload of the answer.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(VERSION);
-        match self {
-            WaitResult::Ready(key) => {
-                out.put_u8(READY);
-                out.put_bytes(key);
-            }
-            WaitResult::Nothing => out.put_u8(NOTHING),
-            WaitResult::NotLeader { leader } => {
-                out.put_u8(NOT_LEADER);
-                out.put_option(leader.as_deref(), |out, name| out.put_text(name));
-            }
-            WaitResult::Full => out.put_u8(FULL),
-        }
-        out.into_bytes()
-    }
-
-    pub fn decode(payload: &Bytes) -> Result<WaitResult, DecodeError> {
-        let mut input = Decoder::shared(payload);
-        input.version(VERSION)?;
-        let unknown = input.error("ready (0), nothing (1), not the leader (2) or full (3)");
-        let result = match input.u8()? {
-            READY => WaitResult::Ready(input.bytes(usize::MAX)?),
-            NOTHING => WaitResult::Nothing,
-            NOT_LEADER => WaitResult::NotLeader { leader: decode_name(&mut input)? },
-            FULL => WaitResult::Full,
-            _ => return Err(unknown),
-        };
-        input.finish()?;
-        Ok(result)
-    }
-}
+wire! { enum WaitResult, "ready (0), nothing (1), not the leader (2) or full (3)" {
+    0 => Ready(key: bytes(usize::MAX)),
+    1 => Nothing,
+    2 => NotLeader { leader: option(text(NAME_BYTES_MAX)) },
+    3 => Full,
+}}
+wire! { payload WaitResult, VERSION, shared }
 
 /// Wakes readers of a stream once the write that they waited for is applied. XREAD reads applied
 /// state, so an earlier wake-up would find nothing and poll again at once.

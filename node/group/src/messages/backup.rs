@@ -14,9 +14,9 @@ pub(crate) use in_place::{decode_staged, encode_staged};
 pub use state::{HOLDS_MAX, Hold, LABEL_BYTES_MAX, Progress};
 pub use step::{Definitions, Step};
 
-use super::exec::decode_name;
+use super::exec::NAME_BYTES_MAX;
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, WireValue, wire};
 use flotilla_model::entry::SequenceGuard;
 use flotilla_model::keys;
 use flotilla_model::view::Row;
@@ -187,19 +187,16 @@ impl Call {
     }
 }
 
-/// Appends a list of rows.
-pub fn put_rows(out: &mut Encoder, rows: &[Row]) {
-    out.put_varint(rows.len() as u64);
-    for (key, value) in rows {
-        out.put_bytes(key);
-        out.put_bytes(value);
-    }
+wire! {
+    /// The encoding of a list of rows.
+    pub fn put_rows(&[Row]), take_rows -> Vec<Row> =
+        list(usize::MAX, 2, tuple(key: bytes(usize::MAX), value: bytes(usize::MAX)))
 }
 
-/// Reads what [`put_rows`] wrote.
-pub fn take_rows(input: &mut Decoder<'_>) -> Result<Vec<Row>, DecodeError> {
-    let count = input.count(usize::MAX, 2)?;
-    (0..count).map(|_| Ok((input.bytes(usize::MAX)?, input.bytes(usize::MAX)?))).collect()
+fn put_record(out: &mut Encoder, Record { id, kind, payload }: &Record) {
+    out.put_log_id(*id);
+    out.put_u8(kind.to_byte());
+    out.put_bytes(payload);
 }
 
 fn take_record(input: &mut Decoder<'_>) -> Result<Record, DecodeError> {
@@ -208,89 +205,21 @@ fn take_record(input: &mut Decoder<'_>) -> Result<Record, DecodeError> {
     Ok(Record { id, kind, payload: input.bytes(usize::MAX)? })
 }
 
-impl Answer {
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(VERSION);
-        match self {
-            Answer::Done => out.put_u8(0),
-            Answer::Map(json) => {
-                out.put_u8(1);
-                out.put_bytes(json);
-            }
-            Answer::At(position) => {
-                out.put_u8(2);
-                position.put(&mut out);
-            }
-            Answer::Rows { rows, next } => {
-                out.put_u8(3);
-                put_rows(&mut out, rows);
-                out.put_option(next.as_ref(), |out, next| out.put_bytes(next));
-            }
-            Answer::Log { records, partial, complete_ms } => {
-                out.put_u8(4);
-                out.put_varint(records.len() as u64);
-                for Record { id, kind, payload } in records {
-                    out.put_log_id(*id);
-                    out.put_u8(kind.to_byte());
-                    out.put_bytes(payload);
-                }
-                out.put_bool(*partial);
-                out.put_varint(*complete_ms);
-            }
-            Answer::State { progress, has_keys } => {
-                out.put_u8(5);
-                out.put_option(progress.as_ref(), |out, progress| progress.put(out));
-                out.put_bool(*has_keys);
-            }
-            Answer::InPlace(run) => {
-                out.put_u8(16);
-                out.put_bytes(&run.encode());
-            }
-            Answer::Count(keys) => {
-                out.put_u8(17);
-                out.put_varint(*keys);
-            }
-            Answer::Gone => out.put_u8(6),
-            Answer::Retry { leader } => {
-                out.put_u8(7);
-                out.put_option(leader.as_ref(), |out, name| out.put_text(name));
-            }
-            Answer::Refused(reason) => {
-                out.put_u8(8);
-                out.put_text(&reason[..reason.floor_char_boundary(REASON_BYTES_MAX)]);
-            }
-        }
-        out.into_bytes()
-    }
-
-    pub fn decode(payload: &Bytes) -> Result<Answer, DecodeError> {
-        let mut input = Decoder::shared(payload);
-        input.version(VERSION)?;
-        let unknown = input.error("an answer to a backup request (0 to 8, 16 or 17)");
-        let answer = match input.u8()? {
-            0 => Answer::Done,
-            1 => Answer::Map(input.bytes(usize::MAX)?),
-            2 => Answer::At(Position::take(&mut input)?),
-            3 => {
-                let rows = take_rows(&mut input)?;
-                Answer::Rows { rows, next: input.option(|input| input.bytes(usize::MAX))? }
-            }
-            4 => {
-                let count = input.count(usize::MAX, 4)?;
-                let records = (0..count).map(|_| take_record(&mut input));
-                let records = records.collect::<Result<_, _>>()?;
-                Answer::Log { records, partial: input.bool()?, complete_ms: input.varint()? }
-            }
-            5 => Answer::State { progress: input.option(Progress::take)?, has_keys: input.bool()? },
-            16 => Answer::InPlace(InPlaceRun::decode(&input.bytes(usize::MAX)?)?),
-            17 => Answer::Count(input.varint()?),
-            6 => Answer::Gone,
-            7 => Answer::Retry { leader: decode_name(&mut input)? },
-            8 => Answer::Refused(input.text(REASON_BYTES_MAX)?.to_owned()),
-            _ => return Err(unknown),
-        };
-        input.finish()?;
-        Ok(answer)
-    }
-}
+wire! { enum Answer, "an answer to a backup request (0 to 8, 16 or 17)" {
+    0 => Done,
+    1 => Map(json: bytes(usize::MAX)),
+    2 => At(position: Position),
+    3 => Rows { rows: with(put_rows, take_rows), next: option(bytes(usize::MAX)) },
+    4 => Log {
+        records: list(usize::MAX, 4, with(put_record, take_record)),
+        partial,
+        complete_ms: varint,
+    },
+    5 => State { progress, has_keys },
+    6 => Gone,
+    7 => Retry { leader: option(text(NAME_BYTES_MAX)) },
+    8 => Refused(reason: clipped(REASON_BYTES_MAX)),
+    16 => InPlace(run),
+    17 => Count(keys: varint),
+}}
+wire! { payload Answer, VERSION, shared }

@@ -10,7 +10,7 @@
 //! leader does not run the command again.
 
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, WireValue, encode_payload, wire};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::GroupId;
@@ -37,6 +37,15 @@ pub enum Client {
     Receiving,
 }
 
+wire! { enum Client, "the state of a client (0 to 5)" {
+    0 => Waiting,
+    1 => Gone(after: with(put_time, take_time)),
+    2 => Answered,
+    3 => Resent,
+    4 => Missed(after: with(put_time, take_time)),
+    5 => Receiving,
+}}
+
 impl Client {
     /// Whether the reply is kept for a resend, and so must not be given to this client.
     pub fn has_timed_out(self) -> bool {
@@ -62,6 +71,16 @@ pub struct Claim {
     pub reply: Option<Reply>,
 }
 
+wire! { struct Claim {
+    id: varint,
+    connection: varint,
+    user: bytes(usize::MAX),
+    age: with(put_time, take_time),
+    client,
+    has_begun,
+    reply: option(methods(Reply::to_wire, Reply::from_wire)),
+}}
+
 impl Claim {
     /// Whether this attempt may execute the command, or take the reply of another copy.
     pub(crate) fn may_write(&self) -> bool {
@@ -77,6 +96,12 @@ pub struct ClaimRequest {
     pub claim: Claim,
 }
 
+wire! { struct ClaimRequest {
+    group,
+    command: methods(Command::to_wire, Command::from_wire),
+    claim,
+}}
+
 impl ClaimRequest {
     /// Whether the payload of an RPC of kind 20 is a claim.
     pub fn is_one(payload: &[u8]) -> bool {
@@ -84,31 +109,7 @@ impl ClaimRequest {
     }
 
     pub fn encode(&self) -> Bytes {
-        let (claim, mut out) = (&self.claim, Encoder::with_capacity(self.command.size() + 64));
-        out.put_u8(VERSION);
-        out.put_group(self.group);
-        self.command.to_wire(&mut out);
-        out.put_varint(claim.id);
-        out.put_varint(claim.connection);
-        out.put_bytes(&claim.user);
-        put_time(&mut out, claim.age);
-        match claim.client {
-            Client::Waiting => out.put_u8(0),
-            Client::Gone(after) => {
-                out.put_u8(1);
-                put_time(&mut out, after);
-            }
-            Client::Answered => out.put_u8(2),
-            Client::Resent => out.put_u8(3),
-            Client::Missed(after) => {
-                out.put_u8(4);
-                put_time(&mut out, after);
-            }
-            Client::Receiving => out.put_u8(5),
-        }
-        out.put_bool(claim.has_begun);
-        out.put_option(claim.reply.as_ref(), |out, reply| reply.to_wire(out));
-        out.into_bytes()
+        encode_payload(VERSION, self.command.size() + 64, |out| self.put(out))
     }
 
     pub fn decode(payload: &Bytes) -> Result<ClaimRequest, DecodeError> {
@@ -117,27 +118,13 @@ impl ClaimRequest {
         if input.version(VERSION)? != VERSION {
             return Err(other_version);
         }
-        let (group, command) = (input.group()?, Command::from_wire(&mut input)?);
-        let (id, connection) = (input.varint()?, input.varint()?);
-        let (user, age) = (input.bytes(usize::MAX)?, take_time(&mut input)?);
-        let unknown = input.error("the state of a client (0 to 5)");
-        let client = match input.u8()? {
-            0 => Client::Waiting,
-            1 => Client::Gone(take_time(&mut input)?),
-            2 => Client::Answered,
-            3 => Client::Resent,
-            4 => Client::Missed(take_time(&mut input)?),
-            5 => Client::Receiving,
-            _ => return Err(unknown),
-        };
-        let (has_begun, reply) = (input.bool()?, input.option(Reply::from_wire)?);
+        let request = ClaimRequest::take(&mut input)?;
         input.finish()?;
-        let claim = Claim { id, connection, user, age, client, has_begun, reply };
-        Ok(ClaimRequest { group, command, claim })
+        Ok(request)
     }
 }
 
-fn put_time(out: &mut Encoder, time: Duration) {
+fn put_time(out: &mut Encoder, time: &Duration) {
     out.put_varint(time.as_millis().min(u32::MAX.into()) as u64);
 }
 

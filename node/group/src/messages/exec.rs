@@ -3,7 +3,10 @@
 //! (the same with leases).
 
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{
+    DecodeError, Decoder, Encoder, WireValue, decode_payload, encode_payload, put_list, take_list,
+    wire,
+};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
@@ -19,7 +22,7 @@ pub const COMMANDS_MAX: usize = 1024;
 pub const REPLY_BYTES_MAX: usize = 12 << 20;
 const _: () = assert!(REPLY_BYTES_MAX + COMMAND_REPLY_BYTES_MAX < PAYLOAD_BYTES_MAX);
 /// Longest node name on the wire.
-const NAME_BYTES_MAX: usize = 256;
+pub(crate) const NAME_BYTES_MAX: usize = 256;
 
 /// The outcome of a command.
 #[derive(Debug, Clone, PartialEq)]
@@ -66,25 +69,18 @@ impl ExecRequest {
     /// Like [`ExecRequest::encode`], for borrowed commands.
     pub fn encode_of(group: GroupId, commands: &[Command]) -> Bytes {
         let size: usize = commands.iter().map(Command::size).sum();
-        let mut out = Encoder::with_capacity(size + 16);
-        out.put_u8(EXEC_VERSION);
-        out.put_group(group);
-        out.put_varint(commands.len() as u64);
-        for command in commands {
-            command.to_wire(&mut out);
-        }
-        out.into_bytes()
+        encode_payload(EXEC_VERSION, size + 16, |out| {
+            out.put_group(group);
+            put_list(out, commands, Command::to_wire);
+        })
     }
 
     pub fn decode(payload: &Bytes) -> Result<ExecRequest, DecodeError> {
-        let mut input = Decoder::shared(payload);
-        input.version(EXEC_VERSION)?;
-        let group = input.group()?;
-        let count = input.count(COMMANDS_MAX, 2)?;
-        let commands =
-            (0..count).map(|_| Command::from_wire(&mut input)).collect::<Result<_, _>>()?;
-        input.finish()?;
-        Ok(ExecRequest { group, commands })
+        decode_payload(EXEC_VERSION, Decoder::shared(payload), |input| {
+            let group = input.group()?;
+            let commands = take_list(input, COMMANDS_MAX, 2, Command::from_wire)?;
+            Ok(ExecRequest { group, commands })
+        })
     }
 }
 
@@ -95,64 +91,39 @@ const ASK_ALONE: u8 = 3;
 /// A barrier with a read lease.
 const LEASED: u8 = 4;
 
+wire! { enum Outcome, "an outcome (0 done, 1 not applied, 2 unknown)" {
+    DONE => Done(reply: methods(Reply::to_wire, Reply::from_wire)),
+    NOT_APPLIED => NotApplied { leader: option(text(NAME_BYTES_MAX)) },
+    UNKNOWN => Unknown,
+}}
+
 /// The payload of the answer to an exec.
 pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
-    let mut out = Encoder::new();
-    out.put_u8(EXEC_VERSION);
-    out.put_varint(outcomes.len() as u64);
-    for outcome in outcomes {
-        match outcome {
-            Outcome::Done(reply) => {
-                out.put_u8(DONE);
-                reply.to_wire(&mut out);
-            }
-            Outcome::NotApplied { leader } => {
-                out.put_u8(NOT_APPLIED);
-                out.put_option(leader.as_deref(), |out, name| out.put_text(name));
-            }
-            Outcome::Unknown => out.put_u8(UNKNOWN),
-        }
-    }
-    out.into_bytes()
+    encode_payload(EXEC_VERSION, 0, |out| put_list(out, outcomes, Outcome::put))
 }
 
 pub fn decode_outcomes(payload: &Bytes) -> Result<Vec<Outcome>, DecodeError> {
-    let mut input = Decoder::shared(payload);
-    input.version(EXEC_VERSION)?;
-    let count = input.count(COMMANDS_MAX, 1)?;
-    let mut outcomes = Vec::with_capacity(count);
-    for _ in 0..count {
-        let error = input.error("an outcome (0 done, 1 not applied, 2 unknown)");
-        outcomes.push(match input.u8()? {
-            DONE => Outcome::Done(Reply::from_wire(&mut input)?),
-            NOT_APPLIED => Outcome::NotApplied { leader: decode_name(&mut input)? },
-            UNKNOWN => Outcome::Unknown,
-            _ => return Err(error),
-        });
-    }
-    input.finish()?;
-    Ok(outcomes)
+    decode_payload(EXEC_VERSION, Decoder::shared(payload), |input| {
+        take_list(input, COMMANDS_MAX, 1, Outcome::take)
+    })
 }
 
-pub(crate) fn decode_name(input: &mut Decoder<'_>) -> Result<Option<String>, DecodeError> {
+fn decode_name(input: &mut Decoder<'_>) -> Result<Option<String>, DecodeError> {
     input.option(|input| Ok(input.text(NAME_BYTES_MAX)?.to_owned()))
 }
 
 /// The payload of RPC kinds 21 and 22: the group, and the time that a tick must reach (0: none).
 pub fn encode_barrier_request(group: GroupId, tick_ms: u64) -> Bytes {
-    let mut out = Encoder::with_capacity(16);
-    out.put_u8(EXEC_VERSION);
-    out.put_group(group);
-    out.put_varint(tick_ms);
-    out.into_bytes()
+    encode_payload(EXEC_VERSION, 16, |out| {
+        out.put_group(group);
+        out.put_varint(tick_ms);
+    })
 }
 
 pub fn decode_barrier_request(payload: &Bytes) -> Result<(GroupId, u64), DecodeError> {
-    let mut input = Decoder::shared(payload);
-    input.version(EXEC_VERSION)?;
-    let request = (input.group()?, input.varint()?);
-    input.finish()?;
-    Ok(request)
+    decode_payload(EXEC_VERSION, Decoder::shared(payload), |input| {
+        Ok((input.group()?, input.varint()?))
+    })
 }
 
 /// A read barrier (read index). A replica that has applied `log_id` and reads at `clock_ms` sees
@@ -175,84 +146,57 @@ pub const BARRIERS_MAX: usize = 1024;
 
 /// The payload of the answer to RPC kinds 21 and 22.
 pub fn encode_barrier(answer: &BarrierAnswer) -> Bytes {
-    let mut out = Encoder::with_capacity(32);
-    out.put_u8(EXEC_VERSION);
-    put_barrier(&mut out, answer);
-    out.into_bytes()
+    encode_payload(EXEC_VERSION, 32, |out| put_barrier(out, answer))
 }
 
 /// Reads what [`encode_barrier`] wrote.
 pub fn decode_barrier(payload: &Bytes) -> Result<BarrierAnswer, DecodeError> {
-    let mut input = Decoder::shared(payload);
-    input.version(EXEC_VERSION)?;
-    let error = input.error("a read barrier (0) or a leader (1)");
-    let answer = barrier(&mut input)?.ok_or(error)?;
-    input.finish()?;
-    Ok(answer)
+    decode_payload(EXEC_VERSION, Decoder::shared(payload), |input| {
+        let error = input.error("a read barrier (0) or a leader (1)");
+        barrier(input)?.ok_or(error)
+    })
 }
 
 /// The payload of RPC kind 25: groups, [`BARRIERS_MAX`] at most.
 pub fn encode_barriers_request(groups: &[GroupId]) -> Bytes {
-    begin_with_groups(groups).into_bytes()
+    encode_payload(EXEC_VERSION, 4 + 2 * groups.len(), |out| put_groups(out, groups))
 }
 
 pub fn decode_barriers_request(payload: &Bytes) -> Result<Vec<GroupId>, DecodeError> {
-    let mut input = Decoder::shared(payload);
-    let groups = take_groups(&mut input)?;
-    input.finish()?;
-    Ok(groups)
+    decode_payload(EXEC_VERSION, Decoder::shared(payload), take_groups)
 }
 
 /// The payload of RPC kind 26: that of kind 25, and the length of the leases in milliseconds.
 pub fn encode_leases_request(groups: &[GroupId], length: Duration) -> Bytes {
-    let mut out = begin_with_groups(groups);
-    out.put_varint(length.as_millis() as u64);
-    out.into_bytes()
+    encode_payload(EXEC_VERSION, 4 + 2 * groups.len(), |out| {
+        put_groups(out, groups);
+        out.put_varint(length.as_millis() as u64);
+    })
 }
 
 pub fn decode_leases_request(payload: &Bytes) -> Result<(Vec<GroupId>, Duration), DecodeError> {
-    let mut input = Decoder::shared(payload);
-    let request = (take_groups(&mut input)?, Duration::from_millis(input.varint()?));
-    input.finish()?;
-    Ok(request)
+    decode_payload(EXEC_VERSION, Decoder::shared(payload), |input| {
+        Ok((take_groups(input)?, Duration::from_millis(input.varint()?)))
+    })
 }
 
-fn begin_with_groups(groups: &[GroupId]) -> Encoder {
-    let mut out = Encoder::with_capacity(4 + 2 * groups.len());
-    out.put_u8(EXEC_VERSION);
-    out.put_varint(groups.len() as u64);
-    groups.iter().for_each(|group| out.put_group(*group));
-    out
-}
-
-fn take_groups(input: &mut Decoder<'_>) -> Result<Vec<GroupId>, DecodeError> {
-    input.version(EXEC_VERSION)?;
-    let count = input.count(BARRIERS_MAX, 1)?;
-    (0..count).map(|_| input.group()).collect()
-}
+wire! { fn put_groups(&[GroupId]), take_groups -> Vec<GroupId> = list(BARRIERS_MAX, 1) }
 
 /// The payload of the answer to RPC kinds 25 and 26: one answer for each requested group, in order.
 /// `None` means that there is no immediate answer, so that group must be requested separately.
 pub fn encode_barriers(answers: &[Option<BarrierAnswer>]) -> Bytes {
-    let mut out = Encoder::with_capacity(4 + 24 * answers.len());
-    out.put_u8(EXEC_VERSION);
-    out.put_varint(answers.len() as u64);
-    for answer in answers {
-        match answer {
-            Some(answer) => put_barrier(&mut out, answer),
+    encode_payload(EXEC_VERSION, 4 + 24 * answers.len(), |out| {
+        put_list(out, answers, |answer, out| match answer {
+            Some(answer) => put_barrier(out, answer),
             None => out.put_u8(ASK_ALONE),
-        }
-    }
-    out.into_bytes()
+        })
+    })
 }
 
 pub fn decode_barriers(payload: &Bytes) -> Result<Vec<Option<BarrierAnswer>>, DecodeError> {
-    let mut input = Decoder::shared(payload);
-    input.version(EXEC_VERSION)?;
-    let count = input.count(BARRIERS_MAX, 1)?;
-    let answers = (0..count).map(|_| barrier(&mut input)).collect::<Result<_, _>>()?;
-    input.finish()?;
-    Ok(answers)
+    decode_payload(EXEC_VERSION, Decoder::shared(payload), |input| {
+        take_list(input, BARRIERS_MAX, 1, barrier)
+    })
 }
 
 fn put_barrier(out: &mut Encoder, answer: &BarrierAnswer) {

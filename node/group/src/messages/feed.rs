@@ -4,7 +4,7 @@
 //! changes of the asking node's subscriptions, so that every node can count them.
 
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, wire};
 use flotilla_model::Message;
 use flotilla_topology::ids::GroupId;
 use std::time::Duration;
@@ -115,71 +115,40 @@ pub struct Polled {
     pub reads: Vec<FeedRead>,
 }
 
-fn put_all<T>(out: &mut Encoder, items: &[T], put: impl Fn(&T, &mut Encoder)) {
-    out.put_varint(items.len() as u64);
-    items.iter().for_each(|item| put(item, out));
+wire! { enum SpaceId, "a flag, 0 or 1" {
+    0 => Databases,
+    1 => Named(id: varint32),
+}}
+
+wire! { enum SubscriptionKind, "a kind of subscription (0 to 2)" {
+    0 => Channel,
+    1 => Pattern,
+    2 => Shard,
+}}
+
+wire! { struct SubscriptionCount { kind, name: bytes(usize::MAX), clients: varint32 } }
+
+wire! { struct FeedCursor { group, index: option(varint), keys_ms: varint } }
+
+wire! { struct Poll {
+    space,
+    instance: u64,
+    serial: varint,
+    replaces,
+    subscriptions: list(usize::MAX, 1),
+    wait: with(put_wait, take_wait),
+    keys,
+    cursors: list(GROUPS_MAX, 1),
+}}
+// Names are copied, because the receiver keeps them.
+wire! { payload Poll, VERSION, copied }
+
+fn put_wait(out: &mut Encoder, wait: &Duration) {
+    out.put_varint(wait.as_millis() as u64);
 }
 
-fn take_all<'a, T>(
-    input: &mut Decoder<'a>,
-    max: usize,
-    take: impl Fn(&mut Decoder<'a>) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    (0..input.count(max, 1)?).map(|_| take(input)).collect()
-}
-
-impl Poll {
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(VERSION);
-        let named = match self.space {
-            SpaceId::Databases => None,
-            SpaceId::Named(id) => Some(u64::from(id)),
-        };
-        out.put_option(named, Encoder::put_varint);
-        out.put_u64(self.instance);
-        out.put_varint(self.serial);
-        out.put_bool(self.replaces);
-        put_all(&mut out, &self.subscriptions, |one, out| {
-            out.put_u8(one.kind as u8);
-            out.put_bytes(&one.name);
-            out.put_varint(u64::from(one.clients));
-        });
-        out.put_varint(self.wait.as_millis() as u64);
-        out.put_bool(self.keys);
-        put_all(&mut out, &self.cursors, |cursor, out| {
-            out.put_group(cursor.group);
-            out.put_option(cursor.index, Encoder::put_varint);
-            out.put_varint(cursor.keys_ms);
-        });
-        out.into_bytes()
-    }
-
-    /// Names are copied, because the receiver keeps them.
-    pub fn decode(bytes: &[u8]) -> Result<Poll, DecodeError> {
-        let mut input = Decoder::new(bytes);
-        input.version(VERSION)?;
-        let poll = Poll {
-            space: input.option(Decoder::varint32)?.map_or(SpaceId::Databases, SpaceId::Named),
-            instance: input.u64()?,
-            serial: input.varint()?,
-            replaces: input.bool()?,
-            subscriptions: take_all(&mut input, usize::MAX, |input| {
-                let unknown = input.error("a kind of subscription (0 to 2)");
-                let kind = *SubscriptionKind::ALL.get(usize::from(input.u8()?)).ok_or(unknown)?;
-                let (name, clients) = (input.bytes(usize::MAX)?, input.varint32()?);
-                Ok(SubscriptionCount { kind, name, clients })
-            })?,
-            wait: Duration::from_millis(input.varint()?).min(POLL_WAIT_MAX),
-            keys: input.bool()?,
-            cursors: take_all(&mut input, GROUPS_MAX, |input| {
-                let (group, index) = (input.group()?, input.option(Decoder::varint)?);
-                Ok(FeedCursor { group, index, keys_ms: input.varint()? })
-            })?,
-        };
-        input.finish()?;
-        Ok(poll)
-    }
+fn take_wait(input: &mut Decoder<'_>) -> Result<Duration, DecodeError> {
+    Ok(Duration::from_millis(input.varint()?).min(POLL_WAIT_MAX))
 }
 
 impl FeedRead {
@@ -189,59 +158,26 @@ impl FeedRead {
         let has_keys = keys && (page.keys_lost || !page.keys.is_empty());
         has_keys || page.gap || page.more || !page.messages.is_empty()
     }
-
-    fn encode(&self, out: &mut Encoder) {
-        out.put_bool(matches!(self, FeedRead::Page(_)));
-        match self {
-            FeedRead::NotLeader(leader) => out.put_option(leader.as_deref(), Encoder::put_text),
-            FeedRead::Page(page) => {
-                out.put_varint(page.index);
-                out.put_bool(page.more);
-                out.put_bool(page.gap);
-                put_all(out, &page.messages, Message::encode);
-                put_all(out, &page.keys, |key, out| out.put_bytes(key));
-                out.put_bool(page.keys_lost);
-                out.put_varint(page.keys_ms);
-            }
-        }
-    }
-
-    fn decode(input: &mut Decoder<'_>) -> Result<FeedRead, DecodeError> {
-        if !input.bool()? {
-            let leader = input.option(|input| input.text(NAME_BYTES_MAX).map(str::to_owned))?;
-            return Ok(FeedRead::NotLeader(leader));
-        }
-        Ok(FeedRead::Page(FeedPage {
-            index: input.varint()?,
-            more: input.bool()?,
-            gap: input.bool()?,
-            messages: take_all(input, usize::MAX, Message::decode)?,
-            keys: take_all(input, usize::MAX, |input| input.bytes(usize::MAX))?,
-            keys_lost: input.bool()?,
-            keys_ms: input.varint()?,
-        }))
-    }
 }
 
-impl Polled {
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(VERSION);
-        out.put_bool(self.has_subscriptions);
-        put_all(&mut out, &self.reads, FeedRead::encode);
-        out.into_bytes()
-    }
+wire! { struct FeedPage {
+    index: varint,
+    more,
+    gap,
+    messages: list(usize::MAX, 1, methods(Message::encode, Message::decode)),
+    keys: list(usize::MAX, 1, bytes(usize::MAX)),
+    keys_lost,
+    keys_ms: varint,
+}}
 
-    /// Messages and keys are copied: one that waits in a queue must not keep the answer alive.
-    pub fn decode(bytes: &[u8]) -> Result<Polled, DecodeError> {
-        let mut input = Decoder::new(bytes);
-        input.version(VERSION)?;
-        let has_subscriptions = input.bool()?;
-        let reads = take_all(&mut input, GROUPS_MAX, FeedRead::decode)?;
-        input.finish()?;
-        Ok(Polled { has_subscriptions, reads })
-    }
-}
+wire! { enum FeedRead, "a flag, 0 or 1" {
+    0 => NotLeader(leader: option(text(NAME_BYTES_MAX))),
+    1 => Page(page),
+}}
+
+wire! { struct Polled { has_subscriptions, reads: list(GROUPS_MAX, 1) } }
+// Messages and keys are copied: one that waits in a queue must not keep the answer alive.
+wire! { payload Polled, VERSION, copied }
 
 /// A poll and an answer that use every field.
 #[cfg(any(test, feature = "lab"))]

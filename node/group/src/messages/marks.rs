@@ -8,10 +8,9 @@
 //! | the same, as kind 139 | a group's syncer | the greatest timestamp that a peer has committed |
 //! | [`ProbeRequest`] | any syncer | the present marks of a peer: [`Probe`] |
 
-use crate::messages::sync::{TEXT_BYTES_MAX, VECTOR_MAX, WireValue, clip};
+use crate::messages::sync::TEXT_BYTES_MAX;
 use crate::messages::token::{NAME_BYTES_MAX, WriteMark};
-use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::wire;
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
 use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeSet;
@@ -22,25 +21,8 @@ const REQUEST_VERSION: u8 = 1;
 /// nothing waits for long on behalf of a client that is gone.
 pub const POLL_MAX: Duration = Duration::from_secs(1);
 
-type Decoded<T> = Result<T, DecodeError>;
-
 /// A set of peer clusters.
 pub type Peers = BTreeSet<ClusterId>;
-
-fn encode(put: impl FnOnce(&mut Encoder)) -> Bytes {
-    let mut out = Encoder::new();
-    out.put_u8(REQUEST_VERSION);
-    put(&mut out);
-    out.into_bytes()
-}
-
-fn decode<T>(bytes: &[u8], take: impl FnOnce(&mut Decoder<'_>) -> Decoded<T>) -> Decoded<T> {
-    let mut from = Decoder::new(bytes);
-    from.version(REQUEST_VERSION)?;
-    let request = take(&mut from)?;
-    from.finish()?;
-    Ok(request)
-}
 
 /// Asks for a mark that covers every write acknowledged before the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,17 +31,8 @@ pub struct MarkRequest {
     pub group: GroupId,
 }
 
-impl MarkRequest {
-    /// The payload of the RPC.
-    pub fn encode(&self) -> Bytes {
-        encode(|out| out.put_group(self.group))
-    }
-
-    /// Reads what [`MarkRequest::encode`] wrote.
-    pub fn decode(bytes: &[u8]) -> Decoded<MarkRequest> {
-        decode(bytes, |from| Ok(MarkRequest { group: from.group()? }))
-    }
-}
+wire! { struct MarkRequest { group } }
+wire! { payload MarkRequest, REQUEST_VERSION, copied }
 
 /// Asks whether a group has the writes of a mark, as far as they are in its slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,32 +49,8 @@ pub struct ArrivalRequest {
     pub wait: bool,
 }
 
-impl ArrivalRequest {
-    /// The payload of the RPC.
-    pub fn encode(&self) -> Bytes {
-        encode(|out| {
-            out.put_group(self.group);
-            out.put_origin(self.origin);
-            self.mark.put(out);
-            out.put_bool(self.any_history);
-            out.put_bool(self.wait);
-        })
-    }
-
-    /// Reads what [`ArrivalRequest::encode`] wrote.
-    pub fn decode(bytes: &[u8]) -> Decoded<ArrivalRequest> {
-        decode(bytes, |from| {
-            let (group, origin, mark) = (from.group()?, from.origin()?, WriteMark::take(from)?);
-            Ok(ArrivalRequest {
-                group,
-                origin,
-                mark,
-                any_history: from.bool()?,
-                wait: from.bool()?,
-            })
-        })
-    }
-}
+wire! { struct ArrivalRequest { group, origin, mark, any_history, wait } }
+wire! { payload ArrivalRequest, REQUEST_VERSION, copied }
 
 /// Whether a group has the writes of a mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,21 +63,11 @@ pub enum Arrival {
     Lost,
 }
 
-impl WireValue for Arrival {
-    fn put(&self, out: &mut Encoder) {
-        out.put_u8(*self as u8);
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Arrival> {
-        let error = from.error("pending (0), arrived (1) or lost (2)");
-        match from.u8()? {
-            0 => Ok(Arrival::Pending),
-            1 => Ok(Arrival::Arrived),
-            2 => Ok(Arrival::Lost),
-            _ => Err(error),
-        }
-    }
-}
+wire! { enum Arrival, "pending (0), arrived (1) or lost (2)" {
+    0 => Pending,
+    1 => Arrived,
+    2 => Lost,
+}}
 
 /// Asks which peers have acknowledged a group's writes up to a timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,49 +81,8 @@ pub struct DeliveryRequest {
     pub wait_beyond: Option<Peers>,
 }
 
-impl DeliveryRequest {
-    /// The payload of the RPC.
-    pub fn encode(&self) -> Bytes {
-        encode(|out| {
-            out.put_group(self.group);
-            out.put_hlc(self.written);
-            out.put_option(self.wait_beyond.as_ref(), |out, peers| peers.put(out));
-        })
-    }
-
-    /// Reads what [`DeliveryRequest::encode`] wrote.
-    pub fn decode(bytes: &[u8]) -> Decoded<DeliveryRequest> {
-        decode(bytes, |from| {
-            let (group, written) = (from.group()?, from.hlc()?);
-            Ok(DeliveryRequest {
-                group,
-                written,
-                wait_beyond: from.option(<Peers as WireValue>::take)?,
-            })
-        })
-    }
-}
-
-impl WireValue for Option<Hlc> {
-    fn put(&self, out: &mut Encoder) {
-        out.put_option(*self, Encoder::put_hlc);
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Option<Hlc>> {
-        from.option(Decoder::hlc)
-    }
-}
-
-impl WireValue for Peers {
-    fn put(&self, out: &mut Encoder) {
-        out.put_varint(self.len() as u64);
-        self.iter().for_each(|peer| out.put_cluster(*peer));
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Peers> {
-        (0..from.count(VECTOR_MAX, 1)?).map(|_| from.cluster()).collect()
-    }
-}
+wire! { struct DeliveryRequest { group, written, wait_beyond } }
+wire! { payload DeliveryRequest, REQUEST_VERSION, copied }
 
 /// Asks a syncer to fetch the marks of a namespace from a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -195,23 +93,8 @@ pub struct ProbeRequest {
     pub namespace: String,
 }
 
-impl ProbeRequest {
-    /// The payload of the RPC.
-    pub fn encode(&self) -> Bytes {
-        encode(|out| {
-            out.put_cluster(self.peer);
-            out.put_text(&self.namespace);
-        })
-    }
-
-    /// Reads what [`ProbeRequest::encode`] wrote.
-    pub fn decode(bytes: &[u8]) -> Decoded<ProbeRequest> {
-        decode(bytes, |from| {
-            let peer = from.cluster()?;
-            Ok(ProbeRequest { peer, namespace: from.text(NAME_BYTES_MAX)?.to_owned() })
-        })
-    }
-}
+wire! { struct ProbeRequest { peer, namespace: text(NAME_BYTES_MAX) } }
+wire! { payload ProbeRequest, REQUEST_VERSION, copied }
 
 /// What a peer says about its writes in a namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -225,37 +108,17 @@ pub enum Probe {
     Fenced,
 }
 
-impl WireValue for Probe {
-    fn put(&self, out: &mut Encoder) {
-        match self {
-            Probe::Marks(origin, marks) => {
-                out.put_u8(0);
-                out.put_origin(*origin);
-                marks.put(out);
-            }
-            Probe::Unreachable(reason) => {
-                out.put_u8(1);
-                out.put_text(clip(reason));
-            }
-            Probe::Fenced => out.put_u8(2),
-        }
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Probe> {
-        let error = from.error("marks (0), unreachable (1) or fenced (2)");
-        match from.u8()? {
-            0 => Ok(Probe::Marks(from.origin()?, Vec::<WriteMark>::take(from)?)),
-            1 => Ok(Probe::Unreachable(from.text(TEXT_BYTES_MAX)?.to_owned())),
-            2 => Ok(Probe::Fenced),
-            _ => Err(error),
-        }
-    }
-}
+wire! { enum Probe, "marks (0), unreachable (1) or fenced (2)" {
+    0 => Marks(origin, marks),
+    1 => Unreachable(reason: clipped(TEXT_BYTES_MAX)),
+    2 => Fenced,
+}}
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::messages::sync::Answer;
+    use bytes::Bytes;
     use flotilla_topology::ids::Incarnation;
     use flotilla_topology::slot::SlotRange;
 

@@ -9,7 +9,9 @@
 //! the command not applied, and every retry carries the body.
 
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{
+    DecodeError, Decoder, Encoder, WireValue, decode_payload, encode_payload, wire,
+};
 use flotilla_base::integer::parse_integer;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
@@ -39,24 +41,23 @@ pub(crate) struct Seal {
     pub(crate) caller: Caller,
 }
 
+wire! { struct Seal {
+    digest: option(with(put_digest, take_digest)),
+    caller: Caller { is_cluster_client, rights: bytes(usize::MAX) },
+}}
+
 impl Seal {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = Encoder::with_capacity(32 + self.caller.rights.len());
-        out.put_u8(VERSION);
-        out.put_option(self.digest, |out, digest| out.put_raw(&digest.0));
-        out.put_bool(self.caller.is_cluster_client);
-        out.put_bytes(&self.caller.rights);
-        out.into_bytes()
+        encode_payload(VERSION, 32 + self.caller.rights.len(), |out| self.put(out))
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Seal, DecodeError> {
-        let mut input = Decoder::shared(bytes);
-        input.version(VERSION)?;
-        let digest = input.option(take_digest)?;
-        let caller = Caller { is_cluster_client: input.bool()?, rights: input.bytes(usize::MAX)? };
-        input.finish()?;
-        Ok(Seal { digest, caller })
+        decode_payload(VERSION, Decoder::shared(bytes), Seal::take)
     }
+}
+
+fn put_digest(out: &mut Encoder, digest: &Digest) {
+    out.put_raw(&digest.0);
 }
 
 fn take_digest(input: &mut Decoder<'_>) -> Result<Digest, DecodeError> {
@@ -173,64 +174,21 @@ pub enum CacheRequest {
     TimeLimit(u64),
 }
 
-const FETCH: u8 = 0;
-const EXISTS: u8 = 1;
-const FLUSH: u8 = 2;
-const KILL: u8 = 3;
-const TIME_LIMIT: u8 = 4;
+wire! { enum CacheRequest, "fetch (0), exists (1), flush (2), kill (3) or time limit (4)" {
+    0 => Fetch(digest: with(put_digest, take_digest)),
+    1 => Exists(digests: list(DIGESTS_MAX, 20, with(put_digest, take_digest))),
+    2 => Flush,
+    3 => Kill(kind: with(put_call_kind, take_call_kind), namespace),
+    4 => TimeLimit(ms: varint),
+}}
+wire! { payload CacheRequest, VERSION, shared }
 
-impl CacheRequest {
-    /// The payload of the RPC.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(VERSION);
-        match self {
-            CacheRequest::Fetch(digest) => {
-                out.put_u8(FETCH);
-                out.put_raw(&digest.0);
-            }
-            CacheRequest::Exists(digests) => {
-                out.put_u8(EXISTS);
-                out.put_varint(digests.len() as u64);
-                digests.iter().for_each(|digest| out.put_raw(&digest.0));
-            }
-            CacheRequest::Flush => out.put_u8(FLUSH),
-            CacheRequest::Kill(kind, namespace) => {
-                out.put_u8(KILL);
-                out.put_bool(*kind == CallKind::Function);
-                out.put_option(*namespace, Encoder::put_namespace);
-            }
-            CacheRequest::TimeLimit(ms) => {
-                out.put_u8(TIME_LIMIT);
-                out.put_varint(*ms);
-            }
-        }
-        out.into_bytes()
-    }
+fn put_call_kind(out: &mut Encoder, kind: &CallKind) {
+    out.put_bool(*kind == CallKind::Function);
+}
 
-    /// Reads the payload of the RPC.
-    pub fn decode(payload: &Bytes) -> Result<CacheRequest, DecodeError> {
-        let mut input = Decoder::shared(payload);
-        input.version(VERSION)?;
-        let unknown = input.error("fetch (0), exists (1), flush (2), kill (3) or time limit (4)");
-        let request = match input.u8()? {
-            FETCH => CacheRequest::Fetch(take_digest(&mut input)?),
-            EXISTS => {
-                let count = input.count(DIGESTS_MAX, 20)?;
-                let digests = (0..count).map(|_| take_digest(&mut input));
-                CacheRequest::Exists(digests.collect::<Result<_, _>>()?)
-            }
-            FLUSH => CacheRequest::Flush,
-            KILL => {
-                let kind = if input.bool()? { CallKind::Function } else { CallKind::Script };
-                CacheRequest::Kill(kind, input.option(Decoder::namespace)?)
-            }
-            TIME_LIMIT => CacheRequest::TimeLimit(input.varint()?),
-            _ => return Err(unknown),
-        };
-        input.finish()?;
-        Ok(request)
-    }
+fn take_call_kind(input: &mut Decoder<'_>) -> Result<CallKind, DecodeError> {
+    Ok(if input.bool()? { CallKind::Function } else { CallKind::Script })
 }
 
 #[cfg(test)]

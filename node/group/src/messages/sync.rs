@@ -11,7 +11,9 @@
 //!   newer format reaches the leader, which rejects it with a reason.
 
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{
+    DecodeError, Decoder, Encoder, ListItem, WireValue, decode_payload, encode_payload, wire,
+};
 use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::ids::{ClusterId, GroupId, LogId, Origin};
 use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
@@ -27,7 +29,7 @@ pub const EFFECT_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of clusters in a version vector. Cluster ids are 1 to 255.
 pub const VECTOR_MAX: usize = 255;
 /// Maximum number of source groups in one request, which is also the limit of a namespace.
-pub const CURSORS_MAX: usize = 1024;
+pub const CURSORS_MAX: usize = <LogId as ListItem>::COUNT_MAX;
 /// Maximum length of a reason or a node's name.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
@@ -39,19 +41,10 @@ type Decoded<T> = Result<T, DecodeError>;
 /// A version vector: a group's watermark for each cluster.
 pub type Vector = Vec<(ClusterId, Stamp)>;
 
-/// Appends a vector.
-pub fn put_vector(out: &mut Encoder, vector: &[(ClusterId, Stamp)]) {
-    out.put_varint(vector.len() as u64);
-    for (cluster, stamp) in vector {
-        out.put_cluster(*cluster);
-        out.put_stamp(*stamp);
-    }
-}
-
-/// Reads a vector.
-pub fn take_vector(from: &mut Decoder<'_>) -> Decoded<Vector> {
-    let count = from.count(VECTOR_MAX, 10)?;
-    (0..count).map(|_| Ok((from.cluster()?, from.stamp()?))).collect()
+wire! {
+    /// The encoding of a version vector.
+    pub fn put_vector(&[(ClusterId, Stamp)]), take_vector -> Vector =
+        list(VECTOR_MAX, 10, tuple(cluster, stamp))
 }
 
 /// An encoded effect, with the fields that a syncer needs to route it.
@@ -113,50 +106,29 @@ pub struct RemoteBatch {
     pub effects: Vec<RemoteEffect>,
 }
 
+wire! { struct RemoteBatch {
+    target,
+    origin,
+    source_group,
+    source_slots,
+    from,
+    to,
+    closed,
+    fence: methods(SequenceGuard::encode, SequenceGuard::decode),
+    vector: with(put_vector, take_vector),
+    effects: list(EFFECTS_MAX, RemoteEffect::BYTES_MIN, RemoteEffect),
+}}
+
 impl RemoteBatch {
     /// The bytes of an RPC of kind 30.
     pub fn encode(&self) -> Bytes {
         let body: usize = self.effects.iter().map(|e| e.body.len() + 16).sum();
-        let mut out = Encoder::with_capacity(body + 128);
-        out.put_u8(REMOTE_VERSION);
-        out.put_group(self.target);
-        out.put_origin(self.origin);
-        out.put_group(self.source_group);
-        out.put_slots(self.source_slots);
-        out.put_log_id(self.from);
-        out.put_log_id(self.to);
-        out.put_stamp(self.closed);
-        self.fence.encode(&mut out);
-        put_vector(&mut out, &self.vector);
-        out.put_varint(self.effects.len() as u64);
-        for effect in &self.effects {
-            effect.put(&mut out);
-        }
-        out.into_bytes()
+        encode_payload(REMOTE_VERSION, body + 128, |out| self.put(out))
     }
 
     /// Reads what [`RemoteBatch::encode`] wrote; the effects share `bytes`.
     pub fn decode(bytes: &Bytes) -> Decoded<RemoteBatch> {
-        let mut from = Decoder::shared(bytes);
-        from.version(REMOTE_VERSION)?;
-        let mut batch = RemoteBatch {
-            target: from.group()?,
-            origin: from.origin()?,
-            source_group: from.group()?,
-            source_slots: from.slots()?,
-            from: from.log_id()?,
-            to: from.log_id()?,
-            closed: from.stamp()?,
-            fence: SequenceGuard::decode(&mut from)?,
-            vector: take_vector(&mut from)?,
-            effects: Vec::new(),
-        };
-        let count = from.count(EFFECTS_MAX, RemoteEffect::BYTES_MIN)?;
-        for _ in 0..count {
-            batch.effects.push(RemoteEffect::take(&mut from)?);
-        }
-        from.finish()?;
-        Ok(batch)
+        decode_payload(REMOTE_VERSION, Decoder::shared(bytes), RemoteBatch::take)
     }
 }
 
@@ -169,17 +141,7 @@ pub struct LeaderIs {
     pub term: u64,
 }
 
-impl LeaderIs {
-    fn put(&self, out: &mut Encoder) {
-        out.put_option(self.node.as_deref(), |out, node| out.put_text(node));
-        out.put_varint(self.term);
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<LeaderIs> {
-        let node = from.option(|from| Ok(from.text(TEXT_BYTES_MAX)?.to_owned()))?;
-        Ok(LeaderIs { node, term: from.varint()? })
-    }
-}
+wire! { struct LeaderIs { node: option(text(TEXT_BYTES_MAX)), term: varint } }
 
 /// A leader's answer to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -215,6 +177,8 @@ pub struct Seed {
     pub start: LogId,
 }
 
+wire! { struct Seed { floors: list(VECTOR_MAX, AckedPosition::BYTES_MIN, AckedPosition), start } }
+
 /// The result of merging a [`RemoteBatch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchResult {
@@ -235,115 +199,32 @@ pub enum BatchResult {
     },
 }
 
-/// A value with a wire encoding, which an [`Answer`] can carry.
-pub trait WireValue: Sized {
-    fn put(&self, out: &mut Encoder);
-    fn take(from: &mut Decoder<'_>) -> Decoded<Self>;
-}
+wire! { enum BatchResult, "the result of a remote batch" {
+    0 => Accepted { cursor },
+    1 => Gap { cursor },
+    2 => Parked { ahead_ms: varint },
+}}
 
-impl WireValue for () {
-    fn put(&self, _out: &mut Encoder) {}
-
-    fn take(_from: &mut Decoder<'_>) -> Decoded<()> {
-        Ok(())
-    }
-}
-
-impl WireValue for BatchResult {
-    fn put(&self, out: &mut Encoder) {
-        match self {
-            BatchResult::Accepted { cursor } => {
-                out.put_u8(0);
-                out.put_log_id(*cursor);
-            }
-            BatchResult::Gap { cursor } => {
-                out.put_u8(1);
-                out.put_log_id(*cursor);
-            }
-            BatchResult::Parked { ahead_ms } => {
-                out.put_u8(2);
-                out.put_varint(*ahead_ms);
-            }
-        }
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<BatchResult> {
-        let error = from.error("the result of a remote batch");
-        Ok(match from.u8()? {
-            0 => BatchResult::Accepted { cursor: from.log_id()? },
-            1 => BatchResult::Gap { cursor: from.log_id()? },
-            2 => BatchResult::Parked { ahead_ms: from.varint()? },
-            _ => return Err(error),
-        })
-    }
-}
-
-impl WireValue for Vec<LogId> {
-    fn put(&self, out: &mut Encoder) {
-        out.put_varint(self.len() as u64);
-        self.iter().for_each(|cursor| out.put_log_id(*cursor));
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Vec<LogId>> {
-        let count = from.count(CURSORS_MAX, 2)?;
-        (0..count).map(|_| from.log_id()).collect()
-    }
-}
-
-impl WireValue for Seed {
-    fn put(&self, out: &mut Encoder) {
-        out.put_varint(self.floors.len() as u64);
-        self.floors.iter().for_each(|floor| floor.put(out));
-        out.put_log_id(self.start);
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Seed> {
-        let count = from.count(VECTOR_MAX, AckedPosition::BYTES_MIN)?;
-        let floors = (0..count).map(|_| AckedPosition::take(from)).collect::<Decoded<_>>()?;
-        Ok(Seed { floors, start: from.log_id()? })
-    }
-}
+wire! { enum Answer<T>, "a response from a group's leader" {
+    0 => Done(outcome),
+    1 => NotLeader(leader),
+    2 => Refused { reason: clipped(TEXT_BYTES_MAX) },
+}}
 
 impl<T: WireValue> Answer<T> {
     /// The bytes of the RPC's answer.
     pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(REMOTE_VERSION);
-        match self {
-            Answer::Done(outcome) => {
-                out.put_u8(0);
-                outcome.put(&mut out);
-            }
-            Answer::NotLeader(leader) => {
-                out.put_u8(1);
-                leader.put(&mut out);
-            }
-            Answer::Refused { reason } => {
-                out.put_u8(2);
-                out.put_text(clip(reason));
-            }
-        }
-        out.into_bytes()
+        encode_payload(REMOTE_VERSION, 0, |out| self.put(out))
     }
 
     /// Reads what [`Answer::encode`] wrote.
     pub fn decode(bytes: &[u8]) -> Decoded<Answer<T>> {
-        let mut from = Decoder::new(bytes);
-        from.version(REMOTE_VERSION)?;
-        let error = from.error("a response from a group's leader");
-        let answer = match from.u8()? {
-            0 => Answer::Done(T::take(&mut from)?),
-            1 => Answer::NotLeader(LeaderIs::take(&mut from)?),
-            2 => Answer::Refused { reason: from.text(TEXT_BYTES_MAX)?.to_owned() },
-            _ => return Err(error),
-        };
-        from.finish()?;
-        Ok(answer)
+        decode_payload(REMOTE_VERSION, Decoder::new(bytes), Answer::take)
     }
 }
 
 /// Requests the cursors of `group` for some groups of another cluster. Only the leader answers, and
-/// the read is linearizable.
+/// the read is linearizable. RPC kind 31.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CursorsRequest {
     /// The group that is asked.
@@ -354,31 +235,8 @@ pub struct CursorsRequest {
     pub source_groups: Vec<GroupId>,
 }
 
-impl CursorsRequest {
-    /// The bytes of an RPC of kind 31.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(REMOTE_VERSION);
-        out.put_group(self.group);
-        out.put_origin(self.origin);
-        out.put_varint(self.source_groups.len() as u64);
-        for group in &self.source_groups {
-            out.put_group(*group);
-        }
-        out.into_bytes()
-    }
-
-    /// Reads what [`CursorsRequest::encode`] wrote.
-    pub fn decode(bytes: &[u8]) -> Decoded<CursorsRequest> {
-        let mut from = Decoder::new(bytes);
-        from.version(REMOTE_VERSION)?;
-        let (group, origin) = (from.group()?, from.origin()?);
-        let count = from.count(CURSORS_MAX, 1)?;
-        let source_groups = (0..count).map(|_| from.group()).collect::<Decoded<_>>()?;
-        from.finish()?;
-        Ok(CursorsRequest { group, origin, source_groups })
-    }
-}
+wire! { struct CursorsRequest { group, origin, source_groups: list(CURSORS_MAX, 1) } }
+wire! { payload CursorsRequest, REMOTE_VERSION, copied }
 
 /// The position in a group's log that a peer cluster has acknowledged. It is replicated through
 /// that log. The log may be purged below the lowest such position, and the next learner starts
@@ -464,32 +322,12 @@ pub struct SeedRequest {
     pub group: GroupId,
 }
 
-impl SeedRequest {
-    /// The bytes of an RPC of kind 33.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(REMOTE_VERSION);
-        out.put_group(self.group);
-        out.into_bytes()
-    }
-
-    /// Reads what [`SeedRequest::encode`] wrote.
-    pub fn decode(bytes: &[u8]) -> Decoded<SeedRequest> {
-        let mut from = Decoder::new(bytes);
-        from.version(REMOTE_VERSION)?;
-        let group = from.group()?;
-        from.finish()?;
-        Ok(SeedRequest { group })
-    }
-}
+wire! { struct SeedRequest { group } }
+wire! { payload SeedRequest, REMOTE_VERSION, copied }
 
 /// Truncates text to [`TEXT_BYTES_MAX`] at a character boundary, so that the decoder accepts it.
 pub fn clip(text: &str) -> &str {
-    let mut end = text.len().min(TEXT_BYTES_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
 }
 
 #[cfg(test)]

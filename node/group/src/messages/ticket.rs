@@ -6,8 +6,7 @@
 //! released, or by an unknown outcome.
 
 use super::exec::Outcome;
-use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::wire;
 use flotilla_protocol::resp::Reply;
 
 const VERSION: u8 = 1;
@@ -16,23 +15,10 @@ const VERSION: u8 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
+wire! { struct Ticket(number: varint) }
+wire! { payload Ticket, VERSION, shared }
+
 impl Ticket {
-    /// The payload of an RPC of kind 28.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(VERSION);
-        out.put_varint(self.0);
-        out.into_bytes()
-    }
-
-    pub fn decode(payload: &Bytes) -> Result<Ticket, DecodeError> {
-        let mut input = Decoder::shared(payload);
-        input.version(VERSION)?;
-        let ticket = Ticket(input.varint()?);
-        input.finish()?;
-        Ok(ticket)
-    }
-
     /// The answer to kind 27 for a provisional outcome.
     pub fn attach(self, outcome: Outcome) -> Vec<Outcome> {
         vec![outcome, Outcome::Done(Reply::Int(self.0 as i64))]
@@ -53,6 +39,7 @@ impl Ticket {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
 
     #[test]
     fn a_ticket_has_golden_bytes() {

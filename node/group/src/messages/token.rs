@@ -4,9 +4,9 @@
 //! Clients get a token as URL-safe text with a checksum. It is not a secret and grants nothing: a
 //! forged one can only make its sender wait for the wrong writes.
 
-use crate::messages::sync::{CURSORS_MAX, WireValue};
+use crate::messages::sync::CURSORS_MAX;
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, ListItem, WireValue, unseal, wire};
 use flotilla_topology::ids::{GroupId, Origin};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
@@ -38,31 +38,12 @@ pub struct WriteMark {
     pub written: Hlc,
 }
 
-impl WireValue for WriteMark {
-    fn put(&self, out: &mut Encoder) {
-        out.put_group(self.group);
-        out.put_slots(self.slots);
-        out.put_hlc(self.history);
-        out.put_hlc(self.written);
-    }
+wire! { struct WriteMark { group, slots, history, written } }
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<WriteMark> {
-        let (group, slots) = (from.group()?, from.slots()?);
-        Ok(WriteMark { group, slots, history: from.hlc()?, written: from.hlc()? })
-    }
-}
-
-/// The marks of all groups of one namespace.
-impl WireValue for Vec<WriteMark> {
-    fn put(&self, out: &mut Encoder) {
-        out.put_varint(self.len() as u64);
-        self.iter().for_each(|mark| mark.put(out));
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Vec<WriteMark>> {
-        let count = from.count(CURSORS_MAX, MARK_BYTES_MIN)?;
-        (0..count).map(|_| WriteMark::take(from)).collect()
-    }
+/// A list has the marks of all groups of one namespace.
+impl ListItem for WriteMark {
+    const COUNT_MAX: usize = CURSORS_MAX;
+    const BYTES_MIN: usize = MARK_BYTES_MIN;
 }
 
 /// The writes that a cluster had acknowledged in some namespaces.

@@ -7,7 +7,7 @@
 use super::backup::{DeletionNote, Step};
 use super::events;
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, WireValue};
 use flotilla_eval::colocation::uses_all_keys;
 use flotilla_eval::{Comparison, Condition};
 use flotilla_protocol::command::{Command, CommandError, Place};

@@ -21,7 +21,7 @@
 
 use crate::messages::exec::BARRIERS_MAX;
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, decode_payload, encode_payload, wire};
 use flotilla_raft::{ChangeError, RaftStatus};
 use flotilla_topology::ids::ReplicaId;
 use std::time::{Duration, Instant};
@@ -91,21 +91,14 @@ impl LeaderTransfer {
 /// Encodes the answer to RPC kind 40, whose request has the format of kind 25: the applied index of
 /// each requested group, in order, or 0 if the node has no replica of it.
 pub fn encode_applied(indexes: &[u64]) -> Bytes {
-    let mut out = Encoder::with_capacity(4 + 8 * indexes.len());
-    out.put_u8(APPLIED_VERSION);
-    out.put_varint(indexes.len() as u64);
-    indexes.iter().for_each(|index| out.put_varint(*index));
-    out.into_bytes()
+    encode_payload(APPLIED_VERSION, 4 + 8 * indexes.len(), |out| put_indexes(out, indexes))
 }
 
 pub fn decode_applied(payload: &Bytes) -> Result<Vec<u64>, DecodeError> {
-    let mut input = Decoder::shared(payload);
-    input.version(APPLIED_VERSION)?;
-    let count = input.count(BARRIERS_MAX, 1)?;
-    let indexes = (0..count).map(|_| input.varint()).collect::<Result<_, _>>()?;
-    input.finish()?;
-    Ok(indexes)
+    decode_payload(APPLIED_VERSION, Decoder::shared(payload), take_indexes)
 }
+
+wire! { fn put_indexes(&[u64]), take_indexes -> Vec<u64> = list(BARRIERS_MAX, 1, varint) }
 
 #[cfg(test)]
 mod tests {

@@ -1,9 +1,8 @@
 //! The progress of the anti-entropy check against each peer. The group stores it for its syncer,
 //! so that whichever syncer comes next can continue the pass. Needs format level 4.
 
-use crate::messages::sync::WireValue;
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, ListItem, WireValue};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_topology::ids::Origin;
@@ -80,16 +79,9 @@ impl WireValue for AuditCheckpoint {
     }
 }
 
-impl WireValue for Vec<AuditCheckpoint> {
-    fn put(&self, out: &mut Encoder) {
-        out.put_varint(self.len() as u64);
-        self.iter().for_each(|checkpoint| checkpoint.put(out));
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Vec<AuditCheckpoint>> {
-        let count = from.count(PEERS_MAX, CHECKPOINT_BYTES_MIN)?;
-        (0..count).map(|_| AuditCheckpoint::take(from)).collect()
-    }
+impl ListItem for AuditCheckpoint {
+    const COUNT_MAX: usize = PEERS_MAX;
+    const BYTES_MIN: usize = CHECKPOINT_BYTES_MIN;
 }
 
 #[cfg(test)]

@@ -31,7 +31,9 @@ use crate::server::refused;
 use crate::types::{Member, RaftRole, Settings};
 use crate::wire::{self, Address};
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{
+    DecodeError, Decoder, WireValue, decode_payload, encode_payload, put_list, take_list, wire,
+};
 use flotilla_net::transport::{Class, ReplyTo, RpcError, kinds};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,57 +54,35 @@ pub(crate) struct ParkedGroup {
     pub(crate) position: ParkPosition,
 }
 
+wire! { struct ParkedGroup {
+    address: Address { group, to, from },
+    position: ParkPosition { term: varint, index: varint },
+}}
+
 /// Encodes a coalesced heartbeat: version, count, and for each group its id, receiver, sender, term
 /// and last index.
 pub(crate) fn encode_heartbeat(listed: impl ExactSizeIterator<Item = ParkedGroup>) -> Bytes {
-    let mut out = Encoder::with_capacity(16 + listed.len() * 16);
-    out.put_u8(wire::VERSION);
-    out.put_varint(listed.len() as u64);
-    for ParkedGroup { address, position } in listed {
-        out.put_group(address.group);
-        out.put_replica(address.to);
-        out.put_replica(address.from);
-        out.put_varint(position.term);
-        out.put_varint(position.index);
-    }
-    out.into_bytes()
+    encode_payload(wire::VERSION, 16 + listed.len() * 16, |out| {
+        out.put_varint(listed.len() as u64);
+        listed.for_each(|group| group.put(out));
+    })
 }
 
 pub(crate) fn decode_heartbeat(bytes: &Bytes) -> Result<Vec<ParkedGroup>, DecodeError> {
-    let mut input = Decoder::shared(bytes);
-    input.version(wire::VERSION)?;
-    let count = input.count(GROUPS_MAX, 5)?;
-    let mut listed = Vec::with_capacity(count);
-    for _ in 0..count {
-        let (group, to, from) = (input.group()?, input.replica()?, input.replica()?);
-        let address = Address { group, to, from };
-        listed.push(ParkedGroup {
-            address,
-            position: ParkPosition { term: input.varint()?, index: input.varint()? },
-        });
-    }
-    input.finish()?;
-    Ok(listed)
+    decode_payload(wire::VERSION, Decoder::shared(bytes), |input| {
+        take_list(input, GROUPS_MAX, 5, ParkedGroup::take)
+    })
 }
 
 /// Encodes the response: version, count, and the groups that the receiver refuses to park.
 pub(crate) fn encode_disagreed(groups: &[GroupId]) -> Bytes {
-    let mut out = Encoder::with_capacity(16 + groups.len() * 5);
-    out.put_u8(wire::VERSION);
-    out.put_varint(groups.len() as u64);
-    for group in groups {
-        out.put_group(*group);
-    }
-    out.into_bytes()
+    encode_payload(wire::VERSION, 16 + groups.len() * 5, |out| put_list(out, groups, GroupId::put))
 }
 
 pub(crate) fn decode_disagreed(bytes: &Bytes) -> Result<Vec<GroupId>, DecodeError> {
-    let mut input = Decoder::shared(bytes);
-    input.version(wire::VERSION)?;
-    let count = input.count(GROUPS_MAX, 1)?;
-    let groups = (0..count).map(|_| input.group()).collect::<Result<_, _>>()?;
-    input.finish()?;
-    Ok(groups)
+    decode_payload(wire::VERSION, Decoder::shared(bytes), |input| {
+        take_list(input, GROUPS_MAX, 1, GroupId::take)
+    })
 }
 
 /// The coalesced heartbeat for one process in one round.

@@ -8,15 +8,13 @@
 
 use super::{Decoded, put_sum, take_sum, to_answer};
 use crate::context::{GroupContext, eval_context};
-use crate::messages::sync::{
-    Answer, TEXT_BYTES_MAX, VECTOR_MAX, Vector, WireValue, put_vector, take_vector,
-};
+use crate::messages::sync::{Answer, TEXT_BYTES_MAX, Vector, put_vector, take_vector};
 use crate::replica::Group;
 use crate::sync::cursor::{self, version_vector};
 use crate::sync::full::compare::row_digests;
 use crate::sync::live_set::LiveSet;
 use crate::sync::{incarnation, reconcile};
-use flotilla_base::codec::{Decoder, Encoder};
+use flotilla_base::codec::{Decoder, Encoder, WireValue, wire};
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_eval::{Mix, Txn};
@@ -92,18 +90,7 @@ pub struct SampleRequest {
     pub cells: Cells,
 }
 
-impl SampleRequest {
-    pub(super) fn put(&self, out: &mut Encoder) {
-        out.put_group(self.group);
-        out.put_varint(self.at_ms);
-        self.cells.put(out);
-    }
-
-    pub(super) fn take(from: &mut Decoder<'_>) -> Decoded<SampleRequest> {
-        let (group, at_ms) = (from.group()?, from.varint()?);
-        Ok(SampleRequest { group, at_ms, cells: Cells::take(from)? })
-    }
-}
+wire! { struct SampleRequest { group, at_ms: varint, cells: Cells } }
 
 /// The digests of one cell. The default describes an empty cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -117,6 +104,8 @@ pub struct Cell {
     /// The number of rows, including hidden ones.
     pub rows: u64,
 }
+
+wire! { struct Cell { sum: with(put_sum, take_sum), keys: varint, state: u64, rows: varint } }
 
 /// A digest sample of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -133,41 +122,32 @@ pub struct DigestSample {
     pub cells: BTreeMap<(Slot, u16), Cell>,
 }
 
-impl WireValue for DigestSample {
-    fn put(&self, out: &mut Encoder) {
-        out.put_hlc(self.clock);
-        out.put_varint(self.live.len() as u64);
-        self.live.iter().for_each(|cluster| out.put_cluster(*cluster));
-        put_vector(out, &self.vector);
-        out.put_option(self.unsettled.as_deref(), Encoder::put_text);
-        out.put_varint(self.cells.len() as u64);
-        for ((slot, bucket), cell) in &self.cells {
-            out.put_slot(*slot);
-            out.put_varint(u64::from(*bucket));
-            put_sum(out, cell.sum);
-            out.put_varint(cell.keys);
-            out.put_u64(cell.state);
-            out.put_varint(cell.rows);
-        }
-    }
+wire! { struct DigestSample {
+    clock,
+    live,
+    vector: with(put_vector, take_vector),
+    unsettled: option(text(TEXT_BYTES_MAX)),
+    cells: with(put_cells, take_cells),
+}}
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<DigestSample> {
-        let clock = from.hlc()?;
-        let count = from.count(VECTOR_MAX, 1)?;
-        let live = (0..count).map(|_| from.cluster()).collect::<Decoded<_>>()?;
-        let vector = take_vector(from)?;
-        let unsettled = from.option(|from| Ok(from.text(TEXT_BYTES_MAX)?.to_owned()))?;
-        let mut cells = BTreeMap::new();
-        for _ in 0..from.count(CELLS_MAX, CELL_BYTES_MIN)? {
-            let error = from.error("a bucket number");
-            let slot = from.slot()?;
-            let bucket = u16::try_from(from.varint()?).map_err(|_| error)?;
-            let sum = take_sum(from)?;
-            let (keys, state) = (from.varint()?, from.u64()?);
-            cells.insert((slot, bucket), Cell { sum, keys, state, rows: from.varint()? });
-        }
-        Ok(DigestSample { clock, live, vector, unsettled, cells })
+fn put_cells(out: &mut Encoder, cells: &BTreeMap<(Slot, u16), Cell>) {
+    out.put_varint(cells.len() as u64);
+    for ((slot, bucket), cell) in cells {
+        out.put_slot(*slot);
+        out.put_varint(u64::from(*bucket));
+        cell.put(out);
     }
+}
+
+fn take_cells(from: &mut Decoder<'_>) -> Decoded<BTreeMap<(Slot, u16), Cell>> {
+    let mut cells = BTreeMap::new();
+    for _ in 0..from.count(CELLS_MAX, CELL_BYTES_MIN)? {
+        let error = from.error("a bucket number");
+        let slot = from.slot()?;
+        let bucket = u16::try_from(from.varint()?).map_err(|_| error)?;
+        cells.insert((slot, bucket), Cell::take(from)?);
+    }
+    Ok(cells)
 }
 
 impl Group {

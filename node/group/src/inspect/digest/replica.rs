@@ -3,11 +3,10 @@
 //! the note of a repaired replica.
 
 use super::{put_sum, take_sum};
-use crate::messages::sync::WireValue;
 use crate::replica::Group;
 use crate::sync::incomplete::LossNote;
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{Encoder, wire};
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_eval::Mix;
@@ -33,17 +32,7 @@ pub struct ReplicaState {
     pub rows: u64,
 }
 
-impl WireValue for ReplicaState {
-    fn put(&self, out: &mut Encoder) {
-        out.put_log_id(self.at);
-        put_sum(out, self.sum);
-        out.put_varint(self.rows);
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Result<ReplicaState, DecodeError> {
-        Ok(ReplicaState { at: from.log_id()?, sum: take_sum(from)?, rows: from.varint()? })
-    }
-}
+wire! { struct ReplicaState { at, sum: with(put_sum, take_sum), rows: varint } }
 
 impl Group {
     /// Digests this replica, whether it leads or not. Reads all rows: blocks on the disk.

@@ -1,8 +1,7 @@
 //! The note that an archived group logs ahead of a flush or a clean. It needs format level 3.
 
 use super::DEFINITIONS;
-use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::wire;
 
 const VERSION: u8 = 1;
 /// A longer command or client description is shortened.
@@ -21,36 +20,20 @@ pub struct DeletionNote {
     pub client: String,
 }
 
+wire! { struct DeletionNote {
+    id: u64,
+    before_ms: varint,
+    command: clipped(TEXT_BYTES_MAX),
+    client: clipped(TEXT_BYTES_MAX),
+}}
+// This is also the value of the row.
+wire! { payload DeletionNote, VERSION, shared }
+
 impl DeletionNote {
     /// The key of the row. Its kind is one that archives store.
     pub const ROW: [u8; 2] = [DEFINITIONS, 4];
     /// Its tag among the requests of RPC kind 23.
     pub(crate) const ASK_TAG: u8 = 121;
-
-    /// The value of the row.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(VERSION);
-        out.put_u64(self.id);
-        out.put_varint(self.before_ms);
-        for text in [&self.command, &self.client] {
-            out.put_text(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
-        }
-        out.into_bytes()
-    }
-
-    pub fn decode(value: &Bytes) -> Result<DeletionNote, DecodeError> {
-        let mut input = Decoder::new(value);
-        input.version(VERSION)?;
-        let note = DeletionNote {
-            id: input.u64()?,
-            before_ms: input.varint()?,
-            command: input.text(TEXT_BYTES_MAX)?.to_owned(),
-            client: input.text(TEXT_BYTES_MAX)?.to_owned(),
-        };
-        input.finish()?;
-        Ok(note)
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use super::state::Progress;
 use super::step::{Definitions, put_piece, put_pieces, take_piece, take_pieces};
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, WireValue, wire};
 use flotilla_eval::StagedKey;
 use flotilla_eval::load::{Piece, Tally};
 use flotilla_model::staged::Staged;
@@ -51,6 +51,32 @@ pub enum InPlaceStep {
     Finish { attempt: u64 },
     /// Adds each kind of definition of which the group has none, also outside the home.
     Define(Definitions),
+}
+
+wire! { enum InPlaceStep, "a step of an in-place restore (0 to 5)" {
+    0 => Inspect,
+    1 => Count(keys: list(COUNTED_KEYS_MAX, 1, bytes(usize::MAX))),
+    2 => Begin(run),
+    3 => Write {
+        attempt: u64,
+        batch: varint,
+        checksum: u32,
+        catches_up,
+        pieces: with(put_pieces, take_pieces),
+    },
+    4 => Finish { attempt: u64 },
+    5 => Define(definitions),
+}}
+
+/// A message carries the value of the row, with its length.
+impl WireValue for InPlaceRun {
+    fn put(&self, out: &mut Encoder) {
+        out.put_bytes(&self.encode());
+    }
+
+    fn take(input: &mut Decoder<'_>) -> Result<InPlaceRun, DecodeError> {
+        InPlaceRun::decode(&input.bytes(usize::MAX)?)
+    }
 }
 
 impl InPlaceRun {
@@ -130,57 +156,6 @@ impl InPlaceStep {
     /// answers each of those with `Done`, and its node then asks again.
     pub fn may_install(&self) -> bool {
         matches!(self, InPlaceStep::Write { .. } | InPlaceStep::Finish { .. })
-    }
-
-    pub(super) fn put(&self, out: &mut Encoder) {
-        match self {
-            InPlaceStep::Inspect => out.put_u8(0),
-            InPlaceStep::Count(keys) => {
-                out.put_u8(1);
-                out.put_varint(keys.len() as u64);
-                keys.iter().for_each(|key| out.put_bytes(key));
-            }
-            InPlaceStep::Begin(run) => {
-                out.put_u8(2);
-                out.put_bytes(&run.encode());
-            }
-            InPlaceStep::Write { attempt, batch, checksum, catches_up, pieces } => {
-                out.put_u8(3);
-                out.put_u64(*attempt);
-                out.put_varint(*batch);
-                out.put_u32(*checksum);
-                out.put_bool(*catches_up);
-                put_pieces(out, pieces);
-            }
-            InPlaceStep::Finish { attempt } => {
-                out.put_u8(4);
-                out.put_u64(*attempt);
-            }
-            InPlaceStep::Define(definitions) => {
-                out.put_u8(5);
-                definitions.put(out);
-            }
-        }
-    }
-
-    pub(super) fn take(input: &mut Decoder<'_>) -> Result<InPlaceStep, DecodeError> {
-        let unknown = input.error("a step of an in-place restore (0 to 5)");
-        Ok(match input.u8()? {
-            0 => InPlaceStep::Inspect,
-            1 => {
-                let keys = (0..input.count(COUNTED_KEYS_MAX, 1)?).map(|_| input.bytes(usize::MAX));
-                InPlaceStep::Count(keys.collect::<Result<_, _>>()?)
-            }
-            2 => InPlaceStep::Begin(InPlaceRun::decode(&input.bytes(usize::MAX)?)?),
-            3 => {
-                let (attempt, batch, checksum) = (input.u64()?, input.varint()?, input.u32()?);
-                let (catches_up, pieces) = (input.bool()?, take_pieces(input)?);
-                InPlaceStep::Write { attempt, batch, checksum, catches_up, pieces }
-            }
-            4 => InPlaceStep::Finish { attempt: input.u64()? },
-            5 => InPlaceStep::Define(Definitions::take(input)?),
-            _ => return Err(unknown),
-        })
     }
 }
 

@@ -6,7 +6,9 @@
 //! | 0x74 | version, and the [`Progress`] of the latest restore |
 
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{
+    DecodeError, Decoder, WireValue, decode_payload, encode_payload, put_list, take_list, wire,
+};
 use flotilla_model::view::Rows;
 use std::io;
 
@@ -38,49 +40,30 @@ pub struct Hold {
     pub export: bool,
 }
 
+wire! { struct Hold {
+    archive: u64,
+    label: text(LABEL_BYTES_MAX),
+    index: varint,
+    complete_ms: varint,
+    lag_max_ms: varint,
+    gaps: varint,
+    needs_base,
+    export,
+}}
+
 impl Hold {
     /// The key of the row.
     pub const ROW: [u8; 1] = [0x73];
 
-    pub(super) fn put(&self, out: &mut Encoder) {
-        out.put_u64(self.archive);
-        out.put_text(&self.label);
-        for number in [self.index, self.complete_ms, self.lag_max_ms, self.gaps] {
-            out.put_varint(number);
-        }
-        out.put_bool(self.needs_base);
-        out.put_bool(self.export);
-    }
-
-    pub(super) fn take(input: &mut Decoder<'_>) -> Result<Hold, DecodeError> {
-        Ok(Hold {
-            archive: input.u64()?,
-            label: input.text(LABEL_BYTES_MAX)?.to_owned(),
-            index: input.varint()?,
-            complete_ms: input.varint()?,
-            lag_max_ms: input.varint()?,
-            gaps: input.varint()?,
-            needs_base: input.bool()?,
-            export: input.bool()?,
-        })
-    }
-
     /// The value of the row.
     pub fn encode_all(holds: &[Hold]) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(VERSION);
-        out.put_varint(holds.len() as u64);
-        holds.iter().for_each(|hold| hold.put(&mut out));
-        out.into_bytes()
+        encode_payload(VERSION, 0, |out| put_list(out, holds, Hold::put))
     }
 
     pub fn decode_all(value: &Bytes) -> Result<Vec<Hold>, DecodeError> {
-        let mut input = Decoder::new(value);
-        input.version(VERSION)?;
-        let count = input.count(HOLDS_MAX, 1)?;
-        let holds = (0..count).map(|_| Hold::take(&mut input)).collect::<Result<_, _>>()?;
-        input.finish()?;
-        Ok(holds)
+        decode_payload(VERSION, Decoder::new(value), |input| {
+            take_list(input, HOLDS_MAX, 1, Hold::take)
+        })
     }
 
     /// The holds of a group.
@@ -107,45 +90,19 @@ pub struct Progress {
     pub loading: bool,
 }
 
+wire! { struct Progress {
+    source: u64,
+    at_ms: varint,
+    attempt: u64,
+    batches: varint,
+    checksum: u32,
+    loading,
+}}
+wire! { payload Progress, VERSION, shared }
+
 impl Progress {
     /// The key of the row.
     pub const ROW: [u8; 1] = [0x74];
-
-    pub(super) fn put(&self, out: &mut Encoder) {
-        out.put_u64(self.source);
-        out.put_varint(self.at_ms);
-        out.put_u64(self.attempt);
-        out.put_varint(self.batches);
-        out.put_u32(self.checksum);
-        out.put_bool(self.loading);
-    }
-
-    pub(super) fn take(input: &mut Decoder<'_>) -> Result<Progress, DecodeError> {
-        Ok(Progress {
-            source: input.u64()?,
-            at_ms: input.varint()?,
-            attempt: input.u64()?,
-            batches: input.varint()?,
-            checksum: input.u32()?,
-            loading: input.bool()?,
-        })
-    }
-
-    /// The value of the row.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(VERSION);
-        self.put(&mut out);
-        out.into_bytes()
-    }
-
-    pub fn decode(value: &Bytes) -> Result<Progress, DecodeError> {
-        let mut input = Decoder::new(value);
-        input.version(VERSION)?;
-        let progress = Progress::take(&mut input)?;
-        input.finish()?;
-        Ok(progress)
-    }
 
     /// The progress of a group's latest restore.
     pub fn read(rows: &dyn Rows) -> io::Result<Option<Progress>> {

@@ -3,7 +3,7 @@
 use super::in_place::InPlaceStep;
 use super::state::{Hold, Progress};
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, wire};
 use flotilla_eval::LIBRARIES_MAX;
 use flotilla_eval::load::{Item, Piece};
 use flotilla_model::Type;
@@ -22,23 +22,19 @@ pub struct Definitions {
     pub indexes: Catalog,
 }
 
-impl Definitions {
-    pub(super) fn put(&self, out: &mut Encoder) {
-        out.put_varint(self.libraries.len() as u64);
-        self.libraries.iter().for_each(|library| out.put_bytes(library));
-        out.put_u16(self.events);
-        out.put_u32(self.database);
-        out.put_bytes(&self.indexes.encode());
-    }
+wire! { struct Definitions {
+    libraries: list(LIBRARIES_MAX, 1, bytes(usize::MAX)),
+    events: u16,
+    database: u32,
+    indexes: with(put_catalog, take_catalog),
+}}
 
-    pub(super) fn take(input: &mut Decoder<'_>) -> Result<Definitions, DecodeError> {
-        let count = input.count(LIBRARIES_MAX, 1)?;
-        let libraries = (0..count).map(|_| input.bytes(usize::MAX));
-        let libraries = libraries.collect::<Result<_, _>>()?;
-        let (events, database) = (input.u16()?, input.u32()?);
-        let indexes = Catalog::decode(&input.bytes(usize::MAX)?)?;
-        Ok(Definitions { libraries, events, database, indexes })
-    }
+fn put_catalog(out: &mut Encoder, catalog: &Catalog) {
+    out.put_bytes(&catalog.encode());
+}
+
+fn take_catalog(input: &mut Decoder<'_>) -> Result<Catalog, DecodeError> {
+    Catalog::decode(&input.bytes(usize::MAX)?)
 }
 
 /// A step that a group's leader evaluates.
@@ -62,6 +58,17 @@ pub enum Step {
     InPlace(InPlaceStep),
 }
 
+wire! { enum Step, "a step of an archive or a restore (0 to 7)" {
+    0 => Hold(hold),
+    1 => Release { archive: u64, dry_run },
+    2 => Inspect,
+    3 => Begin(progress),
+    4 => Load { attempt: u64, batch: varint, checksum: u32, pieces: with(put_pieces, take_pieces) },
+    5 => Commit { attempt: u64, batches: varint, definitions },
+    6 => Abort { attempt: u64 },
+    7 => InPlace(step),
+}}
+
 impl Step {
     /// Its tag among the requests of RPC kind 23, which refuses it: a node may not restore.
     pub(crate) const ASK_TAG: u8 = 120;
@@ -77,100 +84,32 @@ impl Step {
         put_pieces(&mut out, pieces);
         out.into_bytes()
     }
+}
 
-    pub(crate) fn put(&self, out: &mut Encoder) {
-        match self {
-            Step::Hold(hold) => {
-                out.put_u8(0);
-                hold.put(out);
-            }
-            Step::Release { archive, dry_run } => {
-                out.put_u8(1);
-                out.put_u64(*archive);
-                out.put_bool(*dry_run);
-            }
-            Step::Inspect => out.put_u8(2),
-            Step::Begin(progress) => {
-                out.put_u8(3);
-                progress.put(out);
-            }
-            Step::Load { attempt, batch, checksum, pieces } => {
-                out.put_u8(4);
-                out.put_u64(*attempt);
-                out.put_varint(*batch);
-                out.put_u32(*checksum);
-                put_pieces(out, pieces);
-            }
-            Step::Commit { attempt, batches, definitions } => {
-                out.put_u8(5);
-                out.put_u64(*attempt);
-                out.put_varint(*batches);
-                definitions.put(out);
-            }
-            Step::Abort { attempt } => {
-                out.put_u8(6);
-                out.put_u64(*attempt);
-            }
-            Step::InPlace(step) => {
-                out.put_u8(7);
-                step.put(out);
-            }
-        }
-    }
+wire! {
+    pub(super) fn put_pieces(&[Piece]), take_pieces -> Vec<Piece> =
+        list(usize::MAX, 5, with(put_piece, take_piece))
+}
 
-    pub(crate) fn take(input: &mut Decoder<'_>) -> Result<Step, DecodeError> {
-        let unknown = input.error("a step of an archive or a restore (0 to 7)");
-        Ok(match input.u8()? {
-            0 => Step::Hold(Hold::take(input)?),
-            1 => Step::Release { archive: input.u64()?, dry_run: input.bool()? },
-            2 => Step::Inspect,
-            3 => Step::Begin(Progress::take(input)?),
-            4 => {
-                let (attempt, batch, checksum) = (input.u64()?, input.varint()?, input.u32()?);
-                Step::Load { attempt, batch, checksum, pieces: take_pieces(input)? }
-            }
-            5 => {
-                let (attempt, batches) = (input.u64()?, input.varint()?);
-                let definitions = Definitions::take(input)?;
-                Step::Commit { attempt, batches, definitions }
-            }
-            6 => Step::Abort { attempt: input.u64()? },
-            7 => Step::InPlace(InPlaceStep::take(input)?),
-            _ => return Err(unknown),
-        })
+wire! {
+    pub(super) fn put_piece(&Piece), take_piece -> Piece = Piece {
+        key: bytes(usize::MAX),
+        ty: with(put_type, take_type),
+        offset: varint,
+        end: option(varint),
+        items: list(usize::MAX, 3, Item {
+            name: bytes(usize::MAX),
+            value: bytes(usize::MAX),
+            expires_ms: varint,
+        }),
     }
 }
 
-pub(super) fn put_pieces(out: &mut Encoder, pieces: &[Piece]) {
-    out.put_varint(pieces.len() as u64);
-    pieces.iter().for_each(|piece| put_piece(out, piece));
-}
-
-pub(super) fn put_piece(out: &mut Encoder, Piece { key, ty, offset, items, end }: &Piece) {
-    out.put_bytes(key);
+fn put_type(out: &mut Encoder, ty: &Type) {
     out.put_u8(ty.number());
-    out.put_varint(*offset);
-    out.put_option(*end, Encoder::put_varint);
-    out.put_varint(items.len() as u64);
-    for Item { name, value, expires_ms } in items {
-        out.put_bytes(name);
-        out.put_bytes(value);
-        out.put_varint(*expires_ms);
-    }
 }
 
-pub(super) fn take_pieces(input: &mut Decoder<'_>) -> Result<Vec<Piece>, DecodeError> {
-    (0..input.count(usize::MAX, 5)?).map(|_| take_piece(input)).collect()
-}
-
-pub(super) fn take_piece(input: &mut Decoder<'_>) -> Result<Piece, DecodeError> {
-    let (key, unknown) = (input.bytes(usize::MAX)?, input.error("a type that this release knows"));
-    let ty = Type::from_number(input.u8()?).ok_or(unknown)?;
-    let (offset, end) = (input.varint()?, input.option(|input| input.varint())?);
-    let mut items = Vec::new();
-    for _ in 0..input.count(usize::MAX, 3)? {
-        let (name, value) = (input.bytes(usize::MAX)?, input.bytes(usize::MAX)?);
-        items.push(Item { name, value, expires_ms: input.varint()? });
-    }
-    Ok(Piece { key, ty, offset, items, end })
+fn take_type(input: &mut Decoder<'_>) -> Result<Type, DecodeError> {
+    let unknown = input.error("a type that this release knows");
+    Type::from_number(input.u8()?).ok_or(unknown)
 }

@@ -243,10 +243,10 @@ impl Rewind {
 /// The namespace of a group, and the others that are rewound with it. With those, a backup can tell
 /// a namespace whose checkpoints are all lost from one that was not rewound.
 fn rewound(map: &ClusterMap, group: GroupId, start: RewindStart) -> Vec<NamespaceId> {
-    let own = map.groups.iter().filter(|info| info.id == group).map(|info| info.namespace);
+    let own = map.group(group).map(|info| info.namespace);
     let homes = map.homes.iter();
     let all = homes.filter(|it| it.discard.is_some_and(|it| it.incarnation == start.incarnation));
-    own.chain(all.map(|home| home.namespace)).collect()
+    own.into_iter().chain(all.map(|home| home.namespace)).collect()
 }
 
 /// The index of a rewind. An unreadable one lists nothing, and its files expire as usual.

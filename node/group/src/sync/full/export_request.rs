@@ -1,10 +1,9 @@
 //! Full-sync requests to replicas, and their responses: the payload of RPC kind 36.
 
-use crate::messages::sync::{EFFECT_BYTES_MAX, WireValue};
+use crate::messages::sync::EFFECT_BYTES_MAX;
 use crate::sync::full::compare::{Different, KeyState, RangeDigest, RangeKeys, States, Wanted};
 use crate::sync::full::import_request::SyncSnapshotMeta;
-use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, put_list, take_list, wire};
 use flotilla_model::full_state::{RangeRows, Resume, RowRange};
 use flotilla_topology::ids::{ClusterId, GroupId, LogId};
 use flotilla_topology::slot::SlotRange;
@@ -110,40 +109,19 @@ pub enum SourceAnswer {
     Dropped,
 }
 
-fn put_list<T>(out: &mut Encoder, list: &[T], put: impl Fn(&mut Encoder, &T)) {
-    out.put_varint(list.len() as u64);
-    list.iter().for_each(|item| put(out, item));
-}
-
-fn take_list<'a, T>(
-    from: &mut Decoder<'a>,
-    max: usize,
-    bytes_min: usize,
-    take: impl Fn(&mut Decoder<'a>) -> Decoded<T>,
-) -> Decoded<Vec<T>> {
-    let count = from.count(max, bytes_min)?;
-    (0..count).map(|_| take(from)).collect()
-}
-
-/// Appends state digests.
-pub fn put_states(out: &mut Encoder, states: &[RangeDigest]) {
-    put_list(out, states, |out, state| {
-        state.stretch.put(out);
-        out.put_u64(state.sum);
-        out.put_varint(state.rows);
-    });
-}
-
-/// Reads state digests.
-pub fn take_states(from: &mut Decoder<'_>) -> Decoded<Vec<RangeDigest>> {
-    take_list(from, RANGES_MAX, RowRange::BYTES_MIN + 9, |from| {
-        Ok(RangeDigest { stretch: RowRange::take(from)?, sum: from.u64()?, rows: from.varint()? })
-    })
+wire! {
+    /// The encoding of state digests.
+    pub fn put_states(&[RangeDigest]), take_states -> Vec<RangeDigest> =
+        list(RANGES_MAX, RowRange::BYTES_MIN + 9, RangeDigest {
+            stretch: RowRange,
+            sum: u64,
+            rows: varint,
+        })
 }
 
 /// Appends a list of differing row ranges.
 pub fn put_different(out: &mut Encoder, list: &[Different]) {
-    put_list(out, list, |out, different| {
+    put_list(out, list, |different, out| {
         out.put_varint(different.at as u64);
         out.put_bool(different.empty);
     });
@@ -158,60 +136,31 @@ pub fn take_different(from: &mut Decoder<'_>) -> Decoded<Vec<Different>> {
     })
 }
 
-/// Appends state digests of keys.
-pub fn put_keys(out: &mut Encoder, list: &[RangeKeys]) {
-    put_list(out, list, |out, RangeKeys { stretch, keys }| {
-        stretch.put(out);
-        put_list(out, keys, |out, state| {
-            out.put_u64(state.key);
-            out.put_u64(state.sum);
-        });
-    });
+wire! {
+    /// The encoding of state digests of keys.
+    pub fn put_keys(&[RangeKeys]), take_keys -> Vec<RangeKeys> =
+        list(RANGES_MAX, RowRange::BYTES_MIN + 1, RangeKeys {
+            stretch: RowRange,
+            keys: list(KEYS_MAX, 16, KeyState { key: u64, sum: u64 }),
+        })
 }
 
-/// Reads state digests of keys.
-pub fn take_keys(from: &mut Decoder<'_>) -> Decoded<Vec<RangeKeys>> {
-    let state = |from: &mut Decoder<'_>| Ok(KeyState { key: from.u64()?, sum: from.u64()? });
-    take_list(from, RANGES_MAX, RowRange::BYTES_MIN + 1, |from| {
-        let stretch = RowRange::take(from)?;
-        Ok(RangeKeys { stretch, keys: take_list(from, KEYS_MAX, 16, state)? })
-    })
+wire! {
+    /// The encoding of a list of wanted rows.
+    pub fn put_wanted(&[Wanted]), take_wanted -> Vec<Wanted> =
+        list(RANGES_MAX, RowRange::BYTES_MIN + 1, Wanted {
+            stretch: RowRange,
+            keys: option(list(KEYS_MAX, 8, u64)),
+        })
 }
 
-/// Appends a list of wanted rows.
-pub fn put_wanted(out: &mut Encoder, list: &[Wanted]) {
-    put_list(out, list, |out, Wanted { stretch, keys }| {
-        stretch.put(out);
-        out.put_option(keys.as_ref(), |out, keys| {
-            put_list(out, keys, |out, hash| out.put_u64(*hash));
-        });
-    });
-}
-
-/// Reads a list of wanted rows.
-pub fn take_wanted(from: &mut Decoder<'_>) -> Decoded<Vec<Wanted>> {
-    take_list(from, RANGES_MAX, RowRange::BYTES_MIN + 1, |from| {
-        let stretch = RowRange::take(from)?;
-        let keys = from.option(|from| take_list(from, KEYS_MAX, 8, Decoder::u64))?;
-        Ok(Wanted { stretch, keys })
-    })
-}
-
-/// Appends rows.
-pub fn put_rows(out: &mut Encoder, list: &[RangeRows]) {
-    put_list(out, list, |out, RangeRows { stretch, effects }| {
-        stretch.put(out);
-        put_list(out, effects, |out, effect| out.put_bytes(effect));
-    });
-}
-
-/// Reads rows; effects share the given bytes.
-pub fn take_rows(from: &mut Decoder<'_>) -> Decoded<Vec<RangeRows>> {
-    let effect = |from: &mut Decoder<'_>| from.bytes(EFFECT_BYTES_MAX);
-    take_list(from, PARTS_MAX, RowRange::BYTES_MIN + 1, |from| {
-        let stretch = RowRange::take(from)?;
-        Ok(RangeRows { stretch, effects: take_list(from, ROWS_MAX, 1, effect)? })
-    })
+wire! {
+    /// The encoding of rows. Decoded effects share the given bytes.
+    pub fn put_rows(&[RangeRows]), take_rows -> Vec<RangeRows> =
+        list(PARTS_MAX, RowRange::BYTES_MIN + 1, RangeRows {
+            stretch: RowRange,
+            effects: list(ROWS_MAX, 1, bytes(EFFECT_BYTES_MAX)),
+        })
 }
 
 impl SourceRequest {
@@ -229,147 +178,34 @@ impl SourceRequest {
             _ => Vec::new(),
         }
     }
-
-    /// The payload of the RPC.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(SOURCE_VERSION);
-        match self {
-            SourceRequest::Cut { group, after, keep, peer, mesh } => {
-                out.put_u8(1);
-                out.put_group(*group);
-                out.put_log_id(*after);
-                out.put_bool(*keep);
-                out.put_cluster(*peer);
-                out.put_varint(*mesh);
-            }
-            SourceRequest::States { cut, slots, from, all } => {
-                out.put_u8(2);
-                out.put_u64(*cut);
-                out.put_slots(*slots);
-                out.put_option(from.as_ref(), |out, from| from.put(out));
-                out.put_bool(*all);
-            }
-            SourceRequest::Keys { cut, stretches } => {
-                out.put_u8(3);
-                out.put_u64(*cut);
-                put_list(&mut out, stretches, |out, stretch| stretch.put(out));
-            }
-            SourceRequest::Rows { cut, wanted } => {
-                out.put_u8(4);
-                out.put_u64(*cut);
-                put_wanted(&mut out, wanted);
-            }
-            SourceRequest::Drop { cut } => {
-                out.put_u8(5);
-                out.put_u64(*cut);
-            }
-            SourceRequest::CompareStates { group, states } => {
-                out.put_u8(6);
-                out.put_group(*group);
-                put_states(&mut out, states);
-            }
-            SourceRequest::CompareKeys { group, keys } => {
-                out.put_u8(7);
-                out.put_group(*group);
-                put_keys(&mut out, keys);
-            }
-        }
-        out.into_bytes()
-    }
-
-    pub fn decode(payload: &Bytes) -> Decoded<SourceRequest> {
-        let mut from = Decoder::shared(payload);
-        from.version(SOURCE_VERSION)?;
-        let unknown = from.error("a full-sync request (1 to 7)");
-        let request = match from.u8()? {
-            1 => SourceRequest::Cut {
-                group: from.group()?,
-                after: from.log_id()?,
-                keep: from.bool()?,
-                peer: from.cluster()?,
-                mesh: from.varint()?,
-            },
-            2 => SourceRequest::States {
-                cut: from.u64()?,
-                slots: from.slots()?,
-                from: from.option(Resume::take)?,
-                all: from.bool()?,
-            },
-            3 => {
-                let cut = from.u64()?;
-                let take = RowRange::take;
-                let stretches = take_list(&mut from, RANGES_MAX, RowRange::BYTES_MIN, take)?;
-                SourceRequest::Keys { cut, stretches }
-            }
-            4 => SourceRequest::Rows { cut: from.u64()?, wanted: take_wanted(&mut from)? },
-            5 => SourceRequest::Drop { cut: from.u64()? },
-            6 => SourceRequest::CompareStates {
-                group: from.group()?,
-                states: take_states(&mut from)?,
-            },
-            7 => SourceRequest::CompareKeys { group: from.group()?, keys: take_keys(&mut from)? },
-            _ => return Err(unknown),
-        };
-        from.finish()?;
-        Ok(request)
-    }
 }
 
-impl WireValue for SourceAnswer {
-    fn put(&self, out: &mut Encoder) {
-        match self {
-            SourceAnswer::Cut { cut, state } => {
-                out.put_u8(1);
-                out.put_u64(*cut);
-                state.put(out);
-            }
-            SourceAnswer::States(States { states, next }) => {
-                out.put_u8(2);
-                put_states(out, states);
-                out.put_option(next.as_ref(), |out, next| next.put(out));
-            }
-            SourceAnswer::Keys(keys) => {
-                out.put_u8(3);
-                put_keys(out, keys);
-            }
-            SourceAnswer::Rows(rows) => {
-                out.put_u8(4);
-                put_rows(out, rows);
-            }
-            SourceAnswer::Different(different) => {
-                out.put_u8(5);
-                put_different(out, different);
-            }
-            SourceAnswer::Wanted(wanted) => {
-                out.put_u8(6);
-                put_wanted(out, wanted);
-            }
-            SourceAnswer::Dropped => out.put_u8(7),
-        }
-    }
+wire! { enum SourceRequest, "a full-sync request (1 to 7)" {
+    1 => Cut { group, after, keep, peer, mesh: varint },
+    2 => States { cut: u64, slots, from: option(Resume), all },
+    3 => Keys { cut: u64, stretches: list(RANGES_MAX, RowRange::BYTES_MIN, RowRange) },
+    4 => Rows { cut: u64, wanted: with(put_wanted, take_wanted) },
+    5 => Drop { cut: u64 },
+    6 => CompareStates { group, states: with(put_states, take_states) },
+    7 => CompareKeys { group, keys: with(put_keys, take_keys) },
+}}
+wire! { payload SourceRequest, SOURCE_VERSION, shared }
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<SourceAnswer> {
-        let unknown = from.error("a full-sync response (1 to 7)");
-        Ok(match from.u8()? {
-            1 => SourceAnswer::Cut { cut: from.u64()?, state: SyncSnapshotMeta::take(from)? },
-            2 => SourceAnswer::States(States {
-                states: take_states(from)?,
-                next: from.option(RowRange::take)?,
-            }),
-            3 => SourceAnswer::Keys(take_keys(from)?),
-            4 => SourceAnswer::Rows(take_rows(from)?),
-            5 => SourceAnswer::Different(take_different(from)?),
-            6 => SourceAnswer::Wanted(take_wanted(from)?),
-            7 => SourceAnswer::Dropped,
-            _ => return Err(unknown),
-        })
-    }
-}
+wire! { enum SourceAnswer, "a full-sync response (1 to 7)" {
+    1 => Cut { cut: u64, state: SyncSnapshotMeta },
+    2 => States(step: States { states: with(put_states, take_states), next: option(RowRange) }),
+    3 => Keys(keys: with(put_keys, take_keys)),
+    4 => Rows(rows: with(put_rows, take_rows)),
+    5 => Different(different: with(put_different, take_different)),
+    6 => Wanted(wanted: with(put_wanted, take_wanted)),
+    7 => Dropped,
+}}
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
+    use flotilla_base::codec::WireValue;
     use flotilla_topology::slot::Slot;
 
     #[test]

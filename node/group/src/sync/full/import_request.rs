@@ -12,13 +12,13 @@
 //! the snapshot, range by range, and in each range also drops the rows that the source has deleted
 //! and garbage-collected (see `merge::rejoin` in the eval crate).
 
-use crate::messages::sync::{EFFECT_BYTES_MAX, Vector, WireValue, put_vector, take_vector};
+use crate::messages::sync::{EFFECT_BYTES_MAX, Vector, put_vector, take_vector};
 use crate::sync::cursor::{Cursors, SourceGroup};
 use crate::sync::full::export_request::{put_rows, take_rows};
 use crate::sync::home::HomeRow;
 use crate::sync::incarnation::{put_ranges, take_ranges};
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, WireValue, unseal, wire};
 use flotilla_model::entry::SequenceGuard;
 use flotilla_model::full_state::{RangeRows, Resume};
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
@@ -87,6 +87,8 @@ pub struct SourceWatermark {
     pub closed: Stamp,
 }
 
+wire! { struct SourceWatermark { origin, group, slots, closed } }
+
 impl SourceWatermark {
     /// Builds the list from a group's cursors.
     pub fn of(cursors: &Cursors) -> Vec<SourceWatermark> {
@@ -97,22 +99,6 @@ impl SourceWatermark {
             closed: cursor.closed,
         });
         each.collect()
-    }
-
-    pub(crate) fn put(&self, out: &mut Encoder) {
-        out.put_origin(self.origin);
-        out.put_group(self.group);
-        out.put_slots(self.slots);
-        out.put_stamp(self.closed);
-    }
-
-    pub(crate) fn take(from: &mut Decoder<'_>) -> Decoded<SourceWatermark> {
-        Ok(SourceWatermark {
-            origin: from.origin()?,
-            group: from.group()?,
-            slots: from.slots()?,
-            closed: from.stamp()?,
-        })
     }
 }
 
@@ -260,77 +246,15 @@ pub enum StateStep {
     },
 }
 
-const OPEN: u8 = 1;
-const CHUNK: u8 = 2;
-const CLOSE: u8 = 3;
-const COVER: u8 = 4;
+wire! { enum StateStep, "a full-sync step (1 open, 2 chunk, 3 close, 4 rejoin)" {
+    1 => Open(cut: SyncSnapshotMeta),
+    2 => Chunk { origin, group, effects: list(CHUNK_EFFECTS_MAX, 1, bytes(EFFECT_BYTES_MAX)) },
+    3 => Close { origin, group },
+    4 => Cover { origin, group, rows: with(put_rows, take_rows) },
+}}
 
-fn put_effects(out: &mut Encoder, effects: &[Bytes]) {
-    out.put_varint(effects.len() as u64);
-    effects.iter().for_each(|effect| out.put_bytes(effect));
-}
-
-fn take_effects(from: &mut Decoder<'_>) -> Decoded<Vec<Bytes>> {
-    let count = from.count(CHUNK_EFFECTS_MAX, 1)?;
-    (0..count).map(|_| from.bytes(EFFECT_BYTES_MAX)).collect()
-}
-
-impl StateRequest {
-    /// The payload of the RPC.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(STATE_VERSION);
-        out.put_group(self.target);
-        out.put_u64(self.id);
-        match &self.step {
-            StateStep::Open(cut) => {
-                out.put_u8(OPEN);
-                cut.put(&mut out);
-            }
-            StateStep::Chunk { origin, group, effects } => {
-                out.put_u8(CHUNK);
-                out.put_origin(*origin);
-                out.put_group(*group);
-                put_effects(&mut out, effects);
-            }
-            StateStep::Cover { origin, group, rows } => {
-                out.put_u8(COVER);
-                out.put_origin(*origin);
-                out.put_group(*group);
-                put_rows(&mut out, rows);
-            }
-            StateStep::Close { origin, group } => {
-                out.put_u8(CLOSE);
-                out.put_origin(*origin);
-                out.put_group(*group);
-            }
-        }
-        out.into_bytes()
-    }
-
-    /// Decodes a request. Its effects share the memory of `payload`.
-    pub fn decode(payload: &Bytes) -> Decoded<StateRequest> {
-        let mut from = Decoder::shared(payload);
-        from.version(STATE_VERSION)?;
-        let (target, id) = (from.group()?, from.u64()?);
-        let unknown = from.error("a full-sync step (1 open, 2 chunk, 3 close, 4 rejoin)");
-        let step = match from.u8()? {
-            OPEN => StateStep::Open(SyncSnapshotMeta::take(&mut from)?),
-            CHUNK => {
-                let (origin, group) = (from.origin()?, from.group()?);
-                StateStep::Chunk { origin, group, effects: take_effects(&mut from)? }
-            }
-            COVER => {
-                let (origin, group) = (from.origin()?, from.group()?);
-                StateStep::Cover { origin, group, rows: take_rows(&mut from)? }
-            }
-            CLOSE => StateStep::Close { origin: from.origin()?, group: from.group()? },
-            _ => return Err(unknown),
-        };
-        from.finish()?;
-        Ok(StateRequest { target, id, step })
-    }
-}
+wire! { struct StateRequest { target, id: u64, step } }
+wire! { payload StateRequest, STATE_VERSION, shared }
 
 /// The result of a full-sync step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -361,44 +285,22 @@ pub enum ImportResult {
     },
 }
 
-impl WireValue for ImportResult {
-    fn put(&self, out: &mut Encoder) {
-        match self {
-            ImportResult::Done => out.put_u8(0),
-            ImportResult::Covers => out.put_u8(4),
-            ImportResult::More { done, from } => {
-                out.put_u8(5);
-                out.put_varint(*done as u64);
-                from.put(out);
-            }
-            ImportResult::Older { cursor } => {
-                out.put_u8(1);
-                out.put_log_id(*cursor);
-            }
-            ImportResult::NotOpen => out.put_u8(2),
-            ImportResult::Parked { ahead_ms } => {
-                out.put_u8(3);
-                out.put_varint(*ahead_ms);
-            }
-        }
-    }
+wire! { enum ImportResult, "the result of a full-sync step" {
+    0 => Done,
+    1 => Older { cursor },
+    2 => NotOpen,
+    3 => Parked { ahead_ms: varint },
+    4 => Covers,
+    5 => More { done: with(put_done, take_done), from: Resume },
+}}
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<ImportResult> {
-        let unknown = from.error("the result of a full-sync step");
-        Ok(match from.u8()? {
-            0 => ImportResult::Done,
-            1 => ImportResult::Older { cursor: from.log_id()? },
-            2 => ImportResult::NotOpen,
-            3 => ImportResult::Parked { ahead_ms: from.varint()? },
-            4 => ImportResult::Covers,
-            5 => {
-                let error = from.error("a number of row ranges");
-                let done = usize::try_from(from.varint()?).map_err(|_| error)?;
-                ImportResult::More { done, from: Resume::take(from)? }
-            }
-            _ => return Err(unknown),
-        })
-    }
+fn put_done(out: &mut Encoder, done: &usize) {
+    out.put_varint(*done as u64);
+}
+
+fn take_done(from: &mut Decoder<'_>) -> Decoded<usize> {
+    let error = from.error("a number of row ranges");
+    usize::try_from(from.varint()?).map_err(|_| error)
 }
 
 /// The row that marks a full sync as open.

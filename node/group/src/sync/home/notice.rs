@@ -2,11 +2,10 @@
 
 use super::Statement;
 use super::local::{put_guard, take_guard};
-use crate::messages::sync::WireValue;
 use crate::messages::token::WriteMark;
 use crate::sync::audit::AuditCheckpoint;
 use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, WireValue, wire};
 use flotilla_failover::policy::Guard;
 use flotilla_topology::ids::{GroupId, Incarnation};
 
@@ -50,64 +49,20 @@ pub struct NoticeRequest {
     pub notice: Notice,
 }
 
-impl NoticeRequest {
-    /// The payload of the RPC.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(NOTICE_VERSION);
-        out.put_group(self.group);
-        out.put_u32(self.incarnation.0);
-        match &self.notice {
-            Notice::Assignment(statement) => {
-                out.put_u8(1);
-                statement.put(&mut out);
-            }
-            Notice::RolledBack => out.put_u8(2),
-            Notice::CutOff => out.put_u8(3),
-            Notice::Differs => out.put_u8(8),
-            Notice::AcceptLoss => out.put_u8(9),
-            Notice::Dependency(Dependency(mark)) => {
-                out.put_u8(4);
-                mark.put(&mut out);
-            }
-            Notice::StayOpen(incarnation) => {
-                out.put_u8(6);
-                out.put_u32(incarnation.0);
-            }
-            Notice::Audit(checkpoint) => {
-                out.put_u8(7);
-                checkpoint.put(&mut out);
-            }
-            Notice::Guard(guard) => {
-                out.put_u8(5);
-                put_guard(&mut out, guard);
-            }
-        }
-        out.into_bytes()
-    }
+wire! { enum Notice, "a notice (1 to 9)" {
+    1 => Assignment(statement: Statement),
+    2 => RolledBack,
+    3 => CutOff,
+    4 => Dependency(dependency: Dependency(mark)),
+    5 => Guard(guard: with(put_guard, take_guard)),
+    6 => StayOpen(incarnation: Incarnation(number: u32)),
+    7 => Audit(checkpoint),
+    8 => Differs,
+    9 => AcceptLoss,
+}}
 
-    /// Reads what [`NoticeRequest::encode`] wrote.
-    pub fn decode(payload: &[u8]) -> Decoded<NoticeRequest> {
-        let mut from = Decoder::new(payload);
-        from.version(NOTICE_VERSION)?;
-        let (group, incarnation) = (from.group()?, Incarnation(from.u32()?));
-        let unknown = from.error("a notice (1 to 9)");
-        let notice = match from.u8()? {
-            1 => Notice::Assignment(Statement::take(&mut from)?),
-            2 => Notice::RolledBack,
-            3 => Notice::CutOff,
-            4 => Notice::Dependency(Dependency(WriteMark::take(&mut from)?)),
-            5 => Notice::Guard(take_guard(&mut from)?),
-            6 => Notice::StayOpen(Incarnation(from.u32()?)),
-            7 => Notice::Audit(AuditCheckpoint::take(&mut from)?),
-            8 => Notice::Differs,
-            9 => Notice::AcceptLoss,
-            _ => return Err(unknown),
-        };
-        from.finish()?;
-        Ok(NoticeRequest { group, incarnation, notice })
-    }
-}
+wire! { struct NoticeRequest { group, incarnation: Incarnation(number: u32), notice } }
+wire! { payload NoticeRequest, NOTICE_VERSION, copied }
 
 /// Writes of another group that a peer must have before it merges the rest of this group's log.
 /// MOVE records one before it deletes its source, so that a failover never finds the key in neither

@@ -4,9 +4,9 @@
 //! Ports other than the plain one are listed among a node's addresses by datacenter, under reserved
 //! labels. Every release stores and forwards those, and looks up only its own datacenter.
 
-use crate::messages::sync::{TEXT_BYTES_MAX, VECTOR_MAX, WireValue};
+use crate::messages::sync::{TEXT_BYTES_MAX, VECTOR_MAX};
 use crate::sync::home::Statement;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{ListItem, wire};
 use flotilla_topology::api::{NodeAddresses, NodeInfo};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::lenient::split_address;
@@ -14,8 +14,6 @@ use std::net::IpAddr;
 
 /// The most nodes, datacenters or namespaces in one list: more than a cluster can have.
 const ITEMS_MAX: usize = 1 << 16;
-
-type Decoded<T> = Result<T, DecodeError>;
 
 /// Labels the cluster port. A datacenter follows if the address is only for that one.
 const CLUSTER_PORT: &str = "cluster/";
@@ -141,69 +139,30 @@ impl PeerReport {
     }
 }
 
-fn put_list<T>(out: &mut Encoder, items: &[T], put: impl Fn(&mut Encoder, &T)) {
-    out.put_varint(items.len() as u64);
-    items.iter().for_each(|item| put(out, item));
+wire! { struct ClientNode {
+    name: text(TEXT_BYTES_MAX),
+    address: text(TEXT_BYTES_MAX),
+    advertised: list(ITEMS_MAX, 1, tuple(
+        datacenter: text(TEXT_BYTES_MAX),
+        address: text(TEXT_BYTES_MAX),
+    )),
+    leads: list(ITEMS_MAX, 1, text(TEXT_BYTES_MAX)),
+}}
+
+impl ListItem for ClientNode {
+    const COUNT_MAX: usize = ITEMS_MAX;
+    const BYTES_MIN: usize = 1;
 }
 
-fn take_list<T>(
-    from: &mut Decoder<'_>,
-    max: usize,
-    take: impl Fn(&mut Decoder<'_>) -> Decoded<T>,
-) -> Decoded<Vec<T>> {
-    (0..from.count(max, 1)?).map(|_| take(from)).collect()
-}
+wire! { struct PeerReport {
+    peer,
+    homes: list(ITEMS_MAX, 1, tuple(namespace: text(TEXT_BYTES_MAX), statement: Statement)),
+    nodes,
+}}
 
-fn take_text(from: &mut Decoder<'_>) -> Decoded<String> {
-    Ok(from.text(TEXT_BYTES_MAX)?.to_owned())
-}
-
-impl WireValue for Vec<ClientNode> {
-    fn put(&self, out: &mut Encoder) {
-        put_list(out, self, |out, node| {
-            out.put_text(&node.name);
-            out.put_text(&node.address);
-            put_list(out, &node.advertised, |out, (datacenter, address)| {
-                out.put_text(datacenter);
-                out.put_text(address);
-            });
-            put_list(out, &node.leads, |out, namespace| out.put_text(namespace));
-        });
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Vec<ClientNode>> {
-        take_list(from, ITEMS_MAX, |from| {
-            Ok(ClientNode {
-                name: take_text(from)?,
-                address: take_text(from)?,
-                advertised: take_list(from, ITEMS_MAX, |it| Ok((take_text(it)?, take_text(it)?)))?,
-                leads: take_list(from, ITEMS_MAX, take_text)?,
-            })
-        })
-    }
-}
-
-impl WireValue for Vec<PeerReport> {
-    fn put(&self, out: &mut Encoder) {
-        put_list(out, self, |out, report| {
-            out.put_cluster(report.peer);
-            put_list(out, &report.homes, |out, (namespace, statement)| {
-                out.put_text(namespace);
-                statement.put(out);
-            });
-            report.nodes.put(out);
-        });
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<Vec<PeerReport>> {
-        take_list(from, VECTOR_MAX, |from| {
-            Ok(PeerReport {
-                peer: from.cluster()?,
-                homes: take_list(from, ITEMS_MAX, |it| Ok((take_text(it)?, Statement::take(it)?)))?,
-                nodes: WireValue::take(from)?,
-            })
-        })
-    }
+impl ListItem for PeerReport {
+    const COUNT_MAX: usize = VECTOR_MAX;
+    const BYTES_MIN: usize = 1;
 }
 
 #[cfg(test)]

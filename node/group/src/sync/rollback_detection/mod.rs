@@ -13,10 +13,8 @@
 
 pub(crate) mod record;
 
-use crate::messages::sync::WireValue;
 use crate::sync::full::import_request::{SourceWatermark, WATERMARKS_MAX};
-use bytes::Bytes;
-use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::codec::{DecodeError, wire};
 use flotilla_model::keys;
 use flotilla_model::view::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
@@ -58,17 +56,9 @@ pub fn id_in_row(key: &[u8], value: &[u8]) -> Decoded<Option<Hlc>> {
     }
 }
 
-pub(crate) fn put_gaps(out: &mut Encoder, gaps: &[Gap]) {
-    out.put_varint(gaps.len() as u64);
-    for gap in gaps {
-        out.put_hlc(gap.after);
-        out.put_hlc(gap.before);
-    }
-}
-
-pub(crate) fn take_gaps(from: &mut Decoder<'_>) -> Decoded<Vec<Gap>> {
-    let count = from.count(GAPS_MAX, 2)?;
-    (0..count).map(|_| Ok(Gap { after: from.hlc()?, before: from.hlc()? })).collect()
+wire! {
+    pub(crate) fn put_gaps(&[Gap]), take_gaps -> Vec<Gap> =
+        list(GAPS_MAX, 2, Gap { after, before })
 }
 
 /// Asks a group's leader for its [`History`].
@@ -80,25 +70,8 @@ pub struct HistoryRequest {
     pub peer: Option<ClusterId>,
 }
 
-impl HistoryRequest {
-    /// The payload of the RPC.
-    pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(REQUEST_VERSION);
-        out.put_group(self.group);
-        out.put_option(self.peer, Encoder::put_cluster);
-        out.into_bytes()
-    }
-
-    /// Reads what [`HistoryRequest::encode`] wrote.
-    pub fn decode(bytes: &[u8]) -> Decoded<HistoryRequest> {
-        let mut from = Decoder::new(bytes);
-        from.version(REQUEST_VERSION)?;
-        let request = HistoryRequest { group: from.group()?, peer: from.option(Decoder::cluster)? };
-        from.finish()?;
-        Ok(request)
-    }
-}
+wire! { struct HistoryRequest { group, peer } }
+wire! { payload HistoryRequest, REQUEST_VERSION, copied }
 
 /// What identifies a group's history, and what the group has of one peer's, after a read barrier.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -156,35 +129,16 @@ impl History {
     }
 }
 
-impl WireValue for History {
-    fn put(&self, out: &mut Encoder) {
-        out.put_origin(self.origin);
-        out.put_group(self.group);
-        out.put_slots(self.slots);
-        out.put_log_id(self.applied);
-        out.put_hlc(self.latest);
-        put_gaps(out, &self.gaps);
-        out.put_varint(self.heard.len() as u64);
-        self.heard.iter().for_each(|heard| heard.put(out));
-        out.put_varint(u64::from(self.barred.0));
-    }
-
-    fn take(from: &mut Decoder<'_>) -> Decoded<History> {
-        Ok(History {
-            origin: from.origin()?,
-            group: from.group()?,
-            slots: from.slots()?,
-            applied: from.log_id()?,
-            latest: from.hlc()?,
-            gaps: take_gaps(from)?,
-            heard: {
-                let count = from.count(WATERMARKS_MAX, 1)?;
-                (0..count).map(|_| SourceWatermark::take(from)).collect::<Decoded<_>>()?
-            },
-            barred: Incarnation(from.varint32()?),
-        })
-    }
-}
+wire! { struct History {
+    origin,
+    group,
+    slots,
+    applied,
+    latest,
+    gaps: with(put_gaps, take_gaps),
+    heard: list(WATERMARKS_MAX, 1),
+    barred: Incarnation(number: varint32),
+}}
 
 #[cfg(test)]
 mod tests;

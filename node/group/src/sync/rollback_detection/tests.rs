@@ -1,6 +1,7 @@
 use super::record::Record;
 use super::*;
 use crate::messages::sync::Answer;
+use flotilla_base::codec::{Decoder, WireValue};
 use flotilla_topology::stamp::Stamp;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
