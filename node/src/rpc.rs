@@ -4,6 +4,7 @@
 mod marks;
 mod provisional;
 mod replies;
+mod routes;
 
 use crate::router::Places;
 use bytes::Bytes;
@@ -32,7 +33,7 @@ use flotilla_group::sync::full::import_request::StateRequest;
 use flotilla_group::sync::home::notice::NoticeRequest;
 use flotilla_group::sync::rollback_detection::HistoryRequest;
 use flotilla_group::sync::{cursor, enable};
-use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
+use flotilla_net::transport::{ReplyTo, RpcRefused, kinds};
 use flotilla_raft::RaftGroups;
 use flotilla_topology::ids::{GroupId, Identity, LogId, Role};
 use std::sync::Arc;
@@ -80,20 +81,28 @@ impl NodeService {
         })
     }
 
+    /// Runs the rest of an accepted request, and sends its answer.
+    fn spawn(&self, accepted: Result<Pending, RpcRefused>, reply: ReplyTo) {
+        match accepted {
+            Ok(pending) => {
+                self.runtime.spawn(async move { reply.send(pending.await) });
+            }
+            Err(refused) => reply.send(Err(refused)),
+        }
+    }
+
     /// Queues forwarded commands at once, in the order of arrival.
-    fn exec(
-        &self,
-        peer: &str,
-        payload: &Bytes,
-        reply: ReplyTo,
-    ) -> Result<(), (ReplyTo, RpcRefused)> {
+    fn exec(&self, peer: &str, payload: &Bytes, reply: ReplyTo) {
+        if ClaimRequest::is_one(payload) {
+            return self.spawn(self.claim(payload), reply);
+        }
         let request = match ExecRequest::decode(payload) {
             Ok(request) => request,
-            Err(error) => return Err((reply, bad_payload(&error))),
+            Err(error) => return reply.send(Err(bad_payload(&error))),
         };
         let group = match self.group(request.group) {
             Ok(group) => group,
-            Err(refused) => return Err((reply, refused)),
+            Err(refused) => return reply.send(Err(refused)),
         };
         let (commands, places) = (request.commands, self.places.clone());
         if commands.iter().all(|command| !command.spec.is_write()) {
@@ -102,7 +111,7 @@ impl NodeService {
                 let read = || read_here(&group, &commands);
                 reply.send(Ok(windows.answer(&places, &commands, read).await));
             });
-            return Ok(());
+            return;
         }
         let count = commands.len();
         let reads: Vec<usize> = (0..count).filter(|at| !commands[*at].spec.is_write()).collect();
@@ -110,13 +119,12 @@ impl NodeService {
         if group.submit(Work::Exec { commands, answer }).is_err() {
             let refused = vec![Outcome::NotApplied { leader: None }; count];
             reply.send(Ok(encode_outcomes(&refused)));
-            return Ok(());
+            return;
         }
         self.places.workers.spawn(async move {
             let outcomes = outcomes.await.unwrap_or_else(|_| vec![Outcome::Unknown; count]);
             reply.send(Ok(replies::answer_writes(&places, outcomes, &reads)));
         });
-        Ok(())
     }
 
     fn claim(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
@@ -211,6 +219,20 @@ impl NodeService {
         let groups = decode_barriers_request(payload).map_err(|e| bad_payload(&e))?;
         let indexes = groups.first().map(|group| self.places.replicated(*group));
         Ok(encode_applied(&indexes.unwrap_or_default()))
+    }
+
+    fn replica_port(&self) -> Bytes {
+        let port = self.places.replica_ports.get(&self.places.node).map(u64::from);
+        encode_applied(port.as_slice())
+    }
+
+    fn cluster_port_keys(&self) -> Bytes {
+        self.places.cluster_port.default.get().map_or("", |keys| keys.word()).into()
+    }
+
+    fn scripts(&self, payload: &Bytes) -> Result<Bytes, RpcRefused> {
+        let request = CacheRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        Ok(self.places.serve_scripts(&request))
     }
 
     /// Queues a batch at once, in the order of arrival.
@@ -329,7 +351,7 @@ impl NodeService {
             },
         };
         self.places.map().is_some_and(|map| {
-            map.groups.iter().any(|it| Some(it.id) == group && map.home_of(it.namespace).is_some())
+            group.and_then(|id| map.group(id)).is_some_and(|it| map.home_of(it.namespace).is_some())
         })
     }
 
@@ -442,137 +464,6 @@ async fn read_here(
             Err(error) => {
                 tracing::warn!(%error, "a forwarded read was not answered");
                 return not_applied(None);
-            }
-        }
-    }
-}
-
-impl NodeService {
-    /// Whether a peer with this role may send the request.
-    fn is_allowed(&self, role: Role, kind: u16, payload: &Bytes) -> bool {
-        match kind {
-            kinds::RAFT_APPEND..=kinds::RAFT_PARKED
-            | kinds::EXEC
-            | kinds::READ_INDEX
-            | kinds::READ_INDEXES
-            | kinds::READ_LEASES
-            | kinds::TICK
-            | kinds::ASK
-            | kinds::ASK_PROVISIONALLY
-            | kinds::RELEASE
-            | kinds::WAIT
-            | kinds::APPLIED => role == Role::Node,
-            // `flotilla failback` reads the writes that it is about to undo.
-            kinds::FULL_STATE | kinds::LINK_HISTORY if role == Role::Client => true,
-            // PD takes the same steps after an automatic failover.
-            kinds::FULL_STATE | kinds::LINK_HISTORY | kinds::NOTICE if role == Role::Pd => {
-                self.concerns_a_home(kind, payload)
-            }
-            kinds::REMOTE_BATCH
-            | kinds::CURSORS
-            | kinds::LINK_FLOOR
-            | kinds::LINK_SEED
-            | kinds::AUDIT_CHECKPOINTS
-            | kinds::MERGE_STEP
-            | kinds::FULL_STATE => role == Role::Syncer,
-            kinds::KEY_COUNTS | kinds::PENALTY => role == Role::Node,
-            kinds::BACKUP => role == Role::Client,
-            kinds::LINK_HISTORY => role == Role::Syncer,
-            kinds::MARK | kinds::ARRIVAL => matches!(role, Role::Node | Role::Syncer),
-            kinds::REPLICATED | kinds::REPLICA_PORT | kinds::CLUSTER_PORT_KEYS => {
-                role == Role::Node
-            }
-            kinds::FEED_POLL => role == Role::Node,
-            kinds::SCRIPTS => role == Role::Node,
-            kinds::DIGEST | kinds::CENSUS => role != Role::Node,
-            _ => true,
-        }
-    }
-
-    /// Answers a request of a kind that never waits. `None` for all other kinds.
-    fn answer_inline(
-        &self,
-        peer: &Identity,
-        kind: u16,
-        payload: &Bytes,
-    ) -> Option<Result<Bytes, RpcRefused>> {
-        Some(match kind {
-            kinds::READ_INDEXES | kinds::READ_LEASES => self.barriers(&peer.name, kind, payload),
-            kinds::APPLIED => self.applied(payload),
-            kinds::REPLICATED => self.replicated(payload),
-            kinds::CLUSTER_PORT_KEYS => {
-                let word = self.places.cluster_port.default.get().map_or("", |keys| keys.word());
-                Ok(word.into())
-            }
-            kinds::PENALTY => Ok(self.places.probe_answer()),
-            kinds::REPLICA_PORT => {
-                let port = self.places.replica_ports.get(&self.places.node).map(u64::from);
-                Ok(encode_applied(port.as_slice()))
-            }
-            kinds::SCRIPTS => {
-                let request = CacheRequest::decode(payload).map_err(|e| bad_payload(&e));
-                request.map(|request| self.places.serve_scripts(&request))
-            }
-            _ => return None,
-        })
-    }
-
-    /// Accepts a request that may have to wait, and returns the rest of its work.
-    fn accept(&self, peer: &Identity, kind: u16, payload: &Bytes) -> Result<Pending, RpcRefused> {
-        match kind {
-            kinds::READ_INDEX | kinds::TICK => self.barrier(peer.name.clone(), payload),
-            kinds::EXEC => self.claim(payload),
-            kinds::ASK => self.ask(payload),
-            kinds::ASK_PROVISIONALLY => self.ask_provisionally(payload),
-            kinds::RELEASE => self.release(payload),
-            kinds::WAIT => self.wait(payload),
-            kinds::REMOTE_BATCH => self.remote(payload),
-            kinds::CURSORS => self.cursors(payload),
-            kinds::LINK_FLOOR => self.floor(payload),
-            kinds::NOTICE => self.notice(payload),
-            kinds::LINK_SEED => self.seed(payload),
-            kinds::AUDIT_CHECKPOINTS => self.audit_checkpoints(payload),
-            kinds::LINK_HISTORY => self.history(peer.role, payload),
-            kinds::MARK => self.mark(peer.role, payload),
-            kinds::ARRIVAL => self.arrival(payload),
-            kinds::KEY_COUNTS => self.key_counts(payload),
-            kinds::DIGEST => self.digest(payload),
-            kinds::CENSUS => self.census(payload),
-            kinds::BACKUP => self.backup(payload),
-            kinds::MERGE_STEP => self.merge_step(payload),
-            kinds::FULL_STATE => self.full_state(payload),
-            _ => Err(RpcRefused::new(
-                RpcRefused::UNKNOWN_KIND,
-                format!("this node does not support requests of kind {kind}: upgrade it"),
-            )),
-        }
-    }
-}
-
-impl Service for NodeService {
-    fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
-        if !self.is_allowed(peer.role, kind, &payload) {
-            let line = format!("{peer} may not send requests of kind {kind}");
-            return reply.send(Err(RpcRefused::new(REFUSED_ROLE, line)));
-        }
-        match kind {
-            kinds::RAFT_APPEND..=kinds::RAFT_PARKED => self.raft.handle(kind, &payload, reply),
-            kinds::EXEC if !ClaimRequest::is_one(&payload) => {
-                if let Err((reply, refused)) = self.exec(&peer.name, &payload, reply) {
-                    reply.send(Err(refused));
-                }
-            }
-            kinds::FEED_POLL => self.poll_feeds(&peer.name, &payload, reply),
-            _ => {
-                if let Some(answer) = self.answer_inline(peer, kind, &payload) {
-                    return reply.send(answer);
-                }
-                match self.accept(peer, kind, &payload) {
-                    Ok(pending) => {
-                        self.runtime.spawn(async move { reply.send(pending.await) });
-                    }
-                    Err(refused) => reply.send(Err(refused)),
-                }
             }
         }
     }
