@@ -18,8 +18,7 @@ pub enum Reply {
     Line(Vec<u8>),
     /// A string with the byte that its length follows.
     Text(u8, Vec<u8>),
-    /// What is nested, with the byte that the number of its elements follows; keys and values of a map
-    /// are elements one by one.
+    /// An aggregate with its type byte. The keys and values of a map are separate elements.
     Nested(u8, Vec<Reply>),
     /// The server has closed the connection.
     Closed,

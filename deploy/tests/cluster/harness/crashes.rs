@@ -57,7 +57,7 @@ fn an_unplanned_exit_fails_a_test() {
     signal("-ALRM", demo.pid("east-n1"));
     eventually("the demo reports the exit", || {
         let output = demo.process.output();
-        if output.contains("restart east-n1") { Ok(()) } else { Err(output) }
+        if output.contains(") died: ") { Ok(()) } else { Err(output) }
     });
     demo.stop();
 }

@@ -10,7 +10,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 const SHOWN_LINES: usize = 12;
 const SHOWN_WIDTH: usize = 240;
 
-/// Sends a signal, and waits for `-STOP` to take effect. The exit after `-TERM` or `-KILL` counts as planned.
+/// Sends a signal, and waits for `-STOP` to take effect. The exit after `-TERM` or `-KILL` counts
+/// as planned.
 pub fn signal(name: &str, pid: u64) {
     if matches!(name, "-TERM" | "-KILL") {
         crashes::plan_exit(pid);

@@ -14,7 +14,7 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// Starts one whose `dump.rdb` is in `dir`. It syncs a replica at once, and has a large backlog.
+    /// Starts one whose `dump.rdb` is in `dir`. It syncs replicas at once, with a large backlog.
     pub fn start(program: impl AsRef<Path>, dir: &Path, settings: &[&str]) -> RedisServer {
         RedisServer::start_at(free_ports(1), program, dir, settings)
     }
