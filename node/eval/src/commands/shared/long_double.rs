@@ -6,6 +6,7 @@
 //! to nearest, ties to even. Input is limited to [`TEXT_BYTES_MAX`] bytes, which bounds the work on
 //! large numbers.
 
+use num_bigint::BigUint;
 use std::cmp::Ordering;
 
 /// Longer input is rejected, as in Redis.
@@ -121,9 +122,7 @@ impl LongDouble {
         let sign = if self.negative { "-" } else { "" };
         let Size::Finite { mantissa, exponent } = self.size else { return format!("{sign}inf") };
         if exponent >= 0 {
-            let mut whole = Large::from(u128::from(mantissa));
-            whole.shift_up(exponent.unsigned_abs());
-            let digits = whole.decimal();
+            let digits = (BigUint::from(mantissa) << exponent.unsigned_abs()).to_string();
             return if mantissa == 0 { digits } else { format!("{sign}{digits}") };
         }
         let unit = 10u128.pow(DECIMALS as u32);
@@ -174,12 +173,6 @@ impl Written {
         (seen > 0).then_some(Written { digits, exponent })
     }
 
-    fn large(&self, base: u32) -> Large {
-        let mut large = Large::default();
-        self.digits.iter().for_each(|digit| large.multiply_add(base, u32::from(*digit)));
-        large
-    }
-
     /// Rounds a decimal number to a float; `None` if it overflows, or underflows to zero.
     fn decimal(mut self) -> Option<Size> {
         while self.digits.last() == Some(&0) {
@@ -193,14 +186,12 @@ impl Written {
         if !(TENS_MIN..=TENS_MAX).contains(&tens) {
             return None;
         }
-        let mut large = self.large(10);
-        if self.exponent >= 0 {
-            large.multiply_by_ten_to(self.exponent as usize);
-            return checked(large.round(0));
-        }
-        let mut divisor = Large::from(1);
-        divisor.multiply_by_ten_to(self.exponent.unsigned_abs() as usize);
-        checked(large.divided(divisor))
+        let digits = BigUint::from_radix_be(&self.digits, 10)?;
+        let scale = BigUint::from(10u32).pow(self.exponent.unsigned_abs() as u32);
+        checked(match self.exponent >= 0 {
+            true => round_big(digits * scale, 0, false),
+            false => round_quotient(digits, scale),
+        })
     }
 
     /// A hexadecimal number as a float.
@@ -209,7 +200,7 @@ impl Written {
             return Some(LongDouble::ZERO.size);
         }
         let exponent = self.exponent.clamp(-WRITTEN_EXPONENT_MAX, WRITTEN_EXPONENT_MAX);
-        checked(self.large(16).round(exponent as i32))
+        checked(round_big(BigUint::from_radix_be(&self.digits, 16)?, exponent as i32, false))
     }
 }
 
@@ -277,136 +268,25 @@ fn round(value: u128, exponent: i32, more: bool) -> Size {
     if at > EXPONENT_MAX { Size::Infinite } else { Size::Finite { mantissa, exponent: at } }
 }
 
-/// A natural number of any size: digits of 32 bits, the lowest first, the highest not zero.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Large(Vec<u32>);
-
-impl From<u128> for Large {
-    fn from(value: u128) -> Large {
-        let mut large = Large((0..4).map(|word| (value >> (32 * word)) as u32).collect());
-        large.trim();
-        large
-    }
+/// As [`round`], for a value of any size.
+fn round_big(value: BigUint, exponent: i32, more: bool) -> Size {
+    let dropped = value.bits().saturating_sub(128);
+    let more = more || value.trailing_zeros().is_some_and(|zeros| zeros < dropped);
+    let kept = u128::try_from(value >> dropped).expect("at most 128 bits are left");
+    round(kept, exponent + dropped as i32, more)
 }
 
-impl Large {
-    fn trim(&mut self) {
-        while self.0.last() == Some(&0) {
-            self.0.pop();
-        }
+/// The float nearest to the quotient, rounded from 67 or 68 bits and a sticky bit for the
+/// remainder.
+fn round_quotient(mut dividend: BigUint, mut divisor: BigUint) -> Size {
+    let exponent = dividend.bits() as i32 - divisor.bits() as i32 - 67;
+    match u32::try_from(exponent) {
+        Ok(above) => divisor <<= above,
+        Err(_) => dividend <<= exponent.unsigned_abs(),
     }
-
-    fn bits(&self) -> u32 {
-        let top = self.0.last().map_or(0, |word| 32 - word.leading_zeros());
-        (self.0.len().max(1) as u32 - 1) * 32 + top
-    }
-
-    fn multiply_add(&mut self, by: u32, add: u32) {
-        let mut carry = u64::from(add);
-        for word in &mut self.0 {
-            carry += u64::from(*word) * u64::from(by);
-            *word = carry as u32;
-            carry >>= 32;
-        }
-        if carry > 0 {
-            self.0.push(carry as u32);
-        }
-    }
-
-    fn multiply_by_ten_to(&mut self, mut power: usize) {
-        while power > 0 {
-            let step = power.min(9);
-            self.multiply_add(10u32.pow(step as u32), 0);
-            power -= step;
-        }
-    }
-
-    fn shift_up(&mut self, by: u32) {
-        self.multiply_add(1 << (by % 32), 0);
-        if !self.0.is_empty() {
-            self.0.splice(0..0, std::iter::repeat_n(0, (by / 32) as usize));
-        }
-    }
-
-    fn halve(&mut self) {
-        let mut carry = 0;
-        for word in self.0.iter_mut().rev() {
-            let low = *word & 1;
-            *word = *word >> 1 | carry << 31;
-            carry = low;
-        }
-        self.trim();
-    }
-
-    fn compare(&self, other: &Large) -> Ordering {
-        let by_length = self.0.len().cmp(&other.0.len());
-        by_length.then_with(|| self.0.iter().rev().cmp(other.0.iter().rev()))
-    }
-
-    /// Subtracts `other`, which must not exceed `self`.
-    fn subtract(&mut self, other: &Large) {
-        let mut borrow = false;
-        for (at, word) in self.0.iter_mut().enumerate() {
-            let (less, first) = word.overflowing_sub(other.0.get(at).copied().unwrap_or(0));
-            let (less, second) = less.overflowing_sub(u32::from(borrow));
-            *word = less;
-            borrow = first || second;
-        }
-        debug_assert!(!borrow, "the subtraction must not underflow");
-        self.trim();
-    }
-
-    /// The float nearest to this times two to the exponent.
-    fn round(&self, exponent: i32) -> Size {
-        let below = self.bits().saturating_sub(128);
-        let (words, bits) = ((below / 32) as usize, below % 32);
-        let word = |at: usize| u128::from(self.0.get(words + at).copied().unwrap_or(0));
-        let low = word(0) | word(1) << 32 | word(2) << 64 | word(3) << 96;
-        let high = word(4).checked_shl(128 - bits).unwrap_or(0);
-        let value = low >> bits | high;
-        let lost = (1u32 << bits) - 1;
-        let more = self.0.iter().take(words).any(|word| *word != 0)
-            || self.0.get(words).is_some_and(|word| word & lost != 0);
-        round(value, exponent + below as i32, more)
-    }
-
-    /// The float nearest to the quotient, rounded from 67 or 68 bits and a sticky bit for the
-    /// remainder.
-    fn divided(mut self, mut divisor: Large) -> Size {
-        let apart = self.bits() as i32 - divisor.bits() as i32 - 67;
-        match u32::try_from(apart) {
-            Ok(above) => divisor.shift_up(above),
-            Err(_) => self.shift_up(apart.unsigned_abs()),
-        }
-        divisor.shift_up(68);
-        let mut quotient = 0u128;
-        for _ in 0..=68 {
-            quotient <<= 1;
-            if self.compare(&divisor).is_ge() {
-                self.subtract(&divisor);
-                quotient |= 1;
-            }
-            divisor.halve();
-        }
-        round(quotient, apart, !self.0.is_empty())
-    }
-
-    /// The number in decimal.
-    fn decimal(mut self) -> String {
-        let mut parts = Vec::new();
-        while !self.0.is_empty() {
-            let mut rest = 0u64;
-            for word in self.0.iter_mut().rev() {
-                let value = rest << 32 | u64::from(*word);
-                *word = (value / 1_000_000_000) as u32;
-                rest = value % 1_000_000_000;
-            }
-            self.trim();
-            parts.push(rest);
-        }
-        let first = parts.pop().unwrap_or(0).to_string();
-        parts.iter().rev().fold(first, |text, part| format!("{text}{part:09}"))
-    }
+    let quotient = &dividend / &divisor;
+    let has_remainder = divisor * &quotient != dividend;
+    round_big(quotient, exponent, has_remainder)
 }
 
 #[cfg(test)]
