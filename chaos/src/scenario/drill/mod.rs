@@ -354,7 +354,7 @@ impl<'a> Drill<'a> {
 
     /// The processes of a site, except a node that is lost for good. The witness counts as a PD.
     fn members(&self, site: &str) -> Vec<Member> {
-        if site == faults::WITNESS {
+        if site == names::WITNESS {
             let [name, cluster, datacenter] = [site; 3].map(str::to_owned);
             return vec![Member { name, role: Role::Pd, cluster, datacenter, resp: None }];
         }

@@ -10,7 +10,7 @@
 //! * Seed 4: the old home restarts after a failover.
 //! * From seed 5, any 48 consecutive seeds cover all pairs of procedure and second event.
 
-use super::names::{EAST, JOBS, NAMESPACES, NORTH, Name, REGIONS, WEST};
+use super::names::{EAST, JOBS, NAMESPACES, Name, REGIONS, WEST};
 use super::step::Step;
 use Step::{AwaitFullSync, Ballast, Cut, During, Interrupted, Kill, KillProcess, MustRun};
 use Step::{Restore, Run, Snapshot, Start, Throttle, Unthrottle, WaitMs, Wipe};

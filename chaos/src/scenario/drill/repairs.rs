@@ -18,7 +18,7 @@ mod stops;
 mod undo;
 
 use super::check::{ADVICE_WORKS, LAST_COPY_SURVIVES, Period};
-use super::names::{AUTOMATIC, Name};
+use super::names::AUTOMATIC;
 use super::step::RepairStep;
 use super::{Drill, eventually};
 use anyhow::{Context, Result, ensure};
