@@ -211,12 +211,12 @@ pub mod group {
     }
 
     pub mod remote {
+        pub use flotilla_base::codec::WireValue as Outcome;
         pub use flotilla_group::messages::sync::{
             AckAnswer as FloorAnswer, AckedPosition as LinkFloor, Answer, BatchResult as Verdict,
             CURSORS_MAX, CursorsAnswer, CursorsRequest, EFFECT_BYTES_MAX, EFFECTS_MAX, LeaderIs,
             REMOTE_VERSION, RemoteAnswer, RemoteBatch, RemoteEffect, Seed, SeedAnswer, SeedRequest,
-            TEXT_BYTES_MAX, VECTOR_MAX, Vector, WireValue as Outcome, clip, put_vector,
-            take_vector,
+            TEXT_BYTES_MAX, VECTOR_MAX, Vector, clip, put_vector, take_vector,
         };
     }
 

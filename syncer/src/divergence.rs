@@ -4,7 +4,7 @@
 //! already passed, so they would skip its new writes. It may also hold keys whose tombstones they
 //! have collected, which a full sync would bring back. Before it opens a stream or starts a full
 //! sync, the sender therefore compares its group's history with the receiving groups' watermarks,
-//! and theirs with its own (see `sync::history` in the group crate). Only a rejoin ends a
+//! and theirs with its own (see `rollback_detection` in the group crate). Only a rejoin ends a
 //! divergence, and nothing about it is stored: every attempt checks again.
 //!
 //! Earlier releases report no history. With them only the cursors are checked.
@@ -17,7 +17,7 @@ use crate::link::stream::Wire;
 use crate::local::leaders::{Leaders, MapWatch};
 use crate::route::Route;
 use crate::wire::{HISTORY_VERSION, Message};
-use flotilla_group::sync::history::{History, HistoryRequest, Lost};
+use flotilla_group::sync::rollback_detection::{History, HistoryRequest, Lost};
 use flotilla_net::transport::kinds;
 use flotilla_topology::api::LinkReason;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId};
@@ -200,7 +200,7 @@ pub async fn serve(asked: AskedHistories, leaders: Leaders, map: MapWatch) {
 mod tests {
     use super::*;
     use flotilla_group::sync::full::import_request::SourceWatermark;
-    use flotilla_group::sync::history::Gap;
+    use flotilla_group::sync::rollback_detection::Gap;
     use flotilla_topology::ids::Origin;
     use flotilla_topology::slot::SlotRange;
     use flotilla_topology::stamp::{Hlc, Stamp};

@@ -8,8 +8,8 @@
 use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
+use flotilla_base::codec::WireValue;
 use flotilla_client::leader::{self, CallError, LeaderSearch, NodeClients, read_answer};
-use flotilla_group::messages::sync::WireValue;
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, RpcError, RpcRefused, kinds};

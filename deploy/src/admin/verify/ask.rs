@@ -3,11 +3,11 @@
 use super::scope::Scope;
 use anyhow::Context;
 use bytes::Bytes;
+use flotilla_base::codec::WireValue;
 use flotilla_client::leader::{NodeClients, ask_leader, candidates, read_answer};
 use flotilla_group::inspect::digest::{
     DigestAnswer, DigestCall, DigestRequest, KeyPage, KeysRequest, ReplicaState,
 };
-use flotilla_group::messages::sync::WireValue;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo};

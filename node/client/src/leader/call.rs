@@ -2,7 +2,8 @@
 
 use super::LeaderSearch;
 use bytes::Bytes;
-use flotilla_group::messages::sync::{Answer, LeaderIs, WireValue};
+use flotilla_base::codec::WireValue;
+use flotilla_group::messages::sync::{Answer, LeaderIs};
 use std::collections::BTreeMap;
 
 /// Why a call to one node has no result.
