@@ -150,8 +150,8 @@ impl Machine {
 
     /// Notes durably that this stopped replica has lost rows, if other clusters have copies of them.
     pub fn note_loss(&self, map: &ClusterMap, note: LossNote) -> io::Result<()> {
-        let namespace = map.group(self.group).and_then(|it| map.namespace(it.namespace));
-        let is_synced = namespace.is_some_and(|it| it.spec.synced);
+        let namespace = map.group(self.group).map(|it| it.namespace);
+        let is_synced = namespace.and_then(|id| map.namespace(id)).is_some_and(|it| it.spec.synced);
         let is_marked = is_synced && !map.peers.is_empty() && map.level >= FormatLevel::FIVE;
         if !is_marked || flotilla_base::flaws::leaves_incomplete_unmarked() {
             return Ok(());
