@@ -1,4 +1,5 @@
-//! Schedules the steps of commands that are too large for one entry (see `flotilla_eval::large_writes`).
+//! Schedules the steps of commands that are too large for one entry (see
+//! `flotilla_eval::large_writes`).
 //!
 //! No job waits for these steps. A large command is answered as not applied, and its router keeps
 //! asking while the leader stages its changes. The first attempt after that commits them, and is
