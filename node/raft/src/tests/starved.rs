@@ -2,29 +2,51 @@
 
 use super::harness::{Cluster, until};
 use flotilla_topology::ids::ReplicaId;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// A candidate whose own timer runs late can win an early election, which needs no backoff.
-async fn elected_with_backoff() -> (Cluster, ReplicaId) {
-    for _ in 0..5 {
-        let mut cluster = Cluster::of_three().await;
-        let first = cluster.leader().await;
-        cluster.write(first, 0..1).await;
-        cluster.net.all_answer_late(Duration::from_millis(700));
-        cluster.stop(first).await;
-        let leader = cluster.leader().await;
-        if cluster.raft(leader).elections_back_off() {
-            return (cluster, leader);
-        }
-    }
-    panic!("elections never back off");
+/// Longer than the longest election timeout.
+const DELAY: Duration = Duration::from_millis(700);
+/// Twice as long as a follower needs to replace its leader despite the delay.
+const HOLD: Duration = Duration::from_secs(5);
+
+/// This takes one election unless the vote splits, because a candidate's votes arrive before its
+/// next pre-vote ends. So there may be no backoff.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_is_elected_and_holds_although_every_response_outlasts_the_election_timeout() {
+    let mut cluster = Cluster::of_three().await;
+    let first = cluster.leader().await;
+    cluster.write(first, 0..1).await;
+    cluster.net.all_answer_late(DELAY);
+    cluster.stop(first).await;
+    let leader = cluster.leader().await;
+    let term = cluster.status(leader).term;
+    tokio::time::sleep(HOLD).await;
+    assert_serves(&mut cluster, leader, term).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_is_elected_and_holds_although_every_response_outlasts_the_election_timeout() {
-    let (mut cluster, leader) = elected_with_backoff().await;
+async fn repeated_elections_back_off_until_a_leader_holds_with_late_responses() {
+    let mut cluster = Cluster::of_three().await;
+    let (mut leader, start) = (cluster.leader().await, Instant::now());
+    while !backs_off(&cluster) {
+        assert!(start.elapsed() < Duration::from_secs(30), "elections never back off");
+        let others = Vec::from_iter(cluster.nodes.keys().copied().filter(|it| *it != leader));
+        cluster.net.isolate(leader, &others);
+        let deposed = std::mem::replace(&mut leader, cluster.leader_among(&others).await);
+        cluster.net.heal();
+        until("the old leader steps down", || !cluster.status(deposed).ready()).await;
+    }
+    cluster.net.all_answer_late(DELAY);
     let term = cluster.status(leader).term;
-    until("the backoff ends", || !cluster.raft(leader).elections_back_off()).await;
+    until("the backoff ends", || !backs_off(&cluster)).await;
+    assert_serves(&mut cluster, leader, term).await;
+}
+
+fn backs_off(cluster: &Cluster) -> bool {
+    cluster.nodes.values().any(|node| node.raft.elections_back_off())
+}
+
+async fn assert_serves(cluster: &mut Cluster, leader: ReplicaId, term: u64) {
     assert_eq!(cluster.status(leader).term, term);
     assert!(cluster.raft(leader).has_working_leader(Duration::from_secs(3)));
     let wakes = async || cluster.raft(leader).read_index().await;
