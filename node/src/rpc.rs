@@ -6,7 +6,7 @@ mod provisional;
 mod replies;
 mod routes;
 
-use crate::router::Places;
+use crate::router::RoutingTable;
 use bytes::Bytes;
 use flotilla_group::inspect::census;
 use flotilla_group::inspect::digest::{DigestAnswer, DigestCall, KeyPage};
@@ -51,7 +51,7 @@ pub const REFUSED_NOW: u16 = RpcRefused::FIRST_FREE + 3;
 
 /// The node's internal port.
 pub struct NodeService {
-    places: Arc<Places>,
+    routes: Arc<RoutingTable>,
     raft: RaftGroups,
     /// The snapshots that syncers read during full syncs.
     snapshots: Arc<SyncSnapshots>,
@@ -64,9 +64,9 @@ pub struct NodeService {
 
 impl NodeService {
     /// Serves the groups of this node.
-    pub fn new(places: Arc<Places>, raft: RaftGroups, runtime: Handle) -> Arc<NodeService> {
+    pub fn new(routes: Arc<RoutingTable>, raft: RaftGroups, runtime: Handle) -> Arc<NodeService> {
         Arc::new(NodeService {
-            places,
+            routes,
             raft,
             snapshots: Arc::default(),
             windows: Default::default(),
@@ -76,8 +76,8 @@ impl NodeService {
     }
 
     fn group(&self, group: GroupId) -> Result<Arc<Group>, RpcRefused> {
-        self.places.group(group).ok_or_else(|| {
-            RpcRefused::new(REFUSED_GROUP, format!("group {group} is not on {}", self.places.node))
+        self.routes.group(group).ok_or_else(|| {
+            RpcRefused::new(REFUSED_GROUP, format!("group {group} is not on {}", self.routes.node))
         })
     }
 
@@ -104,12 +104,12 @@ impl NodeService {
             Ok(group) => group,
             Err(refused) => return reply.send(Err(refused)),
         };
-        let (commands, places) = (request.commands, self.places.clone());
+        let (commands, routes) = (request.commands, self.routes.clone());
         if commands.iter().all(|command| !command.spec.is_write()) {
             let windows = self.windows.of(peer);
-            self.places.workers.spawn(async move {
+            self.routes.workers.spawn(async move {
                 let read = || read_here(&group, &commands);
-                reply.send(Ok(windows.answer(&places, &commands, read).await));
+                reply.send(Ok(windows.answer(&routes, &commands, read).await));
             });
             return;
         }
@@ -121,17 +121,17 @@ impl NodeService {
             reply.send(Ok(encode_outcomes(&refused)));
             return;
         }
-        self.places.workers.spawn(async move {
+        self.routes.workers.spawn(async move {
             let outcomes = outcomes.await.unwrap_or_else(|_| vec![Outcome::Unknown; count]);
-            reply.send(Ok(replies::answer_writes(&places, outcomes, &reads)));
+            reply.send(Ok(replies::answer_writes(&routes, outcomes, &reads)));
         });
     }
 
     fn claim(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let request = ClaimRequest::decode(payload).map_err(|e| bad_payload(&e))?;
-        let (group, places) = (self.group(request.group)?, self.places.clone());
+        let (group, routes) = (self.group(request.group)?, self.routes.clone());
         Ok(Box::pin(async move {
-            Ok(replies::answer_writes(&places, vec![group.claim(request).await], &[]))
+            Ok(replies::answer_writes(&routes, vec![group.claim(request).await], &[]))
         }))
     }
 
@@ -140,14 +140,14 @@ impl NodeService {
         let AskRequest { group, ask } = AskRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(group)?;
         let (answer, outcomes) = oneshot::channel();
-        let (places, reads) = (self.places.clone(), if ask.writes() { &[][..] } else { &[0] });
+        let (routes, reads) = (self.routes.clone(), if ask.writes() { &[][..] } else { &[0] });
         let queued = group.submit(Work::Ask { ask, answer });
         Ok(Box::pin(async move {
             let outcomes = match queued {
                 Ok(()) => outcomes.await.unwrap_or_else(|_| vec![Outcome::Unknown]),
                 Err(_) => vec![Outcome::NotApplied { leader: None }],
             };
-            Ok(replies::answer_writes(&places, outcomes, reads))
+            Ok(replies::answer_writes(&routes, outcomes, reads))
         }))
     }
 
@@ -171,8 +171,8 @@ impl NodeService {
     fn poll_feeds(&self, node: &str, payload: &Bytes, reply: ReplyTo) {
         match Poll::decode(payload) {
             Ok(poll) => {
-                let polled = crate::router::accept_poll(self.places.clone(), node.to_owned(), poll);
-                self.places.workers.spawn(async move { reply.send(Ok(polled.await.encode())) });
+                let polled = crate::router::accept_poll(self.routes.clone(), node.to_owned(), poll);
+                self.routes.workers.spawn(async move { reply.send(Ok(polled.await.encode())) });
             }
             Err(error) => reply.send(Err(bad_payload(&error))),
         }
@@ -196,7 +196,7 @@ impl NodeService {
             _ => decode_barriers_request(payload).map(|groups| (groups, None)),
         };
         let (groups, lease) = request.map_err(|e| bad_payload(&e))?;
-        let answer = |id| match self.places.group(id) {
+        let answer = |id| match self.routes.group(id) {
             Some(group) => group.barrier_now(node, lease),
             None => Some(Err(None)),
         };
@@ -205,34 +205,34 @@ impl NodeService {
 
     fn applied(&self, payload: &Bytes) -> Result<Bytes, RpcRefused> {
         let groups = decode_barriers_request(payload).map_err(|e| bad_payload(&e))?;
-        let index = |id| self.places.group(id).map_or(0, |group| group.applied().log_id.index);
+        let index = |id| self.routes.group(id).map_or(0, |group| group.applied().log_id.index);
         Ok(encode_applied(&groups.into_iter().map(index).collect::<Vec<_>>()))
     }
 
     fn key_counts(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let groups = decode_barriers_request(payload).map_err(|e| bad_payload(&e))?;
-        let places = self.places.clone();
-        Ok(Box::pin(async move { Ok(places.answer_key_counts(&groups)) }))
+        let routes = self.routes.clone();
+        Ok(Box::pin(async move { Ok(routes.answer_key_counts(&groups)) }))
     }
 
     fn replicated(&self, payload: &Bytes) -> Result<Bytes, RpcRefused> {
         let groups = decode_barriers_request(payload).map_err(|e| bad_payload(&e))?;
-        let indexes = groups.first().map(|group| self.places.replicated(*group));
+        let indexes = groups.first().map(|group| self.routes.replicated(*group));
         Ok(encode_applied(&indexes.unwrap_or_default()))
     }
 
     fn replica_port(&self) -> Bytes {
-        let port = self.places.replica_ports.get(&self.places.node).map(u64::from);
+        let port = self.routes.replica_ports.get(&self.routes.node).map(u64::from);
         encode_applied(port.as_slice())
     }
 
     fn cluster_port_keys(&self) -> Bytes {
-        self.places.cluster_port.default.get().map_or("", |keys| keys.word()).into()
+        self.routes.cluster_port.default.get().map_or("", |keys| keys.word()).into()
     }
 
     fn scripts(&self, payload: &Bytes) -> Result<Bytes, RpcRefused> {
         let request = CacheRequest::decode(payload).map_err(|e| bad_payload(&e))?;
-        Ok(self.places.serve_scripts(&request))
+        Ok(self.routes.serve_scripts(&request))
     }
 
     /// Queues a batch at once, in the order of arrival.
@@ -350,7 +350,7 @@ impl NodeService {
                 _ => None,
             },
         };
-        self.places.map().is_some_and(|map| {
+        self.routes.map().is_some_and(|map| {
             group.and_then(|id| map.group(id)).is_some_and(|it| map.home_of(it.namespace).is_some())
         })
     }
@@ -389,8 +389,8 @@ impl NodeService {
 
     fn backup(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let call = flotilla_group::messages::backup::Call::decode(payload);
-        let (call, places) = (call.map_err(|e| bad_payload(&e))?, self.places.clone());
-        Ok(Box::pin(async move { Ok(places.serve_backup(call).await.encode()) }))
+        let (call, routes) = (call.map_err(|e| bad_payload(&e))?, self.routes.clone());
+        Ok(Box::pin(async move { Ok(routes.serve_backup(call).await.encode()) }))
     }
 
     fn census(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {

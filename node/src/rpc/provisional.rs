@@ -59,7 +59,7 @@ impl NodeService {
     pub(super) fn ask_provisionally(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let AskRequest { group, ask } = AskRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let queued = self.group(group)?.submit_provisionally(ask);
-        let (places, tickets) = (self.places.clone(), self.tickets.clone());
+        let (routes, tickets) = (self.routes.clone(), self.tickets.clone());
         Ok(Box::pin(async move {
             let (outcome, release) = match queued {
                 Ok(asked) => asked.outcome().await,
@@ -71,7 +71,7 @@ impl NodeService {
                 Some(Ok(ticket)) => ticket.attach(outcome),
                 Some(Err(release)) => vec![once_released(release, outcome).await],
             };
-            Ok(replies::answer_writes(&places, outcomes, &[]))
+            Ok(replies::answer_writes(&routes, outcomes, &[]))
         }))
     }
 

@@ -6,7 +6,7 @@
 //! `limits.clients_memory_max` of this node while they wait, and a read whose reply does not fit
 //! there is refused, so that the peer tries again.
 
-use crate::router::Places;
+use crate::router::RoutingTable;
 use crate::server::{BatchLimits, ReplyMemory};
 use bytes::Bytes;
 use flotilla_group::messages::exec::{Outcome, encode_outcomes};
@@ -59,7 +59,7 @@ impl PeerWindows {
     /// Evaluates `commands` with `read`, twice if the replies must wait, and encodes the outcomes.
     pub(super) async fn answer<F: Future<Output = Vec<Outcome>>>(
         &self,
-        places: &Places,
+        routes: &RoutingTable,
         commands: &[Command],
         read: impl Fn() -> F,
     ) -> Bytes {
@@ -73,7 +73,7 @@ impl PeerWindows {
                 }
                 let (window, needed) = self.window_for(bytes);
                 if let Ok(permit) = window.try_acquire_many_owned(needed) {
-                    return encode_in_window(places, &outcomes, permit);
+                    return encode_in_window(routes, &outcomes, permit);
                 }
                 self.remember(commands, bytes);
                 bytes
@@ -86,7 +86,7 @@ impl PeerWindows {
         };
         let outcomes = read().await;
         self.remember(commands, reply_bytes(&outcomes));
-        encode_in_window(places, &outcomes, permit)
+        encode_in_window(routes, &outcomes, permit)
     }
 
     /// The window for replies of this size, and how much of it they take.
@@ -121,9 +121,13 @@ fn hash(commands: &[Command]) -> u64 {
     hasher.finish()
 }
 
-fn encode_in_window(places: &Places, outcomes: &[Outcome], permit: OwnedSemaphorePermit) -> Bytes {
+fn encode_in_window(
+    routes: &RoutingTable,
+    outcomes: &[Outcome],
+    permit: OwnedSemaphorePermit,
+) -> Bytes {
     let bytes = encode_outcomes(outcomes);
-    let memory = places.reply_memory();
+    let memory = routes.reply_memory();
     if memory.as_ref().is_some_and(|memory| !memory.cover_reads(bytes.len())) {
         return not_applied(outcomes.len());
     }
@@ -135,9 +139,13 @@ fn not_applied(commands: usize) -> Bytes {
 }
 
 /// Encodes the outcomes of commands that cannot be repeated. `reads` lists those that only read.
-pub(super) fn answer_writes(places: &Places, outcomes: Vec<Outcome>, reads: &[usize]) -> Bytes {
+pub(super) fn answer_writes(
+    routes: &RoutingTable,
+    outcomes: Vec<Outcome>,
+    reads: &[usize],
+) -> Bytes {
     let is_large = reply_bytes(&outcomes) > SMALL_BYTES;
-    let memory: Option<Arc<ReplyMemory>> = is_large.then(|| places.reply_memory()).flatten();
+    let memory: Option<Arc<ReplyMemory>> = is_large.then(|| routes.reply_memory()).flatten();
     let Some(memory) = memory else { return encode_outcomes(&outcomes) };
     let limits = BatchLimits::of_memory(memory);
     let admit = |(index, outcome)| match outcome {
@@ -182,9 +190,9 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    fn places(budget: &Arc<Budget>) -> Arc<Places> {
+    fn routes(budget: &Arc<Budget>) -> Arc<RoutingTable> {
         let (handle, workers) = (Handle::current(), Workers::current());
-        let places = Places::new(
+        let routes = RoutingTable::new(
             "n1".into(),
             "dc".into(),
             ClusterId(1),
@@ -193,8 +201,8 @@ mod tests {
             workers,
             Pace::new(0),
         );
-        places.set_clients_memory(budget.clone());
-        places
+        routes.set_clients_memory(budget.clone());
+        routes
     }
 
     fn value(mib: usize) -> Outcome {
@@ -204,7 +212,7 @@ mod tests {
     #[tokio::test]
     async fn a_large_reply_waits_until_the_one_before_it_is_sent() {
         let budget = Budget::new(1024 * MIB);
-        let (places, windows) = (places(&budget), Windows::default());
+        let (routes, windows) = (routes(&budget), Windows::default());
         let evaluations = &std::cell::Cell::new(0);
         let read = async |peer: &str, mib: usize| {
             let commands = [flotilla_group::testing::command(&format!("GET {mib}"))];
@@ -212,7 +220,7 @@ mod tests {
                 evaluations.set(evaluations.get() + 1);
                 vec![value(mib)]
             };
-            windows.of(peer).answer(&places, &commands, evaluate).await
+            windows.of(peer).answer(&routes, &commands, evaluate).await
         };
         let unsent = read("n2", 16).await;
         let mut second = std::pin::pin!(read("n2", 16));
@@ -230,10 +238,10 @@ mod tests {
     #[tokio::test]
     async fn forwarded_reads_leave_memory_for_local_clients() {
         let budget = Budget::new(32 * MIB);
-        let (places, windows) = (places(&budget), Windows::default());
+        let (routes, windows) = (routes(&budget), Windows::default());
         let commands = [flotilla_group::testing::command("GET key")];
         let read = async |peer: &str| {
-            windows.of(peer).answer(&places, &commands, || async { vec![value(15)] }).await
+            windows.of(peer).answer(&routes, &commands, || async { vec![value(15)] }).await
         };
         let unsent = read("n2").await;
         let refused = decode_outcomes(&read("n3").await).unwrap();
@@ -246,9 +254,9 @@ mod tests {
     #[tokio::test]
     async fn unsent_replies_to_writes_count_as_client_memory() {
         let budget = Budget::new(20 * MIB);
-        let places = places(&budget);
-        let unsent = answer_writes(&places, vec![value(16)], &[]);
-        let refused = decode_outcomes(&answer_writes(&places, vec![value(8); 2], &[1])).unwrap();
+        let routes = routes(&budget);
+        let unsent = answer_writes(&routes, vec![value(16)], &[]);
+        let refused = decode_outcomes(&answer_writes(&routes, vec![value(8); 2], &[1])).unwrap();
         let [Outcome::Done(write), Outcome::Done(read)] = &refused[..] else { panic!("not done") };
         assert!(write.is_error() && write.may_have_written() && read.is_try_again());
         drop(unsent);

@@ -67,7 +67,7 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
         kinds::REPLICATED => (Only(&[Node]), Inline(|node, it| node.replicated(it.payload))),
         kinds::REPLICA_PORT => (Only(&[Node]), Inline(|node, _| Ok(node.replica_port()))),
         kinds::CLUSTER_PORT_KEYS => (Only(&[Node]), Inline(|node, _| Ok(node.cluster_port_keys()))),
-        kinds::PENALTY => (Only(&[Node]), Inline(|node, _| Ok(node.places.probe_answer()))),
+        kinds::PENALTY => (Only(&[Node]), Inline(|node, _| Ok(node.routes.probe_answer()))),
         kinds::MARK => {
             (Only(&[Node, Syncer]), Spawned(|node, it| node.mark(it.peer.role, it.payload)))
         }
