@@ -3,6 +3,7 @@
 pub(crate) mod home;
 
 use crate::client::{Client, RETRY_PAUSE, TARGET, Worker};
+use crate::endpoint::url_of;
 use crate::layout::Layout;
 use crate::options::{Event, Existing, Observer, Options, Source};
 use crate::server::Info;
@@ -93,7 +94,7 @@ fn new_state(options: &Options, layout: &Layout, checksum: Option<u64>) -> State
     let mut state = State::new(source, targets, options.databases.clone(), merge);
     state.client_name =
         format!("flotilla-import-{}-{}", std::process::id(), flotilla_base::clock::wall_ms());
-    state.target_urls = options.targets.iter().map(Endpoint::url).collect();
+    state.target_urls = options.targets.iter().map(url_of).collect();
     (state.nodes, state.slots) = (layout.nodes.clone(), layout.slots());
     state.report.excluded.clone_from(&options.exclude);
     state.report.masters_left_out.clone_from(&layout.left_out);

@@ -8,8 +8,9 @@
 use crate::checkpoint;
 use crate::destination::Import;
 use crate::destination::home::search;
+use crate::endpoint::url_of;
 use crate::history::{cluster_of, epochs};
-use flotilla_client::blocking::{Endpoint, Error, Result};
+use flotilla_client::blocking::{Error, Result};
 use std::time::{Duration, Instant};
 
 /// How often one run starts again because the target has refused it or changed.
@@ -42,7 +43,7 @@ pub(crate) fn relocate(import: &mut Import<'_>, timeout: Duration) -> Result<boo
     import.state.histories.extend(changed.iter().map(|db| (*db, new[db].clone())));
     import.reconnect_target(cluster_of(&new));
     import.state.targets.extend(import.nodes.iter().map(ToString::to_string));
-    import.state.target_urls = import.nodes.iter().map(Endpoint::url).collect();
+    import.state.target_urls = import.nodes.iter().map(url_of).collect();
     if !changed.is_empty() {
         checkpoint::rewind(import, &changed, &old)?;
         import.note(&format!(

@@ -194,7 +194,7 @@ async fn targets(cluster: &Cluster, point: &Point, into: Option<&String>) -> Res
         let (id, attempt) = (point.id ^ u64::from(source.id.0), rand::random());
         let progress = Progress { source: id, at_ms: point.at_ms, attempt, ..Progress::default() };
         let (mut groups, mut obstacle, mut routing) = (Vec::new(), None, source.routing);
-        match map.namespace_named(name) {
+        match map.namespace_named(&name) {
             Some(known) if known.spec.synced => {
                 obstacle = Some(
                     "it is synced. --in-place writes the keys into it, and all linked clusters \
