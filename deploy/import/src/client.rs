@@ -25,8 +25,10 @@ pub(crate) const SOURCE: Profile = Profile {
     reply_limits: REPLY_LIMITS,
     redirect_advice: "; the slot has moved during the import: when the cluster is stable, copy it \
                       again with --restart --flush (with --merge: --restart)",
+    password_flag: "--from-password-file",
 };
-pub(crate) const TARGET: Profile = Profile { name: "target", ..SOURCE };
+pub(crate) const TARGET: Profile =
+    Profile { name: "target", password_flag: "--to-password-file", ..SOURCE };
 
 /// The reply to DUMP.
 pub(crate) enum Dumped {

@@ -4,7 +4,7 @@ use crate::admin::outlook::DELETIONS_REPLICATE;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use clap::Args;
-use flotilla_base::config::{TrimEndings, login_password};
+use flotilla_base::config::binary_password;
 use flotilla_import::{Access, Event, Existing, Options, Report, Source, parse_url};
 use flotilla_topology::units::parse_duration;
 use parking_lot::Mutex;
@@ -109,7 +109,7 @@ fn password(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<Vec<u8
     let Some(file) = file else {
         return Ok(std::env::var_os(variable).map(OsStringExt::into_vec).filter(|p| !p.is_empty()));
     };
-    login_password(file, TrimEndings::Last).map(Some).map_err(Exit::usage)
+    binary_password(file).map(Some).map_err(Exit::usage)
 }
 
 /// The databases to import, from `--db` and from the paths of both URLs.

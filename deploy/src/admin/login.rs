@@ -2,7 +2,7 @@
 
 use crate::exit::Exit;
 use clap::Args;
-use flotilla_base::config::{TrimEndings, login_password};
+use flotilla_base::config::login_password;
 use flotilla_client::resp::Pipeline;
 use flotilla_client::tls;
 use flotilla_cut_off::Login;
@@ -40,7 +40,7 @@ impl LoginArgs {
 
     /// Reads the password file.
     pub fn access(&self) -> anyhow::Result<Access> {
-        let read = |file| login_password(file, TrimEndings::All).map_err(Exit::usage);
+        let read = |file| login_password(file).map_err(Exit::usage);
         Ok(Access {
             password: self.password_file.as_deref().map(read).transpose()?,
             ca: self.tls_ca.clone(),

@@ -61,7 +61,7 @@ impl Login {
         }
         connection.send(&Pipeline::of(&[b"SELECT", namespace.as_bytes()])).map_err(broken)?;
         if let Reply::Error(line) = connection.reply().map_err(broken)? {
-            bail!("{} refused SELECT {namespace}: {}", connection.peer, line.escape_ascii());
+            bail!("{}", connection.refusal(&format!("SELECT {namespace}"), &line));
         }
         Ok(connection)
     }

@@ -13,7 +13,7 @@ use clap::Args;
 use flotilla_backup::cluster::{Cluster, Login, NodeTls};
 use flotilla_backup::store::{Access, Store};
 use flotilla_backup::{Error, Phase};
-use flotilla_base::config::{TrimEndings, login_password};
+use flotilla_base::config::login_password;
 use flotilla_procedures::clusters::Pds;
 use flotilla_topology::database::DEFAULT_NAMESPACE;
 use serde_json::json;
@@ -69,7 +69,7 @@ impl Common {
         };
         let mut user = None;
         if let Some(file) = &self.password_file {
-            let password = login_password(file, TrimEndings::All).map_err(Exit::usage)?;
+            let password = login_password(file).map_err(Exit::usage)?;
             let name = self.user.clone().unwrap_or_else(|| "default".to_owned());
             user = Some((name, password));
         }

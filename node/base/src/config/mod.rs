@@ -11,8 +11,8 @@ mod text;
 
 pub use fields::field_names;
 pub use password::{
-    TrimEndings, hide_credentials, login_password, password_from_environment, password_from_file,
-    placeholder_warning,
+    BYTE_ORDER_MARK, binary_password, hide_credentials, login_password, password_from_environment,
+    password_from_file, placeholder_warning,
 };
 pub use paths::{absolute, expand_home, path};
 pub use source::Source;

@@ -7,56 +7,45 @@ use std::path::Path;
 /// A client that has not authenticated cannot send a longer argument.
 const PASSWORD_BYTES_MAX: usize = 16 * 1024;
 
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// Some editors start a UTF-8 file with this.
+pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
-/// The line endings at the end of a file that are not part of its password.
-#[derive(Debug, Clone, Copy)]
-pub enum TrimEndings {
-    /// Only the last, for a foreign server's password, which may be any bytes.
-    Last,
-    /// All of them.
-    All,
-}
-
-/// The contents of a file, without one final line ending. The error never quotes them.
+/// A server's password: the contents of a file, without one final line ending. The error never
+/// quotes them.
 pub fn password_from_file(path: &Path) -> Result<String, String> {
-    let source = format!("the password file {}", path.display());
-    let bytes = read_file(path, PASSWORD_BYTES_MAX as u64 + 6)?;
-    let text = str::from_utf8(&bytes)
-        .map_err(|_| format!("cannot read {source}: it is not valid UTF-8"))?;
-    let line = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text);
-    checked(line, &source)
+    let text = read_text(path, PASSWORD_BYTES_MAX as u64 + 6)?;
+    let line = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(&text);
+    checked(line, &format!("the password file {}", path.display()))
 }
 
-/// The password in a file, for a tool that logs in with it. The server judges it, so it may be
-/// empty, binary or of several lines, which [`password_from_file`] refuses.
-pub fn login_password(path: &Path, trim: TrimEndings) -> Result<Vec<u8>, String> {
+/// The password in a file, for a tool that logs in to a node. The node judges it, so it may be
+/// empty or of several lines, which [`password_from_file`] refuses.
+pub fn login_password(path: &Path) -> Result<Vec<u8>, String> {
+    Ok(read_text(path, u64::MAX)?.trim_end_matches(['\r', '\n']).into())
+}
+
+/// The password in a file, for any Redis server: any bytes, without one final line ending. A byte
+/// order mark stays, because that server may have taken it as part of its password.
+pub fn binary_password(path: &Path) -> Result<Vec<u8>, String> {
     let mut password = read_file(path, u64::MAX)?;
-    match trim {
-        TrimEndings::Last => {
-            password.pop_if(|last| *last == b'\n');
-            password.pop_if(|last| *last == b'\r');
-        }
-        TrimEndings::All => {
-            while let Some(b'\r' | b'\n') = password.last() {
-                password.pop();
-            }
-        }
-    }
+    password.pop_if(|last| *last == b'\n');
+    password.pop_if(|last| *last == b'\r');
     Ok(password)
 }
 
-/// Reads a password file, and drops the byte order mark that some editors write.
+fn read_text(path: &Path, bytes_max: u64) -> Result<String, String> {
+    let text = String::from_utf8(read_file(path, bytes_max)?).map_err(|_| {
+        format!("cannot read the password file {}: it is not valid UTF-8", path.display())
+    })?;
+    Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned())
+}
+
 fn read_file(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)
         .and_then(|file| file.take(bytes_max).read_to_end(&mut bytes))
         .map_err(|error| format!("cannot read the password file {}: {error}", path.display()))?;
-    let mut contents = &bytes[..];
-    while let Some(rest) = contents.strip_prefix(BYTE_ORDER_MARK) {
-        contents = rest;
-    }
-    Ok(contents.to_vec())
+    Ok(bytes)
 }
 
 /// The value of an environment variable. The error never quotes it.
@@ -140,22 +129,25 @@ mod tests {
     }
 
     #[test]
-    fn tools_drop_a_byte_order_mark_and_accept_any_password() {
+    fn tools_read_text_for_a_node_and_any_bytes_for_another_server() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let read = |bytes: &[u8], trim| {
+        let holding = |bytes: &[u8]| {
             std::fs::write(file.path(), bytes).unwrap();
-            login_password(file.path(), trim).unwrap()
+            file.path()
         };
-        for trim in [TrimEndings::Last, TrimEndings::All] {
-            for text in [" s3cret", " s3cret\n", " s3cret\r", "\u{feff} s3cret\r\n"] {
-                assert_eq!(read(text.as_bytes(), trim), b" s3cret");
+        for read in [login_password, binary_password] {
+            for text in [" s3cret", " s3cret\n", " s3cret\r", " s3cret\r\n"] {
+                assert_eq!(read(holding(text.as_bytes())).unwrap(), b" s3cret");
             }
-            for password in [&b""[..], b"two\nlines", b"\xff\0", &[b'x'; 2 * PASSWORD_BYTES_MAX]] {
-                assert_eq!(read(password, trim), password);
+            for password in [&b""[..], b"two\nlines", &[b'x'; 2 * PASSWORD_BYTES_MAX]] {
+                assert_eq!(read(holding(password)).unwrap(), password);
             }
         }
-        assert_eq!(read(b"s3cret\n\r\n", TrimEndings::Last), b"s3cret\n");
-        assert_eq!(read(b"s3cret\n\r\n", TrimEndings::All), b"s3cret");
+        let marked = holding("\u{feff}s3cret\n\r\n".as_bytes());
+        assert_eq!(login_password(marked).unwrap(), b"s3cret");
+        assert_eq!(binary_password(marked).unwrap(), "\u{feff}s3cret\n".as_bytes());
+        assert!(login_password(holding(b"\xff\0")).unwrap_err().contains("UTF-8"));
+        assert_eq!(binary_password(holding(b"\xff\0")).unwrap(), b"\xff\0");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use super::endpoint::{Endpoint, SilenceCheck};
 use super::error::{Error, Result, shown};
 use crate::resp::{self, Pipeline, ReplyLimits};
 use bytes::Bytes;
+use flotilla_base::config::BYTE_ORDER_MARK;
 use flotilla_eval::UploadTarget;
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use rustls::pki_types::ServerName;
@@ -53,12 +54,18 @@ pub struct Profile {
     pub reply_limits: ReplyLimits,
     /// Appended to the message about a `-MOVED` or `-ASK` reply.
     pub redirect_advice: &'static str,
+    /// The flag that gives its password, for the message about a `-NOAUTH` reply.
+    pub password_flag: &'static str,
 }
 
 impl Profile {
     /// The plain port of a Flotilla node.
-    pub const NODE: Profile =
-        Profile { name: "node", reply_limits: REPLY_LIMITS, redirect_advice: "" };
+    pub const NODE: Profile = Profile {
+        name: "node",
+        reply_limits: REPLY_LIMITS,
+        redirect_advice: "",
+        password_flag: "--password-file",
+    };
 }
 
 /// An authenticated connection. It never reconnects, and sends each command once.
@@ -165,16 +172,20 @@ impl Connection {
             reply_timeout: REPLY_TIMEOUT,
         };
         let Some(password) = &endpoint.password else { return Ok(connection) };
-        connection.send(&Pipeline::login(endpoint.user.as_deref(), password))?;
-        match connection.reply()? {
-            Reply::Error(line) if is_transient(&line) => Err(connection.refusal("AUTH", &line)),
-            // The reply may quote the password, so it is not shown.
-            Reply::Error(_) => Err(Error::Failed(format!(
-                "{} refused the user name or the password",
-                connection.peer
-            ))),
-            _ => Ok(connection),
+        // The server decides whether a file's byte order mark is part of the password.
+        let unmarked = password.strip_prefix(BYTE_ORDER_MARK.as_bytes());
+        for password in unmarked.into_iter().chain([&password[..]]) {
+            connection.send(&Pipeline::login(endpoint.user.as_deref(), password))?;
+            match connection.reply()? {
+                Reply::Error(line) if is_transient(&line) => {
+                    return Err(connection.refusal("AUTH", &line));
+                }
+                // The reply may quote the password, so it is not shown.
+                Reply::Error(_) => {}
+                _ => return Ok(connection),
+            }
         }
+        Err(Error::Failed(format!("{} refused the user name or the password", connection.peer)))
     }
 
     /// Does I/O on the connection, and names the server in its error.
@@ -262,6 +273,10 @@ impl Connection {
         let message = format!("{} refused {what}: {}", self.peer, shown(line));
         if line.starts_with(b"MOVED ") || line.starts_with(b"ASK ") {
             return Error::Failed(format!("{message}{}", self.profile.redirect_advice));
+        }
+        if line.starts_with(b"NOAUTH ") {
+            let flag = self.profile.password_flag;
+            return Error::Failed(format!("{message} Give its password with {flag}"));
         }
         if line.starts_with(b"OOM ") {
             // In full, because the remedy comes last.
