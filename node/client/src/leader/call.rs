@@ -40,6 +40,7 @@ pub async fn ask_leader<T: WireValue, F: Future<Output = anyhow::Result<Bytes>>>
 ) -> anyhow::Result<T> {
     anyhow::ensure!(!candidates.is_empty(), "it has no live replica");
     let (mut search, mut reasons) = (LeaderSearch::default(), BTreeMap::new());
+    let mut unreachable = Vec::new();
     // Enough for each candidate and the leader that it names.
     for _ in 0..2 * candidates.len() {
         let Some(node) = search.target(candidates) else { break };
@@ -49,9 +50,14 @@ pub async fn ask_leader<T: WireValue, F: Future<Output = anyhow::Result<Bytes>>>
         };
         let reason = format!("{node}: {error}");
         match error {
-            CallError::Rpc(_) => search.failed(&node, candidates),
+            CallError::Rpc(_) => {
+                search.failed(&node, candidates);
+                unreachable.push(node.clone());
+            }
             CallError::NotLeader(leader) => {
-                search.redirected(&node, leader.node, leader.term, candidates)
+                // Each call of a leader that hangs would take its whole deadline.
+                let named = leader.node.filter(|named| !unreachable.contains(named));
+                search.redirected(&node, named, leader.term, candidates)
             }
             CallError::Refused(_) => anyhow::bail!(reason),
         }
@@ -92,6 +98,16 @@ mod tests {
             ask(|node| redirect(Some(if node == "n1" { "n2" } else { "n1" }))).await;
         assert_eq!(called, "n1 n2 n1 n2 n1 n2");
         assert!(error.is_some());
+    }
+
+    #[tokio::test]
+    async fn no_redirect_leads_back_to_a_node_that_did_not_answer() {
+        let (called, _) = ask(|node| match node {
+            "n1" => anyhow::bail!("timed out"),
+            _ => redirect(Some("n1")),
+        })
+        .await;
+        assert_eq!(called, "n1 n2 n3");
     }
 
     #[tokio::test]
