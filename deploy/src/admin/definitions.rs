@@ -35,8 +35,8 @@ pub struct DefinitionsArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the function libraries, indexes and users that differ between clusters. Exits with 1 if
-    /// there are any, and with 6 if some could not be compared.
+    /// List the function libraries, indexes and users that differ between clusters, as each sees
+    /// them. Exits with 1 if there are any, and otherwise with 6 if some could not be compared.
     Diff,
     /// Resolve conflicts: make the other clusters take one cluster's version, or delete what it
     /// lacks.

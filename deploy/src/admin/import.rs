@@ -72,7 +72,7 @@ pub struct ImportArgs {
     /// File with the target's password; or set FLOTILLA_TO_PASSWORD.
     #[arg(long, value_name = "FILE")]
     to_password_file: Option<PathBuf>,
-    /// Authority of the source's certificate [default: the system's authorities].
+    /// Authority of the source's certificate. Default: the system's authorities.
     #[arg(long, value_name = "FILE")]
     from_ca: Option<PathBuf>,
     /// Client certificate for the source.
@@ -81,7 +81,7 @@ pub struct ImportArgs {
     /// Key of --from-cert.
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     from_key: Option<PathBuf>,
-    /// Authority of the target's certificate [default: the system's authorities].
+    /// Authority of the target's certificate. Default: the system's authorities.
     #[arg(long, value_name = "FILE")]
     to_ca: Option<PathBuf>,
     /// Client certificate for the target.
@@ -90,7 +90,8 @@ pub struct ImportArgs {
     /// Key of --to-cert.
     #[arg(long, value_name = "FILE", requires = "to_cert")]
     to_key: Option<PathBuf>,
-    /// Check the source's data and the target, and write nothing.
+    /// Check the source's data and the target, and write nothing. With --cutover, only check
+    /// whether it could happen.
     #[arg(long)]
     dry_run: bool,
     /// Print the result as JSON.

@@ -47,7 +47,8 @@ enum Command {
     /// Fence a peer: stop retaining logs and tombstones for it, and refuse its streams. This moves
     /// no home: if a region with homes is down, follow `flotilla status` instead.
     Fence(FenceArgs),
-    /// Lift this cluster's fence of a peer. This is one step of `link rejoin`: prefer that.
+    /// Lift this cluster's fence of a peer. This is one step of `link rejoin` and `failback`:
+    /// prefer those.
     ///
     /// The peer can then rejoin with a higher `incarnation`.
     Return(PeerArgs),
@@ -107,7 +108,7 @@ struct AddArgs {
     /// 64. Optional if PD already knows the peer.
     #[arg(long, value_name = "ADDR")]
     syncer: Vec<String>,
-    /// Round-trip time to the peer, used to size windows and timeouts.
+    /// Round-trip time to the peer, such as 60ms, used to size windows and timeouts.
     #[arg(long, value_parser = parse_duration)]
     rtt: Option<Duration>,
     #[command(flatten)]

@@ -28,7 +28,7 @@ pub struct MemberArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the nodes, syncers and PDs of every cluster.
+    /// List the nodes, syncers and PDs of every cluster, with their numbers of groups.
     List(ListArgs),
     /// Check whether a node, syncer, PD or witness can be stopped now without interrupting service
     /// in any region. Exit code 0 means yes, and 1 means no.

@@ -18,17 +18,17 @@ pub struct Operator {
     /// deploy/examples/clusters.json. Defaults to FLOTILLA_STATE unless --pd-rpc is given.
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// Cluster in the state file to change (for a link, the sending cluster). Required if the file
+    /// Cluster in the state file to use (for a link, the sending cluster). Required if the file
     /// lists more than one cluster besides the peer.
     #[arg(long, value_name = "NAME", conflicts_with = "pd_rpc")]
     cluster: Option<String>,
-    /// RPC address (`host:port`) of a PD of the cluster to change; repeat for each PD.
+    /// RPC address (`host:port`) of a PD of the cluster to use; repeat for each PD.
     #[arg(long, value_name = "ADDR", conflicts_with = "state", requires_all = ["ca", "cert", "key"])]
     pd_rpc: Vec<String>,
     /// CA certificate.
     #[arg(long, value_name = "FILE", requires = "pd_rpc")]
     ca: Option<PathBuf>,
-    /// Certificate with role `client` for the cluster to change (for a link, the sending cluster).
+    /// Certificate with role `client` for the cluster to use (for a link, the sending cluster).
     #[arg(long, value_name = "FILE", requires = "pd_rpc")]
     cert: Option<PathBuf>,
     /// Private key for --cert.

@@ -27,7 +27,8 @@ pub struct TopologyArgs {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Validate a topology file. Prints its mode and the reason for it, its clusters and links, the
-    /// effect of each possible failure, and a comparison of setups. Exit code 1 if the file is invalid.
+    /// effect of each possible failure, and a comparison of setups. Exit code 1 if the file is
+    /// invalid or a requirement is not met.
     Check {
         /// Path of the TOML topology file.
         file: PathBuf,

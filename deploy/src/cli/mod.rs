@@ -99,6 +99,8 @@ pub enum Command {
     /// Restore a backup, or an archive up to a time.
     Restore(Box<restore::RestoreArgs>),
     /// Write a namespace and its changes as JSON Lines or Parquet, or an RDB file for Redis.
+    ///
+    /// JSON Lines and Parquet come with DuckDB views.
     Export(Box<export::ExportArgs>),
     /// Check that clusters hold the same data.
     ///
@@ -110,7 +112,7 @@ pub enum Command {
     /// It scans every replica of the synced namespaces, and counts visible keys and elements and
     /// each kind of garbage for each node. Exit code 0 means that no garbage remains.
     Census(census::CensusArgs),
-    /// Copy the data of a running Redis or Valkey, or of an RDB file.
+    /// Copy the data of a running Redis, Valkey or Flotilla, or of an RDB file.
     Import(Box<crate::admin::import::ImportArgs>),
     /// Create and inspect certificates.
     Cert(cert::CertArgs),

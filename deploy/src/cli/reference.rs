@@ -34,7 +34,8 @@ fn sentence(text: Option<&StyledStr>, owner: &str) -> String {
 
 fn description(command: &Command) -> String {
     let about = sentence(command.get_long_about().or(command.get_about()), command.get_name());
-    command.get_visible_aliases().fold(about, |text, alias| format!("{text} Alias: `{alias}`."))
+    let aliases = Vec::from_iter(command.get_visible_aliases()).join("` or `");
+    if aliases.is_empty() { about } else { format!("{about} Also named `{aliases}`.") }
 }
 
 fn option_row(option: &Arg) -> [String; 2] {

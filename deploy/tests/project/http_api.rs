@@ -29,7 +29,7 @@ impl OpenApi {
             let name = format!("?{}", parameter["name"].as_str().unwrap());
             request.push(field(&name, parameter["required"] == true));
         }
-        let is_public = operation["security"].is_array();
+        let is_public = operation["security"].as_array().is_some_and(Vec::is_empty);
         [
             format!("`{} {path}`", method.to_uppercase()),
             text("summary").to_owned(),
