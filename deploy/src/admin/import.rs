@@ -90,8 +90,8 @@ pub struct ImportArgs {
     /// Key of --to-cert.
     #[arg(long, value_name = "FILE", requires = "to_cert")]
     to_key: Option<PathBuf>,
-    /// Check the source's data and the target, and write nothing. With --cutover, only check
-    /// whether it could happen.
+    /// Check the source's data and the target, and write nothing. With --cutover, only show the
+    /// progress.
     #[arg(long)]
     dry_run: bool,
     /// Print the result as JSON.
