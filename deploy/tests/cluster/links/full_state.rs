@@ -29,7 +29,7 @@ fn merge_into_west(demo: &Demo) {
 #[test]
 fn a_full_state_merge_brings_what_is_lacking_and_no_more() {
     let _machine = light();
-    let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
+    let demo = Demo::start(&["--rtt", "20ms"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     for number in 0..300 {
         east.call(&["SET", &format!("old:{number}"), "same"]);

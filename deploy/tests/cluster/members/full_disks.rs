@@ -29,7 +29,7 @@ fn two_full_nodes_of_three_stop_growth_but_not_reads_or_deletes() {
     await_refusal(&mut with_room, "`east-n3`");
     demo.route_answers("east", "/ready", 200, "");
     with_room.becomes(&["GET", "k"], "v");
-    with_room.accepts(&["DEL", "k"], &[FULL]);
+    with_room.accepts(&["DEL", "k"], &[]);
     with_room.becomes(&["EXISTS", "k"], "0");
 
     demo.restart_with_reserve("east-n2", 512 << 20);

@@ -105,7 +105,7 @@ fn flood_with_unread_replies(clients: usize, value_mib: usize, budget_mib: usize
             (forwarded() - before >= 5.0) == is_forwarded
         });
         let key = found.expect("a key of such a group");
-        redis.accepts(&["SET", &key, &value], &[]);
+        redis.accepts(&["SET", &key, &value], &["clients_memory_max"]);
         let gets = vec![format!("GET {key}"); 3];
         eventually("a client that reads gets its whole pipeline", || {
             let replies = pipeline(&target, &gets);

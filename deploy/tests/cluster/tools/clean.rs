@@ -180,7 +180,7 @@ fn users_clean_only_their_own_keys(address: &str, file: &std::path::Path) {
     let user = "ACL SETUSER jobs on >secret ~job:* +select +flotilla|clean default-namespace=7";
     assert_eq!(ask(&mut redis, user), "OK");
     ask(&mut redis, "SET job:2 v");
-    std::fs::write(file, "secret\n").unwrap();
+    std::fs::write(file, "\u{feff}secret\r\n").unwrap();
     let login = ["--node", address, "--user", "jobs", "--password-file", file.to_str().unwrap()];
     let clean = |prefix| flotilla(&[&["clean", "--prefix", prefix][..], &login].concat());
     let refused = clean("cpu:");

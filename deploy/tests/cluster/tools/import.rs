@@ -187,7 +187,7 @@ fn tls_and_passwords_work_and_no_password_is_shown() {
     let source =
         RedisServer::start("redis-server", dir, &[&files[..], &["--tls-port", &tls_port]].concat());
     pipe(&source.address, ["SET k v", "CONFIG SET requirepass s3cret/from"].map(str::to_owned));
-    std::fs::write(path("password"), "s3cret-to\n").unwrap();
+    std::fs::write(path("password"), "\u{feff}s3cret-to\n").unwrap();
     let target = Node::with(&["--requirepass-file", &path("password")]).listening();
 
     let url = |password: &str| format!("rediss://{password}localhost:{tls_port}");
@@ -199,6 +199,7 @@ fn tls_and_passwords_work_and_no_password_is_shown() {
     for (from, tls, code, text) in [
         (&*wrong, &tls[..], 1, "refused the user name or the password"),
         (&*bare, &tls[..], 1, "NOAUTH"),
+        (&*bare, &tls[..], 1, "--from-password-file"),
         (&*right, &[][..], 1, "certificate"),
         (&*url(":s3cret/from@"), &tls[..], 2, "percent-encoded"),
         ("user:s3cret@localhost", &[][..], 2, "--from"),
@@ -212,6 +213,11 @@ fn tls_and_passwords_work_and_no_password_is_shown() {
         [("FLOTILLA_FROM_PASSWORD", "s3cret/from"), ("FLOTILLA_TO_PASSWORD", "s3cret-to")];
     let output = import_with(dir, &again, &variables);
     assert!(output.status.success(), "{}", output_text(&output));
+    // This source takes the file's byte order mark as part of its password.
+    let marked = ["AUTH s3cret/from", "CONFIG SET requirepass \u{feff}s3cret-to"];
+    pipe(&source.address, marked.map(str::to_owned));
+    let from_files = ["--from-password-file", "password", "--to-password-file", "password"];
+    shown += &refused(dir, &[&again[..], &from_files].concat(), 0, "equal");
     shown += &std::fs::read_to_string(dir.join("flotilla-import/import.json")).unwrap();
     assert!(!shown.contains("s3cret"), "{shown}");
 }
