@@ -14,7 +14,9 @@ use crate::serve;
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use flotilla_base::time::{NANOS_PER_MS, Nanos, format_time};
-use flotilla_client::blocking::{Connection, Endpoint, Error, Profile};
+use flotilla_client::blocking::{
+    Connection, Endpoint, Error, Profile, REPLY_TIMEOUT, SilenceCheck,
+};
 use flotilla_client::resp::info_field;
 use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
 use flotilla_import::parse_url;
@@ -27,7 +29,11 @@ use std::fmt;
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a node may take over the login while another node is left to try.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Arguments of `flotilla clean`.
 #[derive(Debug, Args)]
@@ -228,6 +234,7 @@ impl CleanArgs {
         let mut connection = Connection::open(Profile::NODE, &endpoint)?;
         connection.select(self.namespace_name())?;
         target.check(&mut connection)?;
+        connection.set_read_timeout(REPLY_TIMEOUT)?;
         Ok(connection)
     }
 
@@ -235,13 +242,16 @@ impl CleanArgs {
         let access = self.login.access()?;
         let scheme = if access.ca.is_some() { "rediss" } else { "redis" };
         let mut failure = Error::Unavailable("the cluster has no live node".to_owned());
-        for target in self.targets()? {
+        let mut targets = self.targets()?.into_iter().peekable();
+        while let Some(target) = targets.next() {
             let address = &target.address;
             // A path would look as if it chose the database, and the clean would run in another.
             if address.contains(['/', '@']) {
                 return Err(Exit::usage("--node takes host:port; use --namespace and --user"));
             }
             let endpoint = parse_url(&format!("{scheme}://{address}"), &access);
+            let silence_check = targets.peek().map(|_| login_deadline(&target));
+            let endpoint = endpoint.map(|endpoint| Endpoint { silence_check, ..endpoint });
             match endpoint.and_then(|endpoint| self.open(endpoint, &target)) {
                 Ok(connection) => return Ok((connection, target)),
                 Err(error @ Error::Unavailable(_)) => failure = error,
@@ -250,6 +260,12 @@ impl CleanArgs {
         }
         Err(exit_of(&failure, ""))
     }
+}
+
+/// A node that hangs still accepts connections, and PD lists it as alive for a while.
+fn login_deadline(target: &Target) -> SilenceCheck {
+    let (start, error) = (Instant::now(), Error::Unavailable(format!("{target} does not answer")));
+    Arc::new(move || if start.elapsed() < LOGIN_TIMEOUT { Ok(()) } else { Err(error.clone()) })
 }
 
 /// A clean sees only this cluster's keys, so it cannot finish the job for a peer that is cut off.

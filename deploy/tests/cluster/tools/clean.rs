@@ -24,6 +24,20 @@ fn set_all(address: &str, count: u64, name: impl Fn(u64) -> String) {
 }
 
 #[test]
+fn a_clean_does_not_wait_for_a_node_that_hangs() {
+    let _machine = light();
+    let demo = Demo::start(&["--datacenters", "east"]);
+    let mut redis = Redis::new(&demo.address("east", 1, "resp"));
+    assert_eq!(ask(&mut redis, "SET job:1 v"), "OK");
+    demo.ctl(&["pause", "east-n1"]);
+    let start = Instant::now();
+    demo.does(&["clean", "--prefix", "job:"]);
+    assert!(start.elapsed() < flotilla_client::blocking::REPLY_TIMEOUT);
+    redis.becomes(&["EXISTS", "job:1"], "0");
+    demo.ctl(&["resume", "east-n1"]);
+}
+
+#[test]
 fn a_standalone_node_cleans_by_prefix_key_range_and_time() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
