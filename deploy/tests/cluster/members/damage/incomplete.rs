@@ -1,6 +1,6 @@
 //! A copy that a repair or a forced recovery has left incomplete never replaces a better one.
 
-use super::{flip, largest_table, missing, newest_log, used, value, write};
+use super::{files, flip, missing, newest_log, used, value, write};
 use crate::harness::{Demo, Process, busy, eventually, flotilla, light, output_text};
 use std::path::Path;
 
@@ -42,8 +42,14 @@ fn damage(demo: &Demo, region: &str) {
     demo.does(&["namespace", "snapshot", "default", "--cluster", region]);
     demo.ctl(&["kill", &format!("{region}-n1")]);
     let dir = Path::new(&demo.state).with_file_name(format!("demo/data/{region}-n1"));
-    let (table, log, first) = (largest_table(&dir), newest_log(&dir), value(0));
-    flip(&table, used(&table) / 3, 3);
+    // RocksDB compacts the flushed file at once. The kill can leave both the input and the output,
+    // and only one of them is in use.
+    let tables = files(&dir.join("data"), ".sst");
+    let offset = tables.iter().map(|table| used(table)).max().unwrap() / 3;
+    for table in tables.iter().filter(|table| used(table) > offset) {
+        flip(table, offset, 3);
+    }
+    let (log, first) = (newest_log(&dir), value(0));
     let bytes = std::fs::read(&log).unwrap();
     let at = bytes.windows(first.len()).position(|found| found == first.as_bytes()).unwrap();
     flip(&log, at as u64, 0);
