@@ -9,7 +9,7 @@ use std::process::Output;
 use std::time::Instant;
 
 const VALUE_BYTES: usize = 100_000;
-/// So many values exceed a limit of 2 MiB by half.
+/// Only the last of these values exceeds 3 MiB.
 const KEYS: usize = 32;
 
 fn run(demo: &Demo, line: &str) -> Output {
@@ -46,23 +46,23 @@ fn assert_ready(demo: &Demo, cluster: &str) {
     assert_eq!(status, 200, "{body}");
 }
 
-/// `jobs` is over its limit of 2 MiB, and every tool says so.
+/// `jobs` is over its limit of 3 MiB, and every tool says so.
 fn assert_reported(demo: &Demo) {
     let status = run(demo, "status");
     let text = output_text(&status);
     assert_eq!(status.status.code(), Some(1), "{text}");
-    assert!(text.contains("size of jobs: 3.1 MiB, limit 2.0 MiB, exceeded"), "{text}");
+    assert!(text.contains("size of jobs: 3.1 MiB, limit 3.0 MiB, exceeded"), "{text}");
     assert!(text.contains("problem: namespace `jobs` has exceeded its size limit"), "{text}");
-    assert!(does(demo, "namespace list").contains("3.1 MiB  2.0 MiB, exceeded"));
+    assert!(does(demo, "namespace list").contains("3.1 MiB  3.0 MiB, exceeded"));
     let size = &json(run(demo, "namespace list --json"))[0]["sizes"][1];
-    assert!(size["max_bytes"] == 2 << 20 && size["exceeded"] == true, "{size}");
+    assert!(size["max_bytes"] == 3 << 20 && size["exceeded"] == true, "{size}");
     let status: Json = serde_json::from_slice(&run(demo, "status --json").stdout).unwrap();
     assert_eq!(status["clusters"][0]["facts"]["namespace_sizes"][1]["exceeded"], true);
     let pd = &demo.cluster("east")["pd"][0];
     let gauge = |name| metric(pd, &format!("flotilla_pd_namespace_{name}{{namespace=\"jobs\"}}"));
     eventually("the gauges follow", || {
         let all = ["bytes", "max_bytes", "over_limit"].map(gauge).concat();
-        let is_so = matches!(all[..], [bytes, 2_097_152.0, 1.0] if bytes > 3e6);
+        let is_so = matches!(all[..], [bytes, 3_145_728.0, 1.0] if bytes > 3e6);
         is_so.then_some(()).ok_or(format!("{all:?}"))
     });
 }
@@ -71,13 +71,15 @@ fn assert_reported(demo: &Demo) {
 fn a_namespace_over_its_limit_refuses_only_additions_until_keys_are_deleted() {
     let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "1", "--partitions", "1"]);
-    let created = does(&demo, "namespace create jobs --colocated --replicas 1 --max-size 2MiB");
-    assert!(created.contains("size limit 2.0 MiB"), "{created}");
+    // The values fill two write buffers. The node may measure the size between their flushes, so a
+    // lower limit could be exceeded by a part of them.
+    let created = does(&demo, "namespace create jobs --colocated --replicas 1 --max-size 3MiB");
+    assert!(created.contains("size limit 3.0 MiB"), "{created}");
     let (mut jobs, mut other) = (select(demo.redis("east", 0), "jobs"), demo.redis("east", 0));
     fill(&mut jobs);
     // Write buffers do not count.
     does(&demo, "namespace snapshot jobs");
-    let refusal = await_refusal(&mut jobs, "`jobs` has exceeded its size limit of 2.0 MiB");
+    let refusal = await_refusal(&mut jobs, "`jobs` has exceeded its size limit of 3.0 MiB");
     assert!(refusal.contains("flotilla namespace alter jobs --max-size"), "{refusal}");
 
     let script = "return redis.call('SET', KEYS[1], 'v')";
