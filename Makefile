@@ -49,7 +49,7 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-extra test-rustdoc test-slow test-packaged test-install bench bench-packaged chaos hunt drill join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
+.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-units test-sources test-extra test-rustdoc test-slow test-packaged test-install bench bench-packaged chaos hunt drill join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint lint-sources
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -96,14 +96,20 @@ package: rocksdb-source sources ## builds a tarball and a .deb in dist/
 	@rm -f dist/flotilla*.tar.gz dist/flotilla*.deb
 	@.ci/package $(BINARY) dist
 
-test: lint build-checked ## checks formatting and lints, and runs all but the slow tests
-	python3 deploy/tests/playbooks/limits.py
+test: setup-test check build-checked ## checks formatting and lints, and runs all but the slow tests
 	.ci/released-paths '$(CARGO_TARGET_DIR)/debug'
 	$(TEST) --no-run
-	$(TEST) --lib --bins $(addprefix --test ,$(filter-out cluster,$(TEST_PROGRAMS)))
-	$(TEST) --doc
+	@$(MAKE) --no-print-directory --jobs 2 test-units test-sources
 	@rm -f '$(CARGO_TARGET_DIR)/tmp/test-times.tsv'
 	$(END_TO_END)
+
+test-units:
+	MAKEFLAGS= $(TEST) --lib --bins $(addprefix --test ,$(filter-out cluster,$(TEST_PROGRAMS)))
+	MAKEFLAGS= $(TEST) --doc
+
+# These checks use one core each, and fit into the time in which the unit tests wait.
+test-sources: lint-sources
+	nice python3 deploy/tests/playbooks/limits.py
 
 test-extra: test-rustdoc test-slow test-packaged test-install ## runs all slow checks
 	cargo clippy $(CHECKED) $(PACKAGED) -- -D warnings
@@ -204,7 +210,9 @@ profile: rocksdb-source $(LAB_BUILD) ## records the PGO profile of the package; 
 fmt: ## formats the code
 	cargo fmt --all
 
-lint: setup-test check ## checks formatting, and runs the linters and the type checkers
-	cargo fmt --all --check
-	.ci/lint-scripts
-	.ci/lint-deploy
+lint: setup-test check lint-sources ## checks formatting, and runs the linters and the type checkers
+
+lint-sources:
+	nice cargo fmt --all --check
+	nice .ci/lint-scripts
+	nice .ci/lint-deploy
