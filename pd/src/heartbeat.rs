@@ -93,7 +93,7 @@ impl Heartbeat {
             Ok(answer) => serde_json::from_slice(&answer).map_err(|error| failed(&error)),
             // A leader of release 0.1.0 does not know the request, but it is up.
             Err(RpcError::Refused(refused)) if refused.code == MALFORMED => Ok(PdResponse::Done),
-            Err(error) => Err(failed(&error)),
+            Err(error) => Err(failed(&error.without_address(&leader))),
         }
     }
 }

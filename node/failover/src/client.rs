@@ -88,5 +88,6 @@ async fn ask(client: &Client, payload: Bytes, deadline: Duration) -> Result<Repl
     if matches!(&answer, Err(RpcError::Refused(it)) if it.code == RpcRefused::UNKNOWN_KIND) {
         return Err(failed(&"it runs a release without automatic failover"));
     }
-    serde_json::from_slice(&answer.map_err(|why| failed(&why))?).map_err(|why| failed(&why))
+    let answer = answer.map_err(|why| failed(&why.without_address(client.addr())))?;
+    serde_json::from_slice(&answer).map_err(|why| failed(&why))
 }

@@ -128,7 +128,8 @@ pub(super) async fn ask(
         let payload = encode(query);
         let call = async move {
             let answer = pd.call(Class::Bulk, kinds::PD_DEFINITIONS, payload, deadline).await;
-            answer.map_err(|error| format!("the PD at {}: {error}", pd.addr()))
+            let addr = pd.addr();
+            answer.map_err(|error| format!("the PD at {addr}: {}", error.without_address(addr)))
         };
         calls.push(call.boxed());
     }

@@ -155,7 +155,7 @@ impl Standby {
         let mut answers: FuturesUnordered<_> = pds.map(ask).collect();
         let mut errors = Vec::new();
         while let Some((address, answer)) = answers.next().await {
-            match answer.map_err(|error| error.to_string()).and_then(&decode) {
+            match answer.map_err(|error| error.without_address(&address)).and_then(&decode) {
                 Ok(answer) => return Ok(answer),
                 Err(error) => errors.push(format!("the PD at {address}: {error}")),
             }

@@ -163,7 +163,8 @@ async fn ask_one(pd: &Client) -> Result<Status, String> {
     let call = serde_json::to_vec(&Call::new(PdRequest::Status)).map_err(|error| failed(&error))?;
     let answer = pd.call(Class::Bulk, kinds::PD_CALL, Bytes::from(call), DEADLINE).await;
     let unreadable = || failed(&"cannot parse the response; it may run a different version");
-    let response = serde_json::from_slice(&answer.map_err(|error| failed(&error))?);
+    let answer = answer.map_err(|error| failed(&error.without_address(pd.addr())))?;
+    let response = serde_json::from_slice(&answer);
     let response: Response = response.map_err(|_| unreadable())?;
     match &response.answer {
         PdResponse::NotLeader { .. } => Err(failed(&"not the leader")),

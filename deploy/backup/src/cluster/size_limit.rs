@@ -39,7 +39,7 @@ impl Cluster {
             Error::Unreachable(format!("PD at {}: {why}; repeat the command", leader.addr()))
         };
         let answer = leader.call(Class::Control, kinds::PD_CALL, payload.into(), DEADLINE).await;
-        let answer = answer.map_err(|error| unreachable(&error))?;
+        let answer = answer.map_err(|error| unreachable(&error.without_address(leader.addr())))?;
         match serde_json::from_slice::<Response>(&answer).map_err(|_| unexpected())?.answer {
             PdResponse::Scheduled { plan } => self.change(PdRequest::Status).await.map(|_| plan),
             PdResponse::Refused { reason } => Err(Error::Refused(reason)),

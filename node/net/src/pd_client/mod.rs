@@ -102,6 +102,7 @@ struct Core {
     locked_keys: Mutex<Vec<LockedKey>>,
     checkpoints: Mutex<Vec<NodeCheckpoint>>,
     load: Mutex<Option<NodeLoad>>,
+    reached_caps: Mutex<BTreeMap<String, u64>>,
     pds: Mutex<Pds>,
     map_file: Option<PathBuf>,
     /// The version of the map in the file. Locked during a write, so that an older map cannot
@@ -137,6 +138,7 @@ impl PdClient {
             locked_keys: Mutex::default(),
             checkpoints: Mutex::default(),
             load: Mutex::default(),
+            reached_caps: Mutex::default(),
             pds: Mutex::new(Pds { configured: addrs, clients }),
             map_file: None,
             kept: tokio::sync::Mutex::default(),
@@ -184,6 +186,11 @@ impl PdClient {
     /// Tells PD with every later heartbeat what the node has kept from before rewinds.
     pub fn report_checkpoints(&self, checkpoints: Vec<NodeCheckpoint>) {
         *self.core.checkpoints.lock() = checkpoints;
+    }
+
+    /// Tells PD with every later call which bandwidth caps this syncer is waiting for.
+    pub fn report_reached_caps(&self, caps: BTreeMap<String, u64>) {
+        *self.core.reached_caps.lock() = caps;
     }
 
     /// Tells PD these sizes and loads with the node's next heartbeat.
@@ -276,6 +283,7 @@ impl Core {
         call.base.certificate_seconds_left = crate::tls::certificate_seconds_left();
         call.unprotected = self.unprotected.load(Ordering::Relaxed);
         call.locked_keys = self.locked_keys.lock().clone();
+        call.reached_caps = self.reached_caps.lock().clone();
         if matches!(request, PdRequest::NodeHeartbeat { .. }) {
             call.checkpoints = self.checkpoints.lock().clone();
             call.load = self.load.lock().take();
@@ -350,7 +358,7 @@ impl Core {
                 Try::Answer(PdResponse::Refused { reason }.into())
             }
             Err(RpcError::Refused(refused)) => Try::Elsewhere(None, format!("{addr}: {refused}")),
-            Err(error) => Try::Elsewhere(None, format!("{addr}: {error}")),
+            Err(error) => Try::Elsewhere(None, format!("{addr}: {}", error.without_address(addr))),
         }
     }
 
@@ -419,13 +427,15 @@ impl Core {
         let mut revision = 0; // of the leading PD; a file's revision is no reason to wait
         let mut serving = true;
         loop {
-            match self.call(&PdRequest::WatchMap { revision }).await.map(|it| it.answer) {
-                Ok(PdResponse::Map { map }) => {
+            match self.next_map(revision).await {
+                Ok((PdResponse::Map { map }, known)) => {
                     if !serving {
                         tracing::info!("PD is available again, map epoch {}", map.epoch);
                     }
                     serving = true;
-                    self.report_outdated(&map);
+                    if let Some(known) = known {
+                        report_outdated(&map, &known);
+                    }
                     revision = map.revision;
                     // Save the published map, since the response may have been ignored.
                     let newest = self.map.borrow().clone();
@@ -448,20 +458,14 @@ impl Core {
         }
     }
 
-    /// Logs an error if PD's map is older than one that this process has seen.
-    fn report_outdated(&self, map: &ClusterMap) {
-        let Some(known) = self.map.borrow().clone() else { return };
-        if map.epoch < known.epoch || lacks_groups(map, &known) {
-            tracing::error!(
-                "PD's map has epoch {} and {} groups ever created, but this process has seen \
-                 epoch {} and {} groups: PD's store was lost or is an old copy. Its map is \
-                 ignored; give PD its original store back",
-                map.epoch,
-                map.next_group.0.saturating_sub(1),
-                known.epoch,
-                known.next_group.0.saturating_sub(1)
-            );
-        }
+    /// PD's answer to a watch, and the map that was known before the request. Only that one can
+    /// prove PD outdated: the answer to another call may overtake this one with a newer map.
+    async fn next_map(
+        &self,
+        revision: u64,
+    ) -> Result<(PdResponse, Option<Arc<ClusterMap>>), PdError> {
+        let known = self.map.borrow().clone();
+        Ok((self.call(&PdRequest::WatchMap { revision }).await?.answer, known))
     }
 
     /// Saves the map if there is a map file and its version is older. A change of hints alone is
@@ -479,6 +483,21 @@ impl Core {
             Ok(Err(error)) => tracing::warn!("cannot save the map to {shown}: {error}"),
             Err(_) => {} // the process is exiting
         }
+    }
+}
+
+/// Logs an error if PD's map is older than one that this process had seen before it asked.
+fn report_outdated(map: &ClusterMap, known: &ClusterMap) {
+    if map.epoch < known.epoch || lacks_groups(map, known) {
+        tracing::error!(
+            "PD's map has epoch {} and {} groups ever created, but this process has seen \
+             epoch {} and {} groups: PD's store was lost or is an old copy. Its map is \
+             ignored; give PD its original store back",
+            map.epoch,
+            map.next_group.0.saturating_sub(1),
+            known.epoch,
+            known.next_group.0.saturating_sub(1)
+        );
     }
 }
 

@@ -83,3 +83,22 @@ async fn a_map_of_a_later_format_level_is_refused() {
     assert_eq!(client.map(), None);
     pd.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_watch_that_a_newer_map_overtakes_is_compared_with_the_map_before_it() {
+    let authority = Authority::create("test", 1).unwrap();
+    let client = PdClient::new(vec![], tls(&authority, Role::Node, "n1"));
+    client.core.offer(&map(6, 1, 2)).await;
+    let core = client.core.clone();
+    let overtaken = move |_: PdCall| {
+        core.map.send_replace(Some(Arc::new(map(8, 3, 5))));
+        PdResponse::Map { map: Box::new(map(7, 2, 2)) }
+    };
+    let pd = play(&authority, overtaken).await;
+    client.core.prefer(&pd.local_addr().to_string());
+    for before in [6, 8] {
+        let (_, known) = client.core.next_map(0).await.unwrap();
+        assert_eq!((known.unwrap().epoch, client.seen_epoch()), (Epoch(before), Epoch(8)));
+    }
+    pd.shutdown().await;
+}

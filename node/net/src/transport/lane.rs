@@ -23,12 +23,14 @@ use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
 use flotilla_base::ticks::next_tick;
+use flotilla_topology::ids::ClusterId;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quick_cache::DefaultHashBuilder;
+use quick_cache::sync::Cache;
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 use tokio::io::{AsyncRead, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
@@ -37,6 +39,13 @@ use tokio::sync::{Notify, oneshot};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
+
+/// The capacity of [`ANSWERED`]. An evicted address counts as one that has never answered.
+const ANSWERED_MAX: usize = 1_024;
+
+/// Where any client of this process has reached a member of a cluster.
+static ANSWERED: LazyLock<Cache<(ClusterId, String), ()>> =
+    LazyLock::new(|| Cache::new(ANSWERED_MAX));
 
 /// The peer to dial, and the runtimes for its connections.
 pub(super) struct Target {
@@ -54,6 +63,19 @@ pub(super) struct Target {
 impl Target {
     fn was_reached_since(&self, when: Instant) -> bool {
         self.reached.lock().is_some_and(|reached| reached > when)
+    }
+
+    fn key(&self) -> (ClusterId, String) {
+        (self.expect.cluster, self.addr.clone())
+    }
+
+    /// Only a configured address that has never answered may be the wrong port. A peer that is
+    /// expected by name has published its address itself, in the map.
+    fn handshake_timed_out(&self) -> io::Error {
+        timed_out(match self.expect.name.is_some() || ANSWERED.get(&self.key()).is_some() {
+            true => "the handshake timed out",
+            false => "the handshake timed out: is this an `rpc` port?",
+        })
     }
 }
 
@@ -341,6 +363,7 @@ async fn drive(lane: Arc<Lane>) {
         }
     };
     count_dial("connected");
+    ANSWERED.insert(lane.target.key(), ());
     let pings = Arc::new(PingTracker::default());
     *lane.pings.lock() = pings.clone();
     {
@@ -387,7 +410,7 @@ async fn connect(target: &Target, class: Class) -> io::Result<(TlsStream<TcpStre
     let tcp = tcp.await.map_err(|_| timed_out("the connection attempt timed out"))??;
     tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(target, class, tcp))
         .await
-        .map_err(|_| timed_out("the handshake timed out: is this an `rpc` port?"))?
+        .map_err(|_| target.handshake_timed_out())?
         .map_err(crate::tls::explain::handshake_error)
 }
 

@@ -237,3 +237,10 @@ pub enum RpcError {
     #[error("outcome unknown: the request timed out")]
     Timeout,
 }
+
+impl RpcError {
+    /// The error's text, for a message that already names the peer's address.
+    pub fn without_address(&self, addr: &str) -> String {
+        self.to_string().replacen(&format!(": {addr}: "), ": ", 1)
+    }
+}

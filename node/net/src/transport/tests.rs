@@ -2,6 +2,7 @@
 
 mod authentic;
 mod bounded;
+mod silent;
 
 use super::*;
 use crate::tls::Tls;
